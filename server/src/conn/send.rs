@@ -18,22 +18,8 @@ use crate::runtime::{Runtime, Writer as _};
 type Sent = (io::Result<()>, Vec<u8>);
 
 impl Connection {
-    /// As [`Writer::write_all`]. Requests that the client sends before it takes them are kept, up to
+    /// As [`Writer::write_all`]. Requests that the client sends before it takes the replies are kept, up to
     /// `client-query-buffer-limit`, and executed later.
-    #[inline]
-    pub(super) async fn send<R: Runtime>(
-        &self,
-        output: &mut Output<R>,
-        input: &mut Input<R>,
-        bytes: Vec<u8>,
-    ) -> Sent {
-        match output.writer() {
-            Some(writer) if !self.handle.has_hard_output_limit() => self.write(writer, input, bytes).await,
-            _ => Box::pin(self.send_within_limit(output, input, bytes)).await,
-        }
-    }
-
-    /// As [`Self::send`], where nothing waits.
     #[inline]
     pub(super) async fn write<R: Runtime>(
         &self,
@@ -49,9 +35,9 @@ impl Connection {
         }
     }
 
-    /// As [`Self::send`], but the client's next requests are executed while it does not take these replies, up to the hard limit.
-    /// An error where they are more.
-    async fn send_within_limit<R: Runtime>(
+    /// As [`Self::write`], where replies may wait already: with a hard limit, the client's next requests are executed while it does not
+    /// take these. An error where they are more than that.
+    pub(super) async fn send_within_limit<R: Runtime>(
         &self,
         output: &mut Output<R>,
         input: &mut Input<R>,

@@ -112,7 +112,12 @@ async fn serve_until_end<R: Runtime>(
             // Sending takes as long as a batch of requests.
             connection.handle.core.let_go();
             let replies = std::mem::take(&mut connection.batch.out);
-            let (result, buffer) = connection.send(output, input, replies).await;
+            let (result, buffer) = match output.writer() {
+                Some(writer) if !connection.handle.has_hard_output_limit() => {
+                    connection.write(writer, input, replies).await
+                }
+                _ => Box::pin(connection.send_within_limit(output, input, replies)).await,
+            };
             if result.is_err() {
                 return;
             }

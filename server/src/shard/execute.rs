@@ -79,6 +79,7 @@ impl Shard {
     /// [`Tables::prefetch`]: crate::command::Tables::prefetch
     #[inline]
     pub fn prefetch(&self, keys: &[KeyAt]) {
+        keys.iter().for_each(|at| prefetch(&raw const self.serve[self.index(at.slot)]));
         if self.effects.is_recording() {
             // A record needs its slot's seq.
             keys.iter().for_each(|at| prefetch(self.slot(at.slot)));

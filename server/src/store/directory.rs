@@ -138,6 +138,7 @@ impl Directory {
             self.depth += 1;
         }
         let (entries, mut stamps) = std::mem::take(&mut self.segments[at].segment).into_parts();
+        entries.iter().for_each(Entry::prefetch);
         let mut stamps = stamps.drain(..);
         let mut halves = [(); 2].map(|()| (Vec::with_capacity(SEGMENT_ENTRIES_MAX), Vec::new()));
         for mut entry in entries {

@@ -98,31 +98,36 @@ impl PartialEq<[u8]> for Item<'_> {
 /// Appends the item that `text` is.
 #[inline]
 pub fn put_item(out: &mut Vec<u8>, text: &[u8]) {
+    with_item(text, append_to(out));
+}
+
+/// Gives `put` the bytes of the item that `text` is: those that tell its kind and length, and the rest.
+#[inline]
+pub(super) fn with_item(text: &[u8], put: impl FnOnce(&[u8], &[u8])) {
     match parse_i64(text) {
-        Some(value) => put_integer(out, value),
-        None => put_text(out, text),
+        Some(value) => with_integer(value, put),
+        None if text.len() <= SHORT_BYTES_MAX => put(&[text.len() as u8], text),
+        None => {
+            let [a, b, c, d] = u32::try_from(text.len()).expect("a length fits 32 bits").to_le_bytes();
+            put(&[LONG, a, b, c, d], text);
+        }
     }
 }
 
-fn put_text(out: &mut Vec<u8>, text: &[u8]) {
-    if text.len() <= SHORT_BYTES_MAX {
-        out.push(text.len() as u8);
-    } else {
-        out.push(LONG);
-        out.extend_from_slice(&u32::try_from(text.len()).expect("a length fits 32 bits").to_le_bytes());
-    }
-    out.extend_from_slice(text);
-}
-
-fn put_integer(out: &mut Vec<u8>, value: i64) {
+fn with_integer(value: i64, put: impl FnOnce(&[u8], &[u8])) {
     if (0..=SMALL_INTEGER_MAX).contains(&value) {
-        out.push(SMALL_INTEGER + value as u8);
-        return;
+        return put(&[SMALL_INTEGER + value as u8], &[]);
     }
     let fits = |bytes: usize| bytes == 8 || value >> (8 * bytes - 1) == 0 || value >> (8 * bytes - 1) == -1;
     let kind = INTEGER_BYTES.iter().position(|&bytes| fits(bytes)).expect("all fit 8 bytes");
-    out.push(INTEGER + kind as u8);
-    out.extend_from_slice(&value.to_le_bytes()[..INTEGER_BYTES[kind]]);
+    put(&[INTEGER + kind as u8], &value.to_le_bytes()[..INTEGER_BYTES[kind]]);
+}
+
+fn append_to(out: &mut Vec<u8>) -> impl FnOnce(&[u8], &[u8]) {
+    |head, rest| {
+        out.extend_from_slice(head);
+        out.extend_from_slice(rest);
+    }
 }
 
 /// Appends a score, which is not NaN.
@@ -131,7 +136,7 @@ pub fn put_score(out: &mut Vec<u8>, score: f64) {
     const EXACT_MAX: f64 = (1u64 << 53) as f64;
     let is_negative_zero = score == 0.0 && score.is_sign_negative();
     if score.fract() == 0.0 && score.abs() <= EXACT_MAX && !is_negative_zero {
-        put_integer(out, score as i64);
+        with_integer(score as i64, append_to(out));
     } else {
         out.push(DOUBLE);
         out.extend_from_slice(&score.to_le_bytes());

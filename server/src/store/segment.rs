@@ -10,6 +10,10 @@ use super::{EntryRef, Stamp};
 /// moves (half of 4 KiB on average) and the keys that a split hashes again.
 pub const SEGMENT_ENTRIES_MAX: usize = 512;
 
+/// How many entries ahead of its own a walk has their memory loaded. Neighbours in a segment lie anywhere in memory, so that each
+/// would be a wait of its own.
+pub(super) const PREFETCHED_ENTRIES: usize = 16;
+
 const WORD_BYTES: usize = size_of::<Entry>();
 const STAMP_BYTES: usize = size_of::<Stamp>();
 
@@ -179,6 +183,7 @@ impl Segment {
 
     /// Takes the last entry out of a segment that is being taken apart: the array stays as it is.
     pub(super) fn pop(&mut self) -> Option<Entry> {
+        self.entries.iter().nth_back(PREFETCHED_ENTRIES).inspect(|entry| entry.prefetch());
         self.entries.pop()
     }
 

@@ -5,7 +5,7 @@ use super::directory::{DEPTH_MAX, Directory, Node, Resized, tag_of};
 use super::entry::{Entry, NewValue};
 use super::graveyard::{Grave, bury, cost_of, count_made};
 use super::prefetch::prefetch;
-use super::segment::{SEGMENT_ENTRIES_MAX, Segment};
+use super::segment::{PREFETCHED_ENTRIES, SEGMENT_ENTRIES_MAX, Segment};
 use super::{EntryRef, KeyHasher, ScanPosition, Stamp};
 
 const _: () = assert!(size_of::<Table>() <= 64, "a node has 16384 of them, most of them empty at first");
@@ -257,14 +257,24 @@ impl Table {
         }
     }
 
-    /// Makes sure that the key holds a collection of that type: an empty one, where it is missing or holds another.
-    pub(super) fn ensure(&mut self, hasher: &KeyHasher, hash: u64, key: &[u8], kind: Type) {
-        let found = self.get(hash, key);
-        if found.is_some_and(|entry| entry.value().type_of() == kind) {
-            return;
-        }
-        let expire_at_ms = found.and_then(|entry| entry.expire_at_ms());
-        self.set_value(hasher, hash, key, NewValue::Packed(&empty_packed(kind)), expire_at_ms);
+    /// As [`Self::change_collection`] for one of that type, which begins empty where the key is missing or holds another.
+    pub(super) fn make_or_change_collection<R>(
+        &mut self,
+        hasher: &KeyHasher,
+        (hash, key): (u64, &[u8]),
+        kind: Type,
+        mut change: impl FnMut(&mut Entry) -> R,
+    ) -> R {
+        let mut change = |entry: &mut Entry| {
+            if entry.as_ref().value().type_of() != kind {
+                entry.set(NewValue::Packed(&empty_packed(kind)), entry.as_ref().expire_at_ms());
+            }
+            change(entry)
+        };
+        self.change_collection(hash, key, &mut change).unwrap_or_else(|| {
+            self.insert(hasher, hash, key, NewValue::Packed(&empty_packed(kind)), None);
+            self.change_collection(hash, key, &mut change).expect("just inserted")
+        })
     }
 
     /// Changes the key's collection, and removes the key if nothing is left of it. `None` where there is no key.
@@ -353,6 +363,18 @@ impl Table {
         budget: usize,
         visit: &mut dyn FnMut(EntryRef<'t>) -> bool,
     ) -> Option<ScanPosition> {
+        self.scan_where(hasher, from, budget, |_| true, visit)
+    }
+
+    /// As [`Self::scan_while`] for the entries that `is_for_visit` chooses by their words; the others count for the budget, too.
+    fn scan_where<'t>(
+        &'t self,
+        hasher: &KeyHasher,
+        from: ScanPosition,
+        budget: usize,
+        is_for_visit: impl Fn(&Entry) -> bool,
+        visit: &mut dyn FnMut(EntryRef<'t>) -> bool,
+    ) -> Option<ScanPosition> {
         let budget = budget.max(1);
         let mut visited = 0;
         let mut wanted = true;
@@ -368,7 +390,10 @@ impl Table {
             let prefix = position >> (tag_shift + 16) << (tag_shift + 16);
 
             let mut last_tag = None;
-            for entry in &segment.entries()[segment.lower_bound(first_tag)..] {
+            let entries = &segment.entries()[segment.lower_bound(first_tag)..];
+            let mut ahead = entries.iter().take(budget - visited).filter(|entry| is_for_visit(entry));
+            ahead.by_ref().take(PREFETCHED_ENTRIES).for_each(Entry::prefetch);
+            for entry in entries {
                 let tag = entry.tag();
                 if (visited >= budget || !wanted) && last_tag != Some(tag) {
                     return ScanPosition::new(prefix | u64::from(tag) << tag_shift);
@@ -377,7 +402,10 @@ impl Table {
                     && tag == first_tag
                     && ScanPosition::of_hash(hasher.hash(entry.as_ref().key())) < from;
                 if !is_before {
-                    wanted &= visit(entry.as_ref());
+                    if is_for_visit(entry) {
+                        ahead.next().inspect(|entry| entry.prefetch());
+                        wanted &= visit(entry.as_ref());
+                    }
                     visited += 1;
                     last_tag = Some(tag);
                 }
@@ -414,7 +442,7 @@ impl Table {
         if self.volatile_len == 0 {
             return None;
         }
-        self.scan_while(hasher, from, budget, &mut |entry| !entry.is_volatile() || visit(entry))
+        self.scan_where(hasher, from, budget, |entry| entry.as_ref().is_volatile(), visit)
     }
 
     /// Some key, chosen by the dice; `None` in an empty table.

@@ -93,17 +93,16 @@ impl Table {
         hasher: &KeyHasher,
         hash: u64,
         key: &[u8],
-        pairs: impl Iterator<Item = (&'v [u8], &'v [u8])>,
+        mut pairs: impl Iterator<Item = (&'v [u8], &'v [u8])>,
     ) -> usize {
-        self.ensure(hasher, hash, key, Type::Hash);
         let change = |entry: &mut Entry| {
             let mut added = 0;
-            for (field, value) in pairs {
+            for (field, value) in &mut pairs {
                 added += usize::from(set(entry, hasher, field, value));
             }
             added
         };
-        self.change_collection(hash, key, change).expect("it is there")
+        self.make_or_change_collection(hasher, (hash, key), Type::Hash, change)
     }
 
     /// Removes fields of the key's hash; returns how many there were.

@@ -109,9 +109,8 @@ impl Table {
         removed: usize,
         elements: impl Iterator<Item = &'v [u8]> + Clone,
     ) {
-        self.ensure(hasher, hash, key, Type::List);
-        let change = |entry: &mut Entry| splice(entry, hasher.packing(), index, removed, elements);
-        self.change_collection(hash, key, change).expect("it is there");
+        let change = |entry: &mut Entry| splice(entry, hasher.packing(), index, removed, elements.clone());
+        self.make_or_change_collection(hasher, (hash, key), Type::List, change);
     }
 }
 

@@ -98,11 +98,10 @@ impl Table {
         hasher: &KeyHasher,
         hash: u64,
         key: &[u8],
-        members: impl Iterator<Item = &'v [u8]>,
+        mut members: impl Iterator<Item = &'v [u8]>,
     ) -> usize {
-        self.ensure(hasher, hash, key, Type::Set);
-        let change = |entry: &mut Entry| members.filter(|member| add(entry, hasher, member)).count();
-        self.change_collection(hash, key, change).expect("it is there")
+        let change = |entry: &mut Entry| members.by_ref().filter(|member| add(entry, hasher, member)).count();
+        self.make_or_change_collection(hasher, (hash, key), Type::Set, change)
     }
 
     /// Removes members of the key's set; returns how many there were.

@@ -121,17 +121,16 @@ impl Table {
         hasher: &KeyHasher,
         hash: u64,
         key: &[u8],
-        members: impl Iterator<Item = (f64, &'v [u8])>,
+        mut members: impl Iterator<Item = (f64, &'v [u8])>,
     ) -> usize {
-        self.ensure(hasher, hash, key, Type::SortedSet);
         let change = |entry: &mut Entry| {
             let mut added = 0;
-            for (score, member) in members {
+            for (score, member) in &mut members {
                 added += usize::from(set(entry, hasher, member, score));
             }
             added
         };
-        self.change_collection(hash, key, change).expect("it is there")
+        self.make_or_change_collection(hasher, (hash, key), Type::SortedSet, change)
     }
 
     /// Removes members of the key's sorted set; returns how many there were.

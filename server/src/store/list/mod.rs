@@ -135,7 +135,12 @@ impl List {
             items.into_iter().for_each(|text| self.push(text));
             return;
         }
-        let runs = runs_of(items);
+        let mut items = items.into_iter().peekable();
+        let first = items.next();
+        if let (0, 0, Some(only), None) = (index, removed, first, items.peek()) {
+            return self.push_front(only);
+        }
+        let runs = runs_of(first.into_iter().chain(items));
         if runs.is_empty() && removed == 0 {
             return;
         }
@@ -144,6 +149,15 @@ impl List {
         }
         if self.len == 0 {
             *self = Self::new();
+        }
+    }
+
+    /// Puts an item before the first, of which there is one: what most `LPUSH` come to.
+    fn push_front(&mut self, text: &[u8]) {
+        if self.groups[0].runs()[0].has_room(item_bytes_max(text.len())) {
+            self.change_run(0, 0, |run| run.push_front(text));
+        } else {
+            self.splice_runs(0, 0, runs_of([text]));
         }
     }
 

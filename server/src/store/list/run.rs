@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::store::fitting::array_bytes;
-use crate::store::packed::{Packed, item_bytes_max, put_item};
+use crate::store::packed::{Packed, item_bytes_max, put_item, with_item};
 use crate::store::size_class::class_bytes;
 
 /// Most bytes of a run, unless it is one item that is longer. Bounds the memory that an insertion moves.
@@ -60,6 +60,22 @@ impl Run {
         self.len += 1;
     }
 
+    /// Puts an item before the first. The caller asked [`Self::has_room`].
+    pub(super) fn push_front(&mut self, text: &[u8]) {
+        with_item(text, |head, rest| self.prepend([head, rest]));
+        self.len += 1;
+    }
+
+    /// Puts these bytes, in this order, before those of the items.
+    #[inline]
+    fn prepend<const N: usize>(&mut self, parts: [&[u8]; N]) {
+        self.reserve(parts.iter().map(|part| part.len()).sum(), 0);
+        for part in parts.into_iter().rev() {
+            self.start -= to_u32(part.len());
+            self.buffer[self.start as usize..][..part.len()].copy_from_slice(part);
+        }
+    }
+
     /// Appends another run's items. The caller asked [`Self::has_room`].
     pub(super) fn append(&mut self, other: &Self) {
         self.reserve(0, other.bytes().len());
@@ -73,10 +89,7 @@ impl Run {
         if at.start == 0 {
             self.start += to_u32(at.end);
             if !added.is_empty() {
-                self.reserve(added.len(), 0);
-                self.start -= to_u32(added.len());
-                let start = self.start as usize;
-                self.buffer[start..start + added.len()].copy_from_slice(added);
+                self.prepend([added]);
             }
         } else {
             self.reserve(0, added.len().saturating_sub(at.len()));

@@ -128,3 +128,16 @@ def test_who_does_not_touch_keys_does_not_in_transactions_either(node, both):
     raw.call("GET", KEYS[0])
     raw.call("EXEC")
     assert uses() == [noted[0] + 1, *noted[1:]]
+
+
+def test_writes_over_several_shards_are_neither_hits_nor_misses(both):
+    for raw in both:
+        assert raw.call("CONFIG", "RESETSTAT") == OK
+        assert raw.call("SADD", f"set:{KEYS[0]}", "m") == raw.call("RPUSH", f"list:{KEYS[0]}", "e") == b":1\r\n"
+        for source, target in zip(KEYS, KEYS[1:]):
+            assert raw.call("SMOVE", f"set:{source}", f"set:{target}", "m") == b":1\r\n"
+            assert raw.call("RPOPLPUSH", f"list:{source}", f"list:{target}") == b"$1\r\ne\r\n"
+        assert raw.call("MSETNX", *(word for key in KEYS for word in (key, "v"))) == b":1\r\n"
+        assert raw.call("EXISTS", *KEYS) == b":%d\r\n" % len(KEYS)
+        counted = b"keyspace_hits:%d\r\nkeyspace_misses:0\r\n" % len(KEYS)
+        harness.eventually("only the read is counted", lambda: counted in raw.call("INFO", "stats"), seconds=10)

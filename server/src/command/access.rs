@@ -29,9 +29,9 @@ pub enum Tracking {
     },
 }
 
-/// What somebody says of a key's use: RESTORE, of a key that was used elsewhere.
+/// What somebody says of a key's use: RESTORE, of a key that was used elsewhere, and RENAME, of one from another slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum SaidUse {
+pub enum SaidUse {
     /// It was not used for so many seconds.
     Idle(u64),
     /// The counter of its uses.

@@ -183,6 +183,9 @@ pub(super) fn restore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
             exec.change(at, effect.expect("just encoded").1);
         }
         if let Some(said) = options.said {
+            if let SaidUse::Idle(_) = said {
+                exec.tables.keep_idle_times(exec.now.unix_ms);
+            }
             exec.tables.note_said(at, key, said);
         }
     }

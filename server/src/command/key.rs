@@ -240,6 +240,9 @@ fn put_in_place_of(
     if at.slot != to.slot {
         let is_done = put_under(exec, source, (database, destination), taken)?;
         if is_done {
+            if let Some(said) = exec.tables.use_to_take_along(at, source) {
+                exec.tables.note_said(to, destination, said);
+            }
             exec.tables.remove(at, source, exec.effects);
         }
         return Ok(is_done);

@@ -50,7 +50,7 @@ mod sorted_set;
 mod string;
 mod tables;
 
-pub use access::Tracking;
+pub use access::{SaidUse, Tracking};
 pub use alone::{WaitAof, replicas_acknowledging, vain_wait_ms, wait_aof_reply};
 pub use blocking::{
     awaited_keys, block_timeout_ms, filled_keys, filled_slots, has_awaited, is_move, reply_nothing,

@@ -29,7 +29,8 @@ pub struct KeyAt {
 pub struct LocalSlots {
     shard: ShardId,
     shard_count: u16,
-    /// `2^32 / shard_count`, rounded up: division by multiplication, exact for every group number.
+    /// `2^32 / shard_count`, rounded up: division by multiplication, exact for every group number. 0 where they are
+    /// [folded](Self::folded).
     reciprocal: u64,
 }
 
@@ -39,6 +40,11 @@ impl LocalSlots {
         assert!((1..=GROUPS as u16).contains(&shard_count), "1 to {GROUPS} shards share the slots");
         assert!(shard.0 < shard_count, "shards are numbered from 0");
         Self { shard, shard_count, reciprocal: (1u64 << 32).div_ceil(u64::from(shard_count)) }
+    }
+
+    /// All slots, with the same 16 numbers for each group of them.
+    fn folded() -> Self {
+        Self { shard: ShardId(0), shard_count: GROUPS as u16, reciprocal: 0 }
     }
 
     /// The shard that has them.
@@ -63,7 +69,7 @@ impl LocalSlots {
 
     /// Whether a slot is the shard's.
     pub fn has(&self, slot: SlotId) -> bool {
-        ShardId::of_slot(slot, self.shard_count) == self.shard
+        self.reciprocal == 0 || ShardId::of_slot(slot, self.shard_count) == self.shard
     }
 
     /// The number of a slot that is the shard's.
@@ -125,7 +131,16 @@ pub struct Tables {
 impl Tables {
     /// Empty tables for all slots of a shard; `hasher` is the shard's for as long as the tables live.
     pub fn new(shard: ShardId, shard_count: u16, hasher: KeyHasher) -> Self {
-        let slots = LocalSlots::new(shard, shard_count);
+        Self::of_slots(LocalSlots::new(shard, shard_count), hasher)
+    }
+
+    /// Empty tables for some keys of any slots, to be had at once: slots share tables. So keys can be found there by their names, and
+    /// what walks over a slot's keys finds others too.
+    pub fn for_copies(hasher: KeyHasher) -> Self {
+        Self::of_slots(LocalSlots::folded(), hasher)
+    }
+
+    fn of_slots(slots: LocalSlots, hasher: KeyHasher) -> Self {
         let tables = std::iter::repeat_with(Table::new).take(slots.len()).collect();
         let dice = Dice::new(hasher.hash(b"dice"));
         let others = Databases::default();
@@ -341,6 +356,11 @@ impl Tables {
         self.counters
     }
 
+    /// Takes back the hits and misses since the [counters](Self::counters) were these.
+    pub fn forget_reads_since(&mut self, counted: KeyCounters) {
+        (self.counters.hits, self.counters.misses) = (counted.hits, counted.misses);
+    }
+
     /// Applies an effect that another node or the log names.
     pub fn apply(&mut self, slot: SlotId, database: Database, effect: &Effect<'_>) {
         match *effect {
@@ -500,7 +520,7 @@ impl Tables {
 
     /// Notes what somebody says of the use of a key, as far as such a thing is kept.
     #[cold]
-    pub(super) fn note_said(&mut self, at: KeyAt, key: &[u8], said: SaidUse) {
+    pub fn note_said(&mut self, at: KeyAt, key: &[u8], said: SaidUse) {
         if self.tracking() != Tracking::Off {
             self.note(at, key, |access, stamp| access.said(stamp, said));
         }
@@ -655,6 +675,12 @@ impl Tables {
         Some((self.access.idle_s(stamp), self.access.frequency(stamp)))
     }
 
+    /// What a key takes along to another slot: the counter of its uses, where there is one. (Its last use is that move.)
+    pub fn use_to_take_along(&self, at: KeyAt, key: &[u8]) -> Option<SaidUse> {
+        let Tracking::Frequency { .. } = self.tracking() else { return None };
+        self.use_of(at, key).map(|(_, counter)| SaidUse::Frequency(counter))
+    }
+
     /// How good it is to evict a key: the greater the better.
     pub(super) fn worthlessness(&self, entry: &EntryRef<'_>, stamp: Stamp, order: Order) -> u64 {
         match order {
@@ -775,6 +801,25 @@ mod tests {
             }
             assert!(seen.iter().all(|&seen| seen), "{shard_count} shards");
         }
+    }
+
+    #[test]
+    fn copies_of_keys_of_any_slots_are_found_by_their_names() {
+        let mut tables = Tables::for_copies(KeyHasher::new(1));
+        let mut effects = EffectSink::new();
+        let keys: Vec<_> =
+            (0..SlotId::COUNT).map(|slot| (SlotId::new(slot).unwrap(), slot.to_string())).collect();
+        for (slot, key) in &keys {
+            let at = tables.key_at(*slot, Database::MAIN, key.as_bytes());
+            tables.set(at, key.as_bytes(), key.as_bytes(), None, &mut effects);
+        }
+        assert_eq!(tables.keys_total(), keys.len());
+        for (slot, key) in &keys {
+            let at = tables.key_at(*slot, Database::MAIN, key.as_bytes());
+            assert_eq!(tables.read(at, key.as_bytes(), 0, &mut effects).unwrap().bytes(), key.as_bytes());
+            assert!(tables.remove(at, key.as_bytes(), &mut effects), "{key}");
+        }
+        assert_eq!(tables.keys_total(), 0);
     }
 
     #[test]

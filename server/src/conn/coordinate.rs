@@ -506,10 +506,19 @@ impl Coordinator {
     /// Executes a request on the shard that has all its keys; returns its reply.
     pub(super) async fn run(&mut self, shard: ShardId, request: Encoded) -> Result<Vec<u8>, Stopped> {
         let (version, unix_ms) = (self.version, self.unix_ms);
-        let run = move |handle: &Rc<ShardHandle>, core: &mut Shard| {
-            request.reply(core, handle.now_at(unix_ms), version, &|bytes| handle.log_room_within(bytes)).0
-        };
-        self.act(shard, run).await
+        self.act(shard, move |handle, core| whole_on(handle, core, &request, unix_ms, version)).await
+    }
+
+    /// As [`Self::run`], for a step of a command that writes: what that looks at is neither hit nor miss.
+    pub(super) async fn run_step(&mut self, shard: ShardId, request: Encoded) -> Result<Vec<u8>, Stopped> {
+        let (version, unix_ms) = (self.version, self.unix_ms);
+        self.act(shard, move |handle, core| {
+            let counted = core.tables.counters();
+            let reply = whole_on(handle, core, &request, unix_ms, version);
+            core.tables.forget_reads_since(counted);
+            reply
+        })
+        .await
     }
 
     /// As [`Self::run`], for a part of a command that [has room](Self::take_room) for all its parts.
@@ -540,6 +549,15 @@ impl Coordinator {
 
     /// Executes any command on keys, wherever they are; returns its reply.
     pub(super) async fn execute(&mut self, command: &Encoded) -> Result<Vec<u8>, Stopped> {
+        let used = copy::use_of_renamed(self, command).await?;
+        let reply = self.execute_where_keys_are(command).await?;
+        if let Some(used) = used {
+            copy::pass_use_on(self, command, used).await?;
+        }
+        Ok(reply)
+    }
+
+    async fn execute_where_keys_are(&mut self, command: &Encoded) -> Result<Vec<u8>, Stopped> {
         if self.copies_in_steps(command).await? {
             return copy::in_steps(self, command, &args_of(command)).await;
         }
@@ -716,6 +734,17 @@ async fn acted<T: Send + 'static>(
 /// what others have taken of it since is exceeded.
 pub(super) fn part_on(core: &mut Shard, request: &Encoded, now: Now, version: Version) -> Vec<u8> {
     core.beyond_limit(|core| request.reply(core, now, version, &|_| Ok(())).0)
+}
+
+/// Executes a command of a transaction that is all of one shard; returns its reply.
+fn whole_on(
+    handle: &ShardHandle,
+    core: &mut Shard,
+    request: &Encoded,
+    unix_ms: u64,
+    version: Version,
+) -> Vec<u8> {
+    request.reply(core, handle.now_at(unix_ms), version, &|bytes| handle.log_room_within(bytes)).0
 }
 
 /// Executes one command over several shards, as one, with locks on its slots; returns its reply, and how long executing it took

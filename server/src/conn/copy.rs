@@ -15,7 +15,7 @@ use carousel_protocol::{Database, SlotId, key_slot};
 
 use super::coordinate::{Coordinator, Need, reply_of};
 use super::cross;
-use crate::command::{Effect, EffectIter, EffectsBuf, ItemPosition, KeyPlace, next_items};
+use crate::command::{Effect, EffectIter, EffectsBuf, ItemPosition, KeyPlace, SaidUse, Tracking, next_items};
 use crate::limits;
 use crate::shard::Shard;
 use crate::shard::drive::Stopped;
@@ -37,6 +37,46 @@ pub(super) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool 
     entry_of(core, key_slot(key), database, key).is_some_and(|entry| {
         ItemPosition::start_of(entry.value()).is_some() && entry.used_bytes() > limits::COPY_STEP_BYTES
     })
+}
+
+/// How often the key was used that a command is to rename, where uses are counted. No effect says that, and without it a hot key
+/// would be among the first to be evicted under its new name.
+pub(super) async fn use_of_renamed(
+    c: &mut Coordinator,
+    command: &Encoded,
+) -> Result<Option<SaidUse>, Stopped> {
+    if !matches!(command.spec.id, CommandId::Rename | CommandId::RenameNx)
+        || !matches!(c.handle.node.settings().tracking(), Tracking::Frequency { .. })
+    {
+        return Ok(None);
+    }
+    let (database, key, now_ms) =
+        (command.database, command.with_argv(|argv| argv.get(1).to_vec()), c.unix_ms);
+    let slot = key_slot(&key);
+    c.act(c.handle.owner(slot), move |_, core| {
+        let at = core.tables.key_at(slot, database, &key);
+        core.tables.begin_command(now_ms, false);
+        core.tables.peek(at, &key, now_ms).and(core.tables.use_to_take_along(at, &key))
+    })
+    .await
+}
+
+/// Notes what [`use_of_renamed`] found before the command under the new name, if the key has that now.
+pub(super) async fn pass_use_on(
+    c: &mut Coordinator,
+    command: &Encoded,
+    used: SaidUse,
+) -> Result<(), Stopped> {
+    if use_of_renamed(c, command).await?.is_some() {
+        return Ok(());
+    }
+    let (database, key) = (command.database, command.with_argv(|argv| argv.get(2).to_vec()));
+    let (slot, now_ms) = (key_slot(&key), c.unix_ms);
+    c.act(c.handle.owner(slot), move |_, core| {
+        core.tables.begin_command(now_ms, false);
+        core.tables.note_said(core.tables.key_at(slot, database, &key), &key, used);
+    })
+    .await
 }
 
 /// What is under a name in a slot, whether or not its time has come.

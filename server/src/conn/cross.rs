@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, KeyAccess};
 use carousel_protocol::resp::{Argv, Reply, ReplyWriter, parse_reply};
-use carousel_protocol::{Database, ShardId, SlotId, key_slot};
+use carousel_protocol::{Database, SlotId, key_slot};
 
 use super::coordinate::{Coordinator, Failure, Need, args_of, reply_of};
 use super::scatter;
@@ -68,13 +68,13 @@ fn is_end(text: &[u8]) -> bool {
 }
 
 impl Coordinator {
-    /// Executes a command on one key and reads its reply.
+    /// Executes a command on one key, as a step of a write, and reads its reply.
     ///
     /// # Errors
     /// That reply, where it is an error.
     async fn ask(&mut self, database: Database, key: &[u8], args: &[&[u8]]) -> Result<Reply, Failure> {
         let shard = self.handle.owner(key_slot(key));
-        read(&self.run(shard, Encoded::command(database, args)).await?)
+        read(&self.run_step(shard, Encoded::command(database, args)).await?)
     }
 
     /// As [`Self::ask`], where another shard has done its part.
@@ -299,10 +299,9 @@ pub(super) async fn on_stand_ins(
     Ok((out, effects.groups().map(|(slot, payload)| (slot, payload.to_vec())).collect()))
 }
 
-/// Where copies of keys are kept: as on a node with one shard, which may have all slots.
+/// Where copies of keys are kept.
 fn tables_of_copies(c: &Coordinator) -> Tables {
-    let hasher = KeyHasher::new(c.handle.core.borrow().tables.hasher().hash(b"copies"));
-    Tables::new(ShardId(0), 1, hasher)
+    Tables::for_copies(KeyHasher::new(c.handle.core.borrow().tables.hasher().hash(b"copies")))
 }
 
 /// Executes a command on copies of its keys; returns its reply and what it changes.

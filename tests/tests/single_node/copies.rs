@@ -332,3 +332,30 @@ async fn what_a_copy_took_is_in_the_statistics_and_in_the_slow_log() {
         assert!(field("calls") == 1 && field("usec") >= 3000, "{line}");
     }
 }
+
+#[tokio::test]
+async fn a_renamed_key_is_as_hot_as_it_was() {
+    const USES: i64 = 100;
+    for server in each_with_a_log().await {
+        let mut client = server.raw().await;
+        client.call("CONFIG SET maxmemory-policy allkeys-lfu lfu-log-factor 0 lfu-decay-time 0").await;
+        fill(&mut client, KEYS[0], ITEMS).await;
+        client.call("MSET small v cold v").await;
+        for key in [KEYS[0], "small"] {
+            for _ in 0..USES {
+                client.call(&format!("TOUCH {key}")).await;
+            }
+            let mut name = key.to_owned();
+            // Of the same shard and of others.
+            for next in (0..8).map(|n| format!("name:{n}")) {
+                assert_eq!(client.call(&format!("RENAMENX {name} cold")).await, Reply::Integer(0));
+                client.call(&format!("RENAME {name} {next}")).await;
+                name = next;
+                let uses = client.call(&format!("OBJECT FREQ {name}")).await;
+                assert!(matches!(uses, Reply::Integer(USES..)), "{key} as {name}: {uses:?}");
+            }
+        }
+        let uses = client.call("OBJECT FREQ cold").await;
+        assert!(matches!(uses, Reply::Integer(..USES)), "it has not been replaced: {uses:?}");
+    }
+}

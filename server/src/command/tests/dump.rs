@@ -170,6 +170,7 @@ fn a_restored_key_was_used_as_is_said() {
     let payload = dump(&mut shard, "l");
     let frequency = Tracking::Frequency { log_factor: 10, decay_minutes: 1 };
     for (tracking, question, answers) in [
+        (Tracking::Off, "OBJECT IDLETIME k", [":1000", ":0", ":0"]),
         (Tracking::Recency, "OBJECT IDLETIME k", [":1000", ":0", ":0"]),
         (frequency, "OBJECT FREQ k", [":5", ":200", ":5"]),
     ] {

@@ -21,6 +21,7 @@ use carousel_protocol::{Seq, SlotId};
 use super::record::{RecordHeader, RecordKind, decode_record, peek_records, u32_at, u64_at};
 use super::segment::{LogPosition, SEGMENT_HEADER_BYTES, SegmentHeader, scan_records, segment_name};
 use super::storage::{Storage, replace_file};
+use crate::runtime::background::give_way;
 use crate::varint::{put_varint, take_varint, varint_bytes, write_varint};
 
 /// The version of the index that this build writes, and the only one it uses.
@@ -28,6 +29,11 @@ pub const INDEX_VERSION: u32 = 1;
 
 const MAGIC: &[u8; 8] = b"CAROUIDX";
 const HEADER_BYTES: usize = 32;
+
+/// Bytes of a block of [`IndexNotes`]: what is gone through in some tens of microseconds.
+const BLOCK_BYTES: usize = 16 << 10;
+/// A slot and the longest varint.
+const NOTE_BYTES_MAX: usize = 2 + 10;
 
 /// The name of a segment's index.
 pub(super) fn index_name(number: u64) -> PathBuf {
@@ -40,6 +46,18 @@ pub(super) fn index_number(name: &str) -> Option<u64> {
     (index_name(number).to_str() == Some(name)).then_some(number)
 }
 
+/// Removes a segment's index, if it has one.
+pub(super) fn remove_index<S: Storage>(storage: &S, dir: &Path, number: u64) -> io::Result<()> {
+    if_found(storage.remove_file(&dir.join(index_name(number)))).map(drop)
+}
+
+fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// Offsets of records in a segment, ascending.
 type Offsets = Vec<usize>;
 
@@ -47,8 +65,9 @@ type Offsets = Vec<usize>;
 /// while they are written, three or four bytes a record, since reading a segment again costs a tenth of what writing it did.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct IndexNotes {
-    /// Per record of a slot: the slot (2 bytes), and how far behind the one before the record begins, as a varint.
-    bytes: Vec<u8>,
+    /// Per record of a slot: the slot (2 bytes), and how far behind the one before the record begins, as a varint. In blocks of whole
+    /// notes: to move some megabytes as they grow would hold up the shard.
+    blocks: Vec<Vec<u8>>,
     /// Where the last of these begins.
     last: usize,
 }
@@ -59,6 +78,7 @@ impl IndexNotes {
         let mut notes = Self::default();
         let mut offset = SEGMENT_HEADER_BYTES;
         scan_records(segment, SEGMENT_HEADER_BYTES, |header, payload| -> Result<(), ()> {
+            give_way();
             notes.note(header.kind, header.slot.get(), offset);
             offset += super::record::record_bytes(payload.len());
             Ok(())
@@ -78,17 +98,26 @@ impl IndexNotes {
 
     #[inline]
     fn note(&mut self, kind: RecordKind, slot: u16, offset: usize) {
-        if is_of_slot(kind) {
-            self.bytes.extend_from_slice(&slot.to_le_bytes());
-            put_varint(&mut self.bytes, (offset - self.last) as u64);
-            self.last = offset;
+        if !is_of_slot(kind) {
+            return;
         }
+        if self.blocks.last().is_none_or(|block| block.len() + NOTE_BYTES_MAX > BLOCK_BYTES) {
+            self.blocks.push(Vec::with_capacity(BLOCK_BYTES));
+        }
+        let block = self.blocks.last_mut().expect("there is one");
+        block.extend_from_slice(&slot.to_le_bytes());
+        put_varint(block, (offset - self.last) as u64);
+        self.last = offset;
     }
 
     /// Slot and offset of each.
     fn iter(&self) -> impl Iterator<Item = (usize, usize)> {
-        let (mut rest, mut offset) = (&self.bytes[..], 0);
+        let (mut blocks, mut rest, mut offset) = (self.blocks.iter(), &[][..], 0);
         std::iter::from_fn(move || {
+            if rest.is_empty() {
+                give_way();
+                rest = blocks.next()?;
+            }
             let (slot, after) = rest.split_first_chunk()?;
             rest = after;
             offset += take_varint(&mut rest).expect("whole notes") as usize;
@@ -118,6 +147,8 @@ impl IndexNotes {
             put_varint(&mut out, slot.records);
             (slot.last, slot.at) = (0, out.len());
             out.resize(out.len() + slot.bytes, 0);
+            // New memory takes its time.
+            give_way();
         }
         for (slot, offset) in self.iter() {
             let slot = &mut slots[slot];
@@ -210,14 +241,16 @@ pub struct IndexJob<S: Storage> {
 impl<S: Storage> IndexJob<S> {
     /// Does it.
     pub fn run(self) -> io::Result<()> {
-        let segment = match self.storage.map(&self.dir.join(segment_name(self.number))) {
-            // A checkpoint has cut it off.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            segment => segment?,
-        };
-        let notes = self.notes.unwrap_or_else(|| IndexNotes::of(&segment));
+        // A checkpoint may cut it off at any time.
+        let segment = || if_found(self.storage.map(&self.dir.join(segment_name(self.number))));
+        let notes = segment()?.map(|segment| self.notes.unwrap_or_else(|| IndexNotes::of(&segment)));
+        let Some(notes) = notes else { return Ok(()) };
         let index = notes.index(self.number, self.salt);
-        replace_file(&self.storage, &self.dir.join(index_name(self.number)), &index)
+        replace_file(&self.storage, &self.dir.join(index_name(self.number)), &index)?;
+        if segment()?.is_none() {
+            remove_index(&self.storage, &self.dir, self.number)?;
+        }
+        Ok(())
     }
 }
 
@@ -317,6 +350,17 @@ pub(super) fn lacks_index<S: Storage>(storage: &S, dir: &Path, number: u64, salt
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn notes_of_many_blocks_read_back_and_no_block_grows() {
+        let noted: Vec<_> = (0..3 * BLOCK_BYTES).map(|n| (n % 1000, 64 + n * n)).collect();
+        let mut notes = IndexNotes::default();
+        for &(slot, offset) in &noted {
+            notes.note(RecordKind::Effects, slot as u16, offset);
+        }
+        assert!(notes.iter().eq(noted));
+        assert!(notes.blocks.iter().all(|block| block.capacity() == BLOCK_BYTES));
+    }
 
     #[test]
     fn an_index_reads_back_slot_by_slot_and_any_damage_to_it_is_seen() {

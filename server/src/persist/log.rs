@@ -14,7 +14,7 @@ use carousel_protocol::Incarnation;
 use rustix::io::Errno;
 
 use super::checkpoint::{CheckpointEnd, CheckpointHeader};
-use super::index::{IndexJob, IndexNotes, TailReader, index_name};
+use super::index::{IndexJob, IndexNotes, TailReader, remove_index};
 use super::record::{peek_records, write_end_record};
 use super::segment::{
     FIRST_SEGMENT, LogIdentity, LogPosition, SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
@@ -137,11 +137,9 @@ impl<S: Storage> Cut<S> {
     /// Removes them, the oldest first, so that what a crash leaves has no gaps; returns how many. Blocks.
     pub fn run(self) -> io::Result<usize> {
         for number in &self.segments {
-            match self.storage.remove_file(&self.dir.join(index_name(*number))) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                Ok(()) | Err(_) => {}
-            }
             self.storage.remove_file(&self.dir.join(segment_name(*number)))?;
+            // In this order: who writes the index only now sees that its segment is gone.
+            remove_index(&self.storage, &self.dir, *number)?;
         }
         Ok(self.segments.len())
     }

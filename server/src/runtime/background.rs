@@ -1,7 +1,9 @@
 //! Threads beside those of the shards, for what blocks or takes long.
 
+use std::cell::Cell;
 use std::io;
 use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
 
 use rustix::process::{getpid, setpriority_process};
 use rustix::thread::{gettid, sched_getaffinity, sched_setaffinity};
@@ -11,13 +13,23 @@ use rustix::thread::{gettid, sched_getaffinity, sched_setaffinity};
 pub enum Share {
     /// As an equal: clients wait for what it does.
     Equal,
-    /// It gives way: hardly anybody waits for it.
+    /// It [gives way](give_way): hardly anybody waits for it.
     GivesWay,
 }
 
 /// The `nice` of threads that give way: a quarter of a processor where a shard wants all of it, and as much as there is where
 /// none does. A higher one would have a checkpoint, and whoever waits for one (SAVE, a stop, a sync that it has begun), starve.
 const GIVES_WAY_NICE: i32 = 5;
+
+/// How long a thread that gives way leaves its processor to others, at least.
+const PAUSE: Duration = Duration::from_micros(500);
+/// A pause is so many times as long as the work that follows it: that leaves the thread the same quarter as its `nice`.
+const PAUSE_PER_WORK: u32 = 3;
+
+thread_local! {
+    /// When this thread's next pause is due; `None` where it does not give way.
+    static PAUSE_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+}
 
 /// Starts a thread that may run wherever the main thread may. (It would inherit the one processor that a shard is bound to.)
 ///
@@ -29,9 +41,30 @@ pub fn spawn(name: String, share: Share, work: impl FnOnce() + Send + 'static) -
         if share == Share::GivesWay {
             // On Linux a thread has a nice of its own.
             let _ = setpriority_process(Some(gettid()), GIVES_WAY_NICE);
+            PAUSE_AT.set(Some(Instant::now()));
         }
         work();
     })
+}
+
+/// Whether this thread was started as one that [gives way](Share::GivesWay).
+pub fn gives_way() -> bool {
+    PAUSE_AT.get().is_some()
+}
+
+/// To be called every tenth of a millisecond or so of long work: a thread that gives way pauses if that is due, any other goes on.
+///
+/// `nice` says how much of a processor a thread gets, not for how long at a time: once it runs, a shard that wants the same one waits
+/// for the scheduler's next tick, 4 ms on most kernels.
+pub fn give_way() {
+    let Some(due) = PAUSE_AT.get() else { return };
+    let began = Instant::now();
+    if began >= due {
+        std::thread::sleep(PAUSE);
+        // Beside a shard that never sleeps it took much longer, and the work must keep up with that shard all the same.
+        let now = Instant::now();
+        PAUSE_AT.set(Some(now + (now - began) / PAUSE_PER_WORK));
+    }
 }
 
 #[cfg(test)]
@@ -57,5 +90,26 @@ mod tests {
             .join()
             .unwrap();
         }
+    }
+
+    #[test]
+    fn only_a_thread_that_gives_way_pauses_and_it_works_on_behind_each_pause() {
+        let equal = spawn("equal".into(), Share::Equal, || {
+            give_way();
+            assert!(!gives_way());
+        });
+        equal.unwrap().join().unwrap();
+        let giving = spawn("giving".into(), Share::GivesWay, || {
+            let began = Instant::now();
+            give_way();
+            assert!(began.elapsed() >= PAUSE);
+            assert!(PAUSE_AT.get().unwrap() >= began + PAUSE + PAUSE / PAUSE_PER_WORK);
+
+            let later = Some(began + Duration::from_secs(3600));
+            PAUSE_AT.set(later);
+            give_way();
+            assert_eq!(PAUSE_AT.get(), later, "no pause before it is due");
+        });
+        giving.unwrap().join().unwrap();
     }
 }

@@ -2,13 +2,15 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, Read};
+use std::num::NonZero;
 use std::ops::Deref;
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, FlockOperation, OFlags};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags};
 use rustix::io::Errno;
 
 use super::{Storage, StorageFile, write_all_at};
+use crate::runtime::background::{give_way, gives_way};
 
 /// The real file system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -132,6 +134,10 @@ impl Storage for DiskStorage {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
+        if gives_way() {
+            // Whatever is wrong with the file, its removal says.
+            let _ = uncache_in_steps(path);
+        }
         fs::remove_file(path)
     }
 
@@ -171,6 +177,18 @@ impl Storage for DiskStorage {
         let text = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
         Some(text.trim().to_owned()).filter(|id| !id.is_empty())
     }
+}
+
+/// Frees what the kernel's cache has of a file. Its removal does that at once, which takes 10 ms for a segment of a log.
+fn uncache_in_steps(path: &Path) -> io::Result<()> {
+    /// The most that the cache keeps in one piece: a piece is only freed whole.
+    const STEP_BYTES: u64 = 2 << 20;
+    let file = File::open(path)?;
+    for offset in (0..file.metadata()?.len()).step_by(STEP_BYTES as usize) {
+        rustix::fs::fadvise(&file, offset, NonZero::new(STEP_BYTES), Advice::DontNeed)?;
+        give_way();
+    }
+    Ok(())
 }
 
 #[cfg(test)]

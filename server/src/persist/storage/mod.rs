@@ -8,6 +8,8 @@ use std::io::{self, IoSlice};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
+use crate::runtime::background::give_way;
+
 pub mod disk;
 pub mod memory;
 
@@ -86,9 +88,13 @@ pub fn is_full(error: &io::Error) -> bool {
 
 /// Puts `content` in place of the file at `path`, durably: after a crash there is the old or the new content.
 pub fn replace_file<S: Storage>(storage: &S, path: &Path, content: &[u8]) -> io::Result<()> {
+    const STEP_BYTES: usize = 64 << 10;
     let temporary = temporary(path);
     let file = storage.create_file(&temporary)?;
-    write_all_at(&file, content, 0)?;
+    for (offset, part) in (0..).step_by(STEP_BYTES).zip(content.chunks(STEP_BYTES)) {
+        write_all_at(&file, part, offset)?;
+        give_way();
+    }
     file.sync_data()?;
     storage.rename(&temporary, path)?;
     storage.sync_dir(path.parent().expect("a file in a directory"))

@@ -301,6 +301,30 @@ fn the_tail_of_a_slot_is_read_by_the_index_and_the_same_without_one() {
 }
 
 #[test]
+fn an_index_that_is_written_while_its_segment_is_cut_off_does_not_stay() {
+    let storage = MemoryStorage::new(1);
+    let mut log = create(&storage);
+    let mut jobs = (0..).filter_map(|next| {
+        log.append(&records(next..next + 1)).unwrap();
+        log.index_job()
+    });
+    let job = jobs.next().unwrap();
+    let cut = Cut { storage: storage.clone(), dir: DIR.into(), segments: vec![job.number] };
+    let has_index = || storage.list(Path::new(DIR)).unwrap().iter().any(|name| name.contains(".index"));
+    storage.set_faults(Faults { hold_syncs: true, ..Faults::default() });
+    let writing = std::thread::spawn(|| job.run());
+    // Under its temporary name.
+    while !has_index() {
+        assert!(!writing.is_finished(), "it waits for its sync");
+        std::thread::yield_now();
+    }
+    cut.run().unwrap();
+    storage.set_faults(Faults::default());
+    writing.join().unwrap().unwrap();
+    assert!(!has_index());
+}
+
+#[test]
 fn what_is_kept_beside_a_checkpoint_goes_when_the_disk_is_full() {
     let (storage, mut log) = sample(100_000);
     storage.set_faults(Faults { space_left: Some(0), ..Faults::default() });

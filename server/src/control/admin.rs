@@ -12,7 +12,7 @@ use futures::future::join_all;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::node_rpc::{NodeReply, NodeRequest, NodeStats, ask};
+use super::node_rpc::{NodeReply, NodeRequest, NodeStats, ask, stats_here};
 use super::probe::{Probe, probe, release, reserve};
 use super::request::ControlRequest;
 use super::reservation::RESERVATION;
@@ -428,7 +428,7 @@ impl Control {
     async fn stats(&self, state: &ClusterState) -> BTreeMap<NodeId, NodeStats> {
         let asked = state.members.keys().map(|&node| async move {
             if node == self.me {
-                return Some((node, self.stats_here()));
+                return Some((node, stats_here(&self.view, &self.shards).await));
             }
             let answer =
                 tokio::time::timeout(STATS_TIMEOUT, ask(&self.group, node, &NodeRequest::Stats)).await;

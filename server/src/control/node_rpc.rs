@@ -1,18 +1,23 @@
 //! What nodes ask each other besides the config group's own messages.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_protocol::{Epoch, NodeId, Position, SlotId};
 use futures::channel::oneshot;
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use crate::metrics::NodeView;
 use crate::raft::{ConfigGroup, PeerTarget};
 use crate::shard::drive::ToShard;
 use crate::shard::mailbox::Sender;
 
 /// How long a node may take to answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a shard may take to count what it holds: half of the time that a status waits for a node.
+const COUNT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A question to another node's control thread.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -67,6 +72,32 @@ pub struct NodeStats {
     pub has_begun: bool,
     /// Its copies may lack acknowledged writes.
     pub catching_up: bool,
+}
+
+/// Has all shards of this node count what they hold. Of one that does not come to it in time, its last count is taken.
+///
+/// Unasked they count once a second, each node at another moment: in a sum of those, the keys of a slot that has just moved would be
+/// twice, or missing.
+pub(super) async fn stats_here(view: &NodeView, shards: &[Sender<ToShard>]) -> NodeStats {
+    let counted = join_all(shards.iter().map(|shard| {
+        let (reply, counted) = oneshot::channel();
+        shard.send(ToShard::Work(Box::new(|handle| {
+            handle.publish_metrics();
+            let _ = reply.send(());
+        })));
+        counted
+    }));
+    let _ = tokio::time::timeout(COUNT_TIMEOUT, counted).await;
+    let (totals, map) = (view.totals(), view.map());
+    NodeStats {
+        keys: totals.keys,
+        keys_led: totals.keys_led,
+        bytes: totals.used_bytes,
+        keys_sent: totals.plan_keys,
+        bytes_sent: totals.plan_bytes,
+        has_begun: map.joined() && map.registered,
+        catching_up: view.catches_up.load(Ordering::Relaxed),
+    }
 }
 
 /// Asks all shards of this node to seal.

@@ -2,7 +2,6 @@
 
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_protocol::{Incarnation, NodeId};
@@ -15,7 +14,7 @@ use super::checkpoint::Checkpoints;
 use super::door::Door;
 use super::entrances::Entrances;
 use super::loading::load_shards;
-use super::node_rpc::{NodeReply, NodeRequest, NodeStats, encode, seal_here};
+use super::node_rpc::{NodeReply, NodeRequest, encode, seal_here, stats_here};
 use super::publish::Publisher;
 use super::recover::recover_slots;
 use super::register::register;
@@ -98,11 +97,6 @@ impl Control {
             zone: settings.zone.clone(),
             process: self.process,
         }
-    }
-
-    /// Sums over this node's shards.
-    pub(super) fn stats_here(&self) -> NodeStats {
-        stats_of(&self.view)
     }
 }
 
@@ -277,23 +271,10 @@ fn node_handler(view: &Arc<NodeView>, shards: &[Sender<ToShard>]) -> crate::raft
                 Ok(NodeRequest::Seal { epoch, slots }) => {
                     NodeReply::Sealed(seal_here(&shards, epoch, &slots).await)
                 }
-                Ok(NodeRequest::Stats) => NodeReply::Stats(stats_of(&view)),
+                Ok(NodeRequest::Stats) => NodeReply::Stats(stats_here(&view, &shards).await),
                 Err(error) => NodeReply::NotUnderstood(error.to_string()),
             };
             encode(&reply)
         })
     })
-}
-
-fn stats_of(view: &NodeView) -> NodeStats {
-    let (totals, map) = (view.totals(), view.map());
-    NodeStats {
-        keys: totals.keys,
-        keys_led: totals.keys_led,
-        bytes: totals.used_bytes,
-        keys_sent: totals.plan_keys,
-        bytes_sent: totals.plan_bytes,
-        has_begun: map.joined() && map.registered,
-        catching_up: view.catches_up.load(Ordering::Relaxed),
-    }
 }

@@ -43,6 +43,16 @@ fn contains(log: &[u8], needle: &[u8]) -> bool {
 }
 
 #[tokio::test]
+async fn the_status_counts_every_key_that_was_written_before() {
+    let cluster = Cluster::create(3).await;
+    for written in (100..=500).step_by(100) {
+        keys::write(&cluster, written).await;
+        let status = cluster.status().await;
+        assert_eq!(status.nodes.iter().map(|node| node.keys).sum::<u64>(), u64::from(written));
+    }
+}
+
+#[tokio::test]
 async fn every_node_comes_to_hold_every_key() {
     let cluster = Cluster::create(3).await;
     keys::write(&cluster, 1_000).await;

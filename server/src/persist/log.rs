@@ -2,7 +2,8 @@
 //!
 //! An append is one write call and leaves the log either with all of it or as it was. Space is [reserved](Log::reserve)
 //! before a command executes, so that a full disk refuses commands instead of losing what they did: segments are
-//! allocated in full when they are made, and the next one is made as soon as the present one may not suffice.
+//! allocated in full when they are made, and the next one is made [ahead](super::spare), at the latest when the present one may
+//! not suffice.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -20,6 +21,7 @@ use super::segment::{
     FIRST_SEGMENT, LogIdentity, LogPosition, SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
     WRITE_END_BYTES, segment_name,
 };
+use super::spare::{SpareJob, SpareOrder, allocate, has_plenty};
 use super::storage::{Storage, StorageFile, is_full};
 use super::sync::{Progress, SYNC_INTERVAL, SyncError, SyncPolicy, Syncer, Unsynced};
 use crate::shard::checkpoint::CheckpointExtent;
@@ -89,6 +91,10 @@ pub struct Log<S: Storage> {
     current: Segment<S::File>,
     /// The next segment, allocated and empty.
     spare: Option<Segment<S::File>>,
+    /// That one, while it is left to another thread. To be [collected](Self::collect_spare) before its file is touched.
+    order: Option<SpareOrder<S::File>>,
+    /// The number of the last segment that was ordered.
+    last_ordered: u64,
     /// Those before the current one that were not cut, in order.
     sealed: VecDeque<SealedSegment>,
     /// Of those, the ones that have no index yet, with what is known for it.
@@ -232,6 +238,8 @@ impl<S: Storage> Log<S> {
             salt,
             current,
             spare: None,
+            order: None,
+            last_ordered: 0,
             sealed,
             unindexed: Vec::new(),
             notes: None,
@@ -304,6 +312,7 @@ impl<S: Storage> Log<S> {
     /// Takes a next segment that has room for `bytes` bytes and no more, for what is not to be refused where others are.
     pub fn reserve_only(&mut self, bytes: usize) -> Result<(), AppendError> {
         self.check()?;
+        self.collect_spare();
         if self.has_room(bytes) {
             return Ok(());
         }
@@ -373,6 +382,7 @@ impl<S: Storage> Log<S> {
     /// Goes on in the next segment, of so many bytes if there is none yet, so that a checkpoint which begins now has no use for the
     /// present one.
     pub fn end_segment(&mut self, bytes: usize) -> Result<(), AppendError> {
+        self.collect_spare();
         if self.spare.is_none() {
             // (It begins with an empty write.)
             self.make_spare((SEGMENT_HEADER_BYTES + bytes + 2 * WRITE_END_BYTES) as u64, 0)?;
@@ -419,6 +429,27 @@ impl<S: Storage> Log<S> {
     /// The end of a checkpoint with that extent.
     pub fn end_checkpoint(&self, extent: CheckpointExtent) -> CheckpointEnd {
         CheckpointEnd { extent, segment: self.segment_of(extent.replay_from), tails_from: self.tails_from }
+    }
+
+    /// The next segment, to be made on another thread: once, when less than half of a segment is left.
+    pub fn spare_job(&mut self) -> Option<SpareJob<S>> {
+        let (number, bytes) = (self.current.number + 1, self.options.segment_bytes);
+        if self.room_bytes() as u64 >= bytes / 2 || self.last_ordered == number || self.spare.is_some() {
+            return None;
+        }
+        let (job, order) = SpareJob::new(self.storage.clone(), self.dir.clone(), number, bytes);
+        (self.order, self.last_ordered) = (Some(order), number);
+        Some(job)
+    }
+
+    /// Removes a segment that was made ahead, and in which nothing is reserved yet, if the disk has little room beyond `leave_free` bytes
+    /// by now.
+    pub fn give_back_spare(&mut self, leave_free: u64) {
+        let is_short = || !has_plenty(&self.storage, &self.dir, self.options.segment_bytes, leave_free);
+        if self.order.take_if(|_| is_short()).and_then(SpareOrder::collect).is_some() {
+            // If this fails, it is replaced when it is needed.
+            let _ = self.storage.remove_file(&self.dir.join(segment_name(self.current.number + 1)));
+        }
     }
 
     /// A full segment that has no index yet; to be given one on another thread.
@@ -503,6 +534,7 @@ impl<S: Storage> Log<S> {
         self.sync()?;
         self.append(&[])?;
         self.sync()?;
+        self.collect_spare();
         if let Some(spare) = self.spare.take() {
             // Worth 64 MiB to whoever looks at a stopped node's disk, but no reason to fail.
             let _ = self.storage.remove_file(&self.dir.join(segment_name(spare.number)));
@@ -524,6 +556,7 @@ impl<S: Storage> Log<S> {
 
     /// Makes a next segment with room for `needed` bytes, unless there is one. Where the disk has none for a whole one, it is shorter.
     fn prepare_spare(&mut self, needed: u64, leave_free: u64) -> Result<(), AppendError> {
+        self.collect_spare();
         let least = SEGMENT_HEADER_BYTES as u64 + needed;
         if self.spare.as_ref().is_some_and(|spare| spare.capacity >= least) {
             return Ok(());
@@ -553,26 +586,24 @@ impl<S: Storage> Log<S> {
             self.spare.iter_mut().for_each(|spare| spare.capacity = wanted);
             return Ok(());
         }
-        let number = self.current.number + 1;
-        let path = self.dir.join(segment_name(number));
-        let storage = self.storage.clone();
-        let made = self.with_room(wanted, leave_free, || {
-            let file = storage.create_file(&path)?;
-            file.preallocate(wanted)?;
-            Ok(file)
-        });
-        match made {
-            Ok(file) => {
-                let (base, file) = (LogPosition::default(), Arc::new(file));
-                self.spare = Some(Segment { file, number, base, offset: 0, capacity: wanted });
-                Ok(())
-            }
-            Err(error) => {
-                // Whatever space it took would be missed by others. An empty file is harmless if this fails too.
-                let _ = self.storage.remove_file(&path);
-                Err(self.explain(error))
-            }
+        debug_assert!(self.order.is_none(), "nobody else makes this file");
+        let (storage, dir, number) = (self.storage.clone(), self.dir.clone(), self.current.number + 1);
+        let made = self.with_room(wanted, leave_free, || allocate(&storage, &dir, number, wanted));
+        let file = made.map_err(|error| self.explain(error))?;
+        self.set_spare(file, wanted);
+        Ok(())
+    }
+
+    /// Takes over the next segment if another thread has made it; if not, that thread will not any more.
+    fn collect_spare(&mut self) {
+        if let Some(file) = self.order.take().and_then(SpareOrder::collect) {
+            self.set_spare(file, self.options.segment_bytes);
         }
+    }
+
+    fn set_spare(&mut self, file: S::File, capacity: u64) {
+        let (number, base) = (self.current.number + 1, LogPosition::default());
+        self.spare = Some(Segment { file: Arc::new(file), number, base, offset: 0, capacity });
     }
 
     /// Does what takes so many bytes of the disk. Where there are none, segments are given up that no start needs, the oldest first:

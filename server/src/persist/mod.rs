@@ -3,6 +3,7 @@
 //! - [`record`]: the codec of records, also used on the links between shards (pure)
 //! - [`segment`]: the layout of a log's files (pure)
 //! - [`log`]: appending to a log; [`sync`]: making it durable; [`recover`]: reading it at start
+//! - [`spare`]: its next segment, made ahead
 //! - [`transactions`]: which transactions a restart finds complete (pure)
 //! - [`checkpoint`]: the file that lets a log be cut
 //! - [`index`]: where each slot's records are in a full segment
@@ -25,6 +26,7 @@ pub mod recover;
 pub mod run;
 mod scan;
 pub mod segment;
+pub mod spare;
 pub mod storage;
 mod stream;
 pub mod sync;
@@ -47,5 +49,6 @@ pub use recover::{
 };
 pub use run::{NotWhole, RunRecord, RunState, wholeness};
 pub use segment::{LogIdentity, LogPosition};
+pub use spare::SpareJob;
 pub use storage::disk::DiskStorage;
 pub use sync::{Progress, SyncError, SyncPolicy, Syncer};

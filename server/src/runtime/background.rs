@@ -17,8 +17,8 @@ pub enum Share {
     GivesWay,
 }
 
-/// The `nice` of threads that give way: a quarter of a processor where a shard wants all of it, and as much as there is where
-/// none does. A higher one would have a checkpoint, and whoever waits for one (SAVE, a stop, a sync that it has begun), starve.
+/// The `nice` of threads that give way: a quarter of a processor where a shard wants all of it.
+/// A higher one would have a checkpoint, and whoever waits for one (SAVE, a stop, a sync that it has begun), starve.
 const GIVES_WAY_NICE: i32 = 5;
 
 /// How long a thread that gives way leaves its processor to others, at least.

@@ -168,6 +168,7 @@ impl<S: Storage> Journal<S> {
     /// So much of the disk is for checkpoints: see [`Log::reserve_beside`].
     pub fn set_leave_free(&mut self, bytes: u64) {
         self.leave_free = bytes;
+        self.log.give_back_spare(bytes);
     }
 
     /// See [`Log::give_up_oldest`].
@@ -265,6 +266,7 @@ impl<S: Storage> Journal<S> {
         let reserved = self.log.reserve(records.len() + LOG_START_BYTES);
         match reserved.and_then(|()| self.log.append(records)) {
             Ok(_) => {
+                self.order_spare();
                 self.index_segments();
                 Ok(())
             }
@@ -288,6 +290,15 @@ impl<S: Storage> Journal<S> {
             self.failed = Some(self.log.dir().to_owned());
         }
         self.check()
+    }
+
+    /// Has another thread make the next segment, when that is due.
+    fn order_spare(&mut self) {
+        if let Some(job) = self.log.spare_job() {
+            let leave_free = self.leave_free;
+            // Without a thread the log makes it when it is needed.
+            let _ = background::spawn("log-spare".into(), Share::Equal, move || job.run(leave_free));
+        }
     }
 
     /// Has another thread write the indexes of segments that are full, one after the other: a start may find many that have
@@ -604,6 +615,18 @@ mod tests {
         storage.change_faults(|faults| faults.hold_syncs = false);
         assert_eq!((is_any_left, at_once), (false, 1), "one thread has them all");
         while count(".index") < SEGMENTS {
+            std::thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn the_next_segment_is_made_before_it_is_needed() {
+        let storage = MemoryStorage::new(1);
+        let mut journal = new_journal(&storage, 100 * OPTIONS.segment_bytes);
+        journal.append(&[record(OPTIONS.segment_bytes as usize / 2)], 0, false).unwrap();
+        let began = std::time::Instant::now();
+        while storage.files().len() < 2 {
+            assert!(began.elapsed().as_secs() < 30, "nobody makes it");
             std::thread::yield_now();
         }
     }

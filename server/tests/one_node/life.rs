@@ -277,11 +277,14 @@ impl World {
             35..=59 => Ok(()),
             60..=66 => self.sync(&mut seats[at], at).map(drop),
             67..=70 => {
-                // The thread that indexes runs whenever it likes.
-                if let Some(job) = seats[at].log.index_job()
-                    && job.run().is_err()
-                    && self.storage.is_dead()
-                {
+                // The threads that make segments and their indexes run whenever they like.
+                if let Some(job) = seats[at].log.spare_job() {
+                    job.run(0);
+                }
+                if let Some(job) = seats[at].log.index_job() {
+                    let _ = job.run();
+                }
+                if self.storage.is_dead() {
                     return Err(Died);
                 }
                 self.read_tail(&seats[at]);

@@ -15,9 +15,18 @@ struct Told {
 
 /// Appends and syncs by the dice until the storage dies or the steps are over.
 fn write_some(log: &mut Log<MemoryStorage>, told: &mut Told, dice: &mut u64, steps: u32) {
+    let mut spare_jobs = Vec::new();
     for _ in 0..steps {
         *dice = dice.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         let roll = *dice >> 33;
+        spare_jobs.extend(log.spare_job());
+        if (roll >> 8).is_multiple_of(2) {
+            // In time, or too late.
+            spare_jobs.drain(..).for_each(|job| job.run(0));
+        }
+        if (roll >> 9).is_multiple_of(8) {
+            log.give_back_spare(u64::MAX);
+        }
         match roll % 8 {
             0 => {
                 if log.sync().is_err() {

@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod directory;
 mod full;
+mod spare;
 mod syncing;
 
 use std::path::Path;

@@ -160,6 +160,9 @@ pub const TURN_LONG: Duration = Duration::from_millis(2);
 /// How often the keys of all slots are counted for whoever does not ask for it, as `INFO` does.
 pub const KEYS_COUNTED_EVERY: Duration = Duration::from_secs(1);
 
+/// How long `INFO` and the cluster's status wait for a shard to publish its figures, before they take the last ones.
+pub const PUBLISH_PATIENCE: Duration = Duration::from_millis(250);
+
 /// Keys removed in one step because memory is short.
 pub const EVICT_KEYS_PER_STEP: usize = 128;
 

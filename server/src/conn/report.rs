@@ -43,9 +43,9 @@ impl Connection {
     }
 }
 
-/// Waits until all shards have published, but not for one that does not come to it within a tick.
-async fn publish_everywhere<R: Runtime>(handle: &Rc<ShardHandle>) {
+/// Waits until all shards have published, but not for one that does not come to it soon.
+pub(super) async fn publish_everywhere<R: Runtime>(handle: &Rc<ShardHandle>) {
     let shards = (0..handle.shard_count).map(ShardId);
     let published = join_all(shards.map(|shard| handle.on_shard(shard, |handle| handle.publish_metrics())));
-    select(pin!(published), pin!(R::sleep(limits::TICK))).await;
+    select(pin!(published), pin!(R::sleep(limits::PUBLISH_PATIENCE))).await;
 }

@@ -16,6 +16,7 @@ use super::coordinate::{
 };
 use super::input::Input;
 use super::multi::Queued;
+use super::report::{is_report, publish_everywhere};
 use super::serve::{Connection, Pause};
 use super::sync::syncs_always;
 use super::work::Work;
@@ -192,7 +193,7 @@ impl Connection {
         let all = commands.iter().any(wants_all);
         let wants = wants(slots.iter().copied(), all, &self.handle);
         let takes_time = |spec: &CommandSpec| spec.place == Place::Remote || self.is_saved_after(spec);
-        let is_brief = !commands.iter().any(|command| takes_time(command.spec));
+        let is_brief = !commands.iter().any(|command| takes_time(command.spec) || reports(command));
         if is_brief && wants.keys().all(|shard| *shard == self.handle.id) {
             let admitted = if all { self.handle.core.borrow().admit_to_all() } else { Ok(()) };
             return match admitted {
@@ -411,6 +412,9 @@ impl Connection {
                     continue;
                 }
                 None if is_local => {
+                    if reports(&command) {
+                        publish_everywhere::<R>(&handle).await;
+                    }
                     run_queued(&command, &mut self.session, &handle, out, now);
                     // HELLO changes what the client understands.
                     coordinator.version = self.session.version;
@@ -462,6 +466,13 @@ fn show(handle: &ShardHandle, session: &Session, command: &Encoded) {
     if !handle.node.monitors.is_empty() {
         command.with_argv(|argv| tell_monitors(handle, session, command.spec, argv, handle.now()));
     }
+}
+
+/// Whether a queued command is about what shards publish: they do so first, which is waited for.
+fn reports(command: &Encoded) -> bool {
+    // Others are not parsed for this.
+    matches!(command.spec.id, CommandId::Info | CommandId::Memory | CommandId::Config)
+        && command.with_argv(|argv| is_report(command.spec, argv))
 }
 
 /// A queued command that needs no shard.

@@ -42,7 +42,7 @@ impl Control {
             ControlRequest::AddNode(address) => self.add_node(address).await.and_then(json),
             ControlRequest::Rebalance { dry_run } => self.rebalance(dry_run).await.and_then(json),
             ControlRequest::Status => json(self.status().await),
-            ControlRequest::Probe => json(self.probe_here()),
+            ControlRequest::Probe => json(self.probe_here().await),
             ControlRequest::Reserve { ms: 0, token } => json(self.release_here(token).await),
             ControlRequest::Reserve { ms, token } => {
                 self.reserve_here(Duration::from_millis(ms), token).await.and_then(json)
@@ -85,7 +85,8 @@ impl Control {
         });
     }
 
-    fn probe_here(&self) -> Probe {
+    async fn probe_here(&self) -> Probe {
+        let keys = stats_here(&self.view, &self.shards).await.keys;
         let spec = self.spec();
         let state = self.group.state().borrow().clone();
         Probe {
@@ -99,7 +100,7 @@ impl Control {
             process: spec.process,
             cluster_id: state.cluster_id.map(|id| id.to_string()),
             joined: self.view.map().joined(),
-            keys: self.view.totals().keys,
+            keys,
             databases: self.view.settings().databases,
         }
     }

@@ -9,6 +9,7 @@ use futures::channel::oneshot;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use crate::limits;
 use crate::metrics::NodeView;
 use crate::raft::{ConfigGroup, PeerTarget};
 use crate::shard::drive::ToShard;
@@ -16,8 +17,6 @@ use crate::shard::mailbox::Sender;
 
 /// How long a node may take to answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a shard may take to count what it holds: half of the time that a status waits for a node.
-const COUNT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A question to another node's control thread.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -87,7 +86,7 @@ pub(super) async fn stats_here(view: &NodeView, shards: &[Sender<ToShard>]) -> N
         })));
         counted
     }));
-    let _ = tokio::time::timeout(COUNT_TIMEOUT, counted).await;
+    let _ = tokio::time::timeout(limits::PUBLISH_PATIENCE, counted).await;
     let (totals, map) = (view.totals(), view.map());
     NodeStats {
         keys: totals.keys,

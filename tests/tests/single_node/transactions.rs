@@ -897,3 +897,19 @@ async fn results_take_the_place_of_keys_that_have_expired() {
         }
     }
 }
+
+#[tokio::test]
+async fn info_within_a_transaction_counts_all_that_came_before_it() {
+    for server in each_kind().await {
+        let mut client = server.raw().await;
+        client.call("MSET a 1 b 2 c 3").await;
+        for (before, keys) in [("PING", 3), ("SET d 4", 4), ("DEL a b c", 1)] {
+            for command in ["MULTI", before, "INFO keyspace"] {
+                client.call(command).await;
+            }
+            let Reply::Array(replies) = client.call("EXEC").await else { panic!("it is executed") };
+            let info = String::from_utf8(carousel_tests::bulk(replies[1].clone())).unwrap();
+            assert!(info.contains(&format!("db0:keys={keys},")), "after {before}: {info}");
+        }
+    }
+}

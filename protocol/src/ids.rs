@@ -112,7 +112,9 @@ impl ShardId {
     /// The shard that owns `slot` on a node of `shard_count` shards: `(slot / 16) % shard_count`,
     /// so that every long arc of the ring spreads evenly over the cores.
     pub fn of_slot(slot: SlotId, shard_count: u16) -> Self {
-        Self((slot.get() / 16) % shard_count)
+        let group = slot.get() / 16;
+        // Each request waits for this, and a division takes ten times as long as a mask.
+        Self(if shard_count.is_power_of_two() { group & (shard_count - 1) } else { group % shard_count })
     }
 
     /// The number as an index.

@@ -65,6 +65,13 @@ impl<'a> Argv<'a> {
         ArgvIter { buf: self.buf, ranges: self.ranges.iter() }
     }
 
+    /// What [`Self::new`] takes to make the same arguments again, as from a copy: the buffer up to their end, and their ranges.
+    #[inline]
+    pub fn parts(&self) -> (&'a [u8], &'a [ArgRange]) {
+        let end = self.ranges.iter().map(|range| range.end).max().unwrap_or(0);
+        (&self.buf[..end as usize], self.ranges)
+    }
+
     /// The arguments from `from` on; none where `from` is past the end.
     #[inline]
     pub fn skip(&self, from: usize) -> Argv<'a> {

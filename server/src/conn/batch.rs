@@ -1,5 +1,7 @@
 //! The replies of one batch, and what they still wait for.
 
+use std::ops::Deref;
+
 use carousel_protocol::ShardId;
 
 use super::bounds::reuse;
@@ -116,10 +118,21 @@ impl Batch {
     }
 
     /// Looks whether everything may leave; once `overdue`, what is still held becomes an error that says so.
-    pub(super) fn settle(&mut self, shard: &Shard, overdue: bool) -> Settled {
+    ///
+    /// The shard is asked for only where something is held: to get it may mean to wait for a visitor.
+    pub(super) fn settle<S: Deref<Target = Shard>>(
+        &mut self,
+        shard: impl FnOnce() -> S,
+        overdue: bool,
+    ) -> Settled {
         if self.errands.iter().any(|sent| sent.errand.is_none()) {
             return Settled::Unanswered;
         }
+        if self.held.is_empty() {
+            self.fill_holes();
+            return Settled::Yes;
+        }
+        let shard = &*shard();
         // Released marks go from the front; what is lost stays until it is rewritten.
         let mut holds = self.held.iter().map(|held| held.hold);
         if !overdue && holds.any(|hold| shard.hold_state(hold) == HoldState::Held) {
@@ -135,8 +148,7 @@ impl Batch {
             self.held.drain(..).filter(|held| shard.hold_state(held.hold) != HoldState::Released).collect();
         reuse(&mut self.held);
         if failed.is_empty() {
-            self.fill_holes();
-            return reuse(&mut self.holes);
+            return self.fill_holes();
         }
         let mut whole = Vec::with_capacity(self.out.len() + 256);
         let mut at = 0;
@@ -183,6 +195,7 @@ impl Batch {
             self.out[to..to + reply.len()].copy_from_slice(reply);
         }
         debug_assert_eq!(from, to, "what is before the first hole stays");
+        reuse(&mut self.holes);
     }
 }
 
@@ -240,8 +253,8 @@ mod tests {
         let (shard, mut batch) = (lone_shard(), Batch::default());
         reply(&mut batch, "+PONG\r\n", &[]);
         (0..3).for_each(|_| reply(&mut batch, "+OK\r\n", &[Hold::Turn(0)]));
-        assert_eq!(batch.settle(&shard, false), Settled::Held);
-        assert_eq!(batch.settle(&shard, true), Settled::Yes);
+        assert_eq!(batch.settle(|| &shard, false), Settled::Held);
+        assert_eq!(batch.settle(|| &shard, true), Settled::Yes);
         let left = replies(&batch.out);
         assert_eq!((left.len(), left[0].as_str()), (4, "+PONG"));
         assert!(left[1..].iter().all(|text| text.starts_with("-NOQUORUM")), "{left:?}");
@@ -253,7 +266,7 @@ mod tests {
         reply(&mut batch, "$1\r\n5\r\n", &[Hold::Turn(0)]);
         shard.lose_log();
         assert!(shard.take_news(), "those who wait are told");
-        assert_eq!(batch.settle(&shard, false), Settled::Yes);
+        assert_eq!(batch.settle(|| &shard, false), Settled::Yes);
         let left = replies(&batch.out);
         assert!(left[0].starts_with("-NOQUORUM The log of this shard has failed"), "{left:?}");
     }
@@ -263,7 +276,7 @@ mod tests {
         let (shard, mut batch) = (lone_shard(), Batch::default());
         reply(&mut batch, "*0\r\n", &[Hold::Turn(0), Hold::Turn(1), Hold::Turn(2)]);
         reply(&mut batch, "+PONG\r\n", &[]);
-        assert_eq!(batch.settle(&shard, true), Settled::Yes);
+        assert_eq!(batch.settle(|| &shard, true), Settled::Yes);
         let left = replies(&batch.out);
         assert!(left[0].starts_with("-NOQUORUM") && left[1] == "+PONG" && left.len() == 2, "{left:?}");
     }
@@ -272,7 +285,7 @@ mod tests {
     fn what_a_long_request_took_is_given_back() {
         let (shard, mut batch) = (lone_shard(), Batch::default());
         reply(&mut batch, ":0\r\n", &vec![Hold::Turn(0); 100_000]);
-        assert_eq!(batch.settle(&shard, true), Settled::Yes);
+        assert_eq!(batch.settle(|| &shard, true), Settled::Yes);
         assert!(batch.is_settled() && batch.held.capacity() < 10_000, "{}", batch.held.capacity());
     }
 
@@ -285,7 +298,7 @@ mod tests {
         batch.send_along(ShardId(1), Default::default, |_| 0);
         batch.mute_since(mark);
         reply(&mut batch, ":1\r\n", &[]);
-        assert_eq!(batch.settle(&shard, false), Settled::Yes);
+        assert_eq!(batch.settle(|| &shard, false), Settled::Yes);
         assert_eq!(replies(&batch.out), ["+PONG", ":1"]);
     }
 }

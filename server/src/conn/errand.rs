@@ -27,7 +27,7 @@ pub struct Errand {
     requests: Vec<Asked>,
     /// Where in its request's bytes each argument is.
     args: Vec<ArgRange>,
-    /// The arguments of all requests.
+    /// The bytes of all requests.
     bytes: Vec<u8>,
     /// The replies, in the order of the requests.
     replies: Vec<u8>,
@@ -126,13 +126,9 @@ impl Errand {
         let is_fast = spec.flags.contains(Flags::FAST) || spec.id == CommandId::Set;
         self.is_brief &= is_fast && spec.keys.is_one() && spec.place == Place::Key;
         self.writes |= spec.flags.contains(Flags::WRITE);
-        let begin = self.bytes.len();
-        for arg in argv.iter() {
-            let place = |at: usize| u32::try_from(at - begin).expect("no request is longer than 4 GiB");
-            let start = place(self.bytes.len());
-            self.bytes.extend_from_slice(arg);
-            self.args.push(ArgRange { start, end: place(self.bytes.len()) });
-        }
+        let (bytes, args) = argv.parts();
+        self.bytes.extend_from_slice(bytes);
+        self.args.extend_from_slice(args);
         let (args_end, bytes_end) = (self.args.len(), self.bytes.len());
         self.requests.push(Asked { spec, slot, database, version, args_end, bytes_end });
         self.requests.len() - 1

@@ -325,8 +325,9 @@ impl Connection {
             // Nothing whole has come yet, or nothing that is known: it is not silent for that.
             None => self.session.client.note_active(now),
         }
-        self.send_errands();
+        // In this order: a visit lets go of this shard's state, and a visitor may have it afterwards.
         self.handle.end_batch();
+        self.send_errands();
         pause
     }
 
@@ -783,7 +784,7 @@ impl Connection {
         // From when it is found to wait on: a batch may have taken longer than a hold may.
         let (mut deadline_ns, mut overdue) = (None, false);
         loop {
-            let settled = self.batch.settle(&self.handle.core.borrow(), overdue);
+            let settled = self.batch.settle(|| self.handle.core.borrow(), overdue);
             match settled {
                 Settled::Yes => {
                     let mut longest = 0;

@@ -158,10 +158,18 @@ impl Window {
             return;
         }
         self.keys.clear();
-        for (request, args) in self.requests.iter().zip(&self.args) {
-            let (Some(spec), Some(slot)) = (request.spec, request.slot) else { continue };
-            if spec.place == Place::Key && mine(slot) {
-                let argv = Argv::new(&input[request.start..request.end], args);
+        // A bit for each request. Whose a key is cannot be predicted: a branch on it would be taken wrongly for every other one.
+        let mut own = 0u32;
+        for (n, request) in self.requests.iter().enumerate() {
+            own |= u32::from(request.slot.is_some_and(&mine)) << n;
+        }
+        while own != 0 {
+            let n = own.trailing_zeros() as usize;
+            own &= own - 1;
+            if let Ahead { spec: Some(spec), slot: Some(slot), start, end, .. } = self.requests[n]
+                && spec.place == Place::Key
+            {
+                let argv = Argv::new(&input[start..end], &self.args[n]);
                 self.keys.push(shard.tables.key_at(slot, database, argv.get(spec.keys.first as usize)));
             }
         }

@@ -31,6 +31,11 @@ impl Cores {
         self.0.len()
     }
 
+    /// Whether somebody has the state of shard `index` just now.
+    pub fn is_taken(&self, index: usize) -> bool {
+        self.0[index].is_locked()
+    }
+
     /// The state of shard `index`, if its thread, and every other visitor, leaves it alone now or in a moment.
     pub fn visit(&self, index: usize) -> Option<MutexGuard<'_, Shard>> {
         let core = &self.0[index];

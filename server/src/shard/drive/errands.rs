@@ -96,7 +96,8 @@ impl ShardHandle {
     /// Does an errand on the other shard's state, if that is free. Returns false where there is something left to do, or
     /// everything: then it is to be [sent](Self::send_errand).
     pub(crate) fn visit(&self, shard: ShardId, errand: &mut Errand) -> bool {
-        if !errand.is_brief() {
+        // While answers are missing, who has that state has likely lost its processor: waiting would be in vain for each batch.
+        if !errand.is_brief() || self.errands.away.get() > 0 && self.cores.is_taken(shard.index()) {
             return false;
         }
         // Two that visit each other would wait in vain.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use carousel_protocol::command_table::{self, Flags};
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{SlotId, key_slot};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::pool::Pool;
@@ -61,6 +62,25 @@ impl ClusterClient {
         let client = Self { shared: Arc::new(shared) };
         client.refresh().await?;
         Ok(client)
+    }
+
+    /// Opens all connections to all nodes now, and waits until each is served; else the first requests wait for that.
+    ///
+    /// A node is given up at its first connection that fails or stays silent: requests for it try again, and tell what is wrong.
+    pub async fn warm_up(&self) {
+        let places = self.shared.options.connections_per_node as u64;
+        let mut nodes = JoinSet::new();
+        for address in self.nodes() {
+            let pool = self.pool(&address);
+            nodes.spawn(async move {
+                for place in 0..places {
+                    if pool.get(place).await.is_err() {
+                        return;
+                    }
+                }
+            });
+        }
+        nodes.join_all().await;
     }
 
     /// The value of `key`, `None` where there is none.

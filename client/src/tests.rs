@@ -445,3 +445,19 @@ fn clients_are_shared_between_threads() {
     shared::<Connection>();
     shared::<Address>();
 }
+
+#[tokio::test]
+async fn warming_up_opens_every_connection_and_passes_over_a_node_that_is_down() {
+    let (socket, here) = listener().await;
+    let down: Address = "127.0.0.1:1".parse().unwrap();
+    let server = MockServer::on(socket, move |seen| match &*seen.words {
+        "CLUSTER SLOTS" => Act::slots(&[(0, 0, &down), (1, 16383, &here)]),
+        _ => Act::ok(),
+    });
+    let options = Options { connections_per_node: 5, ..quick() };
+    let client = ClusterClient::connect(vec![server.address().clone()], options).await.unwrap();
+    client.warm_up().await;
+    let next = Connection::connect(server.address(), &ConnectOptions::default()).await.unwrap();
+    next.request(&[b"NEXT"]).await.unwrap();
+    assert_eq!(server.seen().last().unwrap().connection, 5, "so many were opened before");
+}

@@ -225,6 +225,8 @@ impl Thread {
         runtime.block_on(async {
             let options = client_options(&self.target, &self.shared.args);
             let client = ClusterClient::connect(vec![self.target.node.clone()], options).await?;
+            // Before the clock runs: connecting would be the slowest thousandth of a run of some seconds.
+            client.warm_up().await;
             if tell.send(Told::Ready).is_err() {
                 return Ok(());
             }

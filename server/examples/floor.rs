@@ -104,7 +104,8 @@ fn answer<'a>(input: &'a [u8], output: &mut Vec<u8>) -> Option<&'a [u8]> {
             output.extend_from_slice(&[b'x'; 64]);
             output.extend_from_slice(b"\r\n");
         }
-        _ => output.extend_from_slice(b"*0\r\n"),
+        b'P' => output.extend_from_slice(b"+PONG\r\n"),
+        _ => output.extend_from_slice(b"-ERR unknown command\r\n"),
     }
     Some(rest)
 }

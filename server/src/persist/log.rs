@@ -445,7 +445,8 @@ impl<S: Storage> Log<S> {
     /// Removes a segment that was made ahead, and in which nothing is reserved yet, if the disk has little room beyond `leave_free` bytes
     /// by now.
     pub fn give_back_spare(&mut self, leave_free: u64) {
-        let is_short = || !has_plenty(&self.storage, &self.dir, self.options.segment_bytes, leave_free);
+        // Half of what it takes to make one, or making it could be the reason to remove it.
+        let is_short = || !has_plenty(&self.storage, &self.dir, self.options.segment_bytes / 2, leave_free);
         if self.order.take_if(|_| is_short()).and_then(SpareOrder::collect).is_some() {
             // If this fails, it is replaced when it is needed.
             let _ = self.storage.remove_file(&self.dir.join(segment_name(self.current.number + 1)));

@@ -32,7 +32,8 @@ fn with_a_segment_made_ahead_an_append_is_one_write_and_nothing_else() {
 
 #[test]
 fn a_job_that_comes_too_late_touches_nothing() {
-    let overtakers: [fn(Log<MemoryStorage>) -> Option<Log<MemoryStorage>>; 5] = [
+    type Overtake = fn(Log<MemoryStorage>) -> Option<Log<MemoryStorage>>;
+    let overtakers: [Overtake; 5] = [
         |mut log| log.append(&records(0..20)).map(|_| Some(log)).unwrap(),
         |mut log| log.reserve_only(900).map(|()| Some(log)).unwrap(),
         |mut log| log.end_segment(100).map(|()| Some(log)).unwrap(),

@@ -596,13 +596,16 @@ impl Coordinator {
                 let written = record_bytes_here(commands.iter().map(|(_, command)| command), handle);
                 let room = room_of_exec(handle, turn_bytes, written);
                 let mut bytes = bytes;
-                let reply = |(place, command): (usize, Encoded)| {
-                    let reply = command.reply(core, now, version, &room).0;
-                    let is_wanted = bytes <= handle.output_bytes_max();
-                    bytes += reply.len();
-                    (place, if is_wanted { reply } else { Vec::new() })
-                };
-                commands.into_iter().map(reply).collect::<Vec<_>>()
+                // Replicas know nothing of transactions: only of one record have they all or nothing.
+                core.record_together(|core| {
+                    let reply = |(place, command): (usize, Encoded)| {
+                        let reply = command.reply(core, now, version, &room).0;
+                        let is_wanted = bytes <= handle.output_bytes_max();
+                        bytes += reply.len();
+                        (place, if is_wanted { reply } else { Vec::new() })
+                    };
+                    commands.into_iter().map(reply).collect::<Vec<_>>()
+                })
             };
             Ok::<_, Stopped>((shard, acted(handle, id, shard, run).await?))
         });

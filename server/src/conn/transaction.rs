@@ -193,7 +193,8 @@ impl Connection {
         let all = commands.iter().any(wants_all);
         let wants = wants(slots.iter().copied(), all, &self.handle);
         let takes_time = |spec: &CommandSpec| spec.place == Place::Remote || self.is_saved_after(spec);
-        let is_brief = !commands.iter().any(|command| takes_time(command.spec) || reports(command));
+        let is_brief =
+            !commands.iter().any(|command| takes_time(command.spec) || reports(command, &self.handle));
         if is_brief && wants.keys().all(|shard| *shard == self.handle.id) {
             let admitted = if all { self.handle.core.borrow().admit_to_all() } else { Ok(()) };
             return match admitted {
@@ -387,6 +388,8 @@ impl Connection {
     ) -> Result<(), Stopped> {
         let (handle, now) = (self.handle.clone(), self.handle.now_at(coordinator.unix_ms));
         let mut together = Vec::new();
+        // In a cluster they are of one slot, and are to be one record however long that takes.
+        let takes_steps = handle.may_cross_slots();
         for mut command in commands {
             let entry = command.entry();
             handle.metrics.command(entry);
@@ -399,9 +402,9 @@ impl Connection {
                 note_keys_of(&handle, &self.session, &command);
                 coordinator.filled.note_keys_of(&command);
             }
-            let is_whole = !is_local && !is_copy && place != Place::Remote;
+            let is_whole = !(is_local || takes_steps && is_copy || place == Place::Remote);
             let shard = coordinator.only_shard(&command).filter(|_| is_whole);
-            if shard.is_none() || together.len() == TOGETHER_MAX {
+            if shard.is_none() || takes_steps && together.len() == TOGETHER_MAX {
                 execute_together(coordinator, std::mem::take(&mut together), out).await?;
             }
             let (at, begun_ns) = (out.len(), handle.now().mono_ns);
@@ -412,7 +415,7 @@ impl Connection {
                     continue;
                 }
                 None if is_local => {
-                    if reports(&command) {
+                    if reports(&command, &handle) {
                         publish_everywhere::<R>(&handle).await;
                     }
                     run_queued(&command, &mut self.session, &handle, out, now);
@@ -468,10 +471,12 @@ fn show(handle: &ShardHandle, session: &Session, command: &Encoded) {
     }
 }
 
-/// Whether a queued command is about what shards publish: they do so first, which is waited for.
-fn reports(command: &Encoded) -> bool {
+/// Whether a queued command is about what shards publish: they do so first, which is waited for. Not in a cluster, where
+/// that would part the transaction's record.
+fn reports(command: &Encoded, handle: &ShardHandle) -> bool {
     // Others are not parsed for this.
     matches!(command.spec.id, CommandId::Info | CommandId::Memory | CommandId::Config)
+        && handle.may_cross_slots()
         && command.with_argv(|argv| is_report(command.spec, argv))
 }
 

@@ -315,10 +315,7 @@ impl Shard {
             // Not within, where it would be a part of the transaction.
             self.evict(now);
         }
-        self.locks.collecting = true;
-        let result = run(self);
-        self.locks.collecting = false;
-        self.record_as_one();
+        let result = self.record_together(run);
         let holds = match self.standing {
             Standing::Member { .. } if is_all => self.holds_of_open(),
             Standing::Member { .. } => slots.iter().map(|slot| self.hold_of(*slot)).collect(),
@@ -327,6 +324,15 @@ impl Shard {
         };
         self.after_command(now, &room);
         Ok((result, holds))
+    }
+
+    /// Runs requests whose changes become records only when all have run: one record, if they are all of one slot.
+    pub fn record_together<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
+        self.locks.collecting = true;
+        let result = run(self);
+        self.locks.collecting = false;
+        self.record_as_one();
+        result
     }
 
     /// Whether this is a moment between two commands.

@@ -74,6 +74,38 @@ async fn every_node_comes_to_hold_every_key() {
     );
 }
 
+/// Of several records a replica may have only the first when its primary dies.
+#[tokio::test]
+async fn a_transaction_is_one_record_whichever_shard_its_client_is_on() {
+    let nodes = [(); 3].map(|()| Server::new(&[("shards", "2")]));
+    let mut cluster = Cluster::create_from(nodes.into()).await;
+    let mut raw = cluster.nodes[0].raw().await;
+    let mut tags = Vec::new();
+    for tag in 100..300 {
+        if raw.call(&format!("GET {{{tag}}}")).await.as_error().is_some() {
+            continue;
+        }
+        raw.call("MULTI").await;
+        raw.call(&format!("SET {{{tag}}}a <first{tag}>")).await;
+        for _ in 0..150 {
+            raw.call(&format!("INCR {{{tag}}}b")).await;
+        }
+        raw.call(&format!("RENAME {{{tag}}}b {{{tag}}}c")).await;
+        raw.call(&format!("SET {{{tag}}}d <last{tag}>")).await;
+        assert_eq!(raw.call("EXEC").await.as_array().map(<[_]>::len), Some(153));
+        tags.push(tag);
+    }
+    cluster.kill_all();
+    // Further records would have their headers in between, in the log of the shard that the client is not on.
+    let lengths = cluster.nodes[0].log_files().into_iter().map(|(_, log)| {
+        let text: String = log.iter().take(8 << 20).map(|byte| char::from(byte & 0x7f)).collect();
+        let length = |tag| Some(text.find(&format!("<last{tag}>"))? - text.find(&format!("<first{tag}>"))?);
+        tags.iter().find_map(length).expect("each shard has some")
+    });
+    let lengths: Vec<_> = lengths.collect();
+    assert_eq!(lengths, [lengths[0]; 2]);
+}
+
 #[tokio::test]
 async fn nodes_may_have_different_numbers_of_shards() {
     let nodes = ["1", "2", "3"].map(|shards| Server::new(&[("shards", shards)]));

@@ -145,15 +145,17 @@ async fn writes_are_refused_until_there_is_room(server: &Server) {
     let mut refused = None;
     for i in 0..20_000 {
         if let Err(error) = client.set::<_, _, ()>(format!("key:{i}"), &value).await {
-            refused = Some(error);
+            refused = Some((i, error));
             break;
         }
     }
-    let refused = refused.expect("there is no room for all");
+    let (written, refused) = refused.expect("there is no room for all");
     assert_eq!(refused.code(), Some("OOM"), "{refused}");
     assert_eq!(client.get::<_, Vec<u8>>("key:1").await.unwrap(), value, "reads go on");
-    let keys: Vec<String> = (0..1000).map(|i| format!("key:{i}")).collect();
-    assert_eq!(client.del::<_, usize>(&keys).await.unwrap(), 1000);
+    // Down to three quarters of the limit: shards that learn of each other by the tick go beyond it as far as the client is fast.
+    let kept = LIMIT as usize / 4 * 3 / value.len();
+    let keys: Vec<String> = (kept..written).map(|i| format!("key:{i}")).collect();
+    assert_eq!(client.del::<_, usize>(&keys).await.unwrap(), written - kept);
     let () = client.set("small", "value").await.unwrap();
     let usage: u64 =
         redis::cmd("MEMORY").arg("USAGE").arg("key:1500").query_async(&mut client).await.unwrap();

@@ -378,25 +378,14 @@ async fn connect_at_once(server: &Server) -> carousel_tests::Raw {
 #[tokio::test]
 async fn a_node_that_reads_its_log_says_so_and_answers_what_needs_no_keys() {
     let mut server = node_with_a_long_log("2").await;
-    let commands =
-        ["GET long:1", "SET long:2 y", "MGET long:1 long:2", "DBSIZE", "KEYS x", "CONFIG GET x", "PING"];
-    // Nothing holds the loading up: where it is over before the last question, it is begun again.
-    let (mut raw, replies, info) = eventually("it is asked while it loads", async || {
-        server.spawn();
-        let (mut raw, mut replies) = (connect_at_once(&server).await, Vec::new());
-        for command in commands {
-            replies.push(raw.call(command).await);
-        }
-        let info = String::from_utf8(bulk(raw.call("INFO persistence").await)).unwrap();
-        if info.contains("\r\nloading:1\r\n") && raw.call("PING").await.as_error().is_some() {
-            return Ok((raw, replies, info));
-        }
-        server.kill();
-        Err(info)
-    })
-    .await;
-    assert!(info.contains("\r\nloading_total_bytes:"), "{info}");
-    for (command, reply) in commands.into_iter().zip(replies) {
+    server.spawn();
+    let mut raw = connect_at_once(&server).await;
+    let info = String::from_utf8(bulk(raw.call("INFO persistence").await)).unwrap();
+    assert!(info.contains("\r\nloading:1\r\n") && info.contains("\r\nloading_total_bytes:"), "{info}");
+    for command in
+        ["PING", "GET long:1", "SET long:1 y", "MGET long:1 long:2", "DBSIZE", "KEYS *", "CONFIG GET x"]
+    {
+        let reply = raw.call(command).await;
         let allowed = command.starts_with("CONFIG");
         let loading = Some("LOADING Redis is loading the dataset in memory");
         assert_eq!(reply.as_error(), if allowed { None } else { loading }, "{command}");
@@ -413,18 +402,13 @@ async fn a_node_that_is_stopped_while_it_reads_its_log_leaves_it_as_it_was() {
     let mut server = node_with_a_long_log("1").await;
     for shards in ["1", "3"] {
         server.set("shards", shards);
-        eventually("it is stopped while it loads", async || {
-            server.spawn();
-            let mut raw = connect_at_once(&server).await;
-            let early_stops =
-                |server: &Server| server.log().matches("stopped before what is on disk was read").count();
-            let before = early_stops(&server);
-            raw.send(b"SHUTDOWN\r\n").await;
-            assert_eq!(String::from_utf8_lossy(&raw.until_closed().await), "");
-            server.await_end().await;
-            carousel_tests::wait::same(early_stops(&server), before + 1)
-        })
-        .await;
+        server.spawn();
+        let mut raw = connect_at_once(&server).await;
+        assert!(raw.call("PING").await.as_error().is_some_and(|text| text.starts_with("LOADING")));
+        raw.send(b"SHUTDOWN\r\n").await;
+        assert_eq!(String::from_utf8_lossy(&raw.until_closed().await), "");
+        server.await_end().await;
+        assert!(server.log().contains("stopped before what is on disk was read"), "{}", server.log());
     }
     server.start().await;
     assert_eq!(

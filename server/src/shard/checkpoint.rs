@@ -391,10 +391,13 @@ impl CheckpointWalk {
 
 #[cfg(test)]
 mod tests {
+    use carousel_protocol::resp::Version;
+
     use super::*;
     use crate::command::DataDigest;
     use crate::persist::record::decode_record;
-    use crate::shard::testing::{NOW, lone_shard, run, run_in};
+    use crate::shard::Hold;
+    use crate::shard::testing::{NOW, lone_shard, request, room, run, run_in};
 
     fn digest(shard: &Shard) -> String {
         let (mut digest, mut next) = (DataDigest::default(), Some(0));
@@ -402,6 +405,20 @@ mod tests {
             next = digest.take_in(&shard.tables, from, &|_| true, NOW.unix_ms);
         }
         digest.into_text()
+    }
+
+    #[test]
+    fn no_reply_waits_for_a_checkpoint_without_a_log() {
+        let mut shard = lone_shard();
+        shard.end_log();
+        shard.begin_checkpoint();
+        while !shard.checkpoint_is_walked() {
+            shard.step_checkpoint();
+        }
+        let before = shard.checkpoint_bytes();
+        let holds = request("SET a 1").execute(&mut shard, NOW, Version::Resp2, &mut Vec::new(), &room);
+        assert_eq!(holds, Ok(vec![Hold::None]));
+        assert!(shard.checkpoint_bytes() > before, "it has the write");
     }
 
     /// Without a log the checkpoint has to have everything.

@@ -127,8 +127,14 @@ impl Shard {
     pub(crate) fn make_record(&mut self, slot: SlotId, kind: RecordKind, payload: &[u8]) {
         let index = self.index(slot);
         let state = &mut self.slots[index];
+        let is_settled = state.last_seq <= state.commit;
         state.last_seq = state.last_seq.next();
         let seq = state.last_seq;
+        if !self.options.log && state.replication.is_none() && is_settled && kind == RecordKind::Effects {
+            // Only a checkpoint wants it, and no reply waits for that.
+            state.commit = seq;
+            return self.follow_checkpoint(index, payload);
+        }
         let epoch = state.lead().map_or(Epoch(0), |lead| lead.epoch);
         let start = self.turn.log.len();
         append_record(&mut self.turn.log, &RecordHeader { kind, slot, epoch, seq }, payload);

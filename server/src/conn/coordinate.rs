@@ -249,10 +249,22 @@ pub(super) struct Coordinator {
     pub(super) client: u64,
     /// It is an `EXEC`, of which one command may have changed something before the next.
     pub(super) is_exec: bool,
+    /// Some of its commands may change something.
+    writes: bool,
     shards: Vec<ShardId>,
     wrote: BTreeSet<ShardId>,
     /// What it has changed that clients wait for.
     pub(super) filled: Changed,
+}
+
+/// What one shard does for a command of a transaction.
+pub(super) struct Part {
+    pub(super) shard: ShardId,
+    pub(super) request: Encoded,
+    /// What the client understood when the command's turn came.
+    pub(super) version: Version,
+    /// No other shard has a part in it.
+    pub(super) is_whole: bool,
 }
 
 /// What a transaction has changed on a shard by what it did there.
@@ -343,6 +355,7 @@ impl Coordinator {
             id,
             client: 0,
             is_exec: false,
+            writes: !needs.is_empty(),
             shards,
             wrote: BTreeSet::new(),
             filled: Changed::default(),
@@ -351,7 +364,7 @@ impl Coordinator {
             coordinator.lock_wanted(wants).await?;
             // What holds writes back may have begun since the client was let in, and counts on those that have no locks yet.
             let is_paused = || handle.node.pause.kind(handle.now().unix_ms).is_some();
-            if needs.is_empty() || !is_paused() {
+            if !coordinator.writes || !is_paused() {
                 break;
             }
             coordinator.unlock();
@@ -399,6 +412,7 @@ impl Coordinator {
             id,
             client: 0,
             is_exec: false,
+            writes: true,
             shards,
             wrote,
             // What is executed in rounds fills no lists.
@@ -408,10 +422,10 @@ impl Coordinator {
 
     /// All shards at once. False where not every one gave its lock at once; then none is held.
     async fn try_lock(&self, wants: &Wants) -> Result<bool, Failure> {
-        let id = self.id;
+        let (id, writes) = (self.id, self.writes);
         let tries = wants.iter().map(|(shard, wanted)| {
             let wanted = wanted.clone();
-            self.handle.on_shard(*shard, move |handle| handle.try_lock(id, &wanted))
+            self.handle.on_shard(*shard, move |handle| handle.try_lock(id, &wanted, writes))
         });
         let mut refusal = None;
         let mut all = true;
@@ -448,10 +462,11 @@ impl Coordinator {
     /// One shard after the other, in the order that everybody keeps. Where it has locks of some and the next is held up by a slow
     /// transaction for longer than `patience`, it gives them back and returns that one.
     async fn lock_in_order(&self, wants: &Wants, patience: Duration) -> Result<Option<ShardId>, Failure> {
-        let id = self.id;
+        let (id, writes) = (self.id, self.writes);
         for (n, (&shard, wanted)) in wants.iter().enumerate() {
             let wanted = wanted.clone();
-            let mut outcome = self.handle.on_shard(shard, move |handle| handle.lock(id, wanted)).await?;
+            let mut outcome =
+                self.handle.on_shard(shard, move |handle| handle.lock(id, wanted, writes)).await?;
             let granted = loop {
                 if n == 0 {
                     break outcome.await;
@@ -575,36 +590,36 @@ impl Coordinator {
         }
     }
 
-    /// Executes commands that each have [one shard](Self::only_shard) and [no copy](copy::is_copy) to make, those of a shard in
-    /// their order and as one piece of work; returns their replies. Of a client that has `bytes` of replies already, those that are
-    /// too many for it are empty.
+    /// Executes the parts of each shard in their order and in one go; returns their replies. Of a client that has `bytes` of replies
+    /// already, those that are too many for it are empty.
     pub(super) async fn execute_each(
         &mut self,
-        commands: Vec<(ShardId, Encoded)>,
+        parts: Vec<Part>,
         bytes: usize,
     ) -> Result<Vec<Vec<u8>>, Stopped> {
-        let (handle, id, version, unix_ms) =
-            (&self.handle, (self.id, self.client), self.version, self.unix_ms);
-        let mut replies = vec![Vec::new(); commands.len()];
+        let (handle, id, unix_ms) = (&self.handle, (self.id, self.client), self.unix_ms);
+        let mut replies = vec![Vec::new(); parts.len()];
         let mut by_shard = BTreeMap::<_, Vec<_>>::new();
-        for (place, (shard, command)) in commands.into_iter().enumerate() {
-            by_shard.entry(shard).or_default().push((place, command));
+        for (place, part) in parts.into_iter().enumerate() {
+            by_shard.entry(part.shard).or_default().push((place, part));
         }
-        let works = by_shard.into_iter().map(|(shard, commands)| async move {
+        let works = by_shard.into_iter().map(|(shard, parts)| async move {
             let run = move |handle: &Rc<ShardHandle>, core: &mut Shard| {
                 let (now, turn_bytes) = (handle.now_at(unix_ms), core.turn_log_bytes());
-                let written = record_bytes_here(commands.iter().map(|(_, command)| command), handle);
+                let written = record_bytes_here(parts.iter().map(|(_, part)| &part.request), handle);
                 let room = room_of_exec(handle, turn_bytes, written);
                 let mut bytes = bytes;
-                // Replicas know nothing of transactions: only of one record have they all or nothing.
                 core.record_together(|core| {
-                    let reply = |(place, command): (usize, Encoded)| {
-                        let reply = command.reply(core, now, version, &room).0;
+                    let reply = |(place, part): (usize, Part)| {
+                        let reply = match part.is_whole {
+                            true => part.request.reply(core, now, part.version, &room).0,
+                            false => part_on(core, &part.request, now, part.version),
+                        };
                         let is_wanted = bytes <= handle.output_bytes_max();
                         bytes += reply.len();
                         (place, if is_wanted { reply } else { Vec::new() })
                     };
-                    commands.into_iter().map(reply).collect::<Vec<_>>()
+                    parts.into_iter().map(reply).collect::<Vec<_>>()
                 })
             };
             Ok::<_, Stopped>((shard, acted(handle, id, shard, run).await?))
@@ -623,7 +638,7 @@ impl Coordinator {
         command.with_argv(|argv| match spec.place_for(argv) {
             Place::AllShards => None,
             Place::Slot => Some(scatter::shard_of(spec, argv, handle.shard_count)),
-            _ if cross::looks_everywhere(spec, argv) => None,
+            _ if cross::looks_everywhere(spec, argv) && handle.may_cross_slots() => None,
             _ => {
                 let mut shards = slots_of(spec, argv).into_iter().map(|slot| handle.owner(slot));
                 let first = shards.next().unwrap_or(handle.id);
@@ -662,10 +677,7 @@ impl Coordinator {
             self.note(shard, &changes);
             replies.push((reply, keys));
         }
-        if command.spec.merge == Merge::Any {
-            replies.rotate_left(drawn_shard(&self.handle, command.database).await?);
-        }
-        Ok(scatter::merge(command.spec.merge, self.version, &replies))
+        merge(&self.handle, command, self.version, replies).await
     }
 
     /// Ends the transaction: once this returns, what it did is as durable as any reply says. An error takes the place of
@@ -790,7 +802,8 @@ pub(super) async fn look_everywhere(
                 // A transaction will be done with the shard in a moment: ask as one that waits for a lock does.
                 Err(Refusal::Locked) => {
                     let id = handle.core.borrow_mut().new_transaction();
-                    let wanted = handle.on_shard(share.shard, move |handle| handle.lock(id, Wanted::All));
+                    let wanted =
+                        handle.on_shard(share.shard, move |handle| handle.lock(id, Wanted::All, false));
                     let granted = wanted.await?.await.map_err(Stopped::from)?;
                     handle.post(share.shard, move |handle| handle.unlock(id));
                     granted.map_err(Failure::Refused)?;
@@ -800,7 +813,16 @@ pub(super) async fn look_everywhere(
         }
     });
     let parts: Result<Vec<_>, Failure> = join_all(parts).await.into_iter().collect();
-    let mut parts = parts?;
+    Ok(merge(handle, command, version, parts?).await?)
+}
+
+/// As [`scatter::merge`]; where any part will do, one is drawn.
+pub(super) async fn merge(
+    handle: &Rc<ShardHandle>,
+    command: &Encoded,
+    version: Version,
+    mut parts: Vec<(Vec<u8>, Vec<usize>)>,
+) -> Result<Vec<u8>, Stopped> {
     if command.spec.merge == Merge::Any {
         parts.rotate_left(drawn_shard(handle, command.database).await?);
     }

@@ -8,7 +8,7 @@ use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, Version};
 
-use super::coordinate::{Coordinator, Failure, Needs, args_of, needs_of, reply_of, wants};
+use super::coordinate::{Coordinator, Failure, Needs, Part, args_of, needs_of, reply_of, wants};
 use super::scatter::CROSS_SLOT;
 use crate::command::DataDigest;
 use crate::control::{ControlRequest, SaveRequest};
@@ -87,7 +87,7 @@ async fn populate(
             Coordinator::lock(handle, version, wants, needs_of(&commands, handle)?, BTreeSet::new()).await?;
         let placed = commands.into_iter().map(|command| {
             let shard = coordinator.only_shard(&command).expect("it has one key");
-            (shard, command)
+            Part { shard, request: command, version: coordinator.version, is_whole: true }
         });
         let placed = placed.collect();
         let replies = coordinator.execute_each(placed, 0).await?;

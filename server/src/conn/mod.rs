@@ -22,6 +22,7 @@ mod meter;
 mod migrate;
 mod multi;
 mod output;
+mod postponed;
 mod push;
 mod report;
 mod round;

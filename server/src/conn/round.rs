@@ -238,7 +238,7 @@ impl<'a> States<'a> {
         }
         let id = self.cores[0].1.new_transaction();
         for (shard, slots) in slots {
-            let locked = self.of(shard).try_lock(id, &Wanted::Slots(slots.into_iter().collect()));
+            let locked = self.of(shard).try_lock(id, &Wanted::Slots(slots.into_iter().collect()), true);
             assert_eq!(locked, Ok(true), "they are free: so it was found when the commands were taken in");
         }
         self.transaction = Some(id);

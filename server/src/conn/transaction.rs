@@ -1,12 +1,12 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH of a connection: queueing commands, and executing them.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::rc::Rc;
 
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Flags, Place};
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_protocol::{ShardId, SlotId};
 
 use super::around::{note_time, tell_monitors};
 use super::caching::{note_keys_of, tell_flushed};
@@ -16,6 +16,7 @@ use super::coordinate::{
 };
 use super::input::Input;
 use super::multi::Queued;
+use super::postponed::Postponed;
 use super::report::{is_report, publish_everywhere};
 use super::serve::{Connection, Pause};
 use super::sync::syncs_always;
@@ -37,7 +38,7 @@ const NOT_IN_EXEC: &str =
     "ERR CONFIG SET of appendonly, port, peer-port and bind is not possible within a transaction";
 
 /// Commands of a transaction that go to their shards together, at most: each shard executes its part in one go.
-const TOGETHER_MAX: usize = 128;
+const POSTPONED_MAX: usize = 128;
 
 /// What EXEC answers when the reason is its own, not that of a command before.
 fn aborted_because(text: &str) -> String {
@@ -193,8 +194,7 @@ impl Connection {
         let all = commands.iter().any(wants_all);
         let wants = wants(slots.iter().copied(), all, &self.handle);
         let takes_time = |spec: &CommandSpec| spec.place == Place::Remote || self.is_saved_after(spec);
-        let is_brief =
-            !commands.iter().any(|command| takes_time(command.spec) || reports(command, &self.handle));
+        let is_brief = !commands.iter().any(|command| takes_time(command.spec) || reports(command));
         if is_brief && wants.keys().all(|shard| *shard == self.handle.id) {
             let admitted = if all { self.handle.core.borrow().admit_to_all() } else { Ok(()) };
             return match admitted {
@@ -377,8 +377,10 @@ impl Connection {
         Ok(coordinator.finish().await?.err().unwrap_or(out))
     }
 
-    /// Executes the commands of a transaction in their order and appends their replies. Those in a row that each have one shard go
-    /// there together, so that it takes about as long however many they are.
+    /// Executes the commands of a transaction in their order and appends their replies.
+    ///
+    /// Some in a row that each have one shard are [postponed](Postponed) and go there together. In a cluster the writes are to be one
+    /// record however long that takes: from the first to the last, all that needs shards is postponed, but for a MIGRATE.
     async fn execute_queued<R: Runtime>(
         &mut self,
         coordinator: &mut Coordinator,
@@ -387,10 +389,10 @@ impl Connection {
         input: &mut Input<R>,
     ) -> Result<(), Stopped> {
         let (handle, now) = (self.handle.clone(), self.handle.now_at(coordinator.unix_ms));
-        let mut together = Vec::new();
-        // In a cluster they are of one slot, and are to be one record however long that takes.
-        let takes_steps = handle.may_cross_slots();
-        for mut command in commands {
+        let mut postponed = Postponed::default();
+        let one_record = if handle.may_cross_slots() { 0..0 } else { span_of_writes(&commands) };
+        for (n, mut command) in commands.into_iter().enumerate() {
+            let takes_steps = !one_record.contains(&n);
             let entry = command.entry();
             handle.metrics.command(entry);
             let (place, is_copy) =
@@ -402,57 +404,42 @@ impl Connection {
                 note_keys_of(&handle, &self.session, &command);
                 coordinator.filled.note_keys_of(&command);
             }
-            let is_whole = !(is_local || takes_steps && is_copy || place == Place::Remote);
-            let shard = coordinator.only_shard(&command).filter(|_| is_whole);
-            if shard.is_none() || takes_steps && together.len() == TOGETHER_MAX {
-                execute_together(coordinator, std::mem::take(&mut together), out).await?;
+            let shard = coordinator.only_shard(&command);
+            let is_apart = match place {
+                Place::Remote => true,
+                _ if is_local || place == Place::AllShards => takes_steps,
+                _ => shard.is_none() || takes_steps && is_copy,
+            };
+            if is_apart || takes_steps && postponed.len() >= POSTPONED_MAX {
+                postponed.execute(coordinator, out).await?;
             }
             let (at, begun_ns) = (out.len(), handle.now().mono_ns);
-            match shard {
-                Some(shard) => {
-                    show(&handle, &self.session, &command);
-                    together.push((shard, command));
-                    continue;
+            if is_local {
+                if reports(&command) {
+                    publish_everywhere::<R>(&handle).await;
                 }
-                None if is_local => {
-                    if reports(&command, &handle) {
-                        publish_everywhere::<R>(&handle).await;
-                    }
-                    run_queued(&command, &mut self.session, &handle, out, now);
-                    // HELLO changes what the client understands.
-                    coordinator.version = self.session.version;
-                }
-                None if place == Place::Remote => {
-                    out.extend(migrate::execute_within(coordinator, &command, input).await?);
-                }
-                None => out.extend(coordinator.execute(&command).await?),
+                run_queued(&command, &mut self.session, &handle, out, now);
+                // HELLO changes what the client understands.
+                coordinator.version = self.session.version;
+            } else if place == Place::Remote {
+                out.extend(migrate::execute_within(coordinator, &command, input).await?);
+            } else if is_apart {
+                out.extend(coordinator.execute(&command).await?);
+            } else {
+                show(&handle, &self.session, &command);
+                postponed.push(coordinator, shard, command, out);
+                continue;
             }
             end_reply(at, entry, out, &handle);
             show(&handle, &self.session, &command);
             self.took(&command, handle.now().mono_ns - begun_ns);
         }
-        execute_together(coordinator, together, out).await
+        postponed.execute(coordinator, out).await
     }
-}
-
-/// Executes commands that each have one shard, and appends their replies.
-async fn execute_together(
-    coordinator: &mut Coordinator,
-    commands: Vec<(ShardId, Encoded)>,
-    out: &mut Vec<u8>,
-) -> Result<(), Stopped> {
-    let entries: Vec<_> = commands.iter().map(|(_, command)| command.entry()).collect();
-    let replies = coordinator.execute_each(commands, out.len()).await?;
-    for (entry, reply) in entries.into_iter().zip(replies) {
-        let at = out.len();
-        out.extend(reply);
-        end_reply(at, entry, out, &coordinator.handle);
-    }
-    Ok(())
 }
 
 /// The reply to a command of a transaction, which begins at `at`, is complete.
-fn end_reply(at: usize, entry: EntryId, out: &mut Vec<u8>, handle: &ShardHandle) {
+pub(super) fn end_reply(at: usize, entry: EntryId, out: &mut Vec<u8>, handle: &ShardHandle) {
     handle.metrics.command_answered(entry, &out[at..]);
     cut_from(at, out, handle);
 }
@@ -471,13 +458,18 @@ fn show(handle: &ShardHandle, session: &Session, command: &Encoded) {
     }
 }
 
-/// Whether a queued command is about what shards publish: they do so first, which is waited for. Not in a cluster, where
-/// that would part the transaction's record.
-fn reports(command: &Encoded, handle: &ShardHandle) -> bool {
+/// Whether a queued command is about what shards publish: they do so first, which is waited for.
+fn reports(command: &Encoded) -> bool {
     // Others are not parsed for this.
-    matches!(command.spec.id, CommandId::Info | CommandId::Memory | CommandId::Config)
-        && handle.may_cross_slots()
+    (command.spec.place == Place::Connection || !command.spec.subcommands.is_empty())
         && command.with_argv(|argv| is_report(command.spec, argv))
+}
+
+/// The commands from the first that writes to the last.
+fn span_of_writes(commands: &[Encoded]) -> Range<usize> {
+    let writes = |command: &Encoded| is_write(command.spec);
+    let end = commands.iter().rposition(writes).map_or(0, |last| last + 1);
+    commands.iter().position(writes).unwrap_or(end)..end
 }
 
 /// A queued command that needs no shard.

@@ -540,7 +540,7 @@ mod tests {
         block(&mut shard, 1, "BLPOP k 0");
         let id = shard.new_transaction();
         let wanted = Wanted::Slots(vec![key_slot(b"k")]);
-        assert_eq!(shard.try_lock(id, &wanted), Ok(true));
+        assert_eq!(shard.try_lock(id, &wanted, true), Ok(true));
         shard.act(id, |shard| run(shard, "RPUSH k x"));
         assert!(shard.has_to_serve());
         shard.serve_blocked(NOW, &room);
@@ -558,7 +558,7 @@ mod tests {
         block(&mut shard, 2, "BLPOP a 0");
         let id = shard.new_transaction();
         let wanted = Wanted::Slots(vec![key_slot(b"b")]);
-        assert_eq!(shard.try_lock(id, &wanted), Ok(true));
+        assert_eq!(shard.try_lock(id, &wanted, true), Ok(true));
         run(&mut shard, "RPUSH a x y");
         assert_eq!(served(&mut shard), [(1, "*2|$1|a|$1|x|".into()), (2, "*2|$1|a|$1|y|".into())]);
         assert!(nobody_waits(&shard));
@@ -568,7 +568,7 @@ mod tests {
         let mut shard = lone_shard();
         block(&mut shard, 1, "BLMOVE a b LEFT LEFT 0");
         let id = shard.new_transaction();
-        assert_eq!(shard.try_lock(id, &Wanted::Slots(vec![key_slot(b"b")])), Ok(true));
+        assert_eq!(shard.try_lock(id, &Wanted::Slots(vec![key_slot(b"b")]), true), Ok(true));
         assert_eq!(try_run(&mut shard, "RPUSH a 1"), Err(Refusal::NotAlone));
         shard.unlock(id);
         assert_eq!(run(&mut shard, "RPUSH a 1"), ":1|");

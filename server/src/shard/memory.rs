@@ -262,7 +262,7 @@ mod tests {
         let id = server.shard.new_transaction();
         let (all, free) = (server.shard.tables.slots(), key_slot(b"free"));
         let held: Vec<_> = all.filter(|slot| *slot != free).collect();
-        assert_eq!(server.shard.try_lock(id, &crate::shard::Wanted::Slots(held)), Ok(true));
+        assert_eq!(server.shard.try_lock(id, &crate::shard::Wanted::Slots(held), true), Ok(true));
         // Longer than it is remembered where the keys are.
         for _ in 0..200 {
             server.now.unix_ms += 1;

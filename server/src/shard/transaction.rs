@@ -132,14 +132,19 @@ impl Shard {
     /// Gives a transaction all that it wants here, or nothing: false where another one holds part of it.
     ///
     /// # Errors
-    /// A slot is not served here, or not yet.
-    pub fn try_lock(&mut self, transaction: TransactionId, wanted: &Wanted) -> Result<bool, Refusal> {
+    /// A slot is not served here, or not yet; or the transaction `writes`, and the slot has too few copies for that.
+    pub fn try_lock(
+        &mut self,
+        transaction: TransactionId,
+        wanted: &Wanted,
+        writes: bool,
+    ) -> Result<bool, Refusal> {
         let indices: Vec<usize> = match wanted {
             Wanted::Slots(slots) => slots.iter().map(|slot| self.index(*slot)).collect(),
             Wanted::All => (0..self.slots.len()).filter(|i| self.serve[*i] != Serve::Elsewhere).collect(),
         };
         for &index in &indices {
-            if let Err(refusal) = self.admit(self.slot_at(index), true) {
+            if let Err(refusal) = self.admit(self.slot_at(index), writes) {
                 return if refusal == Refusal::Locked { Ok(false) } else { Err(refusal) };
             }
         }
@@ -348,7 +353,6 @@ impl Shard {
         }
         if let Some(transaction) = self.locks.acting {
             self.note_begin(transaction);
-            return self.record_effects();
         }
         if self.effects.is_one_group() {
             return self.record_effects();
@@ -379,14 +383,18 @@ impl Shard {
     fn record_groups<'a>(&mut self, groups: impl Iterator<Item = (SlotId, &'a [u8])> + Clone) {
         let (count, payload_bytes) =
             groups.clone().fold((0, 0), |(count, bytes), (_, payload)| (count + 1, bytes + payload.len()));
-        let transaction = (count > 1 && self.options.log).then(|| self.new_transaction());
+        // One that acts has notes of its own around them.
+        let transaction =
+            (count > 1 && self.options.log && !self.is_acting()).then(|| self.new_transaction());
         if let Some(transaction) = transaction {
             let slots = groups.clone().map(|(slot, _)| slot).collect();
             self.log_transaction(&Note::Begin { transaction, slots });
         }
-        // At once, and not in steps: there may be thousands.
-        self.turn.log.reserve(payload_bytes + count * RECORD_OVERHEAD_BYTES);
-        self.turn.made.reserve(count);
+        if self.options.log || self.cluster().is_some() {
+            // At once, and not in steps: there may be thousands.
+            self.turn.log.reserve(payload_bytes + count * RECORD_OVERHEAD_BYTES);
+            self.turn.made.reserve(count);
+        }
         for (slot, payload) in groups {
             self.make_record(slot, RecordKind::Effects, payload);
         }
@@ -594,8 +602,8 @@ mod tests {
     fn a_locked_slot_is_its_transactions_alone_and_others_go_on() {
         let mut shard = lone_shard();
         let (first, second) = (shard.new_transaction(), shard.new_transaction());
-        assert_eq!(shard.try_lock(first, &slots(&["a", "b"])), Ok(true));
-        assert_eq!(shard.try_lock(second, &slots(&["b", "c"])), Ok(false), "all or nothing");
+        assert_eq!(shard.try_lock(first, &slots(&["a", "b"]), true), Ok(true));
+        assert_eq!(shard.try_lock(second, &slots(&["b", "c"]), true), Ok(false), "all or nothing");
         assert_eq!(try_run(&mut shard, "GET a"), Err(Refusal::Locked));
         assert_eq!(try_run(&mut shard, "MSET c 1 a 1"), Err(Refusal::Locked));
         assert_eq!(try_run(&mut shard, "DBSIZE"), Err(Refusal::Locked), "it would see the half of it");
@@ -604,7 +612,7 @@ mod tests {
         assert_eq!((reply.as_str(), wrote), ("+OK|", true));
         shard.unlock(first);
         assert_eq!(run(&mut shard, "GET a"), "$1|2|");
-        assert_eq!(shard.try_lock(second, &slots(&["b", "c"])), Ok(true));
+        assert_eq!(shard.try_lock(second, &slots(&["b", "c"]), true), Ok(true));
         shard.unlock(second);
         shard.unlock(second);
         assert!(!shard.has_locks());
@@ -614,14 +622,14 @@ mod tests {
     fn the_slots_of_a_transaction_in_doubt_answer_an_error_until_it_is_over() {
         let mut shard = lone_shard();
         let (doubtful, other) = (shard.new_transaction(), shard.new_transaction());
-        assert_eq!(shard.try_lock(doubtful, &slots(&["a", "b"])), Ok(true));
+        assert_eq!(shard.try_lock(doubtful, &slots(&["a", "b"]), true), Ok(true));
         assert_eq!(try_run(&mut shard, "GET a"), Err(Refusal::Locked), "it will be over soon");
         shard.doubt(doubtful);
         let in_doubt = || Refusal::Answer(IN_DOUBT.into());
         for line in ["GET a", "SET b 1", "DBSIZE", "FLUSHALL"] {
             assert_eq!(try_run(&mut shard, line), Err(in_doubt()), "{line}");
         }
-        assert_eq!(shard.try_lock(other, &slots(&["b", "c"])), Err(in_doubt()));
+        assert_eq!(shard.try_lock(other, &slots(&["b", "c"]), true), Err(in_doubt()));
         assert_eq!(run(&mut shard, "SET c 1"), "+OK|");
         shard.unlock(doubtful);
         assert_eq!(run(&mut shard, "DBSIZE"), ":1|");
@@ -632,8 +640,8 @@ mod tests {
         let mut shard = lone_shard();
         run(&mut shard, "MSET a 1 b 2");
         let (all, one) = (shard.new_transaction(), shard.new_transaction());
-        assert_eq!(shard.try_lock(all, &Wanted::All), Ok(true));
-        assert_eq!(shard.try_lock(one, &slots(&["x"])), Ok(false));
+        assert_eq!(shard.try_lock(all, &Wanted::All, true), Ok(true));
+        assert_eq!(shard.try_lock(one, &slots(&["x"]), true), Ok(false));
         assert_eq!(shard.act(all, |shard| run(shard, "DBSIZE")).0, ":2|");
         assert_eq!(shard.act(all, |shard| run(shard, "FLUSHALL")).0, "+OK|");
         shard.unlock(all);
@@ -650,7 +658,7 @@ mod tests {
         run(&mut shard, "MSET a 1 b 2 c 3");
         assert_eq!(logged(&mut shard), [Begin, Effects, Effects, Effects, Commit]);
         let id = shard.new_transaction();
-        shard.try_lock(id, &slots(&["a", "b"])).unwrap();
+        shard.try_lock(id, &slots(&["a", "b"]), true).unwrap();
         assert!(!shard.act(id, |shard| run(shard, "GET a")).1);
         assert_eq!(logged(&mut shard), [], "it has only read");
         shard.act(id, |shard| ["INCR a", "INCR b"].map(|line| run(shard, line)));
@@ -670,7 +678,7 @@ mod tests {
         run(&mut shard, "MSET a 1 b 2");
         assert_eq!((logged(&mut shard), shard.makes_records()), (vec![], false));
         let id = shard.new_transaction();
-        shard.try_lock(id, &slots(&["a"])).unwrap();
+        shard.try_lock(id, &slots(&["a"]), true).unwrap();
         assert!(!shard.begin_log() && !shard.makes_records(), "it may have written already");
         shard.unlock(id);
         assert!(shard.begin_log() && shard.makes_records());

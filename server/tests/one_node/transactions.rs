@@ -98,7 +98,7 @@ impl World {
         let id = seats[coordinator].core.new_transaction();
         for (shard, slots) in &by_shard {
             let wants = if all { Wanted::All } else { Wanted::Slots(slots.clone()) };
-            if seats[*shard].core.try_lock(id, &wants) != Ok(true) {
+            if seats[*shard].core.try_lock(id, &wants, true) != Ok(true) {
                 seats.iter_mut().for_each(|seat| seat.core.unlock(id));
                 return;
             }

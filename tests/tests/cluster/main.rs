@@ -7,6 +7,7 @@ mod playground;
 mod prompt;
 mod topology;
 
+use carousel_protocol::resp::Reply;
 use carousel_tests::{Cluster, Server, eventually, keys};
 use redis::AsyncCommands;
 
@@ -91,19 +92,47 @@ async fn a_transaction_is_one_record_whichever_shard_its_client_is_on() {
             raw.call(&format!("INCR {{{tag}}}b")).await;
         }
         raw.call(&format!("RENAME {{{tag}}}b {{{tag}}}c")).await;
+        let (sort, get) = (format!("SORT {{{tag}}}none BY {{{tag}}}*"), format!("GET {{{tag}}}c"));
+        for line in [&sort, "PING", &get, "SELECT 1", &get, "DBSIZE", "SELECT 0", "FLUSHDB", "RANDOMKEY"] {
+            raw.call(line).await;
+        }
         raw.call(&format!("SET {{{tag}}}d <last{tag}>")).await;
-        assert_eq!(raw.call("EXEC").await.as_array().map(<[_]>::len), Some(153));
+        raw.call("DBSIZE").await;
+        raw.call("PING").await;
+        let (status, count) = (|text: &str| Reply::Simple(text.into()), Reply::Integer);
+        let (ok, pong, nil) = (|| status("OK"), || status("PONG"), || Reply::Null);
+        let got = Reply::Bulk("150".into());
+        let last = [pong(), got, ok(), nil(), count(0), ok(), ok(), nil(), ok(), count(1), pong()];
+        assert_eq!(raw.call("EXEC").await.as_array().unwrap()[153..], last);
         tags.push(tag);
     }
     cluster.kill_all();
-    // Further records would have their headers in between, in the log of the shard that the client is not on.
-    let lengths = cluster.nodes[0].log_files().into_iter().map(|(_, log)| {
-        let text: String = log.iter().take(8 << 20).map(|byte| char::from(byte & 0x7f)).collect();
-        let length = |tag| Some(text.find(&format!("<last{tag}>"))? - text.find(&format!("<first{tag}>"))?);
-        tags.iter().find_map(length).expect("each shard has some")
-    });
-    let lengths: Vec<_> = lengths.collect();
-    assert_eq!(lengths, [lengths[0]; 2]);
+    let mut found = 0;
+    for (_, log) in cluster.nodes[0].log_files() {
+        let records = records_of(&log);
+        let find = |text: String| records.iter().position(|record| record.contains(&text));
+        let before = found;
+        for tag in &tags {
+            let first = find(format!("<first{tag}>"));
+            assert_eq!(first, find(format!("<last{tag}>")), "the records of {tag}");
+            found += usize::from(first.is_some());
+        }
+        assert!(found > before, "each shard has some");
+    }
+    assert_eq!(found, tags.len());
+}
+
+/// The records of a segment of a log, as text: see `docs/disk.md`.
+fn records_of(segment: &[u8]) -> Vec<String> {
+    const HEADER_BYTES: usize = 64;
+    let (mut records, mut rest) = (Vec::new(), &segment[HEADER_BYTES..]);
+    while let Some(bytes @ 1..) = rest.first_chunk().map(|len| u32::from_le_bytes(*len) as usize) {
+        // Behind length and checksum.
+        let (record, later) = rest[8..].split_at(bytes);
+        records.push(String::from_utf8_lossy(record).into_owned());
+        rest = later;
+    }
+    records
 }
 
 #[tokio::test]

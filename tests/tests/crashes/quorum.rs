@@ -149,6 +149,34 @@ async fn a_write_that_is_refused_beforehand_does_not_happen() {
 }
 
 #[tokio::test]
+async fn without_a_quorum_transactions_read_on_every_shard_and_write_on_none() {
+    let nodes = [(); 3].map(|()| Server::new(&[("shards", "2")]));
+    let mut cluster = Cluster::create_from(nodes.into()).await;
+    let mut raw = cluster.nodes[0].raw().await;
+    let keys: Vec<_> = (0..200).map(|n| format!("quorum:{n}")).collect();
+    let answers = write(&mut raw, &keys, "before").await;
+    for away in [1, 2] {
+        cluster.nodes[away].kill();
+    }
+    for shard in [0, 1].map(ShardId) {
+        let is_of_shard = |key: &str| ShardId::of_slot(key_slot(key.as_bytes()), 2) == shard;
+        let key = keys.iter().find(|key| answers[*key].is_ok() && is_of_shard(key)).expect("it leads some");
+        let mut exec = async |command: String| {
+            raw.call("MULTI").await;
+            raw.call(&command).await;
+            raw.call("EXEC").await
+        };
+        // (This changes nothing where it is executed, so no read has to wait for it.)
+        eventually("writes are refused", async || match exec(format!("SETNX {key} never")).await {
+            Reply::Error(text) if text.starts_with("NOREPLICAS ") => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        assert_eq!(exec(format!("GET {key}")).await, Reply::Array(vec![Reply::Bulk("before".into())]));
+    }
+}
+
+#[tokio::test]
 async fn two_nodes_keep_the_data_when_one_is_lost_and_say_so() {
     let mut cluster = Cluster::create(2).await;
     let notes = cluster.status().await.notes.join("\n");

@@ -54,6 +54,7 @@ struct Doubtful {
 struct Wish {
     transaction: TransactionId,
     wanted: Wanted,
+    writes: bool,
     since_ns: u64,
     /// How many locks had been given before.
     locks_given: u64,
@@ -108,21 +109,31 @@ impl ShardHandle {
     }
 
     /// Tries to lock slots of this shard at once; not before those that asked for one of them earlier.
-    pub(crate) fn try_lock(&self, transaction: TransactionId, wanted: &Wanted) -> Result<bool, Refusal> {
+    pub(crate) fn try_lock(
+        &self,
+        transaction: TransactionId,
+        wanted: &Wanted,
+        writes: bool,
+    ) -> Result<bool, Refusal> {
         let mut core = self.core.borrow_mut();
         if core.is_awaited(wanted) {
             return Ok(false);
         }
-        match core.try_lock(transaction, wanted) {
+        match core.try_lock(transaction, wanted, writes) {
             Err(Refusal::Park(_)) => Ok(false),
             other => other,
         }
     }
 
     /// Locks slots of this shard when it is its turn.
-    pub(crate) fn lock(&self, transaction: TransactionId, wanted: Wanted) -> oneshot::Receiver<Granted> {
+    pub(crate) fn lock(
+        &self,
+        transaction: TransactionId,
+        wanted: Wanted,
+        writes: bool,
+    ) -> oneshot::Receiver<Granted> {
         let (granted, outcome) = oneshot::channel();
-        self.wish(transaction, wanted, Grant::Told(granted));
+        self.wish(transaction, wanted, writes, Grant::Told(granted));
         outcome
     }
 
@@ -133,10 +144,10 @@ impl ShardHandle {
         own.any(|wish| core.is_held_by_first(wish.locks_given, &wish.wanted))
     }
 
-    fn wish(&self, transaction: TransactionId, wanted: Wanted, granted: Grant) {
+    fn wish(&self, transaction: TransactionId, wanted: Wanted, writes: bool, granted: Grant) {
         let (since_ns, locks_given) = (self.now().mono_ns, self.core.borrow().locks_given());
         self.core.borrow_mut().await_slots(&wanted);
-        let wish = Wish { transaction, wanted, since_ns, locks_given, granted };
+        let wish = Wish { transaction, wanted, writes, since_ns, locks_given, granted };
         self.transactions.wishes.borrow_mut().push_back(wish);
         self.transactions.freed.set();
     }
@@ -251,7 +262,7 @@ impl ShardHandle {
         let passes = |wish: &Wish| matches!(wish.granted, Grant::Passing(false));
         if self.core.borrow_mut().take_kept_out() && !self.transactions.wishes.borrow().iter().any(passes) {
             let transaction = self.core.borrow_mut().new_transaction();
-            self.wish(transaction, Wanted::All, Grant::Passing(false));
+            self.wish(transaction, Wanted::All, false, Grant::Passing(false));
         }
         if !self.transactions.wishes.borrow().is_empty() {
             self.transactions.freed.set();
@@ -288,7 +299,7 @@ impl ShardHandle {
             }
             let tried = match must_wait {
                 true => Ok(false),
-                false => self.core.borrow_mut().try_lock(wish.transaction, &wish.wanted),
+                false => self.core.borrow_mut().try_lock(wish.transaction, &wish.wanted, wish.writes),
             };
             let outcome = match tried {
                 Ok(true) => Some(Ok(())),

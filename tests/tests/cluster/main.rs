@@ -92,6 +92,13 @@ async fn a_transaction_is_one_record_whichever_shard_its_client_is_on() {
             raw.call(&format!("INCR {{{tag}}}b")).await;
         }
         raw.call(&format!("RENAME {{{tag}}}b {{{tag}}}c")).await;
+        tags.push(tag);
+        if tags.len() % 2 == 0 {
+            // With nothing but keys, one on its client's shard takes another way: without locks.
+            raw.call(&format!("SET {{{tag}}}d <last{tag}>")).await;
+            assert_eq!(raw.call("EXEC").await.as_array().map(<[_]>::len), Some(153));
+            continue;
+        }
         let (sort, get) = (format!("SORT {{{tag}}}none BY {{{tag}}}*"), format!("GET {{{tag}}}c"));
         for line in [&sort, "PING", &get, "SELECT 1", &get, "DBSIZE", "SELECT 0", "FLUSHDB", "RANDOMKEY"] {
             raw.call(line).await;
@@ -104,11 +111,11 @@ async fn a_transaction_is_one_record_whichever_shard_its_client_is_on() {
         let got = Reply::Bulk("150".into());
         let last = [pong(), got, ok(), nil(), count(0), ok(), ok(), nil(), ok(), count(1), pong()];
         assert_eq!(raw.call("EXEC").await.as_array().unwrap()[153..], last);
-        tags.push(tag);
     }
     cluster.kill_all();
-    let mut found = 0;
-    for (_, log) in cluster.nodes[0].log_files() {
+    let (logs, mut found) = (cluster.nodes[0].log_files(), 0);
+    assert_eq!(logs.len(), 2);
+    for (_, log) in logs {
         let records = records_of(&log);
         let find = |text: String| records.iter().position(|record| record.contains(&text));
         let before = found;

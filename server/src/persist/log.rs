@@ -351,7 +351,7 @@ impl<S: Storage> Log<S> {
                 None => peek_records(records).count() as u64,
             };
             self.current.offset += needed;
-            self.unsynced.progress.wrote(self.current.end());
+            self.unsynced.wrote(offset..self.current.offset, self.current.end());
             return Ok(self.current.end());
         }
         self.prepare_spare(needed, 0)?;

@@ -3,8 +3,12 @@
 //! The shard publishes how far it has written; the thread syncs when the policy says so and tells how far that
 //! reached. A failed sync is final: the kernel may have dropped what it could not write and report success the next
 //! time, so the log takes nothing more and nothing further is ever reported as synced.
+//!
+//! Between syncs the thread hands the log to the disk piece by piece, as PostgreSQL's `wal_writer_flush_after` and RocksDB's
+//! `wal_bytes_per_sync` have it done. A sync of all that half a second has written would keep a shard from its core for milliseconds.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -34,6 +38,10 @@ const UNSYNCED_MAX: Duration = Duration::from_millis(900);
 
 /// How long `everysec` lets pass from the beginning of a sync to that of the next: as much is left for that one to end.
 pub(super) const SYNC_INTERVAL: Duration = Duration::from_millis(500);
+
+/// So much of a segment is handed to the disk at once: that takes a tenth of a millisecond or two. A multiple of any page, so that
+/// the one which is being appended to is left alone.
+pub(super) const PIECE_BYTES: u64 = 512 << 10;
 
 /// An fdatasync failed. The log takes no more writes; what it holds beyond the last synced position may be lost.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -204,6 +212,8 @@ struct Dirty<F> {
     number: u64,
     /// Its name in the directory was not synced yet.
     is_new: bool,
+    /// Its pieces, by number, that are full and have not been handed to the disk.
+    pieces: Range<u64>,
 }
 
 impl<S: Storage> Unsynced<S> {
@@ -215,7 +225,7 @@ impl<S: Storage> Unsynced<S> {
         file: Arc<S::File>,
         position: LogPosition,
     ) -> Self {
-        let files = Mutex::new(vec![Dirty { file, number, is_new: false }]);
+        let files = Mutex::new(vec![Dirty { file, number, is_new: false, pieces: 0..0 }]);
         Self { storage, dir, files, syncing: Mutex::default(), progress: Arc::new(Progress::new(position)) }
     }
 
@@ -223,9 +233,26 @@ impl<S: Storage> Unsynced<S> {
     /// the list stays short.
     pub(super) fn begin_file(&self, number: u64, file: Arc<S::File>, end: LogPosition) {
         // The list first: a sync that sees the position must see the file.
-        self.files().push(Dirty { file, number, is_new: true });
+        self.files().push(Dirty { file, number, is_new: true, pieces: 0..0 });
         self.progress.wrote(end);
         self.progress.wake();
+    }
+
+    /// These bytes of the last file were written, and the log up to `end`.
+    #[inline]
+    pub(super) fn wrote(&self, bytes: Range<u64>, end: LogPosition) {
+        self.progress.wrote(end);
+        let full = bytes.end / PIECE_BYTES;
+        if full > bytes.start / PIECE_BYTES {
+            self.files().last_mut().expect("the file being written").pieces.end = full;
+            self.progress.wake();
+        }
+    }
+
+    /// Hands the next full piece to the disk; false if there is none.
+    fn write_back(&self) -> bool {
+        let next = self.files().last_mut().and_then(|last| Some((last.pieces.next()?, last.file.clone())));
+        next.map(|(piece, file)| file.write_back(piece * PIECE_BYTES, PIECE_BYTES)).is_some()
     }
 
     fn files(&self) -> MutexGuard<'_, Vec<Dirty<S::File>>> {
@@ -347,6 +374,8 @@ fn run<S: Storage>(
             if let Err(error) = unsynced.sync() {
                 return on_sync(Err(error));
             }
+        } else if is_dirty && unsynced.write_back() {
+            // One at a time: a sync may be due by now.
         } else if is_dirty && progress.policy() == SyncPolicy::EverySecond {
             // Nothing to hear before it is due but requests, which wake anyway.
             progress.idle.store(false, Ordering::SeqCst);

@@ -25,6 +25,8 @@ const GIVES_WAY_NICE: i32 = 5;
 const PAUSE: Duration = Duration::from_micros(500);
 /// A pause is so many times as long as the work that follows it: that leaves the thread the same quarter as its `nice`.
 const PAUSE_PER_WORK: u32 = 3;
+/// The most work between two pauses, however long the last one was: a shard that was busy for so long has clients still.
+const WORK_MAX: Duration = Duration::from_micros(400);
 
 thread_local! {
     /// When this thread's next pause is due; `None` where it does not give way.
@@ -61,10 +63,15 @@ pub fn give_way() {
     let began = Instant::now();
     if began >= due {
         std::thread::sleep(PAUSE);
-        // Beside a shard that never sleeps it took much longer, and the work must keep up with that shard all the same.
         let now = Instant::now();
-        PAUSE_AT.set(Some(now + (now - began) / PAUSE_PER_WORK));
+        PAUSE_AT.set(Some(now + work_after(now - began)));
     }
+}
+
+/// How long to work after a pause that took so long. Beside a shard that never sleeps it takes much longer than it was meant to, and the
+/// work is to keep up with that shard all the same.
+fn work_after(pause: Duration) -> Duration {
+    (pause / PAUSE_PER_WORK).min(WORK_MAX)
 }
 
 #[cfg(test)]
@@ -90,6 +97,12 @@ mod tests {
             .join()
             .unwrap();
         }
+    }
+
+    #[test]
+    fn a_long_wait_for_the_processor_is_not_made_up_for_at_once() {
+        assert_eq!(work_after(Duration::from_micros(900)), Duration::from_micros(300));
+        assert_eq!(work_after(Duration::from_millis(15)), WORK_MAX);
     }
 
     #[test]

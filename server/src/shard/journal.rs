@@ -312,7 +312,9 @@ impl<S: Storage> Journal<S> {
             return;
         }
         let warn = |error| tracing::warn!(%error, "the index of a segment of the log cannot be written");
-        let thread = background::spawn("log-index".into(), Share::GivesWay, move || {
+        // What is noted for a segment stays in memory until it has its index: who falls behind must catch up.
+        let share = if jobs.len() > 1 { Share::Equal } else { Share::GivesWay };
+        let thread = background::spawn("log-index".into(), share, move || {
             jobs.into_iter().filter_map(|job| job.run().err()).for_each(warn);
         });
         self.indexer = thread.map_err(warn).ok();

@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice, Read};
 use std::num::NonZero;
 use std::ops::Deref;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags};
@@ -78,6 +79,14 @@ impl StorageFile for DiskFile {
 
     fn truncate(&self, bytes: u64) -> io::Result<()> {
         self.0.set_len(bytes)
+    }
+
+    fn write_back(&self, offset: u64, bytes: u64) {
+        // Without a flag that waits: one would be told of a failed write in place of the next sync.
+        // SAFETY: the call touches no memory of this process, and the descriptor is open while `self` is.
+        unsafe {
+            libc::sync_file_range(self.0.as_raw_fd(), offset as _, bytes as _, libc::SYNC_FILE_RANGE_WRITE)
+        };
     }
 
     fn sync_data(&self) -> io::Result<()> {

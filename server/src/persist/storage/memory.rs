@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -69,6 +69,7 @@ struct Disk {
     dice: u64,
     changes: u64,
     syncs: u64,
+    written_back: Vec<Range<u64>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -202,6 +203,7 @@ impl MemoryStorage {
             dice: seed ^ 0x9e37_79b9_7f4a_7c15,
             changes: 0,
             syncs: 0,
+            written_back: Vec::new(),
         })))
     }
 
@@ -223,6 +225,11 @@ impl MemoryStorage {
     /// How many times a file was synced.
     pub fn syncs(&self) -> u64 {
         self.disk().syncs
+    }
+
+    /// The ranges, of whichever file, that were [written back](StorageFile::write_back), in order.
+    pub fn written_back(&self) -> Vec<Range<u64>> {
+        self.disk().written_back.clone()
     }
 
     /// Whether [`Faults::die_after_changes`] has struck.
@@ -483,6 +490,11 @@ impl StorageFile for MemoryFile {
 
     fn set_direct(&self, _: bool) -> io::Result<()> {
         Ok(())
+    }
+
+    /// (Whatever is not synced may reach this disk at any time in any case.)
+    fn write_back(&self, offset: u64, bytes: u64) {
+        self.disk.lock().expect("no panic inside").written_back.push(offset..offset + bytes);
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -28,6 +28,10 @@ pub trait StorageFile: Debug + Send + Sync + 'static {
     /// Cuts the file to `bytes`.
     fn truncate(&self, bytes: u64) -> io::Result<()>;
 
+    /// Begins to write a range to the disk, so that a later sync finds less to do. A hint: nothing is durable by it, and what goes
+    /// wrong is for that sync to report.
+    fn write_back(&self, _offset: u64, _bytes: u64) {}
+
     /// Returns once content and length are on stable storage. After a failure nothing is known of either.
     fn sync_data(&self) -> io::Result<()>;
 

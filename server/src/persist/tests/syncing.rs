@@ -1,9 +1,10 @@
 //! The sync thread.
 
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::storage::memory::Faults;
+use super::sync::PIECE_BYTES;
 use super::*;
 
 const LONG: Duration = Duration::from_secs(3600);
@@ -91,6 +92,25 @@ fn without_a_policy_only_requests_and_finished_segments_are_synced() {
     wait(&log, &results, LogPosition(2 * OPTIONS.segment_bytes));
     log.progress().set_policy(SyncPolicy::Always);
     wait(&log, &results, end);
+}
+
+#[test]
+fn between_syncs_full_pieces_go_to_the_disk_and_count_for_nothing() {
+    let storage = MemoryStorage::new(1);
+    let options = LogOptions { segment_bytes: 4 * PIECE_BYTES };
+    let mut log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, options).unwrap();
+    let (_syncer, _results) = start(&log, LONG, SyncPolicy::No);
+    let batch = records(0..1000);
+    while log.segment_bytes() < 2 * PIECE_BYTES {
+        log.append(&batch).unwrap();
+    }
+    let began = Instant::now();
+    while storage.written_back().len() < 2 {
+        assert!(began.elapsed() < PATIENCE, "{:?}", storage.written_back());
+        std::thread::yield_now();
+    }
+    assert_eq!(storage.written_back(), [0..PIECE_BYTES, PIECE_BYTES..2 * PIECE_BYTES]);
+    assert_eq!(log.progress().synced(), LogPosition(0));
 }
 
 #[test]

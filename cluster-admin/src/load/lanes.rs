@@ -13,6 +13,10 @@ use super::kinds::Op;
 use super::request::Extent;
 use super::worker::{Expected, Worker};
 
+/// Lanes that are opened before they are needed. Their memory is new to the process, and to fetch it when a delay makes many requests
+/// due at once would make a longer delay of it.
+const OPENED_AHEAD_MAX: usize = 1024;
+
 /// A request to make.
 #[derive(Debug, Clone, Copy)]
 pub struct Job {
@@ -49,9 +53,15 @@ struct Lane {
 }
 
 impl Lanes {
-    /// No lane yet; at most `most`, which is how many requests may be under way.
-    pub fn new(worker: Arc<Worker>, most: usize) -> Self {
-        Self { worker, most, tasks: JoinSet::new(), idle: Arc::default() }
+    /// At most `most`, which is how many requests may be under way; the first ones are there already, and idle.
+    ///
+    /// # Errors
+    /// As [`Self::finish`].
+    pub async fn new(worker: Arc<Worker>, most: usize) -> Result<Self, JoinError> {
+        let mut lanes = Self { worker, most, tasks: JoinSet::new(), idle: Arc::default() };
+        (0..most.min(OPENED_AHEAD_MAX)).for_each(|_| lanes.open(None));
+        lanes.finish().await?;
+        Ok(lanes)
     }
 
     /// Starts `job`; waits first where as many requests as allowed are under way.
@@ -63,15 +73,15 @@ impl Lanes {
                 return;
             }
             if self.tasks.len() < self.most {
-                self.open(job);
+                self.open(Some(job));
                 return;
             }
             self.idle.freed.notified().await;
         }
     }
 
-    fn open(&mut self, job: Job) {
-        let lane = Arc::new(Lane { job: Mutex::new(Some(job)), start: Notify::new() });
+    fn open(&mut self, job: Option<Job>) {
+        let lane = Arc::new(Lane { job: Mutex::new(job), start: Notify::new() });
         let (worker, idle) = (self.worker.clone(), self.idle.clone());
         self.tasks.spawn(async move {
             let mut buffers = worker.buffers();
@@ -79,9 +89,9 @@ impl Lanes {
                 let job = lock(&lane.job).take();
                 if let Some(job) = job {
                     worker.request(job, Expected::Maybe, &mut buffers).await;
-                    idle.lock().push(lane.clone());
-                    idle.freed.notify_one();
                 }
+                idle.lock().push(lane.clone());
+                idle.freed.notify_one();
                 lane.start.notified().await;
             }
         });

@@ -220,26 +220,24 @@ struct Thread {
 }
 
 impl Thread {
-    fn run(mut self, tell: &mpsc::UnboundedSender<Told>) -> Result<()> {
+    fn run(self, tell: &mpsc::UnboundedSender<Told>) -> Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
             let options = client_options(&self.target, &self.shared.args);
             let client = ClusterClient::connect(vec![self.target.node.clone()], options).await?;
             // Before the clock runs: connecting would be the slowest thousandth of a run of some seconds.
             client.warm_up().await;
-            if tell.send(Told::Ready).is_err() {
-                return Ok(());
-            }
-            // An error means that another thread failed, and that the phase is over.
-            let Ok(start) = self.go.wait_for(Option::is_some).await.map(|start| *start) else {
-                return Ok(());
+            let Self { phase, shared, index, recorder, mut go, .. } = self;
+            let start_line = async {
+                tell.send(Told::Ready).ok()?;
+                // An error means that another thread failed, and that the phase is over.
+                let start = (*go.wait_for(Option::is_some).await.ok()?)?;
+                tokio::time::sleep_until(start.into()).await;
+                Some(start)
             };
-            let start = start.unwrap_or_else(Instant::now);
-            tokio::time::sleep_until(start.into()).await;
-            let Self { phase, shared, index, recorder, .. } = self;
             let keys = Keys::new(shared.args.distribution, shared.args.keys);
             let lanes = AtomicU32::new(0);
-            Worker { shared, index, client, recorder, keys, lanes }.run(phase, start).await
+            Worker { shared, index, client, recorder, keys, lanes }.run(phase, start_line).await
         })
     }
 }

@@ -52,8 +52,8 @@ impl Stats {
 
     /// A request succeeded.
     pub fn succeeded(&mut self, op: Op, latency: Duration) {
-        let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
-        self.latencies.entry(op).or_insert_with(histogram).saturating_record(micros);
+        let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).min(LATENCY_MAX_US);
+        self.latencies.entry(op).or_insert_with(histogram).record(micros).expect("it grows");
     }
 
     /// A request failed.
@@ -83,7 +83,7 @@ impl Stats {
     pub fn add(&mut self, other: &Stats) {
         for (op, histogram) in &other.latencies {
             let mine = self.latencies.entry(*op).or_insert_with(self::histogram);
-            mine.add(histogram).expect("all histograms have the same bounds");
+            mine.add(histogram).expect("it grows");
         }
         self.misses += other.misses;
         for (kind, count) in &other.errors {
@@ -130,15 +130,16 @@ impl Stats {
     pub fn all(&self) -> Histogram<u64> {
         let mut all = histogram();
         for histogram in self.latencies.values() {
-            all.add(histogram).expect("all histograms have the same bounds");
+            all.add(histogram).expect("it grows");
         }
         all
     }
 }
 
-/// Three digits: 0.1% of precision.
+/// Three digits: 0.1% of precision. It is only as long as its slowest request needs: several are made and added up each second, on a
+/// core that the generator may share.
 fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("the bounds are constants that the type accepts")
+    Histogram::new(3).expect("up to five digits are accepted")
 }
 
 /// Where one thread records and the reporter collects.

@@ -75,23 +75,30 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Runs the phase, which began at `start` for all threads.
+    /// Gets ready for the phase and runs it. `start_line` returns when it has begun for all threads, and when that was; `None` where it
+    /// is called off.
     ///
     /// # Errors
     /// Only where the system refuses a timer.
-    pub async fn run(self, phase: Phase, start: Instant) -> Result<()> {
+    pub async fn run(self, phase: Phase, start_line: impl Future<Output = Option<Instant>>) -> Result<()> {
         let worker = Arc::new(self);
         match phase {
-            Phase::Fill => worker.sweep(true).await?,
-            Phase::Verify => worker.sweep(false).await?,
+            Phase::Fill | Phase::Verify => {
+                let Some(_) = start_line.await else { return Ok(()) };
+                worker.sweep(phase == Phase::Fill).await
+            }
             Phase::Timed(Timed { pace: Pace::Rate(rate), duration }) => {
-                worker.open_loop(rate, duration, start).await?;
+                let args = &worker.shared.args;
+                let most = (args.max_outstanding / u32::from(args.threads)).max(1);
+                let lanes = Lanes::new(worker.clone(), most as usize).await.context("the generator broke")?;
+                let Some(start) = start_line.await else { return Ok(()) };
+                worker.open_loop(lanes, rate, duration, start).await
             }
             Phase::Timed(Timed { pace: Pace::Pipeline(depth), duration }) => {
-                worker.closed_loop(depth, start + duration).await?;
+                let Some(start) = start_line.await else { return Ok(()) };
+                worker.closed_loop(depth, start + duration).await
             }
         }
-        Ok(())
     }
 
     /// Every key once; the threads share the keys.
@@ -152,10 +159,8 @@ impl Worker {
     }
 
     /// Starts requests at their intended times whatever the server does.
-    async fn open_loop(self: Arc<Self>, rate: u64, duration: Duration, start: Instant) -> Result<()> {
+    async fn open_loop(&self, mut lanes: Lanes, rate: u64, duration: Duration, start: Instant) -> Result<()> {
         let threads = u64::from(self.shared.args.threads);
-        let most = (self.shared.args.max_outstanding / u32::from(self.shared.args.threads)).max(1);
-        let mut lanes = Lanes::new(self.clone(), most as usize);
         // Saves most of the processor time of high rates.
         let wake_pause = Duration::from_secs(1) / self.shared.args.wakes;
         let pacer = Pacer::new().context("cannot make a timer")?;

@@ -41,6 +41,7 @@ use carousel_protocol::command_table::EntryId;
 use crate::Now;
 use crate::persist::Progress;
 use crate::settings::Settings;
+use crate::shard::MemoryBoard;
 use rates::RateMeter;
 
 /// The version of Redis whose behaviour clients may count on.
@@ -93,6 +94,8 @@ pub struct NodeView {
     pub monitors: Arc<Monitors>,
     /// What clients keep copies of.
     pub caches: Arc<Caches>,
+    /// What each shard takes of `maxmemory`.
+    pub memory_board: MemoryBoard,
     /// Commands that took long.
     pub slowlog: SlowLog,
     /// Spikes of latency.
@@ -161,6 +164,7 @@ impl NodeView {
             pause: Pause::default(),
             monitors: Arc::default(),
             caches: Arc::new(Caches::new(shard_count)),
+            memory_board: MemoryBoard::new(shard_count),
             slowlog: SlowLog::default(),
             latency: LatencyMonitor::default(),
             expires_actively: AtomicBool::new(true),

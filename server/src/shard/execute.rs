@@ -287,6 +287,7 @@ impl Shard {
         if !self.effects.is_empty() {
             self.record_as_one();
         }
+        self.keep_memory_posted();
         match self.standing {
             // What their patterns name may be anywhere.
             Standing::Lone | Standing::Reserved { .. }

@@ -1,7 +1,9 @@
 //! Keeping a shard within its share of the memory.
 
+use carousel_protocol::ShardId;
 use carousel_protocol::command_table::{CommandSpec, Flags};
 
+use super::share::{MemoryBoard, MemoryShare, MemoryUse};
 use super::slot::Serve;
 use super::{Refusal, Shard};
 use crate::command::{Evicted, EvictionRules, OUT_OF_MEMORY, Removal, Scope, StepBounds, Tracking};
@@ -11,7 +13,7 @@ use crate::{Now, limits};
 /// How much memory a shard may use, and what it does about it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MemoryRules {
-    /// Bytes that its keys and tables may use; `None` for any.
+    /// Bytes that the keys and tables of all shards may use; `None` for any.
     pub limit_bytes: Option<usize>,
     /// Which keys go first.
     pub eviction: EvictionRules,
@@ -21,18 +23,6 @@ pub struct MemoryRules {
     pub packing: Packing,
 }
 
-/// The limit of one of several shards that share `limit` bytes, of which the others use `others`.
-///
-/// Each may use an equal share at any time, and beyond it what the others leave of theirs; but not the last
-/// sixteenth of what one of them may still take, so that a shard which begins to fill finds room before this one has
-/// noticed. So together they stay below the limit, however unevenly keys are spread.
-pub fn limit_of_shard(limit: usize, others: &[usize]) -> usize {
-    const KEPT_PART: usize = 16;
-    let share = limit / (others.len() + 1);
-    let reserved = |used: &usize| (*used).max((used + share / KEPT_PART).min(share));
-    share.max(limit.saturating_sub(others.iter().map(reserved).sum()))
-}
-
 impl Shard {
     /// Puts rules in force. A limit that is lower than what is used is reached by [`Self::evict`].
     pub fn set_memory(&mut self, now: Now, rules: MemoryRules) {
@@ -40,8 +30,36 @@ impl Shard {
             self.tables.set_tracking(rules.tracking, now.unix_ms);
         }
         self.tables.set_packing(rules.packing);
-        self.tables.set_bytes_max(rules.limit_bytes);
+        self.tables.set_bytes_max(rules.limit_bytes.map(|of_node| self.share.limit_or_part(of_node)));
+        if self.memory.eviction.scope != rules.eviction.scope {
+            self.nothing_to_evict = false;
+        }
         self.memory = rules;
+        self.post_memory();
+    }
+
+    /// From now on it shares the limit with the others on the board, where it is `own`.
+    pub fn share_memory(&mut self, board: MemoryBoard, own: ShardId) {
+        self.share = MemoryShare::new(board, own);
+        self.post_memory();
+    }
+
+    fn memory_use(&self) -> MemoryUse {
+        // Where any key may go, only the slots' state is in the way, as at a start: others are not to lose their keys for that.
+        let has_any = self.memory.eviction.scope == Scope::All || !self.has_nothing_to_evict();
+        MemoryUse { bytes: self.tables.used_bytes(), can_evict: has_any && !self.has_lost_log() }
+    }
+
+    fn post_memory(&mut self) {
+        self.share.post(self.memory_use(), self.memory.limit_bytes.unwrap_or(usize::MAX));
+    }
+
+    /// Keys may have come or gone: where there is a limit, the other shards hear of it before it matters.
+    #[inline]
+    pub(super) fn keep_memory_posted(&mut self) {
+        if self.memory.limit_bytes.is_some() && self.share.is_news(self.memory_use()) {
+            self.post_memory();
+        }
     }
 
     /// Makes room for a command, if it is one that may need more memory.
@@ -76,13 +94,14 @@ impl Shard {
         let limit_bytes = self.memory.limit_bytes.take();
         let result = run(self);
         self.memory.limit_bytes = limit_bytes;
+        self.keep_memory_posted();
         result
     }
 
     /// Whether more memory is used than may be.
     #[inline]
     pub(crate) fn uses_too_much(&self) -> bool {
-        self.memory.limit_bytes.is_some_and(|limit| self.tables.used_bytes() > limit)
+        self.memory.limit_bytes.is_some_and(|limit| self.share.is_exceeded(self.tables.used_bytes(), limit))
     }
 
     /// Whether more memory is used than may be, and nothing may go.
@@ -116,7 +135,9 @@ impl Shard {
 
     /// Removes keys while more memory is used than may be, up to the bounds of one step.
     pub fn evict(&mut self, now: Now) -> Evicted {
-        let Some(limit) = self.memory.limit_bytes else { return Evicted::Enough };
+        let Some(limit) = self.memory.limit_bytes.map(|of_node| self.share.limit(of_node)) else {
+            return Evicted::Enough;
+        };
         if self.has_lost_log() {
             return Evicted::Nothing;
         }
@@ -143,6 +164,7 @@ impl Shard {
             self.record_effects();
         }
         self.nothing_to_evict = evicted == Evicted::Nothing;
+        self.keep_memory_posted();
         evicted
     }
 }
@@ -372,18 +394,5 @@ mod tests {
         // Each tick says the rules again.
         server.shard.set_memory(server.now, rules(Scope::All, Order::Random, Tracking::Off));
         assert_eq!(ask(&mut server, "IDLETIME", "k"), ":3\r\n");
-    }
-
-    #[test]
-    fn shards_share_a_limit() {
-        assert_eq!(limit_of_shard(1600, &[]), 1600);
-        assert_eq!(limit_of_shard(1600, &[0]), 1550, "all but a sixteenth of the other's share");
-        assert_eq!(limit_of_shard(1600, &[700]), 850);
-        assert_eq!(limit_of_shard(1600, &[800]), 800);
-        assert_eq!(limit_of_shard(1600, &[1200]), 800, "its share is its own");
-        for used in [[0, 0, 0], [100, 900, 30], [400, 400, 400], [300, 390, 0]] {
-            let mine = limit_of_shard(1600, &used);
-            assert!(mine >= 400 && (mine == 400 || mine + used.iter().sum::<usize>() <= 1600));
-        }
     }
 }

@@ -16,6 +16,7 @@ pub mod mailbox;
 pub mod memory;
 pub mod replay;
 pub mod route;
+mod share;
 pub mod slot;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -38,6 +39,7 @@ use crate::store::{KeyHasher, Packing};
 pub use execute::{Hold, HoldState, Request, Room};
 pub use memory::MemoryRules;
 pub use route::Refusal;
+pub use share::MemoryBoard;
 pub use transaction::{Wanted, WantedSlots};
 pub use turn::{ReadyChange, TurnOutput};
 
@@ -141,6 +143,7 @@ pub struct Shard {
     pub(crate) changes_active: usize,
     pub(crate) expire_cycle: ExpireCycle,
     pub(crate) memory: MemoryRules,
+    share: share::MemoryShare,
     /// Bytes of a client's replies after which no more are made for it.
     pub(crate) reply_bytes_max: usize,
     /// Bytes of the longest string that a command may make.
@@ -248,6 +251,7 @@ impl Shard {
             changes_active: 0,
             expire_cycle: ExpireCycle::new(),
             memory: MemoryRules::default(),
+            share: share::MemoryShare::default(),
             reply_bytes_max: limits::REPLY_BYTES_MAX,
             value_bytes_max: limits::BULK_BYTES_DEFAULT as usize,
             is_cross_slot_strict: false,

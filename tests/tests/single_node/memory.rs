@@ -1,6 +1,7 @@
 //! A node whose memory is limited.
 
 use carousel_protocol::resp::Reply;
+use carousel_protocol::{ShardId, key_slot};
 use carousel_tests::{Server, bulk, eventually};
 use redis::AsyncCommands;
 
@@ -53,8 +54,8 @@ async fn memory_stays_below_its_limit_and_hot_keys_stay() {
             }
             let () = pipe.query_async(&mut client).await.unwrap();
             let used = used_memory(&server).await;
-            // Shards tell each other every 50 ms what they use: for so long, what is written may be too much.
-            assert!(used < empty + LIMIT + LIMIT / 4, "{policy}: {used} bytes in round {round}");
+            // The buffers of so long a pipeline come on top.
+            assert!(used < empty + LIMIT + LIMIT / 8, "{policy}: {used} bytes in round {round}");
         }
         assert!(server.info("evicted_keys").await.parse::<u64>().unwrap() > 10_000, "{policy}");
         let keys: usize = redis::cmd("DBSIZE").query_async(&mut client).await.unwrap();
@@ -66,6 +67,26 @@ async fn memory_stays_below_its_limit_and_hot_keys_stay() {
             _ => assert!(left < 800, "{policy}: {left} hot keys are left"),
         }
     }
+}
+
+/// Where keys may not be evicted, a shard that has taken nearly all leaves the other no share of its own.
+#[tokio::test]
+async fn the_limit_holds_however_unevenly_shards_are_filled() {
+    let tags = ["a", "cc"];
+    assert_eq!(tags.map(|tag| ShardId::of_slot(key_slot(tag.as_bytes()), 2)), [ShardId(0), ShardId(1)]);
+    let server = Server::start_new(&[("shards", "2"), ("maxmemory", &LIMIT.to_string())]).await;
+    let mut client = server.client().await;
+    let (value, mut written) = (vec![b'v'; 10_000], 0);
+    for tag in tags {
+        while client.set::<_, _, ()>(format!("{{{tag}}}{written}"), &value).await.is_ok() {
+            written += 1;
+            assert!(written * value.len() < LIMIT as usize, "{written} keys, the last of {tag}");
+        }
+    }
+    assert!(written * value.len() > LIMIT as usize / 4 * 3, "{written} keys");
+    let some: Vec<String> = (0..500).map(|i| format!("{{{}}}{i}", tags[0])).collect();
+    assert_eq!(client.del::<_, usize>(&some).await.unwrap(), some.len());
+    let () = client.set(tags[1], &value).await.expect("what one shard has freed is there for the other");
 }
 
 /// What each shard needs in any case does not count: it would push everything out.
@@ -152,7 +173,7 @@ async fn writes_are_refused_until_there_is_room(server: &Server) {
     let (written, refused) = refused.expect("there is no room for all");
     assert_eq!(refused.code(), Some("OOM"), "{refused}");
     assert_eq!(client.get::<_, Vec<u8>>("key:1").await.unwrap(), value, "reads go on");
-    // Down to three quarters of the limit: shards that learn of each other by the tick go beyond it as far as the client is fast.
+    assert!(written * value.len() < LIMIT as usize, "{written} keys");
     let kept = LIMIT as usize / 4 * 3 / value.len();
     let keys: Vec<String> = (kept..written).map(|i| format!("key:{i}")).collect();
     assert_eq!(client.del::<_, usize>(&keys).await.unwrap(), written - kept);

@@ -88,10 +88,12 @@ fn both_ways(command: &str, name: &str, rest: impl Fn(ShardId) -> String) -> [St
 
 #[tokio::test]
 async fn what_one_shard_has_no_memory_for_changes_none() {
-    let server = Server::start_new(&[("shards", "2"), ("maxmemory", "50331648")]).await;
+    // No key expires, so none is evicted; but a shard that might evict is left some room, which under `noeviction` none is.
+    let settings = [("shards", "2"), ("maxmemory", "50331648"), ("maxmemory-policy", "volatile-lru")];
+    let server = Server::start_new(&settings).await;
     let mut client = server.raw().await;
     write_small_keys(&mut client).await;
-    assert!(fill(&mut client, 1 << 20).await > 10);
+    assert!(fill(&mut client, 1 << 18).await > 40);
     let (roomy, full) = (key_of(ROOMY, "new"), key_of(FULL, "new"));
     let mut requests = vec![format!("MSET {roomy} 1 {full} 2"), format!("MSETNX {roomy} 1 {full} 2")];
     requests.extend(both_ways("LMOVE", "list", |_| " LEFT LEFT".into()));

@@ -395,6 +395,7 @@ impl ShardHandle {
         if let Some(log) = self.log.borrow_mut().as_mut() {
             log.set_policy(crate::boot::sync_policy(settings.appendfsync));
         }
+        self.core.borrow_mut().share_memory(self.node.memory_board.clone(), self.id);
         self.refresh_memory_rules();
         let caches = self.node.caches.of(self.id);
         caches.set_keys_max(match settings.tracking_table_max_keys {

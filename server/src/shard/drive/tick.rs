@@ -13,7 +13,7 @@ use crate::metrics::{ShardMetrics, event};
 use crate::persist::Cut;
 use crate::runtime::{Runtime, turns};
 use crate::shard::journal::Journal;
-use crate::shard::memory::{MemoryRules, limit_of_shard};
+use crate::shard::memory::MemoryRules;
 use crate::shard::{Refusal, Shard};
 use crate::{Now, limits, store};
 
@@ -137,17 +137,13 @@ impl ShardHandle {
         result
     }
 
-    /// Tells the shard how much memory it may use now, which depends on the other shards, and how it makes room.
+    /// Tells the shard how much memory there is for keys now, and how it makes room.
     pub(super) fn refresh_memory_rules(&self) {
         let settings = self.node.settings();
         let (scope, order) = settings.maxmemory_policy.scope_and_order();
         let samples = (settings.maxmemory_samples as usize).min(limits::EVICT_SAMPLES_MAX);
-        let limit_bytes = (settings.maxmemory > 0).then(|| {
-            let limit = settings.maxmemory.saturating_sub(self.node.memory_beside_keys()) as usize;
-            let others = self.node.shards.iter().enumerate().filter(|(shard, _)| *shard != self.id.index());
-            let used: Vec<_> = others.map(|(_, metrics)| metrics.used_bytes.get() as usize).collect();
-            limit_of_shard(limit, &used)
-        });
+        let for_keys = settings.maxmemory.saturating_sub(self.node.memory_beside_keys());
+        let limit_bytes = (settings.maxmemory > 0).then_some(for_keys as usize);
         let eviction = EvictionRules { scope, order, samples };
         let rules =
             MemoryRules { limit_bytes, eviction, tracking: settings.tracking(), packing: settings.packing() };

@@ -1,0 +1,156 @@
+//! How the shards of a node share its memory.
+//!
+//! Each posts what it uses whenever that has changed by some kilobytes, and works out its own limit from what the others have posted.
+//! See `docs/decisions/0019-memory-is-limited-per-process.md`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+use carousel_protocol::ShardId;
+
+/// By how many bytes commands may change a shard's use before it posts that. What comes from other nodes is posted at each tick.
+const UNPOSTED_BYTES_MAX: usize = 32 << 10;
+
+/// What a shard takes of the node's memory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct MemoryUse {
+    /// Of keys and tables.
+    pub(super) bytes: usize,
+    /// It gives back what it has above its limit.
+    pub(super) can_evict: bool,
+}
+
+/// A [`MemoryUse`] on cache lines of its own.
+#[derive(Default)]
+#[repr(align(128))]
+struct Posted {
+    bytes: AtomicUsize,
+    can_evict: AtomicBool,
+}
+
+/// Where all shards of a node post what they use. Clones are the same one.
+#[derive(Clone, Default)]
+pub struct MemoryBoard(Arc<[Posted]>);
+
+impl MemoryBoard {
+    /// For so many shards, which use nothing yet.
+    pub fn new(shard_count: u16) -> Self {
+        Self((0..shard_count).map(|_| Posted::default()).collect())
+    }
+}
+
+/// One shard's part of the node's limit. By default it is the only one.
+#[derive(Default)]
+pub(super) struct MemoryShare {
+    board: MemoryBoard,
+    own: usize,
+    posted: MemoryUse,
+    /// Its limit when it last posted: below this it does not look at the others'.
+    known_limit: usize,
+}
+
+impl MemoryShare {
+    pub(super) fn new(board: MemoryBoard, own: ShardId) -> Self {
+        Self { board, own: own.index(), ..Self::default() }
+    }
+
+    /// Whether the others are to hear of this.
+    #[inline]
+    pub(super) fn is_news(&self, now: MemoryUse) -> bool {
+        now.bytes.abs_diff(self.posted.bytes) > UNPOSTED_BYTES_MAX || now.can_evict != self.posted.can_evict
+    }
+
+    /// Tells the others, and looks at what they leave of `node_limit` bytes.
+    pub(super) fn post(&mut self, now: MemoryUse, node_limit: usize) {
+        if let Some(posted) = self.board.0.get(self.own) {
+            posted.bytes.store(now.bytes, Relaxed);
+            posted.can_evict.store(now.can_evict, Relaxed);
+        }
+        (self.posted, self.known_limit) = (now, self.limit(node_limit));
+    }
+
+    /// Whether so many bytes are more than it may use of `node_limit`.
+    #[inline]
+    pub(super) fn is_exceeded(&self, bytes: usize, node_limit: usize) -> bool {
+        bytes > self.known_limit && bytes > self.limit(node_limit)
+    }
+
+    /// As [`Self::limit`], and no less than an equal part however much the others keep.
+    pub(super) fn limit_or_part(&self, node_limit: usize) -> usize {
+        self.limit(node_limit).max(node_limit / self.board.0.len().max(1))
+    }
+
+    /// The bytes that it may use of `node_limit` just now.
+    pub(super) fn limit(&self, node_limit: usize) -> usize {
+        let others = self.board.0.iter().enumerate().filter(|(shard, _)| *shard != self.own);
+        let read = |(_, posted): (usize, &Posted)| MemoryUse {
+            bytes: posted.bytes.load(Relaxed),
+            can_evict: posted.can_evict.load(Relaxed),
+        };
+        limit_of_shard(node_limit, others.map(read))
+    }
+}
+
+/// The limit of one of several shards that share `limit` bytes.
+///
+/// What others cannot evict is theirs. Of the rest each may use an equal share at any time, as who has more gives it back, and
+/// beyond that what the others leave of theirs; but not the last sixteenth of what one of them may still take, so that a shard which
+/// begins to fill finds room before this one has noticed. So together they stay below the limit, however unevenly keys are spread.
+fn limit_of_shard(limit: usize, others: impl Iterator<Item = MemoryUse> + Clone) -> usize {
+    const KEPT_PART: usize = 16;
+    let kept: usize = others.clone().filter(|other| !other.can_evict).map(|other| other.bytes).sum();
+    let (rest, evicting) = (limit.saturating_sub(kept), others.filter(|other| other.can_evict));
+    let share = rest / (evicting.clone().count() + 1);
+    let reserved = |other: MemoryUse| other.bytes.max((other.bytes + share / KEPT_PART).min(share));
+    share.max(rest.saturating_sub(evicting.map(reserved).sum()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn evicts(bytes: usize) -> MemoryUse {
+        MemoryUse { bytes, can_evict: true }
+    }
+
+    fn keeps(bytes: usize) -> MemoryUse {
+        MemoryUse { bytes, can_evict: false }
+    }
+
+    fn limit_beside(others: &[MemoryUse]) -> usize {
+        limit_of_shard(1600, others.iter().copied())
+    }
+
+    #[test]
+    fn shards_share_a_limit() {
+        assert_eq!(limit_beside(&[]), 1600);
+        assert_eq!(limit_beside(&[evicts(0)]), 1550, "all but a sixteenth of the other's share");
+        assert_eq!(limit_beside(&[evicts(700)]), 850);
+        assert_eq!(limit_beside(&[evicts(800)]), 800);
+        assert_eq!(limit_beside(&[evicts(1200)]), 800, "its share is its own");
+        for used in [[0, 0, 0], [100, 900, 30], [400, 400, 400], [300, 390, 0]] {
+            let mine = limit_beside(&used.map(evicts));
+            assert!(mine >= 400 && (mine == 400 || mine + used.iter().sum::<usize>() <= 1600));
+        }
+    }
+
+    #[test]
+    fn what_another_cannot_give_back_is_nobodys_share() {
+        assert_eq!(limit_beside(&[keeps(0)]), 1600);
+        assert_eq!(limit_beside(&[keeps(1200)]), 400);
+        assert_eq!(limit_beside(&[keeps(1700)]), 0);
+        assert_eq!(limit_beside(&[keeps(1200), evicts(300)]), 200);
+    }
+
+    #[test]
+    fn room_that_another_has_made_is_found_at_once() {
+        let board = MemoryBoard::new(2);
+        let [mut first, mut second] = [0, 1].map(|shard| MemoryShare::new(board.clone(), ShardId(shard)));
+        first.post(keeps(1500), 1600);
+        second.post(keeps(200), 1600);
+        assert!(second.is_exceeded(200, 1600));
+        first.post(keeps(1000), 1600);
+        assert!(!second.is_exceeded(200, 1600));
+    }
+}

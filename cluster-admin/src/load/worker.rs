@@ -79,7 +79,7 @@ impl Worker {
     /// is called off.
     ///
     /// # Errors
-    /// Only where the system refuses a timer.
+    /// Where the system refuses a timer, or a task of the generator panics.
     pub async fn run(self, phase: Phase, start_line: impl Future<Output = Option<Instant>>) -> Result<()> {
         let worker = Arc::new(self);
         match phase {

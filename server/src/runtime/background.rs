@@ -23,7 +23,7 @@ const GIVES_WAY_NICE: i32 = 5;
 
 /// How long a thread that gives way leaves its processor to others, at least.
 const PAUSE: Duration = Duration::from_micros(500);
-/// A pause is so many times as long as the work that follows it: that leaves the thread the same quarter as its `nice`.
+/// A pause is so many times as long as the work that follows it: the same quarter as its `nice`, while pauses are short.
 const PAUSE_PER_WORK: u32 = 3;
 /// The most work between two pauses, however long the last one was: a shard that was busy for so long has clients still.
 const WORK_MAX: Duration = Duration::from_micros(400);

@@ -2,10 +2,14 @@
 //!
 //! | request | reply |
 //! |---|---|
-//! | `CAROUSEL CREATE host:port...` | [`Created`] |
+//! | `CAROUSEL CREATE [REPLICAS n] [WRITE-QUORUM w] host:port...` | [`Created`] |
 //! | `CAROUSEL ADDNODE host:port` | [`Added`] |
 //! | `CAROUSEL REBALANCE` / `CAROUSEL REBALANCE DRYRUN` | [`Plan`] |
-//! | `CAROUSEL STATUS` | [`Status`] |
+//! | `CAROUSEL STATUS` | [`StatusReport`], which extends [`Status`] |
+//! | `CAROUSEL QUORUM [REPLICAS n] [WRITE-QUORUM w] [READ-QUORUM r]` | [`Quorum`] |
+//! | `CAROUSEL FAILOVER node [ACCEPT-DATA-LOSS]` | [`FailedOver`] |
+//! | `CAROUSEL SLOTS` | [`ReplicaMap`] |
+//! | `CAROUSEL DIGEST first last` | [`Digests`] |
 //!
 //! Each reply is one bulk string of JSON; a refusal is a RESP error with one line that says what to do.
 
@@ -156,4 +160,113 @@ pub struct Progress {
     pub keys_sent: u64,
     /// Bytes sent in transfers since the plan began.
     pub bytes_sent: u64,
+}
+
+/// The reply to `CAROUSEL STATUS`: the fields of [`Status`], and those about replication, in one JSON object.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct StatusReport {
+    /// Members and slots.
+    #[serde(flatten)]
+    pub status: Status,
+    /// R: the copies that a read at a replica consults by default.
+    #[serde(default)]
+    pub read_quorum: u8,
+    /// The lag of each member that holds copies.
+    #[serde(default)]
+    pub replica_lag: Vec<ReplicaLag>,
+}
+
+/// How far one node's copies are behind their primaries, as the reachable primaries report it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ReplicaLag {
+    /// Node id, 40 hex digits.
+    pub id: String,
+    /// Records sent to the node that it has not acknowledged.
+    pub records: u64,
+    /// Age of the oldest of those records, in milliseconds.
+    pub ms: u64,
+    /// Copies on the node that are not in sync: it is unreachable or catching up.
+    pub slots_out_of_sync: u32,
+}
+
+/// The cluster's quorum settings, after any change that the request asked for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Quorum {
+    /// N: copies of each slot.
+    pub replicas: u8,
+    /// W: copies that must hold a write before it is acknowledged.
+    pub write_quorum: u8,
+    /// R: copies that a read at a replica consults, unless its connection chooses otherwise.
+    pub read_quorum: u8,
+    /// R was not set by an operator, and follows N and W.
+    pub read_quorum_is_default: bool,
+    /// Reads at replicas are linearizable with these settings.
+    pub strong_replica_reads: bool,
+    /// The fewest copies that any slot has now.
+    pub copies: u8,
+    /// A change is still being applied: copies are being added or dropped, or a new W is not in force yet.
+    pub changing: bool,
+    /// As in [`Created::notes`].
+    pub notes: Vec<String>,
+}
+
+/// A node's primary slots have gone to other copies.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FailedOver {
+    /// Node id, 40 hex digits.
+    pub id: String,
+    /// Client address, `host:port`.
+    pub address: String,
+    /// Slots that have a new primary.
+    pub slots: u32,
+    /// Acknowledged writes may have been lost.
+    pub possible_data_loss: bool,
+    /// As in [`Created::notes`].
+    pub notes: Vec<String>,
+}
+
+/// Every copy of every slot, as the answering node knows it. Unlike `CLUSTER SLOTS`, it lists replicas by their client ports.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicaMap {
+    /// As in [`Status::config_version`]. Two nodes at the same version have the same map.
+    pub config_version: u64,
+    /// All slots, in order. Empty on a node that is in no cluster.
+    pub ranges: Vec<ReplicaRange>,
+}
+
+/// Neighbouring slots with the same replica set.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicaRange {
+    /// First slot.
+    pub first: u16,
+    /// Last slot, inclusive.
+    pub last: u16,
+    /// Grows with every change of the set or its primary.
+    pub epoch: u64,
+    /// Client addresses, `host:port`, the primary first.
+    pub replicas: Vec<String>,
+    /// The slots are waiting for a new primary.
+    pub recovering: bool,
+}
+
+/// Digests of the answering node's copies in a range of slots.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Digests {
+    /// One entry for each complete copy, in slot order.
+    pub slots: Vec<SlotDigest>,
+}
+
+/// The contents of one copy of a slot. Two copies with the same `epoch` and `seq` must have the same `digest`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlotDigest {
+    /// The slot.
+    pub slot: u16,
+    /// Epoch of the last record applied.
+    pub epoch: u64,
+    /// Sequence number of the last record applied.
+    pub seq: u64,
+    /// Keys in all databases.
+    pub keys: u64,
+    /// Hash of all keys, values and expiry times, in hex. `None` if the slot was written while it was being read: ask again.
+    pub digest: Option<String>,
 }

@@ -6,7 +6,6 @@
 
 pub mod boot;
 pub mod command;
-pub mod config;
 pub mod conn;
 pub mod control;
 pub mod descriptors;
@@ -18,7 +17,6 @@ pub mod metrics;
 pub mod peer;
 pub mod persist;
 pub mod placement;
-pub mod planted;
 pub mod raft;
 pub mod rdb;
 pub mod refusal;
@@ -29,6 +27,8 @@ pub mod shard;
 pub mod store;
 pub mod transfer;
 pub mod varint;
+
+pub use carousel_cluster::{config, planted};
 
 /// The time, read once by a driver and handed to pure code.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+pub use carousel_cluster::limits::{REPLICAS_MAX, SHARDS_MAX};
 use carousel_protocol::SlotId;
 
 /// Arguments of one request, the command's name included, as in Redis. What they take, their list included, is bounded by
@@ -29,9 +30,6 @@ pub const BETWEEN_SHARDS: carousel_protocol::resp::Limits = carousel_protocol::r
 /// Bytes of one inline request, as in Redis.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 
-/// Shards of one node. Every shard owns at least one group of [`SLOTS_PER_GROUP`] slots.
-pub const SHARDS_MAX: u16 = 1024;
-
 /// Neighbouring slots that always share a shard; see [`carousel_protocol::ShardId::of_slot`].
 pub const SLOTS_PER_GROUP: u16 = 16;
 
@@ -42,9 +40,6 @@ const _: () = assert!(SHARDS_MAX <= SlotId::COUNT / SLOTS_PER_GROUP, "every shar
 const _: () = assert!(BULK_BYTES_MIN <= BULK_BYTES_DEFAULT && BULK_BYTES_DEFAULT <= BULK_BYTES_MAX);
 const _: () = assert!(BULK_BYTES_MAX < u32::MAX as u64, "an argument's end is a u32");
 const _: () = assert!((INLINE_BYTES_MAX as u64) < BULK_BYTES_MIN, "an inline request is the smaller form");
-
-/// Nodes in a slot's set.
-pub const REPLICAS_MAX: usize = 16;
 
 /// Bytes of records that a shard keeps in memory to bring followers into step without a transfer.
 pub const TAIL_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -4,9 +4,8 @@
 pub mod history;
 pub mod message;
 pub mod primary;
-pub mod quorum;
-pub mod recovery;
 pub mod replica;
 
+pub use carousel_cluster::{quorum, successor as recovery};
 pub use history::EpochHistory;
 pub use message::{Frames, ToPrimary, ToReplica};

@@ -17,8 +17,8 @@ use tokens::tokens;
 /// Folders and files of pure code, below the workspace.
 const PURE: &[&str] = &[
     "protocol/src",
+    "server/crates/cluster/src",
     "server/src/command",
-    "server/src/config",
     "server/src/persist/record.rs",
     "server/src/persist/transactions.rs",
     "server/src/placement",

@@ -47,7 +47,7 @@ pub fn plant(bug: Option<Bug>) {
 
 /// Is the bug planted in this thread?
 #[inline(always)]
-pub(crate) fn is_planted(bug: Bug) -> bool {
+pub fn is_planted(bug: Bug) -> bool {
     #[cfg(feature = "planted")]
     return PRESENT.get() == Some(bug);
     #[cfg(not(feature = "planted"))]

@@ -5,7 +5,7 @@
 
 use carousel_protocol::{NodeId, Position};
 
-use super::quorum::seal_reports;
+use crate::quorum::seal_reports;
 
 /// What one member of a slot's set answered to the seal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,0 +1,10 @@
+//! Cluster metadata and control logic. Internal to the Carousel server.
+//!
+//! Everything here is pure: time and messages come in as arguments, and actions come out. The server's control thread
+//! and the simulator drive the same code.
+
+pub mod config;
+pub mod limits;
+pub mod planted;
+pub mod quorum;
+pub mod successor;

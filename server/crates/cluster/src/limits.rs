@@ -1,0 +1,7 @@
+//! Limits of a cluster's shape.
+
+/// Shards of one node.
+pub const SHARDS_MAX: u16 = 1024;
+
+/// Nodes in a slot's replica set.
+pub const REPLICAS_MAX: usize = 16;

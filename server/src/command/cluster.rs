@@ -297,7 +297,7 @@ mod tests {
             members: (1..=4).map(member).collect::<BTreeMap<_, _>>(),
             slots: SlotMap::new(runs),
             last_epoch: Epoch(6),
-            plan: None,
+            ..ClusterState::default()
         }
     }
 

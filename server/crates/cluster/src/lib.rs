@@ -4,6 +4,7 @@
 //! and the simulator drive the same code.
 
 pub mod config;
+pub mod controller;
 pub mod limits;
 pub mod planted;
 pub mod quorum;

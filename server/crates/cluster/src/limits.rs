@@ -3,5 +3,8 @@
 /// Shards of one node.
 pub const SHARDS_MAX: u16 = 1024;
 
+/// The highest N that an operator can choose.
+pub const REPLICAS_SETTING_MAX: u8 = 5;
+
 /// Nodes in a slot's replica set.
 pub const REPLICAS_MAX: usize = 16;

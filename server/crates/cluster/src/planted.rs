@@ -1,9 +1,9 @@
 //! Bugs that tests plant to see whether they are found.
 //!
-//! Only the feature `planted`, which tests of this package turn on, makes them possible; without it
+//! Only the feature `planted`, which the server's tests turn on, makes them possible; without it
 //! `is_planted` is `false` at compile time and nothing of them is in the program.
 
-/// A bug in a shard. Each leaves out something that the design asks for.
+/// A bug in a shard or in the control logic. Each leaves out something that the design asks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bug {
     /// A write to the part of a slot that was sent already does not follow it in a transfer.
@@ -32,6 +32,22 @@ pub enum Bug {
     CheckpointForgetsPending,
     /// The name of a checkpoint is not synced before the log is cut.
     CheckpointNameUnsynced,
+    /// A config leader grants leases although no majority has confirmed it.
+    GrantWithoutMajority,
+    /// A shard uses a lease before it has the map that the lease was granted with.
+    LeaseWithStaleMap,
+    /// A recovery commits before the old primary's lease has expired.
+    NoLeaseWait,
+    /// A recovery counts seal reports from earlier recoveries.
+    ReusedSealReports,
+    /// A recovery takes the first copy that answers.
+    RecoveryWithoutQuorum,
+    /// A recovery assumes a higher W before the slot's primary has confirmed it.
+    RecoveryUsesNewQuorum,
+    /// A connection's lower W moves the slot's commit position.
+    CommitByConnectionQuorum,
+    /// A replica answers a strong read without asking the primary.
+    ReplicaReadWithoutProbe,
 }
 
 #[cfg(feature = "planted")]

@@ -49,14 +49,16 @@ pub fn choose(set: &[NodeId], write_quorum: u8, reports: &[Report]) -> Choice {
         return Choice::Wait { whole, needed };
     }
     // A prefix counts for nothing while whole copies suffice; if not even all members do, the highest prefix is all there is.
-    let mut best: Option<&Report> = None;
-    for report in reports.iter().filter(|report| !enough || report.whole) {
-        if best.is_none_or(|best| report.copy > best.copy) {
-            best = Some(report);
-        }
-    }
-    let node = best.expect("a set has at least one member").node;
+    let candidates: Vec<Report> =
+        reports.into_iter().filter(|report| !enough || report.whole).copied().collect();
+    let node = most_advanced(set, &candidates).expect("a set has at least one member");
     Choice::Successor { node, loss_possible: !enough }
+}
+
+/// The member of `set` that reports the highest position; among equals, the first.
+pub(crate) fn most_advanced(set: &[NodeId], reports: &[Report]) -> Option<NodeId> {
+    let reported = set.iter().rev().filter_map(|node| reports.iter().find(|report| report.node == *node));
+    reported.max_by_key(|report| report.copy).map(|report| report.node)
 }
 
 #[cfg(test)]

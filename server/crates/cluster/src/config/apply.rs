@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 
+use super::failover::{self, update_health};
 use super::{
-    ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, PlanState, SlotChange,
+    ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, MemberStatus, PlanState,
+    SlotChange, quorums,
 };
 use crate::limits::{REPLICAS_MAX, SHARDS_MAX};
 
@@ -31,12 +33,38 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
         ConfigCommand::SetPlan { expected_version, targets } => {
             set_plan(state, version_before, *expected_version, targets)
         }
+        &ConfigCommand::Announce { node, incarnation, lease_ms, replica_port } => {
+            update_health(state, node, incarnation, |health| {
+                (health.lease_ms, health.replica_port) = (lease_ms, replica_port);
+                health.lease_ms_max = health.lease_ms_max.max(lease_ms);
+            })
+        }
+        ConfigCommand::Suspect { node, incarnation, slots } => {
+            failover::suspect(state, *node, *incarnation, slots)
+        }
+        &ConfigCommand::Drain { node, incarnation } => {
+            update_health(state, node, incarnation, |health| health.status = MemberStatus::Draining)
+        }
+        &ConfigCommand::Resume { node, incarnation } => update_health(state, node, incarnation, |health| {
+            if health.status == MemberStatus::Standby {
+                health.status = MemberStatus::Active;
+            }
+        }),
+        &ConfigCommand::ResetFailures { node, incarnation } => {
+            update_health(state, node, incarnation, |health| health.failures = 0)
+        }
+        ConfigCommand::Recover { epoch, changes, lossy } => failover::recover(state, *epoch, changes, lossy),
+        ConfigCommand::ForceRecovery { slots } => failover::force_recovery(state, slots),
+        ConfigCommand::SetQuorums { expected_version, quorums, targets } => {
+            quorums::set_quorums(state, version_before, *expected_version, *quorums, targets)
+        }
+        ConfigCommand::ConfirmQuorum { change, slots } => quorums::confirm_quorum(state, *change, slots),
     };
     applied.unwrap_or_else(ConfigReply::Refused)
 }
 
 /// `Err` is the line of a [`ConfigReply::Refused`].
-type Applied = Result<ConfigReply, String>;
+pub(super) type Applied = Result<ConfigReply, String>;
 
 fn create(
     state: &mut ClusterState,
@@ -123,6 +151,7 @@ fn register(state: &mut ClusterState, spec: &MemberSpec, expected: Incarnation) 
     member.incarnation = member.incarnation.next();
     member.spec = spec.clone();
     let incarnation = member.incarnation;
+    state.health.entry(spec.id).and_modify(failover::Health::restart);
     let runs = state.slots.runs().iter().cloned().map(|mut run| {
         run.recovering |= run.primary() == spec.id;
         run
@@ -136,7 +165,11 @@ fn take_epoch(state: &mut ClusterState) -> Applied {
     Ok(ConfigReply::Epoch(fresh_epoch(state)))
 }
 
-fn change_slots(state: &mut ClusterState, changes: &[SlotChange], epoch: Option<Epoch>) -> Applied {
+pub(super) fn change_slots(
+    state: &mut ClusterState,
+    changes: &[SlotChange],
+    epoch: Option<Epoch>,
+) -> Applied {
     check_created(state)?;
     for change in changes {
         check_range(change.first, change.last)?;
@@ -182,7 +215,8 @@ fn change_slots(state: &mut ClusterState, changes: &[SlotChange], epoch: Option<
         })
         .collect();
     if changed_total > 0 {
-        state.slots = slots.into_map();
+        let before = std::mem::replace(&mut state.slots, slots.into_map());
+        failover::slots_changed(state, &before, changes);
         state.last_epoch = state.last_epoch.max(epoch_new);
         shrink_plan(state);
     }
@@ -195,7 +229,12 @@ fn restarted(members: &BTreeMap<NodeId, Member>, change: &SlotChange) -> bool {
     change.replicas.iter().zip(&change.incarnations).any(|(node, then)| now(node) != Some(*then))
 }
 
-fn set_plan(state: &mut ClusterState, version: u64, expected_version: u64, targets: &[SlotRun]) -> Applied {
+pub(super) fn set_plan(
+    state: &mut ClusterState,
+    version: u64,
+    expected_version: u64,
+    targets: &[SlotRun],
+) -> Applied {
     check_created(state)?;
     if let Some(plan) = &state.plan {
         return Err(format!("rebalance {} is in progress", plan.id));
@@ -215,10 +254,11 @@ fn set_plan(state: &mut ClusterState, version: u64, expected_version: u64, targe
     let id = fresh_epoch(state).0;
     let slots_total = targets.runs().iter().map(|run| run.len() as u32).sum();
     state.plan = Some(PlanState { id, slots_total, targets });
+    failover::plan_began(state);
     Ok(ConfigReply::Planned(Some(id)))
 }
 
-fn fresh_epoch(state: &mut ClusterState) -> Epoch {
+pub(super) fn fresh_epoch(state: &mut ClusterState) -> Epoch {
     state.last_epoch = state.last_epoch.next();
     state.last_epoch
 }
@@ -300,7 +340,7 @@ impl BySlot {
     }
 }
 
-fn check_created(state: &ClusterState) -> Result<(), String> {
+pub(super) fn check_created(state: &ClusterState) -> Result<(), String> {
     state.cluster_id.map(|_| ()).ok_or_else(|| "there is no cluster yet: create one first".into())
 }
 

@@ -4,9 +4,20 @@
 //! its [`ClusterState`] and so holds the whole slot map. Nothing here knows Raft.
 
 mod apply;
+mod events;
+mod failover;
+mod format_1;
+mod quorums;
+mod slot_table;
 mod state;
+#[cfg(test)]
+pub(crate) mod testing;
 
 pub use apply::apply;
+pub use events::{ClusterEvent, events_between};
+pub use failover::{Health, LEASE_MS_DEFAULT, MemberStatus};
+pub use quorums::{QuorumChange, Quorums};
+pub use slot_table::{SlotRange, SlotTable};
 pub use state::{
     ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, PlanState, SlotChange,
 };

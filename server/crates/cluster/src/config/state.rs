@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use serde::{Deserialize, Serialize};
 
+use super::{Health, QuorumChange, Quorums, SlotRange, SlotTable};
+
 /// What the config group agrees on. Equal on every node that applied the same commands.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterState {
@@ -24,6 +26,18 @@ pub struct ClusterState {
     pub last_epoch: Epoch,
     /// The rebalance in progress.
     pub plan: Option<PlanState>,
+    /// R, if an operator has set it.
+    pub read_quorum: Option<u8>,
+    /// The change of W in progress.
+    pub quorum_change: Option<QuorumChange>,
+    /// By member. A missing entry stands for the default; see [`Self::health_of`].
+    pub health: BTreeMap<NodeId, Health>,
+    /// Slots that a failover took from their primary, with that node. They go back when it is active.
+    pub preferred: SlotTable<NodeId>,
+    /// Recovering slots for which an operator has accepted data loss.
+    pub forced: SlotTable<()>,
+    /// Slots that may have lost acknowledged writes, with the epoch of the last such recovery.
+    pub losses: SlotTable<Epoch>,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -85,7 +99,8 @@ pub struct SlotChange {
     pub incarnations: Vec<Incarnation>,
 }
 
-/// An entry of the config group's log.
+/// An entry of the config group's log. Stored logs name a variant by its position: add new ones at the end, and never
+/// change the fields of an existing one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ConfigCommand {
     /// Makes the cluster. Refused if there is one. Runs come without epochs; all get epoch 1.
@@ -134,6 +149,77 @@ pub enum ConfigCommand {
         expected_version: u64,
         /// Target sets; epochs are ignored.
         targets: Vec<SlotRun>,
+    },
+    /// A member publishes its settings. This and the next four commands are refused if the member has restarted since.
+    Announce {
+        /// The member.
+        node: NodeId,
+        /// Its process.
+        incarnation: Incarnation,
+        /// Its `failover-timeout`.
+        lease_ms: u32,
+        /// Its `replica-port`.
+        replica_port: u16,
+    },
+    /// A member's lease has expired: it goes on standby, and those of `slots` that it is the primary of start recovering.
+    Suspect {
+        /// The member.
+        node: NodeId,
+        /// Its process.
+        incarnation: Incarnation,
+        /// Slots that other copies can take over.
+        slots: Vec<SlotRange>,
+    },
+    /// A member is to hand over its primary slots.
+    Drain {
+        /// The member.
+        node: NodeId,
+        /// Its process.
+        incarnation: Incarnation,
+    },
+    /// A member on standby becomes active.
+    Resume {
+        /// The member.
+        node: NodeId,
+        /// Its process.
+        incarnation: Incarnation,
+    },
+    /// A member has run stably: its earlier failures no longer count.
+    ResetFailures {
+        /// The member.
+        node: NodeId,
+        /// Its process.
+        incarnation: Incarnation,
+    },
+    /// Ends a recovery: [`Self::ChangeSlots`] with an epoch, which also records where writes may have been lost.
+    Recover {
+        /// The epoch that the slots were sealed with.
+        epoch: Epoch,
+        /// The new sets.
+        changes: Vec<SlotChange>,
+        /// Slots whose successor was chosen without a seal quorum.
+        lossy: Vec<SlotRange>,
+    },
+    /// Recovers slots from whatever copies are left.
+    ForceRecovery {
+        /// The slots.
+        slots: Vec<SlotRange>,
+    },
+    /// Sets N, W and R. A new N comes with the plan that adds or drops copies, as in [`Self::SetPlan`].
+    SetQuorums {
+        /// Version that the command was prepared from.
+        expected_version: u64,
+        /// The new settings.
+        quorums: Quorums,
+        /// Target sets; ignored if N stays the same.
+        targets: Vec<SlotRun>,
+    },
+    /// A primary uses the new W for these slots, and all their committed records are on that many copies.
+    ConfirmQuorum {
+        /// See [`QuorumChange::id`].
+        change: u64,
+        /// The slots.
+        slots: Vec<SlotRange>,
     },
 }
 

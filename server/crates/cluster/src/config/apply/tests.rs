@@ -6,27 +6,7 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use proptest::prelude::*;
 
 use super::*;
-
-fn node(n: u8) -> NodeId {
-    NodeId([n; 20])
-}
-
-fn slot(raw: u16) -> SlotId {
-    SlotId::new(raw).unwrap()
-}
-
-fn spec(n: u8, process: u64) -> MemberSpec {
-    MemberSpec {
-        id: node(n),
-        host: "127.0.0.1".into(),
-        port: 7000 + u16::from(n),
-        peer_port: 17000 + u16::from(n),
-        shards: 2,
-        weight: 2,
-        zone: String::new(),
-        process,
-    }
-}
+use crate::config::testing::{node, slot, spec};
 
 fn run(first: u16, last: u16, set: &[u8]) -> SlotRun {
     SlotRun {

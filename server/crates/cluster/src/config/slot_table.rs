@@ -1,0 +1,115 @@
+//! Ranges of slots, and a run-length table of one value per slot.
+
+use carousel_protocol::{SlotId, SlotRun};
+use serde::{Deserialize, Serialize};
+
+/// Neighbouring slots, both ends included.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlotRange {
+    /// First slot.
+    pub first: SlotId,
+    /// Last slot.
+    pub last: SlotId,
+}
+
+impl SlotRange {
+    /// The slots of a run.
+    pub fn of(run: &SlotRun) -> Self {
+        Self { first: run.first, last: run.last }
+    }
+
+    /// The fewest ranges that cover `slots`, which are in ascending order.
+    pub fn covering(slots: impl IntoIterator<Item = SlotId>) -> Vec<Self> {
+        let mut ranges: Vec<Self> = Vec::new();
+        for slot in slots {
+            match ranges.last_mut() {
+                Some(range) if range.last.get() + 1 == slot.get() => range.last = slot,
+                _ => ranges.push(Self { first: slot, last: slot }),
+            }
+        }
+        ranges
+    }
+
+    /// The slots in order. A decoded range may reach beyond the last slot; that part is left out.
+    pub fn slots(self) -> impl Iterator<Item = SlotId> {
+        (self.first.get()..=self.last.get()).filter_map(SlotId::new)
+    }
+}
+
+/// A value for some slots, stored as runs of equal values.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlotTable<T> {
+    runs: Vec<(SlotRange, T)>,
+}
+
+impl<T> Default for SlotTable<T> {
+    fn default() -> Self {
+        Self { runs: Vec::new() }
+    }
+}
+
+impl<T: Copy + PartialEq> SlotTable<T> {
+    /// No slot has a value.
+    pub fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
+    /// The slot's value.
+    pub fn get(&self, slot: SlotId) -> Option<T> {
+        let at = self.runs.partition_point(|(range, _)| range.last < slot);
+        self.runs.get(at).filter(|(range, _)| range.first <= slot).map(|(_, value)| *value)
+    }
+
+    /// Whether the slot has a value.
+    pub fn contains(&self, slot: SlotId) -> bool {
+        self.get(slot).is_some()
+    }
+
+    /// All slots that have a value, in order.
+    pub fn iter(&self) -> impl Iterator<Item = (SlotId, T)> + '_ {
+        self.runs.iter().flat_map(|(range, value)| range.slots().map(move |slot| (slot, *value)))
+    }
+
+    /// Sets or clears the values of some slots. If a slot is named twice, the last value counts.
+    pub fn update(&mut self, changes: impl IntoIterator<Item = (SlotId, Option<T>)>) {
+        let mut changes: Vec<_> = changes.into_iter().collect();
+        if changes.is_empty() {
+            return;
+        }
+        changes.splice(..0, self.iter().map(|(slot, value)| (slot, Some(value))));
+        changes.sort_by_key(|(slot, _)| *slot);
+        self.runs.clear();
+        for of_slot in changes.chunk_by(|a, b| a.0 == b.0) {
+            let &(slot, Some(value)) = &of_slot[of_slot.len() - 1] else { continue };
+            match self.runs.last_mut() {
+                Some((range, same)) if range.last.get() + 1 == slot.get() && *same == value => {
+                    range.last = slot
+                }
+                _ => self.runs.push((SlotRange { first: slot, last: slot }, value)),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn slot(raw: u16) -> SlotId {
+        SlotId::new(raw).unwrap()
+    }
+
+    #[test]
+    fn equal_neighbours_share_a_run_and_the_last_change_counts() {
+        let mut table = SlotTable::default();
+        table.update((10..20).map(|raw| (slot(raw), Some('a'))));
+        table.update([(slot(15), None), (slot(3), Some('b')), (slot(3), Some('c'))]);
+        assert_eq!(table.runs.len(), 3);
+        assert_eq!(
+            [3, 9, 14, 15, 19].map(|raw| table.get(slot(raw))),
+            [Some('c'), None, Some('a'), None, Some('a')]
+        );
+        table.update([(slot(15), Some('a')), (slot(3), None)]);
+        assert_eq!(table.runs, [(SlotRange { first: slot(10), last: slot(19) }, 'a')]);
+    }
+}

@@ -1,0 +1,51 @@
+//! Small clusters for tests.
+
+use carousel_protocol::{Epoch, NodeId, SlotId, SlotRun};
+
+use super::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, SlotRange, apply};
+
+pub(crate) fn node(n: u8) -> NodeId {
+    NodeId([n; 20])
+}
+
+pub(crate) fn slot(raw: u16) -> SlotId {
+    SlotId::new(raw).unwrap()
+}
+
+pub(crate) fn range(first: u16, last: u16) -> SlotRange {
+    SlotRange { first: slot(first), last: slot(last) }
+}
+
+pub(crate) fn spec(n: u8, process: u64) -> MemberSpec {
+    MemberSpec {
+        id: node(n),
+        host: "127.0.0.1".into(),
+        port: 7000 + u16::from(n),
+        peer_port: 17000 + u16::from(n),
+        shards: 2,
+        weight: 2,
+        zone: String::new(),
+        process,
+    }
+}
+
+/// Nodes 1, 2 and 3 hold all slots. Node 1 is the primary of slots 0 to 31, and node 2 of the others.
+pub(crate) fn cluster_of_three(write_quorum: u8) -> ClusterState {
+    let run = |first, last, set: [u8; 3]| SlotRun {
+        first: slot(first),
+        last: slot(last),
+        replicas: set.map(node).into(),
+        epoch: Epoch(0),
+        recovering: false,
+    };
+    let create = ConfigCommand::Create {
+        cluster_id: node(9),
+        members: (1..=3).map(|n| spec(n, 1)).collect(),
+        slots: vec![run(0, 31, [1, 2, 3]), run(32, 16383, [2, 3, 1])],
+        replicas: 3,
+        write_quorum,
+    };
+    let mut state = ClusterState::default();
+    assert_eq!(apply(&mut state, &create), ConfigReply::Done);
+    state
+}

@@ -1,0 +1,75 @@
+//! Keeps this process registered with the config group, and its settings announced.
+//!
+//! Until the state names this process, the node serves and acknowledges nothing, because its map may be old.
+
+use super::{Action, LocalNode, MS, Purpose, Step};
+use crate::config::{ConfigCommand, ConfigReply, MemberSpec};
+
+const RETRY_NS: u64 = 100 * MS;
+/// Longest pause after a refusal. Usually only an operator can remove the cause.
+const REFUSED_NS_MAX: u64 = 5_000 * MS;
+
+#[derive(Default)]
+pub(super) struct Registration {
+    is_proposing: bool,
+    not_before_ns: u64,
+    pause_ns: u64,
+    /// The last problem logged, so that it is logged once.
+    problem: String,
+}
+
+impl Registration {
+    pub(super) fn poll(&mut self, local: &LocalNode, step: &mut Step<'_>) {
+        let node = local.spec.id;
+        let Some(member) = step.state.members.get(&node) else { return };
+        let is_registered = member.spec.process == local.spec.process;
+        let is_announced = step.state.health.get(&node).is_some_and(|health| {
+            (health.lease_ms, health.replica_port) == (local.lease_ms, local.replica_port)
+        });
+        if is_registered && is_announced || self.is_proposing || !step.has_reached(self.not_before_ns) {
+            return;
+        }
+        self.is_proposing = true;
+        let incarnation = member.incarnation;
+        if is_registered {
+            let LocalNode { lease_ms, replica_port, .. } = *local;
+            let command = ConfigCommand::Announce { node, incarnation, lease_ms, replica_port };
+            return step.propose(Purpose::Registration, command);
+        }
+        let host = if local.spec.host.is_empty() { &member.spec.host } else { &local.spec.host };
+        let spec = MemberSpec { host: host.clone(), ..local.spec.clone() };
+        let command = ConfigCommand::Register { spec, expected: incarnation };
+        step.actions.push(Action::Register { incarnation: incarnation.next(), command });
+    }
+
+    pub(super) fn answered(&mut self, outcome: Result<ConfigReply, String>, now_ns: u64) {
+        self.is_proposing = false;
+        self.pause_ns = match outcome {
+            Ok(ConfigReply::Refused(why)) => {
+                let advice =
+                    "start it with its old --port and --peer-port, or stop the node that has them now";
+                self.report(format!("this node cannot register: {why}. If that lasts, {advice}"));
+                (2 * self.pause_ns).clamp(RETRY_NS, REFUSED_NS_MAX)
+            }
+            Ok(reply) => {
+                if let ConfigReply::Registered(incarnation) = reply {
+                    tracing::info!(%incarnation, "registered with the config group");
+                }
+                self.problem.clear();
+                RETRY_NS
+            }
+            Err(why) => {
+                self.report(format!("this node cannot register with the config group yet: {why}"));
+                RETRY_NS
+            }
+        };
+        self.not_before_ns = now_ns + self.pause_ns;
+    }
+
+    fn report(&mut self, problem: String) {
+        if self.problem != problem {
+            tracing::error!("{problem}");
+            self.problem = problem;
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The leader's timing, on a network without delays. The simulator covers the rest.
+
+use std::collections::VecDeque;
+
+use carousel_protocol::{Epoch, Position, Seq};
+
+use super::*;
+use crate::config::testing::{cluster_of_three, node, slot, spec};
+use crate::config::{MemberStatus, apply};
+
+/// The controller of node 3, which leads the config group, and the other two nodes as it sees them.
+struct Rig {
+    controller: Controller,
+    state: ClusterState,
+    now_ms: u64,
+    /// Nodes that renew and seal, with their failed shards.
+    running: Vec<(u8, Vec<ShardId>)>,
+    has_majority: bool,
+    /// Until when node 1 may use its last lease.
+    lease_until_ms: u64,
+}
+
+impl Rig {
+    fn new(write_quorum: u8) -> Self {
+        let state = cluster_of_three(write_quorum);
+        let controller = Controller::new(Arc::new(state.clone()));
+        let running = (1..=3).map(|n| (n, Vec::new())).collect();
+        let mut rig = Self { controller, state, now_ms: 0, running, has_majority: true, lease_until_ms: 0 };
+        rig.send(Event::Leadership(Some(Leadership { term: 1, predecessor_silent_since_ns: 0 })));
+        rig.run(3_000);
+        rig
+    }
+
+    fn send(&mut self, event: Event) {
+        let local = LocalNode { spec: spec(3, 1), lease_ms: 600, replica_port: 0, failed_shards: Vec::new() };
+        let mut events = VecDeque::from([event]);
+        while let Some(event) = events.pop_front() {
+            let mut actions = Vec::new();
+            self.controller.step(self.now_ms * MS, &local, event, &mut actions);
+            actions.into_iter().for_each(|action| self.perform(action, &mut events));
+        }
+    }
+
+    fn perform(&mut self, action: Action, events: &mut VecDeque<Event>) {
+        match action {
+            Action::Propose { purpose, command } => {
+                let outcome = Ok(apply(&mut self.state, &command));
+                events.extend([
+                    Event::State(Arc::new(self.state.clone())),
+                    Event::Proposed { purpose, outcome },
+                ]);
+            }
+            Action::ConfirmLeader { term } => {
+                events.push_back(Event::LeaderConfirmed { term, is_confirmed: self.has_majority });
+            }
+            Action::Answer { ticket: Ticket(1), grant: Some(grant) } => {
+                self.lease_until_ms = self.now_ms + u64::from(grant.lease_ms);
+            }
+            Action::Seal { node: to, epoch, slots } => {
+                let copy = Some(Position { epoch: Epoch(1), seq: Seq(5) });
+                let reports = slots.iter().flat_map(|range| range.slots());
+                let reports = reports.map(|slot| SlotReport { slot, copy, whole: true }).collect();
+                let answers = self.running.iter().any(|(n, failed)| node(*n) == to && failed.is_empty());
+                let reply = answers.then_some(SealReply { incarnation: Incarnation(1), reports });
+                events.push_back(Event::Sealed { node: to, epoch, reply });
+            }
+            _ => {}
+        }
+    }
+
+    fn run(&mut self, ms: u64) {
+        for _ in 0..ms {
+            self.now_ms += 1;
+            for (n, failed_shards) in self.running.clone() {
+                if self.now_ms.is_multiple_of(150) {
+                    let renewal = Renewal { node: node(n), incarnation: Incarnation(1), failed_shards };
+                    self.send(Event::Renewal { ticket: Ticket(n.into()), renewal });
+                }
+            }
+            if self.now_ms * MS >= self.controller.wake_ns() {
+                self.send(Event::Tick);
+            }
+        }
+    }
+
+    /// Milliseconds until `done` holds.
+    fn time_until(&mut self, done: impl Fn(&ClusterState) -> bool) -> u64 {
+        let began_ms = self.now_ms;
+        while !done(&self.state) {
+            assert!(self.now_ms < began_ms + 100_000, "it never happened");
+            self.run(1);
+        }
+        self.now_ms - began_ms
+    }
+}
+
+fn primary(state: &ClusterState, raw: u16) -> NodeId {
+    state.slots.run_of(slot(raw)).unwrap().primary()
+}
+
+#[test]
+fn a_silent_node_loses_its_slots_just_after_its_lease_has_expired() {
+    let mut rig = Rig::new(2);
+    rig.running.remove(0);
+    let took_ms = rig.time_until(|state| primary(state, 0) != node(1));
+    assert!(rig.now_ms > rig.lease_until_ms && took_ms <= 700, "{took_ms} ms");
+    assert!(rig.state.losses.is_empty());
+}
+
+#[test]
+fn a_failed_shard_loses_only_its_own_slots() {
+    let mut rig = Rig::new(2);
+    rig.running[0].1 = vec![ShardId(1)];
+    assert!(rig.time_until(|state| primary(state, 16) != node(1)) <= 700);
+    assert_eq!(primary(&rig.state, 0), node(1));
+}
+
+#[test]
+fn a_leader_without_a_majority_neither_grants_nor_suspects() {
+    let mut rig = Rig::new(2);
+    rig.run(100);
+    let (before, lease_until_ms) = (rig.state.clone(), rig.lease_until_ms);
+    rig.has_majority = false;
+    rig.running.remove(1);
+    rig.run(5_000);
+    assert_eq!((&rig.state, rig.lease_until_ms), (&before, lease_until_ms));
+}
+
+#[test]
+fn a_leader_that_was_paused_first_listens() {
+    let mut rig = Rig::new(2);
+    let before = rig.state.clone();
+    rig.now_ms += 10_010;
+    rig.run(3_000);
+    assert_eq!(rig.state, before);
+}
+
+#[test]
+fn slots_that_no_replica_can_take_stay_with_their_primary() {
+    let mut rig = Rig::new(2);
+    rig.running.drain(..2);
+    rig.run(3_000);
+    assert_eq!(rig.state.health_of(node(1)).status, MemberStatus::Standby);
+    assert!(rig.state.slots.runs().iter().all(|run| !run.recovering));
+}
+
+#[test]
+fn a_failover_at_write_quorum_one_records_a_possible_loss() {
+    let mut rig = Rig::new(1);
+    rig.running.remove(0);
+    rig.time_until(|state| primary(state, 0) != node(1));
+    assert!(rig.state.losses.contains(slot(0)) && !rig.state.losses.contains(slot(32)));
+}
+
+#[test]
+fn a_node_that_keeps_failing_waits_longer_each_time_until_it_has_run_stably() {
+    let mut rig = Rig::new(2);
+    let fail_and_return = |rig: &mut Rig| {
+        let stopped = rig.running.remove(0);
+        rig.run(1_000);
+        rig.running.insert(0, stopped);
+        rig.time_until(|state| state.is_active(node(1))) / 1_000
+    };
+    assert_eq!([(); 3].map(|()| fail_and_return(&mut rig)), [2, 4, 8]);
+    rig.run(31_000);
+    assert_eq!(fail_and_return(&mut rig), 2);
+}

@@ -1,0 +1,59 @@
+# Shared by the scripts in this directory. Source it from the repository root.
+
+# Nothing here is built twice or debugged. A panic still names its line.
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_TEST_DEBUG=0 CFLAGS="${CFLAGS:-} -g0"
+
+target_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+timings=()
+
+# part NAME COMMAND...: runs the command under a heading and records its time.
+part() {
+    local name=$1 started=$SECONDS
+    shift
+    printf '\n== %s\n' "$name"
+    "$@"
+    timings+=("$name: $((SECONDS - started)) s")
+    printf '== %s\n' "${timings[-1]}"
+}
+
+summary() {
+    printf '\n'
+    printf '%s\n' "${timings[@]}"
+    printf 'all passed in %d min %d s\n' $((SECONDS / 60)) $((SECONDS % 60))
+}
+
+apt_install() {
+    local root=()
+    [ "$(id -u)" = 0 ] || root=(sudo)
+    "${root[@]}" apt-get update -qq
+    "${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@"
+}
+
+# python_environment DIRECTORY REQUIREMENTS [PIP OPTION]...: makes a virtual environment, unless it already has these pins.
+python_environment() {
+    local directory=$1 requirements=$2
+    shift 2
+    cmp -s "$requirements" "$directory/installed" && return
+    rm -rf "$directory"
+    python3 -c 'import ensurepip, venv' 2>/dev/null || apt_install python3-venv
+    python3 -m venv "$directory"
+    "$directory/bin/pip" install --quiet --disable-pip-version-check --no-deps "$@" --requirement "$requirements"
+    cp "$requirements" "$directory/installed"
+}
+
+# Names missing tools at the start. Installs the C compiler and make, which the allocator's build needs.
+tools() {
+    local missing=()
+    for tool in cargo rustfmt cargo-clippy git python3 apt-get; do
+        command -v "$tool" >/dev/null || missing+=("$tool")
+    done
+    if [ "${#missing[@]}" -gt 0 ]; then
+        echo "missing: ${missing[*]} (rustfmt and clippy: rustup component add rustfmt clippy)" >&2
+        return 1
+    fi
+    if ! command -v cc >/dev/null || ! command -v make >/dev/null; then
+        apt_install gcc libc6-dev make
+    fi
+    cargo --version
+    python3 --version
+}

@@ -1,0 +1,6 @@
+// .ci/lint chooses the files.
+
+import js from "@eslint/js";
+import globals from "globals";
+
+export default [js.configs.recommended, { languageOptions: { globals: globals.node } }];

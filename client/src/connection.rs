@@ -6,17 +6,21 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use carousel_protocol::resp::{Reply, ReplyParser, encode_request};
+use rustix::io::Errno;
+use rustix::net::RecvFlags;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixStream, tcp, unix};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use crate::session::{OpenError, Session};
 use crate::{Address, ClientError, ConnectOptions};
 
 /// Bytes that one read may bring.
@@ -27,6 +31,11 @@ const BUFFER_KEPT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Replies of a request without end that wait to be taken; while there are so many the connection reads no further.
 const FOLLOWED_MAX: usize = 128;
+
+/// After a failed write, replies that have already arrived are read for at most this long.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+
+const CLOSED: &str = "closed by the server";
 
 const UNASKED: &str = "the server sent a reply that nobody asked for";
 
@@ -103,15 +112,24 @@ impl Connection {
     /// # Errors
     /// [`ClientError::Connect`] with the operating system's or the server's words.
     pub async fn connect(address: &Address, options: &ConnectOptions) -> Result<Self, ClientError> {
-        let fault = |why: String| ClientError::Connect { address: address.clone(), why };
-        match tokio::time::timeout(options.connect_timeout, Self::open(address, options)).await {
-            Ok(result) => result.map_err(fault),
-            Err(_) => Err(fault(format!("no answer within {:?}", options.connect_timeout))),
-        }
+        let opened = Self::connect_for(address, options, Session::Plain).await;
+        opened.map_err(|error| ClientError::Connect { address: address.clone(), why: error.into_text() })
     }
 
-    async fn open(address: &Address, options: &ConnectOptions) -> Result<Self, String> {
-        let fault = |error| words(&error);
+    /// As [`Self::connect`], and applies the settings of `session`.
+    pub(crate) async fn connect_for(
+        address: &Address,
+        options: &ConnectOptions,
+        session: Session,
+    ) -> Result<Self, OpenError> {
+        let timeout = options.connect_timeout;
+        tokio::time::timeout(timeout, Self::open(address, options, session))
+            .await
+            .unwrap_or_else(|_| Err(OpenError::Failed(format!("no answer within {timeout:?}"))))
+    }
+
+    async fn open(address: &Address, options: &ConnectOptions, session: Session) -> Result<Self, OpenError> {
+        let fault = |error| OpenError::Failed(words(&error));
         let connection = match address.unix_path() {
             Some(path) => {
                 let (reader, writer) = UnixStream::connect(path).await.map_err(fault)?.into_split();
@@ -125,14 +143,18 @@ impl Connection {
                 Self::start(address, reader, writer, options)
             }
         };
-        connection.greet(options).await?;
+        connection.authenticate(options).await.map_err(OpenError::Failed)?;
+        // The settings share the round trip of the PING.
+        let (answers, applied) = tokio::join!(connection.ping(), session.apply(&connection));
+        answers.map_err(OpenError::Failed)?;
+        applied?;
         Ok(connection)
     }
 
     fn start<R, W>(address: &Address, reader: R, writer: W, options: &ConnectOptions) -> Self
     where
         R: AsyncRead + Send + Unpin + 'static,
-        W: AsyncWrite + Send + Unpin + 'static,
+        W: Writer + Send + 'static,
     {
         let shared = Arc::new(Shared {
             address: address.clone(),
@@ -147,7 +169,7 @@ impl Connection {
         Self { handle: Arc::new(Handle { shared, task }) }
     }
 
-    async fn greet(&self, options: &ConnectOptions) -> Result<(), String> {
+    async fn authenticate(&self, options: &ConnectOptions) -> Result<(), String> {
         let ask = async |args: &[&[u8]]| self.request(args).await.map_err(|error| error.to_string());
         let mut authenticated = false;
         if options.resp3 {
@@ -168,7 +190,11 @@ impl Connection {
         {
             return Err(text);
         }
-        match ask(&[b"PING"]).await? {
+        Ok(())
+    }
+
+    async fn ping(&self) -> Result<(), String> {
+        match self.request(&[b"PING"]).await.map_err(|error| error.to_string())? {
             // Nor will it answer anything else: a password is missing, or it closes the connection.
             Reply::Error(text)
                 if ["NOAUTH", "DENIED", "ERR max number of clients"]
@@ -240,7 +266,7 @@ impl Connection {
         Ok((self.request(args).await?, followed))
     }
 
-    async fn send(&self, args: &[&[u8]], asking: bool) -> Result<Reply, RequestError> {
+    pub(crate) async fn send(&self, args: &[&[u8]], asking: bool) -> Result<Reply, RequestError> {
         let shared = &self.handle.shared;
         match shared.places.acquire_many(1 + u32::from(asking)).await {
             Ok(places) => places.forget(),
@@ -358,24 +384,52 @@ impl Shared {
     }
 }
 
+/// The writing half of a socket.
+trait Writer: AsyncWrite + Unpin {
+    fn socket(&self) -> BorrowedFd<'_>;
+}
+
+impl Writer for tcp::OwnedWriteHalf {
+    fn socket(&self) -> BorrowedFd<'_> {
+        self.as_ref().as_fd()
+    }
+}
+
+impl Writer for unix::OwnedWriteHalf {
+    fn socket(&self) -> BorrowedFd<'_> {
+        self.as_ref().as_fd()
+    }
+}
+
 async fn drive(
     shared: Arc<Shared>,
     reader: impl AsyncRead + Unpin,
-    writer: impl AsyncWrite + Unpin,
+    writer: impl Writer,
     pushes: Option<mpsc::Sender<Vec<Reply>>>,
 ) {
+    let mut reading = std::pin::pin!(read_all(&shared, reader, pushes));
     let why = tokio::select! {
-        why = write_all(&shared, writer) => why,
-        why = read_all(&shared, reader, pushes) => why,
+        why = write_all(&shared, writer) => {
+            // A server may answer and then close. Those requests have a known outcome.
+            if shared.lock().handed > 0 {
+                let _ = tokio::time::timeout(DRAIN_TIMEOUT, reading).await;
+            }
+            why
+        }
+        why = &mut reading => why,
     };
     tracing::debug!(address = %shared.address, why, "connection closed");
     shared.fail(why);
 }
 
-async fn write_all(shared: &Shared, mut writer: impl AsyncWrite + Unpin) -> String {
+async fn write_all(shared: &Shared, mut writer: impl Writer) -> String {
     let mut batch = Vec::new();
     loop {
         shared.output.notified().await;
+        let is_idle = shared.lock().handed == 0;
+        if is_idle && let Some(why) = why_ended(writer.socket()) {
+            return why;
+        }
         {
             let mut queue = shared.lock();
             std::mem::swap(&mut queue.out, &mut batch);
@@ -391,6 +445,16 @@ async fn write_all(shared: &Shared, mut writer: impl AsyncWrite + Unpin) -> Stri
     }
 }
 
+/// Whether the server has closed the socket. The runtime may not have noticed yet, and a write into a closed socket
+/// succeeds, which would leave its outcome unknown.
+fn why_ended(socket: BorrowedFd<'_>) -> Option<String> {
+    match rustix::net::recv(socket, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
+        Ok((0, _)) => Some(CLOSED.to_owned()),
+        Ok(_) | Err(Errno::AGAIN | Errno::INTR) => None,
+        Err(errno) => Some(words(&errno.into())),
+    }
+}
+
 async fn read_all(
     shared: &Shared,
     mut reader: impl AsyncRead + Unpin,
@@ -403,7 +467,7 @@ async fn read_all(
     loop {
         input.reserve(READ_BYTES);
         match reader.read_buf(&mut input).await {
-            Ok(0) => return "closed by the server".to_owned(),
+            Ok(0) => return CLOSED.to_owned(),
             Ok(_) => shared.heard_ms.store(shared.made.elapsed().as_millis() as u64, Ordering::Relaxed),
             Err(error) => return words(&error),
         }

@@ -13,11 +13,16 @@
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! use carousel_client::{ClusterClient, Options};
+//! use carousel_client::{ClusterClient, Options, ReadPolicy};
 //!
 //! let client = ClusterClient::connect(vec!["127.0.0.1:7000".parse()?], Options::default()).await?;
 //! client.set(b"greeting", b"hello").await?;
 //! assert_eq!(client.get(b"greeting").await?.as_deref(), Some(&b"hello"[..]));
+//!
+//! // Wait for three copies of this write. Read from the nearest copy, which may be stale at R = 1.
+//! client.with_write_quorum(3).set(b"order:7", b"paid").await?;
+//! let nearby = client.with_read_policy(ReadPolicy::Nearest).with_read_quorum(1);
+//! println!("{:?}", nearby.get(b"order:7").await?);
 //! # Ok(())
 //! # }
 //! ```
@@ -26,12 +31,17 @@ mod address;
 mod cluster;
 mod connection;
 mod error;
+mod latency;
 #[cfg(any(test, feature = "mock"))]
 pub mod mock;
+mod node;
 mod operation;
 mod options;
 mod pool;
+mod read_policy;
+mod replicas;
 mod router;
+mod session;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -43,5 +53,6 @@ pub use connection::{Connection, RequestError};
 pub use error::ClientError;
 pub use operation::{Intent, Next, Operation, Outcome, Redirect};
 pub use options::{ConnectOptions, Options, RetryOptions};
+pub use read_policy::ReadPolicy;
 pub use router::Router;
 pub use topology::{SlotRange, TopologyError, parse_cluster_slots};

@@ -210,7 +210,7 @@ impl<'a> Operation<'a> {
         })
     }
 
-    fn may_repeat(&self) -> bool {
+    pub(crate) fn may_repeat(&self) -> bool {
         match self.intent {
             Intent::Read => true,
             Intent::Write => self.retry.retry_unknown_writes,

@@ -39,7 +39,8 @@ pub struct RetryOptions {
     /// Time an operation has in all, retries included.
     pub deadline: Duration,
     /// How long the server may be silent while an attempt waits for its reply, where an unknown outcome may be
-    /// retried (reads, and writes with [`Self::retry_unknown_writes`]); other attempts wait until the deadline.
+    /// retried (reads, and writes with [`Self::retry_unknown_writes`]); other attempts wait until the deadline,
+    /// unless the server is silent for this long and the slot has a new primary.
     pub attempt_timeout: Duration,
     /// First pause before a retry; each further pause is twice as long.
     pub pause_min: Duration,
@@ -70,6 +71,7 @@ pub struct Options {
     /// Per operation.
     pub retry: RetryOptions,
     /// Connections to each node. A server spreads connections over its cores, so one per core is right.
+    /// Each write quorum in use, and each read quorum at replicas, has this many connections of its own.
     pub connections_per_node: usize,
     /// Least time between two fetches of the slot map.
     pub refresh_pause: Duration,

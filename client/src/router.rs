@@ -80,6 +80,16 @@ impl Router {
         Some(&self.nodes[(dice % self.nodes.len() as u64) as usize])
     }
 
+    /// The node known to serve `slot`.
+    pub(crate) fn primary(&self, slot: SlotId) -> Option<&Address> {
+        self.nodes.get(usize::from(self.slots[slot.index()]))
+    }
+
+    /// Whether any slot has a known primary.
+    pub(crate) fn knows_slots(&self) -> bool {
+        self.slots.iter().any(|node| *node != UNKNOWN)
+    }
+
     /// All nodes known.
     pub fn nodes(&self) -> &[Address] {
         &self.nodes

@@ -1,5 +1,8 @@
 //! The client against scripted servers.
 
+mod failover;
+mod quorums;
+
 use std::time::Duration;
 
 use carousel_protocol::resp::Reply;

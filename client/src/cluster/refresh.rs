@@ -1,0 +1,232 @@
+//! Keeping the slot map current.
+//!
+//! The map matters most just after a node has failed, so no single node may hold a refresh up. Nodes are asked in
+//! rotation, with those that recently failed a request last, and a slow one is overtaken by the next.
+
+use std::sync::MutexGuard;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use carousel_protocol::SlotId;
+use carousel_protocol::resp::Reply;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::{ClusterClient, State};
+use crate::node::Node;
+use crate::replicas::Replicas;
+use crate::session::Session;
+use crate::{Address, ClientError, SlotRange, parse_cluster_slots};
+
+/// If a node has not sent the map after this long, the next node is asked too.
+const NEXT_NODE_AFTER: Duration = Duration::from_millis(50);
+
+/// No redirection announces a new replica, so a client that reads from replicas refreshes the map this often.
+const REPLICAS_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// The state of the background refresh.
+#[derive(Debug, Default)]
+pub(super) struct Schedule {
+    is_running: bool,
+    /// A refresh was requested after the last one began.
+    is_wanted: bool,
+    ask_first: Option<Address>,
+}
+
+/// One node's answer.
+enum Map {
+    /// A server without cluster support.
+    Single(Address),
+    Cluster {
+        ranges: Vec<SlotRange>,
+        /// `None` if they were not requested.
+        replicas: Option<Replicas>,
+    },
+}
+
+impl ClusterClient {
+    /// Fetches the slot map now.
+    ///
+    /// # Errors
+    /// [`ClientError::NoNode`] with each node's fault.
+    pub async fn refresh(&self) -> Result<(), ClientError> {
+        self.refresh_over(Session::Control, None).await
+    }
+
+    /// Refreshes the map in the background: at once, or when the pause after the last refresh ends.
+    ///
+    /// `ask_first` is a node that has just redirected a request, and so knows of a change.
+    pub(super) fn refresh_soon(&self, ask_first: Option<&Address>) {
+        let mut schedule = self.schedule();
+        schedule.is_wanted = true;
+        if ask_first.is_some() {
+            schedule.ask_first = ask_first.cloned();
+        }
+        if !std::mem::replace(&mut schedule.is_running, true) {
+            drop(schedule);
+            tokio::spawn(self.clone().refresh_while_wanted());
+        }
+    }
+
+    async fn refresh_while_wanted(self) {
+        loop {
+            let ask_first = {
+                let mut schedule = self.schedule();
+                schedule.is_running = std::mem::take(&mut schedule.is_wanted);
+                if !schedule.is_running {
+                    return;
+                }
+                schedule.ask_first.take()
+            };
+            if let Err(error) = self.refresh_over(Session::Control, ask_first).await {
+                tracing::debug!(%error, "no node tells the slot map");
+            }
+            // Slots move in batches: one more fetch serves all redirections that arrive meanwhile.
+            tokio::time::sleep(self.shared.options.refresh_pause).await;
+        }
+    }
+
+    /// Makes the map include replicas from now on. Only the first call waits for a fetch.
+    pub(super) async fn track_replicas(&self) {
+        let first_fetch = async || {
+            self.shared.tracks_replicas.store(true, Ordering::Release);
+            // If this fails, reads go to primaries until a later refresh succeeds.
+            let _ = Box::pin(self.refresh()).await;
+        };
+        self.shared.replicas_fetched.get_or_init(first_fetch).await;
+        if self.state().replicas_at.is_none_or(|at| at.elapsed() >= REPLICAS_AGE_MAX) {
+            self.refresh_soon(None);
+        }
+    }
+
+    /// Waits for `pause`, or until a refresh gives `slot` a different primary.
+    pub(super) async fn pause_for_map(&self, slot: Option<SlotId>, pause: Duration) {
+        let before = self.primary(slot);
+        let changed = async {
+            loop {
+                let refreshed = self.shared.refreshed.notified();
+                if self.primary(slot) != before {
+                    return;
+                }
+                refreshed.await;
+            }
+        };
+        self.refresh_soon(None);
+        let _ = tokio::time::timeout(pause, changed).await;
+    }
+
+    /// Moves `node` to the end of the order in which nodes are asked for the map.
+    pub(super) fn ask_last_for_map(&self, node: &Node) {
+        node.set_map_rank(1 + self.shared.map_ranks.fetch_add(1, Ordering::Relaxed));
+    }
+
+    pub(super) async fn refresh_over(
+        &self,
+        session: Session,
+        ask_first: Option<Address>,
+    ) -> Result<(), ClientError> {
+        let mut members = self.members();
+        members.reverse();
+        members.sort_by_cached_key(|address| self.node(address).map_rank());
+        if let Some(first) = ask_first {
+            members.retain(|address| *address != first);
+            members.insert(0, first);
+        }
+        // A seed that the map does not name may have left the cluster, so it must not overtake a slow member.
+        let seeds = self.shared.seeds.iter().filter(|seed| !members.contains(seed)).cloned().collect();
+        let mut faults = Vec::new();
+        for addresses in [members, seeds] {
+            if let Some(map) = self.first_map(addresses, session, &mut faults).await {
+                self.learn(map);
+                return Ok(());
+            }
+        }
+        Err(ClientError::NoNode { why: faults.join("; ") })
+    }
+
+    async fn first_map(
+        &self,
+        addresses: Vec<Address>,
+        session: Session,
+        faults: &mut Vec<String>,
+    ) -> Option<Map> {
+        let mut addresses = addresses.into_iter();
+        let mut fetches = JoinSet::new();
+        loop {
+            if let Some(address) = addresses.next() {
+                fetches.spawn(self.clone().fetch_map(address, session));
+            }
+            let ended = match addresses.len() {
+                0 => Ok(fetches.join_next().await),
+                _ => tokio::time::timeout(NEXT_NODE_AFTER, fetches.join_next()).await,
+            };
+            let Ok(ended) = ended else { continue };
+            match ended?.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(map) => return Some(map),
+                Err(fault) => faults.push(fault),
+            }
+        }
+    }
+
+    async fn fetch_map(self, address: Address, session: Session) -> Result<Map, String> {
+        let node = self.node(&address);
+        // Rotation keeps a node that is cut off from the cluster from being the only source.
+        self.ask_last_for_map(&node);
+        let connection = node.pool(session, &self.shared.options).get(0).await.map_err(|error| {
+            ClientError::Connect { address: address.clone(), why: error.into_text() }.to_string()
+        })?;
+        let replicas = async {
+            if !self.shared.tracks_replicas.load(Ordering::Acquire) {
+                return Ok(None);
+            }
+            connection.request(&[b"CAROUSEL", b"SLOTS"]).await.map(|reply| Some(Replicas::parse(&reply)))
+        };
+        let both = async { tokio::try_join!(connection.request(&[b"CLUSTER", b"SLOTS"]), replicas) };
+        let timeout = self.shared.options.retry.attempt_timeout;
+        let (reply, replicas): (Reply, _) = match tokio::time::timeout(timeout, both).await {
+            Ok(replies) => replies.map_err(|error| format!("{address}: {error}"))?,
+            Err(_) => {
+                connection.close("no answer to CLUSTER SLOTS");
+                return Err(format!("{address}: no answer to CLUSTER SLOTS within {timeout:?}"));
+            }
+        };
+        match parse_cluster_slots(&reply, &address) {
+            // A node that is starting may know no slots yet. Its map would make the client forget all members.
+            Ok(ranges) if ranges.is_empty() && self.state().router.knows_slots() => {
+                Err(format!("{address}: its slot map is empty"))
+            }
+            Ok(ranges) => Ok(Map::Cluster { ranges, replicas }),
+            // One member of several that knows no cluster is lost, not the only one.
+            Err(error) if error.is_single_server() && self.shared.seeds.len() == 1 => {
+                Ok(Map::Single(address))
+            }
+            Err(error) => Err(format!("{address}: {error}")),
+        }
+    }
+
+    fn learn(&self, map: Map) {
+        let mut state = self.state_mut();
+        let State { router, replicas, replicas_at, nodes } = &mut *state;
+        let fetched = match map {
+            Map::Single(address) => {
+                router.set_single(address);
+                Some(Replicas::default())
+            }
+            Map::Cluster { ranges, replicas } => {
+                router.learn(&ranges);
+                replicas
+            }
+        };
+        if let Some(fetched) = fetched {
+            (*replicas, *replicas_at) = (fetched, Some(Instant::now()));
+        }
+        // Requests in flight keep their connection open until they are answered.
+        nodes.retain(|address, _| router.nodes().contains(address) || replicas.nodes().contains(address));
+        drop(state);
+        self.shared.refreshed.notify_waiters();
+    }
+
+    fn schedule(&self) -> MutexGuard<'_, Schedule> {
+        self.shared.schedule.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+}

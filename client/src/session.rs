@@ -1,0 +1,62 @@
+//! The server-side settings of a connection.
+//!
+//! `CLIENT QUORUM` and `READONLY` apply to a whole connection, and many calls share one. So each combination of
+//! settings has its own connections, configured once when they open. If a call switched the setting of a shared
+//! connection instead, a refused switch would leave the pipelined request behind it with another call's quorum.
+
+use carousel_protocol::resp::Reply;
+
+use crate::Connection;
+
+/// What a connection is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Session {
+    /// Requests with the cluster's default quorums.
+    Plain,
+    /// Slot maps and probes, which must not queue behind requests.
+    Control,
+    /// Writes with their own W.
+    Write { quorum: u8 },
+    /// Reads at a replica, with their own R or the default.
+    ReplicaRead { quorum: Option<u8> },
+}
+
+/// Why a connection cannot be used.
+#[derive(Clone, Debug)]
+pub(crate) enum OpenError {
+    /// Connecting or authenticating failed.
+    Failed(String),
+    /// The server answered a setting with this error.
+    Refused(String),
+}
+
+impl OpenError {
+    pub(crate) fn into_text(self) -> String {
+        match self {
+            Self::Failed(text) | Self::Refused(text) => text,
+        }
+    }
+}
+
+impl Session {
+    /// Sends the settings on a new connection, in one pipeline.
+    pub(crate) async fn apply(self, connection: &Connection) -> Result<(), OpenError> {
+        let set = async |args: &[&[u8]]| match connection.request(args).await {
+            Ok(Reply::Error(text)) => Err(OpenError::Refused(text)),
+            Ok(_) => Ok(()),
+            Err(error) => Err(OpenError::Failed(error.to_string())),
+        };
+        let set_quorum = async |name: &[u8], copies: u8| {
+            set(&[b"CLIENT", b"QUORUM", name, copies.to_string().as_bytes()]).await
+        };
+        match self {
+            Self::Plain | Self::Control => Ok(()),
+            Self::Write { quorum } => set_quorum(b"W", quorum).await,
+            Self::ReplicaRead { quorum: None } => set(&[b"READONLY"]).await,
+            Self::ReplicaRead { quorum: Some(quorum) } => {
+                let (read_only, quorum) = tokio::join!(set(&[b"READONLY"]), set_quorum(b"R", quorum));
+                read_only.and(quorum)
+            }
+        }
+    }
+}

@@ -71,26 +71,52 @@ impl Target {
     /// of another version.
     pub async fn carousel<T: DeserializeOwned>(&self, words: &[&str], timeout: Duration) -> Result<T> {
         let connection = self.connect().await?;
-        let mut args: Vec<&[u8]> = vec![b"CAROUSEL"];
-        args.extend(words.iter().map(|word| word.as_bytes()));
-        let reply = match tokio::time::timeout(timeout, connection.request(&args)).await {
-            Ok(reply) => reply.with_context(|| format!("{} broke the connection", self.node))?,
-            Err(_) => bail!(
+        let Some(reply) = self.request(&connection, words, timeout).await? else {
+            bail!(
                 "{} did not answer CAROUSEL {} within {} s; whether it took effect is not known: \
                  look with `cluster-admin --node {} status`",
                 self.node,
                 words.join(" "),
                 timeout.as_secs(),
                 self.node
-            ),
+            );
         };
         self.read(reply)
+    }
+
+    /// As [`Self::carousel`], for a request that changes nothing and a node that the user did not name.
+    ///
+    /// # Errors
+    /// As [`Self::carousel`], without advice.
+    pub async fn read_json<T: DeserializeOwned>(&self, words: &[&str], timeout: Duration) -> Result<T> {
+        let connection = Connection::connect(&self.node, &self.connect_options()).await?;
+        let reply = self.request(&connection, words, timeout).await?;
+        self.read(reply.with_context(|| format!("no answer within {} s", timeout.as_secs()))?)
+    }
+
+    /// `None` if there is no reply within `timeout`.
+    async fn request(
+        &self,
+        connection: &Connection,
+        words: &[&str],
+        timeout: Duration,
+    ) -> Result<Option<Reply>> {
+        let mut args: Vec<&[u8]> = vec![b"CAROUSEL"];
+        args.extend(words.iter().map(|word| word.as_bytes()));
+        let reply = tokio::time::timeout(timeout, connection.request(&args)).await.ok();
+        reply.transpose().with_context(|| format!("{} broke the connection", self.node))
     }
 
     fn read<T: DeserializeOwned>(&self, reply: Reply) -> Result<T> {
         match reply {
             Reply::Error(text) if text.to_lowercase().starts_with("err unknown command") => {
                 bail!("{} is not a Carousel node: it answers '{text}'", self.node)
+            }
+            Reply::Error(text) if text.starts_with("ERR unknown subcommand") => {
+                bail!(
+                    "{} does not support this request; upgrade it to the version of this program",
+                    self.node
+                )
             }
             Reply::Error(text) if text.starts_with("LOADING") => {
                 bail!("{} is reading what it holds and serves nothing yet: try again in a moment", self.node)
@@ -129,6 +155,9 @@ mod tests {
         assert!(
             fault(Act::bulk(b"{}")).await.starts_with("NODE answers in a way that this version does not")
         );
+        let older =
+            fault(Act::error("ERR unknown subcommand or wrong number of arguments for 'QUORUM'.")).await;
+        assert!(older.starts_with("NODE does not support this request; upgrade it"), "{older}");
         assert!(fault(Act::ok()).await.starts_with("NODE answers in a way"));
         assert!(fault(Act::Drop).await.starts_with("NODE broke the connection"));
     }

@@ -3,6 +3,8 @@
 use carousel_client::Address;
 use clap::{Args, Parser, Subcommand};
 
+use crate::copies::{self, ReadQuorum};
+use crate::failover::NodeName;
 use crate::load::LoadArgs;
 use crate::playground::PlaygroundArgs;
 use crate::prompt::PromptArgs;
@@ -19,7 +21,8 @@ Exit codes:
   0  done, all is well
   1  failed; one line on standard error says why and what to do (cli: or a reply was an error)
   2  the command line was not understood
-  3  the answer is bad: slots are down (status), values were wrong or requests failed (load)";
+  3  the answer is bad: slots are down (status), a problem was found (check),
+     values were wrong or requests failed (load)";
 
 /// Carousel's operators' command line.
 #[derive(Debug, Parser)]
@@ -57,9 +60,11 @@ pub enum Command {
     #[command(after_help = "\
 Examples:
   cluster-admin create 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379
+  cluster-admin create --replicas 2 --write-quorum 2 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379
 
-The nodes must run, hold no keys and be members of no cluster. Each slot gets up to three copies on
-different nodes; two of them must hold a write before it is acknowledged.")]
+The nodes must be running, empty and in no cluster. Each slot gets N copies on different nodes, or one
+on every node if there are fewer. W copies must hold a write before it is acknowledged.
+`cluster-admin quorum` changes both later.")]
     Create(CreateArgs),
 
     /// Make a running, empty node a member; it gets slots with the next rebalance
@@ -79,7 +84,33 @@ Without --wait the command returns once the plan is agreed; `status` shows how f
 Interrupting --wait does not stop the rebalance; `status --wait` follows it again.")]
     Rebalance(RebalanceArgs),
 
-    /// Show the members, their slots and keys, and what is wrong
+    /// Show or change the number of copies (N), the write quorum (W) and the read quorum (R)
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 quorum                          show N, W and R
+  cluster-admin --node 10.0.0.1:6379 quorum --replicas 5 --write-quorum 3 --wait
+  cluster-admin --node 10.0.0.1:6379 quorum --read-quorum 1          reads at replicas may be stale
+  cluster-admin --node 10.0.0.1:6379 quorum --read-quorum default    R follows N and W again
+
+The cluster keeps serving during a change. Reads at replicas are strong if R is at least 2 and R + W > N.
+Reads at the primary are always strong. With W = 1, a failover can lose acknowledged writes.")]
+    Quorum(QuorumArgs),
+
+    /// Move a node's primary slots to other copies, or force slots that are down back into service
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 failover 10.0.0.2:6379          hand over its slots; nothing is lost
+  cluster-admin --node 10.0.0.1:6379 failover 10.0.0.2:6379 --accept-data-loss
+  cluster-admin --node 10.0.0.1:6379 failover --accept-data-loss     every slot that is down
+
+The cluster fails over by itself when a node dies, and a node that gets SIGTERM hands over its slots first.
+The command returns when the slots have their new primaries.
+
+Use --accept-data-loss only if `status` shows slots that stay down and the missing nodes cannot be restarted.
+It fences nobody: stop the missing nodes first, or they may keep serving the same slots.")]
+    Failover(FailoverArgs),
+
+    /// Show the members, their slots, keys and replica lag, and what is wrong
     #[command(after_help = "\
 Examples:
   cluster-admin --node 10.0.0.1:6379 status
@@ -88,6 +119,22 @@ Examples:
 
 Exits with 3 when slots are down.")]
     Status(StatusArgs),
+
+    /// Verify the slot map on every member; with --deep, also compare the copies of each slot
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 check
+  cluster-admin --node 10.0.0.1:6379 check --deep
+  cluster-admin --node 10.0.0.1:6379 check --deep --json | jq .problems
+
+Checks that all members answer and agree, that every slot is assigned once and is served, and that every
+replica set has the right number of distinct members.
+
+--deep makes each node read all of its data. A slot that is written throughout the check cannot be compared:
+it is reported as busy, which is not a problem.
+
+Exits with 3 if it finds a problem.")]
+    Check(CheckArgs),
 
     /// Run a real cluster on this machine, for trying things out
     Playground(PlaygroundArgs),
@@ -105,6 +152,14 @@ pub struct CreateArgs {
     /// The nodes, by the addresses that clients will use
     #[arg(required = true, value_name = "HOST:PORT")]
     pub nodes: Vec<Address>,
+
+    /// Copies of each slot, 1 to 5 [default: 3]
+    #[arg(long, value_name = "N", value_parser = copies::parse, allow_negative_numbers = true)]
+    pub replicas: Option<u8>,
+
+    /// Copies that must hold a write before it is acknowledged, 1 to N [default: a majority of N]
+    #[arg(long, value_name = "W", value_parser = copies::parse, allow_negative_numbers = true)]
+    pub write_quorum: Option<u8>,
 }
 
 /// `add-node`.
@@ -127,6 +182,55 @@ pub struct RebalanceArgs {
     pub wait: bool,
 }
 
+/// `quorum`.
+#[derive(Debug, Args)]
+pub struct QuorumArgs {
+    /// Copies of each slot, 1 to 5
+    #[arg(long, value_name = "N", value_parser = copies::parse, allow_negative_numbers = true)]
+    pub replicas: Option<u8>,
+
+    /// Copies that must hold a write before it is acknowledged, 1 to N
+    #[arg(long, value_name = "W", value_parser = copies::parse, allow_negative_numbers = true)]
+    pub write_quorum: Option<u8>,
+
+    /// Copies that a read at a replica consults, 1 to N; `default` is the fewest that make it strong
+    #[arg(long, value_name = "R|default", value_parser = copies::parse_read_quorum, allow_negative_numbers = true)]
+    pub read_quorum: Option<ReadQuorum>,
+
+    /// Wait until the change is in force on every slot
+    #[arg(long)]
+    pub wait: bool,
+
+    /// One JSON document, for programs
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// `failover`.
+#[derive(Debug, Args)]
+pub struct FailoverArgs {
+    /// The node that gives up its primary slots: HOST:PORT, or its id as `status` shows it
+    #[arg(value_name = "NODE", required_unless_present = "accept_data_loss")]
+    pub member: Option<NodeName>,
+
+    /// Promote the best remaining copy even if it may lack acknowledged writes; without NODE, for every slot
+    /// that is down
+    #[arg(long)]
+    pub accept_data_loss: bool,
+}
+
+/// `check`.
+#[derive(Debug, Args)]
+pub struct CheckArgs {
+    /// Also compare a digest of every copy of every slot
+    #[arg(long)]
+    pub deep: bool,
+
+    /// One JSON document, for programs
+    #[arg(long)]
+    pub json: bool,
+}
+
 /// `status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
@@ -140,11 +244,12 @@ pub struct StatusArgs {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
     use clap::CommandFactory;
 
-    fn parse(line: &str) -> Result<Cli, String> {
+    /// Parses a command line.
+    pub fn parse(line: &str) -> Result<Cli, String> {
         Cli::try_parse_from(line.split(' ')).map_err(|error| error.to_string())
     }
 
@@ -169,6 +274,7 @@ mod tests {
             ("cluster-admin rebalance --dry-run --wait", "cannot be used with"),
             ("cluster-admin status --json --wait", "cannot be used with"),
             ("cluster-admin --node 7000 status", "'7000' is not HOST:PORT"),
+            ("cluster-admin failover", "<NODE>"),
             ("cluster-admin cli --raw --no-raw", "cannot be used with"),
             ("cluster-admin cli -x", "<COMMAND>"),
             ("cluster-admin cli -n three", "invalid value 'three'"),

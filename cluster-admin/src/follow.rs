@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use carousel_client::Address;
-use carousel_protocol::admin::Status;
+use carousel_protocol::admin::StatusReport;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::ask::Target;
@@ -48,17 +49,24 @@ impl Follower {
     ///
     /// # Errors
     /// When none answered for a minute, with the fault of the last.
-    pub async fn status(&mut self) -> Result<Status> {
+    pub async fn status(&mut self) -> Result<StatusReport> {
+        let report: StatusReport = self.ask("STATUS").await?;
+        self.learn(report.status.nodes.iter().map(|node| node.address.as_str()));
+        Ok(report)
+    }
+
+    /// As [`Self::status`], for any `CAROUSEL` subcommand that changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::status`].
+    pub async fn ask<T: DeserializeOwned>(&mut self, subcommand: &str) -> Result<T> {
         let started = Instant::now();
         loop {
             let mut last = None;
             for _ in 0..self.members.len() {
                 let member = self.members[self.next % self.members.len()].clone();
-                match self.target.at(member).carousel::<Status>(&["STATUS"], ANSWER_TIMEOUT).await {
-                    Ok(status) => {
-                        self.learn(status.nodes.iter().map(|node| node.address.as_str()));
-                        return Ok(status);
-                    }
+                match self.target.at(member).carousel(&[subcommand], ANSWER_TIMEOUT).await {
+                    Ok(reply) => return Ok(reply),
                     Err(error) => last = Some(error),
                 }
                 self.next += 1;
@@ -76,7 +84,7 @@ impl Follower {
 pub mod tests {
     use super::*;
     use carousel_client::mock::{Act, MockServer, listener};
-    use carousel_protocol::admin::{NodeStatus, Progress};
+    use carousel_protocol::admin::{NodeStatus, Progress, Status};
 
     /// A member as in most tests.
     pub fn node(address: &str, primaries: u32, slots: u32) -> NodeStatus {
@@ -114,9 +122,14 @@ pub mod tests {
         }
     }
 
-    /// The answer to `CAROUSEL STATUS`.
-    pub fn answer(status: &Status) -> Act {
-        Act::bulk(&serde_json::to_vec(status).unwrap())
+    /// The report of a node that tells nothing about replication.
+    pub fn report(status: Status) -> StatusReport {
+        StatusReport { status, read_quorum: 0, replica_lag: vec![] }
+    }
+
+    /// The answer to a `CAROUSEL` request.
+    pub fn answer(reply: &impl serde::Serialize) -> Act {
+        Act::bulk(&serde_json::to_vec(reply).unwrap())
     }
 
     #[tokio::test]
@@ -130,9 +143,9 @@ pub mod tests {
         let heir = MockServer::on(heir, move |_| answer(&later));
         let target = Target { node: first.address().clone(), password: None };
         let mut follower = Follower::new(&target);
-        assert_eq!(follower.status().await.unwrap().answered_by, node("127.0.0.1:1", 9, 9).id);
+        assert_eq!(follower.status().await.unwrap().status.answered_by, node("127.0.0.1:1", 9, 9).id);
         assert!(heir.seen().is_empty());
         drop(first);
-        assert_eq!(follower.status().await.unwrap().answered_by, "f".repeat(40));
+        assert_eq!(follower.status().await.unwrap().status.answered_by, "f".repeat(40));
     }
 }

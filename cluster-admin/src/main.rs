@@ -5,7 +5,10 @@
 //! `carousel_protocol::admin`) and shows.
 
 mod ask;
+mod check;
 mod cli;
+mod copies;
+mod failover;
 mod follow;
 mod human;
 mod load;
@@ -13,6 +16,7 @@ mod membership;
 mod playground;
 mod progress;
 mod prompt;
+mod quorum;
 mod rebalance;
 mod status;
 
@@ -37,7 +41,15 @@ pub enum Verdict {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        // The first line names the option, the value and what was expected.
+        Err(error) if error.kind() == clap::error::ErrorKind::ValueValidation => {
+            note(error.to_string().lines().next().unwrap_or_default());
+            return ExitCode::from(2);
+        }
+        Err(error) => error.exit(),
+    };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return failed(&anyhow::Error::from(error).context("cannot start the runtime")),
@@ -55,10 +67,13 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
     let password = cli.password.or_else(|| std::env::var("CAROUSEL_PASSWORD").ok());
     let target = Target { node: cli.node, password };
     match cli.command {
-        Command::Create(args) => membership::create(&target, &args.nodes).await,
+        Command::Create(args) => membership::create(&target, &args).await,
         Command::AddNode(args) => membership::add_node(&target, &args.new).await,
         Command::Rebalance(args) => rebalance::run(&target, &args).await,
+        Command::Quorum(args) => quorum::run(&target, &args).await,
+        Command::Failover(args) => failover::run(&target, &args).await,
         Command::Status(args) => status::run(&target, &args).await,
+        Command::Check(args) => check::run(&target, &args).await,
         Command::Playground(args) => playground::run(args).await,
         Command::Load(args) => load::run(&target, args).await,
         Command::Cli(args) => prompt::run(target, args).await,

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use carousel_protocol::admin::{Plan, Status};
+use carousel_protocol::admin::{Plan, Status, StatusReport};
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
@@ -67,28 +67,29 @@ fn unwatched(target: &Target) -> String {
     )
 }
 
-/// Follows the rebalance that `status` names, however it was begun, until none runs; the status from then.
+/// Follows the rebalance that `report` names, however it was begun, until none runs; the status from then.
 ///
 /// # Errors
 /// When no member answers any more.
-pub async fn follow_running(target: &Target, status: Status) -> Result<Status> {
-    let mut view = View::new(status.rebalance.as_ref().map_or(0, |progress| progress.slots_total));
-    let outcome = follow_any(target, status, &mut view).await.with_context(|| unwatched(target));
+pub async fn follow_running(target: &Target, report: StatusReport) -> Result<StatusReport> {
+    let mut view = View::new(report.status.rebalance.as_ref().map_or(0, |progress| progress.slots_total));
+    let outcome = follow_any(target, report, &mut view).await.with_context(|| unwatched(target));
     view.clear();
     outcome
 }
 
-async fn follow_any(target: &Target, mut status: Status, view: &mut View) -> Result<Status> {
+async fn follow_any(target: &Target, mut report: StatusReport, view: &mut View) -> Result<StatusReport> {
     let started = Instant::now();
     let mut follower = Follower::new(target);
-    follower.learn(status.nodes.iter().map(|node| node.address.as_str()));
+    follower.learn(report.status.nodes.iter().map(|node| node.address.as_str()));
     let mut version = 0;
     let mut current: Option<(u64, Meter)> = None;
     loop {
+        let status = &report.status;
         // A member that lags behind what was seen already proves nothing.
         if status.config_version >= version {
             version = status.config_version;
-            let Some(progress) = &status.rebalance else { return Ok(status) };
+            let Some(progress) = &status.rebalance else { return Ok(report) };
             let at = started.elapsed();
             match &mut current {
                 Some((plan, meter)) if *plan == progress.plan => meter.observe(at, progress),
@@ -96,10 +97,10 @@ async fn follow_any(target: &Target, mut status: Status, view: &mut View) -> Res
             }
         }
         if let Some((_, meter)) = &current {
-            view.show(started.elapsed(), &line(meter, &status), meter);
+            view.show(started.elapsed(), &line(meter, status), meter);
         }
         tokio::time::sleep(LOOK_PAUSE).await;
-        status = follower.status().await?;
+        report = follower.status().await?;
     }
 }
 
@@ -141,7 +142,7 @@ async fn follow(target: &Target, plan: &Plan, started: Instant, view: &mut View)
     let mut meter = Meter::new(plan);
     let mut watch = Watch::default();
     loop {
-        let status = follower.status().await?;
+        let status = follower.status().await?.status;
         let at = started.elapsed();
         if let Some(progress) = status.rebalance.as_ref().filter(|progress| Some(progress.plan) == plan.id) {
             meter.observe(at, progress);
@@ -246,7 +247,7 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::follow::tests::{answer, node, status};
+    use crate::follow::tests::{answer, node, report, status};
     use carousel_client::mock::{Act, MockServer};
     use carousel_protocol::admin::{NodeStatus, PlanNode, Progress};
 
@@ -352,7 +353,7 @@ mod tests {
         let server = MockServer::start(move |_| answers.pop().expect("asked no more once done")).await;
         let target = Target { node: server.address().clone(), password: None };
         let first = status(vec![node("h:1", 1000, 3000)], running(100));
-        let end = follow_running(&target, first).await.unwrap();
+        let end = follow_running(&target, report(first)).await.unwrap().status;
         assert_eq!((end.rebalance, end.nodes[0].slots), (None, 12288));
         assert_eq!(server.count("CAROUSEL STATUS"), 3);
     }
@@ -364,6 +365,16 @@ mod tests {
         let args = RebalanceArgs { dry_run: false, wait: true };
         let error = run(&target, &args).await.unwrap_err();
         assert_eq!(format!("{error:#}"), "cannot rebalance: a rebalance runs already; wait for it");
+    }
+
+    #[tokio::test]
+    async fn the_refusal_that_names_a_node_that_is_down_is_shown_in_every_mode() {
+        let server = MockServer::start(|_| Act::error("ERR h:2 is down; start it first")).await;
+        let target = Target { node: server.address().clone(), password: None };
+        for (dry_run, wait) in [(false, false), (true, false), (false, true)] {
+            let error = run(&target, &RebalanceArgs { dry_run, wait }).await.unwrap_err();
+            assert_eq!(format!("{error:#}"), "cannot rebalance: h:2 is down; start it first");
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use carousel_client::Address;
 use carousel_protocol::SlotId;
-use carousel_protocol::admin::{NodeStatus, Status};
+use carousel_protocol::admin::{NodeStatus, ReplicaLag, Status, StatusReport};
 use comfy_table::{CellAlignment, Table, presets};
 
 use crate::ask::Target;
@@ -19,16 +19,16 @@ const DOWN_RANGES_SHOWN: usize = 20;
 
 /// `cluster-admin status`.
 pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
-    let mut status: Status = target.carousel(&["STATUS"], TIMEOUT).await?;
-    if args.wait && status.rebalance.is_some() {
-        status = rebalance::follow_running(target, status).await?;
+    let mut report: StatusReport = target.carousel(&["STATUS"], TIMEOUT).await?;
+    if args.wait && report.status.rebalance.is_some() {
+        report = rebalance::follow_running(target, report).await?;
     }
     if args.json {
-        say(serde_json::to_string_pretty(&status)?);
+        say(serde_json::to_string_pretty(&report)?);
     } else {
-        say(show(&status, &target.node));
+        say(show(&report, &target.node));
     }
-    Ok(verdict(&status))
+    Ok(verdict(&report.status))
 }
 
 fn verdict(status: &Status) -> Verdict {
@@ -41,7 +41,8 @@ fn verdict(status: &Status) -> Verdict {
     if status.slots_down.is_empty() && is_good { Verdict::Good } else { Verdict::Bad }
 }
 
-fn show(status: &Status, asked: &Address) -> String {
+fn show(report: &StatusReport, asked: &Address) -> String {
+    let status = &report.status;
     if status.waits {
         return format!(
             "{asked} is a member of a cluster and has lost what it knew of it. It serves nobody before the other members have found it, \
@@ -54,15 +55,13 @@ fn show(status: &Status, asked: &Address) -> String {
         );
     };
     let mut lines = vec![headline(cluster_id, status)];
-    // A small cluster has no more copies than nodes.
-    let copies = usize::from(status.replicas).min(status.nodes.len());
     lines.push(format!(
-        "copies of each slot {copies}, of which {} must hold a write; config version {}, led by {}",
-        usize::from(status.write_quorum).min(copies),
+        "{}; config version {}, led by {}",
+        quorums(report),
         status.config_version,
-        leader(status),
+        leader(status)
     ));
-    lines.push(table(&status.nodes).to_string());
+    lines.push(table(report).to_string());
     lines.push("U up, D not reachable; V votes in the config group, L learns".to_owned());
     if let Some(progress) = &status.rebalance {
         lines.push(format!(
@@ -81,7 +80,7 @@ fn show(status: &Status, asked: &Address) -> String {
     }
     for node in status.nodes.iter().filter(|node| !node.reachable) {
         lines.push(format!(
-            "DOWN {}: what it holds has one copy less until it is started again (or, where it runs and never joined, added again)",
+            "DOWN {}: its slots have one copy less. Restart it; if it is running but never joined, add it again",
             node.address
         ));
     }
@@ -96,6 +95,32 @@ fn show(status: &Status, asked: &Address) -> String {
     }
     lines.extend(status.notes.iter().map(|note| format!("note: {note}")));
     lines.join("\n")
+}
+
+fn quorums(report: &StatusReport) -> String {
+    let status = &report.status;
+    // A small cluster has no more copies than nodes.
+    let copies = usize::from(status.replicas).min(status.nodes.len());
+    let of_copies = |quorum: u8| usize::from(quorum).min(copies);
+    let noun = if copies == 1 { "copy" } else { "copies" };
+    let text = format!("{copies} {noun} per slot; a write needs {}", of_copies(status.write_quorum));
+    match of_copies(report.read_quorum) {
+        // An older node reports no R.
+        0 => text,
+        read_quorum => format!("{text}, a read at a replica {read_quorum}"),
+    }
+}
+
+fn lag(lag: &ReplicaLag) -> String {
+    let mut parts = Vec::new();
+    if lag.records > 0 {
+        let age = human::duration(Duration::from_millis(lag.ms));
+        parts.push(format!("{}, {age}", human::plural(lag.records, "record")));
+    }
+    if lag.slots_out_of_sync > 0 {
+        parts.push(format!("{} out of sync", human::plural(lag.slots_out_of_sync.into(), "slot")));
+    }
+    if parts.is_empty() { "0".to_owned() } else { parts.join("; ") }
 }
 
 /// The config group's leader by its address, which people know, where it is a member we were told of.
@@ -117,12 +142,12 @@ fn headline(cluster_id: &str, status: &Status) -> String {
     format!("cluster {cluster_id}: {}, {health}", human::plural(status.nodes.len() as u64, "node"))
 }
 
-fn table(nodes: &[NodeStatus]) -> Table {
+fn table(report: &StatusReport) -> Table {
     let mut table = Table::new();
-    table
-        .load_preset(presets::UTF8_BORDERS_ONLY)
-        .set_header(["", "node", "id", "leads", "holds", "keys", "size", "shards", "weight", "starts"]);
-    for node in nodes {
+    table.load_preset(presets::UTF8_BORDERS_ONLY).set_header([
+        "", "node", "id", "leads", "holds", "keys", "size", "shards", "weight", "starts", "lag",
+    ]);
+    for node in &report.status.nodes {
         let state =
             format!("{}{}", if node.reachable { "U" } else { "D" }, if node.voter { "V" } else { "L" });
         table.add_row([
@@ -136,6 +161,7 @@ fn table(nodes: &[NodeStatus]) -> Table {
             node.shards.to_string(),
             node.weight.to_string(),
             node.incarnation.to_string(),
+            report.replica_lag.iter().find(|lag| lag.id == node.id).map_or("-".to_owned(), lag),
         ]);
     }
     for column in table.column_iter_mut().skip(3) {
@@ -147,11 +173,11 @@ fn table(nodes: &[NodeStatus]) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::follow::tests::{node, status};
+    use crate::follow::tests::{node, report, status};
     use carousel_protocol::admin::{DownRange, Progress};
 
     fn text(status: &Status) -> String {
-        show(status, &"h:9".parse().unwrap())
+        show(&report(status.clone()), &"h:9".parse().unwrap())
     }
 
     #[test]
@@ -165,8 +191,31 @@ mod tests {
         let cells: Vec<&str> = row.split_whitespace().collect();
         assert_eq!(
             cells[1..cells.len() - 1],
-            ["UV", "h:2", "01234567", "8,192", "16,384", "1,000", "2.0", "KiB", "2", "100", "1"]
+            ["UV", "h:2", "01234567", "8,192", "16,384", "1,000", "2.0", "KiB", "2", "100", "1", "-"]
         );
+    }
+
+    #[test]
+    fn the_read_quorum_and_the_lag_of_each_node_are_shown() {
+        let member = |id: &str| NodeStatus { id: id.into(), ..node(&format!("{id}:1"), 0, 0) };
+        let lag = |id: &str, records, ms, slots_out_of_sync| ReplicaLag {
+            id: id.into(),
+            records,
+            ms,
+            slots_out_of_sync,
+        };
+        let status = status(["a", "b", "c"].map(member).to_vec(), None);
+        assert!(text(&status).contains("3 copies per slot; a write needs 2; config"), "{}", text(&status));
+        let replica_lag = vec![lag("c", 0, 0, 5_461), lag("b", 1_200, 35, 0), lag("a", 0, 0, 0)];
+        let text = show(&StatusReport { status, read_quorum: 2, replica_lag }, &"h:9".parse().unwrap());
+        assert!(text.contains("a write needs 2, a read at a replica 2; "), "{text}");
+        for (node, lag) in [("a:1", "0"), ("b:1", "1,200 records, 35 ms"), ("c:1", "5,461 slots out of sync")]
+        {
+            assert!(
+                text.lines().any(|row| row.contains(node) && row.ends_with(&format!(" {lag} │"))),
+                "{text}"
+            );
+        }
     }
 
     #[test]

@@ -24,8 +24,8 @@ fn help_names_every_command_and_exit_code() {
     let output = run(&["--help"]);
     let (out, err) = texts(&output);
     assert_eq!((output.status.code(), err.as_str()), (Some(0), ""));
-    for part in
-        ["create", "add-node", "rebalance", "status", "playground", "load", "cli", "Exit codes", "--node"]
+    for part in "create,add-node,rebalance,quorum,failover,status,check,playground,load,cli,Exit codes,--node"
+        .split(',')
     {
         assert!(out.contains(part), "{part} is missing:\n{out}");
     }
@@ -47,15 +47,49 @@ fn what_is_not_understood_is_an_exit_code_of_its_own() {
     }
 }
 
+/// An address that was free a moment ago.
+fn unused_address() -> String {
+    let socket = TcpListener::bind("127.0.0.1:0").expect("a port");
+    socket.local_addr().expect("it has one").to_string()
+}
+
+#[test]
+fn a_quorum_that_is_out_of_range_or_no_number_is_one_line() {
+    let address = unused_address();
+    for (command, option) in [
+        (&["create", &address][..], "--replicas"),
+        (&["create", &address], "--write-quorum"),
+        (&["quorum"], "--replicas"),
+        (&["quorum"], "--write-quorum"),
+        (&["quorum"], "--read-quorum"),
+        (&["load"], "--write-quorum"),
+        (&["load"], "--read-quorum"),
+    ] {
+        for value in ["0", "6", "-1", "two"] {
+            let output = run(&[&["--node", &address], command, &[option, value]].concat());
+            let (_, err) = texts(&output);
+            assert_eq!((output.status.code(), err.lines().count()), (Some(2), 1), "{err}");
+            assert!(err.contains(option) && err.contains("a number from 1 to 5"), "{err}");
+        }
+    }
+}
+
+#[test]
+fn a_forced_failover_warns_before_it_asks_the_node() {
+    let (_, err) = texts(&run(&["--node", &unused_address(), "failover", "--accept-data-loss"]));
+    assert!(err.starts_with("warning: --accept-data-loss fences nobody."), "{err}");
+    assert!(err.contains("must be stopped first"), "{err}");
+}
+
 #[test]
 fn a_node_that_is_not_there_is_one_line_with_what_to_do() {
-    // Free a moment ago.
-    let socket = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = socket.local_addr().expect("it has one").to_string();
-    drop(socket);
+    let address = unused_address();
     for words in [
         &["--node", &address, "status"][..],
         &["--node", &address, "rebalance"],
+        &["--node", &address, "quorum"],
+        &["--node", &address, "check", "--deep"],
+        &["--node", &address, "failover", &address],
         &["--node", &address, "add-node", "127.0.0.1:1"],
         &["create", &address],
         &["--node", &address, "cli", "PING"],

@@ -54,9 +54,12 @@ pub enum Violation {
     /// No value although one was acknowledged.
     #[error("lost key: version {acknowledged} was acknowledged")]
     Lost {
-        /// Version acknowledged; 0 where an earlier run must have written the key.
+        /// Version acknowledged.
         acknowledged: u32,
     },
+    /// No value in a run that only verifies, and so cannot know whether the key was ever written.
+    #[error("missing key: this run did not write it; check that an earlier --fill with the same --keys did")]
+    Missing,
 }
 
 impl Violation {
@@ -68,6 +71,15 @@ impl Violation {
             Self::Stale { .. } => "stale",
             Self::Impossible { .. } => "impossible",
             Self::Lost { .. } => "lost",
+            Self::Missing => "missing",
+        }
+    }
+
+    /// Whether a copy that lags behind can cause it.
+    pub fn may_be_lag(&self) -> bool {
+        match self {
+            Self::Stale { .. } | Self::Lost { .. } | Self::Missing => true,
+            Self::Value(_) | Self::Impossible { .. } => false,
         }
     }
 }
@@ -131,6 +143,11 @@ impl Ledger {
         // Nobody else changes a busy state. Released after the unknown version is on record, so that who
         // sees a later version finds that one too.
         state.store(u64::from(stamp.version) << ISSUED_SHIFT | u64::from(acknowledged), Ordering::Release);
+    }
+
+    /// A write of this collection was acknowledged. Collections have no versions: the first is the only one.
+    pub fn note_written(&self, key: u32) {
+        self.keys[key as usize].store(1 << ISSUED_SHIFT | 1, Ordering::Release);
     }
 
     /// The last version acknowledged; to be asked before a read is sent. 0 is none.

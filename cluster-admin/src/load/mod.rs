@@ -3,6 +3,7 @@
 //! Phases run one after the other: fill, timed load, verification. Each has its own threads with an event
 //! loop, a client and connections of their own; this one prints.
 
+mod consistency;
 mod distribution;
 mod kinds;
 mod lanes;
@@ -16,8 +17,8 @@ mod stats;
 mod value;
 mod worker;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow};
@@ -26,6 +27,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::ask::Target;
 use crate::{Verdict, note, say};
+use consistency::Reads;
 use distribution::Keys;
 use ledger::Ledger;
 pub use options::LoadArgs;
@@ -45,7 +47,7 @@ const START_DELAY: Duration = Duration::from_millis(5);
 pub async fn run(target: &Target, args: LoadArgs) -> Result<Verdict> {
     args.check()?;
     // Says in words what is wrong before any thread starts.
-    target.connect().await?;
+    let reads = args.consistency.negotiate(target).await?;
     let stop = Arc::new(AtomicBool::new(false));
     let interrupted = stop.clone();
     tokio::spawn(async move {
@@ -54,6 +56,27 @@ pub async fn run(target: &Target, args: LoadArgs) -> Result<Verdict> {
             interrupted.store(true, Ordering::Relaxed);
         }
     });
+    let show = |phase: &PhaseReport| {
+        if !args.json {
+            say(phase.show());
+        }
+    };
+    let report = run_phases(target, &args, reads, &stop, show).await?;
+    if args.json {
+        say(serde_json::to_string_pretty(&report)?);
+    }
+    Ok(report.verdict(args.allow_errors))
+}
+
+/// Runs the phases that `args` ask for. `show` gets each report as its phase ends.
+async fn run_phases(
+    target: &Target,
+    args: &LoadArgs,
+    reads: Reads,
+    stop: &Arc<AtomicBool>,
+    show: impl Fn(&PhaseReport),
+) -> Result<Report> {
+    let members = Arc::new(Mutex::new(Vec::new()));
     let mut slow = args.slow.as_deref().map(SlowFile::create).transpose()?;
     let ledger = Arc::new(Ledger::new(run_id(), args.keys));
     let mut phases = Vec::new();
@@ -72,22 +95,18 @@ pub async fn run(target: &Target, args: LoadArgs) -> Result<Verdict> {
         let shared = Arc::new(Shared {
             args: args.clone(),
             ledger: ledger.clone(),
+            reads,
+            members: members.clone(),
             stop: stop.clone(),
             next_key: AtomicU32::new(0),
             outstanding: AtomicU64::new(0),
-            slower_than: slower_than(&args, phase),
+            slower_than: slower_than(args, phase),
         });
         let report = run_phase(target, phase, shared, &mut slow).await?;
-        if !args.json {
-            say(report.show());
-        }
+        show(&report);
         phases.push(report);
     }
-    let report = Report::new(args.workload(), phases, are_all);
-    if args.json {
-        say(serde_json::to_string_pretty(&report)?);
-    }
-    Ok(report.verdict(args.allow_errors))
+    Ok(Report::new(args.workload(), phases, are_all))
 }
 
 /// Names this process in the values it writes. Two runs that begin in the same nanosecond are the same process.
@@ -224,7 +243,12 @@ impl Thread {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(async {
             let options = client_options(&self.target, &self.shared.args);
-            let client = ClusterClient::connect(vec![self.target.node.clone()], options).await?;
+            let members = self.shared.members.clone();
+            let mut seeds = members.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            if !seeds.contains(&self.target.node) {
+                seeds.insert(0, self.target.node.clone());
+            }
+            let client = self.shared.args.consistency.apply(&ClusterClient::connect(seeds, options).await?);
             // Before the clock runs: connecting would be the slowest thousandth of a run of some seconds.
             client.warm_up().await;
             let Self { phase, shared, index, recorder, mut go, .. } = self;
@@ -237,7 +261,11 @@ impl Thread {
             };
             let keys = Keys::new(shared.args.distribution, shared.args.keys);
             let lanes = AtomicU32::new(0);
-            Worker { shared, index, client, recorder, keys, lanes }.run(phase, start_line).await
+            Worker { shared, index, client: client.clone(), recorder, keys, lanes }
+                .run(phase, start_line)
+                .await?;
+            *members.lock().unwrap_or_else(PoisonError::into_inner) = client.nodes();
+            Ok(())
         })
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use clap::Args;
 
+use super::consistency::Consistency;
 use super::distribution::Distribution;
 use super::kinds::{Kind, Types};
 use super::report::Workload;
@@ -34,6 +35,8 @@ Examples:
   cluster-admin load --rate 5000 --duration 1h --slow slow.txt      which requests took more than 10 ms, and when?
   cluster-admin load --fill --types all --distribution zipf         all types, some keys far more often
   cluster-admin load --types string:8,zset:2 --distribution hot-slot --value-size 40-2000
+  cluster-admin load --write-quorum 3 --read-from replica           writes on three copies, strong reads at replicas
+  cluster-admin load --read-from hedged --read-quorum 1             the fastest reads, which may be stale
 
 With --rate a server that falls behind does not slow the generator down, and latency is measured from the time
 at which a request was meant to be sent, so waiting counts. With --closed a connection sends a request when one
@@ -44,6 +47,12 @@ older than the last write acknowledged to this process is a violation, and so is
 write was acknowledged. Let no two processes load the same keys at the same time, or each finds the other's
 values wrong; give them different --key-prefix. One process writes a string only once at a time: where some keys
 are asked for far more often than others, writes go to the next free one (not so with --unchecked).
+
+Reads at replicas are eventual if R is 1 or R + W is at most N. Then an old or absent value is read again at the
+primary: if the primary is right, it counts as a stale read and not as a violation. --verify alone cannot know
+which keys were written: it expects an earlier --fill, and reports an absent key as missing, not as lost.
+
+The load continues through a failover. A write that was in flight to a node that died fails as outcome-unknown.
 
 Each key has one type, by its number. What is sent for it, reads before writes:
   string  GET | SET                                  hash  HGET | HSET
@@ -126,6 +135,10 @@ pub struct LoadArgs {
     /// In the end read every key and check it
     #[arg(long)]
     pub verify: bool,
+
+    /// Quorums and read policy.
+    #[command(flatten)]
+    pub consistency: Consistency,
 
     /// How long one request may take, its retries included
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
@@ -262,6 +275,7 @@ impl LoadArgs {
             connections: self.connections,
             threads: self.threads,
             pipeline: self.closed.then_some(self.pipeline),
+            consistency: self.consistency,
         }
     }
 

@@ -7,6 +7,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
+use super::consistency::Consistency;
 use super::stats::Stats;
 use crate::{Verdict, human};
 
@@ -24,6 +25,8 @@ pub struct Report {
     pub errors: u64,
     /// Violations of all phases.
     pub violations: u64,
+    /// Stale reads of all phases.
+    pub stale_reads: u64,
     /// Somebody stopped it before all keys were written or read that were to be.
     pub interrupted: bool,
 }
@@ -58,6 +61,9 @@ pub struct Workload {
     pub threads: u16,
     /// Requests that each connection had under way; none where a rate was kept.
     pub pipeline: Option<u16>,
+    /// Quorums and read policy.
+    #[serde(flatten)]
+    pub consistency: Consistency,
 }
 
 /// One phase.
@@ -79,6 +85,8 @@ pub struct PhaseReport {
     pub operations: Vec<OperationReport>,
     /// Reads that found nothing where nothing was promised.
     pub misses: u64,
+    /// Eventual reads that returned an old value or none. They are not violations.
+    pub stale_reads: u64,
     /// Failed requests by kind.
     pub errors: BTreeMap<String, u64>,
     /// Violations by kind.
@@ -121,7 +129,8 @@ impl Report {
         let interrupted = !are_all || !phases.iter().all(is_whole);
         let errors = phases.iter().flat_map(|phase| phase.errors.values()).sum();
         let violations = phases.iter().flat_map(|phase| phase.violations.values()).sum();
-        Self { workload, phases, errors, violations, interrupted }
+        let stale_reads = phases.iter().map(|phase| phase.stale_reads).sum();
+        Self { workload, phases, errors, violations, stale_reads, interrupted }
     }
 
     /// Good when all was done, without violations, and without errors unless these are allowed.
@@ -163,6 +172,7 @@ impl PhaseReport {
             rate: stats.succeeded_count() as f64 / seconds,
             operations: operations.map(|(name, histogram)| operation(name, histogram, seconds)).collect(),
             misses: stats.misses,
+            stale_reads: stats.stale_reads,
             errors: stats.errors.clone(),
             violations: stats.violations.clone(),
             examples: stats.examples.values().flatten().cloned().collect(),
@@ -194,6 +204,9 @@ impl PhaseReport {
                 "reads that found no key, where none was promised: {}",
                 human::count(self.misses)
             ));
+        }
+        if self.stale_reads > 0 {
+            lines.push(format!("stale reads, which these quorums allow: {}", human::count(self.stale_reads)));
         }
         for (kind, count) in &self.errors {
             lines.push(format!("ERRORS {kind}: {}", human::count(*count)));

@@ -24,6 +24,8 @@ pub struct Stats {
     pub latencies: BTreeMap<Op, Histogram<u64>>,
     /// Reads that found nothing where nothing was promised.
     pub misses: u64,
+    /// Eventual reads that returned an old value or none.
+    pub stale_reads: u64,
     /// Failed requests by kind.
     pub errors: BTreeMap<String, u64>,
     /// Violations by kind.
@@ -42,6 +44,7 @@ impl Stats {
         Self {
             latencies: BTreeMap::new(),
             misses: 0,
+            stale_reads: 0,
             errors: BTreeMap::new(),
             violations: BTreeMap::new(),
             examples: BTreeMap::new(),
@@ -86,6 +89,7 @@ impl Stats {
             mine.add(histogram).expect("it grows");
         }
         self.misses += other.misses;
+        self.stale_reads += other.stale_reads;
         for (kind, count) in &other.errors {
             *self.errors.entry(kind.clone()).or_default() += count;
         }
@@ -104,6 +108,7 @@ impl Stats {
     pub fn clear(&mut self) {
         self.latencies.values_mut().for_each(Histogram::reset);
         self.misses = 0;
+        self.stale_reads = 0;
         self.errors.clear();
         self.violations.clear();
         self.examples.clear();

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use carousel_client::mock::{Act, MockServer};
+use carousel_client::mock::{Act, MockServer, listener};
+use carousel_protocol::admin::{ReplicaMap, ReplicaRange};
 
 use super::options::tests::parse;
 use super::*;
+use crate::follow::tests::answer;
 
 /// A server that answers `GET` and `SET`, as `falsify` changes it: it gets the words and the true answer.
 async fn server(mut falsify: impl FnMut(&[&[u8]], Act) -> Act + Send + 'static) -> MockServer {
@@ -29,26 +31,8 @@ async fn phases(server: &MockServer, line: &str) -> Vec<PhaseReport> {
     let args = parse(line).unwrap();
     args.check().unwrap();
     let target = Target { node: server.address().clone(), password: None };
-    let ledger = Arc::new(Ledger::new(run_id(), args.keys));
-    let wanted = [
-        args.fill.then_some(Phase::Fill),
-        args.timed().map(Phase::Timed),
-        args.verify.then_some(Phase::Verify),
-    ];
-    let mut slow = args.slow.as_deref().map(SlowFile::create).transpose().unwrap();
-    let mut reports = Vec::new();
-    for phase in wanted.into_iter().flatten() {
-        let shared = Arc::new(Shared {
-            args: args.clone(),
-            ledger: ledger.clone(),
-            stop: Arc::default(),
-            next_key: AtomicU32::new(0),
-            outstanding: AtomicU64::new(0),
-            slower_than: slower_than(&args, phase),
-        });
-        reports.push(run_phase(&target, phase, shared, &mut slow).await.unwrap());
-    }
-    reports
+    let reads = args.consistency.negotiate(&target).await.unwrap();
+    run_phases(&target, &args, reads, &Arc::default(), |_| {}).await.unwrap().phases
 }
 
 fn violations(reports: &[PhaseReport]) -> Vec<(&'static str, u64)> {
@@ -86,10 +70,112 @@ async fn a_key_that_was_acknowledged_and_is_gone_is_a_violation_in_load_and_veri
 }
 
 #[tokio::test]
-async fn verification_alone_misses_keys_that_no_run_wrote() {
+async fn verification_alone_calls_absent_keys_missing_and_not_lost() {
     let server = server(|_, answer| answer).await;
     let reports = phases(&server, "--verify --keys 5").await;
-    assert_eq!(violations(&reports), [("lost", 5)]);
+    assert_eq!(violations(&reports), [("missing", 5)]);
+}
+
+#[tokio::test]
+async fn a_key_that_the_fill_could_not_write_is_not_lost() {
+    let server = server(|words, answer| match words {
+        [b"SET" | b"HSET", ..] => Act::error("OOM command not allowed"),
+        [b"GET", _] => Act::Raw(b"$-1\r\n".to_vec()),
+        [b"HGETALL", _] => Act::Raw(b"*0\r\n".to_vec()),
+        _ => answer,
+    })
+    .await;
+    let reports = phases(&server, "--types string,hash --fill --verify --keys 6").await;
+    assert_eq!((violations(&reports), reports[1].misses), (vec![], 6));
+}
+
+/// A primary that has lost key 0, and a replica that has no key at all.
+async fn lagging_pair() -> (MockServer, MockServer) {
+    let (socket, replica) = listener().await;
+    let own = Arc::new(std::sync::OnceLock::new());
+    let address = own.clone();
+    let primary = server(move |words, stored| match words {
+        [b"CLUSTER", b"SLOTS"] => Act::slots(&[(0, 16383, address.get().unwrap())]),
+        [b"CAROUSEL", b"SLOTS"] => {
+            let replicas = vec![address.get().unwrap().to_string(), replica.to_string()];
+            let range = ReplicaRange { first: 0, last: 16383, epoch: 1, replicas, recovering: false };
+            answer(&ReplicaMap { config_version: 1, ranges: vec![range] })
+        }
+        [b"CAROUSEL", b"QUORUM"] => answer(&crate::quorum::tests::defaults()),
+        [b"CLIENT", b"QUORUM", b"W", b"5"] => Act::error("ERR slots have 3 copies"),
+        [b"CLIENT", ..] => Act::ok(),
+        [b"GET", b"load:0000000000"] => Act::Raw(b"$-1\r\n".to_vec()),
+        [b"ZADD", ..] => Act::Raw(b":1\r\n".to_vec()),
+        [b"ZRANGE", ..] => Act::Raw(b"*1\r\n$1\r\nm\r\n".to_vec()),
+        _ => stored,
+    })
+    .await;
+    own.set(primary.address().clone()).unwrap();
+    let replica = MockServer::on(socket, |seen| match seen.args[0].as_slice() {
+        b"GET" => Act::Raw(b"$-1\r\n".to_vec()),
+        b"ZRANGE" => Act::Raw(b"*0\r\n".to_vec()),
+        _ => Act::ok(),
+    });
+    (primary, replica)
+}
+
+#[tokio::test]
+async fn what_an_eventual_read_misses_is_judged_by_the_primary() {
+    let (primary, replica) = lagging_pair().await;
+    let line =
+        "--types string,zset --keys 6 --fill --verify --read-from replica --read-quorum 1 --write-quorum 3";
+    assert_eq!(violations(&phases(&primary, line).await), [("lost", 1)]);
+    assert!(replica.count("CLIENT QUORUM R 1") > 0 && primary.count("CLIENT QUORUM W 3") > 1);
+}
+
+#[tokio::test]
+async fn a_late_value_is_a_stale_read_only_if_reads_are_eventual() {
+    for (options, stale_reads, lost) in [
+        ("--read-from nearest --read-quorum 1", 6, vec![]),
+        ("--read-from nearest --read-quorum 2", 0, vec![("lost", 6)]),
+        ("--read-from primary --read-quorum 1", 0, vec![("lost", 6)]),
+    ] {
+        let mut read = std::collections::HashSet::new();
+        // The first read of each key finds nothing.
+        let server = server(move |words, stored| match words {
+            [b"GET", key] if read.insert(key.to_vec()) => Act::Raw(b"$-1\r\n".to_vec()),
+            [b"ZRANGE", key, ..] if read.insert(key.to_vec()) => Act::Raw(b"*0\r\n".to_vec()),
+            [b"ZRANGE", ..] => Act::Raw(b"*1\r\n$1\r\nm\r\n".to_vec()),
+            [b"ZADD", ..] => Act::Raw(b":1\r\n".to_vec()),
+            [b"CLIENT", ..] => Act::ok(),
+            _ => stored,
+        })
+        .await;
+        let reports =
+            phases(&server, &format!("--types string,zset --keys 6 --fill --verify {options}")).await;
+        assert_eq!((reports[1].stale_reads, violations(&reports)), (stale_reads, lost), "{options}");
+    }
+}
+
+#[tokio::test]
+async fn a_quorum_that_the_node_refuses_ends_the_load_before_it_starts() {
+    let (primary, _replica) = lagging_pair().await;
+    let target = Target { node: primary.address().clone(), password: None };
+    let error = run(&target, parse("--write-quorum 5").unwrap()).await.unwrap_err();
+    assert_eq!(error.to_string(), format!("{} refuses --write-quorum 5: slots have 3 copies", target.node));
+    assert_eq!(primary.seen().len(), 1);
+}
+
+#[tokio::test]
+async fn later_phases_run_although_the_only_seed_has_handed_over_and_stopped() {
+    let own = Arc::new(std::sync::OnceLock::new());
+    let address = own.clone();
+    let heir = server(move |words, stored| match words {
+        [b"CLUSTER", b"SLOTS"] => Act::slots(&[(0, 16383, address.get().unwrap())]),
+        _ => stored,
+    })
+    .await;
+    own.set(heir.address().clone()).unwrap();
+    let mut map = Some(Act::slots(&[(0, 16383, heir.address())]));
+    let seed = MockServer::start(move |_| map.take().unwrap_or(Act::Drop)).await;
+    let reports = phases(&seed, "--keys 50 --fill --verify").await;
+    assert_eq!(reports[1].operations[0].count, 50);
+    assert_eq!((violations(&reports), reports[1].misses), (vec![], 0));
 }
 
 #[tokio::test]

@@ -1,14 +1,15 @@
 //! What one generating thread does in each phase.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use carousel_client::{ClientError, ClusterClient, Intent, Reply};
+use carousel_client::{Address, ClientError, ClusterClient, Intent, ReadPolicy, Reply};
 use carousel_protocol::key_slot;
 use tokio::task::JoinSet;
 
+use super::consistency::Reads;
 use super::distribution::Keys;
 use super::kinds::Op;
 use super::lanes::{Job, Lanes};
@@ -36,7 +37,7 @@ pub enum Phase {
     Fill,
     /// Keep a rate, or a number of requests under way.
     Timed(Timed),
-    /// Read every key once, as fast as possible; each must be there.
+    /// Read every key once, as fast as possible.
     Verify,
 }
 
@@ -47,6 +48,10 @@ pub struct Shared {
     pub args: LoadArgs,
     /// What was written.
     pub ledger: Arc<Ledger>,
+    /// What reads promise.
+    pub reads: Reads,
+    /// The primaries at the end of the last phase. The node that the user named may have stopped since.
+    pub members: Arc<Mutex<Vec<Address>>>,
     /// Set to end the phase early.
     pub stop: Arc<AtomicBool>,
     /// The next key of a fill or verification.
@@ -117,9 +122,8 @@ impl Worker {
                     let kind = args.types.of(key);
                     let op = if fill { kind.fill() } else { kind.read_all() };
                     let job = Job { op, key, extent: Extent::Whole, intended: Instant::now() };
-                    // Without a fill before it, a load has written only some of them; the ledger knows which.
-                    let is_filled = args.fill || args.timed().is_none();
-                    let must = !fill && kind.lasts() && is_filled;
+                    // A run that writes knows from its ledger which keys must exist.
+                    let must = !args.fill && args.timed().is_none() && kind.lasts();
                     let expected = if must { Expected::There } else { Expected::Maybe };
                     worker.request(job, expected, &mut buffers).await;
                 }
@@ -269,24 +273,46 @@ impl Worker {
         let (ledger, args) = (&self.shared.ledger, &self.shared.args);
         key_name(args, args.types.of(job.key), job.key, &mut buffers.key);
         let floor = ledger.floor(job.key);
-        let result = self.client.get(&buffers.key).await;
+        let key = &buffers.key;
+        let judge = |value: Option<Vec<u8>>| match ledger.judge(job.key, key, floor, value.as_deref()) {
+            Ok(Sound::Miss) if expected == Expected::There => Err(Violation::Missing),
+            judged => judged,
+        };
+        let mut judged = self.client.get(key).await.map(judge);
         let latency = job.intended.elapsed();
-        let judgement =
-            result.as_ref().map(|value| ledger.judge(job.key, &buffers.key, floor, value.as_deref()));
+        let is_reread = self.shared.reads == Reads::Eventual
+            && matches!(judged, Ok(Err(violation)) if violation.may_be_lag());
+        if is_reread {
+            // Boxed to keep the memory of each lane small.
+            judged = Box::pin(self.primaries().get(key)).await.map(judge);
+        }
         let mut stats = self.recorder.lock();
-        match judgement {
+        match judged {
             Err(error) => stats.failed(error.kind(), || format!("GET {}: {error}", buffers.key_text())),
             Ok(judged) => {
                 stats.succeeded(Op::Get, latency);
-                match (judged, expected) {
-                    (Err(violation), _) => stats.violated(&buffers.key, violation),
-                    (Ok(Sound::Miss), Expected::There) => {
-                        stats.violated(&buffers.key, Violation::Lost { acknowledged: 0 });
-                    }
-                    (Ok(Sound::Miss), Expected::Maybe) => stats.misses += 1,
-                    (Ok(Sound::Value), _) => {}
+                match judged {
+                    Err(violation) => stats.violated(key, violation),
+                    Ok(Sound::Miss) => stats.misses += 1,
+                    Ok(Sound::Value) => stats.stale_reads += u64::from(is_reread),
                 }
             }
+        }
+    }
+
+    /// The client for strong reads, which tell a lagging copy from a lost write.
+    fn primaries(&self) -> ClusterClient {
+        self.client.with_read_policy(ReadPolicy::Primary)
+    }
+
+    /// The violation if this read of a collection finds nothing. To be asked before it is sent.
+    fn absence(&self, job: Job, expected: Expected) -> Option<Violation> {
+        if job.op.is_write() || job.extent != Extent::Whole {
+            return None;
+        }
+        match self.shared.ledger.floor(job.key) {
+            0 => (expected == Expected::There).then_some(Violation::Missing),
+            acknowledged => Some(Violation::Lost { acknowledged }),
         }
     }
 
@@ -304,9 +330,18 @@ impl Worker {
         }
         buffers.make_items(op, extent, args, self.shared.ledger.run());
         let intent = if op.is_write() { Intent::Write } else { Intent::Read };
-        let result = self.client.run(intent, Some(key_slot(&buffers.key)), &words(op, buffers)).await;
+        let (slot, words) = (Some(key_slot(&buffers.key)), words(op, buffers));
+        let judge = |reply: &Reply| judge(op, &buffers.key, !args.unchecked, reply);
+        let absence = self.absence(job, expected);
+        let mut result = self.client.run(intent, slot, &words).await;
         let latency = intended.elapsed();
-        let judged = result.as_ref().map(|(_, reply)| judge(op, &buffers.key, !args.unchecked, reply));
+        let is_reread = self.shared.reads == Reads::Eventual
+            && absence.is_some()
+            && result.as_ref().is_ok_and(|(_, reply)| judge(reply) == Ok(Found::Nothing));
+        if is_reread {
+            result = Box::pin(self.primaries().run(intent, slot, &words)).await;
+        }
+        let judged = result.as_ref().map(|(_, reply)| judge(reply));
         let mut stats = self.recorder.lock();
         let line = |what: &dyn std::fmt::Display| format!("{} {}: {what}", op.name(), buffers.key_text());
         match judged {
@@ -321,12 +356,13 @@ impl Worker {
             }
             Ok(Ok(found)) => {
                 stats.succeeded(op, latency);
-                match (found, expected) {
-                    (Found::Nothing, Expected::There) => {
-                        stats.violated(&buffers.key, Violation::Lost { acknowledged: 0 });
-                    }
-                    (Found::Nothing, Expected::Maybe) if !op.is_write() => stats.misses += 1,
-                    (Found::Nothing | Found::Something, _) => {}
+                match (found, absence) {
+                    (Found::Nothing, Some(violation)) => stats.violated(&buffers.key, violation),
+                    (Found::Nothing, None) => stats.misses += u64::from(!op.is_write()),
+                    (Found::Something, _) => stats.stale_reads += u64::from(is_reread),
+                }
+                if op.is_write() && args.types.of(key).lasts() {
+                    self.shared.ledger.note_written(key);
                 }
             }
         }
@@ -344,7 +380,7 @@ fn shortened(reply: &Reply) -> String {
 pub enum Expected {
     /// Only what this process was acknowledged.
     Maybe,
-    /// Yes.
+    /// Yes: an earlier run is supposed to have filled it.
     There,
 }
 

@@ -24,8 +24,9 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::ask::Target;
+use crate::cli::CreateArgs;
 use crate::{Verdict, human, membership, note, say};
-use node::{Death, Launch, Node};
+use node::{Death, Launch, Node, Stop};
 use registry::{Answer, Record, Registry, Request};
 
 /// A node must answer this long after it was started.
@@ -52,7 +53,10 @@ Examples:
   cluster-admin playground add                   one node more, from a second terminal
 
 Stays in the foreground; Ctrl-C stops all nodes and removes their data (not with --keep). Each node also needs
-the port 10000 above its own, for the other nodes."
+the port 10000 above its own, for the other nodes.
+
+To see a failover, stop a node by its process id. After `kill PID` it hands over its slots first; after
+`kill -9 PID` the other nodes take them in about a second. The playground prints the command that restarts it."
 )]
 pub struct PlaygroundArgs {
     /// How many nodes
@@ -243,7 +247,8 @@ impl Playground {
                 say(format!("{} has joined; it gets slots with the next rebalance", added.node.address));
             }
         } else {
-            let created = membership::create_cluster(&targets[0], &lone).await?;
+            let args = CreateArgs { nodes: lone, replicas: None, write_quorum: None };
+            let created = membership::create_cluster(&targets[0], &args).await?;
             created.notes.iter().for_each(|text| say(format!("note: {text}")));
             self.await_slots(&targets[0]).await?;
         }
@@ -259,7 +264,9 @@ impl Playground {
                     if let Some(death) = death {
                         self.report(&death);
                     }
-                    if self.nodes.is_empty() {
+                    if let Some(node) = self.nodes.first() {
+                        note(format!("  see which nodes serve its slots: {} --node {} status", me(), node.address()));
+                    } else {
                         // Not an end: what a crash of all leaves is there to be started again.
                         note("no node is left; the commands above start them again, Ctrl-C ends the playground");
                     }
@@ -287,8 +294,9 @@ try, in a second terminal,
   {me} --node 127.0.0.1:{port} load --fill --keys 1000000
   {me} --node 127.0.0.1:{port} load --rate 20000 --duration 1m --keys 1000000
   {me} playground add --port {port}
-
+{}
 Ctrl-C stops all nodes{}",
+            failover_hint(&self.nodes),
             match &self.private {
                 Some(private) => format!(" and removes {}", private.path().display()),
                 None => format!("; their data stays in {}", self.launch.directory.display()),
@@ -304,7 +312,7 @@ Ctrl-C stops all nodes{}",
             let error = match ping(&target).await {
                 Ok(Reply::Error(text)) if text.starts_with("LOADING") => {
                     if !is_told {
-                        say(format!("the node at port {port} reads what it holds"));
+                        say(format!("starting node {port}: loading its data"));
                     }
                     (started, is_told) = (Instant::now(), true);
                     text
@@ -355,7 +363,10 @@ Ctrl-C stops all nodes{}",
             Err(error) => error.to_string(),
         };
         note(format!("the node at port {} has ended ({how})", death.port));
-        self.show_log(death.port);
+        // A node that was stopped on purpose has no failure to explain.
+        if !death.status.as_ref().is_ok_and(std::process::ExitStatus::success) {
+            self.show_log(death.port);
+        }
         note(format!(
             "  start it again with: {} {}",
             self.launch.binary.display(),
@@ -409,7 +420,7 @@ Ctrl-C stops all nodes{}",
             Err(error) => {
                 // A node that is no member is of no use to anyone.
                 if let Some(i) = self.nodes.iter().position(|node| node.port == port) {
-                    Node::stop_all(vec![self.nodes.remove(i)]).await;
+                    Node::stop_all(vec![self.nodes.remove(i)], Stop::Terminate).await;
                 }
                 Err(error)
             }
@@ -417,7 +428,9 @@ Ctrl-C stops all nodes{}",
     }
 
     async fn stop(self) -> Result<()> {
-        Node::stop_all(self.nodes).await;
+        // Data that is removed next needs no hand-over and no clean shutdown.
+        let how = if self.private.is_some() { Stop::Kill } else { Stop::Terminate };
+        Node::stop_all(self.nodes, how).await;
         if let Some(private) = self.private {
             let path = private.path().to_owned();
             private
@@ -426,6 +439,17 @@ Ctrl-C stops all nodes{}",
         }
         Ok(())
     }
+}
+
+/// How to see a failover. Empty for fewer than three nodes, which do not survive the loss of one.
+fn failover_hint(nodes: &[Node]) -> String {
+    let [_, _, .., node] = nodes else { return String::new() };
+    let Node { pid, port, .. } = node;
+    format!(
+        "\nto see a failover, stop node {port} while the load runs:
+  kill {pid}       it hands over its slots first; clients see no error
+  kill -9 {pid}    the other nodes take its slots in about a second\n"
+    )
 }
 
 /// What a node answers to a PING.

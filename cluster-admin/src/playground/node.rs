@@ -41,6 +41,15 @@ pub struct Death {
     pub status: std::io::Result<ExitStatus>,
 }
 
+/// How to stop a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// SIGTERM: the node tries to hand over its slots, and closes its data directory.
+    Terminate,
+    /// SIGKILL, for a node whose data is about to be removed.
+    Kill,
+}
+
 /// A node that was started. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Node {
@@ -50,7 +59,7 @@ pub struct Node {
     pub pid: u32,
     /// What it writes.
     pub log: PathBuf,
-    stop: oneshot::Sender<()>,
+    stop: oneshot::Sender<Stop>,
     task: JoinHandle<()>,
 }
 
@@ -109,12 +118,13 @@ impl Node {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// Asks all to stop and waits until they have; kills those that do not.
-    pub async fn stop_all(nodes: Vec<Node>) {
+    /// Signals all nodes at once, so that none finds a successor for its slots, and waits until they have ended.
+    /// Kills those that take too long.
+    pub async fn stop_all(nodes: Vec<Node>, how: Stop) {
         let mut tasks = Vec::new();
         for node in nodes {
             // A node that has died already listens no more.
-            let _ = node.stop.send(());
+            let _ = node.stop.send(how);
             tasks.push(node.task);
         }
         for task in tasks {
@@ -127,23 +137,24 @@ impl Node {
 async fn watch(
     mut child: Child,
     port: u16,
-    stopped: oneshot::Receiver<()>,
+    stopped: oneshot::Receiver<Stop>,
     deaths: mpsc::UnboundedSender<Death>,
 ) {
-    tokio::select! {
+    let how = tokio::select! {
         status = child.wait() => {
             // Nobody listens any more while everything stops.
             let _ = deaths.send(Death { port, status });
             return;
         }
-        _ = stopped => {}
-    }
+        how = stopped => how.unwrap_or(Stop::Terminate),
+    };
     // The id is there exactly as long as the process was not waited for, so it is not another one's.
     if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id as i32)) {
         // It may have ended this moment: just as well.
-        let _ = kill_process(pid, Signal::TERM);
+        let _ = kill_process(pid, if how == Stop::Kill { Signal::KILL } else { Signal::TERM });
     }
     if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
+        crate::note(format!("node {port} did not stop within {} s; killing it", STOP_TIMEOUT.as_secs()));
         let _ = child.kill().await;
     }
 }
@@ -209,7 +220,7 @@ pub mod tests {
         while tail(&log).is_empty() {
             tokio::task::yield_now().await;
         }
-        Node::stop_all(vec![node]).await;
+        Node::stop_all(vec![node], Stop::Terminate).await;
         assert_eq!(tail(&log), "    up\n    stopped\n");
         assert!(heard.recv().await.is_none(), "a stop that was asked for is no death");
     }

@@ -37,3 +37,22 @@ async fn a_node_that_dies_at_the_start_ends_the_playground_with_one_line_and_sto
     assert!(rustix::process::test_kill_process(pid).is_err(), "the other one was stopped");
     assert_eq!(registry.running().unwrap(), []);
 }
+
+#[tokio::test]
+async fn only_nodes_whose_data_is_kept_get_time_to_shut_down() {
+    for (is_kept, log) in [(true, "    up\n    handing over\n"), (false, "    up\n")] {
+        let root = tempfile::tempdir().unwrap();
+        let script = "trap 'echo handing over; exit 0' TERM; echo up; while :; do sleep 0.01; done";
+        let launch = node::tests::launch(root.path(), script);
+        let (tell, deaths) = mpsc::unbounded_channel();
+        let node = launch.start(7001, tell.clone()).unwrap();
+        let (path, pid) = (node.log.clone(), rustix::process::Pid::from_raw(node.pid as i32).unwrap());
+        while node::tail(&path).is_empty() {
+            tokio::task::yield_now().await;
+        }
+        let private = (!is_kept).then(|| tempfile::tempdir().unwrap());
+        Playground { launch, private, nodes: vec![node], tell, deaths }.stop().await.unwrap();
+        assert_eq!(node::tail(&path), log);
+        assert!(rustix::process::test_kill_process(pid).is_err(), "it has ended");
+    }
+}

@@ -1,0 +1,157 @@
+//! `failover`: moves a node's primary slots to other copies.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use carousel_client::Address;
+use carousel_protocol::admin::{FailedOver, Status};
+
+use crate::ask::Target;
+use crate::cli::FailoverArgs;
+use crate::{Verdict, human, note, say};
+
+/// The node replies when the failover is done, within about 30 s.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+const ID_DIGITS: usize = 40;
+
+/// `status` shows this many digits of an id.
+const ID_DIGITS_MIN: usize = 8;
+
+const NO_FENCING: &str = "warning: --accept-data-loss fences nobody. The missing nodes must be stopped first: \
+    one that still runs can keep serving the same slots, and the writes that it takes will be lost";
+
+/// A member, as the operator names it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NodeName {
+    /// Its client address.
+    Address(Address),
+    /// Its id, or the start of it, in lower case.
+    Id(String),
+}
+
+impl std::str::FromStr for NodeName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if (ID_DIGITS_MIN..=ID_DIGITS).contains(&text.len())
+            && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+        {
+            return Ok(Self::Id(text.to_ascii_lowercase()));
+        }
+        let address = text.parse().ok().filter(|address: &Address| address.unix_path().is_none());
+        address
+            .map(Self::Address)
+            .ok_or_else(|| "expected HOST:PORT or a node id, as `status` shows them".into())
+    }
+}
+
+/// `cluster-admin failover`.
+pub async fn run(target: &Target, args: &FailoverArgs) -> Result<Verdict> {
+    if args.accept_data_loss {
+        note(NO_FENCING);
+    }
+    let done = request(target, args).await.context("cannot fail over")?;
+    say(show(&done, args.member.is_some()));
+    Ok(Verdict::Good)
+}
+
+async fn request(target: &Target, args: &FailoverArgs) -> Result<FailedOver> {
+    let node = match &args.member {
+        None => "ALL".to_owned(),
+        Some(NodeName::Address(address)) => address.to_string(),
+        Some(NodeName::Id(id)) if id.len() == ID_DIGITS => id.clone(),
+        Some(NodeName::Id(start)) => full_id(target, start).await?,
+    };
+    let mut words = vec!["FAILOVER", &node];
+    words.extend(args.accept_data_loss.then_some("ACCEPT-DATA-LOSS"));
+    target.carousel(&words, TIMEOUT).await
+}
+
+async fn full_id(target: &Target, start: &str) -> Result<String> {
+    let status: Status = target.carousel(&["STATUS"], TIMEOUT).await?;
+    let mut ids = status.nodes.into_iter().map(|node| node.id).filter(|id| id.starts_with(start));
+    match (ids.next(), ids.next()) {
+        (Some(id), None) => Ok(id),
+        (None, _) => bail!("no member's id starts with {start}; `cluster-admin status` lists the members"),
+        (Some(_), Some(_)) => bail!("several members' ids start with {start}; name the node by HOST:PORT"),
+    }
+}
+
+fn show(done: &FailedOver, is_one_node: bool) -> String {
+    let slots = human::plural(u64::from(done.slots), "slot");
+    let mut lines = vec![match (done.slots, is_one_node) {
+        (0, true) => format!("nothing to do: {} is the primary of no slot", done.address),
+        (0, false) => "nothing to do: no slot is down".to_owned(),
+        (_, true) => format!("failed over {slots} from {}", done.address),
+        (_, false) => format!("failed over {slots}"),
+    }];
+    if done.possible_data_loss {
+        lines.push("POSSIBLE DATA LOSS: the new primaries may lack acknowledged writes".to_owned());
+    }
+    lines.extend(done.notes.iter().map(|note| format!("note: {note}")));
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::Command;
+    use crate::follow::tests::{answer, node, status};
+    use carousel_client::mock::MockServer;
+    use carousel_protocol::admin::NodeStatus;
+
+    fn done(slots: u32, possible_data_loss: bool) -> FailedOver {
+        FailedOver { id: String::new(), address: "h:1".into(), slots, possible_data_loss, notes: vec![] }
+    }
+
+    /// The last request of such a command line, or its error.
+    async fn sent(line: &str) -> Result<String, String> {
+        let member = |id: &str| NodeStatus { id: format!("{id:0<40}"), ..node("h:1", 0, 0) };
+        let members = status(vec![member("abcdef011"), member("abcdef012"), member("12345678")], None);
+        let server = MockServer::start(move |seen| match seen.words.as_str() {
+            "CAROUSEL STATUS" => answer(&members),
+            _ => answer(&done(1, false)),
+        })
+        .await;
+        let cli = crate::cli::tests::parse(&format!("cluster-admin failover {line}"))?;
+        let Command::Failover(args) = cli.command else { panic!("{cli:?}") };
+        let target = Target { node: server.address().clone(), password: None };
+        request(&target, &args).await.map_err(|error| error.to_string())?;
+        Ok(server.seen().pop().unwrap().words)
+    }
+
+    #[tokio::test]
+    async fn a_node_is_named_by_address_or_id_and_no_node_means_all() {
+        let id = format!("{:0<40}", "12345678");
+        for (line, words) in [
+            ("h:1", "h:1"),
+            ("h:1 --accept-data-loss", "h:1 ACCEPT-DATA-LOSS"),
+            ("--accept-data-loss", "ALL ACCEPT-DATA-LOSS"),
+            ("12345678", &id),
+            (&id, &id),
+        ] {
+            assert_eq!(sent(line).await, Ok(format!("CAROUSEL FAILOVER {words}")));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_name_that_fits_no_member_or_several_is_refused() {
+        for (line, part) in [
+            ("ABCDEF01", "several members' ids start with abcdef01"),
+            ("ffffffff", "no member's id starts with ffffffff"),
+            ("7001", "expected HOST:PORT or a node id"),
+            ("ALL", "expected HOST:PORT or a node id"),
+        ] {
+            let error = sent(line).await.unwrap_err();
+            assert!(error.contains(part), "{error}");
+        }
+    }
+
+    #[test]
+    fn possible_data_loss_is_reported() {
+        assert_eq!(show(&done(5461, false), true), "failed over 5,461 slots from h:1");
+        assert!(show(&done(7, true), false).starts_with("failed over 7 slots\nPOSSIBLE DATA LOSS: "));
+        assert_eq!(show(&done(0, false), false), "nothing to do: no slot is down");
+    }
+}

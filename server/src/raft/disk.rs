@@ -8,16 +8,20 @@
 //! |---|---|---|
 //! | `meta` | `format` | `u8`, [`FORMAT`] |
 //! | `meta` | `invited` | `u8`: see [`Invited`] |
+//! | `meta` | `commits` | postcard of the number of commits so far |
+//! | `meta` | `identity` | postcard of what tells this file from its copies: see [`identity`] |
 //! | `meta` | `vote`, `committed`, `purged` | postcard of the vote, of the log ids |
 //! | `meta` | `snapshot-meta`, `snapshot` | postcard of `SnapshotMeta`; bytes of [`super::state_machine::Content`] |
 //! | `log` | index | postcard of the entry |
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use openraft::storage::LogFlushed;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
@@ -116,6 +120,7 @@ fn way_out(file: &Path) -> String {
 #[derive(Default)]
 pub(super) struct Loaded {
     pub(super) invited: Invited,
+    commits: u64,
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
     pub(super) purged: Option<LogId>,
@@ -168,6 +173,37 @@ impl Op {
 pub(super) struct Disk {
     ops: Sender<Op>,
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
+    pub(super) commits: Arc<Commits>,
+}
+
+/// The commits of the disk thread.
+#[derive(Default)]
+pub(super) struct Commits {
+    /// Durable commits over the life of the file.
+    count: AtomicU64,
+    /// The start of the commit under way.
+    begun: Mutex<Option<Instant>>,
+    /// Makes each commit take this much longer.
+    #[cfg(test)]
+    pub(super) delay_ms: AtomicU64,
+}
+
+impl Commits {
+    pub(super) fn count(&self) -> u64 {
+        self.count.load(Ordering::Relaxed)
+    }
+
+    /// For how long the commit under way has been running.
+    pub(super) fn busy_for(&self) -> Duration {
+        self.begun
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .map_or(Duration::ZERO, |begun| begun.elapsed())
+    }
+
+    fn set_begun(&self, begun: Option<Instant>) {
+        *self.begun.lock().unwrap_or_else(PoisonError::into_inner) = begun;
+    }
 }
 
 impl Disk {
@@ -176,13 +212,16 @@ impl Disk {
         let (ops, queue) = channel();
         let (opened, result) = oneshot::channel();
         let dir = dir.to_owned();
+        let commits = Arc::new(Commits::default());
+        let counted = commits.clone();
         let thread = std::thread::Builder::new().name("config-disk".into()).spawn(move || {
             let path = dir.join(FILE);
             match open_and_load(&dir, &path) {
                 Ok((database, loaded)) => {
                     let snapshot_at = loaded.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
+                    counted.count.store(loaded.commits, Ordering::Relaxed);
                     if opened.send(Ok(loaded)).is_ok() {
-                        run(&database, &path, &queue, snapshot_at);
+                        run(&database, &path, &queue, &counted, snapshot_at);
                     }
                 }
                 Err(error) => drop(opened.send(Err(error))),
@@ -190,7 +229,7 @@ impl Disk {
         });
         let thread = thread.map_err(|source| OpenError::Directory { path: PathBuf::from(FILE), source })?;
         let loaded = result.await.expect("the disk thread answers before it ends")?;
-        Ok((Self { ops, thread: Arc::new(Mutex::new(Some(thread))) }, loaded))
+        Ok((Self { ops, thread: Arc::new(Mutex::new(Some(thread))), commits }, loaded))
     }
 
     /// Queues a write. After the thread ended, its answer never comes: the receiver sees a closed channel.
@@ -225,8 +264,40 @@ fn open_and_load(dir: &Path, path: &Path) -> Result<(Database, Loaded), OpenErro
     let database = Database::create(path).map_err(|error| database_error(path, error))?;
     // The file's name must be as durable as the first vote in it.
     std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(directory)?;
-    let loaded = load(&database, path)?;
+    let identity = identity(path).map_err(directory)?;
+    let mut loaded = load(&database, path)?;
+    note_identity(&database, &identity, &mut loaded).map_err(|error| database_error(path, error))?;
     Ok((database, loaded))
+}
+
+/// What a copy of the file does not share with it: the time of its creation, or its inode number on a file system that keeps
+/// no such time. Renaming the file or its directory changes neither.
+fn identity(path: &Path) -> io::Result<Vec<u8>> {
+    let file = std::fs::metadata(path)?;
+    let created = file.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok());
+    Ok(encode(
+        &created.filter(|created| !created.is_zero()).map_or(file.ino().into(), |created| created.as_nanos()),
+    ))
+}
+
+/// Stores the file's identity. If it held another one, it is a copy of unknown age, and the same commit notes that.
+fn note_identity(database: &Database, identity: &[u8], loaded: &mut Loaded) -> Result<(), redb::Error> {
+    let write = database.begin_write()?;
+    let mut meta = write.open_table(META)?;
+    let is_same = meta.insert("identity", identity)?.map(|stored| stored.value() == identity);
+    let is_member =
+        loaded.invited == Invited::Yes || (loaded.invited == Invited::No && loaded.vote.is_some());
+    if is_same == Some(false) && is_member {
+        loaded.invited = Invited::Restored;
+        meta.insert("invited", &encode(&loaded.invited)[..])?;
+    }
+    drop(meta);
+    if is_same == Some(true) {
+        write.abort()?
+    } else {
+        write.commit()?
+    }
+    Ok(())
 }
 
 fn database_error(path: &Path, error: impl Into<redb::Error>) -> OpenError {
@@ -265,6 +336,7 @@ fn load(database: &Database, path: &Path) -> Result<Loaded, OpenError> {
         invited: value(bytes("invited")?)
             .map_err(|reason| damaged("invited".into(), reason))?
             .unwrap_or_default(),
+        commits: value(bytes("commits")?).map_err(|reason| damaged("commits".into(), reason))?.unwrap_or(0),
         vote: value(bytes("vote")?).map_err(|reason| damaged("vote".into(), reason))?,
         committed: value(bytes("committed")?).map_err(|reason| damaged("committed".into(), reason))?,
         purged: value(bytes("purged")?).map_err(|reason| damaged("purged".into(), reason))?,
@@ -285,7 +357,13 @@ fn load(database: &Database, path: &Path) -> Result<Loaded, OpenError> {
 }
 
 /// The thread's life: until every sender is gone.
-fn run(database: &Database, path: &Path, queue: &Receiver<Op>, mut snapshot_at: Option<LogId>) {
+fn run(
+    database: &Database,
+    path: &Path,
+    queue: &Receiver<Op>,
+    commits: &Commits,
+    mut snapshot_at: Option<LogId>,
+) {
     let mut lazy: Vec<Op> = Vec::new();
     // A failed commit is final: whether it reached the disk is unknown, so nothing after it may be acknowledged.
     let mut failed: Option<String> = None;
@@ -309,13 +387,17 @@ fn run(database: &Database, path: &Path, queue: &Receiver<Op>, mut snapshot_at: 
             continue;
         }
         if !batch.is_empty() {
+            commits.set_begun(Some(Instant::now()));
+            #[cfg(test)]
+            std::thread::sleep(Duration::from_millis(commits.delay_ms.load(Ordering::Relaxed)));
             let snapshots: Vec<_> = batch.iter_mut().filter_map(encode_snapshot).collect();
             if failed.is_none()
-                && let Err(error) = commit(database, &batch, &snapshots, &mut snapshot_at)
+                && let Err(error) = commit(database, &batch, &snapshots, commits, &mut snapshot_at)
             {
                 tracing::error!(path = %path.display(), %error, "the config group's file cannot be written: this node's vote and log stop here");
                 failed = Some(error.to_string());
             }
+            commits.set_begun(None);
             answer(batch, snapshots, failed.as_deref());
         }
         if ended {
@@ -341,12 +423,14 @@ fn commit(
     database: &Database,
     batch: &[Op],
     snapshots: &[Arc<Vec<u8>>],
+    commits: &Commits,
     snapshot_at: &mut Option<LogId>,
 ) -> Result<(), redb::Error> {
     let write = database.begin_write()?;
     {
         let mut meta = write.open_table(META)?;
         let mut log = write.open_table(LOG)?;
+        meta.insert("commits", &encode(&(commits.count() + 1))[..])?;
         let mut snapshots = snapshots.iter();
         for op in batch {
             match op {
@@ -376,6 +460,7 @@ fn commit(
         }
     }
     write.commit()?;
+    commits.count.fetch_add(1, Ordering::Relaxed);
     Ok(())
 }
 

@@ -1,269 +1,147 @@
-//! When this node stands for election, and the leader's heartbeats.
+//! Elections, from the candidate's side and from the voter's.
 //!
-//! The Raft library draws an election timeout once per process, so two voters may draw equal ones for good, and
-//! it cannot know that a leader's process is gone. So its own timers are off. Here every voter waits its own
-//! time by its rank among the voters, hence two never stand at once, and it waits less after the leader's port
-//! refused a connection: then nobody is there who could still send a heartbeat. The library's rules on who gets
-//! a vote are untouched.
+//! A candidate first asks for pre-votes, which change nothing. A voter refuses them while it hears its leader, so a node that
+//! is cut off raises no term. With a quorum of pre-votes the candidate asks for votes in a new term. A voter gives one vote per
+//! term, stores it before it answers, and reports for how long it has supported no leader.
+//!
+//! Every successful heartbeat round of an earlier leader shares a voter with the winning quorum, and was begun before that
+//! voter answered it. So the shortest silence reported bounds the start of all those rounds.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use carousel_protocol::NodeId;
-use openraft::ServerState;
-use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior};
+use openraft::raft::VoteRequest;
+use tokio::time::timeout_at;
 
-use super::invitation::Invitation;
-use super::types::{Metrics, Raft};
+use super::gate::Leadership;
+use super::message::{Answer, Ballot, RaftMessage, Verdict};
+use super::seat::{Seat, all_nodes};
+use super::tally::{Standing, Tally};
+use super::timer::{DISK_PATIENCE, ROUND};
+use super::types::{LeaderId, LogId, Membership, Vote};
 
-/// Milliseconds for which a voter that heard its leader refuses every candidate.
-pub(super) const LEADER_LEASE_MS: u64 = 400;
-/// Milliseconds between a leader's heartbeats.
-const HEARTBEAT_MS: u64 = 100;
-/// The timer looks this often.
-const TICK_MS: u64 = 50;
-/// Milliseconds of silence after which the first voter stands.
-const SILENCE_MS: u64 = 800;
-/// The same where the leader's port refuses connections. Above the lease, by the heartbeat that some voter may
-/// have got later than this one.
-const REFUSED_MS: u64 = LEADER_LEASE_MS + HEARTBEAT_MS + TICK_MS;
-/// Milliseconds from the process' start, or from an election that it did not win, to the next.
-const RETRY_MS: u64 = 400;
-/// The same for one that another voter is ahead of, whose vote it cannot get. Each time that it stands it makes the other's term one of the past,
-/// so it leaves that one the time to stand twice: to hear of the present term, and to win.
-const BEHIND_MS: u64 = 2500;
-/// Each further voter waits this much longer: time for the one before it to win and be heard of.
-const STEP_MS: u64 = 150;
-/// A tick that comes this late says that this process stood still, so the leader may not have.
-const STALL_MS: u64 = 250;
+/// After one refusal a candidate waits at most this long for the other votes: the vote may be split.
+const SPLIT_PATIENCE: Duration = Duration::from_millis(500);
+/// The share of a voter's silence that a candidate relies on. The rest allows for clocks that run at different rates.
+const SILENCE_TRUSTED: f64 = 0.9;
 
-const _: () = assert!(STEP_MS > 2 * TICK_MS, "voters must not stand in the same tick");
-const _: () = assert!(SILENCE_MS > REFUSED_MS && REFUSED_MS > LEADER_LEASE_MS);
+impl Seat {
+    /// Stands for election once.
+    pub(super) async fn campaign(&self) -> Option<Leadership> {
+        let term = self.gather_pre_votes().await?;
+        let id = LeaderId::new(term, self.me);
+        let mut leadership = Leadership { term, predecessor_silent_since: self.gate.promise(id)? };
+        // This call queues behind the entries that passed the gate before, so the log is final when it returns.
+        let membership = self.raft.with_raft_state(|state| state.membership_state.effective().clone());
+        let membership = Membership::new(None, membership.await.ok()?.membership().clone());
+        let (vote, last_log_id) = (Vote::new(term, self.me), self.log.last_log_id());
 
-/// When the leader was last heard, or a vote given; told by whoever serves the calls.
-pub(super) struct Contact {
-    start: Instant,
-    heard_ms: AtomicU64,
-    is_behind: AtomicBool,
-}
-
-impl Contact {
-    /// None yet.
-    pub(super) fn new() -> Self {
-        Self { start: Instant::now(), heard_ms: AtomicU64::new(0), is_behind: AtomicBool::new(false) }
-    }
-
-    /// It was now.
-    pub(super) fn heard(&self) {
-        self.heard_ms.fetch_max(self.now_ms(), Ordering::Relaxed);
-    }
-
-    /// A voter has more of the log than this one, which asked for its vote.
-    pub(super) fn note_behind(&self) {
-        self.is_behind.store(true, Ordering::Relaxed);
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.start.elapsed().as_millis() as u64
-    }
-}
-
-/// Decides, without a clock of its own, when to stand.
-#[derive(Debug)]
-struct Timer {
-    /// What the wait is counted from.
-    since_ms: u64,
-    /// The last contact seen.
-    heard_ms: u64,
-    /// Nothing was heard since the start, or since this node stood.
-    retry: bool,
-    /// This node stood once since the start.
-    stood: bool,
-    last_tick_ms: u64,
-}
-
-/// What the timer goes by.
-struct View {
-    /// Place among the voters but the present leader, by id; `None` where this node does not vote.
-    rank: Option<u64>,
-    /// No other node votes.
-    alone: bool,
-    /// The leader's port refuses connections.
-    leader_refused: bool,
-    /// There has been no leader since another voter turned out to have more of the log.
-    is_behind: bool,
-}
-
-impl Timer {
-    fn new(now_ms: u64) -> Self {
-        Self { since_ms: now_ms, heard_ms: 0, retry: true, stood: false, last_tick_ms: now_ms }
-    }
-
-    /// Called every [`TICK_MS`]; true where this node stands now.
-    fn tick(&mut self, now_ms: u64, heard_ms: u64, view: &View) -> bool {
-        if now_ms - self.last_tick_ms > STALL_MS {
-            self.since_ms = now_ms;
-        }
-        self.last_tick_ms = now_ms;
-        if heard_ms > self.heard_ms {
-            self.heard_ms = heard_ms;
-            self.since_ms = self.since_ms.max(heard_ms);
-            self.retry = false;
-        }
-        let Some(rank) = view.rank else { return false };
-        let wait_ms = match (self.retry, view.leader_refused) {
-            (true, _) => RETRY_MS,
-            (false, true) => REFUSED_MS,
-            (false, false) => SILENCE_MS,
-        };
-        let wait_ms = if view.is_behind { wait_ms.max(BEHIND_MS) } else { wait_ms };
-        // There is nobody to wait for.
-        let at_once = view.alone && !self.stood;
-        if !at_once && now_ms < self.since_ms + wait_ms + rank * STEP_MS {
-            return false;
-        }
-        self.since_ms = now_ms;
-        self.retry = true;
-        self.stood = true;
-        true
-    }
-}
-
-fn view(me: NodeId, metrics: &Metrics, refused: &BTreeSet<NodeId>) -> View {
-    let voters: BTreeSet<NodeId> = metrics.membership_config.membership().voter_ids().collect();
-    let leader = metrics.current_leader.filter(|leader| *leader != me);
-    let rank = voters.iter().filter(|id| Some(**id) != leader).position(|id| *id == me);
-    View {
-        rank: rank.map(|rank| rank as u64),
-        alone: voters.len() == 1,
-        leader_refused: leader.is_some_and(|leader| refused.contains(&leader)),
-        is_behind: false,
-    }
-}
-
-/// Runs until aborted or the library stops.
-pub(super) async fn run(
-    raft: Raft,
-    me: NodeId,
-    contact: Arc<Contact>,
-    refused: watch::Receiver<BTreeSet<NodeId>>,
-    invitation: Arc<Invitation>,
-) {
-    let metrics = raft.metrics();
-    let mut timer = Timer::new(contact.now_ms());
-    let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut heartbeat_ms = 0;
-    // It has said so, and there has been no leader since.
-    let mut stands = false;
-    loop {
-        ticks.tick().await;
-        let now_ms = contact.now_ms();
-        let leads = metrics.borrow().state == ServerState::Leader;
-        if metrics.borrow().current_leader.is_some() {
-            stands = false;
-            contact.is_behind.store(false, Ordering::Relaxed);
-        }
-        let done = if leads {
-            contact.heard();
-            timer.last_tick_ms = now_ms;
-            if now_ms < heartbeat_ms + HEARTBEAT_MS {
-                continue;
+        let request = RaftMessage::Vote(VoteRequest::new(vote, last_log_id));
+        let mut answers = self.ask(&membership, membership.voter_ids(), &request, DISK_PATIENCE);
+        let mut tally = Tally::new(membership.membership().get_joint_config());
+        tally.add(self.me, self.history.standing());
+        let others = async {
+            let mut deadline = Instant::now() + DISK_PATIENCE;
+            while !tally.is_quorum() {
+                let (voter, answer) = timeout_at(deadline.into(), answers.recv()).await.ok()??;
+                let now = Instant::now();
+                if let Answer::Ballot(Ballot { verdict: Verdict::Granted { silence }, standing, .. }) = answer
+                {
+                    tally.add(voter, standing);
+                    let since = now.checked_sub(silence.mul_f64(SILENCE_TRUSTED)).unwrap_or(now);
+                    leadership.predecessor_silent_since = leadership.predecessor_silent_since.max(since);
+                } else {
+                    deadline = deadline.min(now + SPLIT_PATIENCE);
+                }
             }
-            heartbeat_ms = now_ms;
-            raft.trigger().heartbeat().await
+            Some(())
+        };
+        let own = async {
+            // The library votes by itself once, when the group is created with this node as its only voter.
+            let is_stored = self.store_vote(vote, last_log_id).await;
+            is_stored || (term == 1 && membership.voter_ids().eq([self.me]))
+        };
+        let (others, own) = tokio::join!(others, own);
+        (others.is_some() && own).then_some(leadership)
+    }
+
+    /// The term to stand in, if a quorum would vote for this node.
+    async fn gather_pre_votes(&self) -> Option<u64> {
+        let (sight, membership) = (self.gate.sight(), self.membership());
+        let request = RaftMessage::PreVote { last_log_id: self.log.last_log_id() };
+        let mut answers = self.ask(&membership, all_nodes(&membership), &request, ROUND);
+        let mut tally = Tally::new(membership.membership().get_joint_config());
+        tally.add(self.me, self.history.standing());
+        let (mut term, mut leader, mut ahead) = (sight.accepted.term, None, None);
+        while !tally.is_intact_majority()
+            && let Some((node, answer)) = answers.recv().await
+        {
+            let Answer::Ballot(ballot) = answer else { continue };
+            term = term.max(ballot.term);
+            match ballot.verdict {
+                Verdict::Granted { .. } => tally.add(node, ballot.standing),
+                Verdict::Loyal { leader: theirs } => leader = leader.or(theirs),
+                Verdict::LongerLog => ahead = Some(node),
+                Verdict::Refused => {}
+            }
+        }
+        if self.gate.sight().contact != sight.contact || self.has_resigned.load(Ordering::Relaxed) {
+            return None;
+        }
+        if !tally.is_quorum() {
+            self.gate.assume_leader(leader, sight.contact);
+            return None;
+        }
+        // All voters agree, yet a learner has more. Leading would give its entries' positions to other entries.
+        if let Some(learner) = ahead.filter(|_| !tally.is_intact_majority()) {
+            self.invitation.doubt(&format!(
+                "node {learner} has a longer log. If no leader is elected, stop both nodes and copy config/raft.redb from that \
+                 node to this one"
+            ));
+            return None;
+        }
+        term.checked_add(1)
+    }
+
+    /// Says whether this node would vote for `candidate`. Changes nothing.
+    pub(super) fn pre_vote(&self, candidate: NodeId, last_log_id: Option<LogId>) -> Ballot {
+        let is_rival = |node: &NodeId| *node != candidate && !self.refused.borrow().contains(node);
+        self.ballot(if self.gate.favourite().is_some_and(|node| is_rival(&node)) {
+            Verdict::Loyal { leader: *self.gate.leader.borrow() }
+        } else if self.log.last_log_id() > last_log_id {
+            Verdict::LongerLog
         } else {
-            let mut view = view(me, &metrics.borrow(), &refused.borrow());
-            view.rank = view.rank.filter(|_| invitation.allows_votes());
-            view.is_behind = contact.is_behind.load(Ordering::Relaxed);
-            if !timer.tick(now_ms, contact.heard_ms.load(Ordering::Relaxed), &view) {
-                continue;
-            }
-            if !std::mem::replace(&mut stands, true) {
-                let leader_refused = view.leader_refused;
-                tracing::info!(node = %me, leader_refused, "no word of a config leader: standing for election until there is one");
-            }
-            raft.trigger().elect().await
+            Verdict::Granted { silence: Duration::ZERO }
+        })
+    }
+
+    /// Votes for a candidate, or says why not.
+    pub(super) async fn vote(&self, request: VoteRequest<NodeId>) -> Ballot {
+        let candidate = request.vote.leader_id;
+        if self.log.last_log_id() > request.last_log_id {
+            return self.ballot(Verdict::LongerLog);
+        }
+        let Some(supported) = (candidate.node_id != self.me).then(|| self.gate.promise(candidate)).flatten()
+        else {
+            return self.ballot(Verdict::Refused);
         };
-        if done.is_err() {
-            return;
+        self.gate.note_contact();
+        let standing = self.history.standing();
+        if standing != Standing::Lost {
+            self.votes_pending.fetch_add(1, Ordering::Relaxed);
+            let is_stored =
+                self.store_vote(Vote::new(candidate.term, candidate.node_id), request.last_log_id).await;
+            self.votes_pending.fetch_sub(1, Ordering::Relaxed);
+            self.gate.note_contact();
+            if !is_stored {
+                return self.ballot(Verdict::Refused);
+            }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn voter(rank: u64) -> View {
-        View { rank: Some(rank), alone: false, leader_refused: false, is_behind: false }
+        Ballot { standing, ..self.ballot(Verdict::Granted { silence: supported.elapsed() }) }
     }
 
-    /// The first tick at which the timer stands, where nothing more is heard.
-    fn stands_at(timer: &mut Timer, from_ms: u64, heard_ms: u64, view: &View) -> Option<u64> {
-        (from_ms..from_ms + 5_000)
-            .step_by(TICK_MS as usize)
-            .find(|now_ms| timer.tick(*now_ms, heard_ms, view))
-    }
-
-    #[test]
-    fn voters_stand_one_after_the_other() {
-        let at: Vec<_> =
-            (0..5).map(|rank| stands_at(&mut Timer::new(0), 0, 1, &voter(rank)).unwrap()).collect();
-        assert!(at.windows(2).all(|w| w[1] >= w[0] + STEP_MS - TICK_MS), "{at:?}");
-        assert_eq!(at[0], SILENCE_MS + TICK_MS);
-    }
-
-    #[test]
-    fn a_leader_that_is_heard_is_left_alone() {
-        let mut timer = Timer::new(0);
-        for now_ms in (0..60_000).step_by(TICK_MS as usize) {
-            assert!(!timer.tick(now_ms, now_ms - now_ms % HEARTBEAT_MS, &voter(0)), "at {now_ms}");
-        }
-    }
-
-    #[test]
-    fn a_refused_leader_is_succeeded_sooner_but_not_within_its_lease() {
-        let refused = View { leader_refused: true, ..voter(0) };
-        let at = stands_at(&mut Timer::new(0), 0, 1, &refused).unwrap();
-        assert!(at > LEADER_LEASE_MS + HEARTBEAT_MS && at < SILENCE_MS, "{at}");
-    }
-
-    #[test]
-    fn an_election_that_was_not_won_is_tried_again() {
-        let mut timer = Timer::new(0);
-        let first = stands_at(&mut timer, 0, 1, &voter(1)).unwrap();
-        let second = stands_at(&mut timer, first + TICK_MS, 1, &voter(1)).unwrap();
-        assert_eq!(second - first, 550);
-    }
-
-    #[test]
-    fn the_last_voter_stands_twice_before_one_that_is_behind_stands_again() {
-        let behind = View { is_behind: true, ..voter(0) };
-        let (mut first, mut last) = (Timer::new(0), Timer::new(0));
-        let again = stands_at(&mut first, 0, 1, &behind).unwrap();
-        let again = stands_at(&mut first, again + TICK_MS, 1, &behind).unwrap() - again;
-        let once = stands_at(&mut last, 0, 0, &voter(4)).unwrap();
-        let twice = stands_at(&mut last, once + TICK_MS, 0, &voter(4)).unwrap();
-        assert!(twice < again, "{twice} {again}");
-    }
-
-    #[test]
-    fn a_process_that_stood_still_first_listens() {
-        let mut timer = Timer::new(0);
-        assert!(!timer.tick(TICK_MS, 1, &voter(0)));
-        assert!(!timer.tick(60_000, 1, &voter(0)), "its own pause is no silence of the leader");
-        assert_eq!(stands_at(&mut timer, 60_000, 1, &voter(0)), Some(60_000 + SILENCE_MS));
-    }
-
-    #[test]
-    fn who_does_not_vote_never_stands_and_a_lone_voter_does_at_once() {
-        let learner = View { rank: None, ..voter(0) };
-        assert_eq!(stands_at(&mut Timer::new(0), 0, 1, &learner), None);
-        let alone = View { alone: true, ..voter(0) };
-        assert_eq!(stands_at(&mut Timer::new(0), 0, 0, &alone), Some(0));
+    fn ballot(&self, verdict: Verdict) -> Ballot {
+        Ballot { verdict, term: self.gate.sight().accepted.term, standing: self.history.standing() }
     }
 }

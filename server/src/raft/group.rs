@@ -4,25 +4,27 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use carousel_protocol::NodeId;
 use futures::future::BoxFuture;
-use openraft::{BasicNode, Config, ServerState, SnapshotPolicy};
+use openraft::{BasicNode, Config, SnapshotPolicy};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::disk::{Disk, OpenError};
-use super::election::{self, Contact, LEADER_LEASE_MS};
+use super::gate::{Gate, Leadership};
+use super::history::History;
 use super::invitation::{Invitation, Invited};
 use super::log_store::LogStore;
 use super::message::{Answer, Request, decode, encode};
 use super::network::Network;
 use super::propose::ProposeError;
 use super::reach::{self, Reach};
+use super::seat::{LIBRARY_LEASE_MS, Seat};
 use super::service::Service;
 use super::state_machine::StateMachine;
 use super::types::{Metrics, ProposalId, Raft, peer_address};
@@ -121,10 +123,9 @@ pub(super) struct Core {
     pub(super) raft: Raft,
     pub(super) pool: RpcPool,
     pub(super) state: watch::Receiver<Arc<ClusterState>>,
-    pub(super) contact: Arc<Contact>,
+    pub(super) seat: Arc<Seat>,
     pub(super) handler: NodeHandler,
     pub(super) invitation: Arc<Invitation>,
-    is_leader: watch::Receiver<bool>,
     reach: Reach,
     process: u64,
     proposals: AtomicU64,
@@ -142,37 +143,55 @@ impl ConfigGroup {
         let me = options.me;
         let (disk, mut loaded) = Disk::open(&options.dir).await?;
         let disk_thread = Mutex::new(disk.take_thread());
+        let commits = disk.commits.clone();
         let invitation = Arc::new(Invitation::new(disk.clone(), &loaded));
+        let gate = Arc::new(Gate::new(me, loaded.vote.unwrap_or_default()));
+        // With its own vote committed, the library would resume as the leader of that term, on a log that may be out of date.
+        if let Some(vote) = loaded.vote.as_mut().filter(|vote| vote.leader_id.node_id == me) {
+            vote.committed = false;
+        }
         let log = LogStore::new(disk.clone(), &mut loaded);
         let machine = StateMachine::new(disk, &options.dir, loaded.snapshot)?;
-        let state = machine.watch();
+        let (state, applied, log_view) = (machine.watch(), machine.watch_applied(), log.view());
         let pool = RpcPool::new(me);
-        let contact = Arc::new(Contact::new());
-        let network = Network { pool: pool.clone(), state: state.clone(), contact: contact.clone() };
+        let network = Network { pool: pool.clone(), state: state.clone(), gate: gate.clone() };
         let config = Arc::new(raft_config(&options));
-        let raft = Box::pin(Raft::new(me, config, network, log, machine)).await;
+        let raft = Box::pin(Raft::new(me, config, network.clone(), log, machine)).await;
         let raft = raft.map_err(|error| OpenError::Start(error.to_string()))?;
 
         let reach = Reach::new();
+        let process = RandomState::new().hash_one(me);
+        let others = state.borrow().members.keys().copied().filter(|id| *id != me).collect();
+        let history = Arc::new(History::new(process, commits.clone(), invitation.clone(), others));
+        let seat = Arc::new(Seat {
+            me,
+            raft: raft.clone(),
+            network,
+            gate,
+            log: log_view,
+            commits,
+            applied,
+            invitation: invitation.clone(),
+            history: history.clone(),
+            refused: reach.refused.subscribe(),
+            votes_pending: AtomicUsize::new(0),
+            has_resigned: AtomicBool::new(false),
+        });
         let mut tasks = JoinSet::new();
-        let refused = reach.refused.subscribe();
-        tasks.spawn(election::run(raft.clone(), me, contact.clone(), refused, invitation.clone()));
+        tasks.spawn(seat.clone().run());
         tasks.spawn(voters::run(raft.clone(), state.clone()));
-        tasks.spawn(reach::run(pool.clone(), me, state.clone(), reach.clone()));
-        let (leads, is_leader) = watch::channel(false);
-        tasks.spawn(follow_leadership(raft.metrics(), leads));
+        tasks.spawn(reach::run(pool.clone(), me, state.clone(), reach.clone(), history));
 
         let core = Core {
             me,
             raft,
             pool,
             state,
-            contact,
+            seat,
             handler,
             invitation,
-            is_leader,
             reach,
-            process: RandomState::new().hash_one(me),
+            process,
             proposals: AtomicU64::new(0),
             tasks: Mutex::new(tasks),
             disk_thread,
@@ -201,15 +220,17 @@ impl ConfigGroup {
     /// As [`Self::invite`].
     pub async fn follow_again(&self) -> io::Result<()> {
         self.invite().await?;
+        self.core.invitation.change(Invited::Restored, Invited::Again).await?;
         self.core.invitation.change(Invited::Yes, Invited::Again).await
     }
 
     /// The agreed state has something that this process has proposed, and so this node has all that was agreed before.
+    /// A node whose log was lost or restored counts towards majorities again from now on.
     ///
     /// # Errors
     /// As [`Self::invite`].
     pub async fn has_caught_up(&self) -> io::Result<()> {
-        self.core.invitation.change(Invited::Again, Invited::Yes).await
+        self.core.invitation.note_caught_up().await
     }
 
     /// It is not to join after all. False, with nothing changed, where it [has begun](Self::has_begun) to.
@@ -218,6 +239,7 @@ impl ConfigGroup {
     /// As [`Self::invite`].
     pub async fn uninvite(&self) -> io::Result<bool> {
         if !self.is_initialized().await {
+            self.core.invitation.change(Invited::Restored, Invited::No).await?;
             self.core.invitation.change(Invited::Yes, Invited::No).await?;
         }
         let has_begun = self.has_begun().await;
@@ -275,6 +297,7 @@ impl ConfigGroup {
             Box::pin(self.core.raft.initialize(nodes))
                 .await
                 .map_err(|e| CreateError::Start(e.to_string()))?;
+            self.core.seat.gate.wake.notify_one();
         }
         let reply = self.propose(command, after).await?;
         if let ConfigReply::Refused(why) = &reply {
@@ -332,19 +355,37 @@ impl ConfigGroup {
 
     /// The leader as far as this node knows; it may be cut off meanwhile.
     pub fn leader(&self) -> Option<NodeId> {
-        self.core.raft.metrics().borrow().current_leader
+        *self.core.seat.gate.leader.borrow()
+    }
+
+    /// [`Self::leader`], with its changes.
+    pub fn leader_watch(&self) -> watch::Receiver<Option<NodeId>> {
+        self.core.seat.gate.leader.subscribe()
     }
 
     /// Whether this node leads, as far as it knows: it may be cut off meanwhile.
     pub fn is_leader(&self) -> watch::Receiver<bool> {
-        self.core.is_leader.clone()
+        self.core.seat.gate.is_leader.subscribe()
     }
 
-    /// Asks a majority of the voters whether this node still leads: `true` once they answered a heartbeat that
-    /// was begun after this call. A lone voter is its own majority.
-    #[cfg(test)]
-    pub(super) async fn confirm_leader(&self) -> bool {
-        Box::pin(self.core.raft.get_read_log_id()).await.is_ok()
+    /// `Some` while this node leads, with a new value for each term. [`Self::state`] may lack committed entries until the first
+    /// [`Self::confirm_leader`] of the term has succeeded.
+    pub fn leadership(&self) -> watch::Receiver<Option<Leadership>> {
+        self.core.seat.gate.leadership.subscribe()
+    }
+
+    /// Returns the term once a majority of the voters has confirmed this leader in a round begun after the call, and
+    /// [`Self::state`] includes every entry committed before the call. Otherwise returns `None` within about 300 ms.
+    ///
+    /// It waits for no disk and for no minority. It fails until the first entry of the term is committed.
+    pub async fn confirm_leader(&self) -> Option<u64> {
+        self.core.seat.confirm_leader().await
+    }
+
+    /// Prepares a clean stop: this node never stands again, and if it leads, it has another voter elected. Returns within about
+    /// a second, whether that worked or not. A leader that has no other voter to hand over to stays in office.
+    pub async fn resign(&self) {
+        self.core.seat.resign().await;
     }
 
     #[cfg(test)]
@@ -355,6 +396,21 @@ impl ConfigGroup {
     #[cfg(test)]
     pub(super) fn disk_thread(&self) -> std::thread::JoinHandle<()> {
         lock(&self.core.disk_thread).take().expect("taken once")
+    }
+
+    #[cfg(test)]
+    pub(super) fn raft(&self) -> &Raft {
+        &self.core.raft
+    }
+
+    #[cfg(test)]
+    pub(super) fn slow_down_disk(&self, delay_ms: u64) {
+        self.core.seat.commits.delay_ms.store(delay_ms, Ordering::Relaxed);
+    }
+
+    #[cfg(test)]
+    pub(super) fn seat(&self) -> &Seat {
+        &self.core.seat
     }
 
     /// The term, which every election raises.
@@ -424,10 +480,11 @@ impl ConfigGroup {
     }
 
     /// Stops taking part, and returns once everything is on disk and the directory can be opened again. A leader
-    /// does not hand over: the others notice.
+    /// hands over only by [`Self::resign`].
     pub async fn shutdown(&self) {
         let mut tasks = std::mem::take(&mut *lock(&self.core.tasks));
         tasks.shutdown().await;
+        self.core.seat.gate.step_down("it is stopping");
         let _ = self.core.raft.shutdown().await;
         self.core.invitation.close();
         let thread = lock(&self.core.disk_thread).take();
@@ -454,29 +511,15 @@ impl Core {
     }
 }
 
-async fn follow_leadership(mut metrics: watch::Receiver<Metrics>, leads: watch::Sender<bool>) {
-    loop {
-        let now = {
-            let metrics = metrics.borrow_and_update();
-            metrics.running_state.is_ok() && metrics.state == ServerState::Leader
-        };
-        leads.send_if_modified(|leads| std::mem::replace(leads, now) != now);
-        if metrics.changed().await.is_err() {
-            leads.send_replace(false);
-            return;
-        }
-    }
-}
-
 /// Not validated as the library would: its `heartbeat_interval` is really the patience with one message, and may
-/// exceed its election timeouts since its own timers are off ([`election`] has them).
+/// exceed its election timeouts since its own timers are off ([`super::timer`] has ours).
 fn raft_config(options: &GroupOptions) -> Config {
     Config {
         cluster_name: "carousel".into(),
         heartbeat_interval: 1_000,
-        // Patience with a candidate's request, and the lease; the library wants the first below the second.
-        election_timeout_min: LEADER_LEASE_MS - 1,
-        election_timeout_max: LEADER_LEASE_MS,
+        // The second is the library's lease, and the first must be below it.
+        election_timeout_min: LIBRARY_LEASE_MS - 1,
+        election_timeout_max: LIBRARY_LEASE_MS,
         install_snapshot_timeout: 5_000,
         max_payload_entries: 256,
         // Beyond the last snapshot, so that one always helps.

@@ -9,11 +9,11 @@ use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{LogState, RaftLogId, RaftLogReader, StorageIOError};
+use openraft::{EntryPayload, LogState, RaftLogId, RaftLogReader, StorageIOError};
 
 use super::disk::{Disk, Loaded, Op};
 use super::message::encode;
-use super::types::{Entry, LogId, StorageError, TypeConfig, Vote};
+use super::types::{Entry, LogId, Membership, StorageError, TypeConfig, Vote};
 
 /// Bytes of entries that one append may carry, at least one entry always.
 const APPEND_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -24,6 +24,9 @@ pub(super) struct LogStore {
     disk: Disk,
     log: Arc<Mutex<Log>>,
 }
+
+/// Reads the log as it is in memory, also while the library waits for the disk. Does not keep the disk thread alive.
+pub(super) struct LogView(Arc<Mutex<Log>>);
 
 struct Log {
     /// Entries by index, with their encoded length.
@@ -46,8 +49,43 @@ impl LogStore {
         Self { disk, log: Arc::new(Mutex::new(log)) }
     }
 
+    pub(super) fn view(&self) -> LogView {
+        LogView(self.log.clone())
+    }
+
     fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Log {
+    fn last_log_id(&self) -> Option<LogId> {
+        self.entries.last_key_value().map(|(_, (entry, _))| *entry.get_log_id()).or(self.purged)
+    }
+}
+
+impl LogView {
+    pub(super) fn last_log_id(&self) -> Option<LogId> {
+        self.log().last_log_id()
+    }
+
+    /// The last entry that this node knows to be committed.
+    pub(super) fn committed(&self) -> Option<LogId> {
+        self.log().committed
+    }
+
+    /// The last membership among the entries that are not purged.
+    pub(super) fn membership(&self) -> Option<Membership> {
+        self.log().entries.values().rev().find_map(|(entry, _)| match &entry.payload {
+            EntryPayload::Membership(membership) => {
+                Some(Membership::new(Some(entry.log_id), membership.clone()))
+            }
+            EntryPayload::Blank | EntryPayload::Normal(_) => None,
+        })
+    }
+
+    fn log(&self) -> MutexGuard<'_, Log> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -79,8 +117,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
         let log = self.log();
-        let last = log.entries.last_key_value().map(|(_, (entry, _))| *entry.get_log_id());
-        Ok(LogState { last_purged_log_id: log.purged, last_log_id: last.or(log.purged) })
+        Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last_log_id() })
     }
 
     async fn get_log_reader(&mut self) -> Self {

@@ -1,14 +1,17 @@
 //! What config groups ask each other over the peer port, in postcard.
 
+use std::time::Duration;
+
 use carousel_protocol::NodeId;
 use openraft::error::InstallSnapshotError;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
 };
 use serde::{Deserialize, Serialize};
 
-use super::types::{LogId, Proposal, TypeConfig};
+use super::history::Mark;
+use super::tally::Standing;
+use super::types::{LeaderId, LogId, Proposal, TypeConfig};
 use crate::config::ConfigReply;
 
 /// A call.
@@ -27,23 +30,41 @@ pub(super) enum Request {
     Propose(Proposal),
     /// For the node, not for its config group.
     Node(Vec<u8>),
+    /// A member's ping, which says how far it has written its file.
+    Report(Mark),
 }
 
 /// The Raft protocol's calls.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum RaftMessage {
-    /// Entries, or a heartbeat.
+    /// Entries, or only how far the log is committed.
     Append(AppendEntriesRequest<TypeConfig>),
     /// A candidate asks for a vote.
     Vote(VoteRequest<NodeId>),
     /// A piece of a snapshot.
     Snapshot(InstallSnapshotRequest<TypeConfig>),
+    /// Would the receiver vote for the sender?
+    PreVote {
+        /// The end of the sender's log.
+        last_log_id: Option<LogId>,
+    },
+    /// Does the receiver still follow this leader?
+    Heartbeat(LeaderId),
+    /// The sender leads no longer.
+    SteppedDown {
+        /// The term that it led.
+        term: u64,
+    },
 }
 
 impl RaftMessage {
     /// The highest term or index of the log that it names.
     pub(super) fn highest_number(&self) -> u64 {
         let (vote, ids): (_, Vec<LogId>) = match self {
+            Self::PreVote { last_log_id } => {
+                return last_log_id.map_or(0, |id| id.leader_id.term.max(id.index));
+            }
+            Self::Heartbeat(LeaderId { term, .. }) | Self::SteppedDown { term } => return *term,
             Self::Vote(request) => (&request.vote, request.last_log_id.into_iter().collect()),
             Self::Append(request) => {
                 let entries = request.entries.iter().map(|entry| entry.log_id);
@@ -59,12 +80,12 @@ impl RaftMessage {
 /// An answer.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Answer {
-    /// To [`Request::Ping`]: there, and of a cluster or about to join one.
+    /// To [`Request::Ping`]: there, and of a cluster or about to join one. Also to [`RaftMessage::SteppedDown`].
     Pong,
     /// To [`RaftMessage::Append`].
     Append(AppendEntriesResponse<NodeId>),
-    /// To [`RaftMessage::Vote`].
-    Vote(VoteResponse<NodeId>),
+    /// To [`RaftMessage::Vote`] and [`RaftMessage::PreVote`].
+    Ballot(Ballot),
     /// To [`RaftMessage::Snapshot`].
     Snapshot(InstallSnapshotResponse<NodeId>),
     /// To [`RaftMessage::Snapshot`]: not the piece expected, start over.
@@ -84,6 +105,40 @@ pub(super) enum Answer {
     Failed(String),
     /// To [`Request::Ping`]: there, and in no cluster, whatever others have noted.
     Alone,
+    /// To [`Request::Report`]: the commits that the caller's previous process last reported, or 0.
+    Reported(u64),
+    /// To [`RaftMessage::Heartbeat`]: yes.
+    Following(Standing),
+    /// To any message of a leader: the receiver has accepted this later leader or candidate.
+    Superseded(LeaderId),
+}
+
+/// A node's answer to a candidate.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Ballot {
+    pub(super) verdict: Verdict,
+    /// The highest term that the node has accepted.
+    pub(super) term: u64,
+    pub(super) standing: Standing,
+}
+
+/// Whether a node supports a candidate.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Verdict {
+    /// It does.
+    Granted {
+        /// For how long it has supported no leader. Zero in a pre-vote.
+        silence: Duration,
+    },
+    /// It has heard a leader, or voted for another candidate, a moment ago.
+    Loyal {
+        /// The leader, if it has one.
+        leader: Option<NodeId>,
+    },
+    /// Its log is ahead of the candidate's.
+    LongerLog,
+    /// It has already accepted that term or a later one, or could not store the vote.
+    Refused,
 }
 
 /// Bytes of a call or answer.

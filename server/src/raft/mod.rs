@@ -1,28 +1,38 @@
 //! The config group: the Raft library driven over the peer ports, its log on disk, its state published.
 //!
 //! [`ConfigGroup`] is all that the rest sees. A node's part in the group runs on the control thread; only commits
-//! to disk have a thread of their own (`disk`). Elections are ours (`election`), and so is who votes (`voters`); what
-//! may be voted for, and the order of entries, is the library's.
+//! to disk have a thread of their own. The library keeps the log, the stored vote, the membership and the snapshots.
+//! Elections and heartbeats are ours.
 //!
-//! The pieces: `types` and `message` name what the library and the wire carry, `log_store` and `state_machine` are its
-//! storage, `network` and `service` the two ends of its messages, `propose` brings commands to the leader, `reach`
-//! watches the other members, and without an `invitation` nobody makes the node one.
+//! | job | modules |
+//! |---|---|
+//! | storage | `disk`, `log_store`, `state_machine` |
+//! | messages | `types`, `message`, `network`, `service`, `propose` |
+//! | elections and heartbeats | `seat`, `timer`, `election`, `leading`, `gate`, `tally` |
+//! | who takes part | `voters`, `invitation`, `history`, `reach` |
 
 mod disk;
 mod election;
+mod gate;
 mod group;
+mod history;
 mod invitation;
+mod leading;
 mod log_store;
 mod message;
 mod network;
 mod propose;
 mod reach;
+mod seat;
 mod service;
 mod state_machine;
+mod tally;
+mod timer;
 mod types;
 mod voters;
 
 pub use disk::OpenError;
+pub use gate::Leadership;
 pub use group::{ConfigGroup, CreateError, GroupOptions, NodeHandler, PeerCallError, PeerTarget};
 pub use propose::{COMMAND_BYTES_MAX, ProposeError};
 pub use types::{Proposal, ProposalId, TypeConfig};

@@ -14,9 +14,9 @@ use openraft::raft::{
 };
 use tokio::sync::watch;
 
-use super::election::Contact;
+use super::gate::Gate;
 use super::message::{Answer, RaftMessage, Request, decode, encode};
-use super::types::{TypeConfig, peer_address};
+use super::types::{TypeConfig, Vote, peer_address};
 use crate::config::ClusterState;
 use crate::peer::rpc::RpcPool;
 
@@ -24,17 +24,16 @@ use crate::peer::rpc::RpcPool;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Makes links to nodes.
+#[derive(Clone)]
 pub(super) struct Network {
     pub(super) pool: RpcPool,
     pub(super) state: watch::Receiver<Arc<ClusterState>>,
-    pub(super) contact: Arc<Contact>,
+    pub(super) gate: Arc<Gate>,
 }
 
 /// The way to one node.
 pub(super) struct Link {
-    pool: RpcPool,
-    state: watch::Receiver<Arc<ClusterState>>,
-    contact: Arc<Contact>,
+    network: Network,
     target: NodeId,
     /// Its address in the membership; the agreed state's is newer where it has one.
     address: String,
@@ -46,16 +45,43 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: NodeId, node: &BasicNode) -> Link {
-        let Self { pool, state, contact } = self;
-        let (pool, state, contact) = (pool.clone(), state.clone(), contact.clone());
-        Link { pool, state, contact, target, address: node.addr.clone() }
+        self.link(target, node)
+    }
+}
+
+impl Network {
+    pub(super) fn link(&self, target: NodeId, node: &BasicNode) -> Link {
+        Link { network: self.clone(), target, address: node.addr.clone() }
     }
 }
 
 impl Link {
-    async fn send(&self, message: RaftMessage, timeout: Duration) -> Result<Answer, Unreachable> {
+    /// Sends a message of the library as the leader with this vote.
+    ///
+    /// Without a recent quorum nothing is sent: the library would count the answer of a voter that has forgotten a later term.
+    /// A later term goes to the gate and not to the library, so that a leader always steps down the same way.
+    async fn send_as_leader(
+        &self,
+        vote: Vote,
+        message: RaftMessage,
+        timeout: Duration,
+    ) -> Result<Answer, Unreachable> {
+        if !self.network.gate.has_quorum(vote.leader_id) {
+            return Err(strange("no quorum has confirmed this leader lately"));
+        }
+        let later = match self.send(message, timeout).await? {
+            Answer::Superseded(later) => later,
+            Answer::Append(AppendEntriesResponse::HigherVote(higher)) => higher.leader_id,
+            Answer::Snapshot(response) if response.vote > vote => response.vote.leader_id,
+            answer => return Ok(answer),
+        };
+        self.network.gate.learn(later);
+        Err(strange("a later term has begun"))
+    }
+
+    pub(super) async fn send(&self, message: RaftMessage, timeout: Duration) -> Result<Answer, Unreachable> {
         let (cluster, address) = {
-            let state = self.state.borrow();
+            let state = self.network.state.borrow();
             let member = state.members.get(&self.target);
             (
                 state.cluster_id,
@@ -64,7 +90,7 @@ impl Link {
         };
         let request = encode(&Request::Raft { cluster, message });
         // Whatever fails is "unreachable" to the library: of its errors only that one makes it pause.
-        let answer = self.pool.call(&address, Some(self.target), request, timeout).await;
+        let answer = self.network.pool.call(&address, Some(self.target), request, timeout).await;
         match decode(&answer.map_err(|error| Unreachable::new(&error))?) {
             Ok(Answer::Failed(why)) => Err(strange(&why)),
             Ok(answer) => Ok(answer),
@@ -83,7 +109,7 @@ impl RaftNetwork<TypeConfig> for Link {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, Failed<openraft::error::Infallible>> {
-        match self.send(RaftMessage::Append(request), option.hard_ttl()).await? {
+        match self.send_as_leader(request.vote, RaftMessage::Append(request), option.hard_ttl()).await? {
             Answer::Append(response) => Ok(response),
             other => Err(strange(&format!("not an answer to entries: {other:?}")).into()),
         }
@@ -91,19 +117,10 @@ impl RaftNetwork<TypeConfig> for Link {
 
     async fn vote(
         &mut self,
-        request: VoteRequest<NodeId>,
-        option: RPCOption,
+        _: VoteRequest<NodeId>,
+        _: RPCOption,
     ) -> Result<VoteResponse<NodeId>, Failed<openraft::error::Infallible>> {
-        let own = request.last_log_id;
-        match self.send(RaftMessage::Vote(request), option.hard_ttl()).await? {
-            Answer::Vote(response) => {
-                if response.last_log_id > own {
-                    self.contact.note_behind();
-                }
-                Ok(response)
-            }
-            other => Err(strange(&format!("not an answer to a candidate: {other:?}")).into()),
-        }
+        Err(strange("the library asks for no votes: its elections are off").into())
     }
 
     async fn install_snapshot(
@@ -111,7 +128,7 @@ impl RaftNetwork<TypeConfig> for Link {
         request: InstallSnapshotRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<NodeId>, Failed<InstallSnapshotError>> {
-        match self.send(RaftMessage::Snapshot(request), option.hard_ttl()).await? {
+        match self.send_as_leader(request.vote, RaftMessage::Snapshot(request), option.hard_ttl()).await? {
             Answer::Snapshot(response) => Ok(response),
             Answer::SnapshotMismatch(error) => {
                 Err(RemoteError::new(self.target, RaftError::APIError(error)).into())

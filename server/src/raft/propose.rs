@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use carousel_protocol::NodeId;
 use openraft::error::{ClientWriteError, RaftError};
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::group::Core;
 use super::message::{Answer, Request, decode, encode};
-use super::types::{Metrics, Proposal};
+use super::types::Proposal;
 use crate::config::{ConfigCommand, ConfigReply};
 
 /// Longest command; one entry must fit a call with room to spare.
@@ -72,26 +71,27 @@ impl Core {
             return Err(ProposeError::TooLong { bytes });
         }
         let deadline = Instant::now() + after;
-        let mut metrics = self.raft.metrics();
+        let metrics = self.raft.metrics();
         let mut asked = false;
         let mut last = "none is known".to_owned();
         loop {
             let leader = {
-                let metrics = metrics.borrow_and_update();
+                let metrics = metrics.borrow();
                 if let Err(fatal) = &metrics.running_state {
                     return Err(ProposeError::Stopped(fatal.to_string()));
                 }
-                metrics.current_leader
+                // A node whose address has changed hears no leader until it has registered: it tries the last one.
+                self.seat.gate.leader.borrow().or(metrics.current_leader.filter(|id| *id != self.me))
             };
             let attempt = async {
                 let Some(leader) = leader else {
-                    let _ = leader_other_than(metrics.clone(), None).await;
+                    self.leader_other_than(None).await;
                     return Attempt::NotAsked("none is known".into());
                 };
                 // A leader that stopped answering is asked no longer once another is known.
                 tokio::select! {
                     attempt = self.ask(leader, &proposal, deadline) => attempt,
-                    () = leader_other_than(metrics.clone(), Some(leader)) => {
+                    () = self.leader_other_than(Some(leader)) => {
                         Attempt::Unknown(format!("node {leader} lost its leadership"))
                     }
                 }
@@ -118,7 +118,7 @@ impl Core {
                 };
                 return Err(error);
             }
-            if leader.is_some() && metrics.borrow().current_leader == leader {
+            if leader.is_some() && self.seat.gate.leader.borrow().is_none_or(|now| Some(now) == leader) {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
@@ -152,6 +152,9 @@ impl Core {
 
     /// Proposes as the leader; [`Answer::Proposed`] once applied here.
     pub(super) async fn write(&self, proposal: Proposal) -> Answer {
+        if !*self.seat.gate.is_leader.borrow() {
+            return Answer::NotLeader(*self.seat.gate.leader.borrow());
+        }
         match Box::pin(self.raft.client_write(proposal)).await {
             Ok(written) => Answer::Proposed { reply: written.data, index: written.log_id.index },
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
@@ -170,12 +173,13 @@ impl Core {
         });
         let _ = timeout_at(deadline, applied).await;
     }
-}
 
-/// Completes once a leader is known and it is not `known`.
-async fn leader_other_than(mut metrics: watch::Receiver<Metrics>, known: Option<NodeId>) {
-    let other = |metrics: &Metrics| {
-        metrics.running_state.is_err() || metrics.current_leader.is_some_and(|leader| Some(leader) != known)
-    };
-    let _ = metrics.wait_for(other).await;
+    /// Completes once a leader is known and it is not `known`, or the group has stopped.
+    async fn leader_other_than(&self, known: Option<NodeId>) {
+        let (mut leader, mut metrics) = (self.seat.gate.leader.subscribe(), self.raft.metrics());
+        tokio::select! {
+            _ = leader.wait_for(|leader| leader.is_some() && *leader != known) => {}
+            _ = metrics.wait_for(|metrics| metrics.running_state.is_err()) => {}
+        }
+    }
 }

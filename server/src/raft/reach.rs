@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
+use super::history::History;
 use super::message::{Answer, Request, decode, encode};
 use super::types::peer_address;
 use crate::config::ClusterState;
@@ -52,6 +53,7 @@ pub(super) async fn run(
     me: NodeId,
     mut state: watch::Receiver<Arc<ClusterState>>,
     reach: Reach,
+    history: Arc<History>,
 ) {
     let mut watches = JoinSet::new();
     let mut watched: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
@@ -61,13 +63,14 @@ pub(super) async fn run(
             let stays = members.contains(id);
             if !stays {
                 watch.abort();
+                history.asked(*id, None);
                 reach.set(*id, false, false);
             }
             stays
         });
         for id in members.into_iter().filter(|id| *id != me) {
             watched.entry(id).or_insert_with(|| {
-                watches.spawn(watch_member(pool.clone(), id, state.clone(), reach.clone()))
+                watches.spawn(watch_member(pool.clone(), id, state.clone(), reach.clone(), history.clone()))
             });
         }
         while watches.try_join_next().is_some() {}
@@ -77,7 +80,13 @@ pub(super) async fn run(
     }
 }
 
-async fn watch_member(pool: RpcPool, id: NodeId, state: watch::Receiver<Arc<ClusterState>>, reach: Reach) {
+async fn watch_member(
+    pool: RpcPool,
+    id: NodeId,
+    state: watch::Receiver<Arc<ClusterState>>,
+    reach: Reach,
+    history: Arc<History>,
+) {
     let mut heard = Instant::now();
     loop {
         let address = state.borrow().members.get(&id).map(|member| peer_address(&member.spec));
@@ -86,9 +95,13 @@ async fn watch_member(pool: RpcPool, id: NodeId, state: watch::Receiver<Arc<Clus
         tokio::pin!(lost);
         lost.as_mut().enable();
         // Asked one pause after the last sign, so that with no answer the silence is complete.
-        match pool.call(&address, Some(id), encode(&Request::Ping), SILENCE - PING_PAUSE).await {
+        let report = encode(&Request::Report(history.mark()));
+        let answer = pool.call(&address, Some(id), report, SILENCE - PING_PAUSE).await;
+        let answer = answer.map(|answer| decode(&answer));
+        history.asked(id, if let Ok(Ok(Answer::Reported(before))) = answer { Some(before) } else { None });
+        match answer {
             // It serves clients on its own: nobody is to be sent there.
-            Ok(answer) if matches!(decode(&answer), Ok(Answer::Alone)) => reach.set(id, true, false),
+            Ok(Ok(Answer::Alone)) => reach.set(id, true, false),
             Ok(_) => {
                 heard = Instant::now();
                 reach.set(id, false, false);

@@ -46,8 +46,8 @@ impl RpcService for Service {
 impl Core {
     async fn answer(&self, from: NodeId, request: Request) -> Answer {
         match request {
-            Request::Ping if self.invitation.holds() => Answer::Pong,
-            Request::Ping => Answer::Alone,
+            Request::Ping | Request::Report(_) if !self.invitation.holds() => Answer::Alone,
+            Request::Ping => Answer::Pong,
             _ if !self.invitation.holds() => {
                 Answer::Failed(format!("node {} is in no cluster, and was not asked to join one", self.me))
             }
@@ -58,15 +58,19 @@ impl Core {
                     (Some(theirs), Some(mine)) if theirs != mine => {
                         Answer::Failed(format!("node {} belongs to cluster {mine}, not {theirs}", self.me))
                     }
-                    _ => self.raft_message(message).await,
+                    _ => self.raft_message(from, message).await,
                 }
+            }
+            Request::Report(mark) => {
+                let is_member = self.state.borrow().members.contains_key(&from);
+                Answer::Reported(if is_member { self.seat.history.note(from, mark) } else { 0 })
             }
             Request::Propose(proposal) => self.write(proposal).await,
             Request::Node(request) => Answer::Node((self.handler)(from, request).await),
         }
     }
 
-    async fn raft_message(&self, message: RaftMessage) -> Answer {
+    async fn raft_message(&self, from: NodeId, message: RaftMessage) -> Answer {
         let known = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
@@ -75,36 +79,30 @@ impl Core {
         if message.highest_number() > known.saturating_add(AHEAD_MAX) {
             return Answer::Failed(format!("no term or entry is that far ahead of node {}", self.me));
         }
+        let seat = &self.seat;
+        let leader = match &message {
+            RaftMessage::Heartbeat(leader) => Some(*leader),
+            RaftMessage::Append(request) => Some(request.vote.leader_id),
+            RaftMessage::Snapshot(request) => Some(request.vote.leader_id),
+            RaftMessage::Vote(_) | RaftMessage::PreVote { .. } | RaftMessage::SteppedDown { .. } => None,
+        };
+        if let Some(Err(accepted)) = leader.map(|leader| seat.gate.follow(leader)) {
+            return Answer::Superseded(accepted);
+        }
         match message {
+            RaftMessage::Heartbeat(_) => Answer::Following(seat.history.standing()),
+            RaftMessage::SteppedDown { term } => {
+                seat.gate.note_stepped_down(term);
+                Answer::Pong
+            }
+            RaftMessage::PreVote { last_log_id } => Answer::Ballot(seat.pre_vote(from, last_log_id)),
+            RaftMessage::Vote(request) => Answer::Ballot(seat.vote(request).await),
             RaftMessage::Append(request) => {
-                // Before and after: while entries wait for this node's disk, their leader is there. A leader of
-                // an earlier term does not count.
-                let current = request.vote >= self.raft.metrics().borrow().vote;
-                if current {
-                    self.contact.heard();
-                }
                 let response = Box::pin(self.raft.append_entries(request)).await;
-                if current {
-                    self.contact.heard();
-                }
                 response.map_or_else(|error| Answer::Failed(error.to_string()), Answer::Append)
             }
-            RaftMessage::Vote(_) if !self.invitation.allows_votes() => {
-                Answer::Failed(format!("node {} has lost its log and does not vote yet", self.me))
-            }
-            RaftMessage::Vote(request) => match Box::pin(self.raft.vote(request)).await {
-                Ok(response) => {
-                    if response.vote_granted {
-                        self.contact.heard();
-                    }
-                    Answer::Vote(response)
-                }
-                Err(error) => Answer::Failed(error.to_string()),
-            },
             RaftMessage::Snapshot(request) => {
-                self.contact.heard();
                 let response = Box::pin(self.raft.install_snapshot(request)).await;
-                self.contact.heard();
                 match response {
                     Ok(response) => Answer::Snapshot(response),
                     Err(RaftError::APIError(mismatch)) => Answer::SnapshotMismatch(mismatch),

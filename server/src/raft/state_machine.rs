@@ -17,7 +17,9 @@ use super::types::{Entry, LogId, Membership, Replies, SnapshotMeta, StorageError
 use crate::config::{ClusterState, ConfigReply, apply};
 
 /// Version of a snapshot's layout: this byte, then [`Content`] in postcard.
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
+/// The layout before, which differs only in its [`ClusterState`]. It is still read.
+const FORMAT_1: u8 = 1;
 
 /// What a snapshot holds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -37,7 +39,14 @@ impl Content {
     fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes.split_first() {
             Some((&FORMAT, content)) => decode(content),
-            Some((format, _)) => Err(format!("a snapshot of format {format}, this version reads {FORMAT}")),
+            Some((&FORMAT_1, content)) => {
+                let (state, rest) =
+                    ClusterState::decode_format_1(content).map_err(|error| error.to_string())?;
+                Ok(Self { state: Arc::new(state), replies: decode(rest)? })
+            }
+            Some((format, _)) => {
+                Err(format!("a snapshot of format {format}, this version reads {FORMAT_1} and {FORMAT}"))
+            }
             None => Err("an empty snapshot".into()),
         }
     }
@@ -49,6 +58,8 @@ pub(super) struct StateMachine {
     disk: Disk,
     machine: Arc<Mutex<Machine>>,
     published: Arc<watch::Sender<Arc<ClusterState>>>,
+    /// Set after `published`.
+    applied: watch::Sender<Option<LogId>>,
 }
 
 struct Machine {
@@ -84,12 +95,18 @@ impl StateMachine {
             machine.snapshot = Some((meta, Arc::new(bytes)));
         }
         let published = Arc::new(watch::Sender::new(machine.content.state.clone()));
-        Ok(Self { disk, machine: Arc::new(Mutex::new(machine)), published })
+        let applied = watch::Sender::new(machine.applied);
+        Ok(Self { disk, machine: Arc::new(Mutex::new(machine)), published, applied })
     }
 
     /// Every state from now on; published after each batch of entries.
     pub(super) fn watch(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.published.subscribe()
+    }
+
+    /// The last entry that the published state includes.
+    pub(super) fn watch_applied(&self) -> watch::Receiver<Option<LogId>> {
+        self.applied.subscribe()
     }
 
     fn machine(&self) -> MutexGuard<'_, Machine> {
@@ -133,13 +150,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut machine = self.machine();
         let replies = entries.into_iter().map(|entry| machine.apply(entry)).collect();
-        let state = machine.content.state.clone();
+        let (state, applied) = (machine.content.state.clone(), machine.applied);
         drop(machine);
         self.published.send_if_modified(|now| {
             let new = !Arc::ptr_eq(now, &state);
             *now = state;
             new
         });
+        self.applied.send_replace(applied);
         Ok(replies)
     }
 
@@ -171,6 +189,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             machine.snapshot = Some((meta.clone(), bytes));
         }
         self.published.send_replace(state);
+        self.applied.send_replace(meta.last_log_id);
         Ok(())
     }
 

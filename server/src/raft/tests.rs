@@ -1,155 +1,23 @@
-//! Whole config groups over real sockets and files, all nodes in one thread. Every wait is for an event.
+//! Whole config groups: creation, proposals, membership and restarts. Every wait is for an event.
+
+mod faults;
+mod harness;
+mod leases;
+mod stored;
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotRun};
-use tempfile::TempDir;
+use carousel_protocol::{Epoch, Incarnation, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use self::harness::*;
 use super::invitation::Invited;
+use super::tally::Standing;
 use super::*;
-use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec};
-use crate::peer::listener::{PeerListener, PeerListenerHandle};
+use crate::config::{ConfigCommand, ConfigReply, MemberSpec};
 use crate::peer::rpc::RpcError;
-
-const PATIENCE: Duration = Duration::from_secs(20);
-
-/// A place for a node: its directory and address outlive its process.
-struct Place {
-    id: NodeId,
-    dir: TempDir,
-    address: SocketAddr,
-    snapshot_every: u64,
-}
-
-/// A running node.
-struct Node {
-    group: ConfigGroup,
-    listener: PeerListenerHandle,
-}
-
-impl Place {
-    /// Each place has a loopback address of its own: nothing can take its port while its node is down.
-    fn new(n: u8) -> Self {
-        static PLACES: AtomicU8 = AtomicU8::new(1);
-        let [_, _, high, low] = std::process::id().to_be_bytes();
-        let host = Ipv4Addr::new(127, high | 1, low, PLACES.fetch_add(1, Ordering::Relaxed));
-        let address = SocketAddr::from((host, 16_379));
-        Self { id: NodeId([n; 20]), dir: tempfile::tempdir().unwrap(), address, snapshot_every: 1_000 }
-    }
-
-    /// A node that is to join a cluster.
-    async fn start(&self) -> Node {
-        let node = self.start_alone().await;
-        node.group.invite().await.unwrap();
-        node
-    }
-
-    async fn start_alone(&self) -> Node {
-        let me = self.id;
-        let handler: NodeHandler = Arc::new(move |from, request| {
-            Box::pin(async move { [&me.0[..1], &from.0[..1], &request].concat() })
-        });
-        let mut options = GroupOptions::new(self.dir.path().join("config"), me);
-        options.snapshot_every = self.snapshot_every;
-        let group = ConfigGroup::open(options, handler).await.unwrap();
-        let listener = PeerListener::bind(self.address).await.unwrap();
-        let listener = listener.start(group.service(), Arc::new(|_, _| panic!("no shard connects here")));
-        Node { group, listener }
-    }
-
-    fn spec(&self) -> MemberSpec {
-        MemberSpec {
-            id: self.id,
-            host: self.address.ip().to_string(),
-            port: 6_379,
-            peer_port: self.address.port(),
-            shards: 1,
-            weight: 1,
-            zone: String::new(),
-            process: 1,
-        }
-    }
-}
-
-impl Node {
-    /// As after `kill`: nothing is said to the others.
-    async fn stop(self) {
-        self.listener.stop().await;
-        self.group.shutdown().await;
-    }
-
-    async fn state(&self, what: &str, holds: impl FnMut(&Arc<ClusterState>) -> bool) -> Arc<ClusterState> {
-        let mut state = self.group.state();
-        let waited = tokio::time::timeout(PATIENCE, state.wait_for(holds)).await;
-        waited.unwrap_or_else(|_| panic!("never: {what}; {:?}", self.group.state().borrow())).unwrap().clone()
-    }
-
-    async fn propose(&self, command: ConfigCommand) -> ConfigReply {
-        self.group.propose(command, PATIENCE).await.unwrap()
-    }
-
-    /// The epoch that the group gives out.
-    async fn take_epoch(&self) -> u64 {
-        match self.propose(ConfigCommand::TakeEpoch).await {
-            ConfigReply::Epoch(epoch) => epoch.0,
-            other => panic!("not an epoch: {other:?}"),
-        }
-    }
-}
-
-fn places(n: u8) -> Vec<Place> {
-    (1..=n).map(Place::new).collect()
-}
-
-async fn start_all(places: &[Place]) -> Vec<Node> {
-    let mut nodes = Vec::new();
-    for place in places {
-        nodes.push(place.start().await);
-    }
-    nodes
-}
-
-fn create_command(places: &[Place]) -> ConfigCommand {
-    let slots = SlotRun {
-        first: SlotId::new(0).unwrap(),
-        last: SlotId::new(SlotId::COUNT - 1).unwrap(),
-        replicas: places.iter().map(|place| place.id).collect(),
-        epoch: Epoch(0),
-        recovering: false,
-    };
-    ConfigCommand::Create {
-        cluster_id: NodeId([0xcc; 20]),
-        members: places.iter().map(Place::spec).collect(),
-        slots: vec![slots],
-        replicas: 2,
-        write_quorum: 1,
-    }
-}
-
-/// A cluster of `n` nodes, made through the first.
-async fn cluster(n: u8) -> (Vec<Place>, Vec<Node>) {
-    let places = places(n);
-    let nodes = start_all(&places).await;
-    assert_eq!(nodes[0].group.create(create_command(&places), PATIENCE).await.unwrap(), ConfigReply::Done);
-    (places, nodes)
-}
-
-/// The index of the node that leads.
-async fn leader_among(places: &[Place], nodes: &[Node]) -> usize {
-    let waits = nodes.iter().map(|node| {
-        let mut leads = node.group.is_leader();
-        Box::pin(async move { leads.wait_for(|leads| *leads).await.map(|_| ()) })
-    });
-    let waited = tokio::time::timeout(PATIENCE, futures::future::select_all(waits)).await;
-    let (_, index, _) = waited.expect("somebody leads");
-    assert_eq!(nodes[index].group.leader(), Some(places[index].id));
-    index
-}
 
 #[tokio::test]
 async fn a_lone_node_makes_a_cluster_and_has_it_after_a_restart() {
@@ -167,7 +35,7 @@ async fn a_lone_node_makes_a_cluster_and_has_it_after_a_restart() {
     assert!(node.group.is_initialized().await);
     assert_eq!(node.state("its state", |state| state.version == 3).await, before);
     assert_eq!(node.take_epoch().await, last + 1);
-    assert!(node.group.confirm_leader().await);
+    assert!(node.group.confirm_leader().await.is_some());
     node.stop().await;
 }
 
@@ -240,8 +108,9 @@ async fn create_names_the_nodes_that_did_not_join() {
 
 #[test]
 fn whether_a_node_was_asked_to_join_is_one_byte_on_disk() {
-    let bytes = [Invited::No, Invited::Yes, Invited::Again].map(|invited| message::encode(&invited));
-    assert_eq!(bytes, [[0], [1], [2]]);
+    let bytes = [Invited::No, Invited::Yes, Invited::Again, Invited::Restored]
+        .map(|invited| message::encode(&invited));
+    assert_eq!(bytes, [[0], [1], [2], [3]]);
 }
 
 #[tokio::test]
@@ -256,7 +125,11 @@ async fn a_node_joins_nobody_that_it_was_not_asked_to_join() {
 
     // It knows both after a restart: that it was in no cluster, and then that it is to join.
     let alone = places[1].start_alone().await;
-    assert!(refuses_vote(&alone, places[0].id, "not asked to join").await);
+    let answer = ask_for_vote(&alone, places[0].id).await;
+    assert!(
+        matches!(&answer, message::Answer::Failed(why) if why.contains("not asked to join")),
+        "{answer:?}"
+    );
     alone.group.invite().await.unwrap();
     alone.stop().await;
     let joined = places[1].start_alone().await;
@@ -266,16 +139,19 @@ async fn a_node_joins_nobody_that_it_was_not_asked_to_join() {
     }
 }
 
-/// Whether a node does not even look at a candidate, and says that.
-async fn refuses_vote(node: &Node, candidate: NodeId, why: &str) -> bool {
-    let request = openraft::raft::VoteRequest::new(openraft::Vote::new(9, candidate), None);
+async fn ask_for_vote(node: &Node, candidate: NodeId) -> message::Answer {
+    let request = openraft::raft::VoteRequest::new(openraft::Vote::new(1, candidate), None);
     let message = message::RaftMessage::Vote(request);
     let cluster = node.group.state().borrow().cluster_id;
     let request = message::encode(&message::Request::Raft { cluster, message });
     let answer = node.group.service().serve(candidate, request).await;
-    match message::decode(&answer).unwrap() {
-        message::Answer::Failed(said) if said.contains(why) => true,
-        message::Answer::Vote(_) => false,
+    message::decode(&answer).unwrap()
+}
+
+/// How far a node says that its vote counts.
+async fn standing(node: &Node, candidate: NodeId) -> Standing {
+    match ask_for_vote(node, candidate).await {
+        message::Answer::Ballot(ballot) => ballot.standing,
         other => panic!("{other:?}"),
     }
 }
@@ -296,6 +172,8 @@ async fn terms_and_entries_that_nobody_can_have_reached_are_refused() {
     for message in [
         message::RaftMessage::Vote(openraft::raft::VoteRequest::new(vote, None)),
         message::RaftMessage::Vote(openraft::raft::VoteRequest::new(early, Some(id(u64::MAX)))),
+        message::RaftMessage::Heartbeat(vote.leader_id),
+        message::RaftMessage::SteppedDown { term: u64::MAX },
         message::RaftMessage::Append(append(vec![blank], None)),
         message::RaftMessage::Append(append(Vec::new(), Some(id(u64::MAX)))),
     ] {
@@ -326,13 +204,12 @@ async fn a_member_that_has_lost_its_log_votes_when_it_has_caught_up() {
     again.stop().await;
 
     let again = places[2].start().await;
-    let why = "has lost its log";
-    assert!(refuses_vote(&again, places[0].id, why).await);
+    assert_eq!(standing(&again, places[0].id).await, Standing::Lost);
     let others = start_all(&places[..2]).await;
     again.state("the map", |state| state.members.len() == 3).await;
-    assert!(refuses_vote(&again, places[0].id, why).await, "that may not be all");
+    assert_eq!(standing(&again, places[0].id).await, Standing::Lost, "that may not be all");
     again.group.has_caught_up().await.unwrap();
-    assert!(!refuses_vote(&again, places[0].id, why).await);
+    assert_eq!(standing(&again, places[0].id).await, Standing::Intact);
     for node in others.into_iter().chain([again]) {
         node.stop().await;
     }
@@ -392,7 +269,7 @@ async fn without_its_leader_the_group_elects_another_and_the_old_one_returns_as_
     // A proposal made while nobody leads is answered by the successor.
     assert_eq!(nodes[0].take_epoch().await, before + 1);
     let new = leader_among(&places, &nodes).await;
-    assert!(nodes[new].group.confirm_leader().await);
+    assert!(nodes[new].group.confirm_leader().await.is_some());
     for node in &nodes {
         let mut unreachable = node.group.unreachable();
         let seen = unreachable.wait_for(|set| set.contains(&old_place.id));
@@ -415,16 +292,15 @@ async fn without_its_leader_the_group_elects_another_and_the_old_one_returns_as_
 
 #[tokio::test]
 async fn a_leader_that_lost_its_majority_confirms_nothing_and_says_the_outcome_is_unknown() {
-    let (places, mut nodes) = cluster(3).await;
+    let (places, nodes) = cluster(3).await;
     let leader = leader_among(&places, &nodes).await;
-    let leader = nodes.remove(leader);
-    for node in nodes {
-        node.stop().await;
-    }
-    assert!(!leader.group.confirm_leader().await);
-    let error = leader.group.propose(ConfigCommand::TakeEpoch, Duration::from_millis(300)).await.unwrap_err();
-    assert!(matches!(error, ProposeError::Unknown { .. }), "{error}");
-    leader.stop().await;
+    isolate(&places, leader, Lost::All);
+    let group = &nodes[leader].group;
+    let proposed = group.propose(ConfigCommand::TakeEpoch, Duration::from_millis(300));
+    let (confirmed, proposed) = tokio::join!(group.confirm_leader(), proposed);
+    assert_eq!(confirmed, None);
+    assert!(matches!(proposed, Err(ProposeError::Unknown { .. })), "{proposed:?}");
+    stop_all(nodes).await;
 }
 
 #[tokio::test]

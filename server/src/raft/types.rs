@@ -26,6 +26,8 @@ pub(super) type Entry = openraft::Entry<TypeConfig>;
 pub(super) type LogId = openraft::LogId<NodeId>;
 /// A vote.
 pub(super) type Vote = openraft::Vote<NodeId>;
+/// A term and its leader or candidate. Ordered by term, then by node.
+pub(super) type LeaderId = openraft::LeaderId<NodeId>;
 /// What a snapshot stands for.
 pub(super) type SnapshotMeta = openraft::SnapshotMeta<NodeId, BasicNode>;
 /// Voters and learners.
@@ -36,6 +38,11 @@ pub(super) type StorageError = openraft::StorageError<NodeId>;
 pub(super) type Raft = openraft::Raft<TypeConfig>;
 /// The library's view of itself.
 pub(super) type Metrics = openraft::RaftMetrics<NodeId, BasicNode>;
+
+/// Stands for no node, above every leader of `term` and below all later terms. Accepting it ends that term.
+pub(super) fn end_of_term(term: u64) -> LeaderId {
+    LeaderId::new(term, NodeId([u8::MAX; 20]))
+}
 
 /// A command and who proposed it, so that a proposal that was sent twice is applied once.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -34,6 +34,8 @@ enum Step {
     Nodes(ChangeMembers<NodeId, BasicNode>),
     /// Learners to promote.
     Promote(BTreeSet<NodeId>),
+    /// Leave a joint configuration for its second half. The leader that began the change did not finish it.
+    Complete(BTreeSet<NodeId>),
 }
 
 /// The next step from the group's present membership to the one that the members call for.
@@ -82,6 +84,9 @@ fn promotions(
 
 fn step_from(metrics: &Metrics, state: &ClusterState) -> Option<Step> {
     let membership = metrics.membership_config.membership();
+    if let [_, .., goal] = &membership.get_joint_config()[..] {
+        return Some(Step::Complete(goal.clone()));
+    }
     let nodes = membership.nodes().map(|(id, node)| (*id, node.clone())).collect();
     let voters = membership.voter_ids().collect();
     let last = metrics.last_log_index.unwrap_or_default();
@@ -106,6 +111,7 @@ pub(super) async fn run(raft: Raft, mut state: watch::Receiver<Arc<ClusterState>
             let (changes, what) = match step {
                 Step::Nodes(changes) => (changes, "nodes"),
                 Step::Promote(learners) => (ChangeMembers::AddVoterIds(learners), "voters"),
+                Step::Complete(voters) => (ChangeMembers::ReplaceAllVoters(voters), "voters"),
             };
             match Box::pin(raft.change_membership(changes, true)).await {
                 Ok(_) => continue,

@@ -88,6 +88,8 @@ async fn a_voter_that_restarts_while_another_is_dead_makes_a_majority() {
 #[tokio::test]
 async fn an_interrupted_change_of_voters_is_completed() {
     let (places, nodes) = cluster(4).await;
+    // The library refuses a change until the one before is committed, which a later entry proves.
+    nodes[0].take_epoch().await;
     let leader = &nodes[leader_among(&places, &nodes).await].group;
     let old = leader.voters();
     let leaving = *old.iter().find(|id| Some(**id) != leader.leader()).unwrap();

@@ -37,6 +37,8 @@ use crate::shard::{Shard, ShardOptions};
 pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyhow::Result<()> {
     let clients = listen(&settings, settings.port, "--port").map_err(anyhow::Error::msg)?;
     let mut doors: Vec<Door> = clients.into_iter().map(Door::Tcp).collect();
+    let readers = listen(&settings, settings.replica_port, "--replica-port").map_err(anyhow::Error::msg)?;
+    doors.extend(readers.into_iter().map(Door::Tcp));
     doors.extend(UnixDoor::open(&settings).map_err(anyhow::Error::msg)?.map(Door::Unix));
     let peers = listen(&settings, settings.peer_port(), "--peer-port")
         .map_err(|error| anyhow!("for other nodes: {error}"))?;
@@ -91,7 +93,6 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     let mut threads = Vec::new();
     // Without keys until what is on disk has been read.
     let cores = Cores::new(options.iter().map(|options| Shard::new(options.clone())));
-    let clock = std::time::Instant::now();
     for ((options, mailbox), cpu) in options.iter().zip(mailboxes).zip(cpus) {
         let seat = ShardSeat {
             id: options.id,
@@ -101,7 +102,6 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
             mailboxes: senders.clone(),
             control: to_control.clone(),
             node: view.clone(),
-            clock,
         };
         threads.push(spawn_shard(selected.kind, cpu, options.id, seat)?);
     }

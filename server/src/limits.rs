@@ -149,6 +149,9 @@ pub const SEND_PATIENCE: Duration = Duration::from_millis(10);
 /// How often deadlines, expiry and metrics are looked after.
 pub const TICK: Duration = Duration::from_millis(50);
 
+/// A shard that has not ticked for this long has hung: its lease is not renewed.
+pub const SHARD_HUNG_AFTER: Duration = Duration::from_millis(250);
+
 /// After so long in one turn of the event loop, clients wait for the next.
 pub const TURN_LONG: Duration = Duration::from_millis(2);
 

@@ -145,6 +145,9 @@ const CLIENT: &[SubcommandSpec] = &[
     SubcommandSpec::new("PAUSE", AtLeast(3), Place::Connection)
         .flags(ADMIN_ALWAYS)
         .docs("3.0.0", "Suspends commands processing."),
+    SubcommandSpec::new("QUORUM", AtLeast(2), Place::Connection)
+        .flags(NOSCRIPT_ALWAYS)
+        .docs("0.1.0", "Sets or returns the write and read quorums of the connection."),
     SubcommandSpec::new("REPLY", Exactly(3), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
         .docs("3.2.0", "Instructs the server whether to reply to commands."),
@@ -277,4 +280,16 @@ const CAROUSEL: &[SubcommandSpec] = &[
     SubcommandSpec::new("STATUS", Exactly(2), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Returns the cluster as this node sees it."),
+    SubcommandSpec::new("QUORUM", AtLeast(2), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Sets or returns the number of copies and the write and read quorums."),
+    SubcommandSpec::new("FAILOVER", AtLeast(3), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Moves a node's primary slots to other copies."),
+    SubcommandSpec::new("SLOTS", Exactly(2), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Returns the replica set of every slot."),
+    SubcommandSpec::new("DIGEST", Exactly(4), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Returns digests of this node's copies of a range of slots."),
 ];

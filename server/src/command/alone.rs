@@ -1,6 +1,6 @@
 //! What clients of a Redis with replicas and users ask: ROLE, REPLICAOF, FAILOVER, WAIT, ACL; and LOLWUT.
 
-use carousel_protocol::command_table::{self, CommandSpec};
+use carousel_protocol::command_table::{self, CommandId, CommandSpec};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 
@@ -31,24 +31,21 @@ pub(super) fn failover(reply: &mut ReplyWriter<'_>) {
     reply.error("ERR FAILOVER not allowed in cluster mode.");
 }
 
-/// Other nodes that hold whatever this node has acknowledged.
+/// The number of replicas that hold a committed write at least.
 pub fn replicas_acknowledging(node: &NodeView) -> i64 {
     let map = node.map();
-    if !map.joined() {
-        return 0;
-    }
-    (effective(map.state.write_quorum, map.state.replicas.into()) as i64 - 1).max(0)
+    let copies = map.state.slots.runs().iter().map(|run| run.replicas.len()).min().filter(|_| map.joined());
+    effective(map.state.write_quorum, copies.unwrap_or(1)) as i64 - 1
 }
 
-/// How long a `WAIT` asks to wait for more replicas than there will be, in ms, 0 for ever; `None` where it is answered at once.
-pub fn vain_wait_ms(argv: Argv<'_>, node: &NodeView) -> Option<u64> {
-    let wanted = parse_i64(argv.get(1))?;
-    let timeout_ms = u64::try_from(parse_i64(argv.get(2))?).ok()?;
-    (wanted > replicas_acknowledging(node)).then_some(timeout_ms)
+/// What a valid `WAIT` or `WAITAOF` asks for: a local sync, a number of replicas, and a timeout in ms (0 for none).
+pub fn replicas_wanted(spec: &CommandSpec, argv: Argv<'_>, node: &NodeView) -> Option<(bool, usize, u64)> {
+    let local = spec.id == CommandId::WaitAof && wait_aof(argv, node).ok()?.local;
+    let replicas = parse_i64(argv.get(argv.len() - 2))?.max(0) as usize;
+    Some((local, replicas, u64::try_from(parse_i64(argv.get(argv.len() - 1))?).ok()?))
 }
 
-/// `WAIT numreplicas timeout`: a reply has left only when its replicas hold the write, so this is the answer whenever it is
-/// given. Who wants more is [made to wait](vain_wait_ms) before, as Redis does.
+/// `WAIT numreplicas timeout` where it does not wait: in a transaction, or with arguments that are wrong.
 pub(super) fn wait(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     if parse_i64(argv.get(1)).is_none() {
         return reply.error("ERR value is not an integer or out of range");
@@ -90,7 +87,7 @@ pub struct WaitAof {
     pub timeout_ms: u64,
 }
 
-/// The reply to `WAITAOF`: whether this node's logs are synced. Whether replicas have synced is not known.
+/// The reply to `WAITAOF` on a lone node or in a transaction: whether this node's logs are synced, and no replicas.
 pub fn wait_aof_reply(synced: bool, reply: &mut ReplyWriter<'_>) {
     reply.array(2);
     reply.integer(synced.into());

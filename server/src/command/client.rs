@@ -42,6 +42,7 @@ pub(super) fn client(
         "SETINFO" => set_info(argv, session, reply),
         "NO-EVICT" => switch(argv, reply, |on| session.client.set_no_evict(on)),
         "NO-TOUCH" => switch(argv, reply, |on| session.set_no_touch(on)),
+        "QUORUM" => super::quorum::quorum(argv, session, node, reply),
         "REPLY" => match_word(argv.get(2), reply, &["ON", "OFF", "SKIP"], |reply, word| match word {
             "ON" => {
                 session.replies = Replies::On;
@@ -321,6 +322,9 @@ NO-EVICT (ON|OFF)
     Protect current client connection from eviction.
 NO-TOUCH (ON|OFF)
     Will not touch LRU/LFU stats when this mode is on.
+QUORUM [W <copies>|DEFAULT] [R <copies>|DEFAULT]
+    Set how many copies this connection's writes wait for, and how many its
+    reads at replicas consult. Without arguments, return both.
 HELP
     Print this help.";
 

@@ -1,7 +1,9 @@
 //! CLUSTER: the map as clients read it.
 //!
 //! Clients compare these replies between nodes and choose by vote: ranges, their order and the nodes' order are the
-//! same on all nodes that have the same map. Only primaries are shown, each under one address. A node that belongs to
+//! same on all nodes that have the same map. Primaries are shown under their client port.
+//! `CLUSTER SLOTS` also shows the replicas that have a `replica-port`, under that port and an id of their own, because clients
+//! break on an endpoint that is both primary and replica. A node that belongs to
 //! no cluster shows itself as the owner of all slots, at the address that the client reached it at.
 
 use std::net::Ipv4Addr;
@@ -30,7 +32,7 @@ pub(super) fn cluster(
         "KEYSLOT" => reply.integer(key_slot(argv.get(2)).get().into()),
         // Each node has slots of its own, so it is a shard, as Redis Cluster means that, by itself.
         "MYID" | "MYSHARDID" => reply.bulk(map.me.to_string().as_bytes()),
-        "INFO" => reply.verbatim("txt", info(&map).as_bytes()),
+        "INFO" => reply.verbatim("txt", info(&map, &node.settings()).as_bytes()),
         "SLOTS" if map.joined() => cached(reply, &map, Cached::Slots),
         "SHARDS" if map.joined() => cached(reply, &map, Cached::Shards),
         "NODES" if map.joined() => {
@@ -38,7 +40,9 @@ pub(super) fn cluster(
                 map.rendered().nodes.get_or_init(|| nodes(&map, &endpoints(&map), &map.primary_ranges()));
             reply.verbatim("txt", text.as_bytes());
         }
-        "SLOTS" => slots(reply, &[Endpoint::lone(&map, session, &node.settings())], &[all_slots(map.me)]),
+        "SLOTS" => {
+            slots(reply, &[(all_slots(map.me), vec![&Endpoint::lone(&map, session, &node.settings())])])
+        }
         "SHARDS" => shards(reply, &[Endpoint::lone(&map, session, &node.settings())], &[all_slots(map.me)]),
         "NODES" => {
             let lone = [Endpoint::lone(&map, session, &node.settings())];
@@ -52,6 +56,7 @@ pub(super) fn cluster(
 }
 
 /// A node as clients reach it.
+#[derive(PartialEq)]
 struct Endpoint {
     id: NodeId,
     host: String,
@@ -107,7 +112,7 @@ fn cached(reply: &mut ReplyWriter<'_>, map: &MapView, which: Cached) {
         let mut bytes = Vec::new();
         let mut writer = ReplyWriter::new(&mut bytes, version);
         match which {
-            Cached::Slots => slots(&mut writer, &endpoints(map), &map.primary_ranges()),
+            Cached::Slots => slots_of_cluster(&mut writer, map),
             Cached::Shards => shards(&mut writer, &endpoints(map), &map.primary_ranges()),
         }
         bytes
@@ -115,20 +120,54 @@ fn cached(reply: &mut ReplyWriter<'_>, map: &MapView, which: Cached) {
     reply.out.extend_from_slice(bytes);
 }
 
-/// Per range: first and last slot, and its primary as host, port, id and further names.
-fn slots(reply: &mut ReplyWriter<'_>, endpoints: &[Endpoint], ranges: &[PrimaryRange]) {
+/// `CLUSTER SLOTS` of a member: neighbouring runs that look the same to a client are one range.
+fn slots_of_cluster(reply: &mut ReplyWriter<'_>, map: &MapView) {
+    let primaries = endpoints(map);
+    let replica_endpoint = |endpoint: &Endpoint| {
+        let port = map.state.health_of(endpoint.id).replica_port;
+        let id = NodeId(endpoint.id.0.map(|byte| !byte));
+        // A replica that has failed is left out, so that clients do not send reads there.
+        (port != 0 && map.state.is_active(endpoint.id)).then(|| Endpoint {
+            id,
+            port,
+            host: endpoint.host.clone(),
+            ..*endpoint
+        })
+    };
+    let replicas: Vec<_> = primaries.iter().map(replica_endpoint).collect();
+    let index = |node: &NodeId| {
+        primaries.binary_search_by_key(node, |endpoint| endpoint.id).expect("only members hold slots")
+    };
+    let mut ranges: Vec<(PrimaryRange, Vec<&Endpoint>)> = Vec::new();
+    for run in map.state.slots.runs() {
+        let mut nodes = vec![&primaries[index(&run.primary())]];
+        nodes.extend(run.replicas[1..].iter().filter_map(|node| replicas[index(node)].as_ref()));
+        nodes[1..].sort_by_key(|endpoint| endpoint.id);
+        match ranges.last_mut() {
+            Some((range, same)) if range.last.get() + 1 == run.first.get() && *same == nodes => {
+                range.last = run.last
+            }
+            _ => ranges
+                .push((PrimaryRange { first: run.first, last: run.last, primary: run.primary() }, nodes)),
+        }
+    }
+    slots(reply, &ranges);
+}
+
+/// Per range: first and last slot, then its primary and replicas, each as host, port, id and further names.
+fn slots(reply: &mut ReplyWriter<'_>, ranges: &[(PrimaryRange, Vec<&Endpoint>)]) {
     reply.array(ranges.len());
-    for range in ranges {
-        let primary = endpoints.iter().find(|endpoint| endpoint.id == range.primary);
-        let primary = primary.expect("the state machine gives slots to members only");
-        reply.array(3);
+    for (range, nodes) in ranges {
+        reply.array(2 + nodes.len());
         reply.integer(range.first.get().into());
         reply.integer(range.last.get().into());
-        reply.array(4);
-        reply.bulk(primary.host.as_bytes());
-        reply.integer(primary.port.into());
-        reply.bulk(primary.id.to_string().as_bytes());
-        reply.map(0);
+        for node in nodes {
+            reply.array(4);
+            reply.bulk(node.host.as_bytes());
+            reply.integer(node.port.into());
+            reply.bulk(node.id.to_string().as_bytes());
+            reply.map(0);
+        }
     }
 }
 
@@ -188,7 +227,7 @@ fn nodes(map: &MapView, endpoints: &[Endpoint], ranges: &[PrimaryRange]) -> Stri
     text
 }
 
-fn info(map: &MapView) -> String {
+fn info(map: &MapView, settings: &Settings) -> String {
     let runs = if map.joined() { map.state.slots.runs() } else { &[] };
     let count = |wanted: &dyn Fn(&carousel_protocol::SlotRun) -> bool| -> usize {
         runs.iter().filter(|run| wanted(run)).map(|run| run.len()).sum()
@@ -197,7 +236,8 @@ fn info(map: &MapView) -> String {
     let assigned = if map.joined() { count(&|_| true) } else { all };
     let failed = count(&|run| run.recovering);
     let suspect = count(&|run| map.is_suspect(run));
-    let is_served = assigned == all && failed + suspect == 0;
+    let ok = assigned - failed - suspect;
+    let is_served = if settings.cluster_require_full_coverage { ok == all } else { ok > 0 };
     let state = if is_served && map.registered { "ok" } else { "fail" };
     let (known, size) = if map.joined() {
         let leads = |id: &&NodeId| runs.iter().any(|run| run.primary() == **id);
@@ -205,7 +245,6 @@ fn info(map: &MapView) -> String {
     } else {
         (1, 1)
     };
-    let ok = assigned - failed - suspect;
     let (current_epoch, my_epoch) = (map.state.last_epoch, map.epoch_of(map.me));
     format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{assigned}\r\ncluster_slots_ok:{ok}\r\n\

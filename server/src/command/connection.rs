@@ -41,7 +41,8 @@ pub(super) fn select(
 pub(super) fn reset(session: &mut Session, settings: &Settings, reply: &mut ReplyWriter<'_>) {
     session.set_version(Version::Resp2);
     session.set_database(Database::MAIN);
-    session.client.set_readonly(false);
+    session.set_readonly(false);
+    (session.write_quorum, session.read_quorum) = (None, None);
     session.authenticated = settings.password().is_none();
     session.set_no_touch(false);
     session.client.set_no_evict(false);

@@ -12,6 +12,7 @@ use crate::metrics::clients::ClientBuffers;
 use crate::metrics::{
     CAROUSEL_VERSION, CheckpointKind, NodeView, REDIS_VERSION, ShardMetrics, Totals, process,
 };
+use crate::replication::progress::Lag;
 use crate::settings::{RuntimeChoice, Settings};
 
 /// A part of the text.
@@ -412,6 +413,21 @@ fn replication(text: &mut Text, facts: &Facts<'_>) {
         ("repl_backlog_first_byte_offset", "0"),
         ("repl_backlog_histlen", "0"),
     ]);
+    // Not under Redis' names: clients would take these nodes for replicas of this whole node.
+    let (map, lags) = (facts.node.map(), &facts.totals.replica_lag);
+    if !map.joined() {
+        return;
+    }
+    text.line("replica_nodes", lags.len());
+    text.line("replica_lag_records", lags.values().map(|lag| lag.records).sum::<u64>());
+    text.line("replica_lag_ms", lags.values().map(|lag| lag.ms).max().unwrap_or(0));
+    for (index, (node, lag)) in lags.iter().enumerate() {
+        let (address, Lag { records, ms, slots_out_of_sync }) = (map.state.address_of(*node), lag);
+        text.line(
+            &format!("replica_node{index}"),
+            format!("id={node},address={address},lag_records={records},lag_ms={ms},slots_out_of_sync={slots_out_of_sync}"),
+        );
+    }
 }
 
 fn cpu(text: &mut Text, facts: &Facts<'_>) {

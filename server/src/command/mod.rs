@@ -39,6 +39,7 @@ mod memory;
 mod migrate;
 mod monitor;
 mod pick;
+mod quorum;
 mod scan;
 mod server;
 pub mod session;
@@ -51,7 +52,7 @@ mod string;
 mod tables;
 
 pub use access::{SaidUse, Tracking};
-pub use alone::{WaitAof, replicas_acknowledging, vain_wait_ms, wait_aof_reply};
+pub use alone::{WaitAof, replicas_acknowledging, replicas_wanted, wait_aof_reply};
 pub use blocking::{
     awaited_keys, block_timeout_ms, filled_keys, filled_slots, has_awaited, is_move, reply_nothing,
 };

@@ -10,8 +10,9 @@ use super::{
     alone, client, cluster, connection, debug, info, introspect, latency, memory, monitor, server, slowlog,
 };
 use crate::Now;
-use crate::metrics::{CacheHandle, Choice, ClientHandle, MonitorHandle, NodeView};
+use crate::metrics::{CacheHandle, Choice, ClientAddr, ClientHandle, MonitorHandle, NodeView};
 use crate::settings::Settings;
+use crate::shard::Consistency;
 
 /// What a connection remembers between requests.
 pub struct Session {
@@ -41,6 +42,14 @@ pub struct Session {
     pub monitor: Option<MonitorHandle>,
     /// It keeps copies of keys, after `CLIENT TRACKING on`.
     pub cache: Option<CacheHandle>,
+    /// Its own W, from `CLIENT QUORUM`.
+    pub(crate) write_quorum: Option<u8>,
+    /// Its own R, from `CLIENT QUORUM`.
+    pub(crate) read_quorum: Option<u8>,
+    /// It has said `READONLY`.
+    is_readonly: bool,
+    /// It came by `replica-port`.
+    is_on_replica_port: bool,
 }
 
 /// Which replies a client wants: `CLIENT REPLY`.
@@ -62,6 +71,10 @@ impl Session {
     pub fn new(client: ClientHandle, settings: &Settings) -> Self {
         Self {
             id: client.id,
+            is_on_replica_port: matches!(client.laddr, ClientAddr::Tcp(local) if local.port() == settings.replica_port),
+            write_quorum: None,
+            read_quorum: None,
+            is_readonly: false,
             client,
             version: Version::Resp2,
             database: Database::MAIN,
@@ -75,6 +88,22 @@ impl Session {
             settings_change: None,
             standstill: None,
         }
+    }
+
+    /// The quorums of its requests.
+    #[inline]
+    pub(crate) fn consistency(&self) -> Consistency {
+        Consistency {
+            write_quorum: self.write_quorum,
+            read_quorum: self.read_quorum.or(self.is_on_replica_port.then_some(1)),
+            // A replica sends no invalidations, so a client that caches keys reads at the primary.
+            reads_at_replicas: self.is_readonly && self.cache.is_none(),
+        }
+    }
+
+    pub(super) fn set_readonly(&mut self, on: bool) {
+        self.is_readonly = on;
+        self.client.set_readonly(on);
     }
 
     pub(super) fn set_database(&mut self, database: Database) {
@@ -147,7 +176,7 @@ pub fn run_connection_command(
         CommandId::Time => server::time(reply, now),
         CommandId::LastSave => reply.integer(node.persistence.last_unix_s() as i64),
         CommandId::ReadOnly | CommandId::ReadWrite => {
-            session.client.set_readonly(spec.id == CommandId::ReadOnly);
+            session.set_readonly(spec.id == CommandId::ReadOnly);
             reply.ok();
         }
         // A slot that is being handed over to this node parks its requests, whether they came by ASK or not.

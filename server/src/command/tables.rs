@@ -124,6 +124,8 @@ pub struct Tables {
     keeps_idle_times: bool,
     /// See [`Self::keep_due`].
     keeps_due: bool,
+    /// See [`Self::set_read_only`].
+    is_read_only: bool,
     /// See [`Self::bytes_max`].
     bytes_max: usize,
 }
@@ -155,6 +157,7 @@ impl Tables {
             dice,
             keeps_idle_times: false,
             keeps_due: false,
+            is_read_only: false,
             bytes_max: usize::MAX,
             hasher,
         }
@@ -459,7 +462,7 @@ impl Tables {
         };
         let counters = &mut self.counters;
         if table.volatile_len() > 0 && table.get(at.hash, key).is_some_and(|entry| is_due(&entry, now_ms)) {
-            if keeps_due {
+            if keeps_due || self.is_read_only {
                 return (None, counters);
             }
             let before = table.used_bytes();
@@ -484,9 +487,17 @@ impl Tables {
         self.keeps_due = keep;
     }
 
+    /// While this is set, no lookup removes a key whose time has passed: on a replica, only the primary's records do.
+    pub(crate) fn set_read_only(&mut self, is_read_only: bool) {
+        self.is_read_only = is_read_only;
+    }
+
     /// Removes a key whose time has passed, with an effect.
     pub fn expire(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) {
-        if !self.keeps_due && self.change_existing(at, |table| table.remove(at.hash, key)) {
+        if !self.keeps_due
+            && !self.is_read_only
+            && self.change_existing(at, |table| table.remove(at.hash, key))
+        {
             effects.by_nobody(|effects| effects.push(at.slot, at.database, Effect::Delete { key }));
             self.counters.expired += 1;
         }

@@ -216,6 +216,9 @@ pub(crate) fn write_unknown(shard: &Shard, hold: Hold, out: &mut Vec<u8>) {
              the disk, outcome unknown\r\n"
                 .to_string()
         }
+        HoldState::Held if matches!(hold, Hold::Confirm { .. }) && copies >= needed => {
+            "-NOQUORUM Too few replicas confirm that this node is still the slot's primary, outcome unknown\r\n".to_string()
+        }
         HoldState::Held | HoldState::Released => {
             format!("-NOQUORUM {copies} of {needed} replicas hold the write, outcome unknown\r\n")
         }

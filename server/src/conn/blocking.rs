@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::{Argv, Version};
 use carousel_protocol::{ShardId, SlotId, key_slot};
 use futures::StreamExt as _;
@@ -22,7 +22,7 @@ use super::scatter;
 use super::serve::{Connection, Pause};
 use super::work::Work;
 use crate::Now;
-use crate::command::{awaited_keys, block_timeout_ms, replicas_acknowledging, reply_nothing};
+use crate::command::{awaited_keys, block_timeout_ms, reply_nothing};
 use crate::metrics::{Client, Unblock};
 use crate::runtime::Runtime;
 use crate::shard::blocking::{Claim, Waiter};
@@ -41,6 +41,16 @@ pub(super) struct Block {
     pub(super) looked_ns: u64,
     /// The client is among those who wait, on this shard.
     pub(super) waits_here: Option<Wait>,
+    /// What it waits for, if not for elements.
+    pub(super) condition: Option<Condition>,
+}
+
+/// Something other than elements that a command waits for.
+pub(super) struct Condition {
+    /// Ends the wait early.
+    pub(super) is_met: LocalBoxFuture<'static, ()>,
+    /// The reply, whenever the wait ends.
+    pub(super) reply: Box<dyn Fn() -> Vec<u8>>,
 }
 
 /// A command that had to wait no longer than this, for its slots or for what came before it, is as good as executed when it came.
@@ -119,7 +129,7 @@ impl Connection {
                     None
                 }
                 Ok(holds) => {
-                    holds.into_iter().for_each(|hold| self.batch.hold(hold, start));
+                    self.hold_reply(holds, true, start);
                     Some(Ok(()))
                 }
                 Err(Refusal::NotAlone | Refusal::Locked) => None,
@@ -132,7 +142,7 @@ impl Connection {
             self.parked_since_ns = None;
         }
         let looked_ns = self.meter.spent_ns(self.handle.now().mono_ns);
-        let block = Block { command, timeout_ms, since_ns, looked_ns, waits_here };
+        let block = Block { command, timeout_ms, since_ns, looked_ns, waits_here, condition: None };
         ControlFlow::Break(Pause::Work(Work::Block(block)))
     }
 }
@@ -168,7 +178,7 @@ pub(super) async fn wait<R: Runtime>(
     block: Block,
     input: &mut Input<R>,
 ) -> Waited {
-    let Block { command, timeout_ms, since_ns, waits_here, .. } = block;
+    let Block { command, timeout_ms, since_ns, waits_here, condition, .. } = block;
     let waits = waits_here.is_some();
     let mut waiting = Waiting {
         handle: handle.clone(),
@@ -176,6 +186,7 @@ pub(super) async fn wait<R: Runtime>(
         connection: client.id,
         version,
         command,
+        condition,
         timer: timeout_ms
             .map(|ms| Box::pin(R::sleep(Duration::from_millis(ms))) as LocalBoxFuture<'static, ()>),
         wait: waits_here.unwrap_or_else(|| Wait::new(client)),
@@ -196,6 +207,7 @@ struct Waiting<'a> {
     connection: u64,
     version: Version,
     command: Encoded,
+    condition: Option<Condition>,
     timer: Option<LocalBoxFuture<'static, ()>>,
     wait: Wait,
 }
@@ -273,11 +285,11 @@ impl Waiting<'_> {
                 Ok(Waited::Reply(released.err().unwrap_or(reply)))
             }
             Event::TimeOver | Event::Unblocked(Unblock::Timeout) => {
-                Ok(Waited::Reply(reply_of(self.version, |out| match self.command.spec.id {
-                    CommandId::Wait => out.integer(replicas_acknowledging(&self.handle.node)),
+                Ok(Waited::Reply(match &self.condition {
+                    Some(condition) => (condition.reply)(),
                     // Also for a move, which has another nil where it need not wait.
-                    _ => out.null_array(),
-                })))
+                    None => reply_of(self.version, |out| out.null_array()),
+                }))
             }
             Event::Unblocked(Unblock::Error) => {
                 Ok(Waited::Reply(b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n".to_vec()))
@@ -291,9 +303,8 @@ impl Waiting<'_> {
             if let Poll::Ready(ended) = self.poll_ended(context) {
                 return Poll::Ready(ended);
             }
-            if let Some(timer) = &mut self.timer
-                && Pin::new(timer).poll(context).is_ready()
-            {
+            let is_met = self.condition.as_mut().map(|condition| &mut condition.is_met);
+            if is_met.into_iter().chain(&mut self.timer).any(|end| Pin::new(end).poll(context).is_ready()) {
                 return Poll::Ready(Ok(Event::TimeOver));
             }
             input.poll_gone(context, self.handle.input_bytes_max()).map(|()| Ok(Event::Gone))

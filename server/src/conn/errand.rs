@@ -8,11 +8,12 @@ use carousel_protocol::{Database, ShardId, SlotId};
 
 use super::around::note_slow;
 use super::batch::write_unknown;
+use super::scatter::one_slot;
 use crate::Now;
 use crate::command::KeyAt;
 use crate::shard::drive::ShardHandle;
 use crate::shard::encoded::{Caller, Encoded, RoomOf, execute_any, slots_of};
-use crate::shard::{Hold, HoldState, Refusal, Request, Shard};
+use crate::shard::{Consistency, Hold, HoldState, Refusal, Request, Shard};
 
 /// What one batch of a connection asks of another shard: it goes there with the requests, which are parsed already, and
 /// comes back with the replies. Its memory is used again for other batches.
@@ -37,6 +38,8 @@ pub struct Errand {
     refused: Vec<EntryId>,
     held: Vec<(Hold, usize)>,
     deadline_ns: Option<u64>,
+    /// When the other shard first looked at it: all its requests had arrived by then.
+    arrived_ns: Option<u64>,
     /// All of its requests are; see [`Self::is_brief`].
     is_brief: bool,
     /// Some of its requests may change something.
@@ -50,6 +53,7 @@ struct Asked {
     slot: SlotId,
     database: Database,
     version: Version,
+    consistency: Consistency,
     /// Where its arguments end among all, and their bytes; they begin where those of the one before end.
     args_end: usize,
     bytes_end: usize,
@@ -93,7 +97,7 @@ impl Errand {
         self.ends.clear();
         self.refused.clear();
         self.held.clear();
-        self.deadline_ns = None;
+        (self.deadline_ns, self.arrived_ns) = (None, None);
         (self.is_brief, self.writes) = (true, false);
         (self.from, self.connection, self.counts_as_use) = (from, connection, counts_as_use);
     }
@@ -118,8 +122,7 @@ impl Errand {
         &mut self,
         spec: &'static CommandSpec,
         slot: SlotId,
-        database: Database,
-        version: Version,
+        (database, version, consistency): (Database, Version, Consistency),
         argv: Argv<'_>,
     ) -> usize {
         // Redis does not count SET among the fast ones, as it may free a big value: that is done later here.
@@ -130,7 +133,7 @@ impl Errand {
         self.bytes.extend_from_slice(bytes);
         self.args.extend_from_slice(args);
         let (args_end, bytes_end) = (self.args.len(), self.bytes.len());
-        self.requests.push(Asked { spec, slot, database, version, args_end, bytes_end });
+        self.requests.push(Asked { spec, slot, database, version, consistency, args_end, bytes_end });
         self.requests.len() - 1
     }
 
@@ -286,7 +289,7 @@ impl Errand {
         room: &RoomOf<'_>,
     ) -> Option<Progress> {
         let reply = self.ends.len();
-        let &Asked { spec, slot, database, version, .. } = &self.requests[reply];
+        let &Asked { spec, slot, database, version, consistency, .. } = &self.requests[reply];
         if !run.takes(spec, handle) {
             *run = Run { at: reply, spec: None, count: 0, since_ns: self.note_time(run, handle) };
         }
@@ -294,19 +297,17 @@ impl Errand {
         let argv = argv_of(&self.requests, &self.args, &self.bytes, reply);
         let (start, out) = (self.replies.len(), &mut self.replies);
         let counts_as_use = self.counts_as_use;
-        let executed = if spec.keys.is_one() && spec.place == Place::Key {
-            let request = Request { spec, slot, argv, database, version, counts_as_use };
-            shard.execute(now, request, out, room).map(|hold| {
-                if hold != Hold::None {
-                    self.held.push((hold, reply));
-                }
-            })
+        let arrived_ns = *self.arrived_ns.get_or_insert(now.mono_ns);
+        let request = Request { spec, slot, argv, database, version, counts_as_use };
+        let mut note = |hold| self.held.extend((hold != Hold::None).then_some((hold, reply)));
+        let executed = if !consistency.is_plain() && spec.place == Place::Key && one_slot(spec, argv, slot) {
+            shard.execute_with(now, request, (consistency, arrived_ns), out, room).map(note)
+        } else if spec.keys.is_one() && spec.place == Place::Key {
+            shard.execute(now, request, out, room).map(note)
         } else {
             let caller = Caller { database, version, counts_as_use, client: self.connection };
-            execute_any(spec, argv, shard, now, caller, out, room).map(|holds| {
-                let holds = holds.into_iter().filter(|hold| *hold != Hold::None);
-                self.held.extend(holds.map(|hold| (hold, reply)));
-            })
+            execute_any(spec, argv, shard, now, caller, out, room)
+                .map(|holds| holds.into_iter().for_each(&mut note))
         };
         match executed {
             Ok(()) => metrics.command_answered(spec.entry_for(argv), &out[start..]),
@@ -318,6 +319,13 @@ impl Errand {
             Err(Refusal::Locked) => return Some(Progress::Waiting),
             Err(refusal) => {
                 if let Refusal::Park(_) = refusal {
+                    if consistency.reads_at_replicas && self.deadline_ns.is_none() {
+                        for asked in
+                            self.requests[reply + 1..].iter().filter(|asked| asked.spec.place == Place::Key)
+                        {
+                            shard.probe_ahead(now, asked.slot, (asked.consistency, arrived_ns));
+                        }
+                    }
                     let deadline = *self.deadline_ns.get_or_insert(now.mono_ns + park_ns);
                     if now.mono_ns < deadline {
                         return Some(Progress::Waiting);

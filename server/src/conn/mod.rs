@@ -24,6 +24,7 @@ mod multi;
 mod output;
 mod postponed;
 mod push;
+mod replicas;
 mod report;
 mod round;
 mod row;

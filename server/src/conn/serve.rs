@@ -10,7 +10,6 @@ use carousel_protocol::resp::{ARG_BYTES_MIN, Argv, Limits, ReplyWriter, RequestP
 use carousel_protocol::{ShardId, SlotId};
 
 use super::batch::{Batch, Settled};
-use super::blocking::{Block, Wait};
 use super::bounds::grow;
 use super::caching::tell_flushed;
 use super::coordinate::{execute_alone, failure_reply, is_write};
@@ -19,18 +18,19 @@ use super::input::Input;
 use super::meter::Meter;
 use super::multi::{Multi, is_never_queued};
 use super::output::Output;
+use super::replicas::WrittenSlots;
 use super::report::is_report;
 use super::window::{Ahead, Window, WindowEnd};
 use super::work::Work;
 use super::{copy, cross, debug, round, scatter};
+use crate::command::WaitAof;
 use crate::command::session::{Session, run_connection_command, wrong_subcommand};
-use crate::command::{WaitAof, vain_wait_ms};
 use crate::control::ControlRequest;
 use crate::runtime::hang_up::HangUp;
 use crate::runtime::{Runtime, Stream, Writer as _, turns};
 use crate::shard::drive::ShardHandle;
-use crate::shard::encoded::{Caller, Encoded, slots_of};
-use crate::shard::{Refusal, Request};
+use crate::shard::encoded::{Caller, Encoded, RoomOf, slots_of};
+use crate::shard::{Consistency, Hold, Refusal, Request};
 use crate::{Now, limits};
 
 /// Redis' words: clients know them.
@@ -231,6 +231,8 @@ pub(super) struct Connection {
     pub(super) parked_since_ns: Option<u64>,
     /// Since when there is something to do with the last that was read, monotonic.
     pub(super) input_since_ns: Option<u64>,
+    /// For `WAIT`, in a cluster.
+    pub(super) written: WrittenSlots,
 }
 
 impl Connection {
@@ -253,6 +255,7 @@ impl Connection {
             entry: None,
             parked_since_ns: None,
             input_since_ns: None,
+            written: WrittenSlots::default(),
         }
     }
 
@@ -360,7 +363,9 @@ impl Connection {
                     if is_parked || matches!(&pause, Pause::Work(work) if work.is_timed()) {
                         self.meter.is_not_here();
                     }
-                    if !is_parked {
+                    if is_parked {
+                        self.probe_ahead(now, window, n + 1);
+                    } else {
                         self.done = request.end;
                     }
                     self.time(window, n + 1, parser, input);
@@ -397,6 +402,29 @@ impl Connection {
         }
     }
 
+    /// The connection's quorums, and a time by which all its buffered requests had arrived.
+    fn consistency(&self, now: Now) -> (Consistency, u64) {
+        (self.session.consistency(), self.input_since_ns.unwrap_or(now.mono_ns))
+    }
+
+    /// A request waits: starts the probes that the reads behind it will need at a replica.
+    #[cold]
+    fn probe_ahead(&self, now: Now, window: &Window, from: usize) {
+        let consistency = self.consistency(now);
+        if !consistency.0.reads_at_replicas {
+            return;
+        }
+        for slot in (from..window.len()).filter_map(|n| window.ahead(n).slot) {
+            self.handle.core.borrow_mut().probe_ahead(now, slot, consistency);
+        }
+    }
+
+    /// The reply from `start` on waits for `holds`; that of a write also for the connection's own W.
+    pub(super) fn hold_reply(&mut self, holds: Vec<Hold>, writes: bool, start: usize) {
+        let write_quorum = self.session.write_quorum.filter(|_| writes);
+        holds.into_iter().for_each(|hold| self.batch.hold(hold.at_least(write_quorum), start));
+    }
+
     /// Whether the client has authenticated, or need not: the password may have been taken away since it came.
     #[inline]
     pub(super) fn is_let_in(&self) -> bool {
@@ -425,6 +453,9 @@ impl Connection {
         }
         if self.handle.is_loading() && !spec.flags_for(argv).contains(Flags::LOADING) {
             return self.reject(spec, LOADING);
+        }
+        if self.handle.is_member() && is_write(spec) {
+            self.written.note(request.slot);
         }
         if self.multi.is_open() && !is_never_queued(spec) {
             return self.queue(now, spec, request.slot, argv);
@@ -613,9 +644,19 @@ impl Connection {
 
     #[inline]
     fn run_request(&mut self, now: Now, request: Request<'_>) -> ControlFlow<Pause> {
+        let consistency = self.consistency(now);
         let (start, out) = (self.batch.out.len(), &mut self.batch.out);
         let room = |bytes| self.handle.log_room(bytes);
-        let result = self.handle.core.borrow_mut().execute(now, request, out, room);
+        let result = match consistency.0.is_plain() {
+            true => self.handle.core.borrow_mut().execute(now, request, out, room),
+            false => self.handle.core.borrow_mut().execute_with(
+                now,
+                request,
+                consistency,
+                out,
+                &room as &RoomOf<'_>,
+            ),
+        };
         if let Err(Refusal::NotAlone) = result {
             return self.run_with_others(request);
         }
@@ -657,7 +698,7 @@ impl Connection {
         let (start, out) = (self.batch.out.len(), &mut self.batch.out);
         let room = |bytes| self.handle.log_room(bytes);
         let result = self.handle.core.borrow_mut().execute_on_any(now, request, out, room);
-        let held = result.map(|holds| holds.into_iter().for_each(|hold| self.batch.hold(hold, start)));
+        let held = result.map(|holds| self.hold_reply(holds, is_write(spec), start));
         tell_flushed(&self.handle, spec);
         self.answer(spec, held, now, start)
     }
@@ -701,11 +742,11 @@ impl Connection {
     /// A command of one other shard, whose first key is of `slot` if it has any.
     fn send_whole(&mut self, owner: ShardId, spec: &'static CommandSpec, slot: SlotId, argv: Argv<'_>) {
         let Self { handle, session, .. } = self;
-        let (database, version) = (session.database, session.version);
+        let context = (session.database, session.version, session.consistency());
         self.batch.send_along(
             owner,
             || handle.new_errand(session.id, session.counts_as_use),
-            |errand| errand.add(spec, slot, database, version, argv),
+            |errand| errand.add(spec, slot, context, argv),
         );
         // It is timed there.
         self.meter.is_not_here();
@@ -713,17 +754,10 @@ impl Connection {
 
     /// A command that needs only the connection and what the node publishes.
     fn run_here(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
-        if spec.id == CommandId::Wait
-            && let Some(timeout_ms) = vain_wait_ms(argv, &self.handle.node)
+        if matches!(spec.id, CommandId::Wait | CommandId::WaitAof)
+            && let Some(flow) = self.wait_for_replicas(now, spec, argv)
         {
-            return ControlFlow::Break(Pause::Work(Work::Block(Block {
-                command: self.encoded(spec, argv),
-                timeout_ms: (timeout_ms > 0).then_some(timeout_ms),
-                since_ns: now.mono_ns,
-                looked_ns: 0,
-                // Among nobody: only time, CLIENT UNBLOCK and the client's end can come.
-                waits_here: Some(Wait::new(&self.session.client)),
-            })));
+            return flow;
         }
         let start = self.batch.out.len();
         let mut reply = ReplyWriter::new(&mut self.batch.out, self.session.version);

@@ -284,7 +284,7 @@ impl Connection {
         self.handle.spread_settings();
         match executed {
             Ok(((), holds)) => {
-                holds.into_iter().for_each(|hold| self.batch.hold(hold, start));
+                self.hold_reply(holds, write, start);
                 self.multi.unwatch(&handle);
                 if self.session.closing {
                     ControlFlow::Break(Pause::Close)

@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 use carousel_protocol::command_table::{CommandId, EntryId};
 
 use super::blocking::{self, Block, Waited};
-use super::coordinate::{Failure, Wants, look_everywhere, reply_of};
+use super::coordinate::{Failure, Wants, is_write, look_everywhere, reply_of};
 use super::input::Input;
+use super::replicas::WrittenSlots;
 use super::serve::Connection;
 use super::{debug, migrate};
 use crate::command::{KeyPlace, Trip};
@@ -39,6 +40,21 @@ impl Work {
         !matches!(self, Self::Exec(..) | Self::Watch(..))
     }
 
+    /// The slots that it writes to, if it has one reply.
+    fn written_slots(&self) -> Option<WrittenSlots> {
+        let commands = match self {
+            Self::Commands(commands) if commands.len() == 1 => &commands[..],
+            Self::Exec(_, commands, _) => commands,
+            Self::Migrate(command) | Self::Block(Block { command, .. }) => std::slice::from_ref(command),
+            Self::Commands(_) | Self::Look(_) | Self::Report(_) | Self::Debug(_) | Self::Watch(..) => &[],
+        };
+        let mut written = None;
+        for command in commands.iter().filter(|command| is_write(command.spec)) {
+            written.get_or_insert_with(WrittenSlots::default).note(command.slots().first().copied());
+        }
+        written
+    }
+
     /// What it is counted as.
     fn entry(&self) -> EntryId {
         match self {
@@ -56,6 +72,15 @@ impl Work {
 impl Connection {
     /// Does what takes more than a batch, and appends its reply. Breaks where the process is about to end.
     pub(super) async fn do_work<R: Runtime>(&mut self, work: Work, input: &mut Input<R>) -> ControlFlow<()> {
+        let own_quorum = self.session.write_quorum.and_then(|copies| Some((work.written_slots()?, copies)));
+        self.execute_work(work, input).await?;
+        if let Some((slots, copies)) = own_quorum {
+            self.hold_for_write_quorum(slots, copies).await;
+        }
+        ControlFlow::Continue(())
+    }
+
+    async fn execute_work<R: Runtime>(&mut self, work: Work, input: &mut Input<R>) -> ControlFlow<()> {
         let (handle, version, entry) = (self.handle.clone(), self.session.version, work.entry());
         self.note_work(&work);
         let result = match work {

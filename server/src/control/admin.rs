@@ -1,44 +1,50 @@
-//! Operators' requests: create, add-node, rebalance, status. Each answers JSON (`carousel_protocol::admin`) or one
+//! Operators' requests: create, add-node, rebalance, and the dispatch of the others. Each answers JSON (`carousel_protocol::admin`) or one
 //! line that says what to do; everything is checked before anything is changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_protocol::admin::{Added, Created, DownRange, NodeStatus, Plan, PlanNode, Progress, Status};
-use carousel_protocol::{NodeId, SlotId};
+use carousel_protocol::NodeId;
+use carousel_protocol::admin::{Added, Created, Plan, PlanNode};
 use futures::future::join_all;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::node_rpc::{NodeReply, NodeRequest, NodeStats, ask, stats_here};
+use super::node_rpc::{NodeStats, stats_here};
 use super::probe::{Probe, probe, release, reserve};
-use super::request::ControlRequest;
+use super::request::{ControlRequest, QuorumOptions};
 use super::reservation::RESERVATION;
 use super::run::Control;
 use super::service_manager::{hold_up_the_stop, tell_status};
-use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec};
+use super::status::{notes, slots_in};
+use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, Quorums};
 use crate::metrics::CheckpointKind;
 use crate::placement::{PlacementMember, initial_placement, plan};
 use crate::raft::CreateError;
 
-/// N and W of a new cluster.
-const REPLICAS: u8 = 3;
-const WRITE_QUORUM: u8 = 2;
+/// N of a new cluster, unless the operator chooses it.
+pub(super) const DEFAULT_REPLICAS: u8 = 3;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a newcomer's peer port may take to answer.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between questions to a new member whether it knows.
 const JOIN_POLL: Duration = Duration::from_millis(20);
-/// How long the other members may take to say how much they hold.
-const STATS_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Control {
     /// Answers a request.
     pub(super) async fn answer(self: Arc<Self>, request: ControlRequest) -> Result<String, String> {
         match request {
-            ControlRequest::Create(addresses) => self.create(addresses).await.and_then(json),
+            ControlRequest::Create(addresses, options) => {
+                self.create(addresses, options).await.and_then(json)
+            }
+            ControlRequest::Quorum(options) => self.quorum(options).await.and_then(json),
+            ControlRequest::Failover { node, accept_data_loss } => {
+                self.failover(&node, accept_data_loss).await.and_then(json)
+            }
+            ControlRequest::Slots => json(self.replica_map()),
+            ControlRequest::Digest(range) => self.digests(range).await.and_then(json),
             ControlRequest::AddNode(address) => self.add_node(address).await.and_then(json),
             ControlRequest::Rebalance { dry_run } => self.rebalance(dry_run).await.and_then(json),
             ControlRequest::Status => json(self.status().await),
@@ -49,7 +55,10 @@ impl Control {
             }
             ControlRequest::Save(request) => self.checkpoints.answer(request).await,
             ControlRequest::Configure(change) => self.configure(&change).await,
-            ControlRequest::Shutdown { save, force } => {
+            ControlRequest::Shutdown { save, force, now } => {
+                if !now {
+                    self.hand_over_for_stop().await;
+                }
                 self.save_and_stop(save, force).await?;
                 // The connection ends with the process, as with Redis.
                 std::future::pending().await
@@ -79,6 +88,7 @@ impl Control {
     pub(super) fn shut_down(self: &Arc<Self>) {
         let this = self.clone();
         tokio::spawn(async move {
+            this.hand_over_for_stop().await;
             if let Err(error) = this.save_and_stop(None, false).await {
                 tracing::error!("{error} The node goes on; SHUTDOWN NOSAVE stops it nevertheless");
             }
@@ -213,7 +223,10 @@ impl Control {
         release(addresses, self.view.settings().password(), self.process).await;
     }
 
-    async fn create(&self, addresses: Vec<String>) -> Result<Created, String> {
+    async fn create(&self, addresses: Vec<String>, options: QuorumOptions) -> Result<Created, String> {
+        let replicas = options.replicas.unwrap_or(DEFAULT_REPLICAS);
+        let write_quorum = options.write_quorum.unwrap_or(replicas / 2 + 1);
+        Quorums { replicas, write: write_quorum, read: None }.check().map_err(|why| format!("ERR {why}"))?;
         let _one_at_a_time = self.joining.lock().await;
         if let Some(cluster) = self.group.state().borrow().cluster_id {
             return Err(format!(
@@ -235,9 +248,9 @@ impl Control {
         let command = ConfigCommand::Create {
             cluster_id,
             members: members.clone(),
-            slots: initial_placement(&placement, REPLICAS),
-            replicas: REPLICAS,
-            write_quorum: WRITE_QUORUM,
+            slots: initial_placement(&placement, replicas),
+            replicas,
+            write_quorum,
         };
         if let Err(error) = self.group.create(command, PROPOSE_TIMEOUT).await {
             return Err(match error {
@@ -262,8 +275,8 @@ impl Control {
         Ok(Created {
             cluster_id: cluster_id.to_string(),
             nodes: self.node_statuses(&state, &BTreeMap::new()),
-            replicas: REPLICAS,
-            write_quorum: WRITE_QUORUM,
+            replicas,
+            write_quorum,
             notes: notes(&state),
         })
     }
@@ -313,8 +326,8 @@ impl Control {
         }
     }
 
-    async fn rebalance(&self, dry_run: bool) -> Result<Plan, String> {
-        let state = self.cluster()?;
+    /// Checks that a new plan can be made from `state`.
+    pub(super) fn check_ready_to_move(&self, state: &ClusterState) -> Result<(), String> {
         if let Some(current) = &state.plan {
             return Err(format!(
                 "ERR a rebalance is in progress: {} of {} slots are left; `status` shows how far it is, `status --wait` \
@@ -323,12 +336,23 @@ impl Control {
                 with_commas(current.slots_total)
             ));
         }
-        let down = state.slots.runs().iter().filter(|run| run.recovering).map(|run| run.len()).sum::<usize>();
+        let missing: Vec<_> =
+            self.group.unreachable().borrow().iter().map(|node| state.address_of(*node)).collect();
+        if !missing.is_empty() {
+            let (nodes, verb) = (missing.join(", "), if missing.len() == 1 { "is" } else { "are" });
+            return Err(format!("ERR {nodes} {verb} down: slots can be moved only while all nodes are up"));
+        }
+        let down = slots_in(state.slots.runs().iter().filter(|run| run.recovering));
         if down > 0 {
             return Err(format!("ERR {down} slots are being recovered: rebalance when 'status' shows none"));
         }
-        let members: Vec<_> = state.members.values().map(|member| placement_member(&member.spec)).collect();
-        let planned = plan(&state.slots, &members, state.replicas);
+        Ok(())
+    }
+
+    async fn rebalance(&self, dry_run: bool) -> Result<Plan, String> {
+        let state = self.cluster()?;
+        self.check_ready_to_move(&state)?;
+        let planned = plan_for(&state, state.replicas);
         let stats = self.stats(&state).await;
         let (keys, bytes) = moved(&planned, &stats);
         let id = if dry_run || planned.targets.is_empty() {
@@ -336,14 +360,11 @@ impl Control {
         } else {
             let command =
                 ConfigCommand::SetPlan { expected_version: state.version, targets: planned.targets.clone() };
-            match self.propose(command).await? {
+            match self.commit(command).await? {
                 ConfigReply::Planned(id) => id,
-                ConfigReply::Refused(why) => return Err(format!("ERR {why}")),
                 other => return Err(format!("ERR the config group answered {other:?}")),
             }
         };
-        let address =
-            |id: &NodeId| state.members.get(id).map_or_else(String::new, |member| address_of(&member.spec));
         Ok(Plan {
             id,
             slots: planned.slots,
@@ -356,7 +377,7 @@ impl Control {
                 .iter()
                 .map(|node| PlanNode {
                     id: node.id.to_string(),
-                    address: address(&node.id),
+                    address: state.address_of(node.id),
                     primaries_before: node.primaries_before,
                     primaries_after: node.primaries_after,
                     slots_before: node.slots_before,
@@ -366,88 +387,21 @@ impl Control {
         })
     }
 
-    async fn status(&self) -> Status {
-        let state = self.group.state().borrow().clone();
-        let stats = self.stats(&state).await;
-        let unreachable = self.group.unreachable().borrow().clone();
-        let starting: BTreeSet<_> =
-            stats.iter().filter(|(_, stats)| !stats.has_begun).map(|(id, _)| *id).collect();
-        let slots_down = slots_down(&state, &unreachable, &starting);
-        let down: u32 = slots_down.iter().map(|range| u32::from(range.last - range.first) + 1).sum();
-        let rebalance = state.plan.as_ref().map(|plan| Progress {
-            plan: plan.id,
-            slots_total: plan.slots_total,
-            slots_done: plan.slots_total - slots_in(plan.targets.runs()),
-            keys_sent: stats.values().map(|stats| stats.keys_sent).sum(),
-            bytes_sent: stats.values().map(|stats| stats.bytes_sent).sum(),
-        });
-        Status {
-            cluster_id: state.cluster_id.map(|id| id.to_string()),
-            answered_by: self.me.to_string(),
-            config_version: state.version,
-            config_leader: self.group.leader().map(|id| id.to_string()),
-            replicas: state.replicas,
-            write_quorum: state.write_quorum,
-            nodes: self.node_statuses(&state, &stats),
-            slots_served: u32::from(SlotId::COUNT) - down,
-            slots_down,
-            rebalance,
-            notes: notes(&state),
-            waits: self.was_member && state.cluster_id.is_none(),
-        }
-    }
-
-    fn node_statuses(&self, state: &ClusterState, stats: &BTreeMap<NodeId, NodeStats>) -> Vec<NodeStatus> {
-        let unreachable = self.group.unreachable().borrow().clone();
-        let voters = self.group.voters();
-        let count = |holds: &dyn Fn(&[NodeId]) -> bool| {
-            state.slots.runs().iter().filter(|run| holds(&run.replicas)).map(|run| run.len() as u32).sum()
-        };
-        let mut nodes: Vec<_> = state
-            .members
-            .iter()
-            .map(|(id, member)| NodeStatus {
-                id: id.to_string(),
-                address: address_of(&member.spec),
-                voter: voters.contains(id),
-                reachable: !unreachable.contains(id),
-                shards: member.spec.shards,
-                weight: member.spec.weight,
-                incarnation: member.incarnation.0,
-                primaries: count(&|set| set[0] == *id),
-                slots: count(&|set| set.contains(id)),
-                keys: stats.get(id).map_or(0, |stats| stats.keys_led),
-                bytes: stats.get(id).map_or(0, |stats| stats.bytes),
-                catching_up: stats.get(id).is_some_and(|stats| stats.catching_up),
-            })
-            .collect();
-        nodes.sort_by(|a, b| a.address.cmp(&b.address));
-        nodes
-    }
-
-    /// What every member that answers in time holds.
-    async fn stats(&self, state: &ClusterState) -> BTreeMap<NodeId, NodeStats> {
-        let asked = state.members.keys().map(|&node| async move {
-            if node == self.me {
-                return Some((node, stats_here(&self.view, &self.shards).await));
-            }
-            let answer =
-                tokio::time::timeout(STATS_TIMEOUT, ask(&self.group, node, &NodeRequest::Stats)).await;
-            match answer {
-                Ok(Ok(NodeReply::Stats(stats))) => Some((node, stats)),
-                Ok(Ok(NodeReply::Sealed(_) | NodeReply::NotUnderstood(_)) | Err(_)) | Err(_) => None,
-            }
-        });
-        join_all(asked).await.into_iter().flatten().collect()
-    }
-
-    fn cluster(&self) -> Result<Arc<ClusterState>, String> {
+    pub(super) fn cluster(&self) -> Result<Arc<ClusterState>, String> {
         let state = self.group.state().borrow().clone();
         match state.cluster_id {
             Some(_) => Ok(state),
             None => {
                 Err("ERR this node is in no cluster: run 'create' first, or ask a member with --node".into())
             }
+        }
+    }
+
+    /// Proposes a command; a refusal is an error.
+    pub(super) async fn commit(&self, command: ConfigCommand) -> Result<ConfigReply, String> {
+        match self.propose(command).await? {
+            ConfigReply::Refused(why) => Err(format!("ERR {why}")),
+            reply => Ok(reply),
         }
     }
 
@@ -490,12 +444,14 @@ fn address_of(spec: &MemberSpec) -> String {
     format!("{}:{}", spec.host, spec.port)
 }
 
-fn placement_member(spec: &MemberSpec) -> PlacementMember {
-    PlacementMember { id: spec.id, weight: spec.weight, zone: spec.zone.clone() }
+/// The moves that balance the cluster with `replicas` copies per slot.
+pub(super) fn plan_for(state: &ClusterState, replicas: u8) -> crate::placement::Plan {
+    let members: Vec<_> = state.members.values().map(|member| placement_member(&member.spec)).collect();
+    plan(&state.slots, &members, replicas)
 }
 
-fn slots_in(runs: &[carousel_protocol::SlotRun]) -> u32 {
-    runs.iter().map(|run| run.len() as u32).sum()
+fn placement_member(spec: &MemberSpec) -> PlacementMember {
+    PlacementMember { id: spec.id, weight: spec.weight, zone: spec.zone.clone() }
 }
 
 /// Keys and bytes that a plan copies, estimated from the mean over all copies.
@@ -503,99 +459,4 @@ fn moved(plan: &crate::placement::Plan, stats: &BTreeMap<NodeId, NodeStats>) -> 
     let copies: u64 = plan.nodes.iter().map(|node| u64::from(node.slots_before)).sum();
     let share = |total: u64| total.saturating_mul(u64::from(plan.copies)).checked_div(copies).unwrap_or(0);
     (share(stats.values().map(|s| s.keys).sum()), share(stats.values().map(|s| s.bytes).sum()))
-}
-
-/// Slots that nobody serves; `starting` are nodes whose processes are not registered.
-fn slots_down(
-    state: &ClusterState,
-    unreachable: &BTreeSet<NodeId>,
-    starting: &BTreeSet<NodeId>,
-) -> Vec<DownRange> {
-    let mut ranges: Vec<DownRange> = Vec::new();
-    for run in state.slots.runs() {
-        let spec = &state.members[&run.primary()].spec;
-        let reason = if run.recovering {
-            "being recovered after a restart of its primary; needs more of its copies if it stays so"
-                .to_string()
-        } else if unreachable.contains(&run.primary()) {
-            format!(
-                "its primary {} is down: start it again, on its own data directory (where another node answers there, that was not mounted)",
-                address_of(spec)
-            )
-        } else if starting.contains(&run.primary()) {
-            format!(
-                "its primary {} has started and is not registered yet: more than half of the voters must run",
-                address_of(spec)
-            )
-        } else {
-            continue;
-        };
-        let (first, last) = (run.first.get(), run.last.get());
-        match ranges.last_mut() {
-            Some(range) if range.last + 1 == first && range.reason == reason => range.last = last,
-            _ => ranges.push(DownRange { first, last, reason }),
-        }
-    }
-    ranges
-}
-
-/// What the operator should know of this cluster.
-fn notes(state: &ClusterState) -> Vec<String> {
-    let nodes = state.members.len();
-    match nodes {
-        0 => vec!["This node is on its own: create a cluster with 'create'.".into()],
-        1 => vec!["One node: no copy of anything survives its loss. Add two more with 'add-node'.".into()],
-        2 => vec![
-            "Two nodes: data survives the loss of one, service does not, for every write needs both, and the cluster itself is known to one of them. \
-             Add a third."
-                .into(),
-        ],
-        _ => Vec::new(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slots_of_a_dead_primary_are_reported_as_few_ranges_with_what_to_do() {
-        let node = |n: u8| NodeId([n; 20]);
-        let spec = |n: u8| MemberSpec {
-            id: node(n),
-            host: "127.0.0.1".into(),
-            port: 7000 + u16::from(n),
-            peer_port: 17_000 + u16::from(n),
-            shards: 1,
-            weight: 1,
-            zone: String::new(),
-            process: 1,
-        };
-        let run = |first, last, replicas: &[u8]| carousel_protocol::SlotRun {
-            first: SlotId::new(first).unwrap(),
-            last: SlotId::new(last).unwrap(),
-            replicas: replicas.iter().map(|n| node(*n)).collect(),
-            epoch: carousel_protocol::Epoch(0),
-            recovering: false,
-        };
-        let mut state = ClusterState::default();
-        crate::config::apply(
-            &mut state,
-            &ConfigCommand::Create {
-                cluster_id: node(9),
-                members: vec![spec(1), spec(2)],
-                slots: vec![run(0, 99, &[1, 2]), run(100, 199, &[1]), run(200, 16383, &[2, 1])],
-                replicas: 2,
-                write_quorum: 1,
-            },
-        );
-        assert!(slots_down(&state, &BTreeSet::new(), &BTreeSet::new()).is_empty());
-        let down = slots_down(&state, &BTreeSet::from([node(1)]), &BTreeSet::new());
-        assert_eq!((down[0].first, down[0].last, down.len()), (0, 199, 1));
-        assert!(down[0].reason.contains("127.0.0.1:7001 is down"), "{}", down[0].reason);
-        // A node that has just started leads nothing yet, whatever the state that it had on disk says.
-        let down = slots_down(&state, &BTreeSet::new(), &BTreeSet::from([node(2)]));
-        assert_eq!((down[0].first, down[0].last, down.len()), (200, 16383, 1));
-        assert!(down[0].reason.contains("127.0.0.1:7002 has started"), "{}", down[0].reason);
-    }
 }

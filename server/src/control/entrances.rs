@@ -120,7 +120,7 @@ impl Entrances {
         self.open = stay;
         // All addresses take the place of each, and a port for other nodes may become that for clients: then there is no
         // opening the one beside the other.
-        let ports = [after.port, after.peer_port()];
+        let ports = [after.port, after.replica_port, after.peer_port()];
         if go.iter().any(|entrance| ports.contains(&entrance.address.port())) {
             close_all(std::mem::take(&mut go)).await;
         }
@@ -142,9 +142,11 @@ impl Entrances {
     /// Opens what the settings name and is not open; all or nothing.
     fn open_missing(&mut self, settings: &Settings) -> Result<(), String> {
         let mut opened = Vec::new();
-        for (guests, port, chosen_by) in
-            [(Guests::Clients, settings.port, "port"), (Guests::Peers, settings.peer_port(), "peer-port")]
-        {
+        for (guests, port, chosen_by) in [
+            (Guests::Clients, settings.port, "port"),
+            (Guests::Clients, settings.replica_port, "replica-port"),
+            (Guests::Peers, settings.peer_port(), "peer-port"),
+        ] {
             let is_of = |entrance: &&Entrance| entrance.guests == guests;
             let open: Vec<_> = self.open.iter().filter(is_of).map(|entrance| entrance.address).collect();
             let listeners = listen_beside(settings, port, chosen_by, &open)?;
@@ -165,12 +167,13 @@ impl Entrances {
 
 impl Entrance {
     fn is_wanted(&self, settings: &Settings) -> bool {
-        let port = match self.guests {
-            Guests::Clients => settings.port,
-            Guests::Peers => settings.peer_port(),
+        let port = self.address.port();
+        let has_port = match self.guests {
+            Guests::Clients => port == settings.port || port == settings.replica_port,
+            Guests::Peers => port == settings.peer_port(),
         };
         let is_named = |ip| settings.listen_on().iter().any(|address| address.ip == ip);
-        port == self.address.port() && is_named(self.address.ip())
+        has_port && is_named(self.address.ip())
     }
 }
 

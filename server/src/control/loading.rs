@@ -90,7 +90,7 @@ async fn told_to_stop(mailbox: &mut mpsc::UnboundedReceiver<ToControl>, signals:
                     let _ = reply.send(Err(LOADING.into()));
                 }
                 // Shards ask for nothing while they have nothing.
-                Some(ToControl::Changes(_) | ToControl::LogFailed) => {}
+                Some(ToControl::Controller(_) | ToControl::LogFailed) => {}
                 None => return,
             },
         }

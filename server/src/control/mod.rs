@@ -1,28 +1,29 @@
 //! The node's control thread: a tokio loop beside the shards, off the data path.
 //!
-//! It accepts clients and hands them to the shards, takes part in the config group, registers the process,
-//! publishes the agreed state, proposes the changes that the shards have prepared, answers operators, and on the config
-//! group's leader recovers the slots of restarted nodes.
+//! It accepts clients and hands them to the shards, takes part in the config group, publishes the agreed state, answers
+//! operators, and drives the pure controller of `carousel_cluster` (registration, leases, proposals, recovery).
 
 pub mod accept;
 mod activate;
 mod admin;
-mod changes;
 mod checkpoint;
 mod configure;
+mod controller;
 pub mod door;
 mod entrances;
+mod failover;
 mod gain;
+mod inspect;
 mod loading;
 mod node_rpc;
 mod probe;
 mod publish;
-mod recover;
-mod register;
+mod quorum;
 mod request;
 mod reservation;
 mod run;
 pub mod service_manager;
+mod status;
 mod stop_signals;
 
 pub use activate::FoundOnDisk;

@@ -1,22 +1,25 @@
 //! What nodes ask each other besides the config group's own messages.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use carousel_protocol::{Epoch, NodeId, Position, SlotId};
+use carousel_cluster::controller::{Grant, Renewal, SealReply};
+use carousel_protocol::{Epoch, NodeId, ShardId, SlotId};
 use futures::channel::oneshot;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
 
+use super::controller::Input;
+use crate::config::SlotRange;
 use crate::limits;
-use crate::metrics::NodeView;
-use crate::raft::{ConfigGroup, PeerTarget};
+use crate::metrics::{NodeView, ShardMetrics};
+use crate::raft::{ConfigGroup, NodeHandler, PeerTarget};
+use crate::replication::progress::Lag;
 use crate::shard::drive::ToShard;
 use crate::shard::mailbox::Sender;
-
-/// How long a node may take to answer.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A question to another node's control thread.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -30,32 +33,25 @@ pub enum NodeRequest {
     },
     /// How much do you hold?
     Stats,
+    /// To the config leader: extend my lease.
+    Renew(Renewal),
 }
 
 /// The answer.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum NodeReply {
-    /// To [`NodeRequest::Seal`].
-    Sealed(Vec<SlotReport>),
+    /// To [`NodeRequest::Seal`]; `None` if no shard could answer.
+    Sealed(Option<SealReply>),
     /// To [`NodeRequest::Stats`].
     Stats(NodeStats),
     /// The question came from another version.
     NotUnderstood(String),
-}
-
-/// Where a node's copy of a slot stands.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub struct SlotReport {
-    /// The slot.
-    pub slot: SlotId,
-    /// Position of its complete copy.
-    pub copy: Option<Position>,
-    /// The copy has everything that the node ever acknowledged.
-    pub whole: bool,
+    /// To [`NodeRequest::Renew`]; `None` if the lease is refused.
+    Granted(Option<Grant>),
 }
 
 /// Sums over a node's shards.
-#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeStats {
     /// Keys in all slots held.
     pub keys: u64,
@@ -71,6 +67,35 @@ pub struct NodeStats {
     pub has_begun: bool,
     /// Its copies may lack acknowledged writes.
     pub catching_up: bool,
+    /// How far the replicas of its primary slots are behind, by their node.
+    pub(crate) replica_lag: BTreeMap<NodeId, Lag>,
+}
+
+/// Answers the calls of other nodes, and this node's own.
+pub(super) fn node_handler(
+    view: &Arc<NodeView>,
+    shards: &[Sender<ToShard>],
+    controller: &mpsc::UnboundedSender<Input>,
+) -> NodeHandler {
+    let shared = Arc::new((view.clone(), shards.to_vec(), controller.clone()));
+    Arc::new(move |_from, bytes| {
+        let shared = shared.clone();
+        Box::pin(async move {
+            let (view, shards, controller) = &*shared;
+            encode(&match postcard::from_bytes(&bytes) {
+                Ok(NodeRequest::Seal { epoch, slots }) => {
+                    NodeReply::Sealed(seal_here(view, shards, epoch, &slots).await)
+                }
+                Ok(NodeRequest::Stats) => NodeReply::Stats(stats_here(view, shards).await),
+                Ok(NodeRequest::Renew(renewal)) => {
+                    let (answer, granted) = tokio::sync::oneshot::channel();
+                    let _ = controller.send(Input::Renewal(renewal, answer));
+                    NodeReply::Granted(granted.await.ok().flatten())
+                }
+                Err(error) => NodeReply::NotUnderstood(error.to_string()),
+            })
+        })
+    })
 }
 
 /// Has all shards of this node count what they hold. Of one that does not come to it in time, its last count is taken.
@@ -96,34 +121,48 @@ pub(super) async fn stats_here(view: &NodeView, shards: &[Sender<ToShard>]) -> N
         bytes_sent: totals.plan_bytes,
         has_begun: map.joined() && map.registered,
         catching_up: view.catches_up.load(Ordering::Relaxed),
+        replica_lag: totals.replica_lag,
     }
 }
 
-/// Asks all shards of this node to seal.
-pub(super) async fn seal_here(
+/// Has the shards of this node seal their slots. A shard that hangs or has lost its log reports nothing.
+async fn seal_here(
+    view: &NodeView,
     shards: &[Sender<ToShard>],
     epoch: Epoch,
     slots: &[(SlotId, SlotId)],
-) -> Vec<SlotReport> {
-    let all = slots.iter().flat_map(|(first, last)| (first.get()..=last.get()).filter_map(SlotId::new));
-    let slots: Arc<Vec<SlotId>> = Arc::new(all.collect());
-    let mut waits = Vec::with_capacity(shards.len());
-    for shard in shards {
-        let (reply, reports) = oneshot::channel();
-        shard.send(ToShard::Seal { epoch, slots: slots.clone(), reply });
-        waits.push(reports);
+) -> Option<SealReply> {
+    let mut by_shard: BTreeMap<ShardId, Vec<SlotId>> = BTreeMap::new();
+    for slot in slots.iter().flat_map(|&(first, last)| SlotRange { first, last }.slots()) {
+        by_shard.entry(ShardId::of_slot(slot, shards.len() as u16)).or_default().push(slot);
     }
-    let mut all = Vec::with_capacity(slots.len());
-    for reports in waits {
-        // A shard that stopped reports nothing: its slots' recovery waits for others.
-        let reports = reports.await.unwrap_or_default();
-        all.extend(reports.into_iter().map(|(slot, copy, whole)| SlotReport { slot, copy, whole }));
+    let sealing = by_shard.into_iter().map(|(shard, slots)| async move {
+        let (reply, sealed) = oneshot::channel();
+        shards[shard.index()].send(ToShard::Seal { epoch, slots: Arc::new(slots), reply });
+        tokio::select! {
+            sealed = sealed => sealed.ok(),
+            () = hangs(&view.shards[shard.index()]) => None,
+        }
+    });
+    join_all(sealing).await.into_iter().flatten().reduce(|mut all, one| {
+        all.reports.extend(one.reports);
+        all
+    })
+}
+
+/// Completes when the shard's event loop has stopped.
+async fn hangs(shard: &ShardMetrics) {
+    loop {
+        let ticks = shard.ticks.get();
+        tokio::time::sleep(limits::SHARD_HUNG_AFTER).await;
+        if shard.ticks.get() == ticks {
+            return;
+        }
     }
-    all
 }
 
 /// How a question or an answer travels.
-pub(super) fn encode<T: Serialize>(message: &T) -> Vec<u8> {
+fn encode<T: Serialize>(message: &T) -> Vec<u8> {
     postcard::to_stdvec(message).expect("messages of plain data always encode")
 }
 
@@ -135,8 +174,9 @@ pub(super) async fn ask(
     group: &ConfigGroup,
     node: NodeId,
     request: &NodeRequest,
+    timeout: Duration,
 ) -> Result<NodeReply, String> {
-    let answer = group.peer_rpc(&PeerTarget::Node(node), encode(request), ASK_TIMEOUT).await;
+    let answer = group.peer_rpc(&PeerTarget::Node(node), encode(request), timeout).await;
     let bytes = answer.map_err(|error| format!("node {node}: {error}"))?;
     postcard::from_bytes(&bytes)
         .map_err(|_| format!("node {node} answered what this version does not understand"))

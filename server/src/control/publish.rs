@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use carousel_cluster::controller::incarnation_of;
 use carousel_protocol::NodeId;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
 use super::activate::FoundOnDisk;
-use super::register::incarnation_of;
+use crate::config::{ClusterEvent, ClusterState, events_between};
 use crate::metrics::{MapView, NodeView};
 use crate::raft::ConfigGroup;
 use crate::shard::drive::ToShard;
@@ -43,6 +44,8 @@ impl Publisher {
     pub(super) async fn run(self, found: &mut FoundOnDisk) -> Result<(), String> {
         let (mut states, mut reach) = (self.group.state(), self.group.unreachable());
         let mut begun = false;
+        // The state whose events have been logged. A restart does not log again what happened before it.
+        let mut logged: Option<Arc<ClusterState>> = (!self.was_member).then(Arc::default);
         let mut noted_whole = false;
         // That a log has failed could not be noted.
         let mut is_unnoted = false;
@@ -66,6 +69,9 @@ impl Publisher {
                 for shard in &self.shards {
                     shard.send(ToShard::Map { state: state.clone(), incarnation });
                 }
+                if begun && let Some(before) = logged.replace(state.clone()) {
+                    log_events(&before, &state);
+                }
                 let unreachable = std::collections::BTreeSet::clone(&unreachable);
                 let view = MapView::new(state, self.me, unreachable);
                 self.view.map.publish(view.with_registered(incarnation.is_some()));
@@ -84,6 +90,19 @@ impl Publisher {
                     }
                 }
             }
+        }
+    }
+}
+
+fn log_events(before: &ClusterState, state: &ClusterState) {
+    if before.version == state.version {
+        return;
+    }
+    for event in events_between(before, state) {
+        match event {
+            ClusterEvent::Notice(line) => tracing::info!("{line}"),
+            ClusterEvent::Warning(line) => tracing::warn!("{line}"),
+            ClusterEvent::Loss(line) => tracing::error!("{line}"),
         }
     }
 }

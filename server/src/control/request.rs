@@ -1,11 +1,14 @@
 //! What connections and shards ask of the control thread.
 
+use carousel_cluster::controller::Event;
+use carousel_cluster::limits::REPLICAS_SETTING_MAX;
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use futures::channel::oneshot;
 
 use crate::command::SettingsChange;
-use crate::shard::ReadyChange;
+use crate::config::SlotRange;
 
 /// A message to the control thread.
 pub enum ToControl {
@@ -16,8 +19,8 @@ pub enum ToControl {
         /// Gets the answer.
         reply: oneshot::Sender<Result<String, String>>,
     },
-    /// Changes to propose.
-    Changes(Vec<ReadyChange>),
+    /// Something that a shard has prepared for the config group.
+    Controller(Event),
     /// A shard's log failed for good.
     LogFailed,
 }
@@ -25,8 +28,21 @@ pub enum ToControl {
 /// A request that only the control thread can answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ControlRequest {
-    /// `CAROUSEL CREATE host:port...`
-    Create(Vec<String>),
+    /// `CAROUSEL CREATE [REPLICAS n] [WRITE-QUORUM w] host:port...`
+    Create(Vec<String>, QuorumOptions),
+    /// `CAROUSEL QUORUM [REPLICAS n] [WRITE-QUORUM w] [READ-QUORUM r | DEFAULT]`
+    Quorum(QuorumOptions),
+    /// `CAROUSEL FAILOVER node [ACCEPT-DATA-LOSS]`
+    Failover {
+        /// The node's id or address.
+        node: String,
+        /// Recover slots that are down from whatever copies are left.
+        accept_data_loss: bool,
+    },
+    /// `CAROUSEL SLOTS`
+    Slots,
+    /// `CAROUSEL DIGEST first last`
+    Digest(SlotRange),
     /// `CAROUSEL ADDNODE host:port`
     AddNode(String),
     /// `CAROUSEL REBALANCE [DRYRUN]`
@@ -55,7 +71,44 @@ pub enum ControlRequest {
         save: Option<bool>,
         /// Stop also where it fails.
         force: bool,
+        /// Do not hand over slots first.
+        now: bool,
     },
+}
+
+/// The quorum settings that a request names.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct QuorumOptions {
+    /// N.
+    pub(super) replicas: Option<u8>,
+    /// W.
+    pub(super) write_quorum: Option<u8>,
+    /// R, or `Some(None)` for its default.
+    pub(super) read_quorum: Option<Option<u8>>,
+}
+
+impl QuorumOptions {
+    /// Reads the options at the start of `words`; also returns the other words.
+    fn parse(mut words: &[String]) -> Result<(Self, &[String]), String> {
+        let mut options = Self::default();
+        while let [name, value, rest @ ..] = words {
+            let number = || {
+                let name = name.to_ascii_lowercase();
+                value.parse().map_err(|_| {
+                    format!("ERR {name} must be a number from 1 to {REPLICAS_SETTING_MAX}, not '{value}'")
+                })
+            };
+            match name.to_ascii_uppercase().as_str() {
+                "REPLICAS" => options.replicas = Some(number()?),
+                "WRITE-QUORUM" => options.write_quorum = Some(number()?),
+                "READ-QUORUM" if value.eq_ignore_ascii_case("DEFAULT") => options.read_quorum = Some(None),
+                "READ-QUORUM" => options.read_quorum = Some(Some(number()?)),
+                _ => break,
+            }
+            words = rest;
+        }
+        Ok((options, words))
+    }
 }
 
 /// A request for a checkpoint.
@@ -106,7 +159,29 @@ impl ControlRequest {
         let rest: Vec<String> =
             argv.iter().skip(2).map(|arg| String::from_utf8_lossy(arg).into_owned()).collect();
         match rest.as_slice() {
-            [_, ..] if is(sub, "CREATE") => Ok(Self::Create(rest)),
+            [_, ..] if is(sub, "CREATE") => match QuorumOptions::parse(&rest)? {
+                (options @ QuorumOptions { read_quorum: None, .. }, nodes @ [_, ..]) => {
+                    Ok(Self::Create(nodes.into(), options))
+                }
+                _ => Err("ERR syntax error".into()),
+            },
+            _ if is(sub, "QUORUM") => match QuorumOptions::parse(&rest)? {
+                (options, []) => Ok(Self::Quorum(options)),
+                _ => Err("ERR syntax error".into()),
+            },
+            [node] if is(sub, "FAILOVER") => {
+                Ok(Self::Failover { node: node.clone(), accept_data_loss: false })
+            }
+            [node, word] if is(sub, "FAILOVER") && word.eq_ignore_ascii_case("ACCEPT-DATA-LOSS") => {
+                Ok(Self::Failover { node: node.clone(), accept_data_loss: true })
+            }
+            [] if is(sub, "SLOTS") => Ok(Self::Slots),
+            [first, last] if is(sub, "DIGEST") => {
+                match [first, last].map(|text| text.parse().ok().and_then(SlotId::new)) {
+                    [Some(first), Some(last)] if first <= last => Ok(Self::Digest(SlotRange { first, last })),
+                    _ => Err("ERR Invalid or out of range slot".into()),
+                }
+            }
             [address] if is(sub, "ADDNODE") => Ok(Self::AddNode(address.clone())),
             [] if is(sub, "REBALANCE") => Ok(Self::Rebalance { dry_run: false }),
             [word] if is(sub, "REBALANCE") && word.eq_ignore_ascii_case("DRYRUN") => {
@@ -121,14 +196,14 @@ impl ControlRequest {
             }
             _ => Err(format!(
                 "ERR unknown subcommand or wrong number of arguments for '{}'. Use cluster-admin, or CAROUSEL CREATE \
-                 host:port..., ADDNODE host:port, REBALANCE [DRYRUN], STATUS.",
+                 host:port..., ADDNODE host:port, REBALANCE [DRYRUN], STATUS, QUORUM, FAILOVER node, SLOTS, DIGEST first last.",
                 String::from_utf8_lossy(sub)
             )),
         }
     }
 }
 
-/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] | ABORT`. Nothing is waited for but a checkpoint, and that is not called off.
+/// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] | ABORT`. A stop that has begun cannot be called off.
 fn parse_shutdown(argv: Argv<'_>) -> Result<ControlRequest, String> {
     let (mut save, mut nosave, mut now, mut force, mut abort) = (false, false, false, false, false);
     for word in argv.skip(1).iter() {
@@ -147,7 +222,7 @@ fn parse_shutdown(argv: Argv<'_>) -> Result<ControlRequest, String> {
     if abort {
         return Err("ERR No shutdown in progress.".into());
     }
-    Ok(ControlRequest::Shutdown { save: (save || nosave).then_some(save), force })
+    Ok(ControlRequest::Shutdown { save: (save || nosave).then_some(save), force, now })
 }
 
 fn is(arg: &[u8], word: &str) -> bool {

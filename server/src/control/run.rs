@@ -9,15 +9,13 @@ use tokio::sync::{Notify, mpsc};
 
 use super::accept::ClientPlaces;
 use super::activate::FoundOnDisk;
-use super::changes::propose_changes;
 use super::checkpoint::Checkpoints;
+use super::controller::{Input, run_controller};
 use super::door::Door;
 use super::entrances::Entrances;
 use super::loading::load_shards;
-use super::node_rpc::{NodeReply, NodeRequest, encode, seal_here, stats_here};
+use super::node_rpc::node_handler;
 use super::publish::Publisher;
-use super::recover::recover_slots;
-use super::register::register;
 use super::request::ToControl;
 use super::reservation::Reserved;
 use super::service_manager::{Watchdog, tell_stopping};
@@ -131,7 +129,8 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     let Some(mut found) = loaded else { return Ok(None) };
     let stop = Arc::new(Notify::new());
     let options = GroupOptions::new(found.dir().config_dir(), me);
-    let group = ConfigGroup::open(options, node_handler(&view, &shards)).await?;
+    let (to_controller, inputs) = mpsc::unbounded_channel();
+    let group = ConfigGroup::open(options, node_handler(&view, &shards, &to_controller)).await?;
     // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
     let has_begun = group.has_begun().await;
     let was_member = has_begun || found.holds_copies || found.dir().was_members();
@@ -178,15 +177,12 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         was_member,
         entrances: tokio::sync::Mutex::new(entrances),
     });
-    let (changes, ready_changes) = mpsc::unbounded_channel();
-    let spec = {
-        let control = control.clone();
-        move || control.spec()
-    };
     control.reserve_again().await;
-    tokio::spawn(register(group.clone(), me, spec, found.dir().registration_note()));
-    tokio::spawn(recover_slots(group.clone(), me, shards.clone()));
-    tokio::spawn(propose_changes(group.clone(), ready_changes, shards.clone()));
+    tokio::spawn(run_controller(
+        control.clone(),
+        (to_controller.clone(), inputs),
+        found.dir().registration_note(),
+    ));
     view.loading.end();
     shards.iter().for_each(|shard| shard.send(ToShard::Open));
     ready();
@@ -214,8 +210,8 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
                             let _ = reply.send(control.answer(request).await);
                         });
                     }
-                    Some(ToControl::Changes(ready)) => {
-                        let _ = changes.send(ready);
+                    Some(ToControl::Controller(event)) => {
+                        let _ = to_controller.send(Input::Event(event));
                     }
                     // (A log that has only just begun is given up by who has begun it.)
                     Some(ToControl::LogFailed) if !checkpoints.is_logged() => {}
@@ -260,21 +256,4 @@ impl LogLevelWatch {
             self.applied = wanted;
         }
     }
-}
-
-fn node_handler(view: &Arc<NodeView>, shards: &[Sender<ToShard>]) -> crate::raft::NodeHandler {
-    let (view, shards) = (view.clone(), shards.to_vec());
-    Arc::new(move |_from, bytes| {
-        let (view, shards) = (view.clone(), shards.clone());
-        Box::pin(async move {
-            let reply = match postcard::from_bytes(&bytes) {
-                Ok(NodeRequest::Seal { epoch, slots }) => {
-                    NodeReply::Sealed(seal_here(&shards, epoch, &slots).await)
-                }
-                Ok(NodeRequest::Stats) => NodeReply::Stats(stats_here(&view, &shards).await),
-                Err(error) => NodeReply::NotUnderstood(error.to_string()),
-            };
-            encode(&reply)
-        })
-    })
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use carousel_protocol::NodeId;
 use carousel_protocol::command_table::{ENTRY_COUNT, EntryId};
 
 use super::histogram::{Histogram, Times};
 use crate::command::DatabaseKeys;
+use crate::replication::progress::Lag;
 
 /// Words that errors begin with, of which each shard tells at most so many apart; as in Redis.
 const ERROR_PREFIXES_MAX: usize = 128;
@@ -81,6 +83,7 @@ macro_rules! metrics {
             pub log_synced: Counter,
             commands_by_id: ByCommand,
             databases: Mutex<Vec<DatabaseKeys>>,
+            replica_lag: Mutex<BTreeMap<NodeId, Lag>>,
             error_prefixes: Mutex<BTreeMap<String, u64>>,
         }
 
@@ -93,6 +96,8 @@ macro_rules! metrics {
             pub by_command: Vec<CommandTotals>,
             /// The keys that clients see, by database; without those that have none.
             pub databases: Vec<DatabaseKeys>,
+            /// How far the copies of slots led here are behind, by their node.
+            pub(crate) replica_lag: BTreeMap<NodeId, Lag>,
             /// Error replies by their first word.
             pub error_prefixes: BTreeMap<String, u64>,
         }
@@ -105,6 +110,7 @@ macro_rules! metrics {
                     $($total: shards.iter().map(|shard| shard.$total.get()).sum(),)*
                     by_command: (0..ENTRY_COUNT).map(|i| CommandTotals::of(shards, i)).collect(),
                     databases: databases_of(shards),
+                    replica_lag: replica_lag_of(shards),
                     error_prefixes: error_prefixes(shards),
                 }
             }
@@ -118,6 +124,7 @@ macro_rules! metrics {
                     $($total: self.$total.wrapping_sub(earlier.$total),)*
                     by_command: self.by_command.iter().enumerate().map(|(i, now)| now.since(before(i))).collect(),
                     databases: self.databases.clone(),
+                    replica_lag: self.replica_lag.clone(),
                     error_prefixes: self
                         .error_prefixes
                         .iter()
@@ -272,6 +279,11 @@ impl ShardMetrics {
         *self.databases.lock().unwrap_or_else(PoisonError::into_inner) = databases;
     }
 
+    /// Stores how far the replicas of this shard's slots are behind.
+    pub(crate) fn set_replica_lag(&self, lag: BTreeMap<NodeId, Lag>) {
+        *self.replica_lag.lock().unwrap_or_else(PoisonError::into_inner) = lag;
+    }
+
     /// Counts a failure where what an executed request has answered is an error.
     #[inline]
     pub fn command_answered(&self, entry: EntryId, reply: &[u8]) {
@@ -330,6 +342,16 @@ impl ShardMetrics {
 }
 
 /// Sums over shards, by database.
+fn replica_lag_of(shards: &[Arc<ShardMetrics>]) -> BTreeMap<NodeId, Lag> {
+    let mut sums: BTreeMap<NodeId, Lag> = BTreeMap::new();
+    for shard in shards {
+        for (node, lag) in shard.replica_lag.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            sums.entry(*node).or_default().add(*lag);
+        }
+    }
+    sums
+}
+
 fn databases_of(shards: &[Arc<ShardMetrics>]) -> Vec<DatabaseKeys> {
     let mut sums = BTreeMap::new();
     for shard in shards {

@@ -22,7 +22,7 @@ use super::HELLO_BYTES_MAX;
 /// First bytes of every connection.
 pub const MAGIC: [u8; 4] = *b"CRSL";
 /// Version of what follows on the connection.
-pub const VERSION: u16 = 1;
+pub const VERSION: u16 = 2;
 /// Bytes before the body.
 pub const PRELUDE_BYTES: usize = 8;
 
@@ -68,7 +68,9 @@ pub enum HelloError {
     #[error("the first bytes are not those of a Carousel node")]
     Magic,
     /// A node of another version.
-    #[error("the other side speaks peer protocol version {theirs}, this node {VERSION}")]
+    #[error(
+        "the other side speaks peer protocol version {theirs}, this node {VERSION}: stop all nodes of the cluster, upgrade all of them, and start them again"
+    )]
     Version {
         /// What the other side said.
         theirs: u16,

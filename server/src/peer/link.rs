@@ -175,7 +175,7 @@ pub async fn lead<R: Runtime>(handle: Rc<ShardHandle>, peer: PeerIndex, node: No
                 handle.touch();
                 let read = read_from(&mut reader, &handle.metrics, |bytes| {
                     pause = REDIAL_FIRST; // it is really there, and has this shard
-                    let result = handle.core.borrow_mut().from_replica(peer, bytes);
+                    let result = handle.core.borrow_mut().from_replica(handle.now(), peer, bytes);
                     handle.touch();
                     result
                         .inspect_err(|error| tracing::error!(%node, %shard, %error, "closing a peer link"))

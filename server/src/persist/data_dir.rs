@@ -28,8 +28,8 @@ use super::storage::{Storage, is_full, replace_file};
 use super::sync::SyncError;
 use super::transactions::{LogNotes, Note, Void};
 
-/// The version of the directory's layout that this build writes, and the only one it reads.
-pub const DATA_DIR_VERSION: u32 = 1;
+/// The version of the directory's layout that this build writes. It also reads the earlier ones.
+pub const DATA_DIR_VERSION: u32 = 2;
 
 const LOCK_FILE: &str = "carousel.lock";
 const VERSION_FILE: &str = "VERSION";
@@ -59,7 +59,7 @@ pub enum DataDirError {
     },
     /// Written by another version.
     #[error(
-        "data directory {path} has format {found}, and this version reads format {DATA_DIR_VERSION}; start the version \
+        "data directory {path} has format {found}, and this version reads formats up to {DATA_DIR_VERSION}; start the version \
          that wrote it, or give another directory with --dir"
     )]
     Version {
@@ -724,6 +724,11 @@ fn check_version<S: Storage>(storage: &S, path: &Path) -> Result<(), DataDirErro
     let expected = format!("carousel {DATA_DIR_VERSION}\n");
     match read(storage, &version).map_err(io_error)? {
         Some(content) if content == expected.as_bytes() => Ok(()),
+        // Format 2 only adds entries and fields to the config group's database, which reads both. From now on the older
+        // version must refuse the directory.
+        Some(content) if content == b"carousel 1\n" => {
+            replace_file(storage, &version, expected.as_bytes()).map_err(io_error)
+        }
         Some(content) => {
             let text = String::from_utf8_lossy(&content);
             let known =

@@ -26,6 +26,7 @@ pub mod recover;
 pub mod run;
 mod scan;
 pub mod segment;
+pub(crate) mod set_aside;
 pub mod spare;
 pub mod storage;
 mod stream;

@@ -57,6 +57,11 @@ impl EpochHistory {
         self.starts.last().map_or(Epoch(0), |last| last.0)
     }
 
+    /// Epoch of the record at `seq`; zero where that is not known.
+    pub(crate) fn epoch_at(&self, seq: Seq) -> Epoch {
+        self.starts.iter().rfind(|start| start.1 <= seq).map_or(Epoch(0), |start| start.0)
+    }
+
     /// Can a copy with this history stand at `position`?
     pub fn leads_to(&self, position: Position) -> bool {
         self.last_epoch() == position.epoch

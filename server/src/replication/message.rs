@@ -8,6 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use carousel_protocol::{Epoch, Incarnation, Position, Seq, SlotId};
 
 use super::EpochHistory;
+use super::confirm::Probe;
 use crate::limits::PEER_FRAME_BYTES_MAX;
 
 /// From a primary to a shard that holds, or will hold, a copy.
@@ -69,6 +70,8 @@ pub enum ToReplica {
         position: Position,
         /// The sender's history up to there.
         history: EpochHistory,
+        /// The epoch of the slot's last lossy recovery, or zero. An old copy from before it is set aside.
+        loss_epoch: Epoch,
     },
     /// I have stopped serving the slot and will hand it to you: park its requests.
     Freeze {
@@ -83,6 +86,24 @@ pub enum ToReplica {
         slot: SlotId,
         /// The sender's epoch.
         epoch: Epoch,
+    },
+    /// Do you still follow me? Answered by [`ToPrimary::Confirmed`] if so.
+    Confirm {
+        /// The slot.
+        slot: SlotId,
+        /// The round; numbers only grow.
+        round: u64,
+        /// Sync your log before you answer.
+        sync: bool,
+    },
+    /// Answers a [`ToPrimary::Probe`]. Follows a [`Self::Commit`] with the present commit position.
+    ProbeReply {
+        /// The slot.
+        slot: SlotId,
+        /// The probe.
+        probe: Probe,
+        /// The sender's wall clock when the probe arrived.
+        unix_ms: u64,
     },
 }
 
@@ -114,6 +135,24 @@ pub enum ToPrimary {
         /// Number of frames since the link began.
         count: u64,
     },
+    /// Answers a [`ToReplica::Confirm`].
+    Confirmed {
+        /// The slot.
+        slot: SlotId,
+        /// The attachment that the sender follows.
+        attach: u64,
+        /// The round.
+        round: u64,
+        /// The last seq that is synced to disk, if a sync was asked for and there is a log; else zero.
+        synced: Seq,
+    },
+    /// Asks for the commit position, for a strong read.
+    Probe {
+        /// The slot.
+        slot: SlotId,
+        /// The details.
+        probe: Probe,
+    },
 }
 
 /// The bytes on a link make no sense; the link is closed.
@@ -136,7 +175,12 @@ impl ToReplica {
             | Self::TransferBegin { .. }
             | Self::TransferPart { .. }
             | Self::TransferDone { .. } => true,
-            Self::Offer { .. } | Self::Commit { .. } | Self::Freeze { .. } | Self::Unfreeze { .. } => false,
+            Self::Offer { .. }
+            | Self::Commit { .. }
+            | Self::Freeze { .. }
+            | Self::Unfreeze { .. }
+            | Self::Confirm { .. }
+            | Self::ProbeReply { .. } => false,
         }
     }
 
@@ -166,9 +210,9 @@ impl ToReplica {
                 put_u64s(out, &[*attach]);
                 out.extend_from_slice(effects);
             }),
-            Self::TransferDone { slot, attach, position, history } => frame(out, 7, |out| {
+            Self::TransferDone { slot, attach, position, history, loss_epoch } => frame(out, 7, |out| {
                 put_slot(out, *slot);
-                put_u64s(out, &[*attach, position.epoch.0, position.seq.0]);
+                put_u64s(out, &[*attach, loss_epoch.0, position.epoch.0, position.seq.0]);
                 put_history(out, history);
             }),
             Self::Freeze { slot, epoch } => frame(out, 8, |out| {
@@ -178,6 +222,16 @@ impl ToReplica {
             Self::Unfreeze { slot, epoch } => frame(out, 9, |out| {
                 put_slot(out, *slot);
                 put_u64s(out, &[epoch.0]);
+            }),
+            Self::Confirm { slot, round, sync } => frame(out, 10, |out| {
+                put_slot(out, *slot);
+                put_u64s(out, &[*round]);
+                out.push((*sync).into());
+            }),
+            Self::ProbeReply { slot, probe, unix_ms } => frame(out, 11, |out| {
+                put_slot(out, *slot);
+                put_probe(out, *probe);
+                put_u64s(out, &[*unix_ms]);
             }),
         }
     }
@@ -199,12 +253,14 @@ impl ToReplica {
                 Self::TransferPart { slot, attach: take_u64(&mut body)?, effects: std::mem::take(&mut body) }
             }
             7 => {
-                let attach = take_u64(&mut body)?;
+                let (attach, loss_epoch) = (take_u64(&mut body)?, Epoch(take_u64(&mut body)?));
                 let (position, history) = take_standing(&mut body)?;
-                Self::TransferDone { slot, attach, position, history }
+                Self::TransferDone { slot, attach, position, history, loss_epoch }
             }
             8 => Self::Freeze { slot, epoch: Epoch(take_u64(&mut body)?) },
             9 => Self::Unfreeze { slot, epoch: Epoch(take_u64(&mut body)?) },
+            10 => Self::Confirm { slot, round: take_u64(&mut body)?, sync: body.try_get_u8().ok()? != 0 },
+            11 => Self::ProbeReply { slot, probe: take_probe(&mut body)?, unix_ms: take_u64(&mut body)? },
             _ => return None,
         };
         body.is_empty().then_some(message)
@@ -232,6 +288,14 @@ impl ToPrimary {
                 put_u64s(out, &[*attach, promised.0]);
             }),
             Self::Ack { count } => frame(out, 66, |out| put_u64s(out, &[*count])),
+            Self::Confirmed { slot, attach, round, synced } => frame(out, 67, |out| {
+                put_slot(out, *slot);
+                put_u64s(out, &[*attach, *round, synced.0]);
+            }),
+            Self::Probe { slot, probe } => frame(out, 68, |out| {
+                put_slot(out, *slot);
+                put_probe(out, *probe);
+            }),
         }
     }
 
@@ -249,6 +313,13 @@ impl ToPrimary {
                 promised: Epoch(take_u64(&mut body)?),
             },
             66 => Self::Ack { count: take_u64(&mut body)? },
+            67 => Self::Confirmed {
+                slot: take_slot(&mut body)?,
+                attach: take_u64(&mut body)?,
+                round: take_u64(&mut body)?,
+                synced: Seq(take_u64(&mut body)?),
+            },
+            68 => Self::Probe { slot: take_slot(&mut body)?, probe: take_probe(&mut body)? },
             _ => return None,
         };
         body.is_empty().then_some(message)
@@ -337,6 +408,15 @@ fn put_history(out: &mut Vec<u8>, history: &EpochHistory) {
     out.extend_from_slice(&postcard::to_stdvec(history).expect("a history of numbers always encodes"));
 }
 
+fn put_probe(out: &mut Vec<u8>, probe: Probe) {
+    put_u64s(out, &[probe.attach, probe.stamp_ns]);
+    out.push(probe.copies);
+}
+
+fn take_probe(body: &mut Bytes) -> Option<Probe> {
+    Some(Probe { attach: take_u64(body)?, stamp_ns: take_u64(body)?, copies: body.try_get_u8().ok()? })
+}
+
 fn take_slot(body: &mut Bytes) -> Option<SlotId> {
     (body.len() >= 2).then(|| body.get_u16_le()).and_then(SlotId::new)
 }
@@ -362,6 +442,8 @@ fn take_standing(body: &mut Bytes) -> Option<(Position, EpochHistory)> {
 mod tests {
     use super::*;
 
+    const PROBE: Probe = Probe { attach: 9, stamp_ns: 1 << 40, copies: 3 };
+
     fn samples() -> Vec<ToReplica> {
         let slot = SlotId::new(16_383).unwrap();
         let position = Position { epoch: Epoch(4), seq: Seq(u64::MAX - 1) };
@@ -374,7 +456,9 @@ mod tests {
             ToReplica::SetPosition { slot, position, history: history.clone() },
             ToReplica::TransferBegin { slot, attach: 9 },
             ToReplica::TransferPart { slot, attach: 9, effects: Bytes::from_static(b"effects") },
-            ToReplica::TransferDone { slot, attach: 9, position, history },
+            ToReplica::TransferDone { slot, attach: 9, position, history, loss_epoch: Epoch(2) },
+            ToReplica::Confirm { slot, round: 6, sync: true },
+            ToReplica::ProbeReply { slot, probe: PROBE, unix_ms: 77 },
             ToReplica::Freeze { slot, epoch: Epoch(4) },
             ToReplica::Unfreeze { slot, epoch: Epoch(4) },
         ]
@@ -401,6 +485,8 @@ mod tests {
             ToPrimary::Standing { slot, attach: 1, incarnation: Incarnation(3), copy: Some(position) },
             ToPrimary::Refuse { slot, attach: 0, promised: Epoch(8) },
             ToPrimary::Ack { count: 12 },
+            ToPrimary::Confirmed { slot, attach: 1, round: 6, synced: Seq(2) },
+            ToPrimary::Probe { slot, probe: PROBE },
         ] {
             let (mut frames, mut bytes) = (Frames::default(), Vec::new());
             message.encode(&mut bytes);

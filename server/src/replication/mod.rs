@@ -1,10 +1,16 @@
 //! How a slot's copies stay alike: the streams from a primary to its replicas, what a replica accepts,
 //! and how a successor is chosen. `docs/replication.md` tells the protocol; `shard` drives it.
 
+pub(crate) mod confirm;
+pub(crate) mod digest;
 pub mod history;
 pub mod message;
 pub mod primary;
+pub(crate) mod progress;
+pub(crate) mod recent;
 pub mod replica;
+pub(crate) mod replica_read;
+mod set_aside;
 
 pub use carousel_cluster::{quorum, successor as recovery};
 pub use history::EpochHistory;

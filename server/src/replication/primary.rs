@@ -4,8 +4,9 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, Position, Seq, SlotId};
 
 use super::message::encode_record;
 use super::{Frames, ToPrimary, ToReplica, quorum};
+use crate::Now;
 use crate::planted::{Bug, is_planted};
-use crate::shard::slot::{Change, Follower, FollowerState, Lead, PeerIndex, Serve};
+use crate::shard::slot::{Change, FollowerState, Lead, PeerIndex, Serve};
 use crate::shard::{InFlight, Shard};
 
 impl Shard {
@@ -32,6 +33,7 @@ impl Shard {
         link.in_flight.clear();
         link.transfer_bytes = 0;
         link.transfers.clear();
+        link.sent_at.clear();
         for index in 0..self.slots.len() {
             let Some(replication) = self.slots[index].replication.as_mut() else { continue };
             let Some(follower) = replication.follower_mut(peer) else { continue };
@@ -56,16 +58,17 @@ impl Shard {
         self.last_attach += 1;
         follower.attach = self.last_attach;
         follower.state = FollowerState::Offered;
-        follower.acked = Seq(0);
+        (follower.acked, follower.synced) = (Seq(0), Seq(0));
         ToReplica::Offer { slot, epoch, attach: follower.attach }.encode(&mut self.peers[peer].out);
     }
 
-    /// Bytes from a remote shard that follows.
+    /// Bytes from a remote shard that follows; `now` was read after they arrived.
     ///
     /// # Errors
     /// The bytes make no sense; close the link.
     pub fn from_replica(
         &mut self,
+        now: Now,
         peer: PeerIndex,
         bytes: bytes::Bytes,
     ) -> Result<(), super::message::MessageError> {
@@ -79,6 +82,10 @@ impl Shard {
                     self.follower_refused(peer, slot, attach, promised)
                 }
                 ToPrimary::Ack { count } => self.follower_acked(peer, count),
+                ToPrimary::Confirmed { slot, attach, round, synced } => {
+                    self.follower_confirmed(peer, slot, attach, round, synced)
+                }
+                ToPrimary::Probe { slot, probe } => self.follower_probes(now, peer, slot, probe),
             }
         }
         Ok(())
@@ -171,6 +178,7 @@ impl Shard {
     }
 
     fn follower_acked(&mut self, peer: PeerIndex, count: u64) {
+        self.turn.news |= self.acks_watched_ticks.get() > 0;
         while self.peers[peer].in_flight.front().is_some_and(|sent| sent.count <= count) {
             let sent = self.peers[peer].in_flight.pop_front().expect("has a front");
             self.peers[peer].transfer_bytes -= sent.transfer_bytes;
@@ -211,16 +219,16 @@ impl Shard {
         quorum::committed(&mut held[..set.len()], self.write_quorum_of(set.len()))
     }
 
+    /// The last seq that W nodes of each set that counts hold.
+    pub(crate) fn joint_quorum_seq(&self, lead: &Lead) -> Seq {
+        let sets = lead.voting_sets().take(if is_planted(Bug::NoJointQuorum) { 1 } else { 2 });
+        sets.map(|set| self.quorum_seq(lead, set)).min().expect("the present set counts")
+    }
+
     /// Advances the slot's commit position to what its quorum holds.
     pub(crate) fn recompute_commit(&mut self, index: usize) {
         let Some(lead) = self.slots[index].lead() else { return };
-        let mut commit = self.quorum_seq(lead, &lead.set);
-        // While a change of the set is on its way to the config group nobody knows which set counts: both do.
-        if let Change::Closing { target } | Change::Proposed { target } = &lead.change
-            && !is_planted(Bug::NoJointQuorum)
-        {
-            commit = commit.min(self.quorum_seq(lead, target));
-        }
+        let commit = self.joint_quorum_seq(lead);
         let barrier = lead.barrier;
         let slot = &mut self.slots[index];
         if commit <= slot.commit {
@@ -247,9 +255,7 @@ impl Shard {
     /// Reads only while fewer than W copies are in step: a write would only be held until it fails.
     pub(crate) fn refresh_serve(&mut self, index: usize) {
         let Some(lead) = self.slots[index].lead() else { return };
-        let in_step = |f: &&Follower| f.member && f.state == FollowerState::InStep;
-        let copies = 1 + lead.followers.iter().filter(in_step).count();
-        let enough = copies >= self.write_quorum_of(lead.set.len());
+        let enough = lead.copies_in_step() >= self.write_quorum_of(lead.set.len());
         let serve = match (self.serve[index], enough) {
             (Serve::Leading, false) => Serve::LeadingReadOnly,
             (Serve::LeadingReadOnly, true) => Serve::Leading,

@@ -4,6 +4,7 @@
 //! that a record which never reached its quorum can be forgotten without having been seen.
 
 use bytes::Bytes;
+use carousel_cluster::controller::SlotReport;
 use carousel_protocol::{Epoch, NodeId, Position, Seq, SlotId};
 
 use super::message::MessageError;
@@ -78,7 +79,10 @@ impl Shard {
                     self.apply_up_to(index, seq);
                     // All that any client was ever told is at or below a serving primary's commit position.
                     let caught_up = self.slots[index].last_seq >= seq;
-                    self.slots[index].replication_mut().whole |= caught_up;
+                    let is_committed = self.slots[index].commit <= seq;
+                    let replication = self.slots[index].replication_mut();
+                    replication.whole |= caught_up;
+                    replication.is_committed |= is_committed && replication.complete;
                 }
             }
             ToReplica::SetPosition { slot, position, history } => {
@@ -96,9 +100,11 @@ impl Shard {
                 }
                 self.transfer_part(link, slot, attach, &effects);
             }
-            ToReplica::TransferDone { slot, attach, position, history } => {
-                self.transfer_done(link, slot, attach, position, history);
+            ToReplica::TransferDone { slot, attach, position, history, loss_epoch } => {
+                self.transfer_done(link, slot, attach, (position, history), loss_epoch);
             }
+            ToReplica::Confirm { slot, round, sync } => self.confirm(link, slot, round, sync),
+            ToReplica::ProbeReply { slot, probe, unix_ms } => self.probe_answered(link, slot, probe, unix_ms),
             ToReplica::Freeze { slot, .. } => {
                 if let Some(index) = self.attached_index(link, slot)
                     && self.serve[index] == Serve::Elsewhere
@@ -113,6 +119,16 @@ impl Shard {
             }
         }
         Ok(())
+    }
+
+    /// Confirms a round, if the slot still follows that link. The answer leaves when the turn is durable.
+    fn confirm(&mut self, link: LinkId, slot: SlotId, round: u64, sync: bool) {
+        let Some(index) = self.attached_index(link, slot) else { return };
+        let attach = self.slots[index].replication_mut().link.expect("attached").attach;
+        let syncs = sync && self.options.log;
+        self.turn.needs_sync |= syncs;
+        let synced = if syncs { self.slots[index].last_seq } else { Seq(0) };
+        self.answer(link, &ToPrimary::Confirmed { slot, attach, round, synced });
     }
 
     fn offered(&mut self, link: LinkId, slot: SlotId, epoch: Epoch, attach: u64) {
@@ -175,7 +191,7 @@ impl Shard {
         }
     }
 
-    fn answer(&mut self, link: LinkId, message: &ToPrimary) {
+    pub(super) fn answer(&mut self, link: LinkId, message: &ToPrimary) {
         if let Some(inbound) = self.links.get_mut(&link) {
             message.encode(&mut inbound.out);
         }
@@ -216,6 +232,7 @@ impl Shard {
         replication.pending.push_back((header.seq, record.clone()));
         self.slots[index].last_seq = header.seq;
         self.turn.log.extend_from_slice(&record);
+        self.recent.push(&record, self.options.limits.tail_bytes);
     }
 
     /// Applies what is pending up to `seq`.
@@ -248,6 +265,7 @@ impl Shard {
         state.commit = position.seq;
         state.replication_mut().history = history;
         state.replication_mut().whole = true;
+        state.replication_mut().is_committed = false;
         let payload = postcard::to_stdvec(&state.replication_mut().history).expect("numbers encode");
         let header =
             RecordHeader { kind: RecordKind::SetPosition, slot, epoch: position.epoch, seq: position.seq };
@@ -265,7 +283,7 @@ impl Shard {
     /// Promises to refuse every epoch below `epoch` for these slots, and says where their copies stand. The
     /// answer may leave only when the present turn is durable. Says nothing before [`Shard::begin`]: a copy that may
     /// turn out to be whole would be taken for a prefix, and a loss announced that there is none of.
-    pub fn seal(&mut self, epoch: Epoch, slots: &[SlotId]) -> Vec<(SlotId, Option<Position>, bool)> {
+    pub fn seal(&mut self, epoch: Epoch, slots: &[SlotId]) -> Vec<SlotReport> {
         let Some(begun_whole) = self.begun else { return Vec::new() };
         let mine: Vec<_> = slots.iter().copied().filter(|slot| self.own_index(*slot).is_some()).collect();
         let mut reports = Vec::with_capacity(mine.len());
@@ -282,13 +300,14 @@ impl Shard {
             let copy = replication.standing(last_seq);
             // Without a copy, a node that has everything it acknowledged has acknowledged nothing.
             let whole = if copy.is_some() { replication.whole } else { begun_whole };
-            reports.push((slot, copy, whole));
+            reports.push(SlotReport { slot, copy, whole });
             if replication.lead.as_ref().is_some_and(|lead| lead.epoch < epoch) {
                 self.depose(index);
             }
             self.detach(index);
         }
         if let Some(&first) = mine.first() {
+            self.turn.needs_sync = true;
             let header = RecordHeader { kind: RecordKind::Promise, slot: first, epoch, seq: Seq(0) };
             self.log_note(header, &payload);
         }

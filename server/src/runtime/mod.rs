@@ -20,6 +20,7 @@
 pub mod affinity;
 pub mod background;
 mod choice;
+pub(crate) mod clock;
 pub mod epoll;
 #[cfg(feature = "glommio")]
 pub mod glommio;

@@ -5,9 +5,11 @@
 //! runtime looks for I/O: so measuring costs one more look at the clock per turn, and none for a turn without work.
 
 use std::cell::{Cell, RefCell};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
+
+use super::clock;
 
 #[derive(Clone, Copy)]
 enum Turn {
@@ -16,7 +18,7 @@ enum Turn {
     /// No work since the last look for I/O.
     Over,
     /// There was work, from then on.
-    Since(Instant),
+    Since(Duration),
 }
 
 /// How often the thread's processor time is read, at most: that is a system call.
@@ -25,20 +27,20 @@ const READ_PROCESSOR_TIME_EVERY: Duration = Duration::from_micros(500);
 thread_local! {
     static TURN: Cell<Turn> = const { Cell::new(Turn::Unmeasured) };
     /// The last look at the clock.
-    static LOOKED: Cell<Option<Instant>> = const { Cell::new(None) };
+    static LOOKED: Cell<Option<Duration>> = const { Cell::new(None) };
     static LONGEST: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// The most processor time that a turn took.
     static BUSIEST: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// When this thread's processor time was read last, and what it was.
-    static PROCESSOR_TIME: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
+    static PROCESSOR_TIME: Cell<Option<(Duration, Duration)>> = const { Cell::new(None) };
     static AT_END: RefCell<Option<Box<dyn Fn()>>> = const { RefCell::new(None) };
     /// How many there were, and how long they took together.
     static ALL: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
 }
 
-/// Work begins, or goes on, at `now`.
+/// Work begins, or goes on, at `now`, the time since the machine was started.
 #[inline]
-pub fn work_at(now: Instant) {
+pub fn work_at(now: Duration) {
     if let Turn::Over = TURN.get() {
         TURN.set(Turn::Since(now));
     }
@@ -49,7 +51,7 @@ pub fn work_at(now: Instant) {
 #[inline]
 pub fn lasted() -> Duration {
     match (TURN.get(), LOOKED.get()) {
-        (Turn::Since(began), Some(looked)) => looked.duration_since(began),
+        (Turn::Since(began), Some(looked)) => looked.saturating_sub(began),
         _ => Duration::ZERO,
     }
 }
@@ -70,8 +72,8 @@ pub(super) fn ended() {
     AT_END.with_borrow(|work| work.iter().for_each(|work| work()));
     if let Turn::Since(began) = TURN.get() {
         TURN.set(Turn::Over);
-        let now = Instant::now();
-        let took = now.duration_since(began);
+        let now = clock::now();
+        let took = now.saturating_sub(began);
         let (count, sum) = ALL.get();
         ALL.set((count + 1, sum + took));
         if took > LONGEST.get() {
@@ -84,9 +86,9 @@ pub(super) fn ended() {
 /// Charges a turn that ends `now` and `took` so long with the processor time since it was last read: that may be as much too much as is read
 /// at a time, and never too little.
 #[inline]
-fn charge(now: Instant, took: Duration) {
+fn charge(now: Duration, took: Duration) {
     let read = PROCESSOR_TIME.get();
-    if read.is_some_and(|(at, _)| now.duration_since(at) < READ_PROCESSOR_TIME_EVERY) {
+    if read.is_some_and(|(at, _)| now.saturating_sub(at) < READ_PROCESSOR_TIME_EVERY) {
         return;
     }
     let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
@@ -118,7 +120,7 @@ mod tests {
     #[test]
     fn the_longest_turn_is_told_once() {
         let ago =
-            |ms| Instant::now().checked_sub(Duration::from_millis(ms)).expect("the machine runs for longer");
+            |ms| clock::now().checked_sub(Duration::from_millis(ms)).expect("the machine runs for longer");
         work_at(ago(900));
         ended();
         assert_eq!(take_longest(), Duration::ZERO, "not measured yet");
@@ -126,7 +128,7 @@ mod tests {
         for ms in [30, 700, 20] {
             work_at(ago(ms));
             assert_eq!(lasted(), Duration::ZERO, "it begins");
-            work_at(Instant::now());
+            work_at(clock::now());
             assert!(lasted() >= Duration::from_millis(ms));
             ended();
             assert_eq!(lasted(), Duration::ZERO, "it is over");
@@ -142,9 +144,9 @@ mod tests {
     fn the_busiest_turn_is_one_that_works_and_not_one_that_waits() {
         measure();
         let turn = |ms, work: fn()| {
-            let began = Instant::now();
+            let began = clock::now();
             work_at(began);
-            while began.elapsed() < Duration::from_millis(ms) {
+            while (clock::now() - began) < Duration::from_millis(ms) {
                 work();
             }
             ended();

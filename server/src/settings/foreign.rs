@@ -175,7 +175,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("cluster-preferred-endpoint-type", "ip", OneOf(&["ip", "hostname", "unknown-endpoint"])),
     row("cluster-replica-no-failover", "no", YesNo),
     row("cluster-replica-validity-factor", "10", Integer(0, INT)),
-    not_done("cluster-require-full-coverage", "no", YesNo, "slots are served one by one"),
     row("crash-log-enabled", "yes", YesNo),
     row("crash-memcheck-enabled", "yes", YesNo),
     not_done("daemonize", "no", YesNo, "the process stays in the foreground").fixed(),

@@ -110,6 +110,12 @@ pub struct Settings {
     pub cluster_announce_port: u16,
     /// Port for other nodes; 0 for the one that belongs to the client port. See [`Self::peer_port`].
     pub peer_port: u16,
+    /// Port under which clients see this node as a replica; 0 for none.
+    pub replica_port: u16,
+    /// Length of this node's lease.
+    pub failover_timeout_ms: u32,
+    /// `cluster_state` is `fail` while any slot is down.
+    pub cluster_require_full_coverage: bool,
     /// Failure zone; empty for none.
     pub zone: String,
     /// Placement weight; 0 for the number of shards.
@@ -182,6 +188,9 @@ impl Default for Settings {
             cluster_announce_ip: String::new(),
             cluster_announce_port: 0,
             peer_port: 0,
+            replica_port: 0,
+            failover_timeout_ms: 0,
+            cluster_require_full_coverage: false,
             zone: String::new(),
             weight: 0,
             proto_max_bulk_len: 0,
@@ -321,6 +330,12 @@ impl Settings {
         }
         if self.peer_port() == self.port {
             return Err(format!("peer-port {} is the client port too: choose another", self.port));
+        }
+        if [self.port, self.peer_port()].contains(&self.replica_port) {
+            return Err(format!(
+                "replica-port {} is the client port or the peer port too: choose another",
+                self.replica_port
+            ));
         }
         Ok(())
     }

@@ -556,6 +556,23 @@ pub const TABLE: &[SettingSpec] = &[
         doc: "How long a write waits for its quorum before it gets NOQUORUM: its outcome is then unknown.",
     },
     SettingSpec {
+        name: "failover-timeout",
+        default: "600",
+        unit: "ms",
+        kind: integer!(failover_timeout_ms, 300, 3_600_000),
+        mutable: true,
+        doc: "Length of this node's lease. If the node or one of its shards is silent for this long, other copies take over its \
+              slots. A command that runs longer than this causes a failover too.",
+    },
+    SettingSpec {
+        name: "cluster-require-full-coverage",
+        default: "no",
+        unit: "",
+        kind: yes_no!(cluster_require_full_coverage),
+        mutable: true,
+        doc: "With `yes`, `CLUSTER INFO` reports `cluster_state:fail` while any slot is down. The other slots are served either way.",
+    },
+    SettingSpec {
         name: "cluster-enabled",
         default: "yes",
         unit: "",
@@ -588,6 +605,15 @@ pub const TABLE: &[SettingSpec] = &[
         kind: integer!(peer_port, 0, u16::MAX),
         mutable: true,
         doc: "TCP port for other nodes. 0 is `port` + 10000, or - 10000 above 55535.",
+    },
+    SettingSpec {
+        name: "replica-port",
+        default: "0",
+        unit: "",
+        kind: integer!(replica_port, 0, u16::MAX),
+        mutable: false,
+        doc: "A second TCP port for clients, under which `CLUSTER SLOTS` lists this node as a replica. Reads there are eventually \
+              consistent unless the connection sets its own R. 0 is none.",
     },
     SettingSpec {
         name: "zone",

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use carousel_protocol::{Epoch, Incarnation, NodeId, Seq, SlotId, SlotRun};
 
+use super::lease::Lease;
 use super::slot::{Change, Follower, FollowerState, Lead, Role, Serve};
 use super::{Shard, Standing};
 use crate::command::SlotKeys;
@@ -23,12 +24,15 @@ impl Shard {
             Standing::Member { .. } => {}
         }
         let moved = self.has_resharded(&state);
+        let has_new_quorum = self.cluster().is_some_and(|old| old.write_quorum != state.write_quorum);
         self.standing = Standing::Member { state: state.clone(), incarnation };
         self.turn.news = true;
         if incarnation.is_none() {
             self.stop_leading();
             return;
         }
+        self.activate_lease();
+        let mut taken_over = Vec::new();
         let mut runs = state.slots.runs().iter().peekable();
         for slot in self.tables.slots() {
             while runs.peek().is_some_and(|run| run.last < slot) {
@@ -37,15 +41,21 @@ impl Shard {
             let Some(run) = runs.peek().filter(|run| run.first <= slot) else { continue };
             let index = self.index(slot);
             if self.slots[index].replication_mut().map != (run.epoch, run.recovering) {
+                let was_led = self.slots[index].lead().is_some();
                 self.adopt(slot, run);
+                taken_over.extend((!was_led && self.slots[index].lead().is_some()).then_some(slot));
             }
             self.answer_offer(index);
+            if has_new_quorum {
+                self.follower_changed(index);
+            }
         }
+        self.inherit_tails(&taken_over);
         if moved {
             // Copies are on other shards of their nodes now.
             self.tables.slots().for_each(|slot| self.set_followers(slot));
         }
-        self.adopt_plan(&state);
+        self.adopt_plan();
     }
 
     /// Has a member another number of shards than before?
@@ -66,6 +76,7 @@ impl Shard {
 
     fn leave_lone_life(&mut self) {
         self.effects.set_recording(true);
+        self.lease = Lease::NONE;
         for slot in self.tables.slots() {
             // Seqs of a life without a cluster compare with nobody's. (A restarted member's copies, just read from
             // its log, have epochs.)
@@ -119,6 +130,7 @@ impl Shard {
                 // its primary may have proposed the move already, counting on it.
                 if self.slots[index].replication_mut().followed < run.epoch {
                     self.detach(index);
+                    self.set_aside(slot, self.loss_epoch(slot));
                     self.drop_copy(slot);
                 }
             }
@@ -139,6 +151,7 @@ impl Shard {
         replication.incoming = None;
         replication.complete = true;
         replication.whole = true;
+        replication.is_committed = false;
         replication.history.begin(run.epoch, barrier);
         replication.lead = Some(Lead {
             epoch: run.epoch,
@@ -148,6 +161,8 @@ impl Shard {
             set: run.replicas.clone(),
             followers: Vec::new(),
             change: Change::None,
+            round: 0,
+            probes: Vec::new(),
         });
         self.make_record(slot, RecordKind::Barrier, &[]);
         if is_planted(Bug::NoBarrier) {
@@ -192,7 +207,11 @@ impl Shard {
         // The table has everything that was executed here, committed or not.
         slot.commit = slot.last_seq;
         let replication = slot.replication_mut();
-        replication.lead = None;
+        let lead = replication.lead.take();
+        let acked = |lead: Lead| {
+            lead.followers.iter().filter(|f| f.member).map(|f| f.acked).fold(lead.own_seq, Seq::min)
+        };
+        replication.reign_on_all = lead.map_or(Seq(0), acked).min(committed);
         replication.reign += 1;
         replication.reign_committed = committed;
         self.turn.news = true;
@@ -227,6 +246,8 @@ impl Shard {
                     incarnation: Incarnation(0),
                     state: FollowerState::Detached,
                     acked: Seq(0),
+                    synced: Seq(0),
+                    confirmed: 0,
                 }),
             }
         }
@@ -248,6 +269,7 @@ impl Shard {
         replication.history = EpochHistory::default();
         replication.complete = false;
         replication.whole = false;
+        replication.is_committed = false;
         replication.link = None;
         replication.pending.clear();
         replication.incoming = None;

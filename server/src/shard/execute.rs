@@ -4,7 +4,7 @@ use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, Seq, SlotId};
 
-use super::slot::{Lead, Serve, Slot};
+use super::slot::{Lead, Replication, Serve, Slot};
 use super::transaction::IN_DOUBT;
 use super::{Refusal, Shard, Standing};
 use crate::command::{Exec, KeyAt, LogRoom, execute, filled_slots};
@@ -50,6 +50,32 @@ pub enum Hold {
         seq: Seq,
         /// The reign in which it executed.
         reign: u32,
+    },
+    /// As `Commit`, and a confirmation round: the primary had no lease.
+    Confirm {
+        /// The slot.
+        slot: SlotId,
+        /// Its last seq at execution.
+        seq: Seq,
+        /// The reign in which it executed.
+        reign: u32,
+        /// A round that began after the request arrived.
+        round: u64,
+    },
+    /// As many copies as the connection has asked for, instead of W.
+    Copies {
+        /// The slot.
+        slot: SlotId,
+        /// Its last seq at execution.
+        seq: Seq,
+        /// The reign in which it executed.
+        reign: u32,
+        /// The round to wait for as well; 0 for none.
+        round: u64,
+        /// How many, the primary's included.
+        copies: u8,
+        /// They are fewer than W, so the reply need not wait for the commit.
+        is_early: bool,
     },
 }
 
@@ -113,6 +139,7 @@ impl Shard {
         room: impl Room,
     ) -> Result<Hold, Refusal> {
         let write = request.spec.flags.contains(Flags::WRITE);
+        self.check_lease(now);
         self.admit(request.slot, write)?;
         if write {
             self.make_room_for(now, request.spec, &room)?;
@@ -145,6 +172,7 @@ impl Shard {
         room: impl Room,
     ) -> Result<Vec<Hold>, Refusal> {
         let write = request.spec.flags.contains(Flags::WRITE);
+        self.check_lease(now);
         slots.iter().try_for_each(|slot| self.admit(*slot, write))?;
         if write {
             self.make_room_for(now, request.spec, &room)?;
@@ -183,6 +211,10 @@ impl Shard {
             if let Some(text) = self.refuse_write_on_all() {
                 return Err(Refusal::Answer(text.into()));
             }
+            self.check_lease(now);
+            if !self.is_acting() {
+                self.tables.slots().try_for_each(|slot| self.admit_by_lease(slot))?;
+            }
             taken = self.take_room(request, self.slots.len(), &room)?;
         }
         let hold = self.execute_admitted(now, request, &[], out, &|bytes| room(taken + bytes));
@@ -198,7 +230,7 @@ impl Shard {
     /// What a member's reply waits for that may have seen any slot: for each that is led here and has anything uncommitted.
     pub(crate) fn holds_of_open(&self) -> Vec<Hold> {
         let open = self.tables.slots().filter(|slot| self.leads(*slot) && self.is_open(*slot));
-        open.map(|slot| self.hold_of(slot)).collect()
+        open.map(|slot| self.commit_hold_of(slot)).collect()
     }
 
     /// May a request execute now that is about all slots, whichever there are here?
@@ -252,15 +284,22 @@ impl Shard {
         })
     }
 
-    /// Returns what the reply waits for: `seen` are the slots that the request looks at, or none for all.
-    fn execute_admitted(
+    /// Executes a read on a replica's copy, which it does not change: keys whose time has passed are only hidden.
+    pub(crate) fn execute_on_copy(&mut self, now: Now, request: Request<'_>, out: &mut Vec<u8>) {
+        self.tables.set_read_only(true);
+        self.run_command(now, request, out, &|_| Ok(()));
+        self.tables.set_read_only(false);
+        assert!(self.effects.is_empty(), "{} has changed a replica's copy", request.spec.name);
+    }
+
+    #[inline]
+    fn run_command(
         &mut self,
         now: Now,
         request: Request<'_>,
-        seen: &[SlotId],
         out: &mut Vec<u8>,
         room: &dyn Fn(usize) -> Result<(), &'static str>,
-    ) -> Hold {
+    ) {
         // To use keys is all that TOUCH is for, whatever CLIENT NO-TOUCH has said.
         let counts_as_use = request.counts_as_use || request.spec.id == CommandId::Touch;
         self.tables.begin_command(now.unix_ms, counts_as_use && is_use(request.spec.id));
@@ -284,6 +323,21 @@ impl Shard {
             looks_beyond_slot: is_alone && !self.is_cross_slot_strict,
         };
         execute(request.spec, &mut exec, request.argv);
+    }
+
+    /// Returns what the reply waits for: `seen` are the slots that the request looks at, or none for all.
+    fn execute_admitted(
+        &mut self,
+        now: Now,
+        request: Request<'_>,
+        seen: &[SlotId],
+        out: &mut Vec<u8>,
+        room: &dyn Fn(usize) -> Result<(), &'static str>,
+    ) -> Hold {
+        self.run_command(now, request, out, room);
+        if self.lease.has_expired {
+            seen.iter().for_each(|slot| self.start_round(*slot, false));
+        }
         if !self.effects.is_empty() {
             self.record_as_one();
         }
@@ -319,7 +373,20 @@ impl Shard {
         slot.last_seq > slot.commit
     }
 
+    /// What the reply to a request waits for that has just been executed on the slot.
+    #[inline]
     pub(crate) fn hold_of(&self, slot: SlotId) -> Hold {
+        let state = self.slot(slot);
+        if self.lease.has_expired
+            && let Some(Replication { lead: Some(lead), reign, .. }) = state.replication.as_deref()
+            && !self.is_confirmed(lead, lead.round, None)
+        {
+            return Hold::Confirm { slot, seq: state.last_seq, reign: *reign, round: lead.round };
+        }
+        self.commit_hold_of(slot)
+    }
+
+    fn commit_hold_of(&self, slot: SlotId) -> Hold {
         let state = self.slot(slot);
         if state.last_seq <= state.commit {
             return Hold::None;
@@ -335,6 +402,21 @@ impl Shard {
             Hold::Turn(turn) if turn < self.turn.durable => HoldState::Released,
             Hold::Turn(_) if self.has_lost_log() => HoldState::Unlogged,
             Hold::Turn(_) => HoldState::Held,
+            Hold::Confirm { slot, seq, reign, round } => {
+                let replication = self.slot(slot).replication.as_ref().filter(|now| now.reign == reign);
+                match replication.and_then(|replication| replication.lead.as_ref()) {
+                    None => HoldState::Lost,
+                    Some(lead) if !self.is_confirmed(lead, round, None) => HoldState::Held,
+                    Some(_) => self.hold_state(Hold::Commit { slot, seq, reign }),
+                }
+            }
+            Hold::Copies { slot, seq, reign, round, copies, is_early } => {
+                let committed = self.hold_state(match round {
+                    0 => Hold::Commit { slot, seq, reign },
+                    _ => Hold::Confirm { slot, seq, reign, round },
+                });
+                self.copies_hold_state((slot, seq, reign), copies, is_early, committed)
+            }
             Hold::Commit { slot, seq, reign } => {
                 let slot = self.slot(slot);
                 if let Some(ended) =
@@ -362,12 +444,13 @@ impl Shard {
 
     /// Copies that hold everything up to `hold`, of how many needed: for NOQUORUM.
     pub fn copies_of(&self, hold: Hold) -> (usize, usize) {
-        let Hold::Commit { slot, seq, .. } = hold else { return (0, 1) };
+        let (slot, seq, asked) = match hold {
+            Hold::None | Hold::Turn(_) => return (0, 1),
+            Hold::Commit { slot, seq, .. } | Hold::Confirm { slot, seq, .. } => (slot, seq, None),
+            Hold::Copies { slot, seq, copies, .. } => (slot, seq, Some(copies.into())),
+        };
         let Some(lead) = self.slot(slot).lead() else { return (0, 1) };
-        let followers =
-            lead.followers.iter().filter(|follower| follower.member && follower.acked >= seq).count();
-        let own = usize::from(lead.own_seq >= seq);
-        (own + followers, self.write_quorum_of(lead.set.len()))
+        (lead.copies_holding(seq), asked.unwrap_or_else(|| self.write_quorum_of(lead.set.len())))
     }
 
     /// The log has no room, or has again. Without, a lone node hides keys whose time has come instead of removing them,

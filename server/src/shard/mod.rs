@@ -8,10 +8,12 @@
 pub mod adopt;
 pub mod blocking;
 pub mod checkpoint;
+mod consistency;
 pub mod drive;
 pub mod encoded;
 pub mod execute;
 pub mod journal;
+mod lease;
 pub mod mailbox;
 pub mod memory;
 pub mod replay;
@@ -23,6 +25,7 @@ pub(crate) mod testing;
 pub mod transaction;
 pub mod turn;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -33,9 +36,12 @@ use crate::command::{DatabaseKeys, EffectSink, Evictor, ExpireCycle, Tables};
 use crate::config::ClusterState;
 use crate::limits::{self, ShardLimits};
 use crate::replication::Frames;
+use crate::replication::recent::RecentRecords;
 use crate::shard::slot::{LinkId, PeerIndex, Serve, Slot};
 use crate::store::{KeyHasher, Packing};
 
+pub use consistency::Consistency;
+pub(crate) use consistency::too_few_copies;
 pub use execute::{Hold, HoldState, Request, Room};
 pub use memory::MemoryRules;
 pub use route::Refusal;
@@ -134,6 +140,14 @@ pub struct Shard {
     /// Members that the node does not reach; their slots answer CLUSTERDOWN instead of MOVED.
     pub(crate) unreachable: Arc<BTreeSet<NodeId>>,
     pub(crate) last_attach: u64,
+    pub(crate) lease: lease::Lease,
+    /// The number of the latest confirmation round of any slot.
+    pub(crate) last_round: u64,
+    /// For so many more ticks, every acknowledgement wakes waiting requests.
+    pub(crate) acks_watched_ticks: Cell<u8>,
+    /// When a change of W is next confirmed to the config group.
+    pub(crate) next_confirmation_ns: u64,
+    pub(crate) recent: RecentRecords,
     /// Bounds the memory of all slots' tails: slots in the order of their records.
     pub(crate) tail_order: VecDeque<(usize, Seq)>,
     pub(crate) tail_bytes: usize,
@@ -197,6 +211,31 @@ pub(crate) struct Peer {
     pub(crate) transfer_bytes: usize,
     /// Slots that wait to be transferred, or are.
     pub(crate) transfers: VecDeque<(SlotId, u64)>,
+    /// Values of `sent` at recent ticks, with their times, to tell the age of unacknowledged frames.
+    pub(crate) sent_at: VecDeque<(u64, u64)>,
+}
+
+impl Peer {
+    /// Entries of `sent_at`. Beyond them, later frames count as sent at the time of the last entry.
+    const TICKS_KEPT: usize = 1024;
+
+    /// Notes that all frames so far were sent by this time.
+    pub(crate) fn note_time(&mut self, now_ns: u64) {
+        let oldest = self.in_flight.front().map_or(u64::MAX, |frame| frame.count);
+        while self.sent_at.pop_front_if(|(sent, _)| *sent < oldest).is_some() {}
+        let is_full = self.sent_at.len() == Self::TICKS_KEPT;
+        match self.sent_at.back_mut() {
+            Some((sent, _)) if *sent == self.sent || is_full => *sent = self.sent,
+            _ if self.in_flight.is_empty() => {}
+            _ => self.sent_at.push_back((self.sent, now_ns)),
+        }
+    }
+
+    /// When the oldest unacknowledged frame had been sent, if a tick has passed since.
+    pub(crate) fn oldest_unacked_ns(&self) -> Option<u64> {
+        let oldest = self.in_flight.front()?.count;
+        self.sent_at.iter().find(|(sent, _)| *sent >= oldest).map(|(_, at_ns)| *at_ns)
+    }
 }
 
 /// A frame that awaits its ack.
@@ -245,6 +284,11 @@ impl Shard {
             links: BTreeMap::new(),
             unreachable: Arc::default(),
             last_attach: 0,
+            lease: lease::Lease::LONE,
+            last_round: 0,
+            acks_watched_ticks: Cell::new(0),
+            next_confirmation_ns: 0,
+            recent: RecentRecords::default(),
             tail_order: VecDeque::new(),
             tail_bytes: 0,
             changes_queued: VecDeque::new(),
@@ -337,6 +381,7 @@ impl Shard {
             in_flight: VecDeque::new(),
             transfer_bytes: 0,
             transfers: VecDeque::new(),
+            sent_at: VecDeque::new(),
         });
         self.peer_index.insert((node, shard), index);
         self.turn.dial.push((index, node, shard));

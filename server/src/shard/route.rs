@@ -40,11 +40,11 @@ const JOINING: &str = "CLUSTERDOWN The node is joining a cluster";
 const FORGOTTEN: &str = "CLUSTERDOWN The slot belongs to a cluster that this node waits to hear from";
 
 impl Shard {
-    /// May a request that writes, or not, execute on the slot now? Hot: one comparison when it may.
+    /// May a request that writes, or not, execute on the slot now? Hot: two comparisons when it may.
     #[inline]
     pub fn admit(&self, slot: SlotId, write: bool) -> Result<(), Refusal> {
         match self.serve(slot) {
-            Serve::Leading => Ok(()),
+            Serve::Leading if !self.lease.has_expired => Ok(()),
             other => self.admit_slowly(slot, write, other),
         }
     }
@@ -52,8 +52,8 @@ impl Shard {
     #[cold]
     fn admit_slowly(&self, slot: SlotId, write: bool, serve: Serve) -> Result<(), Refusal> {
         match serve {
-            Serve::Leading => Ok(()),
-            Serve::LeadingReadOnly if !write => Ok(()),
+            Serve::Leading => self.admit_by_lease(slot),
+            Serve::LeadingReadOnly if !write => self.admit_by_lease(slot),
             Serve::LeadingReadOnly => Err(Refusal::Park(NO_REPLICAS.into())),
             Serve::Waiting | Serve::Deposed => Err(Refusal::Park(TRY_AGAIN.into())),
             Serve::Locked if self.is_acting_on(slot) => Ok(()),
@@ -87,7 +87,7 @@ impl Shard {
         })
     }
 
-    fn moved(&self, slot: SlotId) -> Refusal {
+    pub(crate) fn moved(&self, slot: SlotId) -> Refusal {
         let Standing::Member { state, incarnation } = &self.standing else {
             let lone = matches!(self.standing, Standing::Lone);
             return Refusal::Answer(if lone { FORGOTTEN } else { JOINING }.into());
@@ -98,7 +98,7 @@ impl Shard {
         let primary = run.primary();
         if run.recovering {
             return Refusal::Answer(format!(
-                "CLUSTERDOWN Hash slot {slot} is being recovered after a restart of its primary"
+                "CLUSTERDOWN Hash slot {slot} is being recovered after the loss of its primary"
             ));
         }
         if primary == self.options.me {

@@ -8,6 +8,8 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, Position, Seq};
 use crate::command::SlotKeys;
 use crate::persist::record::LogPosition;
 use crate::replication::EpochHistory;
+use crate::replication::confirm::PendingProbe;
+use crate::replication::replica_read::Probing;
 use crate::transfer::Walk;
 
 /// Index of a remote shard in `Shard::peers`: one that holds copies of slots led here.
@@ -80,6 +82,13 @@ pub struct Replication {
     pub reign: u32,
     /// Up to where the last reign had committed when it ended.
     pub reign_committed: Seq,
+    /// Up to where all copies had acknowledged when it ended.
+    pub(crate) reign_on_all: Seq,
+    /// As replica: a primary has said that everything applied here is committed, so it may be read. That is not known
+    /// after a restart, a transfer or a time as primary.
+    pub(crate) is_committed: bool,
+    /// As replica: probes for strong reads.
+    pub(crate) probing: Vec<Probing>,
     /// State that only a primary has.
     pub lead: Option<Lead>,
     /// Last records in memory, to bring a follower into step without a transfer.
@@ -137,6 +146,35 @@ pub struct Lead {
     pub followers: Vec<Follower>,
     /// The change of the set under way.
     pub change: Change,
+    /// The latest confirmation round.
+    pub(crate) round: u64,
+    /// Probes that wait for a round.
+    pub(crate) probes: Vec<PendingProbe>,
+}
+
+impl Lead {
+    /// The replicas of the set that are in sync.
+    pub(crate) fn in_step(&self) -> impl Iterator<Item = &Follower> {
+        self.followers.iter().filter(|follower| follower.member && follower.state == FollowerState::InStep)
+    }
+
+    /// The number of copies in sync, the primary's included.
+    pub(crate) fn copies_in_step(&self) -> usize {
+        1 + self.in_step().count()
+    }
+
+    /// The number of copies that have acknowledged `seq`, the primary's included.
+    pub(crate) fn copies_holding(&self, seq: Seq) -> usize {
+        let replicas = self.followers.iter().filter(|follower| follower.member && follower.acked >= seq);
+        usize::from(self.own_seq >= seq) + replicas.count()
+    }
+
+    /// The sets whose quorums count. While a change is on its way to the config group, nobody knows which set is in
+    /// force, so both count.
+    pub(crate) fn voting_sets(&self) -> impl Iterator<Item = &[NodeId]> {
+        let is_joint = matches!(self.change, Change::Closing { .. } | Change::Proposed { .. });
+        std::iter::once(&self.set[..]).chain(self.change.target().filter(|_| is_joint))
+    }
 }
 
 /// A change of a slot's set, seen from its primary.
@@ -197,6 +235,10 @@ pub struct Follower {
     pub state: FollowerState,
     /// Last seq that it holds, as acknowledged on the present attachment.
     pub acked: Seq,
+    /// Last seq that it has reported as synced to disk, on the present attachment.
+    pub(crate) synced: Seq,
+    /// The latest round that it has confirmed.
+    pub(crate) confirmed: u64,
 }
 
 /// How far a follower has come.

@@ -315,6 +315,7 @@ impl Shard {
         room: impl Room,
         run: impl FnOnce(&mut Self) -> T,
     ) -> Result<(T, Vec<Hold>), Refusal> {
+        self.check_lease(now);
         slots.iter().try_for_each(|slot| self.admit(*slot, write))?;
         if write {
             // Not within, where it would be a part of the transaction.

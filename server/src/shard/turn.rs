@@ -8,10 +8,12 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
-use carousel_protocol::{Epoch, Incarnation, NodeId, Seq, ShardId, SlotId};
+pub use carousel_cluster::controller::ReadyChange;
+use carousel_protocol::{Epoch, NodeId, Seq, ShardId, SlotId};
 
 use super::slot::{FollowerState, LinkId, PeerIndex, Role, Serve, Slot};
 use super::{FOR_ANYBODY, InFlight, Reservation, Shard, Standing};
+use crate::config::SlotRange;
 use crate::persist::record::{LogPosition, RecordHeader, RecordKind, append_record};
 use crate::planted::{Bug, is_planted};
 use crate::replication::message::encode_record;
@@ -53,21 +55,16 @@ pub struct Turn {
     pub(crate) commits: Vec<usize>,
     /// Transfers could go on at once.
     pub(crate) more: bool,
+    /// The targets of changes are to be looked at again.
+    pub(crate) retargets: bool,
     /// The log takes no records any more.
     pub(crate) log_lost: bool,
-}
-
-/// A change of a slot's set that may be proposed: its primary has done everything that must come before.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReadyChange {
-    /// The slot.
-    pub slot: SlotId,
-    /// The epoch that it was prepared in.
-    pub epoch: Epoch,
-    /// The new set, primary first.
-    pub replicas: Vec<NodeId>,
-    /// Their processes, parallel to `replicas`; empty where the set stays as it is.
-    pub incarnations: Vec<Incarnation>,
+    /// See [`TurnOutput::needs_sync`].
+    pub(crate) needs_sync: bool,
+    /// See [`TurnOutput::set_aside`].
+    pub(crate) set_aside: Vec<u8>,
+    /// See [`TurnOutput::quorum_held`].
+    pub(crate) quorum_held: Option<(u64, Vec<SlotRange>)>,
 }
 
 /// What a turn leaves to its driver, in the order in which it must happen.
@@ -79,12 +76,18 @@ pub struct TurnOutput {
     pub dial: Vec<(PeerIndex, NodeId, ShardId)>,
     /// Bytes for remote shards that follow: first.
     pub to_replicas: Vec<(PeerIndex, Vec<u8>)>,
+    /// Keys of copies that may hold lost writes, as commands. They must be on disk before `log` is written.
+    pub set_aside: Vec<u8>,
     /// Bytes for the log: second.
     pub log: Vec<Bytes>,
+    /// The turn is durable only after an fdatasync, whatever `appendfsync` says.
+    pub needs_sync: bool,
     /// Bytes for remote primaries: only when the log's are durable.
     pub to_primaries: Vec<(LinkId, Vec<u8>)>,
     /// Changes to propose to the config group.
     pub changes: Vec<ReadyChange>,
+    /// A change of W, and the slots for which it can be confirmed to the config group.
+    pub quorum_held: Option<(u64, Vec<SlotRange>)>,
     /// There is more to do without any event: call again soon.
     pub more: bool,
 }
@@ -105,6 +108,7 @@ impl Shard {
             || !turn.dial.is_empty()
             || !turn.changes.is_empty()
             || !turn.commits.is_empty()
+            || turn.quorum_held.is_some()
             || turn.more
             || turn.news
             || self.peers.iter().any(|peer| !peer.out.is_empty())
@@ -243,6 +247,9 @@ impl Shard {
             dial: std::mem::take(&mut self.turn.dial),
             to_replicas: self.take_sends(),
             log: if self.options.log { log } else { Vec::new() },
+            set_aside: std::mem::take(&mut self.turn.set_aside),
+            needs_sync: std::mem::take(&mut self.turn.needs_sync),
+            quorum_held: self.turn.quorum_held.take(),
             to_primaries,
             changes: std::mem::take(&mut self.turn.changes),
             more: self.turn.more,
@@ -350,7 +357,7 @@ impl Shard {
 mod tests {
     use std::sync::Arc;
 
-    use carousel_protocol::SlotRun;
+    use carousel_protocol::{Incarnation, SlotRun};
 
     use super::*;
     use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
@@ -393,6 +400,8 @@ mod tests {
         let me = NodeId([1; 20]);
         let mut shard = shard_of(me);
         shard.apply_map(state_of_one(me), Some(Incarnation(1)));
+        shard.grant_lease(1, u64::MAX);
+        shard.check_lease(crate::shard::testing::NOW);
         let turn = shard.end_turn().turn;
         shard.durable(turn);
         assert!(shard.serve.iter().all(|serve| *serve == Serve::Leading));

@@ -1,7 +1,7 @@
 //! Changing a slot's set while clients go on: fill the newcomers, close, propose.
 //!
-//! The primary drives the changes of its own slots towards the plan in the config group, so they survive the
-//! death of anybody: whoever leads a slot next finds its target in the plan. Steps: `Queued` until there is
+//! The primary drives the changes of its own slots towards targets that follow from the agreed state (`target_set`), so
+//! they survive the death of anybody: whoever leads a slot next finds the same target. Steps: `Queued` until there is
 //! room; `Filling` until every newcomer is in step; `Closing`: if the slot changes hands it is frozen (requests are
 //! parked here, those that wait too long get ASK, and the newcomer parks what reaches it), else every ack needs the
 //! quorums of both sets; when the last record is held by both quorums, `Proposed`: from here on only a committed entry
@@ -13,11 +13,13 @@ use std::sync::Arc;
 use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId};
 
 use crate::command::SlotKeys;
-use crate::config::ClusterState;
 use crate::planted::{Bug, is_planted};
-use crate::replication::ToReplica;
-use crate::shard::slot::{Change, FollowerState, Lead, Serve};
+use crate::replication::{ToReplica, quorum};
+use crate::shard::slot::{Change, Follower, FollowerState, Lead, Serve};
 use crate::shard::{ReadyChange, Shard, Standing};
+
+/// A change that copies nothing is cheap, so this many times more of them may be active.
+const HANDOVERS_PER_COPY: usize = 8;
 
 /// Whether a set has newcomers among these.
 fn waits_for_any(target: &[NodeId], set: &[NodeId], nodes: &BTreeSet<NodeId>) -> bool {
@@ -25,8 +27,9 @@ fn waits_for_any(target: &[NodeId], set: &[NodeId], nodes: &BTreeSet<NodeId>) ->
 }
 
 impl Shard {
-    /// Queues the changes that the plan wants of slots led here, and ends those that it wants no more.
-    pub(crate) fn adopt_plan(&mut self, state: &ClusterState) {
+    /// Queues the changes that are wanted of slots led here, and ends those that are wanted no more.
+    pub(crate) fn adopt_plan(&mut self) {
+        let Some(state) = self.cluster().filter(|_| self.active()).cloned() else { return };
         if let Some(plan) = state.plan.as_ref().filter(|plan| plan.id != self.counters.plan) {
             self.counters.plan = plan.id;
             self.counters.plan_keys_sent = 0;
@@ -34,40 +37,33 @@ impl Shard {
         }
         for slot in self.tables.slots() {
             let index = self.index(slot);
-            let Some(lead) = self.slots[index].lead_mut() else { continue };
-            let target =
-                state.plan.as_ref().and_then(|plan| plan.targets.run_of(slot)).map(|run| &run.replicas);
-            match (&lead.change, target) {
-                (Change::None, Some(target)) if *target != lead.set => {
-                    lead.change = Change::Queued { target: target.clone() };
-                    self.changes_queued.push_back(slot);
-                    self.turn.more = true;
-                }
-                // A change that is not proposed yet follows the plan; a proposed one ends by its entry alone.
-                (
-                    Change::Queued { target: old }
-                    | Change::Filling { target: old }
-                    | Change::Closing { target: old },
-                    new,
-                ) if new != Some(old) => {
-                    self.reopen(index);
-                    self.end_change(index);
-                    self.set_followers(slot);
-                    if let Some(target) = new {
-                        let lead = self.slots[index].lead_mut().expect("leads");
-                        lead.change = Change::Queued { target: target.clone() };
-                        self.changes_queued.push_back(slot);
-                        self.turn.more = true;
-                    }
-                }
-                _ => {}
+            // A proposed change ends only by its entry.
+            let is_open = |lead: &&Lead| !matches!(lead.change, Change::Proposed { .. });
+            let Some(lead) = self.slots[index].lead().filter(is_open) else { continue };
+            let target = self.target_set(&state, slot, lead);
+            if target.as_deref() == lead.change.target() {
+                continue;
+            }
+            if lead.change != Change::None {
+                self.reopen(index);
+                self.end_change(index);
+                self.set_followers(slot);
+            }
+            if let Some(target) = target {
+                self.slots[index].lead_mut().expect("leads").change = Change::Queued { target };
+                self.changes_queued.push_back(slot);
+                self.turn.more = true;
             }
         }
     }
 
     /// Members that the node does not reach. Slots on their way to one of them give their places to others until it is back.
     pub fn set_unreachable(&mut self, unreachable: Arc<BTreeSet<NodeId>>) {
+        if unreachable == self.unreachable {
+            return;
+        }
         self.unreachable = unreachable;
+        self.adopt_plan();
         self.changes_queued.clear();
         for slot in self.tables.slots() {
             let index = self.index(slot);
@@ -89,14 +85,17 @@ impl Shard {
     /// Begins queued changes while there is room.
     pub(crate) fn begin_changes(&mut self) {
         for _ in 0..self.changes_queued.len() {
-            if self.changes_active >= self.options.limits.changes_active {
-                return;
-            }
             let slot = self.changes_queued.pop_front().expect("counted");
             let index = self.index(slot);
             let serve = self.serve[index];
             let Some(lead) = self.slots[index].lead_mut() else { continue };
             let Change::Queued { target } = &lead.change else { continue };
+            let copies = target.iter().any(|node| !lead.set.contains(node));
+            if self.changes_active
+                >= self.options.limits.changes_active * if copies { 1 } else { HANDOVERS_PER_COPY }
+            {
+                return self.changes_queued.push_front(slot);
+            }
             if waits_for_any(target, &lead.set, &self.unreachable) {
                 // It is queued again by `set_unreachable`, and looked at by no turn before.
                 continue;
@@ -119,13 +118,20 @@ impl Shard {
         let serve = self.serve[index];
         let last_seq = self.slots[index].last_seq;
         let commit = self.slots[index].commit;
+        let write_quorum = self.cluster().map_or(1, |state| state.write_quorum);
         let Some(lead) = self.slots[index].lead_mut() else { return };
+        // The successor, the newcomers and a write quorum. Another member that is down does not hold the change up.
         let in_step = |lead: &Lead, target: &[NodeId]| {
-            target.iter().filter(|node| **node != me).all(|node| {
-                lead.followers
-                    .iter()
-                    .any(|f| f.node == *node && f.state == FollowerState::InStep && f.acked.0 > 0)
-            })
+            let is_ready = |node: &&NodeId| {
+                let follows =
+                    |f: &Follower| f.node == **node && f.state == FollowerState::InStep && f.acked.0 > 0;
+                **node == me || lead.followers.iter().any(follows)
+            };
+            target
+                .iter()
+                .filter(|node| **node == target[0] || !lead.set.contains(node))
+                .all(|node| is_ready(&node))
+                && target.iter().filter(is_ready).count() >= quorum::effective(write_quorum, target.len())
         };
         match &lead.change {
             Change::Proposed { target }
@@ -184,13 +190,13 @@ impl Shard {
     }
 
     /// The processes that hold what this change counts on: those that the copies were brought into step with, whatever
-    /// newer ones the map may name by now.
+    /// newer ones the map may name by now. It does not count on a member that is out of step.
     fn incarnations_of(&self, lead: &Lead, nodes: &[NodeId]) -> Vec<Incarnation> {
-        let Standing::Member { incarnation: Some(own), .. } = self.standing else {
-            unreachable!("only a registered member leads")
+        let state = self.cluster().expect("only a member leads");
+        let of = |node: &NodeId| {
+            lead.followers.iter().find(|f| f.node == *node && f.state == FollowerState::InStep)
         };
-        let of = |node: &NodeId| lead.followers.iter().find(|follower| follower.node == *node);
-        nodes.iter().map(|node| of(node).map_or(own, |follower| follower.incarnation)).collect()
+        nodes.iter().map(|node| of(node).map_or(state.members[node].incarnation, |f| f.incarnation)).collect()
     }
 
     /// The config group has refused the change that was prepared in `epoch`, and nothing that is still on its way
@@ -209,6 +215,8 @@ impl Shard {
             if self.serve[index] == Serve::Deposed {
                 self.depose(index);
             }
+            // The target may have become another one while the proposal was on its way.
+            self.turn.retargets = true;
         }
     }
 

@@ -9,6 +9,7 @@
 pub mod change;
 pub mod source;
 pub mod target;
+mod target_set;
 pub mod walk;
 
 pub use walk::{Chunk, Walk};

@@ -74,7 +74,8 @@ impl Shard {
         if is_done {
             let position = Position { epoch: replication.history.last_epoch(), seq: last_seq };
             let history = replication.history.clone();
-            let done = ToReplica::TransferDone { slot, attach, position, history };
+            let loss_epoch = self.loss_epoch(slot);
+            let done = ToReplica::TransferDone { slot, attach, position, history, loss_epoch };
             self.send_acknowledged(peer, slot, attach, 0, &done);
             self.peers[peer].in_flight.back_mut().expect("just sent").seq = Some(last_seq);
             self.turn.commits.push(index);

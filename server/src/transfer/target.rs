@@ -49,15 +49,20 @@ impl Shard {
         link: LinkId,
         slot: SlotId,
         attach: u64,
-        position: Position,
-        history: EpochHistory,
+        (position, history): (Position, EpochHistory),
+        loss_epoch: Epoch,
     ) {
         let Some(index) = self.building_index(link, slot, attach) else { return };
-        let state = &mut self.slots[index];
-        let Some(incoming) = state.replication_mut().incoming.take() else {
+        let last_seq = self.slots[index].last_seq;
+        let replication = self.slots[index].replication_mut();
+        let Some(incoming) = replication.incoming.take() else {
             self.refuse(link, slot);
             return;
         };
+        if replication.standing(last_seq).is_some_and(|old| !history.contains(old, position.seq)) {
+            self.set_aside(slot, loss_epoch);
+        }
+        let state = &mut self.slots[index];
         let payload = [
             &attach.to_le_bytes()[..],
             &postcard::to_stdvec(&history).expect("a history of numbers always encodes"),
@@ -70,6 +75,7 @@ impl Shard {
         replication.history = history;
         replication.complete = true;
         replication.whole = true;
+        replication.is_committed = false;
         replication.pending.clear();
         drop(self.tables.replace(slot, incoming.keys));
         self.walk_slot_anew(index);

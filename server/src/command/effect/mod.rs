@@ -161,7 +161,7 @@ impl<'a> Effect<'a> {
     /// # Panics
     /// Where a patch would make a value of 4 GiB or more: [`EffectIter`] yields no such effect. For [`Self::Swap`] and
     /// [`Self::Rename`], which are about two tables.
-    pub(super) fn apply(&self, table: &mut Table, hasher: &KeyHasher) -> usize {
+    pub(crate) fn apply(&self, table: &mut Table, hasher: &KeyHasher) -> usize {
         self.apply_at(table, hasher, self.key().map_or(0, |key| hasher.hash(key)))
     }
 

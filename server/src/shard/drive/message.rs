@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_protocol::{Epoch, Incarnation, NodeId, Position, ShardId, SlotId};
+use carousel_cluster::controller::SealReply;
+use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId};
 use futures::channel::oneshot;
 
 use super::checkpoint::CheckpointRequest;
@@ -66,6 +67,13 @@ pub enum ToShard {
         /// This process' registration, once there is one.
         incarnation: Option<Incarnation>,
     },
+    /// See [`Shard::grant_lease`].
+    Lease {
+        /// The version of the map that it needs.
+        version: u64,
+        /// When it ends.
+        until_ns: u64,
+    },
     /// Members that the node does not reach.
     Unreachable(Arc<BTreeSet<NodeId>>),
     /// Requests of another shard's connection.
@@ -86,7 +94,7 @@ pub enum ToShard {
         /// Slots; those of other shards are passed over.
         slots: Arc<Vec<SlotId>>,
         /// Gets the reports when the promise is durable.
-        reply: oneshot::Sender<SealReports>,
+        reply: oneshot::Sender<SealReply>,
     },
     /// See [`Shard::change_refused`](crate::shard::Shard::change_refused).
     ChangeRefused {
@@ -127,6 +135,3 @@ pub enum ToShard {
     /// Finish what is written and stop. Replies whether the log was closed cleanly.
     Stop(oneshot::Sender<bool>),
 }
-
-/// Per slot, where the copy stands, and whether it is whole.
-pub type SealReports = Vec<(SlotId, Option<Position>, bool)>;

@@ -36,7 +36,7 @@ use futures::future::LocalBoxFuture;
 pub(crate) use self::blocking::Call;
 pub use self::checkpoint::{CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage};
 pub use self::core_cell::Cores;
-pub use self::message::{SealReports, ToShard};
+pub use self::message::ToShard;
 pub use self::pace::Waiting;
 pub(crate) use self::transactions::Released;
 pub use self::transactions::Stopped;
@@ -54,7 +54,7 @@ use crate::control::{ControlRequest, ToControl};
 use crate::load::OpenLog;
 use crate::metrics::{Client, NodeView, ShardMetrics};
 use crate::peer::link::{LinkIn, LinkOut};
-use crate::runtime::{Runtime, turns};
+use crate::runtime::{Runtime, clock, turns};
 use crate::settings::CrossSlot;
 use crate::{Now, limits};
 
@@ -83,8 +83,7 @@ pub struct ShardHandle {
     pub(crate) links_out: RefCell<BTreeMap<PeerIndex, Rc<LinkOut>>>,
     pub(crate) links_in: RefCell<BTreeMap<LinkId, Rc<LinkIn>>>,
     next_link: Cell<u64>,
-    clock: std::time::Instant,
-    /// What the wall clock showed when `clock` began, as of the last look at it; Unix time.
+    /// What the wall clock showed when the monotonic clock began, as of the last look at it; Unix time.
     unix_ns_at_start: Cell<u64>,
     park_ns: Cell<u64>,
     hold_ns: Cell<u64>,
@@ -101,6 +100,7 @@ pub struct ShardHandle {
     is_running: Cell<bool>,
     /// What is on disk is being read: only what Redis answers then is answered.
     is_loading: Cell<bool>,
+    is_member: Cell<bool>,
     incarnation: Cell<Incarnation>,
     /// The runtime's own.
     yield_now: fn() -> LocalBoxFuture<'static, ()>,
@@ -123,13 +123,11 @@ pub struct ShardSeat {
     pub control: tokio::sync::mpsc::UnboundedSender<ToControl>,
     /// What the node publishes.
     pub node: Arc<NodeView>,
-    /// When the clock began that all shards go by.
-    pub clock: std::time::Instant,
 }
 
 /// Runs a shard until it is told to stop.
 pub async fn run_shard<R: Runtime>(seat: ShardSeat) {
-    let ShardSeat { id, cores, log, mut mailbox, mailboxes, control, node, clock } = seat;
+    let ShardSeat { id, cores, log, mut mailbox, mailboxes, control, node } = seat;
     let metrics = node.shard_metrics(id);
     let is_loading = node.loading.is_active();
     let handle = Rc::new(ShardHandle {
@@ -151,7 +149,6 @@ pub async fn run_shard<R: Runtime>(seat: ShardSeat) {
         links_out: RefCell::default(),
         links_in: RefCell::default(),
         next_link: Cell::new(0),
-        clock,
         unix_ns_at_start: Cell::new(0),
         park_ns: Cell::new(0),
         hold_ns: Cell::new(0),
@@ -166,6 +163,7 @@ pub async fn run_shard<R: Runtime>(seat: ShardSeat) {
         has_password: Cell::new(false),
         is_running: Cell::new(true),
         is_loading: Cell::new(is_loading),
+        is_member: Cell::new(false),
         incarnation: Cell::default(),
         yield_now: || R::yield_now().boxed_local(),
         sleep: |duration| R::sleep(duration).boxed_local(),
@@ -203,9 +201,9 @@ impl ShardHandle {
     /// seen within that time.
     #[inline]
     pub fn now(&self) -> Now {
-        let now = std::time::Instant::now();
+        let now = clock::now();
         turns::work_at(now);
-        let mono_ns = now.duration_since(self.clock).as_nanos() as u64;
+        let mono_ns = now.as_nanos() as u64;
         let unix_us = (self.unix_ns_at_start.get() + mono_ns) / 1000;
         Now { mono_ns, unix_ms: unix_us / 1000, unix_us_part: (unix_us % 1000) as u16 }
     }
@@ -218,7 +216,7 @@ impl ShardHandle {
     /// Looks at the wall clock.
     fn set_wall_clock(&self) {
         let unix = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        let mono_ns = self.clock.elapsed().as_nanos() as u64;
+        let mono_ns = clock::now_ns();
         self.unix_ns_at_start.set((unix.as_nanos() as u64).saturating_sub(mono_ns));
     }
 
@@ -226,6 +224,12 @@ impl ShardHandle {
     #[inline]
     pub(crate) fn is_loading(&self) -> bool {
         self.is_loading.get()
+    }
+
+    /// The node is a member of a cluster.
+    #[inline]
+    pub(crate) fn is_member(&self) -> bool {
+        self.is_member.get()
     }
 
     /// Goes on as the shard that was built from what is on disk.
@@ -505,7 +509,9 @@ impl ShardHandle {
                 self.next_link.set(link.0 + 1);
                 R::spawn(crate::peer::link::follow::<R>(self.clone(), link, hello, stream));
             }
+            ToShard::Lease { version, until_ns } => self.core.borrow_mut().grant_lease(version, until_ns),
             ToShard::Map { state, incarnation } => {
+                self.is_member.set(true);
                 self.core.borrow_mut().apply_map(state, incarnation);
                 self.core.borrow_mut().redirect_blocked();
                 self.serve_blocked();

@@ -30,12 +30,11 @@ impl Shards {
         let me = NodeId([7; 20]);
         let cores = Cores::new((0..COUNT).map(|id| one_of_shards(me, ShardId(id), COUNT)));
         let (mailboxes, inboxes): (Vec<_>, Vec<_>) = (0..COUNT).map(|_| mailbox()).unzip();
-        let (node, clock) = (Arc::new(crate::metrics::testing::node()), Instant::now());
+        let node = Arc::new(crate::metrics::testing::node());
         let start = |(id, mailbox)| {
             let (cores, mailboxes, node) = (cores.clone(), mailboxes.clone(), node.clone());
             let (control, _) = tokio::sync::mpsc::unbounded_channel();
-            let seat =
-                ShardSeat { id: ShardId(id), cores, log: None, mailbox, mailboxes, control, node, clock };
+            let seat = ShardSeat { id: ShardId(id), cores, log: None, mailbox, mailboxes, control, node };
             std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard::<Epoll>(seat)).unwrap())
         };
         let threads = (0..COUNT).zip(inboxes).map(start).collect();

@@ -31,6 +31,9 @@ impl ShardHandle {
         self.metrics.keys.set(keys.held);
         self.metrics.keys_led.set(keys.led);
         self.metrics.set_databases(core.keys_by_database());
+        if self.is_member() {
+            self.metrics.set_replica_lag(core.replica_lag(self.now()));
+        }
     }
 
     fn publish_counters(&self) {
@@ -197,6 +200,7 @@ pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
         handle.leave_room_for_checkpoints();
         handle.compare_logs();
         handle.complete_doubtful();
+        handle.core.borrow_mut().tick_replication(now);
         handle.metrics.ticks.add(1);
         if now.mono_ns >= keys_counted_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {
             keys_counted_ns = now.mono_ns;

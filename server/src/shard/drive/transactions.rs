@@ -119,6 +119,7 @@ impl ShardHandle {
         if core.is_awaited(wanted) {
             return Ok(false);
         }
+        core.check_lease(self.now());
         match core.try_lock(transaction, wanted, writes) {
             Err(Refusal::Park(_)) => Ok(false),
             other => other,
@@ -299,7 +300,11 @@ impl ShardHandle {
             }
             let tried = match must_wait {
                 true => Ok(false),
-                false => self.core.borrow_mut().try_lock(wish.transaction, &wish.wanted, wish.writes),
+                false => {
+                    let mut core = self.core.borrow_mut();
+                    core.check_lease(self.now());
+                    core.try_lock(wish.transaction, &wish.wanted, wish.writes)
+                }
             };
             let outcome = match tried {
                 Ok(true) => Some(Ok(())),

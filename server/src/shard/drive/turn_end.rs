@@ -5,17 +5,17 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use carousel_cluster::controller::{Event, SealReply};
 use carousel_protocol::{Epoch, ShardId, SlotId};
 use futures::channel::oneshot;
 
-use super::{SealReports, ShardHandle};
+use super::ShardHandle;
 use crate::config::ClusterState;
 use crate::control::ToControl;
 use crate::metrics::event;
-use crate::persist::{AppendError, CloseError};
+use crate::persist::{AppendError, CloseError, set_aside};
 use crate::runtime::{LocalNotify, Runtime};
 use crate::settings::AppendFsync;
-use crate::shard::ReadyChange;
 use crate::shard::slot::{LinkId, PeerIndex};
 
 /// What waits for the end of a turn, or for its durability.
@@ -32,6 +32,8 @@ pub(super) struct TurnEnd {
     /// The disk is at the log of some shard for too long.
     is_any_late: Cell<bool>,
     put_off: RefCell<PutOff>,
+    /// Copies have been set aside, and the log has said so.
+    has_set_aside: Cell<bool>,
 }
 
 /// Turns that this shard's log has and that wait for the others', because the disk is at one of them for too long.
@@ -44,10 +46,10 @@ struct PutOff {
 }
 
 /// Who asked for a seal, and what it is told when the promise is durable.
-type SealAnswer = (oneshot::Sender<SealReports>, SealReports);
+type SealAnswer = (oneshot::Sender<SealReply>, SealReply);
 
 /// A seal that waits for the process to begin: epoch, slots, and who gets the reports.
-type EarlySeal = (Epoch, Arc<Vec<SlotId>>, oneshot::Sender<SealReports>);
+type EarlySeal = (Epoch, Arc<Vec<SlotId>>, oneshot::Sender<SealReply>);
 
 struct Unsynced {
     turn: u64,
@@ -59,7 +61,7 @@ struct Unsynced {
 
 impl ShardHandle {
     /// Promises an epoch and reports when that is durable; see [`crate::shard::Shard::seal`].
-    pub(super) fn seal(&self, epoch: Epoch, slots: Arc<Vec<SlotId>>, reply: oneshot::Sender<SealReports>) {
+    pub(super) fn seal(&self, epoch: Epoch, slots: Arc<Vec<SlotId>>, reply: oneshot::Sender<SealReply>) {
         if !self.core.borrow().has_begun() {
             // The node that restarted is most often the best successor of itself, and moments from being able to
             // report: answered with nothing, the coordinator would choose among the others.
@@ -67,7 +69,10 @@ impl ShardHandle {
             return;
         }
         let reports = self.core.borrow_mut().seal(epoch, &slots);
-        self.turn_end.seals.borrow_mut().push((reply, reports));
+        self.turn_end
+            .seals
+            .borrow_mut()
+            .push((reply, SealReply { incarnation: self.incarnation.get(), reports }));
         self.touch();
     }
 
@@ -89,11 +94,12 @@ impl ShardHandle {
             R::spawn(crate::peer::link::lead::<R>(self.clone(), peer, node, shard));
         }
         self.send_to_replicas(output.to_replicas);
+        self.set_aside(&output.set_aside);
         let seals = self.turn_end.seals.take();
         let log = match self.log.borrow_mut().as_mut() {
             None => Ok(false),
             Some(log) => {
-                self.watch_time(event::AOF_WRITE, || log.append(&output.log, output.turn, !seals.is_empty()))
+                self.watch_time(event::AOF_WRITE, || log.append(&output.log, output.turn, output.needs_sync))
             }
         };
         self.note_log_position();
@@ -114,8 +120,27 @@ impl ShardHandle {
         self.tell_news();
         // A change is ready by what earlier turns made durable, so it is proposed whatever became of this one; its slot
         // waits for the outcome.
-        self.propose(output.changes);
+        if !output.changes.is_empty() {
+            self.tell_controller(Event::Changes(output.changes));
+        }
+        if let Some((change, slots)) = output.quorum_held {
+            self.tell_controller(Event::QuorumHeld { change, slots });
+        }
         output.more
+    }
+
+    /// Saves copies that this turn has replaced. If that fails, the log must not record their replacement.
+    fn set_aside(self: &Rc<Self>, commands: &[u8]) {
+        if commands.is_empty() {
+            return;
+        }
+        match set_aside::append(&self.node.settings().dir, self.id, commands) {
+            Ok(path) if !self.turn_end.has_set_aside.replace(true) => {
+                tracing::warn!("copies that may hold lost writes are being set aside in {}", path.display());
+            }
+            Ok(_) => {}
+            Err(error) => self.log_failed(&error),
+        }
     }
 
     /// Whether the time is watched that a turn takes to be synced, if it waits for that.
@@ -178,10 +203,8 @@ impl ShardHandle {
         }
     }
 
-    fn propose(&self, changes: Vec<ReadyChange>) {
-        if !changes.is_empty() {
-            let _ = self.control.send(ToControl::Changes(changes));
-        }
+    fn tell_controller(&self, event: Event) {
+        let _ = self.control.send(ToControl::Controller(event));
     }
 
     /// Ends the last turn. Returns whether the log was closed cleanly.
@@ -195,7 +218,11 @@ impl ShardHandle {
             // Nothing was written, and the marks of the process before tell the next start what this one found.
             return true;
         }
-        let rest = self.core.borrow_mut().end_turn();
+        let mut rest = self.core.borrow_mut().end_turn();
+        if !rest.set_aside.is_empty() {
+            // Nothing of this turn was acknowledged, and without it the log keeps the old copies.
+            rest.log.clear();
+        }
         match log.close(&rest.log, self.incarnation.get()) {
             Ok(end) => {
                 self.metrics.log_written.set(end.0);

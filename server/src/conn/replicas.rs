@@ -1,0 +1,151 @@
+//! A connection in a cluster waits for replicas: `WAIT`, `WAITAOF`, and writes with a W of their own that took more
+//! than a batch.
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_protocol::{ShardId, SlotId};
+use futures::FutureExt as _;
+use futures::future::{join, join_all, select};
+
+use super::blocking::{Block, Condition, Wait};
+use super::coordinate::reply_of;
+use super::serve::{Connection, Pause};
+use super::sync::syncs_always;
+use super::work::Work;
+use crate::Now;
+use crate::command::{replicas_acknowledging, replicas_wanted};
+use crate::shard::drive::ShardHandle;
+
+/// Pause between two looks at the replicas, at first and at most.
+const POLL_FIRST: Duration = Duration::from_micros(200);
+const POLL_MAX: Duration = Duration::from_millis(20);
+
+/// The slots that a connection has written to since its last `WAIT`. Without any, all slots count.
+#[derive(Clone, Default)]
+pub(super) struct WrittenSlots(Option<Box<[u64; SlotId::COUNT as usize / 64]>>);
+
+impl WrittenSlots {
+    /// Notes a write to one slot, or with `None` to all.
+    #[inline]
+    pub(super) fn note(&mut self, slot: Option<SlotId>) {
+        let words = self.0.get_or_insert_with(|| Box::new([0; _]));
+        match slot {
+            Some(slot) => words[slot.index() / 64] |= 1 << (slot.index() % 64),
+            None => words.fill(u64::MAX),
+        }
+    }
+
+    fn contains(&self, slot: SlotId) -> bool {
+        self.0.as_ref().is_none_or(|words| words[slot.index() / 64] & 1 << (slot.index() % 64) != 0)
+    }
+}
+
+/// Waits until `wanted` replicas hold everything that the slots have now, or with `synced` have it on disk. `count`
+/// follows their number. It stays as it is if this node leads none of the slots.
+async fn count_replicas(
+    handle: &Rc<ShardHandle>,
+    slots: WrittenSlots,
+    wanted: usize,
+    synced: bool,
+    count: &Cell<usize>,
+) {
+    let slots = Arc::new(slots);
+    let marking = (0..handle.shard_count).map(ShardId).map(|shard| {
+        let slots = slots.clone();
+        handle.on_shard(shard, move |handle| {
+            (shard, Arc::new(handle.core.borrow_mut().mark_writes(|slot| slots.contains(slot), synced)))
+        })
+    });
+    let marks: Vec<_> =
+        join_all(marking).await.into_iter().flatten().filter(|(_, marks)| !marks.is_empty()).collect();
+    let mut pause = POLL_FIRST;
+    loop {
+        let counting = marks.iter().cloned().map(|(shard, marks)| {
+            handle.on_shard(shard, move |handle| handle.core.borrow().replicas_holding(&marks, synced))
+        });
+        let least = join_all(counting).await.into_iter().map(|counted| counted.unwrap_or(0)).min();
+        count.set(least.unwrap_or(count.get()));
+        if count.get() >= wanted {
+            return;
+        }
+        handle.sleep(pause).await;
+        pause = (2 * pause).min(POLL_MAX);
+    }
+}
+
+impl Connection {
+    /// Starts a `WAIT` or `WAITAOF` that has replicas to count. `None` if the command is to be answered at once.
+    pub(super) fn wait_for_replicas(
+        &mut self,
+        now: Now,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> Option<ControlFlow<Pause>> {
+        let (handle, version, is_aof) =
+            (self.handle.clone(), self.session.version, spec.id == CommandId::WaitAof);
+        let (local, wanted, timeout_ms) = replicas_wanted(spec, argv, &handle.node)?;
+        if !handle.is_member() && (is_aof || wanted == 0) {
+            return None;
+        }
+        // If the slots have moved away since, all that is known is that the writes were committed.
+        let committed = if is_aof || self.session.write_quorum.is_some() {
+            0
+        } else {
+            replicas_acknowledging(&handle.node)
+        };
+        let counts =
+            Rc::new((Cell::new(syncs_always(&handle.node.settings())), Cell::new(committed as usize)));
+        let (slots, counted) = (std::mem::take(&mut self.written), counts.clone());
+        let is_met = async move {
+            let synced_here = async {
+                if local {
+                    counted.0.set(join_all(handle.sync_all()).await.iter().all(Result::is_ok));
+                }
+            };
+            join(synced_here, count_replicas(&handle, slots, wanted, is_aof, &counted.1)).await;
+        };
+        let reply = move || {
+            reply_of(version, |out| {
+                if is_aof {
+                    out.array(2);
+                    out.integer(counts.0.get().into());
+                }
+                out.integer(counts.1.get() as i64);
+            })
+        };
+        Some(ControlFlow::Break(Pause::Work(Work::Block(Block {
+            command: self.encoded(spec, argv),
+            timeout_ms: (timeout_ms > 0).then_some(timeout_ms),
+            since_ns: now.mono_ns,
+            looked_ns: 0,
+            // It is in no key's queue.
+            waits_here: Some(Wait::new(&self.session.client)),
+            condition: Some(Condition { is_met: is_met.boxed_local(), reply: Box::new(reply) }),
+        }))))
+    }
+
+    /// The one reply in the batch is that of a committed write to `slots`. Holds it until the connection's own W is
+    /// reached too, and replaces it if that takes too long.
+    pub(super) async fn hold_for_write_quorum(&mut self, slots: WrittenSlots, copies: u8) {
+        if self.batch.out.first().is_none_or(|first| *first == b'-') {
+            return;
+        }
+        let wanted = usize::from(copies) - 1;
+        let count = Cell::new(wanted);
+        let timeout = self.handle.sleep(Duration::from_nanos(self.handle.hold_ns()));
+        select(pin!(count_replicas(&self.handle, slots, wanted, false, &count)), timeout).await;
+        if count.get() < wanted {
+            self.batch.out.clear();
+            let text =
+                format!("NOQUORUM {} of {copies} replicas hold the write, outcome unknown", count.get() + 1);
+            ReplyWriter::new(&mut self.batch.out, self.session.version).error(&text);
+        }
+    }
+}

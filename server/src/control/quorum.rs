@@ -1,0 +1,58 @@
+//! `CAROUSEL QUORUM`: shows and changes N, W and R.
+
+use carousel_protocol::admin::Quorum;
+
+use super::admin::plan_for;
+use super::request::QuorumOptions;
+use super::run::Control;
+use super::status::notes;
+use crate::config::{ClusterState, ConfigCommand, Quorums};
+
+/// The command is conditional on the state's version, so it is prepared again if another entry comes first.
+const ATTEMPTS: usize = 5;
+
+impl Control {
+    pub(super) async fn quorum(&self, options: QuorumOptions) -> Result<Quorum, String> {
+        for attempt in 1..=ATTEMPTS {
+            let state = self.cluster()?;
+            let quorums = Quorums {
+                replicas: options.replicas.unwrap_or(state.replicas),
+                write: options.write_quorum.unwrap_or(state.write_quorum),
+                read: options.read_quorum.unwrap_or(state.read_quorum),
+            };
+            if quorums == state.quorums() {
+                break;
+            }
+            quorums.check().map_err(|why| format!("ERR {why}"))?;
+            let mut targets = Vec::new();
+            if quorums.replicas != state.replicas {
+                self.check_ready_to_move(&state)?;
+                targets = plan_for(&state, quorums.replicas).targets;
+            }
+            match self
+                .commit(ConfigCommand::SetQuorums { expected_version: state.version, quorums, targets })
+                .await
+            {
+                Err(_) if attempt < ATTEMPTS && self.cluster()?.version > state.version + 1 => {}
+                outcome => return outcome.and_then(|_| Ok(report(&*self.cluster()?))),
+            }
+        }
+        Ok(report(&*self.cluster()?))
+    }
+}
+
+fn report(state: &ClusterState) -> Quorum {
+    let sizes = || state.slots.runs().iter().map(|run| run.replicas.len());
+    let wanted = usize::from(state.replicas).min(state.members.len());
+    let read_quorum = state.read_quorum_of(wanted) as u8;
+    Quorum {
+        replicas: state.replicas,
+        write_quorum: state.write_quorum,
+        read_quorum,
+        read_quorum_is_default: state.read_quorum.is_none(),
+        strong_replica_reads: state.read_quorum != Some(1) || wanted == 1,
+        copies: sizes().min().unwrap_or(0) as u8,
+        changing: state.quorum_change.is_some() || state.plan.is_some() && sizes().any(|size| size != wanted),
+        notes: notes(state),
+    }
+}

@@ -1,0 +1,118 @@
+//! How far the replicas are, as their primary sees it: for `WAIT`, for the lag in `INFO`, and for a change of W.
+
+use std::collections::BTreeMap;
+
+use carousel_protocol::{NodeId, Seq, SlotId};
+use serde::{Deserialize, Serialize};
+
+use crate::Now;
+use crate::config::SlotRange;
+use crate::shard::Shard;
+use crate::shard::slot::FollowerState;
+
+/// A confirmation of a new W is repeated after this time, until the agreed state has it.
+const CONFIRM_AGAIN_NS: u64 = 200_000_000;
+
+/// How far the copies on one node are behind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Lag {
+    /// Records that it has not acknowledged.
+    pub records: u64,
+    /// Age of the oldest of them, to within a tick.
+    pub ms: u64,
+    /// Copies that are not in sync.
+    pub slots_out_of_sync: u32,
+}
+
+impl Lag {
+    /// Adds the lag of other copies on the same node.
+    pub fn add(&mut self, other: Self) {
+        self.records += other.records;
+        self.ms = self.ms.max(other.ms);
+        self.slots_out_of_sync += other.slots_out_of_sync;
+    }
+}
+
+/// The end of a slot's records at some moment.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteMark {
+    slot: SlotId,
+    seq: Seq,
+    reign: u32,
+}
+
+impl Shard {
+    /// Marks the present end of those slots that are `wanted` and led here. With `sync`, asks their replicas to sync
+    /// their logs up to there.
+    pub fn mark_writes(&mut self, wanted: impl Fn(SlotId) -> bool, sync: bool) -> Vec<WriteMark> {
+        let mark = |slot: SlotId| {
+            let state = self.slot(slot);
+            let replication = state.replication.as_ref().filter(|replication| replication.lead.is_some())?;
+            Some(WriteMark { slot, seq: state.last_seq, reign: replication.reign })
+        };
+        let marks: Vec<_> = self.tables.slots().filter(|slot| wanted(*slot)).filter_map(mark).collect();
+        if sync {
+            marks.iter().for_each(|mark| self.start_round(mark.slot, true));
+        }
+        marks
+    }
+
+    /// The number of replicas that hold every marked record, or with `synced` have it on disk.
+    pub fn replicas_holding(&self, marks: &[WriteMark], synced: bool) -> usize {
+        let count = |&WriteMark { slot, seq, reign }: &WriteMark| {
+            let replication =
+                self.slot(slot).replication.as_ref().filter(|replication| replication.reign == reign);
+            let followers =
+                replication.and_then(|replication| replication.lead.as_ref()).map(|lead| lead.in_step());
+            let holding = followers.into_iter().flatten();
+            holding.filter(|follower| seq <= if synced { follower.synced } else { follower.acked }).count()
+        };
+        marks.iter().map(count).min().unwrap_or(0)
+    }
+
+    /// The lag of every node that holds copies of slots led here.
+    pub fn replica_lag(&self, now: Now) -> BTreeMap<NodeId, Lag> {
+        let mut lags: BTreeMap<NodeId, Lag> = BTreeMap::new();
+        for (slot, lead) in self.slots.iter().filter_map(|slot| Some((slot, slot.lead()?))) {
+            for follower in lead.followers.iter().filter(|follower| follower.member) {
+                let records = slot.last_seq.0 - follower.acked.0;
+                let since_ns = self.peers[follower.peer].oldest_unacked_ns();
+                let ms = since_ns.map_or(0, |since_ns| now.mono_ns.saturating_sub(since_ns) / 1_000_000);
+                lags.entry(follower.node).or_default().add(match follower.state {
+                    FollowerState::InStep => Lag { records, ms, slots_out_of_sync: 0 },
+                    _ => Lag { slots_out_of_sync: 1, ..Lag::default() },
+                });
+            }
+        }
+        lags
+    }
+
+    /// Makes the next acknowledgements wake waiting requests, even if they commit nothing.
+    pub(crate) fn watch_acks(&self) {
+        self.acks_watched_ticks.set(2);
+    }
+
+    /// Periodic work of replication; to be called every few dozen milliseconds.
+    pub fn tick_replication(&mut self, now: Now) {
+        let Some(state) = self.cluster().filter(|_| self.active()).cloned() else { return };
+        self.check_lease(now);
+        self.acks_watched_ticks.update(|ticks| ticks.saturating_sub(1));
+        self.peers.iter_mut().for_each(|peer| peer.note_time(now.mono_ns));
+        // A draining node's best successor may change without a new map.
+        if std::mem::take(&mut self.turn.retargets) || self.is_draining() {
+            self.adopt_plan();
+        }
+        let Some(change) = state.quorum_change.as_ref().filter(|_| now.mono_ns >= self.next_confirmation_ns)
+        else {
+            return;
+        };
+        let is_held = |slot: &SlotId| {
+            let state = self.slot(*slot);
+            state.lead().is_some_and(|lead| self.joint_quorum_seq(lead) >= state.commit.max(lead.barrier))
+        };
+        let unconfirmed = self.tables.slots().filter(|slot| change.unconfirmed.contains(*slot));
+        let slots = SlotRange::covering(unconfirmed.filter(is_held));
+        self.turn.quorum_held = (!slots.is_empty()).then_some((change.id, slots));
+        self.next_confirmation_ns = now.mono_ns + CONFIRM_AGAIN_NS;
+    }
+}

@@ -5,6 +5,7 @@ mod growth;
 mod migrate;
 mod playground;
 mod prompt;
+mod stock_failover;
 mod topology;
 
 use carousel_protocol::resp::Reply;

@@ -217,6 +217,8 @@ impl Caller {
         let mut next = Some(first);
         let mut out = Vec::new();
         let mut used = Instant::now();
+        // When the first call was sent that nothing has been heard after.
+        let mut asked = used;
         let reason = loop {
             while let Some(call) = next.take() {
                 number += 1;
@@ -228,6 +230,12 @@ impl Caller {
             }
             if !out.is_empty() {
                 used = Instant::now();
+                if *lock(&heard) >= asked {
+                    asked = used;
+                } else if asked.elapsed() >= SILENCE_MAX {
+                    // Steady calls keep the timer below from firing. A new connection beats TCP's retransmission back-off.
+                    break format!("no sign of it for {:?}", asked.elapsed());
+                }
                 match tokio::time::timeout(SILENCE_MAX, write_half.write_all(&out)).await {
                     Ok(Ok(())) => out.clear(),
                     Ok(Err(error)) => break error.to_string(),

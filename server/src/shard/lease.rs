@@ -51,7 +51,12 @@ impl Shard {
     /// request arrived.
     #[inline]
     pub fn check_lease(&mut self, now: Now) {
-        self.lease.has_expired = now.mono_ns >= self.lease.until_ns;
+        self.lease.has_expired = !self.has_lease(now);
+    }
+
+    /// Whether the lease is valid at this time.
+    pub fn has_lease(&self, now: Now) -> bool {
+        now.mono_ns < self.lease.until_ns
     }
 
     /// Whether a primary without a lease can serve the slot at all.

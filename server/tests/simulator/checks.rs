@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use carousel_protocol::{Database, Epoch, NodeId, Seq, SlotId};
+use carousel_server::config::ClusterState;
+use carousel_server::replication::quorum::effective;
 use carousel_server::shard::Shard;
 use carousel_server::shard::slot::{Change, FollowerState, Role, Serve};
 
 use super::events::{At, Life};
-use super::scenario::{Logging, Scenario};
+use super::scenario::Scenario;
 use super::world::World;
 
 /// What was seen so far.
@@ -16,14 +18,14 @@ pub struct Checks {
     primaries: BTreeMap<(SlotId, Epoch), (usize, Life)>,
     /// The set that an epoch gave a slot.
     sets: BTreeMap<(SlotId, Epoch), Vec<NodeId>>,
-    /// Per simulated slot, who serves it now.
-    serving: Vec<Option<(usize, Life)>>,
+    /// Per simulated slot, the latest epoch in which it was served.
+    served: Vec<Epoch>,
     /// Per simulated slot, the highest seq that a primary knew to be committed.
     committed: Vec<Seq>,
+    /// Per simulated slot, the epoch of its last lossy recovery: what earlier primaries committed does not count.
+    lost_before: Vec<Epoch>,
     /// Per simulated slot and node, the reign seen last, by process and number, with its commit position.
     reigns: BTreeMap<(usize, usize), (Life, u32, Seq)>,
-    /// Something that was not synced may be gone: a machine lost its power in this run, or a log failed.
-    pub unsynced_lost: bool,
     /// How much happened.
     pub counts: Counts,
 }
@@ -53,6 +55,12 @@ pub struct Counts {
     pub hand_overs: u64,
     /// Slots that were given a primary after the process of theirs had ended.
     pub recoveries: u64,
+    /// Slots that were taken from a primary because its lease had expired.
+    pub suspicions: u64,
+    /// Strong reads that a replica answered.
+    pub replica_reads: u64,
+    /// Changes of W.
+    pub quorum_changes: u64,
 }
 
 impl Checks {
@@ -62,10 +70,10 @@ impl Checks {
         Self {
             primaries: BTreeMap::new(),
             sets: BTreeMap::new(),
-            serving: vec![None; slots],
+            served: vec![Epoch(0); slots],
             committed: vec![Seq(0); slots],
+            lost_before: vec![Epoch(0); slots],
             reigns: BTreeMap::new(),
-            unsynced_lost: false,
             counts: Counts::default(),
         }
     }
@@ -96,23 +104,22 @@ impl World {
                 let epoch = state.lead().expect("whoever serves leads").epoch;
                 let of_epoch = *self.checks.primaries.entry((slot, epoch)).or_insert((node, life));
                 assert_eq!(of_epoch, (node, life), "slot {slot} has two primaries in epoch {epoch}");
-                if let Some((other, other_life)) =
-                    self.checks.serving[place].filter(|other| *other != (node, life))
-                    && !self.scenario.phantoms
-                {
-                    let other_serves = self.serves(other, other_life, slot);
-                    assert!(!other_serves, "slot {slot} is served by n{other} and n{node} at once");
-                }
-                self.checks.serving[place] = Some((node, life));
+                self.checks.served[place] = self.checks.served[place].max(epoch);
+                // An old primary may not know that it has been replaced, but then it has no lease.
+                let is_replaced = epoch < self.checks.served[place] && !self.scenario.phantoms;
+                assert!(
+                    !is_replaced || !core.has_lease(self.clock(node)),
+                    "n{node} serves slot {slot} in epoch {epoch} under a lease, after a successor has served it"
+                );
             }
             if let Some(lead) = state.lead() {
                 let number = state.replication.as_ref().expect("it leads").reign;
                 let reign = self.checks.reigns.entry((place, node)).or_insert((0, 0, Seq(0)));
                 if (reign.0, reign.1) != (life, number) {
                     let committed = self.checks.committed[place];
-                    // A process that was superseded while it stood still may begin by an old map. Nobody follows it.
+                    // A process that was replaced while it stood still may begin by an old map. Nobody follows it.
                     let agreed = self.group.latest().slots.run_of(slot).expect("every slot is placed").epoch;
-                    let too_late = self.scenario.phantoms && lead.epoch < agreed;
+                    let too_late = lead.epoch < agreed;
                     assert!(
                         too_late || lead.barrier > committed,
                         "n{node} leads slot {slot} in epoch {} from {} on, but {committed} was committed",
@@ -124,7 +131,7 @@ impl World {
                 assert!(state.commit >= reign.2, "slot {slot}: the commit position of n{node} goes back");
                 reign.2 = state.commit;
                 assert!(state.commit <= state.last_seq, "slot {slot}: more is committed than there is");
-                if state.commit >= lead.barrier {
+                if state.commit >= lead.barrier && lead.epoch >= self.checks.lost_before[place] {
                     let committed = &mut self.checks.committed[place];
                     *committed = (*committed).max(state.commit);
                 }
@@ -132,12 +139,14 @@ impl World {
         }
     }
 
-    fn serves(&self, node: usize, life: Life, slot: SlotId) -> bool {
-        self.nodes[node].process.as_ref().is_some_and(|process| process.life == life)
-            && self.seat_of(node, slot).is_some_and(|seat| {
-                let process = self.nodes[node].process.as_ref().expect("alive");
-                is_serving(process.seats[seat].core.serve(slot))
-            })
+    /// Whether every slot has a primary that takes writes.
+    pub fn is_writable(&self) -> bool {
+        let state = self.group.latest();
+        self.scenario.slots.iter().all(|&slot| {
+            let primary = state.slots.run_of(slot).expect("every slot is placed").primary();
+            self.node_of(primary).is_some_and(|node| self.nodes[node].process.is_some())
+                && self.core_of(primary, slot).serve(slot) == Serve::Leading
+        })
     }
 
     /// The agreed map: an epoch gives a slot one set for ever.
@@ -151,10 +160,17 @@ impl World {
         }
     }
 
-    /// A loss may be announced only where something can have been lost.
-    pub fn check_loss(&self) {
-        let can_lose = self.checks.unsynced_lost || self.scenario.logging == Logging::Off;
-        assert!(can_lose, "a loss is announced, but every log has everything");
+    /// A loss may be announced only at W = 1, or where at least W copies are damaged.
+    pub fn check_loss(&self, before: &ClusterState, slot: SlotId) {
+        let set = &before.slots.run_of(slot).expect("every slot is placed").replicas;
+        let quorum = effective(before.recovery_quorum(slot), set.len());
+        let is_damaged =
+            |id: &&NodeId| self.node_of(**id).is_some_and(|node| self.nodes[node].was_damaged(self.now));
+        let damaged = set.iter().filter(is_damaged).count();
+        assert!(
+            quorum == 1 || damaged >= quorum,
+            "slot {slot}: a loss is announced at W = {quorum} with {damaged} copies damaged"
+        );
     }
 
     /// Is everything served, in step and done with?
@@ -166,7 +182,18 @@ impl World {
             let all: Vec<_> = left.iter().map(|run| self.describe(run.first)).collect();
             return Err(format!("plan {} is not done: {}", plan.id, all.join("")));
         }
+        if let Some((slot, _)) = state.preferred.iter().next() {
+            return Err(format!("a slot is not back with its primary: {}", self.describe(slot)));
+        }
+        if let Some((slot, ())) =
+            state.quorum_change.as_ref().and_then(|change| change.unconfirmed.iter().next())
+        {
+            return Err(format!("the new W is not confirmed for slot {slot}"));
+        }
         for (node, machine) in self.nodes.iter().enumerate() {
+            if !state.is_active(machine.id) {
+                return Err(format!("n{node} is not active: {:?}", state.health_of(machine.id)));
+            }
             let Some(process) = &machine.process else { return Err(format!("n{node} is not up")) };
             if process.seats.iter().any(|seat| seat.map != version) {
                 return Err(format!("n{node} does not have the latest map"));
@@ -298,10 +325,11 @@ impl World {
 
 impl Checks {
     /// A loss was announced: what was committed may be gone.
-    pub fn forget_commits(&mut self, slots: &[SlotId], simulated: &[SlotId]) {
+    pub fn forget_commits(&mut self, slots: &[SlotId], simulated: &[SlotId], state: &ClusterState) {
         for (place, slot) in simulated.iter().enumerate() {
             if slots.contains(slot) {
                 self.committed[place] = Seq(0);
+                self.lost_before[place] = state.losses.get(*slot).unwrap_or_default();
             }
         }
     }

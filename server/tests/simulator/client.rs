@@ -3,7 +3,7 @@
 use carousel_protocol::command_table::lookup;
 use carousel_protocol::resp::{ArgRange, Argv, Reply, Version, parse_reply};
 use carousel_protocol::{Database, ShardId, SlotId};
-use carousel_server::shard::{Hold, HoldState, Refusal, Request};
+use carousel_server::shard::{Consistency, Hold, HoldState, Refusal, Request};
 
 use super::events::{At, Event};
 use super::model::{Cell, CellOp, Counter, CounterKind};
@@ -67,6 +67,9 @@ struct Current {
     begun: u64,
     floor: i64,
     attempts: u32,
+    consistency: Consistency,
+    /// When the latest attempt arrived, on its node's clock.
+    arrived_ns: u64,
 }
 
 /// A client with one request on its way at most.
@@ -149,8 +152,7 @@ impl World {
             return;
         }
         self.say(format_args!("a loss is announced for {slots:?}"));
-        self.check_loss();
-        self.checks.forget_commits(slots, &self.scenario.slots);
+        self.checks.forget_commits(slots, &self.scenario.slots, &self.group.latest());
         for cell in 0..self.cells.len() {
             if self.cells[cell].retired || !slots.contains(&self.cells[cell].slot) {
                 continue;
@@ -221,8 +223,31 @@ impl World {
         };
         self.say(format_args!("c{client} slot {slot}: {}", show(&args)));
         let begun = self.now;
+        let mut consistency = Consistency::default();
+        match task {
+            // Not the owner's reads: its model takes a write with an unknown outcome as settled by the next read.
+            Task::Peek(..) | Task::Count(_, false) => {
+                consistency.reads_at_replicas = self.rng.one_in(2);
+                consistency.read_quorum = self.rng.pick(&[None, None, Some(2)]);
+            }
+            Task::Own(_, CellOp::Set(..) | CellOp::Append(_)) if self.clients[client].script.is_none() => {
+                consistency.write_quorum =
+                    self.rng.one_in(self.scenario.own_quorums).then(|| self.rng.pick(&[1, 1, 2, 3]));
+            }
+            Task::Own(..) | Task::Count(..) | Task::Stir(..) => {}
+        }
         let me = &mut self.clients[client];
-        me.current = Some(Current { task, slot, database, args, begun, floor, attempts: 0 });
+        me.current = Some(Current {
+            task,
+            slot,
+            database,
+            args,
+            begun,
+            floor,
+            attempts: 0,
+            consistency,
+            arrived_ns: 0,
+        });
         me.attempt = attempt;
         self.resend(client, attempt, None);
     }
@@ -274,7 +299,7 @@ impl World {
         let attempt = self.new_id();
         let Some(current) = self.clients[client].current.as_mut() else { return };
         current.attempts += 1;
-        let slot = current.slot;
+        let (slot, is_replica_read) = (current.slot, current.consistency.reads_at_replicas);
         self.clients[client].attempt = attempt;
         if current_attempts(&self.clients[client]) > ATTEMPTS_MAX {
             return self.end(client, Outcome::Refused);
@@ -283,7 +308,7 @@ impl World {
         let known = self.clients[client].map[place];
         let node = match node {
             Some(node) => node,
-            None if self.rng.one_in(10) => self.rng.index(self.nodes.len()),
+            None if is_replica_read || self.rng.one_in(10) => self.rng.index(self.nodes.len()),
             None => known,
         };
         let delay = self.delay();
@@ -300,7 +325,10 @@ impl World {
         if self.clients[client].attempt != attempt {
             return;
         }
-        let slot = self.clients[client].current.as_ref().expect("an attempt is of a request").slot;
+        let arrived_ns = self.clock(node).mono_ns;
+        let current = self.clients[client].current.as_mut().expect("an attempt is of a request");
+        current.arrived_ns = arrived_ns;
+        let slot = current.slot;
         let Some(process) = self.nodes[node].process.as_ref() else {
             // Connection refused: try another node.
             let place = self.place_of(slot);
@@ -340,11 +368,17 @@ impl World {
         };
         let reads =
             matches!(current.task, Task::Peek(..) | Task::Own(_, CellOp::Get(_)) | Task::Count(_, false));
-        let plant = self.plant;
+        let (plant, consistency) = (self.plant, (current.consistency, current.arrived_ns));
         let mut out = Vec::new();
         let deadline = self.now + HOLD;
         let seat = self.live_seat(at.node, at.seat);
-        let result = seat.core.execute(now, request, &mut out, |_| Ok(()));
+        let result = seat.core.execute_with(now, request, consistency, &mut out, |_| Ok(()));
+        let is_replica_read = result.is_ok() && seat.core.slot(request.slot).lead().is_none();
+        self.checks.counts.replica_reads += u64::from(is_replica_read);
+        if let Ok(Hold::Copies { is_early: true, .. }) = result {
+            // An early reply promises nothing.
+            out = UNKNOWN.to_vec();
+        }
         if self.trace.is_printed() {
             let slot = current_slot(&self.clients[client]);
             let core = &self.live_seat(at.node, at.seat).core;
@@ -447,6 +481,7 @@ impl World {
             "NOQUORUM" => return self.end(client, Outcome::Unknown),
             // What a RENAME was to move has gone.
             _ if text == "ERR no such key" => return self.end(client, Outcome::Answered(reply)),
+            _ if text.starts_with("ERR this connection's") => return self.end(client, Outcome::Refused),
             _ => panic!("c{client} got {text}"),
         };
         self.after(pause, Event::Resend { client, attempt, node: to });

@@ -1,11 +1,12 @@
 //! What can happen.
 
 use bytes::Bytes;
-use carousel_protocol::{Epoch, NodeId, ShardId, SlotId};
-use carousel_server::config::{ConfigCommand, ConfigReply};
-use carousel_server::replication::recovery::Report;
+use carousel_cluster::controller::{self, Renewal};
+use carousel_protocol::{Epoch, NodeId, ShardId};
+use carousel_server::config::{ConfigCommand, ConfigReply, SlotRange};
 use carousel_server::shard::slot::PeerIndex;
 
+use super::control::Call;
 use super::links::{ConnId, Side};
 
 /// Names a process: a restarted one has another number.
@@ -56,19 +57,21 @@ pub enum Event {
     Learn { node: usize, version: u64 },
     /// A shard gets the state with that version from its control thread.
     Map { at: At, version: u64, registered: bool },
-    /// A process looks whether it has to register.
-    Register { node: usize, life: Life },
-    /// A change of slots that failed is proposed again.
-    ProposeAgain { node: usize, life: Life },
 
-    /// A node looks whether it leads the config group and slots are down.
-    Lead { node: usize, life: Life },
+    /// A controller gets an event.
+    Control { node: usize, life: Life, event: controller::Event },
+    /// A controller's timer fires.
+    Wake { node: usize, life: Life, wake_ns: u64 },
+    /// The voters look at their leader.
+    WatchLeader,
+    /// A leader's heartbeat round reaches the voters.
+    Heartbeat { node: usize, life: Life, term: u64, began: u64 },
+    /// The leader learns that it succeeded.
+    Confirmed { node: usize, life: Life, term: u64, version: u64 },
+    /// A renewal of a lease arrives.
+    RenewAsked { call: Call, sent_ns: u64, renewal: Renewal },
     /// A member is asked to seal.
-    SealAsked { round: u64, node: usize, epoch: Epoch, slots: Vec<SlotId> },
-    /// It answers.
-    SealAnswered { round: u64, node: usize, reports: Vec<(SlotId, Report)> },
-    /// The coordinator waits no longer.
-    SealOver { round: u64 },
+    SealAsked { call: Call, epoch: Epoch, slots: Vec<SlotRange> },
 
     /// A client begins its next request.
     Issue { client: usize },

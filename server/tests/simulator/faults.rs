@@ -1,8 +1,9 @@
 //! What goes wrong, and what operators do.
 
 use carousel_protocol::{NodeId, SlotId, SlotRun};
-use carousel_server::config::ConfigCommand;
+use carousel_server::config::{ConfigCommand, MemberStatus, Quorums};
 
+use super::disk::Disk;
 use super::events::{At, Event};
 use super::node::CrashPoint;
 use super::scenario::{CLOCK_SKEW_MS, Fault, Logging, MS};
@@ -74,7 +75,7 @@ impl World {
                     let seat = self.rng.index(seats);
                     self.lose_log(At { node, life, seat });
                     // The operator's turn.
-                    let noticed = self.rng.between(20 * MS, 900 * MS);
+                    let noticed = self.outage(20 * MS, 900 * MS);
                     self.after(noticed, Event::Kill { node });
                 }
             }
@@ -88,9 +89,10 @@ impl World {
             }
             Fault::Partition => self.partition(node),
             Fault::Isolate => {
+                let lasts = self.outage(10 * MS, 700 * MS);
                 for other in (0..self.nodes.len()).filter(|other| *other != node) {
-                    self.cut(node, other);
-                    self.cut(other, node);
+                    self.cut_for(node, other, lasts);
+                    self.cut_for(other, node, lasts);
                 }
                 if self.rng.one_in(3) {
                     let soon = self.rng.between(MS, 60 * MS);
@@ -100,11 +102,11 @@ impl World {
             Fault::CutFromGroup => {
                 self.say(format_args!("n{node} is cut from the group"));
                 self.nodes[node].reaches_group = false;
-                let lasts = self.rng.between(20 * MS, 900 * MS);
+                let lasts = self.outage(20 * MS, 900 * MS);
                 self.after(lasts, Event::Rejoin { node });
             }
             Fault::Pause => {
-                let lasts = self.rng.between(5 * MS, 500 * MS);
+                let lasts = self.outage(5 * MS, 500 * MS);
                 self.say(format_args!("n{node} stands still for {} ms", lasts / MS));
                 // A pause is never made longer: what it put off would be put off twice, and lose its order.
                 if self.nodes[node].paused_until < self.now {
@@ -129,12 +131,34 @@ impl World {
                     self.operate(command);
                 }
             }
-            Fault::ChangeLeader => {
-                let second = self.rng.index(self.nodes.len());
-                let two = self.rng.one_in(3);
-                for (index, machine) in self.nodes.iter_mut().enumerate() {
-                    machine.believes_to_lead = index == node || two && index == second;
+            Fault::ChangeLeader => self.elect(node),
+            Fault::OldDisk => match self.nodes[node].backup.take() {
+                Some(backup) => self.replace_disk(node, backup),
+                None => self.nodes[node].backup = Some(self.nodes[node].disk.clone()),
+            },
+            Fault::EmptyDisk => {
+                let Disk { shards, version, .. } = self.nodes[node].disk;
+                self.replace_disk(node, Disk { shards, version, ..Disk::default() });
+            }
+            Fault::Drain => {
+                if let Some(member) = self.group.latest().members.get(&self.nodes[node].id) {
+                    self.operate(ConfigCommand::Drain {
+                        node: member.spec.id,
+                        incarnation: member.incarnation,
+                    });
+                    let soon = self.rng.between(20 * MS, 400 * MS);
+                    self.after(soon, Event::Kill { node });
                 }
+            }
+            Fault::SetQuorums => {
+                let state = self.group.latest();
+                let write = self.rng.between(1, state.replicas.into()).max(self.rng.between(1, 2)) as u8;
+                let quorums = Quorums { write: write.min(state.replicas), ..state.quorums() };
+                self.operate(ConfigCommand::SetQuorums {
+                    expected_version: state.version,
+                    quorums,
+                    targets: Vec::new(),
+                });
             }
             Fault::PhantomRegistration => {
                 if self.nodes[node].process.is_some() {
@@ -148,8 +172,21 @@ impl World {
         }
     }
 
+    /// How long a fault lasts: now and then long enough for a failover.
+    fn outage(&mut self, least: u64, most: u64) -> u64 {
+        let lease = u64::from(self.scenario.lease_ms) * MS;
+        if self.rng.one_in(3) { self.rng.between(lease, 4 * lease) } else { self.rng.between(least, most) }
+    }
+
+    /// A node comes back with other logs than it had. Its memory of the cluster stays.
+    fn replace_disk(&mut self, node: usize, disk: Disk) {
+        self.kill(node, false);
+        let machine = &mut self.nodes[node];
+        machine.disk = Disk { is_whole: false, version: machine.disk.version, ..disk };
+        self.say(format_args!("n{node} gets an old or empty disk"));
+    }
+
     fn lose_power(&mut self, node: usize) {
-        self.checks.unsynced_lost = true;
         self.kill(node, true);
     }
 
@@ -174,13 +211,17 @@ impl World {
 
     /// A partition begins, one way.
     pub fn cut(&mut self, from: usize, to: usize) {
+        let lasts = self.outage(10 * MS, 700 * MS);
+        self.cut_for(from, to, lasts);
+    }
+
+    fn cut_for(&mut self, from: usize, to: usize, lasts: u64) {
         if self.healed {
             return;
         }
         self.say(format_args!("nothing passes from n{from} to n{to}"));
         self.blocked[from][to] = true;
         self.checks.counts.partitions += 1;
-        let lasts = self.rng.between(10 * MS, 700 * MS);
         self.after(lasts, Event::Join { from, to });
     }
 
@@ -189,12 +230,18 @@ impl World {
         if std::mem::take(&mut self.blocked[from][to]) {
             self.say(format_args!("bytes pass from n{from} to n{to} again"));
             self.release_stalled(from, to);
+            [from, to].into_iter().for_each(|node| self.catch_up(node));
         }
     }
 
     /// A node reaches the config group again.
     pub fn rejoin(&mut self, node: usize) {
         self.nodes[node].reaches_group = true;
+        self.catch_up(node);
+    }
+
+    /// A node is sent the states that it has missed.
+    fn catch_up(&mut self, node: usize) {
         let version = self.group.latest_version();
         let delay = self.delay();
         self.after(delay, Event::Learn { node, version });
@@ -303,6 +350,22 @@ impl World {
         set
     }
 
+    /// An operator restarts the nodes that were drained.
+    pub fn restart_drained(&mut self) {
+        for node in 0..self.nodes.len() {
+            let (machine, state) = (&self.nodes[node], self.group.latest());
+            let is_drained = state.health_of(machine.id).status == MemberStatus::Draining;
+            if is_drained
+                && machine
+                    .process
+                    .as_ref()
+                    .is_some_and(|process| process.number == state.members[&machine.id].spec.process)
+            {
+                self.kill(node, false);
+            }
+        }
+    }
+
     /// Nothing goes wrong any more.
     pub fn heal(&mut self) {
         self.say(format_args!("healed"));
@@ -314,7 +377,6 @@ impl World {
         }
         for from in 0..self.nodes.len() {
             self.nodes[from].crash_in_turn = None;
-            self.nodes[from].believes_to_lead = from == 0;
             self.rejoin(from);
             for to in 0..self.nodes.len() {
                 self.join(from, to);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use carousel_cluster::controller::{self, Purpose};
 use carousel_protocol::{NodeId, SlotId, SlotRun};
-use carousel_server::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, SlotChange, apply};
-use carousel_server::shard::ReadyChange;
+use carousel_server::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, SlotRange, apply};
 
 use super::events::{At, Event, Life};
 use super::faults::MoveStep;
@@ -17,27 +17,11 @@ pub const ELSEWHERE: NodeId = NodeId([0xee; 20]);
 
 const GIVE_UP: u64 = 120 * MS;
 
-/// What a proposal is for.
-#[derive(Clone, Debug)]
-enum Purpose {
-    /// A process registers.
-    Register,
-    /// A primary's changes.
-    Changes,
-    /// A recovery's epoch.
-    Epoch { round: u64 },
-    /// The end of a recovery; slots for which a loss was announced.
-    Recovery { round: u64, lossy: Vec<SlotId> },
-    /// An operator's command: nobody waits for it.
-    Operator,
-}
-
+/// A proposal whose proposer still waits.
 struct Proposal {
     node: usize,
     life: Life,
     purpose: Purpose,
-    /// The proposer has stopped waiting.
-    over: bool,
 }
 
 /// See the module.
@@ -132,10 +116,13 @@ impl World {
     }
 
     /// Proposes a command; it may be lost, or applied twice, or its answer be lost.
-    fn propose(&mut self, node: usize, life: Life, purpose: Purpose, command: ConfigCommand) {
+    pub fn propose(&mut self, node: usize, life: Life, purpose: Purpose, command: ConfigCommand) {
         let id = self.new_id();
         let calm = self.healed;
-        let reaches = self.nodes[node].reaches_group;
+        if let ConfigCommand::ChangeSlots { changes, .. } = &command {
+            changes.iter().for_each(|change| self.move_reached(change.first, MoveStep::Proposed));
+        }
+        let reaches = self.reaches_group(node);
         let lost = !reaches || !calm && self.rng.one_in(self.scenario.proposals_lost);
         if !lost {
             let delay = self.delay();
@@ -146,16 +133,13 @@ impl World {
             }
         }
         self.after(GIVE_UP, Event::GiveUp { proposal: id });
-        self.group.proposals.insert(id, Proposal { node, life, purpose, over: false });
+        self.group.proposals.insert(id, Proposal { node, life, purpose });
     }
 
     /// An operator's command, by way of some node.
     pub fn operate(&mut self, command: ConfigCommand) {
         let id = self.new_id();
         let delay = self.delay();
-        self.group
-            .proposals
-            .insert(id, Proposal { node: 0, life: 0, purpose: Purpose::Operator, over: true });
         self.after(delay, Event::Apply { proposal: id, command });
     }
 
@@ -170,45 +154,49 @@ impl World {
             show_reply(&reply)
         ));
         self.trace.fold(&[self.group.latest_version(), self.group.latest().last_epoch.0]);
-        let proposal = &self.group.proposals[&id];
-        let node = proposal.node;
-        if let (Purpose::Recovery { lossy, .. }, ConfigCommand::ChangeSlots { changes, .. }) =
-            (&proposal.purpose, command)
-        {
-            let lossy: Vec<_> = lossy
-                .iter()
-                .filter(|slot| {
-                    let expected = changes.iter().find(|c| (c.first..=c.last).contains(slot));
-                    let was = before.slots.run_of(**slot).expect("every slot is placed");
-                    expected.is_some_and(|change| change.expected_epoch == was.epoch)
-                })
-                .copied()
-                .collect();
-            self.lose(&lossy);
-        }
-        if let (ConfigCommand::ChangeSlots { changes, epoch }, ConfigReply::Changed(outcomes)) =
-            (command, &reply)
-        {
-            for (change, _) in changes.iter().zip(outcomes).filter(|(_, outcome)| outcome.changed > 0) {
-                let set_before = &before.slots.run_of(change.first).expect("every slot is placed").replicas;
-                let counts = &mut self.checks.counts;
-                if epoch.is_some() {
-                    counts.recoveries += 1;
-                } else {
-                    counts.moves += u64::from(*set_before != change.replicas);
-                    counts.hand_overs += u64::from(set_before[0] != change.replicas[0]);
-                    self.move_reached(change.first, MoveStep::Applied);
-                }
-            }
-        }
+        let after = self.group.latest();
+        let lossy: Vec<_> = self
+            .slots()
+            .into_iter()
+            .filter(|slot| before.losses.get(*slot) != after.losses.get(*slot))
+            .collect();
+        lossy.iter().for_each(|slot| self.check_loss(&before, *slot));
+        self.lose(&lossy);
+        self.count_changes(&before, &after, command);
         self.check_map();
-        if self.nodes.get(node).is_some_and(|node| node.reaches_group)
+        if self.group.proposals.get(&id).is_some_and(|proposal| self.reaches_group(proposal.node))
             && (self.healed || !self.rng.one_in(20))
         {
             let delay = self.delay();
             self.after(delay, Event::Answer { proposal: id, reply });
         }
         self.tell_nodes();
+    }
+
+    fn count_changes(&mut self, before: &ClusterState, after: &ClusterState, command: &ConfigCommand) {
+        for slot in self.slots() {
+            let [old, new] =
+                [before, after].map(|state| state.slots.run_of(slot).expect("every slot is placed"));
+            let counts = &mut self.checks.counts;
+            let is_suspicion = matches!(command, ConfigCommand::Suspect { .. });
+            counts.suspicions += u64::from(is_suspicion && new.recovering && !old.recovering);
+            if old.epoch != new.epoch && old.recovering {
+                counts.recoveries += 1;
+            } else if old.epoch != new.epoch {
+                counts.moves += u64::from(old.replicas != new.replicas);
+                counts.hand_overs += u64::from(old.primary() != new.primary());
+                self.move_reached(slot, MoveStep::Applied);
+            }
+        }
+        self.checks.counts.quorum_changes += u64::from(before.write_quorum != after.write_quorum);
+        if let (ConfigCommand::SetQuorums { .. }, Some(change)) = (command, &after.quorum_change) {
+            // On behalf of the node that holds the slots which are not simulated.
+            let runs = after.slots.runs().iter().filter(|run| run.primary() == ELSEWHERE);
+            self.operate(ConfigCommand::ConfirmQuorum {
+                change: change.id,
+                slots: runs.map(SlotRange::of).collect(),
+            });
+        }
     }
 
     /// Every node will learn of the state that is now the latest, if it reaches the group.
@@ -223,27 +211,35 @@ impl World {
         }
     }
 
-    /// A node's control thread learns of a state, and passes it on to its shards.
+    /// A state reaches a node, unless it is cut off.
     pub fn learn(&mut self, node: usize, version: u64) {
+        if self.reaches_group(node) {
+            self.adopt_state(node, version);
+        }
+    }
+
+    /// A node's control thread passes a state on to its controller and its shards.
+    pub fn adopt_state(&mut self, node: usize, version: u64) {
         let state = self.group.state(version);
         let id = self.nodes[node].id;
         let is_whole = self.nodes[node].disk.is_whole && self.scenario.logging != Logging::Off;
-        let reaches = self.nodes[node].reaches_group;
-        let Some(process) = self.nodes[node].process.as_mut() else { return };
-        if !reaches || version < process.view {
+        let Some(process) = self.nodes[node].process.as_mut().filter(|process| version >= process.view)
+        else {
             return;
-        }
+        };
         process.view = version;
-        let Some(member) = state.members.get(&id) else { return };
-        let registered = member.spec.process == process.number;
         let (life, seats, begun) = (process.life, process.seats.len(), process.begun);
-        if registered && !begun {
-            self.begin(node, is_whole);
+        if let Some(member) = state.members.get(&id) {
+            let registered = member.spec.process == process.number;
+            if registered && !begun {
+                self.begin(node, is_whole);
+            }
+            for seat in 0..seats {
+                let delay = self.rng.between(US, 200 * US);
+                self.after(delay, Event::Map { at: At { node, life, seat }, version, registered });
+            }
         }
-        for seat in 0..seats {
-            let delay = self.rng.between(US, 200 * US);
-            self.after(delay, Event::Map { at: At { node, life, seat }, version, registered });
-        }
+        self.control(node, life, controller::Event::State(state));
     }
 
     /// A shard gets a state.
@@ -263,119 +259,22 @@ impl World {
         self.check_seat(at);
     }
 
-    /// A process looks whether the group knows it.
-    pub fn register(&mut self, node: usize, life: Life) {
-        let reaches = self.nodes[node].reaches_group;
-        let id = self.nodes[node].id;
-        let Some(process) = self.process(node, life) else { return };
-        let (view, number, registering) = (process.view, process.number, process.registering);
-        let state = self.group.state(view);
-        let superseded = state.members.get(&id).filter(|member| member.spec.process != number);
-        let expected = superseded.map(|member| member.incarnation);
-        if let Some(expected) = expected.filter(|_| !registering && reaches) {
-            let command = ConfigCommand::Register { spec: self.spec(node), expected };
-            self.process(node, life).expect("alive").registering = true;
-            self.propose(node, life, Purpose::Register, command);
-        }
-        self.after(40 * MS, Event::Register { node, life });
-    }
-
-    /// Takes over changes that a shard has prepared; they are proposed one entry after the other, as in
-    /// `control::changes`.
-    pub fn propose_changes(&mut self, node: usize, life: Life, ready: Vec<ReadyChange>) {
-        let Some(process) = self.process(node, life) else { return };
-        process.changes.extend(ready);
-        if process.proposing.is_some() || process.changes.is_empty() {
-            return;
-        }
-        let change = |ready: ReadyChange| SlotChange {
-            first: ready.slot,
-            last: ready.slot,
-            expected_epoch: ready.epoch,
-            replicas: ready.replicas,
-            incarnations: ready.incarnations,
-        };
-        process.proposing = Some(process.changes.drain(..).map(change).collect());
-        self.propose_entry(node, life);
-    }
-
-    /// Proposes the present entry, for the first time or again.
-    pub fn propose_entry(&mut self, node: usize, life: Life) {
-        let Some(process) = self.process(node, life) else { return };
-        let Some(changes) = process.proposing.clone() else { return };
-        for change in &changes {
-            self.move_reached(change.first, MoveStep::Proposed);
-        }
-        let command = ConfigCommand::ChangeSlots { changes, epoch: None };
-        self.propose(node, life, Purpose::Changes, command);
-    }
-
-    /// Takes an epoch for a recovery.
-    pub fn propose_epoch(&mut self, node: usize, life: Life, round: u64) {
-        self.propose(node, life, Purpose::Epoch { round }, ConfigCommand::TakeEpoch);
-    }
-
-    /// Ends a recovery.
-    pub fn propose_recovery(&mut self, round: u64, lossy: Vec<SlotId>, command: ConfigCommand) {
-        let (node, life) = (self.rounds[&round].node, self.rounds[&round].life);
-        self.propose(node, life, Purpose::Recovery { round, lossy }, command);
-    }
-
     /// A proposer gets its answer.
     pub fn answer(&mut self, id: u64, reply: ConfigReply) {
-        let Some(proposal) = self.group.proposals.get_mut(&id) else { return };
-        if std::mem::replace(&mut proposal.over, true) {
-            return;
-        }
-        let (node, life, purpose) = (proposal.node, proposal.life, proposal.purpose.clone());
-        if self.process(node, life).is_none() {
-            return;
-        }
-        match purpose {
-            Purpose::Register => self.process(node, life).expect("alive").registering = false,
-            Purpose::Changes => self.changes_answered(node, life, &reply),
-            Purpose::Epoch { round } => match reply {
-                ConfigReply::Epoch(epoch) => self.seal_all(round, epoch),
-                other => panic!("no epoch was given out: {other:?}"),
-            },
-            Purpose::Recovery { round, .. } => self.end_round(round),
-            Purpose::Operator => {}
-        }
-    }
-
-    fn changes_answered(&mut self, node: usize, life: Life, reply: &ConfigReply) {
-        let changes = self.process(node, life).expect("alive").proposing.take().expect("proposed");
-        let refused = |i: usize| match reply {
-            ConfigReply::Changed(outcomes) => outcomes[i].refused > 0,
-            _ => true,
-        };
-        for change in changes.iter().enumerate().filter(|(i, _)| refused(*i)).map(|(_, change)| change) {
-            let seat = self.seat_of(node, change.first).expect("its own slot");
-            self.say(format_args!("n{node}: change of slot {} is refused", change.first));
-            self.live_seat(node, seat).core.change_refused(change.first, change.expected_epoch);
-            self.touch(At { node, life, seat });
-        }
-        self.propose_changes(node, life, Vec::new());
+        self.end_proposal(id, Ok(reply));
     }
 
     /// A proposer has waited long enough: the outcome is unknown.
     pub fn give_up(&mut self, id: u64) {
-        let Some(proposal) = self.group.proposals.get_mut(&id) else { return };
-        if std::mem::replace(&mut proposal.over, true) {
-            return;
-        }
-        let (node, life, purpose) = (proposal.node, proposal.life, proposal.purpose.clone());
-        if self.process(node, life).is_none() {
-            return;
-        }
-        match purpose {
-            Purpose::Register => self.process(node, life).expect("alive").registering = false,
-            Purpose::Changes => {
-                let pause = self.rng.between(MS, 20 * MS);
-                self.after(pause, Event::ProposeAgain { node, life });
-            }
-            Purpose::Epoch { round } | Purpose::Recovery { round, .. } => self.end_round(round),
-            Purpose::Operator => {}
+        self.end_proposal(id, Err("no answer".into()));
+    }
+
+    fn end_proposal(&mut self, id: u64, outcome: Result<ConfigReply, String>) {
+        if let Some(Proposal { node, life, purpose }) = self.group.proposals.remove(&id) {
+            self.after(
+                0,
+                Event::Control { node, life, event: controller::Event::Proposed { purpose, outcome } },
+            );
         }
     }
 }
@@ -417,6 +316,10 @@ fn show(command: &ConfigCommand) -> String {
             let targets: Vec<_> =
                 targets.iter().map(|run| format!("{} to {}", run.first, names(&run.replicas))).collect();
             format!("plan {}", targets.join("; "))
+        }
+        ConfigCommand::Recover { epoch, changes, lossy } => {
+            let command = ConfigCommand::ChangeSlots { changes: changes.clone(), epoch: Some(*epoch) };
+            format!("recover: {}, lossy {lossy:?}", show(&command))
         }
         other => format!("{other:?}"),
     }

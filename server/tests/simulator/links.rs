@@ -229,13 +229,14 @@ impl World {
         self.trace.fold_bytes(&bytes);
         let conn = &self.conns[&id];
         let (peer, dialler, acceptor) = (conn.peer, conn.dialler, conn.acceptor);
+        let now = self.clock(dialler.node);
         let (at, result) = match to {
             Side::Dialler => {
                 let Some(seat) = self.seat(dialler.node, dialler.life, dialler.seat) else { return };
                 if seat.links_out.get(&peer) != Some(&id) {
                     return;
                 }
-                (dialler, seat.core.from_replica(peer, bytes))
+                (dialler, seat.core.from_replica(now, peer, bytes))
             }
             Side::Acceptor => {
                 let Some((at, link)) = acceptor else { return };

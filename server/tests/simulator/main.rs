@@ -1,4 +1,4 @@
-//! A cluster of shards in one thread: their state machines, a network that loses and delays, disks that forget,
+//! A cluster of shards in one thread: the production shards and controllers, clocks that drift, a network that loses and delays, disks that forget,
 //! a config group that answers late, processes that die at any point, and clients that remember what they were told.
 //!
 //! Everything follows from a seed. A failing one prints how to run it again:
@@ -12,7 +12,10 @@
 
 mod checks;
 mod client;
+mod clock;
+mod control;
 mod disk;
+mod election;
 mod events;
 mod faults;
 mod group;
@@ -21,7 +24,6 @@ mod model;
 mod node;
 mod plant;
 mod random;
-mod recovery;
 mod run;
 mod scenario;
 mod stir;
@@ -35,7 +37,7 @@ use checks::Counts;
 use plant::Plant;
 use run::{Violation, run};
 
-const STEPS: u64 = 10_000;
+const STEPS: u64 = 15_000;
 
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
@@ -86,7 +88,7 @@ fn silence_panics() {
 #[test]
 fn no_seed_breaks_an_invariant() {
     silence_panics();
-    let count = setting("CAROUSEL_SIM_SEEDS").unwrap_or(200);
+    let count = setting("CAROUSEL_SIM_SEEDS").unwrap_or(300);
     let first = setting("CAROUSEL_SIM_FIRST").unwrap_or(1);
     let steps = setting("CAROUSEL_SIM_STEPS").unwrap_or(STEPS);
     let failed = run_seeds(first, count, steps, Plant::Nothing, usize::MAX);
@@ -144,7 +146,22 @@ fn seeds_are_busy() {
     mean("partitions", |counts| counts.partitions, 5);
     mean("moves", |counts| counts.moves, 10);
     mean("hand-overs", |counts| counts.hand_overs, 6);
+    mean("failovers of live primaries", |counts| 10 * counts.suspicions, 5);
+    mean("reads at replicas", |counts| counts.replica_reads, 2);
+    mean("quorum changes", |counts| 10 * counts.quorum_changes, 2);
     mean("recoveries", |counts| counts.recoveries, 25);
+}
+
+#[test]
+fn every_slot_is_writable_within_a_second_of_losing_one_node_of_three() {
+    let mut leaders_lost = 0;
+    for seed in 1..=60 {
+        let (took, was_leader) = run::time_failover(seed);
+        let limit = 1_000 * scenario::MS + if was_leader { election::ELECTION } else { 0 };
+        assert!(took <= limit, "seed {seed}: {} ms, config leader: {was_leader}", took / scenario::MS);
+        leaders_lost += u32::from(was_leader);
+    }
+    assert!((5..55).contains(&leaders_lost), "both cases are tried: {leaders_lost}");
 }
 
 /// Each planted bug is found within so many seeds.
@@ -189,6 +206,13 @@ planted! {
     logged_records_that_a_checkpoint_forgets_are_found: Plant::Core(Bug::CheckpointForgetsPending);
     an_ack_before_the_write_is_found: Plant::AckBeforeWrite;
     a_restart_that_reuses_its_epoch_is_found: Plant::RestartReusesEpoch;
-    a_recovery_without_quorum_is_found: Plant::RecoveryWithoutQuorum;
+    a_recovery_without_quorum_is_found: Plant::Core(Bug::RecoveryWithoutQuorum);
+    a_grant_without_a_majority_is_found: Plant::Core(Bug::GrantWithoutMajority);
+    a_lease_with_a_stale_map_is_found: Plant::Core(Bug::LeaseWithStaleMap);
+    a_recovery_within_the_lease_is_found: Plant::Core(Bug::NoLeaseWait);
+    reused_seal_reports_are_found: Plant::Core(Bug::ReusedSealReports);
+    a_recovery_by_an_unconfirmed_quorum_is_found: Plant::Core(Bug::RecoveryUsesNewQuorum);
+    a_commit_by_a_connections_quorum_is_found: Plant::Core(Bug::CommitByConnectionQuorum);
+    a_replica_read_without_a_probe_is_found: Plant::Core(Bug::ReplicaReadWithoutProbe);
     reads_that_are_not_held_are_found: Plant::ReadsAreNotHeld;
 }

@@ -1,15 +1,18 @@
 //! A node: its process, which drives its shards as `shard::drive` does, and its end.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use carousel_cluster::controller::{self, Controller, SealReply, SlotReport};
 use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId};
-use carousel_server::replication::recovery::Report;
+use carousel_server::config::SlotRange;
 use carousel_server::shard::checkpoint::{CheckpointExtent, CheckpointStep};
 use carousel_server::shard::slot::{LinkId, PeerIndex};
 use carousel_server::shard::{ReadyChange, Reservation, Shard};
 use carousel_server::store;
 
 use super::client::Waiting;
+use super::clock::Clock;
+use super::control::Call;
 use super::disk::{Checkpoint, Disk};
 use super::events::{At, Event, Life};
 use super::links::{ConnId, Side};
@@ -54,8 +57,8 @@ struct Unsynced {
 }
 
 struct Sealed {
-    round: u64,
-    reports: Vec<(SlotId, Report)>,
+    id: u64,
+    reports: Vec<SlotReport>,
 }
 
 /// A running node.
@@ -72,16 +75,16 @@ pub struct Process {
     pub view: u64,
     /// Its part has begun: what it may claim of its copies is settled.
     pub begun: bool,
-    /// A registration is on its way.
-    pub registering: bool,
-    /// Changes of slots that wait to be proposed.
-    pub changes: VecDeque<ReadyChange>,
-    /// The changes that are being proposed.
-    pub proposing: Option<Vec<carousel_server::config::SlotChange>>,
-    /// A recovery is under way here.
-    pub coordinates: Option<u64>,
-    /// Answers to seals that not all shards have given: per round, shards missing and reports.
-    pub seal_answers: BTreeMap<u64, (usize, Vec<(SlotId, Report)>)>,
+    /// Its control logic.
+    pub controller: Controller,
+    /// When the controller's timer fires, on the node's clock.
+    pub wake_ns: u64,
+    /// The config group's term, as far as it knows.
+    pub term: u64,
+    /// Nodes that it does not reach, as far as it knows.
+    pub unreachable: BTreeSet<NodeId>,
+    /// Seals that not all shards have answered: the call, its epoch, the number of shards missing, and the reply so far.
+    seals: BTreeMap<u64, (Call, Epoch, usize, SealReply)>,
 }
 
 impl Process {
@@ -128,11 +131,20 @@ pub struct Node {
     pub paused_until: u64,
     /// It reaches the config group.
     pub reaches_group: bool,
-    /// It believes that it leads the config group.
-    pub believes_to_lead: bool,
+    /// The last time at which it was seen to lack something that it had acknowledged; a recovery may lag behind that.
+    pub damaged_until: u64,
+    /// Its monotonic clock.
+    pub clock: Clock,
+    /// Its disk as it was at some earlier time.
+    pub backup: Option<Disk>,
 }
 
 impl Node {
+    /// Whether its copies are damaged, or were so recently that a recovery may still act on that.
+    pub fn was_damaged(&self, now: u64) -> bool {
+        !self.disk.is_whole || self.damaged_until > 0 && now < self.damaged_until + 1_000 * MS
+    }
+
     /// A log of its process has failed.
     pub fn has_lost_log(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.seats.iter().any(|seat| seat.core.has_lost_log()))
@@ -154,7 +166,9 @@ impl World {
             crash_in_turn: None,
             paused_until: 0,
             reaches_group: true,
-            believes_to_lead: false,
+            clock: Clock::new(&mut self.rng),
+            backup: None,
+            damaged_until: 0,
         });
         index
     }
@@ -206,11 +220,11 @@ impl World {
             seats: seat_ids.into_iter().zip(cores).map(seat).collect(),
             view: version,
             begun: false,
-            registering: false,
-            changes: VecDeque::new(),
-            proposing: None,
-            coordinates: None,
-            seal_answers: BTreeMap::new(),
+            controller: Controller::new(self.group.state(version)),
+            wake_ns: u64::MAX,
+            term: 0,
+            unreachable: BTreeSet::new(),
+            seals: BTreeMap::new(),
         });
         if !was_member {
             let process = self.nodes[node].process.as_mut().expect("just started");
@@ -232,10 +246,7 @@ impl World {
                 self.map(at, version, false);
             }
         }
-        let soon = self.rng.between(MS, 20 * MS);
-        self.after(soon, Event::Register { node, life });
-        let soon = self.rng.between(MS, 20 * MS);
-        self.after(soon, Event::Lead { node, life });
+        self.tell_controller(node, life, controller::Event::Tick);
         let latest = self.group.latest_version();
         let soon = self.delay();
         self.after(soon, Event::Learn { node, version: latest });
@@ -261,6 +272,23 @@ impl World {
             self.after(delay, Event::Turn(at));
         }
         self.check_seat(at);
+    }
+
+    /// As [`Self::touch`], where the shard may have nothing to do.
+    pub fn touch_if_needed(&mut self, at: At) {
+        if self.live_seat(at.node, at.seat).core.has_output() {
+            self.touch(at);
+        }
+    }
+
+    /// Passes on what a turn has prepared for the config group.
+    fn propose_prepared(&mut self, at: At, changes: Vec<ReadyChange>, held: Option<(u64, Vec<SlotRange>)>) {
+        if !changes.is_empty() {
+            self.control(at.node, at.life, controller::Event::Changes(changes));
+        }
+        if let Some((change, slots)) = held {
+            self.control(at.node, at.life, controller::Event::QuorumHeld { change, slots });
+        }
     }
 
     /// Ends a shard's turn.
@@ -292,7 +320,7 @@ impl World {
         }
         let bytes = output.log.concat();
         let always = self.scenario.logging == Logging::Always;
-        let promise = !unsynced.seals.is_empty() && self.scenario.logging != Logging::Off;
+        let promise = output.needs_sync && self.scenario.logging != Logging::Off;
         let partly = self.rng.index(bytes.len() + 1);
         let log = &mut self.nodes[at.node].disk.logs[at.seat];
         if crash == Some(CrashPoint::InWrite) {
@@ -303,10 +331,11 @@ impl World {
         }
         if self.live_seat(at.node, at.seat).core.has_lost_log() {
             // It is written nowhere and acknowledged to nobody. What earlier turns have made ready is proposed.
-            self.propose_changes(at.node, at.life, output.changes);
+            self.propose_prepared(at, output.changes, output.quorum_held);
             if output.more {
                 self.touch(at);
             }
+            self.live_seat(at.node, at.seat).core.take_news();
             return self.wake_waiting(at);
         }
         let log = &mut self.nodes[at.node].disk.logs[at.seat];
@@ -332,7 +361,7 @@ impl World {
         if crash == Some(CrashPoint::BeforePropose) {
             return self.kill(at.node, false);
         }
-        self.propose_changes(at.node, at.life, output.changes);
+        self.propose_prepared(at, output.changes, output.quorum_held);
         if output.more {
             self.touch(at);
         }
@@ -397,7 +426,7 @@ impl World {
                 }
             }
             for sealed in next.seals {
-                self.seal_done(at.node, sealed.round, sealed.reports);
+                self.seal_done(at.node, sealed.id, sealed.reports);
             }
         }
         let seat = self.live_seat(at.node, at.seat);
@@ -427,9 +456,13 @@ impl World {
         let has_log = !process.seats[at.seat].core.has_lost_log();
         let seat = &mut process.seats[at.seat];
         seat.core.expire(now, 100);
+        seat.core.tick_replication(now);
         store::sweep(100);
         let output = seat.core.has_output();
         let has_begun = process.begun;
+        if !self.nodes[at.node].disk.is_whole {
+            self.nodes[at.node].damaged_until = self.now;
+        }
         self.nodes[at.node].disk.is_whole |= whole;
         if has_begun && has_log && self.scenario.logging != Logging::Off {
             self.go_on_with_checkpoint(at);
@@ -437,6 +470,9 @@ impl World {
         self.wake_waiting(at);
         if output {
             self.touch(at);
+        }
+        if at.seat == 0 && self.rng.one_in(3) {
+            self.notice_unreachable(at.node, at.life);
         }
         self.after(50 * MS, Event::Tick(at));
     }
@@ -453,7 +489,6 @@ impl World {
         seat.checkpoint = None;
         let links: Vec<_> = seat.links_in.values().copied().collect();
         self.say(format_args!("n{} s{} loses its log", at.node, at.seat));
-        self.checks.unsynced_lost = true;
         self.checks.counts.logs_lost += 1;
         links.into_iter().for_each(|link| self.reset(link));
         self.touch(at);
@@ -500,37 +535,33 @@ impl World {
         ));
     }
 
-    /// A member is asked to seal.
-    pub fn seal(&mut self, node: usize, round: u64, epoch: Epoch, slots: &[SlotId]) {
-        let Some(process) = self.nodes[node].process.as_mut() else { return };
+    /// Has a node's shards seal. Returns false if none can.
+    pub fn seal(&mut self, call: Call, epoch: Epoch, slots: &[SlotId]) -> bool {
+        let (id, node) = (self.new_id(), call.to);
+        let Some(process) = self.nodes[node].process.as_mut() else { return false };
+        let Some(incarnation) = process.incarnation_of(0) else { return false };
+        let seats: Vec<_> =
+            (0..process.seats.len()).filter(|seat| !process.seats[*seat].core.has_lost_log()).collect();
+        process.seals.insert(id, (call, epoch, seats.len(), SealReply { incarnation, reports: Vec::new() }));
         let life = process.life;
-        let me = self.nodes[node].id;
-        let process = self.nodes[node].process.as_mut().expect("looked at");
-        let seats = process.seats.len();
-        process.seal_answers.insert(round, (seats, Vec::new()));
-        for seat in 0..seats {
-            let seat = &mut process.seats[seat];
-            let reports = seat.core.seal(epoch, slots);
-            let reports = reports
-                .into_iter()
-                .map(|(slot, copy, whole)| (slot, Report { node: me, copy, whole }))
-                .collect();
-            seat.seals.push(Sealed { round, reports });
-        }
-        for seat in 0..seats {
+        for &seat in &seats {
+            let sealing = self.live_seat(node, seat);
+            let reports = sealing.core.seal(epoch, slots);
+            sealing.seals.push(Sealed { id, reports });
             self.touch(At { node, life, seat });
         }
+        !seats.is_empty()
     }
 
     /// A shard's promise is durable: when it is the last, the node answers.
-    fn seal_done(&mut self, node: usize, round: u64, reports: Vec<(SlotId, Report)>) {
+    fn seal_done(&mut self, node: usize, id: u64, reports: Vec<SlotReport>) {
         let process = self.nodes[node].process.as_mut().expect("alive");
-        let Some((missing, all)) = process.seal_answers.get_mut(&round) else { return };
+        let Some((_, _, missing, reply)) = process.seals.get_mut(&id) else { return };
         *missing -= 1;
-        all.extend(reports);
+        reply.reports.extend(reports);
         if *missing == 0 {
-            let (_, reports) = process.seal_answers.remove(&round).expect("just used");
-            self.answer_seal(round, node, reports);
+            let (call, epoch, _, reply) = process.seals.remove(&id).expect("just used");
+            self.answer_seal(call, epoch, Some(reply));
         }
     }
 
@@ -555,9 +586,6 @@ impl World {
             }
         }
         self.drop_links(node, process.life, power_loss);
-        if let Some(round) = process.coordinates {
-            self.rounds.remove(&round);
-        }
         let waiting = process.seats.into_iter().flat_map(|seat| seat.waiting);
         for waiting in waiting {
             let delay = self.delay();

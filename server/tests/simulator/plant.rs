@@ -16,8 +16,6 @@ pub enum Plant {
     AckBeforeWrite,
     /// A restarted process passes itself off as its predecessor.
     RestartReusesEpoch,
-    /// A recovery takes the first copy that answers.
-    RecoveryWithoutQuorum,
     /// Reads do not wait for what they saw to be committed.
     ReadsAreNotHeld,
 }
@@ -33,6 +31,7 @@ impl Plant {
         scenario.replicas = 3;
         scenario.write_quorum = 2;
         scenario.nodes = 3;
+        scenario.lease_ms = 300;
         scenario.logging = Logging::EverySecond;
         scenario.phantoms = false;
         scenario.resharding = false;
@@ -95,7 +94,23 @@ impl Plant {
                 unreachable!("storage is not simulated here")
             }
             Self::RestartReusesEpoch => &[(Kill, 10)],
-            Self::Core(Bug::NoBarrier) | Self::RecoveryWithoutQuorum => {
+            Self::Core(Bug::GrantWithoutMajority | Bug::LeaseWithStaleMap | Bug::NoLeaseWait) => {
+                scenario.fault_ns = 200 * MS;
+                &[(CutFromGroup, 10), (Isolate, 5), (Pause, 3), (ChangeLeader, 3), (Partition, 5)]
+            }
+            Self::Core(Bug::RecoveryUsesNewQuorum) => {
+                scenario.fault_ns = 80 * MS;
+                &[(SetQuorums, 10), (Partition, 10), (Kill, 10)]
+            }
+            Self::Core(Bug::CommitByConnectionQuorum) => {
+                (scenario.own_quorums, scenario.peeks, scenario.fault_ns) = (1, 50, 250 * MS);
+                &[(Isolate, 20), (Kill, 3)]
+            }
+            Self::Core(Bug::ReplicaReadWithoutProbe) => {
+                scenario.peeks = 60;
+                &[(Partition, 10)]
+            }
+            Self::Core(Bug::NoBarrier | Bug::RecoveryWithoutQuorum | Bug::ReusedSealReports) => {
                 &[(Kill, 10), (KillInTurn, 10), (Isolate, 20)]
             }
         };

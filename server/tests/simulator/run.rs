@@ -2,6 +2,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use carousel_server::config::LEASE_MS_DEFAULT;
+
 use super::checks::Counts;
 use super::events::Event;
 use super::plant::Plant;
@@ -9,7 +11,7 @@ use super::scenario::MS;
 use super::world::{PROGRESS, World};
 
 /// Virtual time from the last fault within which everything must be served, moved and equal.
-const REST_WITHIN: u64 = 20_000 * MS;
+const REST_WITHIN: u64 = 90_000 * MS;
 
 /// What a run leaves.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,14 +60,7 @@ pub fn run(seed: u64, steps: u64, plant: Plant, print: bool) -> Result<Outcome, 
 
 fn run_world(seed: u64, steps: u64, plant: Plant, print: bool) -> Outcome {
     let mut world = World::new(seed, plant, print);
-    world.say(format_args!("{:?}", world.scenario));
-    for _ in 0..world.scenario.nodes {
-        let node = world.add_node();
-        world.start(node);
-    }
-    world.nodes[0].believes_to_lead = true;
-    world.create_cluster();
-    world.create_clients();
+    world.begin_cluster();
     world.after(100 * MS, Event::Fault);
     let mut taken = 0;
     while taken < steps {
@@ -88,6 +83,7 @@ fn run_world(seed: u64, steps: u64, plant: Plant, print: bool) -> Outcome {
             finishing = true;
             world.finish_clients();
         }
+        world.restart_drained();
         match world.at_rest() {
             Ok(()) => break,
             Err(why) => assert!(world.now < deadline, "no rest after all faults have ended: {why}"),
@@ -100,7 +96,44 @@ fn run_world(seed: u64, steps: u64, plant: Plant, print: bool) -> Outcome {
     Outcome { hash: world.trace.hash(), steps: taken, ms: world.now / MS, counts: world.checks.counts }
 }
 
+/// Kills one node of a healthy cluster of three with the default settings. Returns the time until every slot takes
+/// writes again, and whether the node was the config leader.
+pub fn time_failover(seed: u64) -> (u64, bool) {
+    let mut world = World::new(seed, Plant::Nothing, false);
+    let scenario = &mut world.scenario;
+    (scenario.nodes, scenario.replicas, scenario.write_quorum) = (3, 3, 2);
+    (scenario.lease_ms, scenario.phantoms, scenario.limits) = (LEASE_MS_DEFAULT, false, Default::default());
+    world.healed = true;
+    world.begin_cluster();
+    let killed_at = world.rng.between(2_500 * MS, 3_000 * MS);
+    while world.now < killed_at {
+        let event = world.next().expect("ticks never end");
+        world.happen(event);
+    }
+    let node = world.rng.index(3);
+    let was_leader = world.election.leader.is_some_and(|leader| leader.0 == node);
+    world.kill(node, false);
+    while !world.is_writable() && world.now < killed_at + REST_WITHIN {
+        match world.next().expect("ticks never end") {
+            Event::Restart { .. } => {}
+            event => world.happen(event),
+        }
+    }
+    (world.now - killed_at, was_leader)
+}
+
 impl World {
+    fn begin_cluster(&mut self) {
+        self.say(format_args!("{:?}", self.scenario));
+        for _ in 0..self.scenario.nodes {
+            let node = self.add_node();
+            self.start(node);
+        }
+        self.create_cluster();
+        self.create_clients();
+        self.after(10 * MS, Event::WatchLeader);
+    }
+
     /// The node that must be running for an event to happen now.
     fn node_of_event(&self, event: &Event) -> Option<usize> {
         match event {
@@ -115,17 +148,16 @@ impl World {
             Event::Bytes { conn, to, .. } | Event::Unstall { conn, to } => self.node_at(*conn, *to),
             Event::Closed { conn, at } => self.node_at(*conn, *at),
             Event::Learn { node, .. }
-            | Event::Register { node, .. }
-            | Event::ProposeAgain { node, .. }
-            | Event::Lead { node, .. }
-            | Event::SealAsked { node, .. }
+            | Event::Control { node, .. }
+            | Event::Wake { node, .. }
+            | Event::Confirmed { node, .. }
             | Event::Request { node, .. } => Some(*node),
-            Event::SealAnswered { round, .. } | Event::SealOver { round } => {
-                self.rounds.get(round).map(|round| round.node)
-            }
+            Event::RenewAsked { call, .. } | Event::SealAsked { call, .. } => Some(call.to),
             Event::Apply { .. }
             | Event::Answer { .. }
             | Event::GiveUp { .. }
+            | Event::WatchLeader
+            | Event::Heartbeat { .. }
             | Event::Issue { .. }
             | Event::Reply { .. }
             | Event::Broken { .. }
@@ -164,12 +196,13 @@ impl World {
             Event::GiveUp { proposal } => self.give_up(proposal),
             Event::Learn { node, version } => self.learn(node, version),
             Event::Map { at, version, registered } => self.map(at, version, registered),
-            Event::Register { node, life } => self.register(node, life),
-            Event::ProposeAgain { node, life } => self.propose_entry(node, life),
-            Event::Lead { node, life } => self.lead(node, life),
-            Event::SealAsked { round, node, epoch, slots } => self.seal(node, round, epoch, &slots),
-            Event::SealAnswered { round, node, reports } => self.seal_answered(round, node, reports),
-            Event::SealOver { round } => self.seal_over(round),
+            Event::Control { node, life, event } => self.control(node, life, event),
+            Event::Wake { node, life, wake_ns } => self.wake(node, life, wake_ns),
+            Event::WatchLeader => self.watch_leader(),
+            Event::Heartbeat { node, life, term, began } => self.heartbeat(node, life, term, began),
+            Event::Confirmed { node, life, term, version } => self.confirmed(node, life, term, version),
+            Event::RenewAsked { call, sent_ns, renewal } => self.renew_asked(call, sent_ns, renewal),
+            Event::SealAsked { call, epoch, slots } => self.seal_asked(call, epoch, &slots),
             Event::Issue { client } => self.issue(client),
             Event::Request { client, attempt, node } => self.request(client, attempt, node),
             Event::Reply { client, attempt, reply } => self.replied(client, attempt, &reply),

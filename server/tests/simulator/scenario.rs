@@ -57,8 +57,16 @@ pub enum Fault {
     MoveUnderFire,
     /// An operator adds a node.
     AddNode,
-    /// The leadership of the config group changes, or two nodes believe that they have it.
+    /// Another node is elected to lead the config group; the old leader learns of it later.
     ChangeLeader,
+    /// A node's disk is backed up, or the node restarts from its backup.
+    OldDisk,
+    /// A node restarts with an empty disk.
+    EmptyDisk,
+    /// A node hands over its slots and stops.
+    Drain,
+    /// An operator changes W.
+    SetQuorums,
     /// The config group is told of a new process of a node whose old one is alive.
     PhantomRegistration,
 }
@@ -74,6 +82,10 @@ pub struct Scenario {
     pub replicas: u8,
     /// W.
     pub write_quorum: u8,
+    /// The setting `failover-timeout`.
+    pub lease_ms: u32,
+    /// One in so many writes comes with a W of its own.
+    pub own_quorums: u64,
     /// How firmly logs hold.
     pub logging: Logging,
     /// The slots that are simulated: one or two groups of a shard.
@@ -94,7 +106,7 @@ pub struct Scenario {
     pub proposals_lost: u64,
     /// Which faults, by weight.
     pub faults: Vec<(Fault, u64)>,
-    /// A process may be superseded while it is alive. Without leases (they are still to come) it may then answer
+    /// A process may be superseded while it is alive. At W = 1 and with one copy it may then answer
     /// reads from the past for a while, so clients of these seeds only write.
     pub phantoms: bool,
     /// Bounds of the shards' work: small, so that slots of few keys meet them.
@@ -116,12 +128,13 @@ impl Scenario {
         let mut hot_slots = slots.clone();
         rng.shuffle(&mut hot_slots);
         hot_slots.truncate(hot);
-        let nodes = if rng.one_in(8) { 2 } else { 3 };
+        let nodes = rng.pick(&[2, 3, 3, 5, 5, 5, 5, 6, 6, 7]);
         let (replicas, write_quorum) = match rng.below(10) {
             0 => (3, 1),
             1 => (3, 3),
             2 => (2, 1),
             3 => (2, 2),
+            4 | 5 => (5, 3),
             _ => (3, 2),
         };
         let logging = match rng.below(10) {
@@ -136,7 +149,9 @@ impl Scenario {
         }
         Self {
             nodes,
-            nodes_max: 5,
+            nodes_max: 7,
+            lease_ms: rng.pick(&[300, 300, 600]),
+            own_quorums: 8,
             replicas,
             write_quorum,
             logging,
@@ -146,7 +161,7 @@ impl Scenario {
             peeks: rng.pick(&[5, 20, 50]),
             think_ns: rng.between(5, 60) * MS,
             fault_ns: rng.between(30, 250) * MS,
-            down_ns: (10 * MS, 500 * MS),
+            down_ns: (10 * MS, rng.pick(&[500, 1_200]) * MS),
             proposals_lost: rng.pick(&[5, 20, 100]),
             faults,
             phantoms,
@@ -171,7 +186,15 @@ impl Scenario {
         use Fault::*;
         match rng.below(5) {
             // Moves on a good day: hand-overs must be perfect.
-            0 => vec![(Plan, 20), (MoveUnderFire, 5), (AddNode, 1), (Pause, 2), (ResetLink, 2)],
+            0 => vec![
+                (Plan, 20),
+                (MoveUnderFire, 5),
+                (AddNode, 1),
+                (Pause, 2),
+                (ResetLink, 2),
+                (SetQuorums, 3),
+                (Drain, 1),
+            ],
             // A bad network.
             1 => {
                 vec![
@@ -181,6 +204,9 @@ impl Scenario {
                     (CutFromGroup, 3),
                     (Pause, 4),
                     (SetClock, 4),
+                    (Isolate, 3),
+                    (SetQuorums, 3),
+                    (ChangeLeader, 2),
                     (AddNode, 1),
                 ]
             }
@@ -202,6 +228,8 @@ impl Scenario {
                 (PowerLoss, 6),
                 (PowerLossAll, 1),
                 (LoseLog, 2),
+                (OldDisk, 6),
+                (EmptyDisk, 2),
                 (ChangeLeader, 2),
                 (ResetLink, 2),
             ],
@@ -219,6 +247,10 @@ impl Scenario {
                 (CutFromGroup, 2),
                 (Pause, 3),
                 (SetClock, 3),
+                (OldDisk, 4),
+                (EmptyDisk, 1),
+                (SetQuorums, 4),
+                (Drain, 2),
                 (ChangeLeader, 3),
                 (AddNode, 1),
             ],

@@ -4,11 +4,14 @@ use std::cell::Cell as StdCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
+use carousel_cluster::controller::Ticket;
 use carousel_protocol::{NodeId, ShardId, SlotId};
 use carousel_server::Now;
 
 use super::checks::Checks;
 use super::client::Client;
+use super::control::Call;
+use super::election::Election;
 use super::events::{Event, Life};
 use super::faults::Ambush;
 use super::group::Group;
@@ -17,7 +20,6 @@ use super::model::{Cell, Counter, Window};
 use super::node::{Node, Process, Seat};
 use super::plant::Plant;
 use super::random::Rng;
-use super::recovery::Round;
 use super::scenario::{CLOCK_SKEW_MS, MS, Scenario, US};
 use super::trace::Trace;
 
@@ -67,7 +69,9 @@ pub struct World {
     /// Per direction between two nodes: nothing passes.
     pub blocked: Vec<Vec<bool>>,
     pub group: Group,
-    pub rounds: BTreeMap<u64, Round>,
+    pub election: Election,
+    /// Renewals that a leader has not answered yet, with the time at which they were sent.
+    pub renewals: BTreeMap<Ticket, (Call, u64)>,
     pub clients: Vec<Client>,
     pub cells: Vec<Cell>,
     pub counters: Vec<Counter>,
@@ -98,7 +102,8 @@ impl World {
             conns: BTreeMap::new(),
             blocked: vec![vec![false; nodes_max]; nodes_max],
             group: Group::default(),
-            rounds: BTreeMap::new(),
+            election: Election::default(),
+            renewals: BTreeMap::new(),
             clients: Vec::new(),
             cells: Vec::new(),
             counters: Vec::new(),
@@ -169,7 +174,11 @@ impl World {
     /// The time on a node's clocks.
     pub fn clock(&self, node: usize) -> Now {
         let skew = self.nodes[node].skew_ms;
-        Now { mono_ns: self.now, unix_ms: EPOCH_MS + self.now / MS + skew, unix_us_part: 0 }
+        Now {
+            mono_ns: self.nodes[node].clock.reading(self.now),
+            unix_ms: EPOCH_MS + self.now / MS + skew,
+            unix_us_part: 0,
+        }
     }
 
     /// When a request that began at `since` and has just ended may have executed, by any clock.

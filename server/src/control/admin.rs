@@ -27,6 +27,9 @@ use crate::raft::CreateError;
 /// N of a new cluster, unless the operator chooses it.
 pub(super) const DEFAULT_REPLICAS: u8 = 3;
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Any entry of the config group makes a plan that is not committed yet stale, so it is tried this many times.
+const PLAN_ATTEMPTS: u32 = 5;
+const NEWER_STATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a newcomer's peer port may take to answer.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between questions to a new member whether it knows.
@@ -349,22 +352,44 @@ impl Control {
         Ok(())
     }
 
+    /// Makes a plan and, unless it is empty or a dry run, commits it and returns its id too.
+    async fn begin_plan(&self, dry_run: bool) -> Result<(crate::placement::Plan, Option<u64>), String> {
+        let mut attempts = 1..PLAN_ATTEMPTS;
+        loop {
+            let state = self.cluster()?;
+            self.check_ready_to_move(&state)?;
+            let planned = plan_for(&state, state.replicas);
+            if dry_run || planned.targets.is_empty() {
+                return Ok((planned, None));
+            }
+            let command =
+                ConfigCommand::SetPlan { expected_version: state.version, targets: planned.targets.clone() };
+            match self.propose(command).await? {
+                ConfigReply::Planned(id) => return Ok((planned, id)),
+                ConfigReply::Refused(why) => {
+                    if attempts.next().is_none() || !self.has_changed_since(&state).await {
+                        return Err(format!("ERR {why}"));
+                    }
+                }
+                other => return Err(format!("ERR the config group answered {other:?}")),
+            }
+        }
+    }
+
+    /// After a refusal: whether there is a newer state to plan from. Waits a moment for it to arrive.
+    async fn has_changed_since(&self, old: &ClusterState) -> bool {
+        let mut states = self.group.state();
+        let newer = states.wait_for(|state| state.version > old.version);
+        matches!(tokio::time::timeout(NEWER_STATE_TIMEOUT, newer).await, Ok(Ok(_)))
+    }
+
     async fn rebalance(&self, dry_run: bool) -> Result<Plan, String> {
         let state = self.cluster()?;
         self.check_ready_to_move(&state)?;
-        let planned = plan_for(&state, state.replicas);
-        let stats = self.stats(&state).await;
+        let (stats, begun) = tokio::join!(self.stats(&state), self.begin_plan(dry_run));
+        let (planned, id) = begun?;
+        let state = self.cluster()?;
         let (keys, bytes) = moved(&planned, &stats);
-        let id = if dry_run || planned.targets.is_empty() {
-            None
-        } else {
-            let command =
-                ConfigCommand::SetPlan { expected_version: state.version, targets: planned.targets.clone() };
-            match self.commit(command).await? {
-                ConfigReply::Planned(id) => id,
-                other => return Err(format!("ERR the config group answered {other:?}")),
-            }
-        };
         Ok(Plan {
             id,
             slots: planned.slots,

@@ -17,6 +17,7 @@ COMMANDS = {
     "CLUSTER|MYSHARDID": "since 7.2",
     "CLIENT|SETINFO": "since 7.2",
     "CLIENT|NO-TOUCH": "since 7.2",
+    "CLIENT|QUORUM": "Carousel's own",
     "WAITAOF": "since 7.2",
 }
 
@@ -52,6 +53,7 @@ LEFT_OUT = {
     "ACL|LOAD": "as ACL SETUSER",
     "ACL|SAVE": "as ACL SETUSER",
     "CAROUSEL": "Redis has none of it; in the Rust tests",
+    "CLIENT|QUORUM": "Redis does not have it; in the Rust tests",
 }
 
 #: Options of commands that have forms, but none with these, and why.
@@ -126,7 +128,7 @@ COMMAND_INFO = [
     (r"LATENCY\|RESET", r"tips: \+response_policy:agg_sum -response_policy:all_succeeded", "since 7.2"),
     (r"MSETNX", r"tips: -request_policy:multi_shard -response_policy:agg_min", "not since 7.2: in parts it would not be atomic"),
     (r"RANDOMKEY|SCAN", r"tips: \+response_policy:special", "since 7.2"),
-    (r"CLIENT", r"subcommands: (\+\S+( |$))+", "NO-TOUCH and SETINFO, since 7.2"),
+    (r"CLIENT", r"subcommands: (\+\S+( |$))+", "NO-TOUCH and SETINFO, since 7.2; QUORUM is Carousel's own"),
     (r"ACL", r"subcommands: (-\S+( |$))+", "there is one user"),
     (r"CLUSTER", r"subcommands: \+cluster\|myshardid (-\S+( |$))+", "MYSHARDID since 7.2; slots and members are the config group's: CAROUSEL"),
 ]

@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
+use carousel_protocol::admin::Status;
 use carousel_protocol::resp::Reply;
 use carousel_tests::cluster::{admin, status_at, try_admin};
 use carousel_tests::{Cluster, Server, bulk, eventually, free_port, keys};
@@ -196,7 +197,11 @@ async fn a_node_is_a_member_of_one_cluster_only() {
     let said = try_admin(&cluster.nodes[0], &["add-node", &cluster.nodes[0].address()]).await;
     assert!(said.fault().contains("cannot be added to itself"), "{said:?}");
     let after = cluster.status().await;
-    assert_eq!((after.nodes.len(), after.config_version), (before.nodes.len(), before.config_version));
+    // Not the config version: members commit entries of their own after they have joined.
+    let members = |status: &Status| -> Vec<_> {
+        status.nodes.iter().map(|node| (node.id.clone(), node.incarnation, node.slots)).collect()
+    };
+    assert_eq!((members(&after), &after.cluster_id), (members(&before), &before.cluster_id));
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! A node joins and takes its part while clients go on.
 
 use carousel_protocol::resp::Reply;
-use carousel_tests::cluster::admin;
+use carousel_tests::cluster::{admin, try_admin};
 use carousel_tests::wait::same;
 use carousel_tests::{Cluster, Load, collections, eventually, keys};
 use redis::AsyncCommands as _;
@@ -45,9 +45,8 @@ async fn a_fourth_node_takes_its_part_and_no_client_notices() {
     met.assert_nothing_lost(&cluster).await;
 }
 
-/// Who is away when the slots are dealt out has his when he is back.
 #[tokio::test]
-async fn a_dead_newcomer_holds_up_its_own_slots_and_no_others() {
+async fn a_rebalance_is_refused_until_a_dead_newcomer_is_back() {
     let mut cluster = Cluster::create(1).await;
     for _ in 0..3 {
         cluster.add().await;
@@ -59,14 +58,14 @@ async fn a_dead_newcomer_holds_up_its_own_slots_and_no_others() {
         same(missed, 1)
     })
     .await;
-    admin(&cluster.nodes[0], &["rebalance"]).await;
-    // Three of the four nodes are to have each slot.
-    eventually("the slots of the others are moved", async || {
-        same(cluster.status().await.rebalance.map(|progress| progress.slots_done), Some(4_096))
-    })
-    .await;
+    let said = try_admin(&cluster.nodes[0], &["rebalance"]).await;
+    assert!(said.fault().contains(&format!("{} is down", cluster.nodes[3].address())), "{said:?}");
+    assert_eq!(cluster.status().await.rebalance, None);
+    assert_eq!(cluster.led().await, [16_384, 0, 0, 0]);
+
     cluster.nodes[3].start().await;
-    cluster.await_rebalanced().await;
+    cluster.await_whole().await;
+    admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
     assert_eq!(cluster.led().await, [4_096; 4]);
 }
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{SlotId, key_slot};
-use carousel_tests::cluster::admin;
+use carousel_tests::cluster::{admin, status_at};
+use carousel_tests::wait::same;
 use carousel_tests::{Cluster, Raw, bulk, eventually, keys};
 
 /// One key for each slot, by slot.
@@ -127,6 +128,14 @@ async fn all_nodes_tell_the_same_and_the_truth() {
         cluster.nodes[victim].crash_and_restart().await;
     }
     cluster.await_service().await;
+    for node in &cluster.nodes {
+        eventually("every node is active and has its slots back", async || {
+            let status = status_at(node).await;
+            let led: Vec<_> = status.nodes.iter().map(|node| node.primaries).collect();
+            same((led, status.slots_served, status.notes), (vec![4_096; 4], 16_384, Vec::new()))
+        })
+        .await;
+    }
     assert_views_are_one(&cluster).await;
 }
 

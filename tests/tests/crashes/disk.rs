@@ -45,7 +45,12 @@ async fn a_directory_restored_from_a_copy_loses_nothing() {
     cluster.nodes[2].stop().await;
     copy_directory(&cluster.nodes[2].data_dir(), saved.path());
     cluster.nodes[2].start().await;
-    cluster.await_service().await;
+    eventually("it has its slots back", async || {
+        let led = cluster.led().await;
+        if led.iter().all(|slots| *slots >= 16_384 / 3) { Ok(()) } else { Err(format!("{led:?}")) }
+    })
+    .await;
+    cluster.await_whole().await;
 
     // What is acknowledged now is on the first node and the third.
     cluster.nodes[1].kill();
@@ -66,6 +71,9 @@ async fn a_directory_restored_from_a_copy_loses_nothing() {
     std::fs::rename(directory.join("config"), saved.path().join("config")).unwrap();
     std::fs::remove_dir_all(&directory).unwrap();
     copy_directory(saved.path(), &directory);
+    // Moved back, because a copy of it would not count as a voter.
+    std::fs::remove_dir_all(directory.join("config")).unwrap();
+    std::fs::rename(saved.path().join("config"), directory.join("config")).unwrap();
     cluster.nodes[1].start().await;
     cluster.nodes[2].start().await;
     eventually("the third says what it found", async || {

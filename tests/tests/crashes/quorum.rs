@@ -149,8 +149,22 @@ async fn a_write_that_is_refused_beforehand_does_not_happen() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_transactions_read_on_every_shard_and_write_on_none() {
-    let nodes = [(); 3].map(|()| Server::new(&[("shards", "2")]));
+async fn without_a_quorum_transactions_read_on_every_shard_while_the_lease_lasts() {
+    assert_transactions_without_a_quorum("3600000", |read| {
+        *read == Reply::Array(vec![Reply::Bulk("before".into())])
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn without_a_quorum_and_a_lease_transactions_read_on_no_shard() {
+    let is_refused = |read: &Reply| read.as_error().is_some_and(|text| text.starts_with("CLUSTERDOWN "));
+    assert_transactions_without_a_quorum("600", is_refused).await;
+}
+
+/// Kills two of three nodes. On each shard of the third, writes must be refused and reads must end up as expected.
+async fn assert_transactions_without_a_quorum(lease_ms: &str, is_expected: fn(&Reply) -> bool) {
+    let nodes = [(); 3].map(|()| Server::new(&[("shards", "2"), ("failover-timeout", lease_ms)]));
     let mut cluster = Cluster::create_from(nodes.into()).await;
     let mut raw = cluster.nodes[0].raw().await;
     let keys: Vec<_> = (0..200).map(|n| format!("quorum:{n}")).collect();
@@ -172,7 +186,11 @@ async fn without_a_quorum_transactions_read_on_every_shard_and_write_on_none() {
             other => Err(format!("{other:?}")),
         })
         .await;
-        assert_eq!(exec(format!("GET {key}")).await, Reply::Array(vec![Reply::Bulk("before".into())]));
+        eventually("the read is answered as expected", async || {
+            let read = exec(format!("GET {key}")).await;
+            if is_expected(&read) { Ok(()) } else { Err(format!("{read:?}")) }
+        })
+        .await;
     }
 }
 

@@ -27,6 +27,7 @@ macro_rules! formats {
 
 formats! {
     format_1: "format-1";
+    format_2: "format-2";
 }
 
 async fn keeps_every_value(format: &str, name: &str) {

@@ -214,7 +214,7 @@ HELP
 mod tests {
     use carousel_protocol::resp::{ArgRange, Argv};
 
-    use super::{WaitAof, vain_wait_ms};
+    use super::{CommandId, WaitAof, replicas_wanted};
     use crate::command::session::testing::{Tester, check};
 
     #[test]
@@ -242,13 +242,13 @@ mod tests {
     }
 
     #[test]
-    fn wait_is_in_vain_where_more_replicas_are_wanted_than_there_are() {
+    fn a_valid_wait_asks_for_replicas_and_a_timeout() {
         let tester = Tester::new();
-        for (words, waits) in [
-            (["1", "500"], Some(500)),
-            (["1", "0"], Some(0)),
-            (["0", "500"], None),
-            (["-1", "500"], None),
+        for (words, wanted) in [
+            (["1", "500"], Some((false, 1, 500))),
+            (["1", "0"], Some((false, 1, 0))),
+            (["0", "500"], Some((false, 0, 500))),
+            (["-1", "500"], Some((false, 0, 500))),
             (["x", "500"], None),
             (["1", "-1"], None),
             (["1", "x"], None),
@@ -257,7 +257,8 @@ mod tests {
             let ends = [4, 4 + words[0].len(), text.len()];
             let ranges = [(0, ends[0]), (ends[0], ends[1]), (ends[1], ends[2])]
                 .map(|(start, end)| ArgRange { start: start as u32, end: end as u32 });
-            assert_eq!(vain_wait_ms(Argv::new(text.as_bytes(), &ranges), &tester.node), waits, "{words:?}");
+            let argv = Argv::new(text.as_bytes(), &ranges);
+            assert_eq!(replicas_wanted(CommandId::Wait.spec(), argv, &tester.node), wanted, "{words:?}");
         }
     }
 

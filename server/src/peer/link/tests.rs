@@ -126,9 +126,8 @@ impl Follower {
         let (to_control, control) = tokio::sync::mpsc::unbounded_channel();
         let node = Arc::new(crate::metrics::testing::node());
         let mailboxes = vec![shard.clone()];
-        let (id, clock) = (ShardId(0), std::time::Instant::now());
-        let seat =
-            ShardSeat { id, cores, log: None, mailbox: inbox, mailboxes, control: to_control, node, clock };
+        let id = ShardId(0);
+        let seat = ShardSeat { id, cores, log: None, mailbox: inbox, mailboxes, control: to_control, node };
         let thread =
             std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard::<Epoll>(seat)).unwrap());
         shard.send(ToShard::Map { state: cluster_of(&[1, 8]), incarnation: Some(Incarnation(1)) });

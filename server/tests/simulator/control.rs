@@ -125,6 +125,9 @@ impl World {
 
     /// A member is asked to seal.
     pub fn seal_asked(&mut self, call: Call, epoch: Epoch, slots: &[SlotRange]) {
+        if !self.nodes[call.to].reaches_group {
+            return;
+        }
         let slots: Vec<_> = slots.iter().flat_map(|range| range.slots()).collect();
         if !self.seal(call, epoch, &slots) {
             self.answer_seal(call, epoch, None);

@@ -105,6 +105,17 @@ impl World {
                 let lasts = self.outage(20 * MS, 900 * MS);
                 self.after(lasts, Event::Rejoin { node });
             }
+            Fault::RenewalsOnly => {
+                let lease = u64::from(self.scenario.lease_ms) * MS;
+                let (leader, silence) = (self.election.leader.map(|leader| leader.0), self.rng.between(lease, 2 * lease));
+                for other in (0..self.nodes.len()).filter(|other| *other != node) {
+                    let lasts = if Some(other) == leader { silence } else { 4 * lease };
+                    self.cut_for(node, other, lasts);
+                    self.cut_for(other, node, lasts);
+                }
+                self.nodes[node].reaches_group = false;
+                self.after(4 * lease, Event::Rejoin { node });
+            }
             Fault::Pause => {
                 let lasts = self.outage(5 * MS, 500 * MS);
                 self.say(format_args!("n{node} stands still for {} ms", lasts / MS));

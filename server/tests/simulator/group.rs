@@ -125,7 +125,9 @@ impl World {
         let reaches = self.reaches_group(node);
         let lost = !reaches || !calm && self.rng.one_in(self.scenario.proposals_lost);
         if !lost {
-            let delay = self.delay();
+            // A suspect may renew its lease before the suspicion is committed.
+            let is_slow = !calm && matches!(command, ConfigCommand::Suspect { .. }) && self.rng.one_in(2);
+            let delay = if is_slow { self.rng.between(MS, 200 * MS) } else { self.delay() };
             self.after(delay, Event::Apply { proposal: id, command: command.clone() });
             if !calm && self.rng.one_in(30) {
                 let late = self.rng.between(MS, 600 * MS);

@@ -471,6 +471,7 @@ impl World {
         if output {
             self.touch(at);
         }
+        self.check_seat(at);
         if at.seat == 0 && self.rng.one_in(3) {
             self.notice_unreachable(at.node, at.life);
         }

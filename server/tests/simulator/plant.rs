@@ -94,7 +94,11 @@ impl Plant {
                 unreachable!("storage is not simulated here")
             }
             Self::RestartReusesEpoch => &[(Kill, 10)],
-            Self::Core(Bug::GrantWithoutMajority | Bug::LeaseWithStaleMap | Bug::NoLeaseWait) => {
+            Self::Core(Bug::LeaseWithStaleMap | Bug::NoLeaseWait) => {
+                (scenario.nodes, scenario.fault_ns) = (5, 1_200 * MS);
+                &[(RenewalsOnly, 1)]
+            }
+            Self::Core(Bug::GrantWithoutMajority) => {
                 scenario.fault_ns = 200 * MS;
                 &[(CutFromGroup, 10), (Isolate, 5), (Pause, 3), (ChangeLeader, 3), (Partition, 5)]
             }

@@ -47,6 +47,8 @@ pub enum Fault {
     Isolate,
     /// A node does not reach the config group for a while.
     CutFromGroup,
+    /// A node is isolated until about when it is suspected. Then only its renewals pass: no map, no seal, no record.
+    RenewalsOnly,
     /// A process stands still for a while.
     Pause,
     /// A node's wall clock is set, ahead or back.
@@ -205,6 +207,7 @@ impl Scenario {
                     (Pause, 4),
                     (SetClock, 4),
                     (Isolate, 3),
+                    (RenewalsOnly, 3),
                     (SetQuorums, 3),
                     (ChangeLeader, 2),
                     (AddNode, 1),
@@ -248,6 +251,7 @@ impl Scenario {
                 (Pause, 3),
                 (SetClock, 3),
                 (OldDisk, 4),
+                (RenewalsOnly, 2),
                 (EmptyDisk, 1),
                 (SetQuorums, 4),
                 (Drain, 2),

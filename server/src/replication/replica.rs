@@ -135,11 +135,19 @@ impl Shard {
         let Some(index) = self.own_index(slot) else { return };
         let replication = self.slots[index].replication_mut();
         let known = replication.promised.max(replication.map.0).max(replication.history.last_epoch());
+        // An offer waits while this node takes itself for the primary. A late one must not displace a newer one.
+        let known = replication.offer.map_or(known, |waiting| known.max(waiting.epoch));
         if epoch < known && !is_planted(Bug::NoEpochCheck) {
             self.answer(link, &ToPrimary::Refuse { slot, attach, promised: known });
             return;
         }
-        replication.offer = Some(Attachment { link, attach, epoch });
+        if let Some(displaced) = replication.offer.replace(Attachment { link, attach, epoch }) {
+            // Every offer gets an answer, or its sender would wait for ever.
+            self.answer(
+                displaced.link,
+                &ToPrimary::Refuse { slot, attach: displaced.attach, promised: epoch },
+            );
+        }
         self.answer_offer(index);
     }
 

@@ -424,6 +424,24 @@ mod tests {
     }
 
     #[test]
+    fn of_two_offers_to_a_stale_primary_the_older_is_refused_in_either_order() {
+        let slot = SlotId::new(7).unwrap();
+        for epochs in [[9, 11], [11, 9]] {
+            let mut shard = leading_shard();
+            for epoch in epochs {
+                let mut bytes = Vec::new();
+                ToReplica::Offer { slot, epoch: Epoch(epoch), attach: 1 }.encode(&mut bytes);
+                assert!(shard.inbound_up(LinkId(epoch), NodeId([epoch as u8; 20])));
+                shard.from_primary(LinkId(epoch), bytes.into()).unwrap();
+            }
+            let mut refusal = Vec::new();
+            ToPrimary::Refuse { slot, attach: 1, promised: Epoch(11) }.encode(&mut refusal);
+            assert_eq!(shard.end_turn().to_primaries, [(LinkId(9), refusal)]);
+            assert_eq!(shard.slots[7].replication_mut().offer.map(|offer| offer.epoch), Some(Epoch(11)));
+        }
+    }
+
+    #[test]
     fn a_tail_keeps_no_buffer_that_is_full_of_other_records() {
         let mut shard = leading_shard();
         let slot = SlotId::new(7).unwrap();

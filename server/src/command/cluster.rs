@@ -448,7 +448,7 @@ mod tests {
         assert!(tester.run("CLUSTER SHARDS").contains("$6\r\nhealth\r\n$4\r\nfail\r\n"));
         let info = tester.run("CLUSTER INFO");
         for line in [
-            "state:fail",
+            "state:ok",
             "slots_ok:12000",
             "slots_pfail:4384",
             "known_nodes:4",
@@ -472,17 +472,19 @@ mod tests {
     }
 
     #[test]
-    fn slots_in_recovery_fail_the_state() {
+    fn slots_in_recovery_fail_the_state_only_with_full_coverage() {
         let mut state = state();
         state.slots.set(SlotRun { recovering: true, ..run(0, 99, &[1, 2], 1) });
         let mut tester = tester(2, state, &[1]);
         let info = tester.run("CLUSTER INFO");
         for line in
-            ["state:fail", "slots_fail:100", "slots_pfail:4901", "slots_ok:11383", "slots_assigned:16384"]
+            ["state:ok", "slots_fail:100", "slots_pfail:4901", "slots_ok:11383", "slots_assigned:16384"]
         {
             assert!(info.contains(&format!("cluster_{line}\r\n")), "{line}: {info}");
         }
         assert!(tester.run("CLUSTER SLOTS").starts_with("*4\r\n"), "clients still see every slot once");
+        assert_eq!(tester.run("CONFIG SET cluster-require-full-coverage yes"), "+OK\r\n");
+        assert!(tester.run("CLUSTER INFO").contains("cluster_state:fail\r\n"));
     }
 
     #[test]

@@ -107,7 +107,8 @@ impl World {
             }
             Fault::RenewalsOnly => {
                 let lease = u64::from(self.scenario.lease_ms) * MS;
-                let (leader, silence) = (self.election.leader.map(|leader| leader.0), self.rng.between(lease, 2 * lease));
+                let (leader, silence) =
+                    (self.election.leader.map(|leader| leader.0), self.rng.between(lease, 2 * lease));
                 for other in (0..self.nodes.len()).filter(|other| *other != node) {
                     let lasts = if Some(other) == leader { silence } else { 4 * lease };
                     self.cut_for(node, other, lasts);

@@ -138,7 +138,7 @@ impl Connection {
             return;
         }
         let wanted = usize::from(copies) - 1;
-        let count = Cell::new(wanted);
+        let count = Cell::new(0);
         let timeout = self.handle.sleep(Duration::from_nanos(self.handle.hold_ns()));
         select(pin!(count_replicas(&self.handle, slots, wanted, false, &count)), timeout).await;
         if count.get() < wanted {

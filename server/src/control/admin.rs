@@ -83,6 +83,7 @@ impl Control {
             // Until the process ends.
             std::mem::forget(held);
         }
+        self.resign_for_stop().await;
         self.stop.notify_one();
         Ok(())
     }

@@ -149,7 +149,7 @@ impl Control {
         }
     }
 
-    /// Before a clean stop: hands over the slots that other nodes can serve, and the config group's leadership.
+    /// Before a clean stop: hands over the slots that other nodes can serve.
     pub(super) async fn hand_over_for_stop(&self) {
         let state = self.group.state().borrow().clone();
         let Some(incarnation) = incarnation_of(&state, self.me, self.process) else { return };
@@ -177,12 +177,16 @@ impl Control {
                 );
             }
         }
+        let led_now = slots_in(led_by(&self.group.state().borrow(), self.me));
+        if led_now < slots_in(led_by(&state, self.me)) && self.others_keep_majority() {
+            tokio::time::sleep(LINGER).await;
+        }
+    }
+
+    /// Passes on the config group's leadership. This process never leads again, so it must be certain to stop.
+    pub(super) async fn resign_for_stop(&self) {
         if self.others_keep_majority() {
             self.group.resign().await;
-            let led_now = slots_in(led_by(&self.group.state().borrow(), self.me));
-            if led_now < slots_in(led_by(&state, self.me)) {
-                tokio::time::sleep(LINGER).await;
-            }
         }
     }
 

@@ -60,12 +60,21 @@ impl Shard {
     /// The number of replicas that hold every marked record, or with `synced` have it on disk.
     pub fn replicas_holding(&self, marks: &[WriteMark], synced: bool) -> usize {
         let count = |&WriteMark { slot, seq, reign }: &WriteMark| {
-            let replication =
-                self.slot(slot).replication.as_ref().filter(|replication| replication.reign == reign);
-            let followers =
-                replication.and_then(|replication| replication.lead.as_ref()).map(|lead| lead.in_step());
-            let holding = followers.into_iter().flatten();
-            holding.filter(|follower| seq <= if synced { follower.synced } else { follower.acked }).count()
+            let Some(copy) = self.slot(slot).replication.as_ref() else { return 0 };
+            if let Some(lead) = copy.lead.as_ref().filter(|_| copy.reign == reign) {
+                return lead
+                    .in_step()
+                    .filter(|follower| seq <= if synced { follower.synced } else { follower.acked })
+                    .count();
+            }
+            // The slot has another primary by now: what counts is how far its copies were at that point.
+            let copies =
+                self.cluster().and_then(|state| state.slots.run_of(slot)).map_or(1, |run| run.replicas.len());
+            match copy.reign == reign.wrapping_add(1) && !synced {
+                true if seq <= copy.reign_on_all => copies - 1,
+                true if seq <= copy.reign_committed => self.write_quorum_of(copies) - 1,
+                true | false => 0,
+            }
         };
         marks.iter().map(count).min().unwrap_or(0)
     }

@@ -335,9 +335,7 @@ impl Shard {
         room: &dyn Fn(usize) -> Result<(), &'static str>,
     ) -> Hold {
         self.run_command(now, request, out, room);
-        if self.lease.has_expired {
-            seen.iter().for_each(|slot| self.start_round(*slot, false));
-        }
+        self.confirm_without_lease(seen);
         if !self.effects.is_empty() {
             self.record_as_one();
         }
@@ -391,8 +389,7 @@ impl Shard {
         if state.last_seq <= state.commit {
             return Hold::None;
         }
-        let reign = state.replication.as_ref().map_or(0, |replication| replication.reign);
-        Hold::Commit { slot, seq: state.last_seq, reign }
+        Hold::Commit { slot, seq: state.last_seq, reign: state.reign() }
     }
 
     /// What has become of a hold.

@@ -67,6 +67,14 @@ impl Shard {
         is_only_copy || state.recovery_quorum(slot) > 1 && self.serve(slot) != Serve::LeadingReadOnly
     }
 
+    /// Without a lease, starts the rounds that replies about these slots will wait for.
+    #[inline]
+    pub(super) fn confirm_without_lease(&mut self, slots: &[SlotId]) {
+        if self.lease.has_expired {
+            slots.iter().for_each(|slot| self.start_round(*slot, false));
+        }
+    }
+
     /// Admits a request to a slot that is served here, as far as the lease is concerned.
     pub(super) fn admit_by_lease(&self, slot: SlotId) -> Result<(), Refusal> {
         match self.lease.has_expired && !self.serves_without_lease(slot) {

@@ -283,6 +283,11 @@ impl Slot {
         Self { last_seq: Seq(0), commit: Seq(0), replication: None }
     }
 
+    /// See [`Replication::reign`].
+    pub(crate) fn reign(&self) -> u32 {
+        self.replication.as_ref().map_or(0, |replication| replication.reign)
+    }
+
     /// The replication state, made on first use.
     pub fn replication_mut(&mut self) -> &mut Replication {
         self.replication.get_or_insert_default()

@@ -17,7 +17,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use carousel_protocol::command_table::CommandSpec;
-use carousel_protocol::{ShardId, SlotId};
+use carousel_protocol::{Seq, ShardId, SlotId};
 
 use super::slot::Serve;
 use super::{Hold, Refusal, Room, Shard, Standing};
@@ -103,6 +103,8 @@ pub(crate) struct Locks {
 
 struct HeldLock {
     indices: Vec<usize>,
+    /// The reign of each of those slots when it was locked.
+    reigns: Vec<u32>,
     /// How many had been given before.
     order: u64,
     is_all: bool,
@@ -154,7 +156,11 @@ impl Shard {
         }
         let is_all = *wanted == Wanted::All;
         let order = self.locks.given;
-        let held = HeldLock { indices, order, is_all, has_begun: false, is_in_doubt: false, acts: 0 };
+        if let Wanted::Slots(slots) = wanted {
+            self.confirm_without_lease(slots);
+        }
+        let reigns = indices.iter().map(|index| self.slots[*index].reign()).collect();
+        let held = HeldLock { indices, reigns, order, is_all, has_begun: false, is_in_doubt: false, acts: 0 };
         self.locks.given += 1;
         assert!(self.locks.held.insert(transaction, held).is_none(), "a transaction locks a shard once");
         Ok(true)
@@ -321,10 +327,14 @@ impl Shard {
             // Not within, where it would be a part of the transaction.
             self.evict(now);
         }
+        // Also for slots that are only watched.
+        self.confirm_without_lease(slots);
         let result = self.record_together(run);
         let holds = match self.standing {
-            Standing::Member { .. } if is_all => self.holds_of_open(),
-            Standing::Member { .. } => slots.iter().map(|slot| self.hold_of(*slot)).collect(),
+            Standing::Member { .. } => {
+                let others = if is_all { self.holds_of_open() } else { Vec::new() };
+                slots.iter().map(|slot| self.hold_of(*slot)).chain(others).collect()
+            }
             Standing::Lone | Standing::Reserved { .. } if is_all => vec![self.hold_of_turn()],
             Standing::Lone | Standing::Reserved { .. } => vec![self.hold_of_seen(slots)],
         };
@@ -510,8 +520,13 @@ impl Shard {
     pub fn copies_for(&self, transaction: TransactionId) -> Vec<Hold> {
         let held =
             self.locks.held.get(&transaction).filter(|_| matches!(self.standing, Standing::Member { .. }));
-        let slots = held.into_iter().flat_map(|held| &held.indices).map(|index| self.slot_at(*index));
-        slots.map(|slot| self.hold_of(slot)).filter(|hold| *hold != Hold::None).collect()
+        let hold_of = |(&index, &reign): (&usize, &u32)| match self.slot_at(index) {
+            slot if self.slots[index].reign() == reign => self.hold_of(slot),
+            // The slot has failed over in the middle of the transaction: no commit can cover it.
+            slot => Hold::Commit { slot, seq: Seq(u64::MAX), reign },
+        };
+        let slots = held.into_iter().flat_map(|held| held.indices.iter().zip(&held.reigns));
+        slots.map(hold_of).filter(|hold| *hold != Hold::None).collect()
     }
 
     /// Logs that all transactions that began here before that position count: every shard that they wrote on has their

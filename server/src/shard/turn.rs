@@ -442,6 +442,17 @@ mod tests {
     }
 
     #[test]
+    fn a_transaction_whose_slot_fails_over_while_it_is_locked_has_an_unknown_outcome() {
+        let mut shard = leading_shard();
+        let (slot, id) = (SlotId::new(7).unwrap(), shard.new_transaction());
+        assert_eq!(shard.try_lock(id, &crate::shard::Wanted::Slots(vec![slot]), true), Ok(true));
+        shard.make_record(slot, RecordKind::Effects, &[]);
+        shard.end_reign(7);
+        let states: Vec<_> = shard.copies_for(id).into_iter().map(|hold| shard.hold_state(hold)).collect();
+        assert_eq!(states, [HoldState::Lost]);
+    }
+
+    #[test]
     fn a_tail_keeps_no_buffer_that_is_full_of_other_records() {
         let mut shard = leading_shard();
         let slot = SlotId::new(7).unwrap();

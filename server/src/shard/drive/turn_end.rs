@@ -139,7 +139,10 @@ impl ShardHandle {
                 tracing::warn!("copies that may hold lost writes are being set aside in {}", path.display());
             }
             Ok(_) => {}
-            Err(error) => self.log_failed(&error),
+            Err(error) => {
+                tracing::error!(%error, "copies that may hold lost writes could not be set aside");
+                self.log_failed(&error);
+            }
         }
     }
 

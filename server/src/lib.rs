@@ -16,7 +16,6 @@ pub mod log_filter;
 pub mod metrics;
 pub mod peer;
 pub mod persist;
-pub mod placement;
 pub mod raft;
 pub mod rdb;
 pub mod refusal;
@@ -28,7 +27,7 @@ pub mod store;
 pub mod transfer;
 pub mod varint;
 
-pub use carousel_cluster::{config, planted};
+pub use carousel_cluster::{config, placement, planted};
 
 /// The time, read once by a driver and handed to pure code.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

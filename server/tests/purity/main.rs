@@ -21,7 +21,6 @@ const PURE: &[&str] = &[
     "server/src/command",
     "server/src/persist/record.rs",
     "server/src/persist/transactions.rs",
-    "server/src/placement",
     "server/src/rdb",
     "server/src/replication",
     "server/src/shard",

@@ -124,7 +124,7 @@ pub mod tests {
 
     /// The report of a node that tells nothing about replication.
     pub fn report(status: Status) -> StatusReport {
-        StatusReport { status, read_quorum: 0, replica_lag: vec![] }
+        StatusReport { status, read_quorum: 0, replica_lag: vec![], moves: Default::default() }
     }
 
     /// The answer to a `CAROUSEL` request.

@@ -207,7 +207,10 @@ mod tests {
         let status = status(["a", "b", "c"].map(member).to_vec(), None);
         assert!(text(&status).contains("3 copies per slot; a write needs 2; config"), "{}", text(&status));
         let replica_lag = vec![lag("c", 0, 0, 5_461), lag("b", 1_200, 35, 0), lag("a", 0, 0, 0)];
-        let text = show(&StatusReport { status, read_quorum: 2, replica_lag }, &"h:9".parse().unwrap());
+        let text = show(
+            &StatusReport { status, read_quorum: 2, replica_lag, moves: Default::default() },
+            &"h:9".parse().unwrap(),
+        );
         assert!(text.contains("a write needs 2, a read at a replica 2; "), "{text}");
         for (node, lag) in [("a:1", "0"), ("b:1", "1,200 records, 35 ms"), ("c:1", "5,461 slots out of sync")]
         {

@@ -5,6 +5,13 @@
 //! | `CAROUSEL CREATE [REPLICAS n] [WRITE-QUORUM w] host:port...` | [`Created`] |
 //! | `CAROUSEL ADDNODE host:port` | [`Added`] |
 //! | `CAROUSEL REBALANCE` / `CAROUSEL REBALANCE DRYRUN` | [`Plan`] |
+//! | `CAROUSEL ADDNODE host:port REBALANCE [DRYRUN]` / `... REPLACE node [DRYRUN]` | [`MembersChanged`] |
+//! | `CAROUSEL REMOVENODE node [FORCE] [ALLOW-FEWER-COPIES] [DRYRUN]` | [`MembersChanged`] |
+//! | `CAROUSEL SETWEIGHT node weight [DRYRUN]`; the weight may be `DEFAULT` | [`MembersChanged`] |
+//! | `CAROUSEL MIGRATE ranges node [DRYRUN]`, with ranges such as `0-99,200` | [`Plan`] |
+//! | `CAROUSEL REBALANCE CANCEL` | [`Cancelled`] |
+//! | `CAROUSEL BANDWIDTH [bytes-per-second]` | [`Bandwidth`] |
+//! | `CAROUSEL RECOVERCONFIG ACCEPT-DATA-LOSS [DRYRUN]` | [`ConfigRecovered`] |
 //! | `CAROUSEL STATUS` | [`StatusReport`], which extends [`Status`] |
 //! | `CAROUSEL QUORUM [REPLICAS n] [WRITE-QUORUM w] [READ-QUORUM r]` | [`Quorum`] |
 //! | `CAROUSEL FAILOVER node [ACCEPT-DATA-LOSS]` | [`FailedOver`] |
@@ -174,6 +181,72 @@ pub struct StatusReport {
     /// The lag of each member that holds copies.
     #[serde(default)]
     pub replica_lag: Vec<ReplicaLag>,
+    /// Moves besides [`Status::rebalance`].
+    #[serde(flatten)]
+    pub moves: Moves,
+}
+
+/// Part of [`StatusReport`].
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Moves {
+    /// As in [`Bandwidth`].
+    pub max_bandwidth: u64,
+    /// Ids of the members that are being removed.
+    pub leaving: Vec<String>,
+    /// The latest plan, if it ended before all its slots had moved.
+    pub stopped: Option<Stopped>,
+}
+
+/// A plan that was cancelled, or had to stop.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Stopped {
+    /// As in [`Plan::id`].
+    pub plan: u64,
+    /// Why, in one line.
+    pub reason: String,
+}
+
+/// A node was added, replaced, removed or given a weight, or would be in a dry run.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct MembersChanged {
+    /// Id of the node that the request names first, 40 hex digits.
+    pub id: String,
+    /// Its client address, `host:port`.
+    pub address: String,
+    /// The moves. A node that leaves is a member until they are done.
+    pub plan: Plan,
+    /// As in [`Created::notes`].
+    pub notes: Vec<String>,
+}
+
+/// A rebalance was cancelled. Slots that have moved stay where they are.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Cancelled {
+    /// As in [`Plan::id`]; `None` if no rebalance was in progress.
+    pub plan: Option<u64>,
+    /// Slots that the plan was to change.
+    pub slots_total: u32,
+    /// Slots that it had changed.
+    pub slots_done: u32,
+}
+
+/// The bandwidth limit of slot moves.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Bandwidth {
+    /// Bytes per second that each node may send; 0 for no limit.
+    pub max_bandwidth: u64,
+}
+
+/// The config group runs again without its lost voters, or would in a dry run.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ConfigRecovered {
+    /// Client address of the member whose config log was kept.
+    pub source: String,
+    /// Client addresses of the members that do not answer.
+    pub missing: Vec<String>,
+    /// What the operator should do next, one line each.
+    pub notes: Vec<String>,
 }
 
 /// How far one node's copies are behind their primaries, as the reachable primaries report it.

@@ -271,12 +271,27 @@ const CAROUSEL: &[SubcommandSpec] = &[
     SubcommandSpec::new("CREATE", AtLeast(3), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Founds a cluster of this node and others."),
-    SubcommandSpec::new("ADDNODE", Exactly(3), Place::Control)
+    SubcommandSpec::new("ADDNODE", AtLeast(3), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Takes a node into the cluster."),
     SubcommandSpec::new("REBALANCE", AtLeast(2), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Moves slots until every node has its share, or shows what would move."),
+    SubcommandSpec::new("REMOVENODE", AtLeast(3), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Moves a node's copies to other nodes, then ends its membership."),
+    SubcommandSpec::new("SETWEIGHT", AtLeast(4), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Sets a node's weight and moves slots to match."),
+    SubcommandSpec::new("MIGRATE", AtLeast(4), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Makes a node the primary of some slots."),
+    SubcommandSpec::new("BANDWIDTH", AtLeast(2), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Sets or returns the bandwidth limit of slot moves."),
+    SubcommandSpec::new("RECOVERCONFIG", AtLeast(3), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Restarts the config group on this node after most voters are lost."),
     SubcommandSpec::new("STATUS", Exactly(2), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Returns the cluster as this node sees it."),

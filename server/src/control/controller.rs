@@ -111,6 +111,8 @@ impl Driver {
             spec: self.control.spec(),
             lease_ms: settings.failover_timeout_ms,
             replica_port: settings.replica_port,
+            hostname: settings.cluster_announce_hostname.clone(),
+            repair_delay_ms: u64::from(settings.replica_repair_delay_s) * 1000,
             failed_shards: self.failed_shards(now),
         };
         self.controller.step(now.as_nanos() as u64, &local, event, &mut actions);

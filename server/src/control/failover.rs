@@ -8,11 +8,12 @@ use carousel_protocol::admin::FailedOver;
 use carousel_protocol::{NodeId, SlotRun};
 use tokio::time::timeout;
 
+use super::moves::member_named;
 use super::run::Control;
 use super::service_manager::hold_up_the_stop;
-use super::status::{reachable_copies, slots_in};
+use super::status::{can_fail_over, has_write_quorum, slots_in};
 use crate::config::{ClusterState, ConfigCommand, MemberStatus, SlotRange};
-use crate::replication::quorum::{effective, seal_reports};
+use crate::replication::quorum::effective;
 
 /// How long `CAROUSEL FAILOVER` waits for the result.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(25);
@@ -42,11 +43,8 @@ impl Control {
     /// Moves the primary slots of the node called `name` to other copies.
     pub(super) async fn failover(&self, name: &str, accept_data_loss: bool) -> Result<FailedOver, String> {
         let state = self.cluster()?;
-        let is_named = |id: &&NodeId| id.to_string() == name || state.address_of(**id) == name;
-        let node = state.members.keys().find(is_named).copied();
-        if node.is_none() && !(accept_data_loss && name.eq_ignore_ascii_case(ALL)) {
-            return Err(format!("ERR no member has the id or address '{name}'; 'status' lists the members"));
-        }
+        let is_all = accept_data_loss && name.eq_ignore_ascii_case(ALL);
+        let node = if is_all { None } else { Some(member_named(&state, name)?) };
         let unreachable = self.group.unreachable().borrow().clone();
         let (slots, notes) = match node {
             Some(node) if !unreachable.contains(&node) && !accept_data_loss => {
@@ -72,8 +70,7 @@ impl Control {
     ) -> Result<(u32, Vec<String>), String> {
         let address = state.address_of(node);
         let is_stuck = |run: &&SlotRun| {
-            successors(state, unreachable, run) == 0
-                || reachable_copies(run, unreachable) < effective(state.write_quorum, run.replicas.len())
+            successors(state, unreachable, run) == 0 || !has_write_quorum(state, run, unreachable)
         };
         let stuck = slots_in(led_by(state, node).filter(is_stuck));
         if stuck > 0 {
@@ -95,12 +92,7 @@ impl Control {
         node: NodeId,
     ) -> Result<(u32, Vec<String>), String> {
         let address = state.address_of(node);
-        let is_stuck = |run: &&SlotRun| {
-            let copies = run.replicas.len();
-            let reports = if state.write_quorum == 1 { 1 } else { seal_reports(copies, state.write_quorum) };
-            reachable_copies(run, unreachable) < reports.max(effective(state.write_quorum, copies))
-        };
-        let stuck = slots_in(led_by(state, node).filter(is_stuck));
+        let stuck = slots_in(led_by(state, node).filter(|run| !can_fail_over(state, run, unreachable)));
         if stuck > 0 {
             return Err(format!(
                 "ERR too few copies are left of {stuck} slots of {address}: start the missing nodes, or use \
@@ -121,7 +113,7 @@ impl Control {
         let is_down = |run: &&SlotRun| {
             run.recovering
                 || unreachable.contains(&run.primary())
-                || reachable_copies(run, unreachable) < effective(state.write_quorum, run.replicas.len())
+                || !has_write_quorum(state, run, unreachable)
         };
         let is_named = |run: &&SlotRun| node.is_none_or(|node| run.replicas.contains(&node));
         let runs: Vec<_> = state.slots.runs().iter().filter(is_named).filter(is_down).collect();
@@ -134,8 +126,8 @@ impl Control {
             slots.iter().flat_map(|range| range.slots()).all(|slot| !state.forced.contains(slot))
         };
         self.await_slots("the missing nodes", is_done).await?;
-        let note = "Slots may now have fewer copies: run 'rebalance' when all nodes are up. A node that returns keeps its old \
-                    copies in set-aside/ in its data directory.";
+        let note = "Slots may now have fewer copies: run 'rebalance' when all nodes are up, or remove the dead ones with \
+                    'remove-node --force'. A node that returns keeps its old copies in set-aside/ in its data directory.";
         Ok((slots_in(runs), vec![note.into()]))
     }
 

@@ -59,6 +59,8 @@ pub struct NodeStats {
     pub keys_led: u64,
     /// Bytes of keys and values held.
     pub bytes: u64,
+    /// Bytes that its `maxmemory` leaves for them; 0 for no limit.
+    pub(crate) bytes_max: u64,
     /// Keys sent in transfers since the current plan began.
     pub keys_sent: u64,
     /// Bytes sent in transfers since the current plan began.
@@ -117,6 +119,7 @@ pub(super) async fn stats_here(view: &NodeView, shards: &[Sender<ToShard>]) -> N
         keys: totals.keys,
         keys_led: totals.keys_led,
         bytes: totals.used_bytes,
+        bytes_max: view.settings().maxmemory,
         keys_sent: totals.plan_keys,
         bytes_sent: totals.plan_bytes,
         has_begun: map.joined() && map.registered,

@@ -1,42 +1,42 @@
 //! `CAROUSEL QUORUM`: shows and changes N, W and R.
 
+use std::collections::BTreeMap;
+
+use carousel_cluster::moves;
 use carousel_protocol::admin::Quorum;
 
-use super::admin::plan_for;
+use super::moves::check_fit;
 use super::request::QuorumOptions;
 use super::run::Control;
 use super::status::notes;
 use crate::config::{ClusterState, ConfigCommand, Quorums};
 
-/// The command is conditional on the state's version, so it is prepared again if another entry comes first.
-const ATTEMPTS: usize = 5;
-
 impl Control {
     pub(super) async fn quorum(&self, options: QuorumOptions) -> Result<Quorum, String> {
-        for attempt in 1..=ATTEMPTS {
-            let state = self.cluster()?;
+        let stats = match options.replicas {
+            Some(_) => self.stats(&*self.cluster()?).await,
+            None => BTreeMap::new(),
+        };
+        self.commit_from_state(|state| {
             let quorums = Quorums {
                 replicas: options.replicas.unwrap_or(state.replicas),
                 write: options.write_quorum.unwrap_or(state.write_quorum),
                 read: options.read_quorum.unwrap_or(state.read_quorum),
             };
             if quorums == state.quorums() {
-                break;
+                return Ok(None);
             }
             quorums.check().map_err(|why| format!("ERR {why}"))?;
             let mut targets = Vec::new();
             if quorums.replicas != state.replicas {
-                self.check_ready_to_move(&state)?;
-                targets = plan_for(&state, quorums.replicas).targets;
+                self.check_ready_to_move(state)?;
+                let plan = moves::rebalance(state, quorums.replicas);
+                check_fit(state, &plan, &stats)?;
+                targets = plan.targets;
             }
-            match self
-                .commit(ConfigCommand::SetQuorums { expected_version: state.version, quorums, targets })
-                .await
-            {
-                Err(_) if attempt < ATTEMPTS && self.cluster()?.version > state.version + 1 => {}
-                outcome => return outcome.and_then(|_| Ok(report(&*self.cluster()?))),
-            }
-        }
+            Ok(Some(ConfigCommand::SetQuorums { expected_version: state.version, quorums, targets }))
+        })
+        .await?;
         Ok(report(&*self.cluster()?))
     }
 }

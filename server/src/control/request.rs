@@ -1,7 +1,7 @@
 //! What connections and shards ask of the control thread.
 
 use carousel_cluster::controller::Event;
-use carousel_cluster::limits::REPLICAS_SETTING_MAX;
+use carousel_cluster::limits::{BANDWIDTH_MIN, REPLICAS_SETTING_MAX, WEIGHT_MAX};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
@@ -50,6 +50,44 @@ pub enum ControlRequest {
         /// Only say what would be done.
         dry_run: bool,
     },
+    /// `CAROUSEL ADDNODE host:port REBALANCE | REPLACE node [DRYRUN]`
+    AddNodeAndMove {
+        /// The new node.
+        address: String,
+        /// Id or address of the member that it replaces.
+        replace: Option<String>,
+        /// Only say what would be done.
+        dry_run: bool,
+    },
+    /// `CAROUSEL REMOVENODE node [FORCE] [ALLOW-FEWER-COPIES] [DRYRUN]`
+    RemoveNode(String, RemoveOptions),
+    /// `CAROUSEL SETWEIGHT node weight | DEFAULT [DRYRUN]`
+    SetWeight {
+        /// The node's id or address.
+        node: String,
+        /// `None` for the node's own setting.
+        weight: Option<u32>,
+        /// Only say what would be done.
+        dry_run: bool,
+    },
+    /// `CAROUSEL MIGRATE ranges node [DRYRUN]`
+    Migrate {
+        /// The slots, in order.
+        slots: Vec<SlotRange>,
+        /// Id or address of their new primary.
+        to: String,
+        /// Only say what would be done.
+        dry_run: bool,
+    },
+    /// `CAROUSEL REBALANCE CANCEL`
+    CancelRebalance,
+    /// `CAROUSEL BANDWIDTH [bytes-per-second]`
+    Bandwidth(Option<u64>),
+    /// `CAROUSEL RECOVERCONFIG ACCEPT-DATA-LOSS [DRYRUN]`
+    RecoverConfig {
+        /// Only say what would be done.
+        dry_run: bool,
+    },
     /// `CAROUSEL STATUS`
     Status,
     /// `CAROUSEL PROBE`: a node that is to be joined says who it is.
@@ -74,6 +112,17 @@ pub enum ControlRequest {
         /// Do not hand over slots first.
         now: bool,
     },
+}
+
+/// The options of `CAROUSEL REMOVENODE`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RemoveOptions {
+    /// The node may be down.
+    pub(super) force: bool,
+    /// Slots may be left with fewer than W copies.
+    pub(super) allow_fewer_copies: bool,
+    /// Only say what would be done.
+    pub(super) dry_run: bool,
 }
 
 /// The quorum settings that a request names.
@@ -158,6 +207,9 @@ impl ControlRequest {
         let sub = argv.get(1);
         let rest: Vec<String> =
             argv.iter().skip(2).map(|arg| String::from_utf8_lossy(arg).into_owned()).collect();
+        if let Some(request) = parse_move(sub, &rest)? {
+            return Ok(request);
+        }
         match rest.as_slice() {
             [_, ..] if is(sub, "CREATE") => match QuorumOptions::parse(&rest)? {
                 (options @ QuorumOptions { read_quorum: None, .. }, nodes @ [_, ..]) => {
@@ -183,10 +235,6 @@ impl ControlRequest {
                 }
             }
             [address] if is(sub, "ADDNODE") => Ok(Self::AddNode(address.clone())),
-            [] if is(sub, "REBALANCE") => Ok(Self::Rebalance { dry_run: false }),
-            [word] if is(sub, "REBALANCE") && word.eq_ignore_ascii_case("DRYRUN") => {
-                Ok(Self::Rebalance { dry_run: true })
-            }
             [] if is(sub, "STATUS") => Ok(Self::Status),
             [] if is(sub, "PROBE") => Ok(Self::Probe),
             [ms, token] if is(sub, "RESERVE") => {
@@ -196,11 +244,67 @@ impl ControlRequest {
             }
             _ => Err(format!(
                 "ERR unknown subcommand or wrong number of arguments for '{}'. Use cluster-admin, or CAROUSEL CREATE \
-                 host:port..., ADDNODE host:port, REBALANCE [DRYRUN], STATUS, QUORUM, FAILOVER node, SLOTS, DIGEST first last.",
+                 host:port..., ADDNODE host:port, REBALANCE [DRYRUN], STATUS, QUORUM, FAILOVER node, SLOTS, DIGEST first last, \
+                 REMOVENODE node, SETWEIGHT node weight, MIGRATE ranges node, BANDWIDTH.",
                 String::from_utf8_lossy(sub)
             )),
         }
     }
+}
+
+/// The subcommands of `CAROUSEL` that move slots or change the membership; `None` for any other.
+fn parse_move(sub: &[u8], words: &[String]) -> Result<Option<ControlRequest>, String> {
+    let is_word = |word: &String, name| word.eq_ignore_ascii_case(name);
+    let (words, dry_run) = match words {
+        [words @ .., last] if is_word(last, "DRYRUN") => (words, true),
+        _ => (words, false),
+    };
+    Ok(Some(match words {
+        [] if is(sub, "REBALANCE") => ControlRequest::Rebalance { dry_run },
+        [word] if is(sub, "REBALANCE") && is_word(word, "CANCEL") && !dry_run => {
+            ControlRequest::CancelRebalance
+        }
+        [address, word] if is(sub, "ADDNODE") && is_word(word, "REBALANCE") => {
+            ControlRequest::AddNodeAndMove { address: address.clone(), replace: None, dry_run }
+        }
+        [address, word, old] if is(sub, "ADDNODE") && is_word(word, "REPLACE") => {
+            ControlRequest::AddNodeAndMove { address: address.clone(), replace: Some(old.clone()), dry_run }
+        }
+        [node, flags @ ..] if is(sub, "REMOVENODE") => {
+            let mut options = RemoveOptions { dry_run, ..RemoveOptions::default() };
+            for flag in flags {
+                match flag.to_ascii_uppercase().as_str() {
+                    "FORCE" => options.force = true,
+                    "ALLOW-FEWER-COPIES" => options.allow_fewer_copies = true,
+                    "DRYRUN" => options.dry_run = true,
+                    _ => return Err("ERR syntax error".into()),
+                }
+            }
+            ControlRequest::RemoveNode(node.clone(), options)
+        }
+        [node, weight] if is(sub, "SETWEIGHT") => {
+            let number = weight.parse().ok().filter(|weight| *weight <= WEIGHT_MAX);
+            if number.is_none() && !is_word(weight, "DEFAULT") {
+                return Err(format!("ERR a weight is a number from 0 to {WEIGHT_MAX}, not '{weight}'"));
+            }
+            ControlRequest::SetWeight { node: node.clone(), weight: number, dry_run }
+        }
+        [slots, to] if is(sub, "MIGRATE") => {
+            let slots = SlotRange::parse_list(slots).map_err(|why| format!("ERR {why}"))?;
+            ControlRequest::Migrate { slots, to: to.clone(), dry_run }
+        }
+        [] if is(sub, "BANDWIDTH") && !dry_run => ControlRequest::Bandwidth(None),
+        [limit] if is(sub, "BANDWIDTH") && !dry_run => {
+            let number = limit.parse().ok().filter(|bytes| *bytes == 0 || *bytes >= BANDWIDTH_MIN);
+            ControlRequest::Bandwidth(Some(number.ok_or_else(|| {
+                format!("ERR the bandwidth is 0 for no limit, or at least {BANDWIDTH_MIN} bytes per second, not '{limit}'")
+            })?))
+        }
+        [word] if is(sub, "RECOVERCONFIG") && is_word(word, "ACCEPT-DATA-LOSS") => {
+            ControlRequest::RecoverConfig { dry_run }
+        }
+        _ => return Ok(None),
+    }))
 }
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] | ABORT`. A stop that has begun cannot be called off.

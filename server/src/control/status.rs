@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use carousel_protocol::admin::{DownRange, NodeStatus, Progress, ReplicaLag, Status, StatusReport};
+use carousel_protocol::admin::{
+    DownRange, Moves, NodeStatus, Progress, ReplicaLag, Status, StatusReport, Stopped,
+};
 use carousel_protocol::{NodeId, SlotId, SlotRun};
 use futures::future::join_all;
 
-use super::admin::DEFAULT_REPLICAS;
+use super::join::DEFAULT_REPLICAS;
 use super::node_rpc::{NodeReply, NodeRequest, NodeStats, ask, stats_here};
 use super::run::Control;
 use crate::config::{ClusterState, MemberStatus};
@@ -51,7 +53,12 @@ impl Control {
             waits: self.was_member && state.cluster_id.is_none(),
         };
         let read_quorum = state.read_quorum_of(usize::from(state.replicas).min(state.members.len())) as u8;
-        StatusReport { status, read_quorum, replica_lag: replica_lag(&stats) }
+        let moves = Moves {
+            max_bandwidth: state.max_bandwidth,
+            leaving: state.leaving.iter().map(NodeId::to_string).collect(),
+            stopped: state.stopped.clone().map(|plan| Stopped { plan: plan.id, reason: plan.reason }),
+        };
+        StatusReport { status, read_quorum, replica_lag: replica_lag(&stats), moves }
     }
 
     pub(super) fn node_statuses(
@@ -73,7 +80,7 @@ impl Control {
                 voter: voters.contains(id),
                 reachable: !unreachable.contains(id),
                 shards: member.spec.shards,
-                weight: member.spec.weight,
+                weight: state.weight_of(*id),
                 incarnation: member.incarnation.0,
                 primaries: count(&|set| set[0] == *id),
                 slots: count(&|set| set.contains(id)),
@@ -107,8 +114,19 @@ pub(super) fn slots_in<'a>(runs: impl IntoIterator<Item = &'a SlotRun>) -> u32 {
 }
 
 /// The number of the run's copies, the primary's included, that are on reachable nodes.
-pub(super) fn reachable_copies(run: &SlotRun, unreachable: &BTreeSet<NodeId>) -> usize {
+fn reachable_copies(run: &SlotRun, unreachable: &BTreeSet<NodeId>) -> usize {
     run.replicas.iter().filter(|node| !unreachable.contains(node)).count()
+}
+
+/// Whether enough of the run's copies are reachable to commit a write.
+pub(super) fn has_write_quorum(state: &ClusterState, run: &SlotRun, unreachable: &BTreeSet<NodeId>) -> bool {
+    reachable_copies(run, unreachable) >= effective(state.write_quorum, run.replicas.len())
+}
+
+/// Whether enough of the run's copies are reachable for an automatic failover.
+pub(super) fn can_fail_over(state: &ClusterState, run: &SlotRun, unreachable: &BTreeSet<NodeId>) -> bool {
+    run.slots()
+        .all(|slot| reachable_copies(run, unreachable) >= state.copies_for_failover(slot, run.replicas.len()))
 }
 
 /// Each member's lag, summed over the primaries that report it.

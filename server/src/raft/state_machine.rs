@@ -12,14 +12,15 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::disk::{Disk, FILE, Op, OpenError, SnapshotSource};
-use super::message::{decode, encode};
+use super::message::decode;
 use super::types::{Entry, LogId, Membership, Replies, SnapshotMeta, StorageError, TypeConfig};
 use crate::config::{ClusterState, ConfigReply, apply};
 
-/// Version of a snapshot's layout: this byte, then [`Content`] in postcard.
-const FORMAT: u8 = 2;
-/// The layout before, which differs only in its [`ClusterState`]. It is still read.
+/// Version of a snapshot's layout: this byte, then [`Content`] in MessagePack with field names.
+const FORMAT: u8 = 3;
+/// Earlier layouts, in postcard. They are still read.
 const FORMAT_1: u8 = 1;
+const FORMAT_2: u8 = 2;
 
 /// What a snapshot holds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -32,20 +33,23 @@ impl Content {
     /// A snapshot's bytes.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![FORMAT];
-        bytes.extend(encode(self));
+        rmp_serde::encode::write_named(&mut bytes, self).expect("plain data always encodes");
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes.split_first() {
-            Some((&FORMAT, content)) => decode(content),
-            Some((&FORMAT_1, content)) => {
-                let (state, rest) =
-                    ClusterState::decode_format_1(content).map_err(|error| error.to_string())?;
+            Some((&FORMAT, content)) => rmp_serde::from_slice(content).map_err(|error| error.to_string()),
+            Some((&format @ (FORMAT_1 | FORMAT_2), content)) => {
+                let old = match format {
+                    FORMAT_1 => ClusterState::decode_format_1(content),
+                    _ => ClusterState::decode_format_2(content),
+                };
+                let (state, rest) = old.map_err(|error| error.to_string())?;
                 Ok(Self { state: Arc::new(state), replies: decode(rest)? })
             }
             Some((format, _)) => {
-                Err(format!("a snapshot of format {format}, this version reads {FORMAT_1} and {FORMAT}"))
+                Err(format!("a snapshot of format {format}, this version reads {FORMAT_1} to {FORMAT}"))
             }
             None => Err("an empty snapshot".into()),
         }

@@ -164,7 +164,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("cluster-allow-reads-when-down", "no", YesNo),
     row("cluster-allow-replica-migration", "yes", YesNo),
     row("cluster-announce-bus-port", "0", Integer(0, 65535)),
-    row("cluster-announce-hostname", "", Text),
     row("cluster-announce-human-nodename", "", Text),
     row("cluster-announce-tls-port", "0", Integer(0, 65535)),
     row("cluster-config-file", "nodes.conf", Text).fixed(),

@@ -108,6 +108,12 @@ pub struct Settings {
     pub cluster_announce_ip: String,
     /// Client port that the node tells others; 0 for `port`.
     pub cluster_announce_port: u16,
+    /// Host name that the node tells clients; empty for none.
+    pub cluster_announce_hostname: String,
+    /// File with the secret that peers prove to each other; empty for none.
+    pub cluster_secret_file: String,
+    /// Seconds that a node must be dead before its copies are rebuilt elsewhere; 0 for never.
+    pub replica_repair_delay_s: u32,
     /// Port for other nodes; 0 for the one that belongs to the client port. See [`Self::peer_port`].
     pub peer_port: u16,
     /// Port under which clients see this node as a replica; 0 for none.
@@ -187,6 +193,9 @@ impl Default for Settings {
             write_timeout_ms: 0,
             cluster_announce_ip: String::new(),
             cluster_announce_port: 0,
+            cluster_announce_hostname: String::new(),
+            cluster_secret_file: String::new(),
+            replica_repair_delay_s: 0,
             peer_port: 0,
             replica_port: 0,
             failover_timeout_ms: 0,

@@ -565,6 +565,15 @@ pub const TABLE: &[SettingSpec] = &[
               slots. A command that runs longer than this causes a failover too.",
     },
     SettingSpec {
+        name: "replica-repair-delay",
+        default: "600",
+        unit: "s",
+        kind: integer!(replica_repair_delay_s, 0, i32::MAX),
+        mutable: true,
+        doc: "How long a node must be dead before its copies are rebuilt on other nodes. 0 is never. The config leader's value \
+              applies, so set the same on all nodes.",
+    },
+    SettingSpec {
         name: "cluster-require-full-coverage",
         default: "no",
         unit: "",
@@ -597,6 +606,22 @@ pub const TABLE: &[SettingSpec] = &[
         kind: integer!(cluster_announce_port, 0, u16::MAX),
         mutable: false,
         doc: "Client port that others are told. 0 is `port`.",
+    },
+    SettingSpec {
+        name: "cluster-announce-hostname",
+        default: "",
+        unit: "",
+        kind: text!(cluster_announce_hostname, no_space),
+        mutable: true,
+        doc: "Host name that clients are told besides the address.",
+    },
+    SettingSpec {
+        name: "cluster-secret-file",
+        default: "",
+        unit: "",
+        kind: text!(cluster_secret_file, no_space),
+        mutable: false,
+        doc: "File with a secret that all members share. Peers prove it to each other on every connection.",
     },
     SettingSpec {
         name: "peer-port",

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use carousel_protocol::{Epoch, Incarnation, NodeId, Seq, SlotId, SlotRun};
 
-use super::lease::Lease;
 use super::slot::{Change, Follower, FollowerState, Lead, Role, Serve};
 use super::{Shard, Standing};
 use crate::command::SlotKeys;
@@ -71,26 +70,6 @@ impl Shard {
             if slot.lead().is_some() {
                 *serve = Serve::Deposed;
             }
-        }
-    }
-
-    fn leave_lone_life(&mut self) {
-        self.effects.set_recording(true);
-        self.lease = Lease::NONE;
-        for slot in self.tables.slots() {
-            // Seqs of a life without a cluster compare with nobody's. (A restarted member's copies, just read from
-            // its log, have epochs.)
-            let had = self.slot(slot).replication.as_ref();
-            if self.slot(slot).last_seq > Seq(0) && had.is_none_or(|had| had.history.last_epoch() == Epoch(0))
-            {
-                let keys = self.tables.keys_of(slot);
-                if keys > 0 {
-                    tracing::error!(%slot, keys, "keys written while the node was joining are dropped");
-                }
-                self.drop_copy(slot);
-            }
-            let index = self.index(slot);
-            self.serve[index] = Serve::Elsewhere;
         }
     }
 

@@ -12,6 +12,7 @@ mod consistency;
 pub mod drive;
 pub mod encoded;
 pub mod execute;
+mod joining;
 pub mod journal;
 mod lease;
 pub mod mailbox;

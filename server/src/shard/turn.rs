@@ -12,7 +12,7 @@ pub use carousel_cluster::controller::ReadyChange;
 use carousel_protocol::{Epoch, NodeId, Seq, ShardId, SlotId};
 
 use super::slot::{FollowerState, LinkId, PeerIndex, Role, Serve, Slot};
-use super::{FOR_ANYBODY, InFlight, Reservation, Shard, Standing};
+use super::{InFlight, Shard};
 use crate::config::SlotRange;
 use crate::persist::record::{LogPosition, RecordHeader, RecordKind, append_record};
 use crate::planted::{Bug, is_planted};
@@ -318,38 +318,6 @@ impl Shard {
                 ToReplica::Commit { slot, epoch, seq }.encode(&mut self.peers[follower.peer].out);
             }
         }
-    }
-
-    /// Keeps the node's keys away from clients until it has joined a cluster, or is [released](Self::release). A shard that holds
-    /// keys cannot be reserved, nor one that is reserved by another `token`.
-    pub fn reserve(&mut self, token: u64) -> Reservation {
-        match self.standing {
-            Standing::Member { .. } => return Reservation::Member,
-            Standing::Reserved { token: other } if other != token && other != FOR_ANYBODY => {
-                return Reservation::Taken;
-            }
-            Standing::Lone if self.has_locks() => return Reservation::Busy,
-            Standing::Lone if self.tables.keys_total() > 0 => return Reservation::HoldsKeys,
-            Standing::Lone | Standing::Reserved { .. } => {}
-        }
-        self.standing = Standing::Reserved { token };
-        self.serve.fill(Serve::Elsewhere);
-        Reservation::Made
-    }
-
-    /// Lets clients in again where `token` has reserved the shard; elsewhere it changes nothing.
-    pub fn release(&mut self, token: u64) {
-        if matches!(self.standing, Standing::Reserved { token: own } if own == token) {
-            self.set_lone();
-        }
-    }
-
-    fn set_lone(&mut self) {
-        self.standing = Standing::Lone;
-        let outside = |slot: &Slot| slot.replication.as_ref().is_none_or(|r| r.role == Role::Outside);
-        assert!(self.slots.iter().all(outside), "a lone node is in no set");
-        self.serve.fill(Serve::Leading);
-        self.turn.news = true;
     }
 }
 

@@ -31,7 +31,14 @@ impl World {
         let process = self.process(node, life).expect("alive");
         let failed_shards =
             process.seats.iter().filter(|seat| seat.core.has_lost_log()).map(|seat| seat.id).collect();
-        let local = LocalNode { spec, lease_ms, replica_port: 0, failed_shards };
+        let local = LocalNode {
+            spec,
+            lease_ms,
+            replica_port: 0,
+            hostname: String::new(),
+            repair_delay_ms: 0,
+            failed_shards,
+        };
         let mut actions = Vec::new();
         process.controller.step(now_ns, &local, event, &mut actions);
         let wake_ns = process.controller.wake_ns();

@@ -6,6 +6,7 @@
 pub mod config;
 pub mod controller;
 pub mod limits;
+pub mod moves;
 pub mod placement;
 pub mod planted;
 pub mod quorum;

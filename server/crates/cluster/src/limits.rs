@@ -8,3 +8,9 @@ pub const REPLICAS_SETTING_MAX: u8 = 5;
 
 /// Nodes in a slot's replica set.
 pub const REPLICAS_MAX: usize = 16;
+
+/// The highest placement weight.
+pub const WEIGHT_MAX: u32 = 1_000_000;
+
+/// The lowest limit on the bandwidth of moves, in bytes per second.
+pub const BANDWIDTH_MIN: u64 = 1_000;

@@ -11,7 +11,7 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use super::failover::{self, update_health};
 use super::{
     ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, MemberStatus, PlanState,
-    SlotChange, quorums,
+    SlotChange, membership, quorums,
 };
 use crate::limits::{REPLICAS_MAX, SHARDS_MAX};
 
@@ -27,7 +27,10 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
             create(state, *cluster_id, members, slots, *replicas, *write_quorum)
         }
         ConfigCommand::AddMember(spec) => add_member(state, spec),
-        ConfigCommand::Register { spec, expected } => register(state, spec, *expected),
+        ConfigCommand::Register { spec, expected } => register(state, spec, *expected, |_, _| true),
+        ConfigCommand::Reregister { spec, expected } => register(state, spec, *expected, |state, node| {
+            state.is_active(node) && !state.leaving.contains(&node)
+        }),
         ConfigCommand::TakeEpoch => take_epoch(state),
         ConfigCommand::ChangeSlots { changes, epoch } => change_slots(state, changes, *epoch),
         ConfigCommand::SetPlan { expected_version, targets } => {
@@ -59,6 +62,17 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
             quorums::set_quorums(state, version_before, *expected_version, *quorums, targets)
         }
         ConfigCommand::ConfirmQuorum { change, slots } => quorums::confirm_quorum(state, *change, slots),
+        ConfigCommand::SetHostname { node, incarnation, hostname } => {
+            set_hostname(state, *node, *incarnation, hostname)
+        }
+        ConfigCommand::ChangeMembers { change, replaces, targets } => {
+            membership::change_members(state, change, *replaces, targets)
+        }
+        ConfigCommand::CancelPlan { id, reason } => membership::cancel_plan(state, *id, reason),
+        &ConfigCommand::SetBandwidth(bytes_per_second) => check_created(state).map(|()| {
+            state.max_bandwidth = bytes_per_second;
+            ConfigReply::Done
+        }),
     };
     applied.unwrap_or_else(ConfigReply::Refused)
 }
@@ -119,10 +133,18 @@ fn create(
     Ok(ConfigReply::Done)
 }
 
-fn add_member(state: &mut ClusterState, spec: &MemberSpec) -> Applied {
+pub(super) fn add_member(state: &mut ClusterState, spec: &MemberSpec) -> Applied {
     check_created(state)?;
     check_shards(spec)?;
-    if let Some(other) = state.members.values().find(|other| clash(&other.spec, spec)) {
+    if state.removed.contains(&spec.id) {
+        return Err(format!(
+            "node {} was removed from this cluster: empty its data directory first",
+            spec.id
+        ));
+    }
+    // A leaving member gives up its address, but not its id.
+    let counts = |other: &MemberSpec| other.id == spec.id || !state.leaving.contains(&other.id);
+    if let Some(other) = state.members.values().find(|o| clash(&o.spec, spec) && counts(&o.spec)) {
         return Err(taken(spec, &other.spec));
     }
     let incarnation = Incarnation(1);
@@ -130,10 +152,16 @@ fn add_member(state: &mut ClusterState, spec: &MemberSpec) -> Applied {
     Ok(ConfigReply::Registered(incarnation))
 }
 
-fn register(state: &mut ClusterState, spec: &MemberSpec, expected: Incarnation) -> Applied {
+fn register(
+    state: &mut ClusterState,
+    spec: &MemberSpec,
+    expected: Incarnation,
+    keeps_address: impl Fn(&ClusterState, NodeId) -> bool,
+) -> Applied {
     check_created(state)?;
     check_shards(spec)?;
-    if let Some(other) = state.members.values().find(|o| o.spec.id != spec.id && clash(&o.spec, spec)) {
+    let counts = |other: &MemberSpec| other.id != spec.id && keeps_address(state, other.id);
+    if let Some(other) = state.members.values().find(|o| clash(&o.spec, spec) && counts(&o.spec)) {
         return Err(taken(spec, &other.spec));
     }
     let Some(member) = state.members.get_mut(&spec.id) else {
@@ -160,6 +188,15 @@ fn register(state: &mut ClusterState, spec: &MemberSpec, expected: Incarnation) 
     Ok(ConfigReply::Registered(incarnation))
 }
 
+fn set_hostname(state: &mut ClusterState, node: NodeId, incarnation: Incarnation, hostname: &str) -> Applied {
+    let reply = update_health(state, node, incarnation, |_| {})?;
+    match hostname {
+        "" => state.hostnames.remove(&node),
+        _ => state.hostnames.insert(node, hostname.into()),
+    };
+    Ok(reply)
+}
+
 fn take_epoch(state: &mut ClusterState) -> Applied {
     check_created(state)?;
     Ok(ConfigReply::Epoch(fresh_epoch(state)))
@@ -173,7 +210,8 @@ pub(super) fn change_slots(
     check_created(state)?;
     for change in changes {
         check_range(change.first, change.last)?;
-        check_set(&change.replicas, |id| state.members.contains_key(&id))
+        // A removed node is judged per slot below, like one that has restarted.
+        check_set(&change.replicas, |id| state.members.contains_key(&id) || state.removed.contains(&id))
             .map_err(|why| format!("slots {}-{}: {why}", change.first, change.last))?;
         if let Some(epoch) = epoch
             && (epoch <= change.expected_epoch || epoch > state.last_epoch)
@@ -219,14 +257,16 @@ pub(super) fn change_slots(
         failover::slots_changed(state, &before, changes);
         state.last_epoch = state.last_epoch.max(epoch_new);
         shrink_plan(state);
+        membership::finish_removals(state);
     }
     Ok(ConfigReply::Changed(outcomes))
 }
 
-/// Has a node of the new set started anew since the change was prepared?
+/// Has a node of the new set restarted, or been removed, since the change was prepared?
 fn restarted(members: &BTreeMap<NodeId, Member>, change: &SlotChange) -> bool {
     let now = |node: &NodeId| members.get(node).map(|member| member.incarnation);
-    change.replicas.iter().zip(&change.incarnations).any(|(node, then)| now(node) != Some(*then))
+    change.replicas.iter().any(|node| now(node).is_none())
+        || change.replicas.iter().zip(&change.incarnations).any(|(node, then)| now(node) != Some(*then))
 }
 
 pub(super) fn set_plan(
@@ -244,18 +284,27 @@ pub(super) fn set_plan(
             "the cluster has changed since the plan was made (version {version}, the plan is of {expected_version}): plan again"
         ));
     }
+    let id = store_plan(state, targets)?;
+    if id.is_some() {
+        failover::plan_began(state);
+    }
+    Ok(ConfigReply::Planned(id))
+}
+
+/// Stores a plan for the targets that are not reached yet, if there are any, and returns its id.
+pub(super) fn store_plan(state: &mut ClusterState, targets: &[SlotRun]) -> Result<Option<u64>, String> {
     check_runs(targets, |id| state.members.contains_key(&id))?;
     let targets = targets.iter().map(|run| SlotRun { epoch: Epoch(0), recovering: false, ..run.clone() });
     let targets = outstanding(&state.slots, &SlotMap::new(targets.collect()));
     if targets.is_empty() {
-        return Ok(ConfigReply::Planned(None));
+        return Ok(None);
     }
     // The number comes from the epoch counter and uses it up, so no later plan can have the same.
     let id = fresh_epoch(state).0;
     let slots_total = targets.runs().iter().map(|run| run.len() as u32).sum();
     state.plan = Some(PlanState { id, slots_total, targets });
-    failover::plan_began(state);
-    Ok(ConfigReply::Planned(Some(id)))
+    state.stopped = None;
+    Ok(Some(id))
 }
 
 pub(super) fn fresh_epoch(state: &mut ClusterState) -> Epoch {

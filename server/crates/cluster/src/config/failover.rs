@@ -82,8 +82,13 @@ impl ClusterState {
     /// A member's client address, `host:port`.
     pub fn address_of(&self, node: NodeId) -> String {
         let spec = self.members.get(&node).map(|member| &member.spec);
-        spec.map_or_else(|| node.to_string(), |spec| format!("{}:{}", spec.host, spec.port))
+        spec.map_or_else(|| node.to_string(), |spec| host_port(&spec.host, spec.port))
     }
+}
+
+/// `host:port`, with an IPv6 address in brackets.
+pub fn host_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Changes the health of a member, if `incarnation` is still its process.

@@ -6,7 +6,8 @@
 mod apply;
 mod events;
 mod failover;
-mod format_1;
+mod membership;
+mod old_formats;
 mod quorums;
 mod slot_table;
 mod state;
@@ -15,7 +16,8 @@ pub(crate) mod testing;
 
 pub use apply::apply;
 pub use events::{ClusterEvent, events_between};
-pub use failover::{Health, LEASE_MS_DEFAULT, MemberStatus};
+pub use failover::{Health, LEASE_MS_DEFAULT, MemberStatus, host_port};
+pub use membership::{MemberChange, StoppedPlan};
 pub use quorums::{QuorumChange, Quorums};
 pub use slot_table::{SlotRange, SlotTable};
 pub use state::{

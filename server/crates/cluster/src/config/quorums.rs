@@ -11,7 +11,7 @@ use super::apply::{Applied, check_created, fresh_epoch, set_plan};
 use super::{ClusterState, ConfigReply, SlotRange, SlotTable};
 use crate::limits::REPLICAS_SETTING_MAX;
 use crate::planted::{Bug, is_planted};
-use crate::quorum::seal_reports;
+use crate::quorum::{effective, seal_reports};
 
 /// The quorum settings of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -79,6 +79,16 @@ impl ClusterState {
     /// safe only if the old primary is known to stop when its lease ends.
     pub fn allows_lossy_failover(&self, slot: SlotId) -> bool {
         self.unconfirmed_quorum(slot).map_or(self.write_quorum == 1, |change| change.was_one)
+    }
+
+    /// How many of a slot's `copies` must be up, besides its lost primary, to recover it and then commit writes.
+    pub fn copies_for_failover(&self, slot: SlotId, copies: usize) -> usize {
+        let reports = if self.allows_lossy_failover(slot) {
+            1
+        } else {
+            seal_reports(copies, self.recovery_quorum(slot))
+        };
+        reports.max(effective(self.write_quorum, copies))
     }
 
     /// R for a slot with `copies` copies, unless a connection chooses its own.

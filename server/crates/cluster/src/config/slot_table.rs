@@ -30,6 +30,33 @@ impl SlotRange {
         ranges
     }
 
+    /// Reads a list such as `0-99,200`. The result is sorted.
+    ///
+    /// # Errors
+    /// One line: a part is no slot, a range is reversed, or two overlap.
+    pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
+        let slot = |text: &str| {
+            let slot = text.trim().parse().ok().and_then(SlotId::new);
+            slot.ok_or_else(|| {
+                format!("'{text}' is not a slot: slots are numbered from 0 to {}", SlotId::COUNT - 1)
+            })
+        };
+        let mut ranges = Vec::new();
+        for part in text.split(',') {
+            let (first, last) = part.split_once('-').unwrap_or((part, part));
+            let (first, last) = (slot(first)?, slot(last)?);
+            if first > last {
+                return Err(format!("the slot range {first}-{last} is reversed: write {last}-{first}"));
+            }
+            ranges.push(Self { first, last });
+        }
+        ranges.sort_by_key(|range| range.first);
+        match ranges.windows(2).find(|pair| pair[0].last >= pair[1].first) {
+            Some(pair) => Err(format!("the slot ranges overlap: slot {} is named twice", pair[1].first)),
+            None => Ok(ranges),
+        }
+    }
+
     /// The slots in order. A decoded range may reach beyond the last slot; that part is left out.
     pub fn slots(self) -> impl Iterator<Item = SlotId> {
         (self.first.get()..=self.last.get()).filter_map(SlotId::new)

@@ -1,14 +1,17 @@
 //! Types of the cluster's agreed state and of the commands that change it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use serde::{Deserialize, Serialize};
 
-use super::{Health, QuorumChange, Quorums, SlotRange, SlotTable};
+use super::{Health, MemberChange, QuorumChange, Quorums, SlotRange, SlotTable, StoppedPlan};
 
 /// What the config group agrees on. Equal on every node that applied the same commands.
+///
+/// Snapshots store it with its field names, so a field can be added if its default is right for older snapshots.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ClusterState {
     /// Names the cluster; `None` before [`ConfigCommand::Create`].
     pub cluster_id: Option<NodeId>,
@@ -38,6 +41,18 @@ pub struct ClusterState {
     pub forced: SlotTable<()>,
     /// Slots that may have lost acknowledged writes, with the epoch of the last such recovery.
     pub losses: SlotTable<Epoch>,
+    /// Each member's `cluster-announce-hostname`, if it has one.
+    pub hostnames: BTreeMap<NodeId, String>,
+    /// Weights that an operator has set; see [`Self::weight_of`].
+    pub weights: BTreeMap<NodeId, u32>,
+    /// Members that are removed as soon as they hold no copy.
+    pub leaving: BTreeSet<NodeId>,
+    /// Former members. Their ids can never join again.
+    pub removed: BTreeSet<NodeId>,
+    /// Bytes per second that each node may send for planned moves; 0 for no limit.
+    pub max_bandwidth: u64,
+    /// The latest plan, if it was cancelled or had to stop.
+    pub stopped: Option<StoppedPlan>,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -221,6 +236,41 @@ pub enum ConfigCommand {
         /// The slots.
         slots: Vec<SlotRange>,
     },
+    /// [`Self::Register`], except that the member may take the address of one that is not active. Members that restart
+    /// together may get each other's addresses.
+    Reregister {
+        /// What the process says of itself.
+        spec: MemberSpec,
+        /// The member's incarnation before it.
+        expected: Incarnation,
+    },
+    /// A member publishes its host name. Refused if it has restarted since.
+    SetHostname {
+        /// The member.
+        node: NodeId,
+        /// Its process.
+        incarnation: Incarnation,
+        /// Empty for none.
+        hostname: String,
+    },
+    /// Changes the membership, and stores the plan that goes with it. Replies [`ConfigReply::Planned`].
+    ChangeMembers {
+        /// The change.
+        change: MemberChange,
+        /// The plan in progress that this one supersedes. The command is refused if another is in progress, or none.
+        replaces: Option<u64>,
+        /// Target sets; epochs are ignored.
+        targets: Vec<SlotRun>,
+    },
+    /// Ends a plan. Slots that have moved stay where they are, and leaving nodes remain members.
+    CancelPlan {
+        /// The plan's id.
+        id: u64,
+        /// Why, in one line.
+        reason: String,
+    },
+    /// Sets [`ClusterState::max_bandwidth`].
+    SetBandwidth(u64),
 }
 
 /// What applying a command answers to its proposer.

@@ -8,7 +8,6 @@ use carousel_protocol::{Incarnation, NodeId, ShardId, SlotId, SlotRun};
 
 use super::{MS, Purpose, Renewal, Step};
 use crate::config::{ClusterState, ConfigCommand, MemberStatus, SlotRange};
-use crate::quorum::{effective, seal_reports};
 
 /// Extra time for a node that has just joined to send its first renewal.
 const JOIN_GRACE_NS: u64 = 2_000 * MS;
@@ -45,7 +44,7 @@ fn lease_ns(state: &ClusterState, node: NodeId) -> u64 {
 }
 
 fn shard_of(state: &ClusterState, node: NodeId, slot: SlotId) -> ShardId {
-    ShardId::of_slot(slot, state.members[&node].spec.shards)
+    ShardId::of_slot(slot, state.members.get(&node).map_or(1, |member| member.spec.shards))
 }
 
 impl Detector {
@@ -174,13 +173,7 @@ impl Detector {
     /// Whether enough replicas are up to recover the slot and commit writes. If not, it stays with its primary, which
     /// may only be cut off from this leader and still serving.
     fn has_successor(&self, run: &SlotRun, slot: SlotId, step: &Step<'_>) -> bool {
-        let (state, copies) = (step.state, run.replicas.len());
-        let reports = if state.allows_lossy_failover(slot) {
-            1
-        } else {
-            seal_reports(copies, state.recovery_quorum(slot))
-        };
         let up = run.replicas[1..].iter().filter(|node| self.is_up(**node, slot, step)).count();
-        up >= reports.max(effective(state.write_quorum, copies))
+        up >= step.state.copies_for_failover(slot, run.replicas.len())
     }
 }

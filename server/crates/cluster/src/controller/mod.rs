@@ -43,6 +43,10 @@ pub struct LocalNode {
     pub lease_ms: u32,
     /// Its `replica-port`.
     pub replica_port: u16,
+    /// Its `cluster-announce-hostname`.
+    pub hostname: String,
+    /// Its `replica-repair-delay`; 0 for never.
+    pub repair_delay_ms: u64,
     /// Shards that have hung or whose log has failed, in order. Their leases are not renewed.
     pub failed_shards: Vec<ShardId>,
 }

@@ -26,11 +26,19 @@ impl Registration {
         let is_announced = step.state.health.get(&node).is_some_and(|health| {
             (health.lease_ms, health.replica_port) == (local.lease_ms, local.replica_port)
         });
-        if is_registered && is_announced || self.is_proposing || !step.has_reached(self.not_before_ns) {
+        let is_named = step.state.hostnames.get(&node).map_or("", String::as_str) == local.hostname;
+        if is_registered && is_announced && is_named
+            || self.is_proposing
+            || !step.has_reached(self.not_before_ns)
+        {
             return;
         }
         self.is_proposing = true;
         let incarnation = member.incarnation;
+        if is_registered && is_announced {
+            let command = ConfigCommand::SetHostname { node, incarnation, hostname: local.hostname.clone() };
+            return step.propose(Purpose::Registration, command);
+        }
         if is_registered {
             let LocalNode { lease_ms, replica_port, .. } = *local;
             let command = ConfigCommand::Announce { node, incarnation, lease_ms, replica_port };
@@ -38,7 +46,7 @@ impl Registration {
         }
         let host = if local.spec.host.is_empty() { &member.spec.host } else { &local.spec.host };
         let spec = MemberSpec { host: host.clone(), ..local.spec.clone() };
-        let command = ConfigCommand::Register { spec, expected: incarnation };
+        let command = ConfigCommand::Reregister { spec, expected: incarnation };
         step.actions.push(Action::Register { incarnation: incarnation.next(), command });
     }
 

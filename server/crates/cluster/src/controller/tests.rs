@@ -32,7 +32,14 @@ impl Rig {
     }
 
     fn send(&mut self, event: Event) {
-        let local = LocalNode { spec: spec(3, 1), lease_ms: 600, replica_port: 0, failed_shards: Vec::new() };
+        let local = LocalNode {
+            spec: spec(3, 1),
+            lease_ms: 600,
+            replica_port: 0,
+            hostname: String::new(),
+            repair_delay_ms: 0,
+            failed_shards: Vec::new(),
+        };
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             let mut actions = Vec::new();

@@ -1,11 +1,11 @@
-//! The agreed state as data format 1 stored it.
+//! The agreed state as snapshots of formats 1 and 2 stored it.
 
 use std::collections::BTreeMap;
 
 use carousel_protocol::{Epoch, NodeId, SlotMap};
 use serde::Deserialize;
 
-use super::{ClusterState, Member, PlanState};
+use super::{ClusterState, Health, Member, PlanState, QuorumChange, SlotTable};
 
 /// Frozen: postcard has no field names, so the order and types of these fields are the format.
 #[derive(Deserialize)]
@@ -20,7 +20,29 @@ struct Format1 {
     plan: Option<PlanState>,
 }
 
+/// Frozen: the fields that follow those of [`Format1`].
+#[derive(Deserialize)]
+struct Format2 {
+    read_quorum: Option<u8>,
+    quorum_change: Option<QuorumChange>,
+    health: BTreeMap<NodeId, Health>,
+    preferred: SlotTable<NodeId>,
+    forced: SlotTable<()>,
+    losses: SlotTable<Epoch>,
+}
+
 impl ClusterState {
+    /// As [`Self::decode_format_1`], for format 2.
+    ///
+    /// # Errors
+    /// The bytes are not such a state.
+    pub fn decode_format_2(bytes: &[u8]) -> Result<(Self, &[u8]), postcard::Error> {
+        let (state, rest) = Self::decode_format_1(bytes)?;
+        let (old, rest) = postcard::take_from_bytes(rest)?;
+        let Format2 { read_quorum, quorum_change, health, preferred, forced, losses } = old;
+        Ok((Self { read_quorum, quorum_change, health, preferred, forced, losses, ..state }, rest))
+    }
+
     /// Decodes a state of format 1 from the start of `bytes`; also returns the bytes after it.
     ///
     /// # Errors

@@ -11,8 +11,8 @@ use bytes::Bytes;
 pub use carousel_cluster::controller::ReadyChange;
 use carousel_protocol::{Epoch, NodeId, Seq, ShardId, SlotId};
 
-use super::slot::{FollowerState, LinkId, PeerIndex, Role, Serve, Slot};
-use super::{InFlight, Shard};
+use super::slot::{FollowerState, LinkId, PeerIndex};
+use super::{InFlight, Shard, Standing};
 use crate::config::SlotRange;
 use crate::persist::record::{LogPosition, RecordHeader, RecordKind, append_record};
 use crate::planted::{Bug, is_planted};

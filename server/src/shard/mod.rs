@@ -17,6 +17,7 @@ pub mod journal;
 mod lease;
 pub mod mailbox;
 pub mod memory;
+pub(crate) mod refusals;
 pub mod replay;
 pub mod route;
 mod share;
@@ -140,6 +141,8 @@ pub struct Shard {
     pub(crate) links: BTreeMap<LinkId, Inbound>,
     /// Members that the node does not reach; their slots answer CLUSTERDOWN instead of MOVED.
     pub(crate) unreachable: Arc<BTreeSet<NodeId>>,
+    #[allow(dead_code)]
+    pub(crate) refusals: refusals::Refusals,
     pub(crate) last_attach: u64,
     pub(crate) lease: lease::Lease,
     /// The number of the latest confirmation round of any slot.
@@ -284,6 +287,7 @@ impl Shard {
             peer_index: BTreeMap::new(),
             links: BTreeMap::new(),
             unreachable: Arc::default(),
+            refusals: refusals::Refusals::default(),
             last_attach: 0,
             lease: lease::Lease::LONE,
             last_round: 0,

@@ -11,7 +11,7 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use super::failover::{self, update_health};
 use super::{
     ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, MemberStatus, PlanState,
-    SlotChange, membership, quorums,
+    SlotChange, host_port, membership, quorums,
 };
 use crate::limits::{REPLICAS_MAX, SHARDS_MAX};
 
@@ -397,8 +397,10 @@ pub(super) fn check_created(state: &ClusterState) -> Result<(), String> {
 fn check_shards(spec: &MemberSpec) -> Result<(), String> {
     if !(1..=SHARDS_MAX).contains(&spec.shards) {
         return Err(format!(
-            "node {} at {}:{} has {} shards; there must be 1 to {SHARDS_MAX}",
-            spec.id, spec.host, spec.port, spec.shards
+            "node {} at {} has {} shards; there must be 1 to {SHARDS_MAX}",
+            spec.id,
+            host_port(&spec.host, spec.port),
+            spec.shards
         ));
     }
     Ok(())
@@ -454,12 +456,15 @@ fn clash(a: &MemberSpec, b: &MemberSpec) -> bool {
 
 fn taken(spec: &MemberSpec, by: &MemberSpec) -> String {
     if spec.id == by.id {
-        return format!("node {} at {}:{} is a member already", by.id, by.host, by.port);
+        return format!("node {} at {} is a member already", by.id, host_port(&by.host, by.port));
     }
     format!(
-        "the address {}:{} (peers: {}) is that of node {} (peers: {}), which is a member: start that one again there, on its own data \
-         directory, or this one at another address",
-        spec.host, spec.port, spec.peer_port, by.id, by.peer_port
+        "the address {} (peers: {}) is that of node {} (peers: {}), which is a member: start that one again there, on its own data \
+         directory, or this one at another address. If its data is lost, use 'add-node --replace'",
+        host_port(&spec.host, spec.port),
+        spec.peer_port,
+        by.id,
+        by.peer_port
     )
 }
 

@@ -57,10 +57,17 @@ impl ClusterState {
         self.slots.runs().iter().any(|run| run.replicas.contains(&node))
     }
 
-    /// The member with this id or client address. If a node shares its address with the one that it replaces, the
+    /// The member with this id, or this client address by its host or its host name. If a node shares its address with the one that it replaces, the
     /// address names the new one.
     pub fn member_named(&self, name: &str) -> Option<NodeId> {
-        let is_named = |id: &NodeId| id.to_string() == name || self.address_of(*id) == name;
+        let address = name
+            .rsplit_once(':')
+            .and_then(|(host, port)| Some((host.trim_matches(['[', ']']), port.parse().ok()?)));
+        let is_named = |id: &NodeId| {
+            let spec = &self.members[id].spec;
+            let mut hosts = std::iter::once(&spec.host).chain(self.hostnames.get(id));
+            id.to_string() == name || hosts.any(|host| Some((host.as_str(), spec.port)) == address)
+        };
         self.members.keys().copied().filter(is_named).min_by_key(|id| self.leaving.contains(id))
     }
 

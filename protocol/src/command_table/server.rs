@@ -243,6 +243,9 @@ const CLUSTER: &[SubcommandSpec] = &[
         .tips(&[NondeterministicOutput])
         .flags(STALE)
         .docs("7.0.0", "Returns a list of all TCP links to and from peer nodes."),
+    SubcommandSpec::new("MEET", AtLeast(4), Place::Control)
+        .flags(&[Flags::ADMIN, Flags::STALE])
+        .docs("3.0.0", "Connects this node with another one."),
     SubcommandSpec::new("MYID", Exactly(2), Place::Connection)
         .flags(STALE)
         .docs("3.0.0", "Returns the ID of a node."),

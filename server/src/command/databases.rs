@@ -114,6 +114,11 @@ impl SlotKeys {
         Self::default()
     }
 
+    /// Bytes that its keys take.
+    pub fn used_bytes(&self) -> usize {
+        self.tables.iter().map(|(_, table)| table.used_bytes()).sum()
+    }
+
     /// Applies an effect on one of the databases; always the same hasher.
     pub fn apply(&mut self, database: Database, effect: &Effect<'_>, hasher: &KeyHasher) {
         match *effect {

@@ -82,6 +82,8 @@ pub struct NodeView {
     pub settings: Published<Settings>,
     /// The cluster. The control thread publishes here.
     pub map: Published<MapView>,
+    /// Why the node serves no data, while it waits to join a cluster or has been removed from one.
+    pub refusal: Published<Option<String>>,
     /// One per shard, each written by its shard's thread alone.
     pub shards: Box<[Arc<ShardMetrics>]>,
     /// The connected clients.
@@ -158,6 +160,7 @@ impl NodeView {
         Self {
             settings: Published::new(settings),
             map: Published::new(map),
+            refusal: Published::new(None),
             shards: (0..shard_count).map(|_| Arc::default()).collect(),
             clients: Arc::default(),
             process,
@@ -299,6 +302,18 @@ impl NodeView {
     /// seconds.
     pub fn memory_beside_keys(&self) -> u64 {
         self.beside_keys_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The part of `maxmemory` that the shards share for keys and their tables; `None` for no limit.
+    pub(crate) fn limit_for_keys(&self) -> Option<u64> {
+        let maxmemory = self.settings().maxmemory;
+        (maxmemory > 0).then(|| maxmemory.saturating_sub(self.memory_beside_keys()))
+    }
+
+    /// Bytes of keys and tables that the node can hold before it evicts or refuses writes; 0 for no limit.
+    pub fn bytes_for_data(&self) -> u64 {
+        let usable = |limit| self.memory_board.usable_bytes(limit as usize).max(1) as u64;
+        self.limit_for_keys().map_or(0, usable)
     }
 
     /// Bytes that the process uses when it is empty, which `maxmemory` does not count.

@@ -8,7 +8,7 @@
 
 use carousel_protocol::{NodeId, Seq, SlotId};
 
-use super::ToReplica;
+use super::{ToPrimary, ToReplica};
 use crate::Now;
 use crate::shard::Shard;
 use crate::shard::slot::{FollowerState, Lead, PeerIndex};
@@ -40,6 +40,17 @@ pub struct PendingProbe {
 }
 
 impl Shard {
+    /// Handles a replica's message that is not about the stream of records.
+    pub fn follower_told(&mut self, now: Now, peer: PeerIndex, message: ToPrimary) {
+        match message {
+            ToPrimary::Confirmed { slot, attach, round, synced } => {
+                self.follower_confirmed(peer, slot, attach, round, synced)
+            }
+            ToPrimary::Probe { slot, probe } => self.follower_probes(now, peer, slot, probe),
+            _ => unreachable!("the primary handles the stream's messages"),
+        }
+    }
+
     /// Starts a round for a slot that is led here. With `sync`, the replicas first sync their logs.
     pub(crate) fn start_round(&mut self, slot: SlotId, sync: bool) {
         let index = self.index(slot);
@@ -84,6 +95,7 @@ impl Shard {
         let mut probes = std::mem::take(&mut lead.probes);
         probes.retain(|pending| !self.answer_probe(slot, pending));
         self.slots[index].lead_mut().expect("it has followers").probes = probes;
+        self.advance_change(index);
     }
 
     pub(super) fn follower_probes(&mut self, now: Now, peer: PeerIndex, slot: SlotId, probe: Probe) {

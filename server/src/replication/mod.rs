@@ -3,6 +3,7 @@
 
 pub(crate) mod confirm;
 pub(crate) mod digest;
+pub mod flush;
 pub mod history;
 pub mod message;
 pub mod primary;

@@ -104,6 +104,13 @@ impl Shard {
         self.memory.limit_bytes.is_some_and(|limit| self.share.is_exceeded(self.tables.used_bytes(), limit))
     }
 
+    /// Whether the node can take `extra_bytes` more without evicting or refusing writes. Complete copies count whether or
+    /// not the node is in their set yet; copies under construction count only as part of `extra_bytes`.
+    pub fn has_room_for_copies(&self, extra_bytes: usize) -> bool {
+        let bytes = self.tables.used_bytes().saturating_add(extra_bytes);
+        self.memory.limit_bytes.is_none_or(|limit| self.share.fits(bytes, limit))
+    }
+
     /// Whether more memory is used than may be, and nothing may go.
     pub(crate) fn is_out_of_memory(&self) -> bool {
         self.uses_too_much() && self.has_nothing_to_evict()

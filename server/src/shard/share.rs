@@ -12,6 +12,9 @@ use carousel_protocol::ShardId;
 /// By how many bytes commands may change a shard's use before it posts that. What comes from other nodes is posted at each tick.
 const UNPOSTED_BYTES_MAX: usize = 32 << 10;
 
+/// This fraction of a shard's share is kept free for it, so that it finds room when it begins to fill.
+const KEPT_PART: usize = 16;
+
 /// What a shard takes of the node's memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct MemoryUse {
@@ -37,6 +40,12 @@ impl MemoryBoard {
     /// For so many shards, which use nothing yet.
     pub fn new(shard_count: u16) -> Self {
         Self((0..shard_count).map(|_| Posted::default()).collect())
+    }
+
+    /// The bytes of `node_limit` that the shards can fill together before any of them evicts, however the keys are spread.
+    pub(crate) fn usable_bytes(&self, node_limit: usize) -> usize {
+        let shards = self.0.len().max(1);
+        node_limit - node_limit / shards / KEPT_PART * (shards - 1)
     }
 }
 
@@ -76,6 +85,13 @@ impl MemoryShare {
         bytes > self.known_limit && bytes > self.limit(node_limit)
     }
 
+    /// Whether the node stays below the point where eviction begins if this shard holds `bytes`.
+    pub(super) fn fits(&self, bytes: usize, node_limit: usize) -> bool {
+        let others = self.board.0.iter().enumerate().filter(|(shard, _)| *shard != self.own);
+        let others_bytes: usize = others.map(|(_, posted)| posted.bytes.load(Relaxed)).sum();
+        bytes.saturating_add(others_bytes) <= self.board.usable_bytes(node_limit)
+    }
+
     /// As [`Self::limit`], and no less than an equal part however much the others keep.
     pub(super) fn limit_or_part(&self, node_limit: usize) -> usize {
         self.limit(node_limit).max(node_limit / self.board.0.len().max(1))
@@ -98,7 +114,6 @@ impl MemoryShare {
 /// beyond that what the others leave of theirs; but not the last sixteenth of what one of them may still take, so that a shard which
 /// begins to fill finds room before this one has noticed. So together they stay below the limit, however unevenly keys are spread.
 fn limit_of_shard(limit: usize, others: impl Iterator<Item = MemoryUse> + Clone) -> usize {
-    const KEPT_PART: usize = 16;
     let kept: usize = others.clone().filter(|other| !other.can_evict).map(|other| other.bytes).sum();
     let (rest, evicting) = (limit.saturating_sub(kept), others.filter(|other| other.can_evict));
     let share = rest / (evicting.clone().count() + 1);

@@ -145,8 +145,7 @@ impl ShardHandle {
         let settings = self.node.settings();
         let (scope, order) = settings.maxmemory_policy.scope_and_order();
         let samples = (settings.maxmemory_samples as usize).min(limits::EVICT_SAMPLES_MAX);
-        let for_keys = settings.maxmemory.saturating_sub(self.node.memory_beside_keys());
-        let limit_bytes = (settings.maxmemory > 0).then_some(for_keys as usize);
+        let limit_bytes = self.node.limit_for_keys().map(|bytes| bytes as usize);
         let eviction = EvictionRules { scope, order, samples };
         let rules =
             MemoryRules { limit_bytes, eviction, tracking: settings.tracking(), packing: settings.packing() };

@@ -61,7 +61,7 @@ pub const TRANSFER_TURN_BYTES: usize = 256 * 1024;
 pub const TRANSFER_WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
 /// Slots of a shard whose set is being changed at a time.
-pub const CHANGES_ACTIVE_MAX: usize = 64;
+pub const CHANGES_ACTIVE_MAX: usize = 512;
 
 /// What bounds a shard's work. Tests make the bounds small, to meet all of them with little data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,11 +3,14 @@
 use carousel_client::Address;
 use clap::{Args, Parser, Subcommand};
 
+use crate::bandwidth::Rate;
 use crate::copies::{self, ReadQuorum};
-use crate::failover::NodeName;
 use crate::load::LoadArgs;
+use crate::moves::MoveOptions;
+use crate::node_name::NodeName;
 use crate::playground::PlaygroundArgs;
 use crate::prompt::PromptArgs;
+use crate::rebalance;
 
 const AFTER_HELP: &str = "\
 Start here:
@@ -29,7 +32,7 @@ Exit codes:
 #[command(
     name = "cluster-admin",
     version,
-    about = "Create, grow, rebalance, watch, load and query a Carousel cluster",
+    about = "Create, grow, shrink, repair, watch, load and query a Carousel cluster",
     after_help = AFTER_HELP
 )]
 pub struct Cli {
@@ -56,33 +59,75 @@ pub struct Cli {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a cluster of running, empty nodes
+    /// Make a cluster of running nodes, of which one may hold keys
     #[command(after_help = "\
 Examples:
   cluster-admin create 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379
   cluster-admin create --replicas 2 --write-quorum 2 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379
+  cluster-admin create --wait db-1:6379 db-2:6379 db-3:6379          db-1 holds keys; wait until they are spread
 
-The nodes must be running, empty and in no cluster. Each slot gets N copies on different nodes, or one
-on every node if there are fewer. W copies must hold a write before it is acknowledged.
-`cluster-admin quorum` changes both later.")]
+The nodes must be running and in no cluster. One of them may hold keys: it keeps serving them, and a
+rebalance spreads them over the others.
+
+Each slot gets N copies on different nodes, or one on every node if there are fewer. W copies must hold a
+write before it is acknowledged. `cluster-admin quorum` changes both later.")]
     Create(CreateArgs),
 
-    /// Make a running, empty node a member; it gets slots with the next rebalance
+    /// Make a running, empty node a member; optionally give it its share, or the place of another node
     #[command(after_help = "\
 Examples:
-  cluster-admin --node 10.0.0.1:6379 add-node 10.0.0.4:6379
-  cluster-admin --node 10.0.0.1:6379 rebalance --wait")]
+  cluster-admin --node 10.0.0.1:6379 add-node 10.0.0.4:6379 --rebalance --wait
+  cluster-admin --node 10.0.0.1:6379 add-node 10.0.0.4:6379 --replace 10.0.0.2:6379 --wait
+  cluster-admin --node 10.0.0.1:6379 add-node 10.0.0.2:6379 --replace 10.0.0.2:6379      after a lost disk
+  cluster-admin --node 10.0.0.1:6379 add-node [fd00::4]:6379         no slots until the next rebalance
+
+To add several nodes, add each without --rebalance and then run `rebalance` once, so that no slot moves twice.")]
     AddNode(AddNodeArgs),
+
+    /// Move a node's slots to the other members, then end its membership
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 remove-node 10.0.0.4:6379 --dry-run
+  cluster-admin --node 10.0.0.1:6379 remove-node 10.0.0.4:6379 --wait --max-bandwidth 50mb
+  cluster-admin --node 10.0.0.1:6379 remove-node 3f9a61c2 --force --wait     a node that is gone for good
+
+Keep the node running until it is no member; --wait says when. `rebalance --cancel` calls the removal off.
+A removed node can join again only with an empty data directory.")]
+    RemoveNode(RemoveNodeArgs),
+
+    /// Change a node's weight, and move slots until the shares follow the weights
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 set-weight 10.0.0.4:6379 200 --wait
+  cluster-admin --node 10.0.0.1:6379 set-weight 10.0.0.4:6379 0          a member without slots
+  cluster-admin --node 10.0.0.1:6379 set-weight 10.0.0.4:6379 default    back to the node's own setting
+
+`status` shows the present weights. A weight that is set here survives restarts of the node.")]
+    SetWeight(SetWeightArgs),
 
     /// Move slots until each node holds its share; clients go on meanwhile
     #[command(after_help = "\
 Examples:
   cluster-admin --node 10.0.0.1:6379 rebalance --dry-run     what would move
   cluster-admin --node 10.0.0.1:6379 rebalance --wait        move, and watch until it is done
+  cluster-admin --node 10.0.0.1:6379 rebalance --max-bandwidth 50mb
+  cluster-admin --node 10.0.0.1:6379 rebalance --cancel
 
 Without --wait the command returns once the plan is agreed; `status` shows how far it has come.
-Interrupting --wait does not stop the rebalance; `status --wait` follows it again.")]
+Interrupting --wait does not stop the rebalance; `status --wait` follows it again.
+
+While a move runs, whichever command started it, --max-bandwidth only changes its limit and --cancel ends it.")]
     Rebalance(RebalanceArgs),
+
+    /// Make a node the primary of the given slots
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 migrate --slots 0-999,5000 --to 10.0.0.4:6379 --wait
+  cluster-admin --node 10.0.0.1:6379 migrate --slots 866 --to db-4:6379 --dry-run
+
+A node that has no copy of a slot gets one in place of another node's. The slots are not pinned: a later
+rebalance may move them again.")]
+    Migrate(MigrateArgs),
 
     /// Show or change the number of copies (N), the write quorum (W) and the read quorum (R)
     #[command(after_help = "\
@@ -92,7 +137,7 @@ Examples:
   cluster-admin --node 10.0.0.1:6379 quorum --read-quorum 1          reads at replicas may be stale
   cluster-admin --node 10.0.0.1:6379 quorum --read-quorum default    R follows N and W again
 
-The cluster keeps serving during a change. Reads at replicas are strong if R is at least 2 and R + W > N.
+The cluster keeps serving during a change. Reads at replicas are strong if R is at least 2.
 Reads at the primary are always strong. With W = 1, a failover can lose acknowledged writes.")]
     Quorum(QuorumArgs),
 
@@ -110,15 +155,39 @@ Use --accept-data-loss only if `status` shows slots that stay down and the missi
 It fences nobody: stop the missing nodes first, or they may keep serving the same slots.")]
     Failover(FailoverArgs),
 
+    /// Restart the config group after more than half of its voters are gone for good
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 recover-config --dry-run        which nodes are missing
+  cluster-admin --node 10.0.0.1:6379 recover-config --accept-data-loss
+
+Use it only if `status` shows NO LEADER and the missing nodes cannot be restarted. The latest changes of the
+cluster may be lost. Afterwards run `failover --accept-data-loss` if slots are down, and `remove-node --force`
+or `add-node --replace` for each missing node.
+
+It fences nobody: stop the missing nodes first, or they may form a second cluster that serves the same slots.")]
+    RecoverConfig(RecoverConfigArgs),
+
     /// Show the members, their slots, keys and replica lag, and what is wrong
     #[command(after_help = "\
 Examples:
   cluster-admin --node 10.0.0.1:6379 status
   cluster-admin --node 10.0.0.1:6379 status --json | jq .slots_down
-  cluster-admin --node 10.0.0.1:6379 status --wait           follow a rebalance that runs to its end
+  cluster-admin --node 10.0.0.1:6379 status --wait           follow a running move to its end
 
-Exits with 3 when slots are down.")]
+Exits with 3 when slots or nodes are down. With --wait, exits with 1 if the move is cancelled or stops.")]
     Status(StatusArgs),
+
+    /// Draw the ring of slots, with each node's arcs and share
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 ring
+  cluster-admin --node 10.0.0.1:6379 ring --arcs             also list the copies of every slot range
+  cluster-admin --node 10.0.0.1:6379 ring --json | jq '.nodes[].primary_share'
+
+The circle shows the primary of each slot, clockwise from the top. An arc of fewer than about 150 slots may
+be too short to appear in it.")]
+    Ring(RingArgs),
 
     /// Verify the slot map on every member; with --deep, also compare the copies of each slot
     #[command(after_help = "\
@@ -147,7 +216,7 @@ Exits with 3 if it finds a problem.")]
 }
 
 /// `create`.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct CreateArgs {
     /// The nodes, by the addresses that clients will use
     #[arg(required = true, value_name = "HOST:PORT")]
@@ -160,6 +229,19 @@ pub struct CreateArgs {
     /// Copies that must hold a write before it is acknowledged, 1 to N [default: a majority of N]
     #[arg(long, value_name = "W", value_parser = copies::parse, allow_negative_numbers = true)]
     pub write_quorum: Option<u8>,
+
+    /// If a node holds keys, stay until the rebalance has spread them, showing progress
+    #[arg(long)]
+    pub wait: bool,
+
+    /// Bytes per second that each node may send for moves, such as 50mb; set as soon as the cluster exists, and
+    /// stays until changed
+    #[arg(long, value_name = "RATE", allow_hyphen_values = true)]
+    pub max_bandwidth: Option<Rate>,
+
+    /// One JSON document, for programs
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// `add-node`.
@@ -168,18 +250,110 @@ pub struct AddNodeArgs {
     /// The new node, by the address that clients will use
     #[arg(value_name = "HOST:PORT")]
     pub new: Address,
+
+    /// Also move its share of the slots to it
+    #[arg(long)]
+    pub rebalance: bool,
+
+    /// Give it the slots of this member, which may be down, and remove that member
+    #[arg(long, value_name = "NODE", conflicts_with = "rebalance")]
+    pub replace: Option<NodeName>,
+
+    /// For the move.
+    #[command(flatten)]
+    pub options: MoveOptions,
+}
+
+/// `remove-node`.
+#[derive(Debug, Args)]
+pub struct RemoveNodeArgs {
+    /// The node that leaves: HOST:PORT, or its id as `status` shows it
+    #[arg(value_name = "NODE")]
+    pub member: NodeName,
+
+    /// Remove it although it is down, and rebuild its copies from the others
+    #[arg(long)]
+    pub force: bool,
+
+    /// Remove it although slots are left with fewer copies than the write quorum
+    #[arg(long)]
+    pub allow_fewer_copies: bool,
+
+    /// For the move.
+    #[command(flatten)]
+    pub options: MoveOptions,
+}
+
+/// `set-weight`.
+#[derive(Debug, Args)]
+pub struct SetWeightArgs {
+    /// HOST:PORT, or the node's id as `status` shows it
+    #[arg(value_name = "NODE")]
+    pub member: NodeName,
+
+    /// Its share relative to the other nodes' weights, 0 to 1000000; `default` is the node's own setting
+    #[arg(value_name = "WEIGHT|default", value_parser = rebalance::parse_weight, allow_negative_numbers = true)]
+    pub weight: String,
+
+    /// For the move.
+    #[command(flatten)]
+    pub options: MoveOptions,
 }
 
 /// `rebalance`.
 #[derive(Debug, Args)]
 pub struct RebalanceArgs {
-    /// Only show what would move
-    #[arg(long, conflicts_with = "wait")]
+    /// End the running move; slots that have moved stay where they are
+    #[arg(long, conflicts_with_all = ["dry_run", "wait", "max_bandwidth"])]
+    pub cancel: bool,
+
+    /// For the move.
+    #[command(flatten)]
+    pub options: MoveOptions,
+}
+
+/// `migrate`.
+#[derive(Debug, Args)]
+pub struct MigrateArgs {
+    /// Slots and inclusive ranges, from 0 to 16383, such as 0-99,200
+    #[arg(long, value_name = "A-B,C", allow_hyphen_values = true)]
+    pub slots: String,
+
+    /// Their new primary: HOST:PORT, or its id as `status` shows it
+    #[arg(long, value_name = "NODE")]
+    pub to: NodeName,
+
+    /// For the move.
+    #[command(flatten)]
+    pub options: MoveOptions,
+}
+
+/// `recover-config`.
+#[derive(Debug, Args)]
+pub struct RecoverConfigArgs {
+    /// Confirm that the missing voters are stopped for good, and that recent changes may be lost
+    #[arg(long)]
+    pub accept_data_loss: bool,
+
+    /// Only show which nodes are missing and whose config log would be kept
+    #[arg(long)]
     pub dry_run: bool,
 
-    /// Stay until it is done, showing progress
+    /// One JSON document, for programs
     #[arg(long)]
-    pub wait: bool,
+    pub json: bool,
+}
+
+/// `ring`.
+#[derive(Debug, Args)]
+pub struct RingArgs {
+    /// List every slot range with its copies, however many there are
+    #[arg(long)]
+    pub arcs: bool,
+
+    /// One JSON document, for programs
+    #[arg(long)]
+    pub json: bool,
 }
 
 /// `quorum`.
@@ -196,6 +370,10 @@ pub struct QuorumArgs {
     /// Copies that a read at a replica consults, 1 to N; `default` is the fewest that make it strong
     #[arg(long, value_name = "R|default", value_parser = copies::parse_read_quorum, allow_negative_numbers = true)]
     pub read_quorum: Option<ReadQuorum>,
+
+    /// Bytes per second that each node may send for new copies, such as 50mb, or `unlimited`; stays until changed
+    #[arg(long, value_name = "RATE", allow_hyphen_values = true, requires = "replicas")]
+    pub max_bandwidth: Option<Rate>,
 
     /// Wait until the change is in force on every slot
     #[arg(long)]
@@ -275,6 +453,9 @@ pub mod tests {
             ("cluster-admin status --json --wait", "cannot be used with"),
             ("cluster-admin --node 7000 status", "'7000' is not HOST:PORT"),
             ("cluster-admin failover", "<NODE>"),
+            ("cluster-admin rebalance --cancel --wait", "cannot be used with"),
+            ("cluster-admin add-node h:1 --rebalance --replace h:2", "cannot be used with"),
+            ("cluster-admin migrate --to h:1", "--slots"),
             ("cluster-admin cli --raw --no-raw", "cannot be used with"),
             ("cluster-admin cli -x", "<COMMAND>"),
             ("cluster-admin cli -n three", "invalid value 'three'"),

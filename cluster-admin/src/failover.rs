@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use carousel_client::Address;
-use carousel_protocol::admin::{FailedOver, Status};
+use anyhow::{Context as _, Result};
+use carousel_protocol::admin::FailedOver;
 
 use crate::ask::Target;
 use crate::cli::FailoverArgs;
@@ -13,38 +12,8 @@ use crate::{Verdict, human, note, say};
 /// The node replies when the failover is done, within about 30 s.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-const ID_DIGITS: usize = 40;
-
-/// `status` shows this many digits of an id.
-const ID_DIGITS_MIN: usize = 8;
-
 const NO_FENCING: &str = "warning: --accept-data-loss fences nobody. The missing nodes must be stopped first: \
     one that still runs can keep serving the same slots, and the writes that it takes will be lost";
-
-/// A member, as the operator names it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum NodeName {
-    /// Its client address.
-    Address(Address),
-    /// Its id, or the start of it, in lower case.
-    Id(String),
-}
-
-impl std::str::FromStr for NodeName {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if (ID_DIGITS_MIN..=ID_DIGITS).contains(&text.len())
-            && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-        {
-            return Ok(Self::Id(text.to_ascii_lowercase()));
-        }
-        let address = text.parse().ok().filter(|address: &Address| address.unix_path().is_none());
-        address
-            .map(Self::Address)
-            .ok_or_else(|| "expected HOST:PORT or a node id, as `status` shows them".into())
-    }
-}
 
 /// `cluster-admin failover`.
 pub async fn run(target: &Target, args: &FailoverArgs) -> Result<Verdict> {
@@ -59,23 +28,11 @@ pub async fn run(target: &Target, args: &FailoverArgs) -> Result<Verdict> {
 async fn request(target: &Target, args: &FailoverArgs) -> Result<FailedOver> {
     let node = match &args.member {
         None => "ALL".to_owned(),
-        Some(NodeName::Address(address)) => address.to_string(),
-        Some(NodeName::Id(id)) if id.len() == ID_DIGITS => id.clone(),
-        Some(NodeName::Id(start)) => full_id(target, start).await?,
+        Some(member) => member.resolve(target).await?,
     };
     let mut words = vec!["FAILOVER", &node];
     words.extend(args.accept_data_loss.then_some("ACCEPT-DATA-LOSS"));
     target.carousel(&words, TIMEOUT).await
-}
-
-async fn full_id(target: &Target, start: &str) -> Result<String> {
-    let status: Status = target.carousel(&["STATUS"], TIMEOUT).await?;
-    let mut ids = status.nodes.into_iter().map(|node| node.id).filter(|id| id.starts_with(start));
-    match (ids.next(), ids.next()) {
-        (Some(id), None) => Ok(id),
-        (None, _) => bail!("no member's id starts with {start}; `cluster-admin status` lists the members"),
-        (Some(_), Some(_)) => bail!("several members' ids start with {start}; name the node by HOST:PORT"),
-    }
 }
 
 fn show(done: &FailedOver, is_one_node: bool) -> String {
@@ -107,8 +64,8 @@ mod tests {
 
     /// The last request of such a command line, or its error.
     async fn sent(line: &str) -> Result<String, String> {
-        let member = |id: &str| NodeStatus { id: format!("{id:0<40}"), ..node("h:1", 0, 0) };
-        let members = status(vec![member("abcdef011"), member("abcdef012"), member("12345678")], None);
+        let member = NodeStatus { id: format!("{:0<40}", "12345678"), ..node("h:1", 0, 0) };
+        let members = status(vec![member], None);
         let server = MockServer::start(move |seen| match seen.words.as_str() {
             "CAROUSEL STATUS" => answer(&members),
             _ => answer(&done(1, false)),
@@ -125,26 +82,13 @@ mod tests {
     async fn a_node_is_named_by_address_or_id_and_no_node_means_all() {
         let id = format!("{:0<40}", "12345678");
         for (line, words) in [
-            ("h:1", "h:1"),
-            ("h:1 --accept-data-loss", "h:1 ACCEPT-DATA-LOSS"),
+            ("h:1", id.as_str()),
+            ("h:2 --accept-data-loss", "h:2 ACCEPT-DATA-LOSS"),
             ("--accept-data-loss", "ALL ACCEPT-DATA-LOSS"),
             ("12345678", &id),
             (&id, &id),
         ] {
             assert_eq!(sent(line).await, Ok(format!("CAROUSEL FAILOVER {words}")));
-        }
-    }
-
-    #[tokio::test]
-    async fn a_name_that_fits_no_member_or_several_is_refused() {
-        for (line, part) in [
-            ("ABCDEF01", "several members' ids start with abcdef01"),
-            ("ffffffff", "no member's id starts with ffffffff"),
-            ("7001", "expected HOST:PORT or a node id"),
-            ("ALL", "expected HOST:PORT or a node id"),
-        ] {
-            let error = sent(line).await.unwrap_err();
-            assert!(error.contains(part), "{error}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use carousel_client::Address;
 use carousel_protocol::admin::StatusReport;
 use serde::de::DeserializeOwned;
@@ -25,12 +25,22 @@ pub struct Follower {
     target: Target,
     members: Vec<Address>,
     next: usize,
+    /// From the first status.
+    cluster_id: Option<String>,
+    /// The highest config version seen.
+    version: u64,
 }
 
 impl Follower {
     /// Starts with the node that the user named; further members are learned from the answers.
     pub fn new(target: &Target) -> Self {
-        Self { target: target.clone(), members: vec![target.node.clone()], next: 0 }
+        Self {
+            target: target.clone(),
+            members: vec![target.node.clone()],
+            next: 0,
+            cluster_id: None,
+            version: 0,
+        }
     }
 
     /// Further members to ask.
@@ -45,28 +55,51 @@ impl Follower {
         }
     }
 
-    /// The status, from the member that answered last or the next one that does.
+    /// The status, from the member that answered last or the next one that does. After an answer that may be out of
+    /// date, the next call asks another member.
     ///
     /// # Errors
     /// When none answered for a minute, with the fault of the last.
     pub async fn status(&mut self) -> Result<StatusReport> {
-        let report: StatusReport = self.ask("STATUS").await?;
-        self.learn(report.status.nodes.iter().map(|node| node.address.as_str()));
+        let known = self.cluster_id.clone();
+        let is_member = |report: &StatusReport| {
+            report.status.cluster_id.is_some() && (known.is_none() || report.status.cluster_id == known)
+        };
+        let report: StatusReport = self.ask_until(&["STATUS"], is_member).await?;
+        let status = &report.status;
+        self.cluster_id.clone_from(&status.cluster_id);
+        self.learn(status.nodes.iter().map(|node| node.address.as_str()));
+        // A node that leaves may never hear of the entry that removes it.
+        let is_staying = status.nodes.iter().any(|node| node.id == status.answered_by)
+            && !report.moves.leaving.contains(&status.answered_by);
+        if !is_staying || status.config_leader.is_none() || status.config_version < self.version {
+            self.next += 1;
+        }
+        self.version = self.version.max(status.config_version);
         Ok(report)
     }
 
-    /// As [`Self::status`], for any `CAROUSEL` subcommand that changes nothing.
+    /// As [`Self::status`], for any `CAROUSEL` request that may be repeated.
     ///
     /// # Errors
     /// As [`Self::status`].
-    pub async fn ask<T: DeserializeOwned>(&mut self, subcommand: &str) -> Result<T> {
+    pub async fn ask<T: DeserializeOwned>(&mut self, words: &[&str]) -> Result<T> {
+        self.ask_until(words, |_| true).await
+    }
+
+    async fn ask_until<T: DeserializeOwned>(
+        &mut self,
+        words: &[&str],
+        is_member: impl Fn(&T) -> bool,
+    ) -> Result<T> {
         let started = Instant::now();
         loop {
             let mut last = None;
             for _ in 0..self.members.len() {
                 let member = self.members[self.next % self.members.len()].clone();
-                match self.target.at(member).carousel(&[subcommand], ANSWER_TIMEOUT).await {
-                    Ok(reply) => return Ok(reply),
+                match self.target.at(member.clone()).carousel(words, ANSWER_TIMEOUT).await {
+                    Ok(reply) if is_member(&reply) => return Ok(reply),
+                    Ok(_) => last = Some(anyhow!("{member} is not in this cluster")),
                     Err(error) => last = Some(error),
                 }
                 self.next += 1;
@@ -132,20 +165,35 @@ pub mod tests {
         Act::bulk(&serde_json::to_vec(reply).unwrap())
     }
 
-    #[tokio::test]
-    async fn when_the_asked_node_goes_another_member_answers() {
+    /// Who answers twice in a row, if the node that is asked first changes after the first answer.
+    async fn answers(change: fn(&mut StatusReport) -> bool) -> [String; 2] {
         let (heir, address) = listener().await;
-        let nodes = vec![node("127.0.0.1:1", 9, 9), node(address.as_str(), 7, 7)];
-        let reply = answer(&status(nodes.clone(), None));
-        let first = MockServer::start(move |_| reply.clone()).await;
-        let mut later = status(nodes, None);
-        later.answered_by = "f".repeat(40);
-        let heir = MockServer::on(heir, move |_| answer(&later));
-        let target = Target { node: first.address().clone(), password: None };
-        let mut follower = Follower::new(&target);
-        assert_eq!(follower.status().await.unwrap().status.answered_by, node("127.0.0.1:1", 9, 9).id);
-        assert!(heir.seen().is_empty());
-        drop(first);
-        assert_eq!(follower.status().await.unwrap().status.answered_by, "f".repeat(40));
+        let member = |id: &str, address| NodeStatus { id: id.into(), ..node(address, 0, 0) };
+        let mut view = report(status(vec![member("first", ""), member("heir", address.as_str())], None));
+        let mut later = view.clone();
+        later.status.answered_by = "heir".into();
+        let _heir = MockServer::on(heir, move |_| answer(&later));
+        let first = MockServer::start(move |seen| match seen.connection == 0 || change(&mut view) {
+            true => answer(&view),
+            false => Act::Drop,
+        })
+        .await;
+        let mut follower = Follower::new(&Target { node: first.address().clone(), password: None });
+        let mut ask = async || follower.status().await.unwrap().status.answered_by;
+        assert_eq!(ask().await, "first");
+        [ask().await, ask().await]
+    }
+
+    #[tokio::test]
+    async fn another_member_answers_for_one_that_is_gone_leaving_or_behind() {
+        assert_eq!(answers(|_| true).await, ["first", "first"]);
+        assert_eq!(answers(|_| false).await, ["heir", "heir"]);
+        assert_eq!(answers(|view| view.status.cluster_id.take().is_some()).await, ["heir", "heir"]);
+        assert_eq!(answers(|view| view.status.config_leader.take().is_some()).await, ["first", "heir"]);
+        let leaves = |view: &mut StatusReport| {
+            view.moves.leaving = vec!["first".into()];
+            true
+        };
+        assert_eq!(answers(leaves).await, ["first", "heir"]);
     }
 }

@@ -5,6 +5,7 @@
 //! `carousel_protocol::admin`) and shows.
 
 mod ask;
+mod bandwidth;
 mod check;
 mod cli;
 mod copies;
@@ -13,12 +14,17 @@ mod follow;
 mod human;
 mod load;
 mod membership;
+mod moves;
+mod node_name;
 mod playground;
 mod progress;
 mod prompt;
 mod quorum;
 mod rebalance;
+mod recover_config;
+mod ring;
 mod status;
+mod wait;
 
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
@@ -38,6 +44,45 @@ pub enum Verdict {
     Bad,
     /// A node refused a command of the user's, in words that were shown: exit code 1.
     Refused,
+}
+
+/// What goes to standard output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Format {
+    /// Lines for people.
+    Text,
+    /// One JSON document and nothing else.
+    Json,
+}
+
+impl Format {
+    fn of(is_json: bool) -> Self {
+        if is_json { Self::Json } else { Self::Text }
+    }
+
+    fn text(self, line: impl AsRef<str>) {
+        if self == Self::Text {
+            say(line);
+        }
+    }
+
+    fn notes(self, notes: &[String]) {
+        notes.iter().for_each(|note| self.text(format!("note: {note}")));
+    }
+
+    fn progress(self, line: &str) {
+        match self {
+            Self::Text => say(line),
+            Self::Json => note(line),
+        }
+    }
+
+    fn json(self, document: &impl serde::Serialize) -> serde_json::Result<()> {
+        if self == Self::Json {
+            say(serde_json::to_string_pretty(document)?);
+        }
+        Ok(())
+    }
 }
 
 fn main() -> ExitCode {
@@ -68,7 +113,12 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
     let target = Target { node: cli.node, password };
     match cli.command {
         Command::Create(args) => membership::create(&target, &args).await,
-        Command::AddNode(args) => membership::add_node(&target, &args.new).await,
+        Command::AddNode(args) => membership::add_node(&target, &args).await,
+        Command::RemoveNode(args) => membership::remove_node(&target, &args).await,
+        Command::SetWeight(args) => rebalance::set_weight(&target, &args).await,
+        Command::Migrate(args) => rebalance::migrate(&target, &args).await,
+        Command::RecoverConfig(args) => recover_config::run(&target, &args).await,
+        Command::Ring(args) => ring::run(&target, &args).await,
         Command::Rebalance(args) => rebalance::run(&target, &args).await,
         Command::Quorum(args) => quorum::run(&target, &args).await,
         Command::Failover(args) => failover::run(&target, &args).await,

@@ -1,24 +1,38 @@
-//! `create` and `add-node`.
+//! Changing the members: `create`, `add-node` and `remove-node`.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use carousel_client::Address;
-use carousel_protocol::admin::{Added, Created};
+use carousel_protocol::admin::{Added, Created, MembersChanged, StatusReport};
 
 use crate::ask::Target;
-use crate::cli::CreateArgs;
-use crate::{Verdict, copies, human, say};
+use crate::cli::{AddNodeArgs, CreateArgs, RemoveNodeArgs};
+use crate::moves::{Move, MoveOptions, Wording};
+use crate::{Format, Verdict, bandwidth, copies, human, wait};
 
 /// A node may have to start its config group and reach all others.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `cluster-admin create`: asks the first node, which does the rest.
 pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
-    let created = create_cluster(target, args).await?;
+    let mut created = create_cluster(target, args).await?;
+    let (first, format) = (target.at(args.nodes[0].clone()), Format::of(args.json));
+    if let Some(limit) = args.max_bandwidth {
+        let done = bandwidth::set(&first, limit).await;
+        done.context("the cluster was created, but the limit is not set; use `rebalance --max-bandwidth`")?;
+    }
+    // A node that holds keys starts with all slots, and a rebalance spreads them.
+    let mut is_moving = created.nodes.iter().any(|node| node.slots == 0);
+    if args.wait {
+        let follow =
+            async { wait::for_running(&first, first.carousel(&["STATUS"], TIMEOUT).await?, format).await };
+        let report: StatusReport = follow.await.context("the cluster was created")?;
+        (created.nodes, is_moving) = (report.status.nodes, false);
+    }
     // Fewer nodes than copies wanted hold one each.
     let there = |wanted: u8| usize::from(wanted).min(created.nodes.len());
-    say(format!(
+    format.text(format!(
         "created cluster {} of {}: {} of each slot, a write is acknowledged once {} it",
         created.cluster_id,
         human::plural(created.nodes.len() as u64, "node"),
@@ -32,9 +46,17 @@ pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
         },
     ));
     for node in &created.nodes {
-        say(format!("  {}  leads {}", node.address, human::plural(u64::from(node.primaries), "slot")));
+        format.text(format!(
+            "  {}  leads {}",
+            node.address,
+            human::plural(u64::from(node.primaries), "slot")
+        ));
     }
-    notes(&created.notes);
+    format.notes(&created.notes);
+    if is_moving {
+        format.text(format!("follow the rebalance: cluster-admin --node {} status --wait", first.node));
+    }
+    format.json(&created)?;
     Ok(Verdict::Good)
 }
 
@@ -57,28 +79,84 @@ pub async fn create_cluster(target: &Target, args: &CreateArgs) -> Result<Create
 }
 
 /// `cluster-admin add-node`.
-pub async fn add_node(target: &Target, new: &Address) -> Result<Verdict> {
-    let added = join(target, new).await?;
-    say(format!("{} is a member now; it leads no slot yet", added.node.address));
-    notes(&added.notes);
-    say(format!("next: cluster-admin --node {} rebalance --wait", target.node));
+pub async fn add_node(target: &Target, args: &AddNodeArgs) -> Result<Verdict> {
+    if args.rebalance || args.replace.is_some() {
+        return add_and_move(target, args).await;
+    }
+    let MoveOptions { dry_run, wait, max_bandwidth, .. } = args.options;
+    if dry_run || wait || max_bandwidth.is_some() {
+        bail!(
+            "add-node alone moves no slot: --dry-run, --wait and --max-bandwidth need --rebalance or --replace"
+        );
+    }
+    let (added, format) = (join(target, &args.new).await?, args.options.format());
+    format.text(format!("{} is a member now; it leads no slot yet", added.node.address));
+    format.notes(&added.notes);
+    format.text(format!("next: cluster-admin --node {} rebalance --wait", target.node));
+    format.json(&added)?;
     Ok(Verdict::Good)
 }
 
-/// The request behind [`add_node`].
+/// The request behind a plain [`add_node`].
 pub async fn join(target: &Target, new: &Address) -> Result<Added> {
-    if *new == target.node {
-        bail!("{new} cannot be added to itself; name a member of the cluster with --node HOST:PORT");
-    }
-    target.at(new.clone()).connect().await?;
+    check_newcomer(target, new).await?;
     let context = || format!("cannot add {new}");
     target.carousel(&["ADDNODE", new.as_str()], TIMEOUT).await.with_context(context)
 }
 
-fn notes(notes: &[String]) {
-    for note in notes {
-        say(format!("note: {note}"));
+async fn check_newcomer(target: &Target, new: &Address) -> Result<()> {
+    if *new == target.node {
+        bail!("{new} cannot be added to itself; name a member of the cluster with --node HOST:PORT");
     }
+    target.at(new.clone()).connect().await.map(drop)
+}
+
+async fn add_and_move(target: &Target, args: &AddNodeArgs) -> Result<Verdict> {
+    let new = args.new.as_str();
+    let context = || format!("cannot add {new}");
+    check_newcomer(target, &args.new).await?;
+    let old = match &args.replace {
+        Some(old) => Some(old.resolve(target).await.with_context(context)?),
+        None => None,
+    };
+    let words = match &old {
+        Some(old) => vec!["ADDNODE", new, "REPLACE", old],
+        None => vec!["ADDNODE", new, "REBALANCE"],
+    };
+    let started =
+        Move::<MembersChanged>::request(target, &words, args.options).await.with_context(context)?;
+    let MembersChanged { address, plan, notes, .. } = &started.reply;
+    let state = if args.options.dry_run { "would become a member" } else { "is a member now" };
+    args.options.format().text(format!("{address} {state}"));
+    let old = plan.nodes.iter().find(|node| Some(&node.id) == old.as_ref());
+    let leaver = old.map(|old| match old.address == *address {
+        true => (old.id.as_str(), format!("the former node at {address} is no member any more")),
+        false => (old.id.as_str(), has_left(&old.address)),
+    });
+    started.conclude(plan, Wording { if_empty: "no slot has to move".into(), notes, leaver }).await
+}
+
+/// `cluster-admin remove-node`.
+pub async fn remove_node(target: &Target, args: &RemoveNodeArgs) -> Result<Verdict> {
+    let request = async {
+        let node = args.member.resolve(target).await?;
+        let mut words = vec!["REMOVENODE", &node];
+        words.extend(args.force.then_some("FORCE"));
+        words.extend(args.allow_fewer_copies.then_some("ALLOW-FEWER-COPIES"));
+        Move::<MembersChanged>::request(target, &words, args.options).await
+    };
+    let started = request.await.context("cannot remove the node")?;
+    let MembersChanged { id, address, plan, notes } = &started.reply;
+    args.options.format().text(match args.options.dry_run {
+        true => format!("{address} would be removed"),
+        false => format!("{address} is leaving; do not stop it while `status` lists it"),
+    });
+    let leaver = Some((id.as_str(), has_left(address)));
+    started.conclude(plan, Wording { if_empty: "no slot has to move".into(), notes, leaver }).await
+}
+
+fn has_left(address: &str) -> String {
+    format!("{address} is no member any more and can be stopped")
 }
 
 #[cfg(test)]
@@ -93,14 +171,15 @@ mod tests {
     }
 
     fn of(nodes: &[Address]) -> CreateArgs {
-        CreateArgs { nodes: nodes.to_vec(), replicas: None, write_quorum: None }
+        CreateArgs { nodes: nodes.to_vec(), ..CreateArgs::default() }
     }
 
     #[tokio::test]
     async fn create_sends_only_the_options_given_and_no_quorum_above_n() {
         let server = MockServer::start(|_| Act::bulk(CREATED.as_bytes())).await;
         let node = server.address();
-        let with = |replicas, write_quorum| CreateArgs { nodes: vec![node.clone()], replicas, write_quorum };
+        let with =
+            |replicas, write_quorum| CreateArgs { replicas, write_quorum, ..of(std::slice::from_ref(node)) };
         let error = create_cluster(&target(), &with(Some(2), Some(3))).await.unwrap_err().to_string();
         assert!(error.starts_with("--write-quorum 3 is more than --replicas 2"), "{error}");
         for args in [with(Some(5), None), with(None, Some(1)), with(Some(2), Some(2))] {

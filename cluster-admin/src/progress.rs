@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use carousel_protocol::admin::{Plan, Progress};
+use serde::Serialize;
 
 use crate::human;
 
@@ -42,6 +43,15 @@ pub struct Rates {
     pub keys: f64,
     /// Bytes sent.
     pub bytes: f64,
+}
+
+/// What a move has done.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub struct Totals {
+    slots: u32,
+    keys: u64,
+    bytes: u64,
+    seconds: f64,
 }
 
 impl Meter {
@@ -99,6 +109,12 @@ impl Meter {
     /// Slots done and slots in all.
     pub fn slots(&self) -> (u32, u32) {
         (self.last.slots, self.slots_total)
+    }
+
+    /// For programs, what [`Self::summary`] says.
+    pub fn totals(&self) -> Totals {
+        let Sample { at, slots, keys, bytes } = self.last;
+        Totals { slots, keys, bytes, seconds: at.as_secs_f64() }
     }
 
     /// Over the last ten seconds.

@@ -9,12 +9,14 @@ use crate::ask::Target;
 use crate::cli::QuorumArgs;
 use crate::copies::{self, ReadQuorum};
 use crate::follow::Follower;
-use crate::{Verdict, note, say};
+use crate::{Format, Verdict, bandwidth, note, say};
 
 /// The config group may have to elect a leader first.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
+
+const UNWATCHED: &str = "the change continues; check it with `cluster-admin quorum`";
 
 /// `cluster-admin quorum`.
 pub async fn run(target: &Target, args: &QuorumArgs) -> Result<Verdict> {
@@ -27,13 +29,14 @@ async fn request(target: &Target, args: &QuorumArgs) -> Result<Quorum> {
     let changes = changes(args)?;
     let words: Vec<&str> = ["QUORUM"].into_iter().chain(changes.iter().map(String::as_str)).collect();
     let action = if changes.is_empty() { "cannot read the quorums" } else { "cannot change the quorums" };
-    let quorum: Quorum = target.carousel(&words, TIMEOUT).await.context(action)?;
+    let send = async || target.carousel(&words, TIMEOUT).await;
+    let quorum: Quorum = bandwidth::with_limit(target, args.max_bandwidth, send).await.context(action)?;
     if !(args.wait && quorum.changing) {
         return Ok(quorum);
     }
     note("waiting until the change is in force; Ctrl-C stops the wait, not the change");
     quorum.notes.iter().for_each(|text| note(format!("note: {text}")));
-    wait(target).await.context("the change continues; check it with `cluster-admin quorum`")
+    wait(target, args).await
 }
 
 fn changes(args: &QuorumArgs) -> Result<Vec<String>> {
@@ -54,12 +57,14 @@ fn changes(args: &QuorumArgs) -> Result<Vec<String>> {
     Ok(words)
 }
 
-async fn wait(target: &Target) -> Result<Quorum> {
+async fn wait(target: &Target, args: &QuorumArgs) -> Result<Quorum> {
     let mut follower = Follower::new(target);
-    // Learns the other members, in case this one stops.
-    follower.status().await?;
+    let report = follower.status().await.context(UNWATCHED)?;
+    if args.replicas.is_some() && report.status.rebalance.is_some() {
+        crate::wait::for_running(target, report, Format::of(args.json)).await?;
+    }
     loop {
-        let quorum: Quorum = follower.ask("QUORUM").await?;
+        let quorum: Quorum = follower.ask(&["QUORUM"]).await.context(UNWATCHED)?;
         if !quorum.changing {
             return Ok(quorum);
         }

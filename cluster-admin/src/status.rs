@@ -5,12 +5,13 @@ use std::time::Duration;
 use anyhow::Result;
 use carousel_client::Address;
 use carousel_protocol::SlotId;
-use carousel_protocol::admin::{NodeStatus, ReplicaLag, Status, StatusReport};
+use carousel_protocol::admin::{Moves, NodeStatus, ReplicaLag, Status, StatusReport};
 use comfy_table::{CellAlignment, Table, presets};
 
 use crate::ask::Target;
+use crate::bandwidth::Rate;
 use crate::cli::StatusArgs;
-use crate::{Verdict, human, rebalance, say};
+use crate::{Format, Verdict, human, say, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -21,7 +22,7 @@ const DOWN_RANGES_SHOWN: usize = 20;
 pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
     let mut report: StatusReport = target.carousel(&["STATUS"], TIMEOUT).await?;
     if args.wait && report.status.rebalance.is_some() {
-        report = rebalance::follow_running(target, report).await?;
+        report = wait::for_running(target, report, Format::Text).await?;
     }
     if args.json {
         say(serde_json::to_string_pretty(&report)?);
@@ -72,15 +73,18 @@ fn show(report: &StatusReport, asked: &Address) -> String {
             human::bytes(progress.bytes_sent),
         ));
     }
+    lines.extend(moves(report));
     for range in status.slots_down.iter().take(DOWN_RANGES_SHOWN) {
         lines.push(format!("DOWN slots {}-{}: {}", range.first, range.last, range.reason));
     }
     if let Some(more) = status.slots_down.len().checked_sub(DOWN_RANGES_SHOWN).filter(|more| *more > 0) {
         lines.push(format!("DOWN ... and {} (all with --json)", human::plural(more as u64, "further range")));
     }
-    for node in status.nodes.iter().filter(|node| !node.reachable) {
+    for node in status.nodes.iter().filter(|node| !node.reachable && !report.moves.leaving.contains(&node.id))
+    {
         lines.push(format!(
-            "DOWN {}: its slots have one copy less. Restart it; if it is running but never joined, add it again",
+            "DOWN {}: its slots have one copy less. Restart it; if it is running but never joined, add it again. If it \
+             is gone for good, use `add-node --replace` or `remove-node --force`",
             node.address
         ));
     }
@@ -95,6 +99,24 @@ fn show(report: &StatusReport, asked: &Address) -> String {
     }
     lines.extend(status.notes.iter().map(|note| format!("note: {note}")));
     lines.join("\n")
+}
+
+/// The lines on the bandwidth limit, leaving nodes and a stopped plan.
+fn moves(report: &StatusReport) -> Vec<String> {
+    let Moves { max_bandwidth, leaving, stopped } = &report.moves;
+    let mut lines = Vec::new();
+    if *max_bandwidth > 0 {
+        lines.push(format!("bandwidth limit for moves: {}", Rate(*max_bandwidth)));
+    }
+    for node in report.status.nodes.iter().filter(|node| leaving.contains(&node.id)) {
+        let advice = if node.reachable { "keep it running until it is no member" } else { "it is down" };
+        let slots = human::plural(node.slots.into(), "slot");
+        lines.push(format!("LEAVING {}: {slots} left; {advice}", node.address));
+    }
+    if let Some(stopped) = stopped {
+        lines.push(format!("STOPPED: the last move did not finish: {}", stopped.reason));
+    }
+    lines
 }
 
 fn quorums(report: &StatusReport) -> String {
@@ -174,7 +196,7 @@ fn table(report: &StatusReport) -> Table {
 mod tests {
     use super::*;
     use crate::follow::tests::{node, report, status};
-    use carousel_protocol::admin::{DownRange, Progress};
+    use carousel_protocol::admin::{DownRange, Progress, Stopped};
 
     fn text(status: &Status) -> String {
         show(&report(status.clone()), &"h:9".parse().unwrap())
@@ -276,6 +298,21 @@ mod tests {
             text(&status),
             "h:9 is a member of no cluster; `cluster-admin create` makes one, `add-node` lets it join one"
         );
+    }
+
+    #[test]
+    fn leaving_nodes_the_limit_and_a_stopped_plan_are_shown() {
+        let mut report = report(status(vec![node("h:1", 0, 12)], None));
+        assert_eq!(moves(&report), [""; 0]);
+        let stopped = Some(Stopped { plan: 3, reason: "h:1 is full".into() });
+        report.moves =
+            Moves { max_bandwidth: 50 << 20, leaving: vec![report.status.nodes[0].id.clone()], stopped };
+        let text = show(&report, &"h:9".parse().unwrap());
+        for part in
+            ["moves: 50.0 MiB/s per sending node", "LEAVING h:1: 12 slots left", "not finish: h:1 is full"]
+        {
+            assert!(text.contains(part), "{text}");
+        }
     }
 
     #[test]

@@ -24,8 +24,10 @@ fn help_names_every_command_and_exit_code() {
     let output = run(&["--help"]);
     let (out, err) = texts(&output);
     assert_eq!((output.status.code(), err.as_str()), (Some(0), ""));
-    for part in "create,add-node,rebalance,quorum,failover,status,check,playground,load,cli,Exit codes,--node"
-        .split(',')
+    for part in
+        "create,add-node,remove-node,set-weight,rebalance,migrate,quorum,failover,recover-config,status,ring,\
+                 check,playground,load,cli,Exit codes,--node"
+            .split(',')
     {
         assert!(out.contains(part), "{part} is missing:\n{out}");
     }
@@ -75,6 +77,28 @@ fn a_quorum_that_is_out_of_range_or_no_number_is_one_line() {
 }
 
 #[test]
+fn a_bad_rate_weight_or_node_name_is_one_line() {
+    let address = unused_address();
+    for (words, part) in [
+        (&["rebalance", "--max-bandwidth", "fast"][..], "such as 500kb or 50mb"),
+        (&["rebalance", "--max-bandwidth", "-5mb"], "such as 500kb or 50mb"),
+        (&["remove-node", &address, "--max-bandwidth", "0"], "'unlimited'"),
+        (&["set-weight", &address, "-1"], "a number from 0 to 1000000"),
+        (&["set-weight", &address, "1000001"], "a number from 0 to 1000000"),
+        (&["remove-node", "7001"], "HOST:PORT or a node id"),
+        (&["add-node", &address, "--wait"], "need --rebalance or --replace"),
+        (&["recover-config"], "insist with --accept-data-loss"),
+    ] {
+        let output = run(&[&["--node", &address], words].concat());
+        let (_, err) = texts(&output);
+        assert!(
+            !output.status.success() && err.lines().count() == 1 && err.contains(part),
+            "{words:?}: {err}"
+        );
+    }
+}
+
+#[test]
 fn a_forced_failover_warns_before_it_asks_the_node() {
     let (_, err) = texts(&run(&["--node", &unused_address(), "failover", "--accept-data-loss"]));
     assert!(err.starts_with("warning: --accept-data-loss fences nobody."), "{err}");
@@ -91,6 +115,12 @@ fn a_node_that_is_not_there_is_one_line_with_what_to_do() {
         &["--node", &address, "check", "--deep"],
         &["--node", &address, "failover", &address],
         &["--node", &address, "add-node", "127.0.0.1:1"],
+        &["--node", &address, "remove-node", &address],
+        &["--node", &address, "set-weight", &address, "default"],
+        &["--node", &address, "migrate", "--slots", "1", "--to", &address],
+        &["--node", &address, "rebalance", "--cancel"],
+        &["--node", &address, "recover-config", "--accept-data-loss"],
+        &["--node", &address, "ring"],
         &["create", &address],
         &["--node", &address, "cli", "PING"],
     ] {

@@ -119,7 +119,7 @@ async fn read_batch(
                 digests.insert(node, reply.slots.into_iter().map(|digest| (digest.slot, digest)).collect());
             }
             Err(error) => {
-                problems.push(Kind::NoAnswer.problem(format!("no digests from {node}: {error:#}")));
+                problems.push(Problem::no_answer("digests", &node, &error));
                 for slot in slots.values_mut().filter(|slot| slot.is_open() && slot.holders.contains(&&*node))
                 {
                     slot.holders.retain(|holder| *holder != node);

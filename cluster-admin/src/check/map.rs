@@ -12,8 +12,9 @@ pub fn newest(maps: &Maps) -> Option<(&String, &ReplicaMap)> {
 }
 
 /// The members whose map differs from the newest. A lower version alone is no difference: not every entry of the
-/// config group changes the map.
-pub fn disagreements(maps: &Maps) -> Vec<Problem> {
+/// config group changes the map. During a move the maps are rarely equal at one moment, so a member that has reached
+/// `earlier_version`, the highest of an earlier reading, may be behind the newest.
+pub fn disagreements(maps: &Maps, earlier_version: u64) -> Vec<Problem> {
     let Some((source, newest)) = newest(maps) else { return Vec::new() };
     let problem = |(member, map): (&String, &ReplicaMap)| {
         Kind::Disagreement.problem(format!(
@@ -21,7 +22,9 @@ pub fn disagreements(maps: &Maps) -> Vec<Problem> {
             map.config_version, newest.config_version
         ))
     };
-    maps.iter().filter(|(_, map)| map.ranges != newest.ranges).map(problem).collect()
+    let is_following =
+        |map: &ReplicaMap| (earlier_version..newest.config_version).contains(&map.config_version);
+    maps.iter().filter(|(_, map)| map.ranges != newest.ranges && !is_following(map)).map(problem).collect()
 }
 
 /// Every slot must be in exactly one range.
@@ -49,10 +52,12 @@ pub fn members(map: &ReplicaMap, status: &Status) -> Vec<Problem> {
     let mut found = SlotProblems::default();
     for range in &map.ranges {
         for (place, node) in range.replicas.iter().enumerate() {
-            let message = if range.replicas[..place].contains(node) {
-                format!("the replica set names {node} twice")
-            } else if status.nodes.iter().all(|member| member.address != *node) {
+            // A replacement may have the address of the node that it replaces.
+            let members = status.nodes.iter().filter(|member| member.address == *node).count();
+            let message = if members == 0 {
                 format!("the replica set names {node}, which is not a member")
+            } else if range.replicas[..=place].iter().filter(|other| *other == node).count() > members {
+                format!("the replica set names {node} twice")
             } else {
                 continue;
             };
@@ -62,11 +67,12 @@ pub fn members(map: &ReplicaMap, status: &Status) -> Vec<Problem> {
     found.finish()
 }
 
-/// A replica set must have N nodes, or every member if there are fewer.
+/// A replica set must have N nodes, or every member if there are fewer. Members of weight 0 need not hold a copy.
 pub fn sizes(map: &ReplicaMap, status: &Status) -> Vec<Problem> {
-    let wanted = usize::from(status.replicas).min(status.nodes.len());
+    let weighted = status.nodes.iter().filter(|node| node.weight > 0).count();
+    let [wanted, most] = [weighted, status.nodes.len()].map(|nodes| nodes.min(status.replicas.into()));
     let mut found = SlotProblems::default();
-    for range in map.ranges.iter().filter(|range| range.replicas.len() != wanted) {
+    for range in map.ranges.iter().filter(|range| !(wanted..=most).contains(&range.replicas.len())) {
         let size = range.replicas.len();
         let message = format!("the replica set has size {size}, not {wanted}; run `cluster-admin rebalance`");
         found.add(Kind::ReplicaSet, message, range.first, range.last);

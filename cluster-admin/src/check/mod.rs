@@ -17,8 +17,9 @@ use tokio::time::Instant;
 
 use crate::ask::Target;
 use crate::cli::CheckArgs;
+use crate::follow::Follower;
 use crate::{Verdict, say};
-use report::{Kind, Problem, Report};
+use report::{Problem, Report};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -45,19 +46,28 @@ pub async fn run(target: &Target, args: &CheckArgs) -> Result<Verdict> {
 
 async fn check(target: &Target, is_deep: bool, patience: Patience) -> Result<Report> {
     let started = Instant::now();
-    let (status, maps, mut problems) = loop {
-        let status: Status = target.carousel(&["STATUS"], TIMEOUT).await?;
-        if status.waits {
-            bail!("{} has not found its cluster yet; name another member with --node HOST:PORT", target.node);
-        }
-        if status.cluster_id.is_none() {
-            bail!("{} is not in a cluster; name a member with --node HOST:PORT", target.node);
-        }
+    let mut status: Status = target.carousel(&["STATUS"], TIMEOUT).await?;
+    if status.waits {
+        bail!("{} has not found its cluster yet; name another member with --node HOST:PORT", target.node);
+    }
+    if status.cluster_id.is_none() || status.nodes.iter().all(|node| node.id != status.answered_by) {
+        bail!("{} is not in a cluster; name a member with --node HOST:PORT", target.node);
+    }
+    let mut follower = Follower::new(target);
+    follower.learn(addresses(&status));
+    let (mut was_moving, mut first_version) = (false, None);
+    let (maps, mut problems) = loop {
         let (maps, mut problems) = fetch_maps(target, status.nodes.iter().map(|node| &node.address)).await?;
-        let disagreements = map::disagreements(&maps);
-        if disagreements.is_empty() || started.elapsed() >= patience.converge {
+        let version =
+            *first_version.get_or_insert(map::newest(&maps).map_or(0, |(_, map)| map.config_version));
+        let disagreements = map::disagreements(&maps, version);
+        // The maps and the status fit together only if no member came, left or moved between them.
+        let before = std::mem::replace(&mut status, follower.status().await?.status);
+        was_moving |= before.rebalance.is_some();
+        let is_settled = disagreements.is_empty() && addresses(&before).eq(addresses(&status));
+        if is_settled || started.elapsed() >= patience.converge {
             problems.extend(disagreements);
-            break (status, maps, problems);
+            break (maps, problems);
         }
         tokio::time::sleep(patience.pause).await;
     };
@@ -68,7 +78,7 @@ async fn check(target: &Target, is_deep: bool, patience: Patience) -> Result<Rep
         problems.extend(map::members(map, &status));
         problems.extend(map::down(map, &status));
         let sizes = map::sizes(map, &status);
-        if !sizes.is_empty() && is_changing(target, &status).await {
+        if !sizes.is_empty() && (was_moving || is_changing(target, &status).await) {
             notes.push(
                 "a rebalance or quorum change is running, so the number of copies was not checked".into(),
             );
@@ -78,6 +88,13 @@ async fn check(target: &Target, is_deep: bool, patience: Patience) -> Result<Rep
         if is_deep {
             let (summary, found) = deep::compare(target, map, maps.keys(), patience.pause).await?;
             problems.extend(found);
+            if problems.iter().any(|problem| problem.silent.is_some()) {
+                // A node may have been removed and stopped during the check.
+                let now = follower.status().await?.status;
+                problems.retain(|problem| {
+                    problem.silent.as_ref().is_none_or(|node| addresses(&now).any(|a| a == node))
+                });
+            }
             deep = Some(summary);
         }
     }
@@ -90,6 +107,10 @@ async fn check(target: &Target, is_deep: bool, patience: Patience) -> Result<Rep
         problems,
         notes,
     })
+}
+
+fn addresses(status: &Status) -> impl Iterator<Item = &str> {
+    status.nodes.iter().map(|node| node.address.as_str())
 }
 
 async fn is_changing(target: &Target, status: &Status) -> bool {
@@ -108,9 +129,7 @@ async fn fetch_maps(target: &Target, members: impl Iterator<Item = &String>) -> 
     for (member, reply) in BTreeMap::from_iter(requests.join_all().await) {
         match reply {
             Ok(map) => drop(maps.insert(member, map)),
-            Err(error) => {
-                problems.push(Kind::NoAnswer.problem(format!("no slot map from {member}: {error:#}")))
-            }
+            Err(error) => problems.push(Problem::no_answer("slot map", &member, &error)),
         }
     }
     Ok((maps, problems))

@@ -48,6 +48,9 @@ pub struct Problem {
     pub message: String,
     /// The slots affected, as inclusive ranges.
     pub slots: Vec<(u16, u16)>,
+    /// The address of the member that did not answer.
+    #[serde(skip)]
+    pub silent: Option<String>,
 }
 
 /// The kinds of problem.
@@ -75,7 +78,7 @@ pub enum Kind {
 impl Kind {
     /// A problem that concerns no particular slot.
     pub fn problem(self, message: String) -> Problem {
-        Problem { kind: self, message, slots: Vec::new() }
+        Problem { kind: self, message, slots: Vec::new(), silent: None }
     }
 }
 
@@ -95,11 +98,22 @@ impl SlotProblems {
 
     /// One problem for each message.
     pub fn finish(self) -> Vec<Problem> {
-        self.0.into_iter().map(|((kind, message), slots)| Problem { kind, message, slots }).collect()
+        self.0
+            .into_iter()
+            .map(|((kind, message), slots)| Problem { slots, ..kind.problem(message) })
+            .collect()
     }
 }
 
 impl Problem {
+    /// `member` did not give `what`.
+    pub fn no_answer(what: &str, member: &str, error: &anyhow::Error) -> Self {
+        Self {
+            silent: Some(member.into()),
+            ..Kind::NoAnswer.problem(format!("no {what} from {member}: {error:#}"))
+        }
+    }
+
     /// One line.
     pub fn show(&self) -> String {
         let range = |&(first, last): &(u16, u16)| match first == last {

@@ -3,7 +3,7 @@
 use carousel_client::mock::{Act, MockServer, listener};
 use carousel_protocol::admin::{Digests, DownRange, ReplicaRange, SlotDigest};
 
-use super::report::Deep;
+use super::report::{Deep, Kind};
 use super::*;
 use crate::follow::tests::{answer, node, status};
 
@@ -155,6 +155,36 @@ async fn a_member_with_an_old_map_gets_time_to_catch_up() {
     );
     assert!(check_of(&cluster(lags).await, false, Duration::from_secs(60)).await.0.ok);
     assert!(map_problems(|view| view.map.config_version += view.member as u64).await.is_empty());
+}
+
+#[tokio::test]
+async fn members_that_follow_a_move_at_different_speeds_agree() {
+    let moving = |view: &mut View| {
+        let version = 10 * view.maps + view.member as u64;
+        (view.map.config_version, view.map.ranges[0].epoch) = (version, version);
+    };
+    let members = cluster(moving).await;
+    assert!(check_of(&members, false, Duration::from_secs(60)).await.0.ok);
+    assert_eq!(members[0].count("CAROUSEL SLOTS"), 2);
+    assert_eq!(map_problems(|view| view.map.ranges[0].epoch = view.member as u64).await.len(), 2);
+}
+
+#[tokio::test]
+async fn a_member_of_weight_0_needs_no_copy() {
+    let drained = |view: &mut View| {
+        view.status.nodes[2].weight = 0;
+        view.map.ranges.iter_mut().for_each(|range| range.replicas.truncate(2));
+    };
+    assert_eq!(map_problems(drained).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_member_that_is_removed_during_the_check_is_no_problem() {
+    let removed = |view: &mut View| {
+        view.digests = view.digests.take().filter(|_| view.member != 2);
+        view.status.nodes.truncate(if view.readings > 0 { 2 } else { 3 });
+    };
+    assert_eq!(deep_check(removed).await.1, [""; 0]);
 }
 
 #[tokio::test]

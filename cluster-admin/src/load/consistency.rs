@@ -97,10 +97,9 @@ impl Consistency {
             (None, _, read) => read != Some(1),
             (Some(cluster), None, None) => cluster.strong_replica_reads,
             (Some(cluster), write, read) => {
-                // A lower W replies before the commit. A higher W does not change what a read must consult.
-                let write = write.map_or(cluster.write_quorum, |write| write.min(cluster.write_quorum));
-                let read = read.unwrap_or(cluster.read_quorum);
-                read >= 2 && read.saturating_add(write) > cluster.copies
+                // A lower W replies before the commit, and a read at a replica promises only committed writes.
+                let is_early = write.is_some_and(|write| write < cluster.write_quorum.min(cluster.copies));
+                read.unwrap_or(cluster.read_quorum) >= 2 && !is_early
             }
         };
         if is_strong { Reads::Strong } else { Reads::Eventual }
@@ -114,14 +113,17 @@ mod tests {
     use crate::quorum::tests::defaults;
 
     #[test]
-    fn reads_are_eventual_unless_the_quorums_overlap() {
+    fn reads_are_eventual_at_r_1_or_after_early_replies() {
         let reads = |line: &str, cluster: &Quorum| parse(line).unwrap().consistency.reads(Some(cluster));
-        for line in ["", "--read-quorum 2", "--write-quorum 3", "--write-quorum 1 --read-quorum 3"] {
+        for line in ["", "--read-quorum 2", "--write-quorum 3"] {
             assert_eq!(reads(line, &defaults()), Reads::Strong, "{line}");
         }
-        for line in ["--read-quorum 1", "--read-quorum 1 --write-quorum 3", "--write-quorum 1"] {
+        for line in
+            ["--read-quorum 1", "--read-quorum 1 --write-quorum 3", "--write-quorum 1 --read-quorum 3"]
+        {
             assert_eq!(reads(line, &defaults()), Reads::Eventual, "{line}");
         }
+        assert_eq!(reads("--read-quorum 2", &Quorum { replicas: 5, copies: 5, ..defaults() }), Reads::Strong);
         let eventual = Quorum { read_quorum: 1, strong_replica_reads: false, ..defaults() };
         assert_eq!(reads("", &eventual), Reads::Eventual);
         assert_eq!(reads("--read-quorum 2", &eventual), Reads::Strong);

@@ -48,11 +48,14 @@ write was acknowledged. Let no two processes load the same keys at the same time
 values wrong; give them different --key-prefix. One process writes a string only once at a time: where some keys
 are asked for far more often than others, writes go to the next free one (not so with --unchecked).
 
-Reads at replicas are eventual if R is 1 or R + W is at most N. Then an old or absent value is read again at the
+Reads at replicas are strong if R is at least 2. They are eventual if R is 1, or if --write-quorum is below the
+cluster's W, so that writes are acknowledged before they commit. Then an old or absent value is read again at the
 primary: if the primary is right, it counts as a stale read and not as a violation. --verify alone cannot know
 which keys were written: it expects an earlier --fill, and reports an absent key as missing, not as lost.
 
 The load continues through a failover. A write that was in flight to a node that died fails as outcome-unknown.
+It also follows members that join, leave or move. If all addresses change at once, it needs a --node that stays
+valid, such as a host name.
 
 Each key has one type, by its number. What is sent for it, reads before writes:
   string  GET | SET                                  hash  HGET | HSET

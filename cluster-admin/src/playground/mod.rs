@@ -247,7 +247,7 @@ impl Playground {
                 say(format!("{} has joined; it gets slots with the next rebalance", added.node.address));
             }
         } else {
-            let args = CreateArgs { nodes: lone, replicas: None, write_quorum: None };
+            let args = CreateArgs { nodes: lone, ..CreateArgs::default() };
             let created = membership::create_cluster(&targets[0], &args).await?;
             created.notes.iter().for_each(|text| say(format!("note: {text}")));
             self.await_slots(&targets[0]).await?;

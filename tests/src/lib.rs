@@ -1,7 +1,7 @@
 //! Real nodes for tests: processes on free ports with their own directories, which may be killed, stopped and started
 //! again, and clients that know what they were promised.
 //!
-//! The tests are in `tests/`: `single_node`, `cluster`, `crashes`, `bad_input`. A test that fails shows the end of the
+//! The tests are in `tests/`: `single_node`, `cluster`, `membership`, `crashes`, `bad_input`. A test that fails shows the end of the
 //! log of every node it started.
 
 mod binaries;
@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod collections;
 mod death_signal;
 mod dice;
+mod generator;
 pub mod keys;
 pub mod load;
 mod ports;
@@ -20,6 +21,7 @@ pub mod wait;
 pub use binaries::binary;
 pub use cluster::Cluster;
 pub use dice::Dice;
+pub use generator::Generator;
 pub use load::Load;
 pub use ports::{free_port, free_ports};
 pub use raw::{Raw, bulk};

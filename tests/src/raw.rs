@@ -1,7 +1,7 @@
 //! A connection that sends any bytes and shows what comes back.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use carousel_protocol::resp::{Reply, encode_request, parse_reply};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,7 +21,15 @@ impl Raw {
     /// # Errors
     /// As the system's.
     pub async fn connect(port: u16) -> io::Result<Self> {
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+        Self::connect_to(Ipv4Addr::LOCALHOST.into(), port).await
+    }
+
+    /// Connects to a node at another loopback address.
+    ///
+    /// # Errors
+    /// As the system's.
+    pub async fn connect_to(host: IpAddr, port: u16) -> io::Result<Self> {
+        let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
         Ok(Self { stream, received: Vec::new() })
     }

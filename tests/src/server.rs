@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
@@ -17,8 +18,9 @@ use crate::{bulk, free_port};
 /// How much of a log is shown when a test fails.
 const LOG_TAIL_BYTES: usize = 8_000;
 
-/// A node on 127.0.0.1 with a data directory of its own. It is killed, and its files removed, when dropped.
+/// A node on a loopback address, at first 127.0.0.1, with a data directory of its own. It is killed, and its files removed, when dropped.
 pub struct Server {
+    host: IpAddr,
     port: u16,
     settings: BTreeMap<String, String>,
     environment: BTreeMap<String, String>,
@@ -36,6 +38,7 @@ impl Server {
         let port = free_port();
         let output = files.path().join("log");
         let mut server = Self {
+            host: Ipv4Addr::LOCALHOST.into(),
             port,
             settings: BTreeMap::new(),
             environment: BTreeMap::new(),
@@ -69,6 +72,15 @@ impl Server {
         self.settings.insert(name.into(), value.into());
     }
 
+    /// Gives it another loopback address, for the next start.
+    ///
+    /// # Panics
+    /// If `host` is not one.
+    pub fn set_host(&mut self, host: &str) {
+        self.host = host.parse().ok().filter(IpAddr::is_loopback).expect("a loopback address");
+        self.set("bind", host);
+    }
+
     /// Changes a variable of its environment, for the next start.
     pub fn set_environment(&mut self, name: &str, value: &str) {
         self.environment.insert(name.into(), value.into());
@@ -81,7 +93,7 @@ impl Server {
 
     /// Client address, as operators write it.
     pub fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
+        SocketAddr::new(self.host, self.port).to_string()
     }
 
     /// Where its data is, once it has run.
@@ -136,12 +148,12 @@ impl Server {
     /// # Panics
     /// If it ends instead.
     pub async fn await_answer(&mut self) {
-        let port = self.port;
+        let (host, port) = (self.host, self.port);
         eventually(format!("the node at port {port} answers"), async || {
             if let Some(status) = self.child.as_mut().expect("it was started").try_wait().expect("a child") {
                 panic!("the node at port {port} ended with {status}");
             }
-            let mut raw = Raw::connect(port).await.map_err(|error| error.to_string())?;
+            let mut raw = Raw::connect_to(host, port).await.map_err(|error| error.to_string())?;
             if let Some(password) = self.settings.get("requirepass") {
                 let request: [&[u8]; 2] = [b"AUTH", password.as_bytes()];
                 raw.try_call(&request).await.map_err(|error| error.to_string())?;
@@ -247,7 +259,7 @@ impl Server {
     /// # Panics
     /// If it cannot be made.
     pub async fn raw(&self) -> Raw {
-        Raw::connect(self.port).await.expect("the node takes connections")
+        Raw::connect_to(self.host, self.port).await.expect("the node takes connections")
     }
 
     /// A stock client, and its connection.

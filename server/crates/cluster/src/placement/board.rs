@@ -1,251 +1,248 @@
-//! The map being planned: pieces of the slot space, what every node has of it, and how a piece changes hands.
+//! The map being planned: pieces of the slot space, and how much of it each node has.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use carousel_protocol::SlotId;
 
 use super::quota::Quotas;
 use super::ring::NodeIndex;
+use super::set::{Set, VACANT};
 
-/// Stands in a set for a replica that is missing and must be found. Counts as a node with a quota of nothing, so
-/// that filling a gap is a move like any other.
-pub(super) const VACANT: NodeIndex = NodeIndex::MAX;
+/// Primaries are spread as for nodes with this many shards, which also suits its divisors.
+const SHARDS: usize = 8;
 
-/// A replica set. The order of the replicas other than the primary means nothing here.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Set {
-    pub(super) primary: NodeIndex,
-    /// The other replicas, sorted, with one [`VACANT`] per gap.
-    pub(super) rest: Vec<NodeIndex>,
-}
+/// This many neighbouring slots go to one shard.
+const GROUP_SLOTS: u32 = 16;
 
-impl Set {
-    pub(super) fn new(primary: NodeIndex, mut rest: Vec<NodeIndex>) -> Self {
-        rest.sort_unstable();
-        Self { primary, rest }
-    }
+/// Index of a piece on the board. It stays valid when the piece is split.
+pub(super) type PieceId = u16;
 
-    pub(super) fn members(&self) -> impl Iterator<Item = NodeIndex> + '_ {
-        std::iter::once(self.primary).chain(self.rest.iter().copied()).filter(|&node| node != VACANT)
-    }
-
-    pub(super) fn has(&self, node: NodeIndex) -> bool {
-        self.members().any(|member| member == node)
-    }
-
-    /// With `to` in the place of `from`, once.
-    pub(super) fn swapped(&self, from: NodeIndex, to: NodeIndex) -> Self {
-        if self.primary == from {
-            return Self::new(to, self.rest.clone());
-        }
-        let mut rest = self.rest.clone();
-        let at = rest.iter().position(|&node| node == from).expect("what is replaced is there");
-        rest[at] = to;
-        Self::new(self.primary, rest)
-    }
-
-    /// With the replica `to` leading, and the primary as a replica.
-    pub(super) fn led_by(&self, to: NodeIndex) -> Self {
-        Self { primary: to, ..self.swapped(to, self.primary) }
-    }
-}
-
-/// Neighbouring slots with the same past and the same future.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// Neighbouring slots with the same set before the plan and the same set after it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Piece {
     pub(super) first: u16,
     pub(super) len: u16,
-    /// Who holds it before the plan; nobody where the cluster is new.
+    /// The set before the plan; `None` in a new cluster.
     pub(super) origin: Option<Set>,
-    /// Who holds it after the plan, as far as it has come.
+    /// The set as planned so far.
     pub(super) set: Set,
 }
 
 impl Piece {
-    /// Does the plan's source have a copy on `node`?
+    /// Whether `node` has a copy before the plan.
     pub(super) fn came_from(&self, node: NodeIndex) -> bool {
         self.origin.as_ref().is_some_and(|set| set.has(node))
     }
 }
 
-/// A set that a piece may get.
+/// A new set for some slots of a piece.
+#[derive(Clone, Copy)]
 pub(super) struct Offer {
+    /// The node that gains.
+    pub(super) to: NodeIndex,
     /// Offers of a lower class come first, whatever the runs look like.
     pub(super) class: u8,
-    /// Number of slots that may move so.
+    /// The most slots that may get the set.
     pub(super) slots: u32,
     pub(super) set: Set,
 }
 
-/// What is best about a [`Choice`], smallest first: its class, how many runs it adds, its length, whether it cuts a
-/// group of 16 slots (which all go to one shard), its first slot.
-type Rank = (u8, i32, Reverse<u16>, bool, u16);
-
-/// An [`Offer`] for certain slots.
-struct Choice {
-    piece: usize,
+/// An [`Offer`] for the head or the tail of a piece.
+pub(super) struct Move {
+    /// Smallest is best: the class, the runs added, the length, and the skew added between the shards of a node.
+    pub(super) rank: (u8, i32, Reverse<u16>, i64),
+    pub(super) piece: PieceId,
+    pub(super) to: NodeIndex,
+    pub(super) len: u16,
     first: u16,
-    len: u16,
     set: Set,
 }
 
-/// Pieces that cover the slot space, in order, and the accounts kept of them.
+/// What one node has.
+#[derive(Clone, Default)]
+struct Account {
+    leads_by_shard: [u32; SHARDS],
+    holds: u32,
+    pieces: BTreeSet<PieceId>,
+}
+
 pub(super) struct Board {
     pieces: Vec<Piece>,
-    leads: Vec<u32>,
-    holds: Vec<u32>,
-    vacant: u32,
+    /// The piece of each slot that is the first or last of its piece. Other entries are stale.
+    piece_at_edge: Vec<Option<PieceId>>,
+    /// Per node; the last one is [`VACANT`]'s.
+    accounts: Vec<Account>,
+    /// The zone of each node, in ascending order.
     zones: Vec<usize>,
-    pub(super) quotas: Quotas,
+    quotas: Quotas,
 }
 
 impl Board {
-    /// A board of these pieces. `zones` has each node's zone.
+    /// `zones` has each node's zone. The nodes must be numbered in the order of their zones.
     pub(super) fn new(pieces: Vec<Piece>, zones: Vec<usize>, quotas: Quotas) -> Self {
-        let nodes = zones.len();
-        let mut board =
-            Self { pieces, leads: vec![0; nodes], holds: vec![0; nodes], vacant: 0, zones, quotas };
-        for at in 0..board.pieces.len() {
-            let piece = board.pieces[at].clone();
-            board.count(&piece.set, piece.len, true);
-        }
+        let accounts = vec![Account::default(); zones.len() + 1];
+        let piece_at_edge = vec![None; SlotId::COUNT.into()];
+        let mut board = Self { pieces, piece_at_edge, accounts, zones, quotas };
+        (0..board.pieces.len()).for_each(|id| board.enter(id as PieceId));
         board
     }
 
+    pub(super) fn node_count(&self) -> usize {
+        self.zones.len()
+    }
+
+    /// All pieces, in no particular order.
     pub(super) fn pieces(&self) -> &[Piece] {
         &self.pieces
     }
 
-    pub(super) fn leads(&self) -> &[u32] {
-        &self.leads
+    pub(super) fn piece(&self, id: PieceId) -> &Piece {
+        &self.pieces[usize::from(id)]
     }
 
-    pub(super) fn holds(&self) -> &[u32] {
-        &self.holds
+    /// The pieces that have `node` in their set.
+    pub(super) fn pieces_of(&self, node: NodeIndex) -> impl Iterator<Item = PieceId> + '_ {
+        self.account(node).pieces.iter().copied()
     }
 
-    pub(super) fn vacant(&self) -> u32 {
-        self.vacant
+    pub(super) fn leads(&self, node: NodeIndex) -> u32 {
+        self.account(node).leads_by_shard.iter().sum()
     }
 
-    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeIndex> + use<> {
-        0..self.zones.len() as NodeIndex
+    pub(super) fn holds(&self, node: NodeIndex) -> u32 {
+        self.account(node).holds
     }
 
-    /// Slots that `node` leads beyond its quota; negative where it lacks some.
+    /// Slots that `node` leads beyond its quota; negative if it lacks some.
     pub(super) fn lead_surplus(&self, node: NodeIndex) -> i64 {
-        i64::from(self.leads[node as usize]) - i64::from(self.quotas.leads[node as usize])
+        i64::from(self.leads(node)) - self.quotas.leads.get(usize::from(node)).map_or(0, |&n| i64::from(n))
     }
 
-    /// Slots that `node` holds beyond its quota; negative where it lacks some.
+    /// Slots that `node` holds beyond its quota; negative if it lacks some.
     pub(super) fn hold_surplus(&self, node: NodeIndex) -> i64 {
-        if node == VACANT {
-            return i64::from(self.vacant);
-        }
-        i64::from(self.holds[node as usize]) - i64::from(self.quotas.holds[node as usize])
+        i64::from(self.holds(node)) - self.quotas.holds.get(usize::from(node)).map_or(0, |&n| i64::from(n))
     }
 
-    /// May `to` take the place of `from` in `set`?
-    pub(super) fn may_swap(&self, set: &Set, from: NodeIndex, to: NodeIndex) -> bool {
-        let zone = self.zones[to as usize];
-        let there = set.members().filter(|&node| node != from && self.zones[node as usize] == zone).count();
-        !set.has(to) && there < self.quotas.zone_limit
+    /// Whether the zone of `to` has room in `set` once `out` has left it.
+    pub(super) fn zone_has_room(&self, set: &Set, out: NodeIndex, to: NodeIndex) -> bool {
+        let zone = self.zones[usize::from(to)];
+        let there = set.members().filter(|&node| node != out && self.zones[usize::from(node)] == zone);
+        there.count() < self.quotas.zone_limit
     }
 
-    /// Makes the best of the moves that `offers` names for each piece; returns how many slots moved, 0 where there is
-    /// none. Best is: the lowest class, then what leaves the fewest runs, then the longest.
-    pub(super) fn make_best_move(&mut self, offers: impl Fn(&Board, &Piece, &mut dyn FnMut(Offer))) -> u16 {
-        self.choose(offers).map_or(0, |choice| self.make(choice))
+    /// The first node after the zone of `node`.
+    pub(super) fn zone_end(&self, node: NodeIndex) -> NodeIndex {
+        let zone = self.zones[usize::from(node)];
+        self.zones.partition_point(|&other| other <= zone) as NodeIndex
     }
 
-    /// How many slots [`Self::make_best_move`] would move.
-    pub(super) fn best_move(&self, offers: impl Fn(&Board, &Piece, &mut dyn FnMut(Offer))) -> u16 {
-        self.choose(offers).map_or(0, |choice| choice.len)
+    /// The sets of the slots just before and just after a piece.
+    pub(super) fn neighbours(&self, piece: &Piece) -> [Option<&Set>; 2] {
+        [piece.first.checked_sub(1), Some(piece.first + piece.len)].map(|slot| {
+            let id = (*self.piece_at_edge.get(usize::from(slot?))?)?;
+            Some(&self.piece(id).set)
+        })
     }
 
-    fn choose(&self, offers: impl Fn(&Board, &Piece, &mut dyn FnMut(Offer))) -> Option<Choice> {
-        let mut best: Option<(Rank, Choice)> = None;
-        for (at, piece) in self.pieces.iter().enumerate() {
-            offers(self, piece, &mut |offer| {
-                let (rank, choice) = self.best_part(at, offer);
-                if best.as_ref().is_none_or(|(other, _)| rank < *other) {
-                    best = Some((rank, choice));
-                }
-            });
-        }
-        best.map(|(_, choice)| choice)
-    }
-
-    /// Where on a piece an offer is best taken up: all of it, or else its head or its tail.
-    fn best_part(&self, at: usize, offer: Offer) -> (Rank, Choice) {
-        let piece = &self.pieces[at];
-        let before = at.checked_sub(1).map(|at| &self.pieces[at].set);
-        let after = self.pieces.get(at + 1).map(|piece| &piece.set);
-        let here = Some(&piece.set);
-        let len = offer.slots.min(u32::from(piece.len)) as u16;
-        let cuts = |left: Option<&Set>, right: Option<&Set>| {
-            edge(left, Some(&offer.set)) + edge(Some(&offer.set), right)
-                - edge(left, here)
-                - edge(here, right)
-        };
-        let (runs, cut_inside_group, first) = if len == piece.len {
-            (cuts(before, after), false, piece.first)
+    /// The best part of a piece for an offer: all of it, or else its head or its tail.
+    pub(super) fn best_part(&self, id: PieceId, offer: &Offer) -> Move {
+        let piece = self.piece(id);
+        let [before, after] = self.neighbours(piece);
+        let (old, new) = (Some(&piece.set), Some(&offer.set));
+        let len = offer.slots.min(piece.len.into()) as u16;
+        let cuts = |left, right| edge(left, new) + edge(new, right) - edge(left, old) - edge(old, right);
+        let skew = |first| self.skew_added(piece.set.primary(), offer.set.primary(), first, len);
+        let (runs, skew, first) = if len == piece.len {
+            (cuts(before, after), skew(piece.first), piece.first)
         } else {
             let tail = piece.first + piece.len - len;
-            let head_rank = (cuts(before, here), !(piece.first + len).is_multiple_of(16), piece.first);
-            head_rank.min((cuts(here, after), !tail.is_multiple_of(16), tail))
+            (cuts(before, old), skew(piece.first), piece.first).min((cuts(old, after), skew(tail), tail))
         };
-        let rank = (offer.class, runs, Reverse(len), cut_inside_group, first);
-        (rank, Choice { piece: at, first, len, set: offer.set })
+        let rank = (offer.class, runs, Reverse(len), skew);
+        Move { rank, piece: id, to: offer.to, len, first, set: offer.set }
     }
 
-    fn make(&mut self, choice: Choice) -> u16 {
-        let old = self.pieces[choice.piece].clone();
-        self.count(&old.set, choice.len, false);
-        self.count(&choice.set, choice.len, true);
-        let head = choice.first - old.first;
-        let tail = old.len - head - choice.len;
-        let mut parts = Vec::with_capacity(3);
-        if head > 0 {
-            parts.push(Piece { len: head, ..old.clone() });
+    /// In proportion to how much the variance of primaries per shard grows on the two nodes if these slots move.
+    fn skew_added(&self, from: NodeIndex, to: NodeIndex, first: u16, len: u16) -> i64 {
+        if from == to {
+            return 0;
         }
-        parts.push(Piece {
-            first: choice.first,
-            len: choice.len,
-            origin: old.origin.clone(),
-            set: choice.set,
-        });
-        if tail > 0 {
-            parts.push(Piece { first: choice.first + choice.len, len: tail, ..old });
-        }
-        let end = choice.piece + parts.len();
-        self.pieces.splice(choice.piece..=choice.piece, parts);
-        for at in (choice.piece.max(1)..=end.min(self.pieces.len() - 1)).rev() {
-            let joins = {
-                let (left, right) = (&self.pieces[at - 1], &self.pieces[at]);
-                left.set == right.set && left.origin == right.origin
-            };
-            if joins {
-                self.pieces[at - 1].len += self.pieces[at].len;
-                self.pieces.remove(at);
-            }
-        }
-        choice.len
+        let moved = slots_by_shard(first, len);
+        let (from, to) = (&self.account(from).leads_by_shard, &self.account(to).leads_by_shard);
+        let term = |shard: usize| {
+            let [moved, from, to] = [moved[shard], from[shard], to[shard]].map(i64::from);
+            (SHARDS as i64 * moved - i64::from(len)) * (to - from + moved)
+        };
+        (0..SHARDS).map(term).sum()
     }
 
-    fn count(&mut self, set: &Set, len: u16, add: bool) {
-        let len = u32::from(len);
-        let book = |account: &mut u32| if add { *account += len } else { *account -= len };
-        book(&mut self.leads[set.primary as usize]);
-        for node in set.members() {
-            book(&mut self.holds[node as usize]);
+    /// Makes a move. If that splits the piece, the moved slots become a new piece, which is returned.
+    pub(super) fn make(&mut self, step: &Move) -> Option<PieceId> {
+        self.withdraw(step.piece);
+        let piece = &mut self.pieces[usize::from(step.piece)];
+        let moved = Piece { first: step.first, len: step.len, origin: piece.origin, set: step.set };
+        if step.len == piece.len {
+            *piece = moved;
+            self.enter(step.piece);
+            return None;
         }
-        set.rest.iter().filter(|&&node| node == VACANT).for_each(|_| book(&mut self.vacant));
+        piece.len -= step.len;
+        if piece.first == step.first {
+            piece.first += step.len;
+        }
+        let id = self.pieces.len() as PieceId;
+        self.pieces.push(moved);
+        self.enter(step.piece);
+        self.enter(id);
+        Some(id)
+    }
+
+    fn enter(&mut self, id: PieceId) {
+        let Piece { first, len, set, .. } = *self.piece(id);
+        self.piece_at_edge[usize::from(first)] = Some(id);
+        self.piece_at_edge[usize::from(first + len - 1)] = Some(id);
+        let leads = &mut self.account_mut(set.primary()).leads_by_shard;
+        leads.iter_mut().zip(slots_by_shard(first, len)).for_each(|(led, slots)| *led += slots);
+        for &node in set.places() {
+            let account = self.account_mut(node);
+            account.holds += u32::from(len);
+            account.pieces.insert(id);
+        }
+    }
+
+    fn withdraw(&mut self, id: PieceId) {
+        let Piece { first, len, set, .. } = *self.piece(id);
+        let leads = &mut self.account_mut(set.primary()).leads_by_shard;
+        leads.iter_mut().zip(slots_by_shard(first, len)).for_each(|(led, slots)| *led -= slots);
+        for &node in set.places() {
+            let account = self.account_mut(node);
+            account.holds -= u32::from(len);
+            account.pieces.remove(&id);
+        }
+    }
+
+    fn account(&self, node: NodeIndex) -> &Account {
+        &self.accounts[if node == VACANT { self.zones.len() } else { node.into() }]
+    }
+
+    fn account_mut(&mut self, node: NodeIndex) -> &mut Account {
+        &mut self.accounts[if node == VACANT { self.zones.len() } else { node.into() }]
     }
 }
 
-/// What an edge between two sets costs. One between primaries counts double: clients see those.
+fn slots_by_shard(first: u16, len: u16) -> [u32; SHARDS] {
+    let round = SHARDS as u32 * GROUP_SLOTS;
+    let below = |end: u32, shard: u32| {
+        end / round * GROUP_SLOTS + (end % round).saturating_sub(shard * GROUP_SLOTS).min(GROUP_SLOTS)
+    };
+    std::array::from_fn(|shard| below((first + len).into(), shard as u32) - below(first.into(), shard as u32))
+}
+
+/// What an edge between two sets costs. An edge between primaries counts double, because clients see it.
 fn edge(left: Option<&Set>, right: Option<&Set>) -> i32 {
     match (left, right) {
-        (Some(left), Some(right)) => i32::from(left != right) + i32::from(left.primary != right.primary),
+        (Some(left), Some(right)) => i32::from(left != right) + i32::from(left.primary() != right.primary()),
         (None, _) | (_, None) => 0,
     }
 }

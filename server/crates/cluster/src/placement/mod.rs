@@ -8,19 +8,25 @@
 //! Everything here is a function of its arguments: the same members and the same map give the same plan on every
 //! machine, in whichever order the members are listed.
 //!
-//! Three rules shape the result, in this order:
+//! These rules shape the result, in this order:
 //!
 //! 1. *Safety*: replicas of a slot are on distinct nodes, and in distinct zones while zones suffice.
-//! 2. *Least movement*: no copy is made that the quotas and rule 1 do not ask for. A slot whose primary moves goes to
-//!    a node that holds a copy already, or else the old primary stays as a replica.
-//! 3. *Few long runs*: clients read the map, and a long run spreads evenly over the shards of its nodes
+//! 2. *Exact shares*: a node leads and holds its share, rounded down or up.
+//! 3. *Fewest primaries moved*: only a node with a surplus loses a primary, and only a node with a deficit gains one.
+//! 4. *Few copies*: a primary goes to a node that holds a copy already or needs one anyway, if there is such a node.
+//! 5. *Few long runs*: clients read the map, and a long run spreads evenly over the shards of its nodes
 //!    (`shard = (slot / 16) % shards`).
 
+mod balance;
 mod board;
-mod chain;
+#[cfg(test)]
+mod histories;
 mod planner;
+mod pool;
 mod quota;
 mod ring;
+mod rule;
+mod set;
 #[cfg(test)]
 mod tests;
 

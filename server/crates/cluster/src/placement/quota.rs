@@ -1,6 +1,10 @@
 //! How many slots each node should lead and hold.
 
+use std::cmp::Reverse;
+
 use carousel_protocol::SlotId;
+
+use crate::limits::REPLICAS_MAX;
 
 const SLOTS: u64 = SlotId::COUNT as u64;
 
@@ -36,8 +40,8 @@ struct Share {
 }
 
 impl Share {
-    fn floor(self) -> u64 {
-        (self.num / self.den) as u64
+    fn floor(self) -> u32 {
+        (self.num / self.den) as u32
     }
 
     fn has_rest(self) -> bool {
@@ -54,28 +58,46 @@ pub(super) fn quotas(claims: &[Claim], zones: usize, replicas: u8) -> Option<Quo
     if weighted == 0 {
         return None;
     }
-    let replicas = usize::from(replicas.max(1)).min(weighted);
+    let replicas = usize::from(replicas).clamp(1, REPLICAS_MAX).min(weighted);
     let zone_limit = zone_limit(claims, zones, replicas);
 
     let all: Vec<usize> = (0..claims.len()).collect();
     let mut lead_shares = vec![Share { num: 0, den: 1 }; claims.len()];
     share_out(claims, &all, SLOTS, SLOTS, &mut lead_shares);
-    let none = vec![0; claims.len()];
-    let leads = round(&lead_shares, SLOTS, &none, |node| claims[node].leads, |_, _| true);
+    let (total, zone_cap) = (SLOTS * replicas as u64, SLOTS * zone_limit as u64);
+    let hold_shares = hold_shares(claims, zones, total, zone_cap);
 
-    let holds = if replicas == 1 {
-        leads.clone()
-    } else {
-        let total = SLOTS * replicas as u64;
-        let shares = hold_shares(claims, zones, total, zone_limit as u64 * SLOTS);
-        let zone_full = |quota: &[u32], node: usize| {
-            let zone = claims[node].zone;
-            let held: u64 =
-                quota.iter().zip(claims).filter(|(_, c)| c.zone == zone).map(|(&q, _)| u64::from(q)).sum();
-            held >= zone_limit as u64 * SLOTS
-        };
-        round(&shares, total, &leads, |node| claims[node].holds, |quota, node| !zone_full(quota, node))
+    // Every share is rounded down, and then some are rounded up until the sums are right. A node that leads one more may
+    // have to hold one more, so both roundings draw on the same room. The exact shares fit that room, and the limits are
+    // nested (a zone's within the total), so taking nodes greedily in any order reaches the sums.
+    let floors = |shares: &[Share]| shares.iter().map(|share| share.floor()).collect::<Vec<_>>();
+    let (mut leads, mut holds) = (floors(&lead_shares), floors(&hold_shares));
+    let sum = |counts: &[u32]| counts.iter().map(|&count| u64::from(count)).sum::<u64>();
+    let (mut leads_left, mut holds_left) = (SLOTS - sum(&leads), total - sum(&holds));
+    let mut zone_room = vec![zone_cap; zones];
+    claims.iter().zip(&holds).for_each(|(claim, &held)| zone_room[claim.zone] -= u64::from(held));
+    let mut hold_one_more = |holds: &mut [u32], node: usize| {
+        let room = &mut zone_room[claims[node].zone];
+        let fits = holds_left > 0 && *room > 0;
+        if fits {
+            holds[node] += 1;
+            holds_left -= 1;
+            *room -= 1;
+        }
+        fits
     };
+    for node in rounding_order(&lead_shares, |node| claims[node].leads) {
+        if leads_left > 0 && (leads[node] < holds[node] || hold_one_more(&mut holds, node)) {
+            leads[node] += 1;
+            leads_left -= 1;
+        }
+    }
+    for node in rounding_order(&hold_shares, |node| claims[node].holds) {
+        if holds[node] == hold_shares[node].floor() {
+            hold_one_more(&mut holds, node);
+        }
+    }
+    assert_eq!((leads_left, holds_left), (0, 0), "every slot has its place");
     Some(Quotas { leads, holds, replicas, zone_limit })
 }
 
@@ -117,17 +139,18 @@ fn share_out(claims: &[Claim], nodes: &[usize], total: u64, cap: u64, shares: &m
 fn hold_shares(claims: &[Claim], zones: usize, total: u64, zone_cap: u64) -> Vec<Share> {
     let mut shares = vec![Share { num: 0, den: 1 }; claims.len()];
     let mut full = vec![false; zones];
+    let mut nodes_of = vec![Vec::new(); zones];
+    claims.iter().enumerate().for_each(|(node, claim)| nodes_of[claim.zone].push(node));
     loop {
         let open: Vec<usize> = (0..claims.len()).filter(|&node| !full[claims[node].zone]).collect();
         let taken = full.iter().filter(|&&is_full| is_full).count() as u64 * zone_cap;
         share_out(claims, &open, total.saturating_sub(taken), SLOTS, &mut shares);
         let mut changed = false;
-        for (zone, is_full) in full.iter_mut().enumerate() {
-            let nodes: Vec<usize> = (0..claims.len()).filter(|&node| claims[node].zone == zone).collect();
+        for (nodes, is_full) in nodes_of.iter().zip(&mut full) {
             if !*is_full && exceeds(nodes.iter().map(|&node| shares[node]), zone_cap) {
                 *is_full = true;
                 changed = true;
-                share_out(claims, &nodes, zone_cap, SLOTS, &mut shares);
+                share_out(claims, nodes, zone_cap, SLOTS, &mut shares);
             }
         }
         if !changed {
@@ -151,37 +174,15 @@ fn exceeds(shares: impl Iterator<Item = Share>, cap: u64) -> bool {
     whole * den + num > u128::from(cap) * den
 }
 
-/// Rounds shares down or up so that the sum is `total` and none is below `least`. Up go first those that `least` asks
-/// for, then those that have that much now, then those that lose most by going down, then in the order of ids.
-fn round(
-    shares: &[Share],
-    total: u64,
-    least: &[u32],
-    has: impl Fn(usize) -> u32,
-    may_take: impl Fn(&[u32], usize) -> bool,
-) -> Vec<u32> {
-    let mut quota: Vec<u32> = shares.iter().map(|share| share.floor() as u32).collect();
-    let mut given: u64 = quota.iter().map(|&q| u64::from(q)).sum();
-    let mut up: Vec<usize> = (0..shares.len()).filter(|&node| shares[node].has_rest()).collect();
-    up.sort_by(|&a, &b| {
-        let key = |node: usize| (least[node] <= quota[node], has(node) <= quota[node]);
-        let (share, other) = (shares[a], shares[b]);
-        let lost = (share.num % share.den) * other.den;
-        let other_lost = (other.num % other.den) * share.den;
-        key(a).cmp(&key(b)).then(other_lost.cmp(&lost)).then(a.cmp(&b))
+/// The nodes whose shares can be rounded up, in order of preference: those that have that much now, then those that lose
+/// most by rounding down.
+fn rounding_order(shares: &[Share], has: impl Fn(usize) -> u32) -> Vec<usize> {
+    let mut nodes: Vec<usize> = (0..shares.len()).filter(|&node| shares[node].has_rest()).collect();
+    nodes.sort_by_cached_key(|&node| {
+        let share = shares[node];
+        (has(node) <= share.floor(), Reverse(((share.num % share.den) << 64) / share.den))
     });
-    // A zone may be one short of its limit before rounding; only if that leaves slots over is its limit passed by one.
-    for strict in [true, false] {
-        for &node in &up {
-            let rounded_up = u64::from(quota[node]) > shares[node].floor();
-            if given < total && !rounded_up && (!strict || may_take(&quota, node)) {
-                quota[node] += 1;
-                given += 1;
-            }
-        }
-    }
-    assert_eq!(given, total, "every slot has its place");
-    quota
+    nodes
 }
 
 #[cfg(test)]

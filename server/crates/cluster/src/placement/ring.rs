@@ -6,7 +6,7 @@
 
 use carousel_protocol::{NodeId, SlotId};
 
-/// Index of a node in the planner's list, which is sorted by id.
+/// Index of a node in the planner's list.
 pub(super) type NodeIndex = u16;
 
 /// After so many slots the replicas of a primary swap their places, so that the slots of a primary that fails do
@@ -35,7 +35,7 @@ impl Ring {
     /// The ring of these nodes, given by index.
     pub(super) fn new(ids: &[NodeId]) -> Self {
         let mut order: Vec<NodeIndex> = (0..ids.len() as NodeIndex).collect();
-        order.sort_by_key(|&node| (token(ids[node as usize]), node));
+        order.sort_by_cached_key(|&node| (token(ids[node as usize]), ids[node as usize]));
         let mut place = vec![0; ids.len()];
         for (at, &node) in order.iter().enumerate() {
             place[node as usize] = at;

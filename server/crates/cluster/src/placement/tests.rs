@@ -1,11 +1,11 @@
-//! The planner as a whole: what every plan must satisfy, over histories of growth, drains and changed weights.
+//! The planner on small clusters. Random histories of any size are in `histories`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::{NodeId, ShardId, SlotId, SlotMap, SlotRun};
 use proptest::prelude::*;
 
-use super::quota::{Claim, quotas};
+use super::histories::check_shares;
 use super::{PlacementMember, Plan, initial_placement, plan, ring};
 
 fn id(n: u8) -> NodeId {
@@ -95,48 +95,10 @@ fn check_plan(
         prop_assert_eq!(share.primaries_after, leads.get(&share.id).copied().unwrap_or(0));
         prop_assert_eq!(share.slots_after, holds.get(&share.id).copied().unwrap_or(0));
     }
-    for (share, (lead_quota, hold_quota)) in
-        plan_made.nodes.iter().zip(quotas_of(plan_made, members, replicas))
-    {
-        if plan_made.targets.is_empty() {
-            prop_assert!(share.primaries_after.abs_diff(lead_quota) <= lead_quota.div_ceil(100));
-            prop_assert!(share.slots_after.abs_diff(hold_quota) <= hold_quota.div_ceil(100));
-        } else {
-            prop_assert_eq!((share.primaries_after, share.slots_after), (lead_quota, hold_quota));
-        }
-    }
-    let weight: u64 = members.iter().map(|m| u64::from(m.weight)).sum();
-    for member in members.iter().filter(|_| !plan_made.targets.is_empty()) {
-        let has = leads.get(&member.id).copied().unwrap_or(0);
-        let share = 16384.0 * f64::from(member.weight) / weight as f64;
-        prop_assert!((f64::from(has) - share).abs() < 1.0, "{:?} leads {} of {}", member.id, has, share);
-    }
+    check_shares(&after, members, replicas);
     let again = plan(&after, members, replicas);
     prop_assert_eq!(again.targets, vec![], "a balanced cluster is left alone");
     Ok(after)
-}
-
-/// Slots to lead and to hold, per node of the plan.
-fn quotas_of(plan_made: &Plan, members: &[PlacementMember], replicas: u8) -> Vec<(u32, u32)> {
-    let mut zones: Vec<String> = Vec::new();
-    let claims: Vec<Claim> = plan_made
-        .nodes
-        .iter()
-        .map(|share| {
-            let member = members.iter().find(|m| m.id == share.id);
-            let zone =
-                member.map(|m| m.zone.clone()).filter(|z| !z.is_empty()).unwrap_or(share.id.to_string());
-            let known = zones.iter().position(|z| *z == zone);
-            let zone = known.unwrap_or_else(|| {
-                zones.push(zone);
-                zones.len() - 1
-            });
-            let weight = member.map_or(0, |m| m.weight);
-            Claim { weight, zone, leads: share.primaries_before, holds: share.slots_before }
-        })
-        .collect();
-    let quotas = quotas(&claims, zones.len(), replicas).expect("some node has a weight");
-    quotas.leads.into_iter().zip(quotas.holds).collect()
 }
 
 /// Copies and primaries that any plan between these maps must at least move: what nodes lack in the end.
@@ -213,17 +175,26 @@ fn a_drained_node_and_a_stranger_lose_everything() {
 }
 
 #[test]
-fn within_one_percent_is_left_alone() {
+fn a_single_misplaced_primary_is_moved_back_without_a_copy() {
     let mut map = created(&equal(4), 3);
-    let run = map.runs()[0].clone();
-    let mut replicas = run.replicas.clone();
-    replicas.swap(0, 1);
-    let last = SlotId::new(run.first.get() + 39).unwrap();
-    map.set(SlotRun { last, replicas, ..run.clone() });
-    assert!(plan(&map, &equal(4), 3).targets.is_empty(), "40 of 4096 are less than 1%");
-    let last = SlotId::new(run.first.get() + 59).unwrap();
-    map.set(SlotRun { last, replicas: map.runs()[0].replicas.clone(), ..run });
-    assert_eq!(plan(&map, &equal(4), 3).primaries_moved, 60);
+    let mut run = map.runs()[0].clone();
+    run.replicas.swap(0, 1);
+    map.set(SlotRun { last: run.first, ..run });
+    let made = plan(&map, &equal(4), 3);
+    assert_eq!((made.primaries_moved, made.copies), (1, 0));
+}
+
+#[test]
+fn a_node_without_weight_loses_its_only_copy() {
+    let mut members = equal(5);
+    members[4].weight = 0;
+    let mut map = created(&members, 3);
+    let mut run = map.runs()[0].clone();
+    run.replicas[2] = id(5);
+    map.set(SlotRun { last: run.first, ..run });
+    let made = plan(&map, &members, 3);
+    assert_eq!((made.primaries_moved, made.copies), (0, 1));
+    check_plan(&map, &made, &members, 3).unwrap();
 }
 
 #[test]
@@ -287,47 +258,6 @@ fn a_hundred_nodes_are_planned_at_once() {
     check_plan(&after, &made, &unequal, 3).unwrap();
 }
 
-/// One step in the life of a cluster.
-#[derive(Clone, Debug)]
-enum Change {
-    Join { weight: u32, zone: u8 },
-    Weigh { which: prop::sample::Index, weight: u32 },
-    Leave { which: prop::sample::Index },
-    Replicas(u8),
-}
-
-fn change() -> impl Strategy<Value = Change> {
-    prop_oneof![
-        6 => (1_u32..=4, 0_u8..3).prop_map(|(weight, zone)| Change::Join { weight, zone }),
-        2 => (any::<prop::sample::Index>(), 0_u32..=4).prop_map(|(which, weight)| Change::Weigh { which, weight }),
-        1 => any::<prop::sample::Index>().prop_map(|which| Change::Leave { which }),
-        1 => (1_u8..=4).prop_map(Change::Replicas),
-    ]
-}
-
-/// Applies a change; keeps at least one node with a weight.
-fn change_members(
-    members: &mut Vec<PlacementMember>,
-    replicas: &mut u8,
-    change: &Change,
-    next: u8,
-    zoned: bool,
-) {
-    let before = members.clone();
-    match change {
-        Change::Join { weight, zone } => {
-            let zone = if zoned { ["a", "b", "c"][usize::from(*zone)] } else { "" };
-            members.push(member(next, *weight, zone));
-        }
-        Change::Weigh { which, weight } => which.get_mut(members).weight = *weight,
-        Change::Leave { which } => drop(members.remove(which.index(members.len()))),
-        Change::Replicas(n) => *replicas = *n,
-    }
-    if members.iter().all(|m| m.weight == 0) {
-        *members = before;
-    }
-}
-
 proptest! {
     #[test]
     fn growth_of_equal_nodes_moves_the_least(start in 1_u8..6, steps in prop::collection::vec(1_u8..4, 1..5), replicas in 1_u8..5) {
@@ -342,31 +272,6 @@ proptest! {
             let size = u32::from(replicas.min(count));
             let ideal = 16384 * size / u32::from(count);
             prop_assert!(counts(&after).1.values().all(|held| held.abs_diff(ideal) <= 1));
-            map = after;
-        }
-    }
-
-    #[test]
-    fn any_history_ends_in_a_good_map(
-        zoned: bool,
-        first in prop::collection::vec((1_u32..=4, 0_u8..3), 1..6),
-        changes in prop::collection::vec(change(), 1..8),
-        replicas in 1_u8..4,
-    ) {
-        let mut members = Vec::new();
-        let mut replicas = replicas;
-        let mut next = 1;
-        for (weight, zone) in first {
-            change_members(&mut members, &mut replicas, &Change::Join { weight, zone }, next, zoned);
-            next += 1;
-        }
-        let mut map = created(&members, replicas);
-        check_map(&map, &members, replicas)?;
-        for change in changes {
-            change_members(&mut members, &mut replicas, &change, next, zoned);
-            next += 1;
-            let made = plan(&map, &members, replicas);
-            let after = check_plan(&map, &made, &members, replicas)?;
             map = after;
         }
     }

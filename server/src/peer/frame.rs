@@ -5,17 +5,12 @@
 //! | 0..4 | length of the body, `u32` little endian, at most [`FRAME_BYTES_MAX`] |
 //! | 4..12 | number of the call, `u64` little endian; the answer repeats it |
 //! | 12.. | body |
-//!
-//! Call number 0 is never asked: a frame of that number from the serving side is its reason for closing, as text.
 
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::FRAME_BYTES_MAX;
-
-/// The call number of a closing frame.
-pub const CLOSING: u64 = 0;
 
 const HEADER_BYTES: usize = 12;
 /// A body is read in steps of this, so that a length alone costs no memory.

@@ -42,6 +42,19 @@ pub struct RpcHello {
     pub from: NodeId,
     /// Who is meant; a node of another id refuses. `None` where the caller knows only the address.
     pub to: Option<NodeId>,
+    /// The caller has a cluster secret, and will prove it if asked.
+    pub has_secret: bool,
+    /// The caller's own peer address. An unspecified IP address stands for the source of the connection.
+    pub announce: Option<String>,
+    /// The address dialled, if `to` is a member of the caller's cluster and is expected there.
+    pub member_at: Option<String>,
+}
+
+impl RpcHello {
+    /// A hello that makes no claims.
+    pub fn new(from: NodeId, to: Option<NodeId>) -> Self {
+        Self { from, to, has_secret: false, announce: None, member_at: None }
+    }
 }
 
 /// Opens a connection between two shards.
@@ -59,6 +72,8 @@ pub struct ShardLinkHello {
     pub to_shard: ShardId,
     /// The node meant.
     pub to: NodeId,
+    /// As in [`RpcHello`].
+    pub has_secret: bool,
 }
 
 /// The bytes are no hello that this version understands.
@@ -89,7 +104,10 @@ pub enum HelloReadError {
     /// It came, and is none.
     #[error(transparent)]
     Hello(#[from] HelloError),
-    /// The connection failed or ended first.
+    /// The connection ended before its first byte, as a health check's does.
+    #[error("connection closed without a byte")]
+    Empty,
+    /// The connection failed or ended within the hello.
     #[error("connection lost before its hello: {0}")]
     Io(#[from] io::Error),
     /// Nothing whole came in time.
@@ -98,10 +116,34 @@ pub enum HelloReadError {
 }
 
 impl Hello {
+    /// The node that connects.
+    pub fn caller(&self) -> NodeId {
+        match self {
+            Self::Rpc(hello) => hello.from,
+            Self::ShardLink(hello) => hello.from,
+        }
+    }
+
+    /// The node meant, if the caller knows.
+    pub fn callee(&self) -> Option<NodeId> {
+        match self {
+            Self::Rpc(hello) => hello.to,
+            Self::ShardLink(hello) => Some(hello.to),
+        }
+    }
+
+    /// The caller offers to prove a secret.
+    pub fn has_secret(&self) -> bool {
+        match self {
+            Self::Rpc(hello) => hello.has_secret,
+            Self::ShardLink(hello) => hello.has_secret,
+        }
+    }
+
     /// The frame's bytes.
     pub fn encode(&self) -> Vec<u8> {
         let body = postcard::to_stdvec(self).expect("a hello always encodes");
-        assert!(body.len() <= HELLO_BYTES_MAX, "ids and numbers stay below the limit");
+        assert!(body.len() <= HELLO_BYTES_MAX, "ids, numbers and addresses stay below the limit");
         let mut out = Vec::with_capacity(PRELUDE_BYTES + body.len());
         out.extend(MAGIC);
         out.extend(VERSION.to_le_bytes());
@@ -132,7 +174,8 @@ where
 {
     let read = async {
         let mut prelude = [0; PRELUDE_BYTES];
-        stream.read_exact(&mut prelude).await?;
+        prelude[0] = stream.read_u8().await.map_err(|_| HelloReadError::Empty)?;
+        stream.read_exact(&mut prelude[1..]).await?;
         let mut body = [0; HELLO_BYTES_MAX];
         let body = &mut body[..check_prelude(&prelude)?];
         stream.read_exact(body).await?;
@@ -174,7 +217,7 @@ mod tests {
     fn any_hello() -> impl Strategy<Value = Hello> {
         let id = || any::<[u8; 20]>().prop_map(NodeId);
         prop_oneof![
-            (id(), proptest::option::of(id())).prop_map(|(from, to)| Hello::Rpc(RpcHello { from, to })),
+            (id(), proptest::option::of(id())).prop_map(|(from, to)| Hello::Rpc(RpcHello::new(from, to))),
             (id(), id(), id(), any::<u64>(), any::<u16>(), any::<u16>()).prop_map(
                 |(cluster_id, from, to, incarnation, from_shard, to_shard)| {
                     Hello::ShardLink(ShardLinkHello {
@@ -184,6 +227,7 @@ mod tests {
                         from_shard: ShardId(from_shard),
                         to_shard: ShardId(to_shard),
                         to,
+                        has_secret: incarnation % 2 == 0,
                     })
                 }
             ),
@@ -205,7 +249,7 @@ mod tests {
         #[test]
         fn garbage_is_an_error_and_never_a_panic(bytes in proptest::collection::vec(any::<u8>(), 1..600), valid_start in 0usize..8) {
             let mut bytes = bytes;
-            let start = Hello::Rpc(RpcHello { from: NodeId::default(), to: None }).encode();
+            let start = Hello::Rpc(RpcHello::new(NodeId::default(), None)).encode();
             let valid = valid_start.min(bytes.len());
             bytes[..valid].copy_from_slice(&start[..valid]);
             let _ = Hello::decode(&bytes);
@@ -214,7 +258,7 @@ mod tests {
 
     #[test]
     fn each_fault_is_told_apart() {
-        let good = Hello::Rpc(RpcHello { from: NodeId([1; 20]), to: None }).encode();
+        let good = Hello::Rpc(RpcHello::new(NodeId([1; 20]), None)).encode();
         assert_eq!(Hello::decode(b"G"), Err(HelloError::Magic));
         let mut version = good.clone();
         version[4] = 9;
@@ -229,7 +273,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_hello_is_read_without_a_byte_of_what_follows() {
-        let hello = Hello::Rpc(RpcHello { from: NodeId([1; 20]), to: Some(NodeId([2; 20])) });
+        let hello = Hello::Rpc(RpcHello::new(NodeId([1; 20]), Some(NodeId([2; 20]))));
         let mut bytes = hello.encode();
         bytes.extend(b"rest");
         let mut stream = &bytes[..];

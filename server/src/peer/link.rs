@@ -5,7 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,19 +14,23 @@ use carousel_protocol::{NodeId, ShardId};
 use futures::future::{Either, select};
 use rustix::net::sockopt;
 
-use super::CONNECT_TIMEOUT;
-use super::hello::{Hello, ShardLinkHello};
+use super::dial::Dialer;
+use super::hello::ShardLinkHello;
 use crate::limits::{PEER_OUT_BYTES_MAX, PEER_READ_BYTES};
 use crate::metrics::ShardMetrics;
 use crate::runtime::{LocalNotify, Reader, Runtime, Stream, Writer};
 use crate::shard::Standing;
-use crate::shard::drive::ShardHandle;
+use crate::shard::drive::{ShardHandle, ToShard};
+use crate::shard::mailbox::Sender;
 use crate::shard::slot::{LinkId, PeerIndex};
 
 /// First pause after a failed dial, and after a lost link.
 const REDIAL_FIRST: Duration = Duration::from_millis(20);
 /// Longest pause between dials.
 const REDIAL_MAX: Duration = Duration::from_millis(500);
+
+/// How often a link checks that it is still allowed.
+const REVIEW_PAUSE: Duration = Duration::from_secs(1);
 
 /// A peer whose machine answers nothing for this long has vanished without a word: the link is closed, and the slots that
 /// were in step on it are not any more.
@@ -39,6 +42,8 @@ const SILENCE_ASKED: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub struct LinkOut {
     queued: RefCell<Vec<u8>>,
+    /// Bytes of the write in progress.
+    writing_bytes: Cell<usize>,
     more: LocalNotify,
     /// Something that was to be sent is lost, or the link is not wanted any more: nothing later may be sent on it.
     is_dead: Cell<bool>,
@@ -67,6 +72,16 @@ impl LinkOut {
         self.more.set();
     }
 
+    /// Bytes that wait behind the write in progress.
+    pub fn queued_bytes(&self) -> usize {
+        self.queued.borrow().len()
+    }
+
+    /// Memory that its buffers take.
+    pub fn memory_bytes(&self) -> usize {
+        self.queued.borrow().capacity() + self.writing_bytes.get()
+    }
+
     /// Gives the link up: its tasks end, and what is still queued is not sent.
     pub(crate) fn close(&self) {
         self.is_dead.set(true);
@@ -82,6 +97,7 @@ impl LinkOut {
     async fn write_queued(&self, writer: &mut impl Writer, metrics: &ShardMetrics) {
         loop {
             let bytes = self.queued.take();
+            self.writing_bytes.set(bytes.capacity());
             if bytes.is_empty() {
                 self.more.wait().await;
                 continue;
@@ -115,15 +131,35 @@ fn notice_silence(socket: &impl AsFd) -> io::Result<()> {
     Ok(sockopt::set_socket_keepalive(socket, true)?)
 }
 
-/// Connects, within [`CONNECT_TIMEOUT`].
-async fn connect<R: Runtime>(address: SocketAddr) -> io::Result<R::Stream> {
-    let connected = std::pin::pin!(R::connect(address));
-    let stream = match select(connected, std::pin::pin!(R::sleep(CONNECT_TIMEOUT))).await {
-        Either::Left((stream, _)) => stream?,
-        Either::Right(_) => return Err(io::ErrorKind::TimedOut.into()),
-    };
-    notice_silence(&stream)?;
-    Ok(stream)
+static DIALER: std::sync::OnceLock<Dialer> = std::sync::OnceLock::new();
+
+/// Gives the shards the means to dial. They make no link before.
+pub fn give_dialer(_shards: &[Sender<ToShard>], dialer: &Dialer) {
+    let _ = DIALER.set(dialer.clone());
+}
+
+fn dialer(_handle: &ShardHandle) -> Option<&Dialer> {
+    DIALER.get()
+}
+
+/// A connection to the peer, and whether the peer has proved the secret.
+async fn connect<R: Runtime>(
+    handle: &ShardHandle,
+    node: NodeId,
+    shard: ShardId,
+) -> Option<(R::Stream, bool)> {
+    let connection = dialer(handle)?.for_link(hello_to(handle, node, shard)?).await?;
+    let stream = R::adopt(connection.stream).ok()?;
+    notice_silence(&stream).ok()?;
+    Some((stream, connection.is_proven))
+}
+
+/// Completes when the peer is no member any more, or has not proved a secret that is required by now.
+async fn until_forbidden<R: Runtime>(handle: &ShardHandle, node: NodeId, is_proven: bool) {
+    let lacks_secret = || !is_proven && dialer(handle).is_some_and(|dialer| dialer.guard().is_required());
+    while !is_gone(handle, node) && !lacks_secret() {
+        R::sleep(REVIEW_PAUSE).await;
+    }
 }
 
 /// Reads until the link ends or `take` says that the bytes make no sense.
@@ -149,43 +185,26 @@ async fn read_from(reader: &mut impl Reader, metrics: &ShardMetrics, mut take: i
 /// Dials a shard that holds copies of slots led here, again and again until its node is no member any more.
 pub async fn lead<R: Runtime>(handle: Rc<ShardHandle>, peer: PeerIndex, node: NodeId, shard: ShardId) {
     let mut pause = REDIAL_FIRST;
-    let mut warned = false;
-    loop {
-        let dial = hello_to(&handle, node, shard).and_then(|(hello, host, port)| {
-            let parsed = host.parse::<IpAddr>();
-            if parsed.is_err() && !warned {
-                tracing::warn!(%node, host, "cannot dial this peer: its host is not an IP address");
-                warned = true;
-            }
-            Some((hello, SocketAddr::new(parsed.ok()?, port)))
-        });
-        let Some((hello, address)) = dial else {
-            R::sleep(REDIAL_MAX).await;
-            if is_gone(&handle, node) {
-                return;
-            }
-            continue;
-        };
-        if let Ok(stream) = connect::<R>(address).await {
+    while !is_gone(&handle, node) {
+        if let Some((stream, is_proven)) = connect::<R>(&handle, node, shard).await {
             let (mut reader, mut writer) = stream.split();
-            if writer.write_all(Hello::ShardLink(hello).encode()).await.0.is_ok() {
-                let out = Rc::new(LinkOut::default());
-                handle.links_out.borrow_mut().insert(peer, out.clone());
-                handle.core.borrow_mut().link_up(peer);
+            let out = Rc::new(LinkOut::default());
+            handle.links_out.borrow_mut().insert(peer, out.clone());
+            handle.core.borrow_mut().link_up(peer);
+            handle.touch();
+            let read = read_from(&mut reader, &handle.metrics, |bytes| {
+                pause = REDIAL_FIRST; // it is really there, and has this shard
+                let result = handle.core.borrow_mut().from_replica(handle.now(), peer, bytes);
                 handle.touch();
-                let read = read_from(&mut reader, &handle.metrics, |bytes| {
-                    pause = REDIAL_FIRST; // it is really there, and has this shard
-                    let result = handle.core.borrow_mut().from_replica(handle.now(), peer, bytes);
-                    handle.touch();
-                    result
-                        .inspect_err(|error| tracing::error!(%node, %shard, %error, "closing a peer link"))
-                        .is_ok()
-                });
-                either(read, out.write_to(&mut writer, &handle.metrics)).await;
-                handle.links_out.borrow_mut().remove(&peer);
-                handle.core.borrow_mut().link_down(peer);
-                handle.touch();
-            }
+                result
+                    .inspect_err(|error| tracing::error!(%node, %shard, %error, "closing a peer link"))
+                    .is_ok()
+            });
+            let traffic = either(read, out.write_to(&mut writer, &handle.metrics));
+            either(traffic, until_forbidden::<R>(&handle, node, is_proven)).await;
+            handle.links_out.borrow_mut().remove(&peer);
+            handle.core.borrow_mut().link_down(peer);
+            handle.touch();
         }
         R::sleep(pause).await;
         pause = (pause * 2).min(REDIAL_MAX);
@@ -207,7 +226,8 @@ pub async fn follow<R: Runtime>(
         return; // it is closed already
     }
     let (mut reader, mut writer) = stream.split();
-    let from = hello.from;
+    // If both sides have a secret, the handshake has checked it.
+    let (from, is_proven) = (hello.from, hello.has_secret);
     let inbound = Rc::new(LinkIn { dialler: hello, out: LinkOut::default() });
     for older in handle.links_in.borrow().values().filter(|older| replaces(&inbound.dialler, &older.dialler))
     {
@@ -220,7 +240,8 @@ pub async fn follow<R: Runtime>(
             handle.touch();
             result.inspect_err(|error| tracing::error!(%from, %error, "closing a peer link")).is_ok()
         });
-        either(read, inbound.out.write_to(&mut writer, &handle.metrics)).await;
+        let traffic = either(read, inbound.out.write_to(&mut writer, &handle.metrics));
+        either(traffic, until_forbidden::<R>(&handle, from, is_proven)).await;
         handle.core.borrow_mut().inbound_down(link);
         handle.touch();
     }
@@ -233,27 +254,27 @@ async fn either(a: impl Future<Output = ()>, b: impl Future<Output = ()>) {
     }
 }
 
-/// What to say to a peer and where to find it; `None` while this process is not registered, or the peer unknown.
-fn hello_to(handle: &ShardHandle, node: NodeId, shard: ShardId) -> Option<(ShardLinkHello, String, u16)> {
+/// What to say to a peer; `None` while this process is not registered, or the peer unknown.
+fn hello_to(handle: &ShardHandle, node: NodeId, shard: ShardId) -> Option<ShardLinkHello> {
     let core = handle.core.borrow();
     let Standing::Member { state, incarnation: Some(incarnation) } = &core.standing else { return None };
     let spec = &state.members.get(&node)?.spec;
     if shard.0 >= spec.shards {
         return None; // it has fewer shards now than when this link was made
     }
-    let hello = ShardLinkHello {
+    Some(ShardLinkHello {
         cluster_id: state.cluster_id?,
         from: core.options.me,
         incarnation: *incarnation,
         from_shard: handle.id,
         to: node,
         to_shard: shard,
-    };
-    Some((hello, spec.host.clone(), spec.peer_port))
+        has_secret: false, // the dialer knows
+    })
 }
 
 fn is_gone(handle: &ShardHandle, node: NodeId) -> bool {
-    handle.core.borrow().cluster().is_some_and(|state| !state.members.contains_key(&node))
+    handle.core.borrow().cluster().is_some_and(|state| state.removed.contains(&node))
 }
 
 /// Is the dialler a member of this cluster, no older process of it, and means this shard? And can this shard keep what it

@@ -1,6 +1,6 @@
-//! The peer port: reads each connection's hello and hands it to whom it is for.
+//! The peer port: does each connection's handshake, and hands it to whom it is for.
 //!
-//! A connection that says anything else is closed, and none of the others notices.
+//! A connection that says anything else is closed. That is logged once per source.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::hello::{Hello, ShardLinkHello, read_hello};
+use super::handshake::{HandshakeError, SecretMismatch, admit};
+use super::hello::{Hello, HelloError, HelloReadError, ShardLinkHello, read_hello};
 use super::rpc::{RpcService, serve_calls};
 use super::{HELLO_TIMEOUT, HELLOS_MAX};
 
-/// Takes a connection between shards over: its hello has been read and not a byte more; the stream is
+/// Takes a connection between shards over: its handshake has been read and not a byte more; the stream is
 /// non-blocking and has `TCP_NODELAY`. Called on the control thread, so it must only hand on.
 pub type OnShardLink = Arc<dyn Fn(ShardLinkHello, std::net::TcpStream) + Send + Sync>;
 
@@ -77,7 +78,9 @@ async fn accept(listener: TcpListener, service: Arc<dyn RpcService>, on_link: On
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a peer's connection");
+                if service.guard().log_limit.allows("accept", &error) {
+                    tracing::warn!(%error, "cannot accept a peer's connection");
+                }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -85,29 +88,98 @@ async fn accept(listener: TcpListener, service: Arc<dyn RpcService>, on_link: On
         while connections.try_join_next().is_some() {}
         let (service, on_link) = (service.clone(), on_link.clone());
         connections.spawn(async move {
-            let mut stream = stream;
-            let hello = read_hello(&mut stream, HELLO_TIMEOUT).await;
-            let strangers_place = (!service.has_peers()).then_some(hello_place);
-            match hello {
-                Ok(Hello::Rpc(hello)) => {
-                    serve_calls(stream, hello, service).await;
-                    drop(strangers_place);
-                }
-                Ok(Hello::ShardLink(hello)) => {
-                    if let Err(error) = hand_on(stream, hello, &on_link) {
-                        tracing::warn!(%from, %error, "a connection between shards was lost at its start");
-                    }
-                }
-                Err(error) => tracing::warn!(%from, %error, "closed a connection to the peer port"),
+            if let Err(fault) = serve(stream, from, hello_place, &service, &on_link).await {
+                fault.log(from, &*service);
             }
         });
     }
 }
 
-fn hand_on(stream: TcpStream, hello: ShardLinkHello, on_link: &OnShardLink) -> io::Result<()> {
+async fn serve(
+    mut stream: TcpStream,
+    from: SocketAddr,
+    hello_place: OwnedSemaphorePermit,
+    service: &Arc<dyn RpcService>,
+    on_link: &OnShardLink,
+) -> Result<(), Fault> {
     stream.set_nodelay(true)?;
-    on_link(hello, stream.into_std()?);
+    let hello = read_hello(&mut stream, HELLO_TIMEOUT).await?;
+    let note_caller = || {
+        if let Hello::Rpc(hello) = &hello {
+            service.note_caller(hello, from.ip());
+        }
+    };
+    let admitted = admit(&mut stream, &hello, service.node(), service.guard(), note_caller);
+    let is_proven = tokio::time::timeout(HELLO_TIMEOUT, admitted).await.map_err(|_| Fault::Harmless)??;
+    let _strangers_place = (!service.has_peers()).then_some(hello_place);
+    match hello {
+        Hello::Rpc(hello) => tokio::select! {
+            biased;
+            () = service.guard().revokes(is_proven) => {}
+            ended = serve_calls(stream, hello, service.clone()) => ended?,
+        },
+        Hello::ShardLink(hello) => on_link(hello, stream.into_std()?),
+    }
     Ok(())
+}
+
+/// Why a connection was closed.
+enum Fault {
+    /// The other side went away, or meant another node.
+    Harmless,
+    Garbage(String),
+    Version(HelloError),
+    Secret(SecretMismatch),
+}
+
+impl Fault {
+    fn log(&self, from: SocketAddr, service: &dyn RpcService) {
+        let source = from.ip().to_canonical();
+        let allows = |kind| service.guard().log_limit.allows(kind, source);
+        match self {
+            Self::Garbage(error) if allows("garbage") => {
+                tracing::warn!(%from, %error, "closed a connection to the peer port");
+            }
+            Self::Version(error) if allows("version") => {
+                tracing::warn!(%from, %error, "closed a connection to the peer port");
+            }
+            Self::Secret(mismatch) if allows("secret") => {
+                tracing::error!("refused a connection to the peer port: the node at {source} {mismatch}");
+            }
+            Self::Harmless | Self::Garbage(_) | Self::Version(_) | Self::Secret(_) => {}
+        }
+    }
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::InvalidData => Self::Garbage(error.to_string()),
+            _ => Self::Harmless,
+        }
+    }
+}
+
+impl From<HelloReadError> for Fault {
+    fn from(error: HelloReadError) -> Self {
+        match error {
+            HelloReadError::Empty => Self::Harmless,
+            HelloReadError::Hello(version @ HelloError::Version { .. }) => Self::Version(version),
+            HelloReadError::Hello(_) | HelloReadError::Io(_) | HelloReadError::Timeout(_) => {
+                Self::Garbage(error.to_string())
+            }
+        }
+    }
+}
+
+impl From<HandshakeError> for Fault {
+    fn from(error: HandshakeError) -> Self {
+        match error {
+            HandshakeError::Secret(mismatch) => Self::Secret(mismatch),
+            HandshakeError::WrongNode(_) => Self::Harmless,
+            HandshakeError::Io(error) => error.into(),
+        }
+    }
 }
 
 #[cfg(test)]

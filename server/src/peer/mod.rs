@@ -1,11 +1,24 @@
-//! What goes over the peer port: the first frame that says what a connection is for, the node-to-node calls of
-//! the control threads, and the listener that tells the two kinds of connection apart.
+//! What goes over the peer port.
+//!
+//! | job | modules |
+//! |---|---|
+//! | opening a connection | `hello`, `handshake`, `secret` |
+//! | the dialling side | `dial`, `addresses`, `resolve` |
+//! | the listening side | `listener`, `log_limit` |
+//! | calls between control threads | `rpc`, `frame` |
+//! | links between shards | `link` |
 
+pub(crate) mod addresses;
+pub mod dial;
 pub mod frame;
+pub mod handshake;
 pub mod hello;
 pub mod link;
 pub mod listener;
+mod log_limit;
+mod resolve;
 pub mod rpc;
+pub mod secret;
 
 use std::time::Duration;
 
@@ -14,8 +27,10 @@ pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// As [`FRAME_BYTES_MAX`], where a node has no peers and is only asked whether it is there.
 pub const STRANGERS_FRAME_BYTES_MAX: usize = 4 * 1024;
 /// Longest the body of a hello may be.
-pub const HELLO_BYTES_MAX: usize = 512;
-/// A connection that has not said what it is for by then is closed.
+pub const HELLO_BYTES_MAX: usize = 1024;
+/// Longest `host:port` that nodes tell each other. A host name has at most 253 bytes.
+const ADDRESS_BYTES_MAX: usize = 300;
+/// Time for the hello, and again for the rest of the handshake.
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections that may be in their hello at once, and all that a node without peers has; more wait in the listen queue.
 pub const HELLOS_MAX: usize = 128;

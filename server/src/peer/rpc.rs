@@ -6,23 +6,25 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use carousel_protocol::NodeId;
 use futures::future::BoxFuture;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::frame::{CLOSING, put_frame, read_frame, read_frame_of};
-use super::hello::{Hello, RpcHello};
+use super::dial::{Connection, Dialer};
+use super::frame::{put_frame, read_frame, read_frame_of};
+use super::handshake::SecretMismatch;
+use super::hello::RpcHello;
+use super::secret::Guard;
 use super::{
-    CALLS_QUEUED_MAX, CALLS_SERVED_MAX, CONNECT_TIMEOUT, FRAME_BYTES_MAX, IDLE_MAX, SILENCE_MAX,
-    STRANGERS_FRAME_BYTES_MAX,
+    CALLS_QUEUED_MAX, CALLS_SERVED_MAX, FRAME_BYTES_MAX, IDLE_MAX, SILENCE_MAX, STRANGERS_FRAME_BYTES_MAX,
 };
 
 /// Why a call has no answer. After [`Self::Closed`] and [`Self::Timeout`] the peer may have done it all the same.
@@ -42,12 +44,20 @@ pub enum RpcError {
         /// What failed.
         reason: String,
     },
+    /// The two nodes do not share a secret.
+    #[error("the node with the peer port {address} {mismatch}")]
+    Secret {
+        /// `host:port` of the peer.
+        address: String,
+        /// How the secrets differ.
+        mismatch: SecretMismatch,
+    },
     /// The connection ended before the answer.
     #[error("connection to {address} lost: {reason}")]
     Closed {
         /// `host:port` of the peer.
         address: String,
-        /// What failed, or what the peer said.
+        /// What failed.
         reason: String,
     },
     /// No answer in time.
@@ -72,7 +82,10 @@ impl RpcError {
     /// The peer cannot have got the request.
     pub fn was_not_sent(&self) -> bool {
         match self {
-            RpcError::Refused { .. } | RpcError::Connect { .. } | RpcError::Busy { .. } => true,
+            RpcError::Refused { .. }
+            | RpcError::Connect { .. }
+            | RpcError::Secret { .. }
+            | RpcError::Busy { .. } => true,
             RpcError::Closed { .. } | RpcError::Timeout { .. } => false,
         }
     }
@@ -86,6 +99,12 @@ pub trait RpcService: Send + Sync + 'static {
     /// Whether callers are known to be members. Others get little memory, and few connections.
     fn has_peers(&self) -> bool;
 
+    /// Decides who may connect.
+    fn guard(&self) -> &Guard;
+
+    /// A caller at `source` has passed the guard. It may mean another node, and is then refused afterwards.
+    fn note_caller(&self, hello: &RpcHello, source: IpAddr);
+
     /// Answers one call. The future runs to its end even if the caller gives up.
     fn serve(self: Arc<Self>, from: NodeId, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>>;
 }
@@ -93,7 +112,7 @@ pub trait RpcService: Send + Sync + 'static {
 /// The caller's connections, by peer. Clones share them.
 #[derive(Clone)]
 pub struct RpcPool {
-    me: NodeId,
+    dialer: Dialer,
     peers: Arc<Mutex<HashMap<PeerKey, mpsc::Sender<Call>>>>,
     lost: Arc<Notify>,
 }
@@ -107,9 +126,13 @@ struct Call {
 }
 
 impl RpcPool {
-    /// Connections that present themselves as `me`.
-    pub fn new(me: NodeId) -> Self {
-        Self { me, peers: Arc::default(), lost: Arc::default() }
+    /// A pool without connections.
+    pub fn new(dialer: Dialer) -> Self {
+        Self { dialer, peers: Arc::default(), lost: Arc::default() }
+    }
+
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
     }
 
     /// Calls the node `to` at `address` (`host:port`) and waits up to `timeout` for its answer.
@@ -151,16 +174,17 @@ impl RpcPool {
         peers.retain(|_, sender| !sender.is_closed());
         let (sender, calls) = mpsc::channel(CALLS_QUEUED_MAX);
         peers.insert(key, sender.clone());
-        let hello = Hello::Rpc(RpcHello { from: self.me, to });
-        tokio::spawn(Caller { address: address.into(), hello, calls, lost: self.lost.clone() }.run());
+        let (dialer, lost) = (self.dialer.clone(), self.lost.clone());
+        tokio::spawn(Caller { dialer, address: address.into(), to, calls, lost }.run());
         sender
     }
 }
 
 /// One peer's connection, made when there are calls, until there have been none for [`IDLE_MAX`].
 struct Caller {
+    dialer: Dialer,
     address: String,
-    hello: Hello,
+    to: Option<NodeId>,
     calls: mpsc::Receiver<Call>,
     lost: Arc<Notify>,
 }
@@ -171,9 +195,9 @@ type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<Vec<u8>, RpcError>>
 impl Caller {
     async fn run(mut self) {
         while let Ok(Some(first)) = tokio::time::timeout(IDLE_MAX, self.calls.recv()).await {
-            let failed = match self.connect().await {
-                Ok(stream) => {
-                    let failed = self.talk(stream, first).await;
+            let failed = match self.dialer.for_calls(&self.address, self.to).await {
+                Ok(connection) => {
+                    let failed = self.talk(connection, first).await;
                     self.lost.notify_waiters();
                     failed
                 }
@@ -190,30 +214,14 @@ impl Caller {
         }
     }
 
-    async fn connect(&self) -> Result<TcpStream, RpcError> {
-        let address = self.address.clone();
-        let connect = async {
-            let mut stream = TcpStream::connect(&self.address).await?;
-            stream.set_nodelay(true)?;
-            stream.write_all(&self.hello.encode()).await?;
-            Ok(stream)
-        };
-        match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
-            Ok(Ok(stream)) => Ok(stream),
-            Ok(Err(error)) => Err(connect_error(address, &error)),
-            Err(_) => {
-                Err(RpcError::Connect { address, reason: format!("no connection in {CONNECT_TIMEOUT:?}") })
-            }
-        }
-    }
-
     /// Carries calls until the connection fails (the reason) or has been idle for long (`None`).
-    async fn talk(&mut self, stream: TcpStream, first: Call) -> Option<RpcError> {
-        let (read_half, mut write_half) = stream.into_split();
+    async fn talk(&mut self, connection: Connection<TcpStream>, first: Call) -> Option<RpcError> {
+        let (read_half, mut write_half) = connection.stream.into_split();
+        let guard = self.dialer.guard().clone();
         let waiting = Waiting::default();
         let heard = Arc::new(Mutex::new(Instant::now()));
         let mut reader = tokio::spawn(read_answers(read_half, waiting.clone(), heard.clone()));
-        let mut number = CLOSING;
+        let mut number = 0;
         let mut next = Some(first);
         let mut out = Vec::new();
         let mut used = Instant::now();
@@ -249,6 +257,7 @@ impl Caller {
                     // Every handle on the pool is gone.
                     None => { reader.abort(); return None }
                 },
+                () = guard.revokes(connection.is_proven) => break "the cluster secret is required now".into(),
                 ended = &mut reader => {
                     break ended.unwrap_or_else(|panic| panic.to_string());
                 }
@@ -280,7 +289,6 @@ async fn read_answers(read_half: OwnedReadHalf, waiting: Waiting, heard: Arc<Mut
     let mut stream = tokio::io::BufReader::new(read_half);
     loop {
         match read_frame(&mut stream).await {
-            Ok(Some((CLOSING, reason))) => return String::from_utf8_lossy(&reason).into_owned(),
             Ok(Some((number, answer))) => {
                 *lock(&heard) = Instant::now();
                 // Nobody there: the caller gave up.
@@ -294,33 +302,16 @@ async fn read_answers(read_half: OwnedReadHalf, waiting: Waiting, heard: Arc<Mut
     }
 }
 
-fn connect_error(address: String, error: &io::Error) -> RpcError {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => RpcError::Refused { address },
-        _ => RpcError::Connect { address, reason: error.to_string() },
-    }
-}
-
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Serves the calls of one connection whose hello has been read, until it ends.
-pub async fn serve_calls(stream: TcpStream, hello: RpcHello, service: Arc<dyn RpcService>) {
-    let _ = stream.set_nodelay(true);
+/// Serves the calls of one connection whose handshake has succeeded, until it ends.
+///
+/// # Errors
+/// A frame could not be read. The kind is [`io::ErrorKind::InvalidData`] for one that is too long.
+pub async fn serve_calls(stream: TcpStream, hello: RpcHello, service: Arc<dyn RpcService>) -> io::Result<()> {
     let (read_half, mut write_half) = stream.into_split();
-    let me = service.node();
-    if let Some(to) = hello.to.filter(|to| *to != me) {
-        // Once: they go on for as long as that node is missed.
-        static IS_TOLD: AtomicBool = AtomicBool::new(false);
-        if !IS_TOLD.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                "other nodes look for node {to} at this address, and this is node {me}: if it is to be that one, its data directory is \
-                 empty or not mounted, and what clients write here is lost to the cluster"
-            );
-        }
-        return say_and_close(read_half, write_half, &format!("node {me} answers there, not {to}")).await;
-    }
     let (answers, answered) = mpsc::channel::<(u64, Vec<u8>)>(CALLS_SERVED_MAX);
     let writer = async {
         if let Err(error) = write_answers(&mut write_half, answered).await {
@@ -329,8 +320,8 @@ pub async fn serve_calls(stream: TcpStream, hello: RpcHello, service: Arc<dyn Rp
     };
     // Either half's end ends the connection; calls being served run on and answer nobody.
     tokio::select! {
-        () = writer => {}
-        () = read_calls(read_half, hello.from, service, answers) => {}
+        () = writer => Ok(()),
+        ended = read_calls(read_half, hello.from, service, answers) => ended,
     }
 }
 
@@ -339,7 +330,7 @@ async fn read_calls(
     from: NodeId,
     service: Arc<dyn RpcService>,
     answers: mpsc::Sender<(u64, Vec<u8>)>,
-) {
+) -> io::Result<()> {
     let mut stream = tokio::io::BufReader::new(read_half);
     let places = Arc::new(Semaphore::new(CALLS_SERVED_MAX));
     loop {
@@ -349,8 +340,8 @@ async fn read_calls(
         let (number, request) =
             match tokio::time::timeout(2 * IDLE_MAX, read_frame_of(&mut stream, bytes_max)).await {
                 Ok(Ok(Some(frame))) => frame,
-                Ok(Ok(None)) | Err(_) => return,
-                Ok(Err(error)) => return tracing::debug!(peer = %from, %error, "calls from a peer stopped"),
+                Ok(Ok(None)) | Err(_) => return Ok(()),
+                Ok(Err(error)) => return Err(error),
             };
         let (service, answers) = (service.clone(), answers.clone());
         tokio::spawn(async move {
@@ -378,18 +369,4 @@ async fn write_answers(
         bytes.shrink_to(64 * 1024);
     }
     Ok(())
-}
-
-/// Sends a closing frame and reads off what the caller sent, so that the reason is not lost in a reset.
-async fn say_and_close(mut read_half: OwnedReadHalf, mut write_half: OwnedWriteHalf, reason: &str) {
-    let mut bytes = Vec::new();
-    put_frame(&mut bytes, CLOSING, reason.as_bytes());
-    let goodbye = async {
-        write_half.write_all(&bytes).await?;
-        write_half.shutdown().await?;
-        let mut rest = [0; 4096];
-        while read_half.read(&mut rest).await? > 0 {}
-        io::Result::Ok(())
-    };
-    let _ = tokio::time::timeout(CONNECT_TIMEOUT, goodbye).await;
 }

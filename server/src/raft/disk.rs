@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | `meta` | `format` | `u8`, [`FORMAT`] |
 //! | `meta` | `invited` | `u8`: see [`Invited`] |
+//! | `meta` | `secret-required` | `u8`: 1 if peers must prove the cluster secret; see [`super::secrecy`] |
 //! | `meta` | `commits` | postcard of the number of commits so far |
 //! | `meta` | `identity` | postcard of what tells this file from its copies: see [`identity`] |
 //! | `meta` | `vote`, `committed`, `purged` | postcard of the vote, of the log ids |
@@ -120,6 +121,7 @@ fn way_out(file: &Path) -> String {
 #[derive(Default)]
 pub(super) struct Loaded {
     pub(super) invited: Invited,
+    pub(super) is_secret_required: bool,
     commits: u64,
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
@@ -129,6 +131,13 @@ pub(super) struct Loaded {
     pub(super) snapshot: Option<(SnapshotMeta, Vec<u8>)>,
 }
 
+impl Loaded {
+    /// The node has been part of a config group.
+    pub(super) fn has_taken_part(&self) -> bool {
+        self.vote.is_some() || !self.entries.is_empty() || self.snapshot.is_some()
+    }
+}
+
 /// Told when a write is durable or has failed.
 pub(super) type Done<T> = oneshot::Sender<io::Result<T>>;
 
@@ -136,6 +145,8 @@ pub(super) type Done<T> = oneshot::Sender<io::Result<T>>;
 pub(super) enum Op {
     /// Saves whether the node is to join a cluster.
     Invited(Invited, Done<()>),
+    /// Saves whether peers must prove the cluster secret.
+    SecretRequired(bool, Done<()>),
     /// Saves the vote.
     Vote(Vote, Done<()>),
     /// Appends encoded entries.
@@ -162,7 +173,12 @@ impl Op {
     fn is_lazy(&self) -> bool {
         match self {
             Op::Purge(_) | Op::Committed(_) => true,
-            Op::Invited(..) | Op::Vote(..) | Op::Append(..) | Op::Truncate(..) | Op::Snapshot(..) => false,
+            Op::Invited(..)
+            | Op::SecretRequired(..)
+            | Op::Vote(..)
+            | Op::Append(..)
+            | Op::Truncate(..)
+            | Op::Snapshot(..) => false,
         }
     }
 }
@@ -336,6 +352,9 @@ fn load(database: &Database, path: &Path) -> Result<Loaded, OpenError> {
         invited: value(bytes("invited")?)
             .map_err(|reason| damaged("invited".into(), reason))?
             .unwrap_or_default(),
+        is_secret_required: value(bytes("secret-required")?)
+            .map_err(|reason| damaged("secret-required".into(), reason))?
+            .unwrap_or(false),
         commits: value(bytes("commits")?).map_err(|reason| damaged("commits".into(), reason))?.unwrap_or(0),
         vote: value(bytes("vote")?).map_err(|reason| damaged("vote".into(), reason))?,
         committed: value(bytes("committed")?).map_err(|reason| damaged("committed".into(), reason))?,
@@ -435,6 +454,7 @@ fn commit(
         for op in batch {
             match op {
                 Op::Invited(invited, _) => drop(meta.insert("invited", &encode(invited)[..])?),
+                Op::SecretRequired(is, _) => drop(meta.insert("secret-required", &encode(is)[..])?),
                 Op::Vote(vote, _) => drop(meta.insert("vote", &encode(vote)[..])?),
                 Op::Append(entries, _) => {
                     for (index, bytes) in entries {
@@ -469,7 +489,10 @@ fn answer(batch: Vec<Op>, snapshots: Vec<Arc<Vec<u8>>>, failed: Option<&str>) {
     let mut snapshots = snapshots.into_iter();
     for op in batch {
         match op {
-            Op::Invited(_, done) | Op::Vote(_, done) | Op::Truncate(_, done) => drop(done.send(result())),
+            Op::Invited(_, done)
+            | Op::SecretRequired(_, done)
+            | Op::Vote(_, done)
+            | Op::Truncate(_, done) => drop(done.send(result())),
             Op::Append(_, done) => done.log_io_completed(result()),
             Op::Snapshot(_, _, done) => {
                 let bytes = snapshots.next().expect("one per snapshot");

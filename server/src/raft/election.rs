@@ -15,6 +15,7 @@ use openraft::raft::VoteRequest;
 use tokio::time::timeout_at;
 
 use super::gate::Leadership;
+use super::generation::generation_of;
 use super::message::{Answer, Ballot, RaftMessage, Verdict};
 use super::seat::{Seat, all_nodes};
 use super::tally::{Standing, Tally};
@@ -85,6 +86,10 @@ impl Seat {
                 Verdict::LongerLog => ahead = Some(node),
                 Verdict::Refused => {}
             }
+        }
+        self.learn_generation(generation_of(term));
+        if generation_of(term) > self.generation() {
+            return None;
         }
         if self.gate.sight().contact != sight.contact || self.has_resigned.load(Ordering::Relaxed) {
             return None;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use carousel_protocol::NodeId;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 use openraft::{BasicNode, Config, SnapshotPolicy};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::disk::{Disk, OpenError};
 use super::gate::{Gate, Leadership};
 use super::history::History;
+use super::identity::Identity;
 use super::invitation::{Invitation, Invited};
 use super::log_store::LogStore;
 use super::message::{Answer, Request, decode, encode};
@@ -25,12 +26,16 @@ use super::network::Network;
 use super::propose::ProposeError;
 use super::reach::{self, Reach};
 use super::seat::{LIBRARY_LEASE_MS, Seat};
+use super::secrecy::{Secrecy, unproven};
 use super::service::Service;
-use super::state_machine::StateMachine;
+use super::state_machine::{MachineView, StateMachine};
 use super::types::{Metrics, ProposalId, Raft, peer_address};
 use super::voters::{self, voter_target};
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, apply};
+use crate::peer::addresses::AddressBook;
+use crate::peer::dial::Dialer;
 use crate::peer::rpc::{RpcError, RpcPool, RpcService};
+use crate::peer::secret::Secret;
 
 /// Answers the calls that the config group only carries: who asks, and what. The future may outlive the caller's
 /// patience.
@@ -45,12 +50,17 @@ pub struct GroupOptions {
     pub me: NodeId,
     /// Entries between two snapshots; as many stay in the log behind one for learners that lag.
     pub snapshot_every: u64,
+    /// `host:port` of this node's peer port, which others try if its registered address does not work. An unspecified IP address
+    /// stands for the source address of this node's connections.
+    pub announce: Option<String>,
+    /// The cluster secret.
+    pub secret: Option<Secret>,
 }
 
 impl GroupOptions {
     /// The usual options.
     pub fn new(dir: impl Into<PathBuf>, me: NodeId) -> Self {
-        Self { dir: dir.into(), me, snapshot_every: 1_000 }
+        Self { dir: dir.into(), me, snapshot_every: 1_000, announce: None, secret: None }
     }
 }
 
@@ -90,7 +100,7 @@ pub enum CreateError {
 /// Whom to call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerTarget {
-    /// A member, at its agreed address.
+    /// A member, at its present address.
     Node(NodeId),
     /// Whoever listens at this `host:port`.
     Address(String),
@@ -114,7 +124,7 @@ pub enum PeerCallError {
 /// [`Self::shutdown`].
 #[derive(Clone)]
 pub struct ConfigGroup {
-    core: Arc<Core>,
+    pub(super) core: Arc<Core>,
 }
 
 /// What the handle and the served calls share.
@@ -126,7 +136,12 @@ pub(super) struct Core {
     pub(super) seat: Arc<Seat>,
     pub(super) handler: NodeHandler,
     pub(super) invitation: Arc<Invitation>,
-    reach: Reach,
+    pub(super) reach: Reach,
+    pub(super) identity: Arc<Identity>,
+    pub(super) machine: MachineView,
+    /// Held during a recovery.
+    pub(super) recovering: tokio::sync::Mutex<()>,
+    caught_up: watch::Sender<bool>,
     process: u64,
     proposals: AtomicU64,
     /// Stopped when dropped; the library and its disk thread then end by themselves.
@@ -145,6 +160,8 @@ impl ConfigGroup {
         let disk_thread = Mutex::new(disk.take_thread());
         let commits = disk.commits.clone();
         let invitation = Arc::new(Invitation::new(disk.clone(), &loaded));
+        let secrecy = Secrecy::open(options.secret.clone(), disk.clone(), &loaded).await;
+        let secrecy = secrecy.map_err(|error| OpenError::Start(error.to_string()))?;
         let gate = Arc::new(Gate::new(me, loaded.vote.unwrap_or_default()));
         // With its own vote committed, the library would resume as the leader of that term, on a log that may be out of date.
         if let Some(vote) = loaded.vote.as_mut().filter(|vote| vote.leader_id.node_id == me) {
@@ -153,7 +170,9 @@ impl ConfigGroup {
         let log = LogStore::new(disk.clone(), &mut loaded);
         let machine = StateMachine::new(disk, &options.dir, loaded.snapshot)?;
         let (state, applied, log_view) = (machine.watch(), machine.watch_applied(), log.view());
-        let pool = RpcPool::new(me);
+        let machine_view = machine.view();
+        let addresses = AddressBook::new(state.clone());
+        let pool = RpcPool::new(Dialer::new(me, options.announce.clone(), secrecy.guard.clone(), addresses));
         let network = Network { pool: pool.clone(), state: state.clone(), gate: gate.clone() };
         let config = Arc::new(raft_config(&options));
         let raft = Box::pin(Raft::new(me, config, network.clone(), log, machine)).await;
@@ -172,15 +191,17 @@ impl ConfigGroup {
             commits,
             applied,
             invitation: invitation.clone(),
-            history: history.clone(),
+            history,
             refused: reach.refused.subscribe(),
             votes_pending: AtomicUsize::new(0),
             has_resigned: AtomicBool::new(false),
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(seat.clone().run());
-        tasks.spawn(voters::run(raft.clone(), state.clone()));
-        tasks.spawn(reach::run(pool.clone(), me, state.clone(), reach.clone(), history));
+        tasks.spawn(voters::run(seat.clone(), reach.unreachable.subscribe()));
+        let (identity, caught_up) = (Arc::new(Identity::default()), watch::Sender::new(false));
+        tasks.spawn(reach::run(seat.clone(), reach.clone(), identity.clone()));
+        tasks.spawn(secrecy.run(me, state.clone(), caught_up.subscribe()).map(drop));
 
         let core = Core {
             me,
@@ -191,17 +212,37 @@ impl ConfigGroup {
             handler,
             invitation,
             reach,
+            identity,
+            machine: machine_view,
+            recovering: tokio::sync::Mutex::new(()),
+            caught_up,
             process,
             proposals: AtomicU64::new(0),
             tasks: Mutex::new(tasks),
             disk_thread,
         };
+        crate::peer::link::give_dialer(&[], core.pool.dialer());
         Ok(Self { core: Arc::new(core) })
     }
 
     /// Serves the calls of other nodes' config groups, and hands on those for the node.
     pub fn service(&self) -> Arc<dyn RpcService> {
-        Arc::new(Service { core: Arc::downgrade(&self.core), me: self.core.me })
+        let guard = self.core.pool.dialer().guard().clone();
+        Arc::new(Service { core: Arc::downgrade(&self.core), me: self.core.me, guard })
+    }
+
+    /// Makes connections to other nodes.
+    pub fn dialer(&self) -> Dialer {
+        self.core.pool.dialer().clone()
+    }
+
+    /// The members for whose sake this node, which has the cluster secret, still accepts peers without it.
+    pub fn members_without_secret(&self) -> Vec<NodeId> {
+        let guard = self.core.pool.dialer().guard();
+        if guard.secret().is_none() || guard.is_required() {
+            return Vec::new();
+        }
+        unproven(self.core.me, &self.core.state.borrow(), &guard.shown().borrow())
     }
 
     /// The node is to join a cluster: from now on, and after restarts, the calls of other nodes are taken. Before, one without a
@@ -230,6 +271,7 @@ impl ConfigGroup {
     /// # Errors
     /// As [`Self::invite`].
     pub async fn has_caught_up(&self) -> io::Result<()> {
+        self.core.caught_up.send_replace(true);
         self.core.invitation.note_caught_up().await
     }
 
@@ -364,7 +406,8 @@ impl ConfigGroup {
     }
 
     /// Whether this node leads, as far as it knows: it may be cut off meanwhile.
-    pub fn is_leader(&self) -> watch::Receiver<bool> {
+    #[cfg(test)]
+    pub(super) fn is_leader(&self) -> watch::Receiver<bool> {
         self.core.seat.gate.is_leader.subscribe()
     }
 
@@ -500,10 +543,14 @@ impl Core {
         ProposalId { node: self.me, process: self.process, number }
     }
 
-    /// `host:port` of a node's peer port, agreed or from the group's membership.
+    pub(super) fn addresses(&self) -> &AddressBook {
+        self.pool.dialer().addresses()
+    }
+
+    /// `host:port` of a node's peer port: a member's present one, or else that in the group's membership.
     pub(super) fn address_of(&self, id: NodeId) -> Option<String> {
-        if let Some(member) = self.state.borrow().members.get(&id) {
-            return Some(peer_address(&member.spec));
+        if let Some(address) = self.addresses().current(id) {
+            return Some(address);
         }
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();

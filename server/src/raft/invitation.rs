@@ -1,6 +1,6 @@
 //! Whether the calls of other nodes' config groups are taken, and whether this node votes.
 //!
-//! The peer port is open on a node without a cluster too, so that it can be joined, and it knows no password. Whoever reached
+//! The peer port is open on a node without a cluster too, so that it can be joined, and may have no secret. Whoever reached
 //! it could make the node a member of anything, or stop it. So it answers no more than that it is there, until somebody
 //! whom the client port has let in has it join a cluster.
 //!
@@ -46,9 +46,8 @@ pub(super) struct Invitation {
 impl Invitation {
     /// As the config group's file has it: a node that has ever taken part needs none.
     pub(super) fn new(disk: Disk, loaded: &Loaded) -> Self {
-        let has_taken_part = loaded.vote.is_some() || !loaded.entries.is_empty() || loaded.snapshot.is_some();
         let invited = match loaded.invited {
-            Invited::No if has_taken_part => Invited::Yes,
+            Invited::No if loaded.has_taken_part() => Invited::Yes,
             invited => invited,
         };
         let invitation = Self {

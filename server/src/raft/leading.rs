@@ -5,6 +5,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use carousel_protocol::NodeId;
 use tokio::time::{Instant, MissedTickBehavior, timeout, timeout_at};
 
 use super::gate::Leadership;
@@ -14,7 +15,7 @@ use super::tally::Tally;
 use super::timer::{DISK_PATIENCE, HEARTBEAT, ROUND};
 use super::types::{LeaderId, LogId, Metrics, Vote, end_of_term};
 
-/// How long [`Seat::resign`] may take.
+/// How long a hand-over may take.
 const RESIGN_PATIENCE: Duration = Duration::from_secs(1);
 /// Rounds that must fail in a row before a leader steps down. One can fail because this process was paused during it.
 const FAILED_ROUNDS: u32 = 2;
@@ -110,12 +111,16 @@ impl Seat {
     /// See [`super::ConfigGroup::resign`].
     pub(super) async fn resign(&self) {
         self.has_resigned.store(true, Ordering::Relaxed);
-        let _ = timeout(RESIGN_PATIENCE, self.hand_over()).await;
+        let others: Vec<_> = self.membership().voter_ids().filter(|id| *id != self.me).collect();
+        self.hand_over(&others, "it is about to stop").await;
     }
 
-    async fn hand_over(&self) {
-        let membership = self.membership();
-        let others: Vec<_> = membership.voter_ids().filter(|id| *id != self.me).collect();
+    /// Steps down in favour of one of these voters, and waits briefly for the next leader.
+    pub(super) async fn hand_over(&self, successors: &[NodeId], reason: &str) {
+        let _ = timeout(RESIGN_PATIENCE, self.step_aside(successors, reason)).await;
+    }
+
+    async fn step_aside(&self, others: &[NodeId], reason: &str) {
         if others.is_empty() || self.round(Audience::Voters).await.is_none() {
             return;
         }
@@ -125,7 +130,7 @@ impl Seat {
             matched.any(|(id, matched)| others.contains(id) && *matched >= self.log.last_log_id())
         };
         let _ = timeout(ROUND, self.raft.metrics().wait_for(has_successor)).await;
-        self.gate.step_down("it is about to stop");
+        self.gate.step_down(reason);
         let _ = self.gate.leader.subscribe().wait_for(Option::is_some).await;
     }
 }

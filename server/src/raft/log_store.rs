@@ -74,6 +74,12 @@ impl LogView {
         self.log().committed
     }
 
+    /// The entries that follow `after`.
+    pub(super) fn entries_after(&self, after: Option<LogId>) -> Vec<Entry> {
+        let first = after.map_or(0, |id| id.index + 1);
+        self.log().entries.range(first..).map(|(_, (entry, _))| entry.clone()).collect()
+    }
+
     /// The last membership among the entries that are not purged.
     pub(super) fn membership(&self) -> Option<Membership> {
         self.log().entries.values().rev().find_map(|(entry, _)| match &entry.payload {

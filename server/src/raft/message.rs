@@ -10,6 +10,7 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use super::history::Mark;
+use super::recovery::{Holdings, Recovered};
 use super::tally::Standing;
 use super::types::{LeaderId, LogId, Proposal, TypeConfig};
 use crate::config::ConfigReply;
@@ -30,8 +31,24 @@ pub(super) enum Request {
     Propose(Proposal),
     /// For the node, not for its config group.
     Node(Vec<u8>),
-    /// A member's ping, which says how far it has written its file.
-    Report(Mark),
+    /// A member's ping.
+    Report {
+        /// How far it has written its file.
+        mark: Mark,
+        /// Members that it does not reach.
+        missing: Vec<NodeId>,
+    },
+    /// Who are you, and of which cluster?
+    Meet,
+    /// Do you know that you were removed?
+    HasLeft,
+    /// What do you have of the config group?
+    Survey,
+    /// Recover the config group from your log.
+    Recover {
+        /// Only say what would happen.
+        dry_run: bool,
+    },
 }
 
 /// The Raft protocol's calls.
@@ -105,12 +122,36 @@ pub(super) enum Answer {
     Failed(String),
     /// To [`Request::Ping`]: there, and in no cluster, whatever others have noted.
     Alone,
-    /// To [`Request::Report`]: the commits that the caller's previous process last reported, or 0.
-    Reported(u64),
+    /// To [`Request::Report`].
+    Reported {
+        /// The commits that the caller's previous process last reported, or 0.
+        before: u64,
+        /// The generation of the receiver's log.
+        generation: u64,
+        /// Where the receiver reaches members that the caller misses.
+        found: Vec<(NodeId, String)>,
+    },
     /// To [`RaftMessage::Heartbeat`]: yes.
     Following(Standing),
     /// To any message of a leader: the receiver has accepted this later leader or candidate.
     Superseded(LeaderId),
+    /// To any request: the caller was removed from the cluster.
+    Removed,
+    /// To [`Request::Meet`].
+    Met {
+        /// The receiver.
+        node: NodeId,
+        /// Its cluster.
+        cluster: Option<NodeId>,
+        /// The caller is a member of it.
+        knows_caller: bool,
+    },
+    /// To [`Request::HasLeft`].
+    HasLeft(bool),
+    /// To [`Request::Survey`].
+    Holdings(Holdings),
+    /// To [`Request::Recover`]: the outcome, or why not.
+    Recovered(Result<Recovered, String>),
 }
 
 /// A node's answer to a candidate.

@@ -9,13 +9,16 @@
 //! | storage | `disk`, `log_store`, `state_machine` |
 //! | messages | `types`, `message`, `network`, `service`, `propose` |
 //! | elections and heartbeats | `seat`, `timer`, `election`, `leading`, `gate`, `tally` |
-//! | who takes part | `voters`, `invitation`, `history`, `reach` |
+//! | who takes part | `voters`, `invitation`, `history`, `reach`, `identity`, `secrecy` |
+//! | recovery by an operator | `recovery`, `generation` |
 
 mod disk;
 mod election;
 mod gate;
+mod generation;
 mod group;
 mod history;
+mod identity;
 mod invitation;
 mod leading;
 mod log_store;
@@ -23,7 +26,9 @@ mod message;
 mod network;
 mod propose;
 mod reach;
+mod recovery;
 mod seat;
+mod secrecy;
 mod service;
 mod state_machine;
 mod tally;
@@ -35,6 +40,7 @@ pub use disk::OpenError;
 pub use gate::Leadership;
 pub use group::{ConfigGroup, CreateError, GroupOptions, NodeHandler, PeerCallError, PeerTarget};
 pub use propose::{COMMAND_BYTES_MAX, ProposeError};
+pub use recovery::Recovered;
 pub use types::{Proposal, ProposalId, TypeConfig};
 pub use voters::voter_target;
 

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::gate::Gate;
 use super::message::{Answer, RaftMessage, Request, decode, encode};
-use super::types::{TypeConfig, Vote, peer_address};
+use super::types::{TypeConfig, Vote};
 use crate::config::ClusterState;
 use crate::peer::rpc::RpcPool;
 
@@ -35,7 +35,7 @@ pub(super) struct Network {
 pub(super) struct Link {
     network: Network,
     target: NodeId,
-    /// Its address in the membership; the agreed state's is newer where it has one.
+    /// Its address in the membership, for a node that the agreed state does not have.
     address: String,
 }
 
@@ -80,14 +80,9 @@ impl Link {
     }
 
     pub(super) async fn send(&self, message: RaftMessage, timeout: Duration) -> Result<Answer, Unreachable> {
-        let (cluster, address) = {
-            let state = self.network.state.borrow();
-            let member = state.members.get(&self.target);
-            (
-                state.cluster_id,
-                member.map_or_else(|| self.address.clone(), |member| peer_address(&member.spec)),
-            )
-        };
+        let cluster = self.network.state.borrow().cluster_id;
+        let address = self.network.pool.dialer().addresses().current(self.target);
+        let address = address.unwrap_or_else(|| self.address.clone());
         let request = encode(&Request::Raft { cluster, message });
         // Whatever fails is "unreachable" to the library: of its errors only that one makes it pause.
         let answer = self.network.pool.call(&address, Some(self.target), request, timeout).await;

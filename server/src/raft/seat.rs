@@ -80,8 +80,11 @@ impl Seat {
     fn view(&self) -> View {
         let sight = self.gate.sight();
         let mut voters: Vec<NodeId> = self.raft.metrics().borrow().membership_config.voter_ids().collect();
-        voters.sort_by_key(|id| (Some(*id) == sight.last_leader, *id));
+        let state = self.network.state.borrow().clone();
+        let goes = |id: &NodeId| state.leaving.contains(id) || state.removed.contains(id);
+        voters.sort_by_key(|id| (goes(id), Some(*id) == sight.last_leader, *id));
         let may_stand = self.invitation.standing() != Standing::Lost
+            && !self.is_outdated()
             && !self.has_resigned.load(Ordering::Relaxed)
             && self.votes_pending.load(Ordering::Relaxed) == 0;
         let is_refusing = sight.last_leader == Some(sight.accepted.node_id)

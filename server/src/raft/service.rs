@@ -1,23 +1,29 @@
 //! The calls of other nodes' config groups.
 
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use carousel_protocol::NodeId;
 use futures::future::BoxFuture;
 use openraft::error::RaftError;
 
+use super::generation::{GENERATION_MAX, start_of};
 use super::group::Core;
 use super::message::{Answer, RaftMessage, Request, decode, encode};
+use super::reach::MISSING_MAX;
+use crate::peer::hello::RpcHello;
 use crate::peer::rpc::RpcService;
+use crate::peer::secret::Guard;
 
 /// Terms, and entries of the log, by which another node may be ahead: more than there will ever be. The library would take any number,
 /// keep it, and stop for good where it counts on from the last one.
-const AHEAD_MAX: u64 = 1 << 40;
+const AHEAD_MAX: u64 = 2 * start_of(GENERATION_MAX);
 
 /// Serves as long as the group lives; a listener may outlive it.
 pub(super) struct Service {
     pub(super) core: Weak<Core>,
     pub(super) me: NodeId,
+    pub(super) guard: Arc<Guard>,
 }
 
 impl RpcService for Service {
@@ -29,6 +35,16 @@ impl RpcService for Service {
         self.core.upgrade().is_some_and(|core| core.invitation.holds())
     }
 
+    fn guard(&self) -> &Guard {
+        &self.guard
+    }
+
+    fn note_caller(&self, hello: &RpcHello, source: IpAddr) {
+        if let Some(core) = self.core.upgrade() {
+            core.note_caller(hello, source);
+        }
+    }
+
     fn serve(self: Arc<Self>, from: NodeId, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
         Box::pin(async move {
             let Some(core) = self.core.upgrade() else {
@@ -36,7 +52,12 @@ impl RpcService for Service {
             };
             let answer = match decode(&request) {
                 Ok(request) => core.answer(from, request).await,
-                Err(why) => Answer::Failed(format!("not understood: {why}")),
+                Err(why) => {
+                    if self.guard.log_limit.allows("request", from) {
+                        tracing::warn!(%from, "refused a request on the peer port that does not decode: {why}");
+                    }
+                    Answer::Failed(format!("not understood: {why}"))
+                }
             };
             encode(&answer)
         })
@@ -46,7 +67,10 @@ impl RpcService for Service {
 impl Core {
     async fn answer(&self, from: NodeId, request: Request) -> Answer {
         match request {
-            Request::Ping | Request::Report(_) if !self.invitation.holds() => Answer::Alone,
+            Request::Ping | Request::Report { .. } | Request::Meet if !self.invitation.holds() => {
+                Answer::Alone
+            }
+            _ if self.has_removed(from) => Answer::Removed,
             Request::Ping => Answer::Pong,
             _ if !self.invitation.holds() => {
                 Answer::Failed(format!("node {} is in no cluster, and was not asked to join one", self.me))
@@ -61,13 +85,36 @@ impl Core {
                     _ => self.raft_message(from, message).await,
                 }
             }
-            Request::Report(mark) => {
+            Request::Report { mark, missing } => {
                 let is_member = self.state.borrow().members.contains_key(&from);
-                Answer::Reported(if is_member { self.seat.history.note(from, mark) } else { 0 })
+                let before = if is_member { self.seat.history.note(from, mark) } else { 0 };
+                let unreachable = self.reach.unreachable.borrow();
+                let reached =
+                    missing.into_iter().take(MISSING_MAX).filter(|node| !unreachable.contains(node));
+                let found =
+                    reached.filter_map(|node| Some((node, self.addresses().current(node)?))).collect();
+                Answer::Reported { before, generation: self.seat.generation(), found }
             }
+            Request::Meet => {
+                let state = self.state.borrow();
+                Answer::Met {
+                    node: self.me,
+                    cluster: state.cluster_id,
+                    knows_caller: state.members.contains_key(&from),
+                }
+            }
+            Request::HasLeft => Answer::HasLeft(self.identity.is_removed()),
+            Request::Survey => Answer::Holdings(self.holdings()),
+            Request::Recover { dry_run } => Answer::Recovered(Box::pin(self.recover(dry_run)).await),
             Request::Propose(proposal) => self.write(proposal).await,
             Request::Node(request) => Answer::Node((self.handler)(from, request).await),
         }
+    }
+
+    /// A removed node is served until it has left the group too: it may have a vote to hand over.
+    fn has_removed(&self, node: NodeId) -> bool {
+        let is_removed = self.state.borrow().removed.contains(&node);
+        is_removed && self.seat.membership().membership().get_node(&node).is_none()
     }
 
     async fn raft_message(&self, from: NodeId, message: RaftMessage) -> Answer {

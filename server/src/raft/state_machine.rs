@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::disk::{Disk, FILE, Op, OpenError, SnapshotSource};
+use super::log_store::LogView;
 use super::message::decode;
 use super::types::{Entry, LogId, Membership, Replies, SnapshotMeta, StorageError, TypeConfig};
 use crate::config::{ClusterState, ConfigReply, apply};
@@ -37,7 +38,11 @@ impl Content {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub(super) fn state_mut(&mut self) -> &mut ClusterState {
+        Arc::make_mut(&mut self.state)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes.split_first() {
             Some((&FORMAT, content)) => rmp_serde::from_slice(content).map_err(|error| error.to_string()),
             Some((&format @ (FORMAT_1 | FORMAT_2), content)) => {
@@ -66,6 +71,21 @@ pub(super) struct StateMachine {
     applied: watch::Sender<Option<LogId>>,
 }
 
+/// Reads the state machine. Does not keep the disk thread alive.
+pub(super) struct MachineView(Arc<Mutex<Machine>>);
+
+impl MachineView {
+    /// What the content would be if all entries of the log were applied.
+    pub(super) fn content_after(&self, log: &LogView) -> Content {
+        let mut machine = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for entry in log.entries_after(machine.applied) {
+            machine.apply(entry);
+        }
+        machine.content
+    }
+}
+
+#[derive(Clone)]
 struct Machine {
     content: Content,
     applied: Option<LogId>,
@@ -111,6 +131,10 @@ impl StateMachine {
     /// The last entry that the published state includes.
     pub(super) fn watch_applied(&self) -> watch::Receiver<Option<LogId>> {
         self.applied.subscribe()
+    }
+
+    pub(super) fn view(&self) -> MachineView {
+        MachineView(self.machine.clone())
     }
 
     fn machine(&self) -> MutexGuard<'_, Machine> {

@@ -1,8 +1,12 @@
 //! Whole config groups: creation, proposals, membership and restarts. Every wait is for an event.
 
+mod addresses;
 mod faults;
 mod harness;
 mod leases;
+mod recovery;
+mod removal;
+mod secret;
 mod stored;
 
 use std::collections::BTreeSet;
@@ -480,7 +484,7 @@ async fn garbage_on_a_peer_port_disturbs_nothing() {
     for round in 0..20u8 {
         let mut stream = tokio::net::TcpStream::connect(places[leader].address).await.unwrap();
         // A good hello and a good frame around bytes that decode to nothing, then plain noise.
-        let hello = crate::peer::hello::RpcHello { from: NodeId([round; 20]), to: None };
+        let hello = crate::peer::hello::RpcHello::new(NodeId([round; 20]), None);
         let mut bytes = crate::peer::hello::Hello::Rpc(hello).encode();
         crate::peer::frame::put_frame(&mut bytes, 1, &[0xff; 40]);
         bytes.extend([round; 100]);

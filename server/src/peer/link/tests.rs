@@ -13,8 +13,8 @@ use crate::control::ToControl;
 use crate::persist::SyncError;
 use crate::runtime::RunOptions;
 use crate::runtime::epoll::Epoll;
-use crate::shard::drive::{Cores, ShardSeat, ToShard, run_shard};
-use crate::shard::mailbox::{Sender, mailbox};
+use crate::shard::drive::{Cores, ShardSeat, run_shard};
+use crate::shard::mailbox::mailbox;
 use crate::shard::testing::shard_of;
 
 #[test]
@@ -62,21 +62,6 @@ fn the_kernel_is_asked_to_notice_a_silent_peer() {
     assert_eq!(sockopt::tcp_keepidle(&socket), Ok(SILENCE_ASKED));
 }
 
-#[test]
-fn a_connection_that_nobody_answers_times_out() {
-    // A listen queue without room answers nothing at all.
-    let full = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
-    full.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
-    full.listen(0).unwrap();
-    let address = full.local_addr().unwrap().as_socket().unwrap();
-    let _fills_it = TcpStream::connect(address).unwrap();
-    Epoll::run(&RunOptions::default(), async {
-        let result = connect::<Epoll>(address).await;
-        assert_eq!(result.err().map(|error| error.kind()), Some(io::ErrorKind::TimedOut));
-    })
-    .unwrap();
-}
-
 fn socket_pair() -> (TcpStream, TcpStream) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -108,6 +93,20 @@ fn a_shard_whose_log_fails_drops_its_primaries_and_takes_none() {
     assert!(ends(&mut link));
     assert!(ends(&mut follower.dial(hello(1, 0, 1))), "the primary must know that this copy does not count");
     assert!(matches!(follower.control.try_recv(), Ok(ToControl::LogFailed)));
+    follower.stop();
+}
+
+#[test]
+fn the_link_of_a_removed_node_ends() {
+    let follower = Follower::start();
+    let mut link = follower.dial(hello(1, 0, 1));
+    assert!(is_open(&mut link));
+    let mut state = ClusterState::clone(&cluster_of(&[8]));
+    state.removed.insert(NodeId([1; 20]));
+    state.version += 1;
+    follower.shard.send(ToShard::Map { state: Arc::new(state), incarnation: Some(Incarnation(1)) });
+    assert!(ends(&mut link));
+    assert!(ends(&mut follower.dial(hello(1, 0, 1))));
     follower.stop();
 }
 
@@ -156,6 +155,7 @@ fn hello(node: u8, shard: u16, incarnation: u64) -> ShardLinkHello {
         from_shard: ShardId(shard),
         to: NodeId([8; 20]),
         to_shard: ShardId(0),
+        has_secret: false,
     }
 }
 

@@ -10,15 +10,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
 
 use super::*;
+use crate::peer::dial::Dialer;
+use crate::peer::handshake::introduce;
+use crate::peer::hello::RpcHello;
 use crate::peer::rpc::{RpcError, RpcPool};
+use crate::peer::secret::{Guard, Secret};
 
 const SERVER: NodeId = NodeId([1; 20]);
 const CLIENT: NodeId = NodeId([2; 20]);
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Answers `wait` only when let go, everything else with the caller's first byte and the request itself.
-#[derive(Default)]
 struct Echo {
+    guard: Guard,
     let_go: Notify,
     is_alone: AtomicBool,
 }
@@ -31,6 +35,12 @@ impl RpcService for Echo {
     fn has_peers(&self) -> bool {
         !self.is_alone.load(Ordering::Relaxed)
     }
+
+    fn guard(&self) -> &Guard {
+        &self.guard
+    }
+
+    fn note_caller(&self, _: &RpcHello, _: std::net::IpAddr) {}
 
     fn serve(self: Arc<Self>, from: NodeId, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {
         Box::pin(async move {
@@ -52,7 +62,8 @@ struct Server {
 async fn server_at(address: &str) -> Server {
     let listener = PeerListener::bind(address.parse().unwrap()).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let echo = Arc::new(Echo::default());
+    let guard = Guard::new(Some(Secret::new(b"not required at first")));
+    let echo = Arc::new(Echo { guard, let_go: Notify::new(), is_alone: AtomicBool::new(false) });
     let (sender, links) = mpsc::channel();
     let handle =
         listener.start(echo.clone(), Arc::new(move |hello, stream| sender.send((hello, stream)).unwrap()));
@@ -70,7 +81,7 @@ async fn call(pool: &RpcPool, server: &Server, request: &[u8]) -> Result<Vec<u8>
 #[tokio::test]
 async fn calls_overtake_a_slow_one_on_the_same_connection() {
     let server = server().await;
-    let pool = RpcPool::new(CLIENT);
+    let pool = RpcPool::new(Dialer::plain(CLIENT));
     let slow = call(&pool, &server, b"wait");
     let fast = async {
         for _ in 0..100 {
@@ -86,7 +97,7 @@ async fn calls_overtake_a_slow_one_on_the_same_connection() {
 async fn long_requests_and_answers_survive() {
     let server = server().await;
     let request = (0..3_000_000u32).map(|i| i as u8).collect::<Vec<_>>();
-    let answer = call(&RpcPool::new(CLIENT), &server, &request).await.unwrap();
+    let answer = call(&RpcPool::new(Dialer::plain(CLIENT)), &server, &request).await.unwrap();
     assert_eq!(answer[1..], request);
 }
 
@@ -95,14 +106,14 @@ async fn long_requests_and_answers_survive() {
 async fn who_calls_a_node_without_peers_gets_little_memory_and_few_connections() {
     let server = server().await;
     server.echo.is_alone.store(true, Ordering::Relaxed);
-    let pool = RpcPool::new(CLIENT);
+    let pool = RpcPool::new(Dialer::plain(CLIENT));
     assert_eq!(call(&pool, &server, b"x").await.unwrap(), b"\x02x");
     let error = call(&pool, &server, &[0; 100_000]).await.unwrap_err();
     assert!(matches!(error, RpcError::Closed { .. }), "{error}");
     assert_eq!(call(&pool, &server, b"x").await.unwrap(), b"\x02x", "on another connection");
 
     let address = server.address.to_string();
-    let others: Vec<_> = (0..crate::peer::HELLOS_MAX).map(|_| RpcPool::new(CLIENT)).collect();
+    let others: Vec<_> = (0..crate::peer::HELLOS_MAX).map(|_| RpcPool::new(Dialer::plain(CLIENT))).collect();
     let mut answered = 0;
     for other in &others {
         let said = other.call(&address, Some(SERVER), b"x".to_vec(), Duration::from_millis(500)).await;
@@ -115,14 +126,14 @@ async fn who_calls_a_node_without_peers_gets_little_memory_and_few_connections()
 async fn an_overlong_request_is_not_sent() {
     let server = server().await;
     let request = vec![0; crate::peer::FRAME_BYTES_MAX + 1];
-    let error = call(&RpcPool::new(CLIENT), &server, &request).await.unwrap_err();
+    let error = call(&RpcPool::new(Dialer::plain(CLIENT)), &server, &request).await.unwrap_err();
     assert!(matches!(error, RpcError::Busy { .. }), "{error}");
 }
 
 #[tokio::test]
 async fn a_node_answers_only_for_itself() {
     let server = server().await;
-    let pool = RpcPool::new(CLIENT);
+    let pool = RpcPool::new(Dialer::plain(CLIENT));
     let address = server.address.to_string();
     let error = pool.call(&address, Some(NodeId([9; 20])), b"x".to_vec(), PATIENCE).await.unwrap_err();
     assert!(error.to_string().contains(&format!("node {SERVER} answers there")), "{error}");
@@ -132,7 +143,7 @@ async fn a_node_answers_only_for_itself() {
 #[tokio::test]
 async fn a_refused_connection_is_told_apart_and_the_peer_is_found_when_it_returns() {
     let first = server().await;
-    let pool = RpcPool::new(CLIENT);
+    let pool = RpcPool::new(Dialer::plain(CLIENT));
     call(&pool, &first, b"x").await.unwrap();
 
     let address = first.address.to_string();
@@ -155,9 +166,30 @@ async fn a_refused_connection_is_told_apart_and_the_peer_is_found_when_it_return
 }
 
 #[tokio::test]
+async fn a_name_is_dialled() {
+    let server = server().await;
+    let address = format!("localhost:{}", server.address.port());
+    let answer =
+        RpcPool::new(Dialer::plain(CLIENT)).call(&address, Some(SERVER), b"x".to_vec(), PATIENCE).await;
+    assert_eq!(answer.unwrap(), [2, b'x']);
+}
+
+#[tokio::test]
+async fn a_connection_without_the_secret_ends_when_the_secret_becomes_required() {
+    let server = server().await;
+    let pool = RpcPool::new(Dialer::plain(CLIENT));
+    call(&pool, &server, b"x").await.unwrap();
+    let lost = pool.lost();
+    server.echo.guard.require();
+    tokio::time::timeout(PATIENCE, lost).await.unwrap();
+    let error = call(&pool, &server, b"x").await.unwrap_err();
+    assert!(matches!(error, RpcError::Secret { mismatch: SecretMismatch::MissingHere, .. }), "{error}");
+}
+
+#[tokio::test]
 async fn a_caller_waits_no_longer_than_it_said() {
     let server = server().await;
-    let pool = RpcPool::new(CLIENT);
+    let pool = RpcPool::new(Dialer::plain(CLIENT));
     let limit = Duration::from_millis(20);
     let error = pool.call(&server.address.to_string(), None, b"wait".to_vec(), limit).await.unwrap_err();
     assert!(matches!(error, RpcError::Timeout { .. }), "{error}");
@@ -166,9 +198,9 @@ async fn a_caller_waits_no_longer_than_it_said() {
 #[tokio::test]
 async fn garbage_closes_its_connection_and_disturbs_no_other() {
     let server = server().await;
-    let pool = RpcPool::new(CLIENT);
+    let pool = RpcPool::new(Dialer::plain(CLIENT));
     call(&pool, &server, b"x").await.unwrap();
-    let mut torn = Hello::Rpc(crate::peer::hello::RpcHello { from: CLIENT, to: None }).encode();
+    let mut torn = Hello::Rpc(RpcHello::new(CLIENT, None)).encode();
     torn.extend([0xff; 12]);
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 64], &torn] {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
@@ -176,7 +208,7 @@ async fn garbage_closes_its_connection_and_disturbs_no_other() {
         let mut rest = Vec::new();
         // Closed or reset, but ended.
         let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await.unwrap();
-        assert!(rest.is_empty(), "{rest:?}");
+        assert!(rest.is_empty() || garbage == torn, "only a good hello is answered: {rest:?}");
         assert_eq!(call(&pool, &server, b"y").await.unwrap(), [2, b'y']);
     }
 }
@@ -188,11 +220,11 @@ async fn connections_that_say_nothing_hold_no_other_up() {
     for _ in 0..HELLOS_MAX - 1 {
         silent.push(TcpStream::connect(server.address).await.unwrap());
     }
-    assert_eq!(call(&RpcPool::new(CLIENT), &server, b"x").await.unwrap(), [2, b'x']);
+    assert_eq!(call(&RpcPool::new(Dialer::plain(CLIENT)), &server, b"x").await.unwrap(), [2, b'x']);
 }
 
 #[tokio::test]
-async fn a_link_is_handed_on_with_every_byte_after_its_hello() {
+async fn a_link_is_handed_on_with_every_byte_after_its_handshake() {
     let server = server().await;
     let hello = ShardLinkHello {
         cluster_id: NodeId([3; 20]),
@@ -201,11 +233,11 @@ async fn a_link_is_handed_on_with_every_byte_after_its_hello() {
         from_shard: ShardId(1),
         to_shard: ShardId(0),
         to: SERVER,
+        has_secret: false,
     };
     let mut stream = TcpStream::connect(server.address).await.unwrap();
-    let mut bytes = Hello::ShardLink(hello.clone()).encode();
-    bytes.extend(b"records");
-    stream.write_all(&bytes).await.unwrap();
+    introduce(&mut stream, &Hello::ShardLink(hello.clone()), &Guard::new(None)).await.unwrap();
+    stream.write_all(b"records").await.unwrap();
     let links = server.links;
     let talk = tokio::task::spawn_blocking(move || {
         let (got, mut stream) = links.recv_timeout(PATIENCE).unwrap();

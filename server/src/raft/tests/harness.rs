@@ -1,6 +1,6 @@
 //! Config groups over real sockets and files, all nodes in one thread, with a network that can be cut.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -12,8 +12,10 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec};
+use crate::peer::hello::RpcHello;
 use crate::peer::listener::{PeerListener, PeerListenerHandle};
 use crate::peer::rpc::RpcService;
+use crate::peer::secret::{Guard, Secret};
 use crate::raft::{ConfigGroup, GroupOptions, NodeHandler, disk};
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
@@ -24,6 +26,7 @@ pub(super) struct Place {
     pub(super) dir: TempDir,
     pub(super) address: SocketAddr,
     pub(super) snapshot_every: u64,
+    pub(super) secret: Option<&'static str>,
     cuts: watch::Sender<Cuts>,
 }
 
@@ -42,7 +45,14 @@ impl Place {
         let host = Ipv4Addr::new(127, high | 1, low, (place % 250 + 1) as u8);
         let address = SocketAddr::from((host, 16_379 + place / 250));
         let dir = tempfile::tempdir().unwrap();
-        Self { id: NodeId([n; 20]), dir, address, snapshot_every: 1_000, cuts: watch::Sender::default() }
+        Self {
+            id: NodeId([n; 20]),
+            dir,
+            address,
+            snapshot_every: 1_000,
+            secret: None,
+            cuts: watch::Sender::default(),
+        }
     }
 
     /// A node that is to join a cluster.
@@ -59,6 +69,8 @@ impl Place {
         });
         let mut options = GroupOptions::new(self.dir.path().join("config"), me);
         options.snapshot_every = self.snapshot_every;
+        options.announce = Some(self.address.to_string());
+        options.secret = self.secret.map(|secret| Secret::new(secret.as_bytes()));
         let group = ConfigGroup::open(options, handler).await.unwrap();
         let listener = PeerListener::bind(self.address).await.unwrap();
         let service = Arc::new(Lossy { service: group.service(), cuts: self.cuts.subscribe() });
@@ -81,6 +93,10 @@ impl Place {
     pub(super) fn cut_towards(&self, to: &Place) {
         to.cuts.send_modify(|cuts| cuts.calls_from.push(self.id));
         self.cuts.send_modify(|cuts| cuts.answers_to.push(to.id));
+    }
+
+    pub(super) fn drop_calls_from(&self, from: &Place) {
+        self.cuts.send_modify(|cuts| cuts.calls_from.push(from.id));
     }
 
     pub(super) fn spec(&self) -> MemberSpec {
@@ -192,6 +208,16 @@ pub(super) async fn until<T: Clone>(
     waited.unwrap_or_else(|_| panic!("never: {what}")).unwrap().clone()
 }
 
+/// Waits until the node knows of exactly these voters, and of `nodes` nodes in all.
+pub(super) async fn until_group(node: &Node, voters: &[NodeId], nodes: usize) {
+    until("the voters are as expected", node.group.metrics(), |metrics| {
+        let membership = metrics.membership_config.membership();
+        *membership.get_joint_config() == [voters.iter().copied().collect()]
+            && membership.nodes().count() == nodes
+    })
+    .await;
+}
+
 /// Which of a node's messages are lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Lost {
@@ -237,6 +263,14 @@ impl RpcService for Lossy {
 
     fn has_peers(&self) -> bool {
         self.service.has_peers()
+    }
+
+    fn guard(&self) -> &Guard {
+        self.service.guard()
+    }
+
+    fn note_caller(&self, hello: &RpcHello, source: IpAddr) {
+        self.service.note_caller(hello, source);
     }
 
     fn serve(self: Arc<Self>, from: NodeId, request: Vec<u8>) -> BoxFuture<'static, Vec<u8>> {

@@ -48,6 +48,9 @@ impl Control {
         if staying == 0 {
             return Err(format!("ERR {address} is the last node of the cluster and cannot be removed"));
         }
+        if state.members.keys().all(|id| *id == node || self.group.unreachable().borrow().contains(id)) {
+            return Err(format!("ERR {address} is the only node that is up: start another one first"));
+        }
         if !options.force && self.group.unreachable().borrow().contains(&node) {
             return Err(format!(
                 "ERR {address} is down: start it, or use --force to remove it and rebuild its copies from the others"

@@ -67,6 +67,8 @@ pub struct NodeStats {
     pub bytes_sent: u64,
     /// Its process takes part: it is registered.
     pub has_begun: bool,
+    /// Its peer port is open beyond loopback, and it has no secret.
+    pub(crate) peer_port_is_open: bool,
     /// Its copies may lack acknowledged writes.
     pub catching_up: bool,
     /// How far the replicas of its primary slots are behind, by their node.
@@ -114,15 +116,17 @@ pub(super) async fn stats_here(view: &NodeView, shards: &[Sender<ToShard>]) -> N
         counted
     }));
     let _ = tokio::time::timeout(limits::PUBLISH_PATIENCE, counted).await;
-    let (totals, map) = (view.totals(), view.map());
+    let (totals, map, settings) = (view.totals(), view.map(), view.settings());
+    let is_exposed = settings.listen_on().iter().any(|address| !address.ip.to_canonical().is_loopback());
     NodeStats {
         keys: totals.keys,
         keys_led: totals.keys_led,
         bytes: totals.used_bytes,
-        bytes_max: view.settings().maxmemory,
+        bytes_max: view.bytes_for_data(),
         keys_sent: totals.plan_keys,
         bytes_sent: totals.plan_bytes,
         has_begun: map.joined() && map.registered,
+        peer_port_is_open: is_exposed && settings.peer_port() != 0 && settings.cluster_secret_file.is_empty(),
         catching_up: view.catches_up.load(Ordering::Relaxed),
         replica_lag: totals.replica_lag,
     }

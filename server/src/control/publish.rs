@@ -57,7 +57,7 @@ impl Publisher {
             for shard in &self.shards {
                 shard.send(ToShard::Unreachable(unreachable.clone()));
             }
-            if state.cluster_id.is_some() && state.members.contains_key(&self.me) {
+            if state.members.contains_key(&self.me) || state.removed.contains(&self.me) {
                 let incarnation = incarnation_of(&state, self.me, self.process);
                 if let Some(incarnation) = incarnation.filter(|_| !begun) {
                     self.group.has_caught_up().await.map_err(|error| error.to_string())?;

@@ -49,16 +49,55 @@ impl Control {
             slots_served: u32::from(SlotId::COUNT) - down,
             slots_down,
             rebalance,
-            notes: notes(&state),
+            notes: [notes(&state), self.warnings(&state, &stats)].concat(),
             waits: self.was_member && state.cluster_id.is_none(),
         };
         let read_quorum = state.read_quorum_of(usize::from(state.replicas).min(state.members.len())) as u8;
+        // A removed node must keep running until its vote has moved.
+        let voters = self.group.voters();
         let moves = Moves {
             max_bandwidth: state.max_bandwidth,
-            leaving: state.leaving.iter().map(NodeId::to_string).collect(),
+            leaving: state
+                .leaving
+                .iter()
+                .chain(state.removed.intersection(&voters))
+                .map(NodeId::to_string)
+                .collect(),
             stopped: state.stopped.clone().map(|plan| Stopped { plan: plan.id, reason: plan.reason }),
         };
         StatusReport { status, read_quorum, replica_lag: replica_lag(&stats), moves }
+    }
+
+    /// Notes that do not follow from the agreed state alone.
+    fn warnings(&self, state: &ClusterState, stats: &BTreeMap<NodeId, NodeStats>) -> Vec<String> {
+        let mut notes = Vec::from_iter(Option::clone(&self.view.refusal.load()));
+        let list = |nodes: Vec<NodeId>| {
+            let addresses: Vec<_> = nodes.into_iter().map(|node| state.address_of(node)).collect();
+            (!addresses.is_empty()).then(|| addresses.join(", "))
+        };
+        let (voters, unreachable) = (self.group.voters(), self.group.unreachable().borrow().clone());
+        let lost: Vec<_> = voters.intersection(&unreachable).copied().collect();
+        if 2 * lost.len() >= voters.len()
+            && let Some(lost) = list(lost)
+        {
+            notes.push(format!(
+                "The config group has no majority (down: {lost}), so there is no failover and no change of the cluster. Start those \
+                 nodes, or run 'recover-config --accept-data-loss' if they are gone for good."
+            ));
+        }
+        if let Some(open) =
+            list(stats.iter().filter(|(_, stats)| stats.peer_port_is_open).map(|(id, _)| *id).collect())
+        {
+            notes.push(format!(
+                "The peer port of {open} is open beyond loopback without a secret: set cluster-secret-file on all nodes."
+            ));
+        }
+        if let Some(without) = list(self.group.members_without_secret()) {
+            notes.push(format!(
+                "The cluster secret is not enforced yet, because {without} did not prove it: restart them with cluster-secret-file, or remove them."
+            ));
+        }
+        notes
     }
 
     pub(super) fn node_statuses(
@@ -216,6 +255,12 @@ pub(super) fn notes(state: &ClusterState) -> Vec<String> {
     for &node in state.members.keys() {
         let address = state.address_of(node);
         match state.health_of(node).status {
+            _ if state.leaving.contains(&node) => {}
+            MemberStatus::Active | MemberStatus::Standby if state.repairing.contains(&node) => notes.push(format!(
+                "{address} was dead for too long, so its copies {} rebuilt on other nodes. Run 'rebalance' when it is up, or \
+                 'remove-node --force' if it is gone for good.",
+                if state.plan.is_some() { "are being" } else { "were" }
+            )),
             MemberStatus::Active => {}
             MemberStatus::Standby => notes.push(format!(
                 "{address} has failed or restarted; it gets its primary slots back once it is healthy."

@@ -25,6 +25,7 @@ impl Shard {
     }
 
     fn detach_all(&mut self, peer: PeerIndex) {
+        self.forget_room(peer);
         let link = &mut self.peers[peer];
         link.up = false;
         link.out.clear();
@@ -82,10 +83,7 @@ impl Shard {
                     self.follower_refused(peer, slot, attach, promised)
                 }
                 ToPrimary::Ack { count } => self.follower_acked(peer, count),
-                ToPrimary::Confirmed { slot, attach, round, synced } => {
-                    self.follower_confirmed(peer, slot, attach, round, synced)
-                }
-                ToPrimary::Probe { slot, probe } => self.follower_probes(now, peer, slot, probe),
+                other => self.follower_told(now, peer, other),
             }
         }
         Ok(())
@@ -252,10 +250,11 @@ impl Shard {
         self.advance_change(index);
     }
 
-    /// Reads only while fewer than W copies are in step: a write would only be held until it fails.
+    /// Reads only while fewer than W copies are in step: a write would only be held until it fails. The same
+    /// goes for a slot whose writers must wait for a transfer.
     pub(crate) fn refresh_serve(&mut self, index: usize) {
         let Some(lead) = self.slots[index].lead() else { return };
-        let enough = lead.copies_in_step() >= self.write_quorum_of(lead.set.len());
+        let enough = lead.copies_in_step() >= self.write_quorum_of(lead.set.len()) && !lead.is_throttled();
         let serve = match (self.serve[index], enough) {
             (Serve::Leading, false) => Serve::LeadingReadOnly,
             (Serve::LeadingReadOnly, true) => Serve::Leading,

@@ -7,7 +7,7 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, Seq, SlotId, SlotRun};
 use super::slot::{Change, Follower, FollowerState, Lead, Role, Serve};
 use super::{Shard, Standing};
 use crate::command::SlotKeys;
-use crate::config::ClusterState;
+use crate::config::{ClusterState, SlotRange};
 use crate::persist::record::{RecordHeader, RecordKind};
 use crate::planted::{Bug, is_planted};
 use crate::replication::EpochHistory;
@@ -24,19 +24,22 @@ impl Shard {
         }
         let moved = self.has_resharded(&state);
         let has_new_quorum = self.cluster().is_some_and(|old| old.write_quorum != state.write_quorum);
+        // The state in which this process was last active.
+        let old = self.cluster().filter(|_| self.active()).cloned();
         self.standing = Standing::Member { state: state.clone(), incarnation };
+        self.adopt_hash_seed();
         self.turn.news = true;
-        if incarnation.is_none() {
+        let is_removed = state.removed.contains(&self.options.me);
+        if incarnation.is_none() && !(is_removed && old.is_some()) {
             self.stop_leading();
             return;
         }
         self.activate_lease();
+        let slots = self.slots_to_review(old.as_deref(), &state);
         let mut taken_over = Vec::new();
         let mut runs = state.slots.runs().iter().peekable();
-        for slot in self.tables.slots() {
-            while runs.peek().is_some_and(|run| run.last < slot) {
-                runs.next();
-            }
+        for &slot in &slots {
+            while runs.next_if(|run| run.last < slot).is_some() {}
             let Some(run) = runs.peek().filter(|run| run.first <= slot) else { continue };
             let index = self.index(slot);
             if self.slots[index].replication_mut().map != (run.epoch, run.recovering) {
@@ -54,7 +57,20 @@ impl Shard {
             // Copies are on other shards of their nodes now.
             self.tables.slots().for_each(|slot| self.set_followers(slot));
         }
-        self.adopt_plan();
+        self.adopt_targets(slots);
+    }
+
+    /// The shard's slots that a new state may concern, in order. During a move, most states only change a few sets.
+    fn slots_to_review(&self, old: Option<&ClusterState>, new: &ClusterState) -> Vec<SlotId> {
+        let plan = |state: &ClusterState| state.plan.as_ref().map(|plan| plan.id);
+        let is_alike = |old: &&ClusterState| {
+            (plan(old), old.write_quorum, &old.members, &old.health)
+                == (plan(new), new.write_quorum, &new.members, &new.health)
+        };
+        let Some(old) = old.filter(is_alike) else { return self.tables.slots().collect() };
+        let local = self.tables.local_slots();
+        let changed = SlotRange::changed_between(&old.slots, &new.slots);
+        changed.into_iter().flat_map(SlotRange::slots).filter(|slot| local.has(*slot)).collect()
     }
 
     /// Has a member another number of shards than before?
@@ -140,6 +156,7 @@ impl Shard {
             set: run.replicas.clone(),
             followers: Vec::new(),
             change: Change::None,
+            had_newcomers: false,
             round: 0,
             probes: Vec::new(),
         });
@@ -162,6 +179,7 @@ impl Shard {
         let lead = replication.lead.as_mut().expect("a primary leads");
         lead.epoch = run.epoch;
         lead.set = run.replicas.clone();
+        lead.had_newcomers = false;
         // First the followers: a copy that is not followed any more must not hear of the epoch that it is dropped in.
         self.set_followers(slot);
         self.make_record(slot, RecordKind::Barrier, &[]);
@@ -185,7 +203,9 @@ impl Shard {
         let committed = slot.commit;
         // The table has everything that was executed here, committed or not.
         slot.commit = slot.last_seq;
+        let last_seq = slot.last_seq;
         let replication = slot.replication_mut();
+        replication.reign_last = last_seq;
         let lead = replication.lead.take();
         let acked = |lead: Lead| {
             lead.followers.iter().filter(|f| f.member).map(|f| f.acked).fold(lead.own_seq, Seq::min)
@@ -215,6 +235,7 @@ impl Shard {
         lead.followers.retain(|follower| with_peers.contains(&(follower.node, follower.peer)));
         for (node, peer) in &with_peers {
             let member = set.contains(node);
+            lead.had_newcomers |= !member;
             match lead.followers.iter_mut().find(|follower| follower.peer == *peer) {
                 Some(follower) => follower.member = member,
                 None => lead.followers.push(Follower {
@@ -227,6 +248,7 @@ impl Shard {
                     acked: Seq(0),
                     synced: Seq(0),
                     confirmed: 0,
+                    credit: Default::default(),
                 }),
             }
         }

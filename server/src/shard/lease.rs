@@ -64,7 +64,9 @@ impl Shard {
         let (Some(state), Some(lead)) = (self.cluster(), self.slot(slot).lead()) else { return true };
         // Nobody can take over a slot that has one copy.
         let is_only_copy = lead.set.len() == 1 && !matches!(lead.change, Change::Proposed { .. });
-        is_only_copy || state.recovery_quorum(slot) > 1 && self.serve(slot) != Serve::LeadingReadOnly
+        is_only_copy
+            || state.recovery_quorum(slot) > 1
+                && (self.serve(slot) != Serve::LeadingReadOnly || self.is_throttled(slot))
     }
 
     /// Without a lease, starts the rounds that replies about these slots will wait for.

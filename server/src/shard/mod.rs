@@ -41,6 +41,7 @@ use crate::replication::Frames;
 use crate::replication::recent::RecentRecords;
 use crate::shard::slot::{LinkId, PeerIndex, Serve, Slot};
 use crate::store::{KeyHasher, Packing};
+use crate::transfer::pacing::Pacing;
 
 pub use consistency::Consistency;
 pub(crate) use consistency::too_few_copies;
@@ -159,6 +160,9 @@ pub struct Shard {
     pub(crate) changes_queued: VecDeque<SlotId>,
     /// Changes begun and not ended.
     pub(crate) changes_active: usize,
+    pub(crate) pacing: Pacing,
+    #[allow(dead_code)]
+    pub(crate) flushes: crate::replication::flush::FlushHolds,
     pub(crate) expire_cycle: ExpireCycle,
     pub(crate) memory: MemoryRules,
     share: share::MemoryShare,
@@ -298,6 +302,8 @@ impl Shard {
             tail_bytes: 0,
             changes_queued: VecDeque::new(),
             changes_active: 0,
+            pacing: Pacing::default(),
+            flushes: Default::default(),
             expire_cycle: ExpireCycle::new(),
             memory: MemoryRules::default(),
             share: share::MemoryShare::default(),
@@ -399,6 +405,11 @@ impl Shard {
         self.slots[index].replication_mut().tail.push_back(slot::TailRecord { seq, record });
         self.tail_order.push_back((index, seq));
         self.tail_bytes += len;
+        self.trim_tails();
+    }
+
+    /// Drops the oldest kept records until they are within their limit.
+    pub(crate) fn trim_tails(&mut self) {
         while let Some(&(oldest, seq)) = self.tail_order.front() {
             let tail = &mut self.slots[oldest].replication_mut().tail;
             // A tail may have been cleared since; then its entries are gone already.

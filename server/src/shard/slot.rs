@@ -11,6 +11,7 @@ use crate::replication::EpochHistory;
 use crate::replication::confirm::PendingProbe;
 use crate::replication::replica_read::Probing;
 use crate::transfer::Walk;
+use crate::transfer::pacing::WriteCredit;
 
 /// Index of a remote shard in `Shard::peers`: one that holds copies of slots led here.
 pub type PeerIndex = usize;
@@ -25,7 +26,7 @@ pub struct LinkId(pub u64);
 pub enum Serve {
     /// Yes.
     Leading,
-    /// Reads only: fewer than W copies are in step.
+    /// Reads only: fewer than W copies are in sync, or writers must wait for a transfer.
     LeadingReadOnly,
     /// Soon, if all goes well: a barrier or a hand-over is under way. Requests are parked.
     Waiting,
@@ -82,6 +83,8 @@ pub struct Replication {
     pub reign: u32,
     /// Up to where the last reign had committed when it ended.
     pub reign_committed: Seq,
+    /// Its last seq.
+    pub(crate) reign_last: Seq,
     /// Up to where all copies had acknowledged when it ended.
     pub(crate) reign_on_all: Seq,
     /// As replica: a primary has said that everything applied here is committed, so it may be read. That is not known
@@ -146,6 +149,8 @@ pub struct Lead {
     pub followers: Vec<Follower>,
     /// The change of the set under way.
     pub change: Change,
+    /// A node outside the set may have got a copy in this epoch. It keeps that copy until the next one.
+    pub(crate) had_newcomers: bool,
     /// The latest confirmation round.
     pub(crate) round: u64,
     /// Probes that wait for a round.
@@ -239,6 +244,8 @@ pub struct Follower {
     pub(crate) synced: Seq,
     /// The latest round that it has confirmed.
     pub(crate) confirmed: u64,
+    /// Counts while it is being filled.
+    pub(crate) credit: WriteCredit,
 }
 
 /// How far a follower has come.

@@ -63,6 +63,8 @@ pub struct Turn {
     pub(crate) needs_sync: bool,
     /// See [`TurnOutput::set_aside`].
     pub(crate) set_aside: Vec<u8>,
+    /// See [`TurnOutput::no_room`].
+    pub(crate) no_room: Option<u64>,
     /// See [`TurnOutput::quorum_held`].
     pub(crate) quorum_held: Option<(u64, Vec<SlotRange>)>,
 }
@@ -88,6 +90,8 @@ pub struct TurnOutput {
     pub changes: Vec<ReadyChange>,
     /// A change of W, and the slots for which it can be confirmed to the config group.
     pub quorum_held: Option<(u64, Vec<SlotRange>)>,
+    /// The plan for which a copy was refused because it does not fit into memory.
+    pub no_room: Option<u64>,
     /// There is more to do without any event: call again soon.
     pub more: bool,
 }
@@ -169,6 +173,7 @@ impl Shard {
                 }
                 FollowerState::Filling(walk) => {
                     let passed = walk.follow(payload, self.tables.hasher());
+                    self.pacing.add_credit(index, &mut follower.credit, -(payload.len() as i64));
                     if !passed.is_empty() && !is_planted(Bug::DroppedTail) {
                         parts.push((follower.peer, follower.attach, passed));
                     }
@@ -221,6 +226,8 @@ impl Shard {
     pub fn end_turn(&mut self) -> TurnOutput {
         self.turn.more = false;
         self.pump_transfers();
+        self.apply_throttles();
+        self.close_filled();
         self.begin_changes();
         self.freeze_log();
         self.tell_commits();
@@ -250,6 +257,7 @@ impl Shard {
             set_aside: std::mem::take(&mut self.turn.set_aside),
             needs_sync: std::mem::take(&mut self.turn.needs_sync),
             quorum_held: self.turn.quorum_held.take(),
+            no_room: self.turn.no_room.take(),
             to_primaries,
             changes: std::mem::take(&mut self.turn.changes),
             more: self.turn.more,
@@ -259,6 +267,7 @@ impl Shard {
     /// Bytes for remote shards that follow.
     pub fn take_sends(&mut self) -> Vec<(PeerIndex, Vec<u8>)> {
         self.tell_commits();
+        self.tell_growth();
         let peers = self.peers.iter_mut().enumerate();
         peers
             .filter(|(_, peer)| !peer.out.is_empty())

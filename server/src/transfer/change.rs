@@ -18,9 +18,6 @@ use crate::replication::{ToReplica, quorum};
 use crate::shard::slot::{Change, Follower, FollowerState, Lead, Serve};
 use crate::shard::{ReadyChange, Shard, Standing};
 
-/// A change that copies nothing is cheap, so this many times more of them may be active.
-const HANDOVERS_PER_COPY: usize = 8;
-
 /// Whether a set has newcomers among these.
 fn waits_for_any(target: &[NodeId], set: &[NodeId], nodes: &BTreeSet<NodeId>) -> bool {
     target.iter().any(|node| !set.contains(node) && nodes.contains(node))
@@ -29,13 +26,18 @@ fn waits_for_any(target: &[NodeId], set: &[NodeId], nodes: &BTreeSet<NodeId>) ->
 impl Shard {
     /// Queues the changes that are wanted of slots led here, and ends those that are wanted no more.
     pub(crate) fn adopt_plan(&mut self) {
+        self.adopt_targets(self.tables.slots());
+    }
+
+    /// [`Self::adopt_plan`] for some slots.
+    pub(crate) fn adopt_targets(&mut self, slots: impl IntoIterator<Item = SlotId>) {
         let Some(state) = self.cluster().filter(|_| self.active()).cloned() else { return };
         if let Some(plan) = state.plan.as_ref().filter(|plan| plan.id != self.counters.plan) {
             self.counters.plan = plan.id;
             self.counters.plan_keys_sent = 0;
             self.counters.plan_bytes_sent = 0;
         }
-        for slot in self.tables.slots() {
+        for slot in slots {
             let index = self.index(slot);
             // A proposed change ends only by its entry.
             let is_open = |lead: &&Lead| !matches!(lead.change, Change::Proposed { .. });
@@ -90,10 +92,7 @@ impl Shard {
             let serve = self.serve[index];
             let Some(lead) = self.slots[index].lead_mut() else { continue };
             let Change::Queued { target } = &lead.change else { continue };
-            let copies = target.iter().any(|node| !lead.set.contains(node));
-            if self.changes_active
-                >= self.options.limits.changes_active * if copies { 1 } else { HANDOVERS_PER_COPY }
-            {
+            if self.changes_active >= self.options.limits.changes_active {
                 return self.changes_queued.push_front(slot);
             }
             if waits_for_any(target, &lead.set, &self.unreachable) {
@@ -111,14 +110,37 @@ impl Shard {
         }
     }
 
+    /// Closes the slots whose newcomers are filled, once there are enough for an entry or no more are coming soon.
+    pub(crate) fn close_filled(&mut self) {
+        let filled = self.pacing.filled.len();
+        let is_due = std::mem::take(&mut self.pacing.is_batch_due)
+            || 2 * filled >= self.options.limits.changes_active
+            || filled >= self.changes_active;
+        if filled > 0 && is_due {
+            for index in std::mem::take(&mut self.pacing.filled) {
+                self.step_change(index, true);
+            }
+        }
+    }
+
     /// Does the next step of the slot's change, if it has one that can be done.
+    #[inline]
     pub(crate) fn advance_change(&mut self, index: usize) {
+        if self.slots[index].lead().is_some_and(|lead| lead.change != Change::None) {
+            self.step_change(index, false);
+        }
+    }
+
+    fn step_change(&mut self, index: usize, is_batch: bool) {
         let slot = self.slot_at(index);
         let me = self.options.me;
         let serve = self.serve[index];
         let last_seq = self.slots[index].last_seq;
         let commit = self.slots[index].commit;
         let write_quorum = self.cluster().map_or(1, |state| state.write_quorum);
+        let successor =
+            self.slots[index].lead().and_then(|lead| lead.change.target()).map(|target| target[0]);
+        let is_held = successor != Some(me) && self.is_hand_over_held(index);
         let Some(lead) = self.slots[index].lead_mut() else { return };
         // The successor, the newcomers and a write quorum. Another member that is down does not hold the change up.
         let in_step = |lead: &Lead, target: &[NodeId]| {
@@ -142,7 +164,14 @@ impl Shard {
             }
             Change::None | Change::Queued { .. } | Change::Proposed { .. } => {}
             Change::Filling { target } => {
-                if !matches!(serve, Serve::Leading | Serve::LeadingReadOnly) || !in_step(lead, target) {
+                if is_held
+                    || !matches!(serve, Serve::Leading | Serve::LeadingReadOnly)
+                    || !in_step(lead, target)
+                {
+                    return;
+                }
+                if !is_batch && target.iter().any(|node| !lead.set.contains(node)) {
+                    self.turn.more |= self.pacing.filled.insert(index);
                     return;
                 }
                 let target = target.clone();
@@ -153,6 +182,7 @@ impl Shard {
                 if hands_over && !is_planted(Bug::SkippedFreeze) {
                     let peer = to.expect("in step");
                     ToReplica::Freeze { slot, epoch }.encode(&mut self.peers[peer].out);
+                    self.start_round(slot, false);
                     self.serve[index] = Serve::Frozen;
                     self.turn.news = true;
                 }
@@ -161,8 +191,8 @@ impl Shard {
             Change::Closing { .. }
                 if !matches!(self.standing, Standing::Member { incarnation: Some(_), .. }) => {}
             Change::Closing { target } => {
-                if !in_step(lead, target) {
-                    // A newcomer was lost before anything was proposed: serve on, fill it again.
+                if is_held || !in_step(lead, target) {
+                    // Nothing is proposed yet, so the slot can be served again until it is ready.
                     self.reopen(index);
                     return;
                 }
@@ -173,7 +203,8 @@ impl Shard {
                 // A successor must hold everything itself, not only its quorum. A primary that stays has the rest.
                 let successor_has_all = ready.replicas[0] == me
                     || commit == last_seq
-                        && lead.followers.iter().any(|f| f.node == ready.replicas[0] && f.acked == last_seq);
+                        && lead.followers.iter().any(|f| f.node == ready.replicas[0] && f.acked == last_seq)
+                        && self.successor_has_parked(index, ready.replicas[0]);
                 let lead = self.slots[index].lead().expect("leads");
                 // What the old set alone committed must be safe with the new one too.
                 if successor_has_all && self.quorum_seq(lead, &ready.replicas) >= commit {
@@ -196,7 +227,9 @@ impl Shard {
         let of = |node: &NodeId| {
             lead.followers.iter().find(|f| f.node == *node && f.state == FollowerState::InStep)
         };
-        nodes.iter().map(|node| of(node).map_or(state.members[node].incarnation, |f| f.incarnation)).collect()
+        // The config group refuses a change that names a removed node.
+        let agreed = |node| state.members.get(node).map_or(Incarnation(0), |member| member.incarnation);
+        nodes.iter().map(|node| of(node).map_or(agreed(node), |f| f.incarnation)).collect()
     }
 
     /// The config group has refused the change that was prepared in `epoch`, and nothing that is still on its way

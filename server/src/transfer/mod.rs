@@ -7,6 +7,7 @@
 //! primary's last seq and is in step.
 
 pub mod change;
+pub(crate) mod pacing;
 pub mod source;
 pub mod target;
 mod target_set;

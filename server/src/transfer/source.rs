@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use carousel_protocol::{Position, SlotId};
 
+use super::pacing::WriteCredit;
 use crate::replication::ToReplica;
 use crate::shard::slot::{FollowerState, PeerIndex};
 use crate::shard::{InFlight, Shard};
@@ -25,43 +26,65 @@ impl Shard {
     pub(crate) fn pump_transfers(&mut self) {
         let limits = self.options.limits;
         let mut budget = limits.turn_bytes;
-        for peer in 0..self.peers.len() {
-            while let Some(&(slot, attach)) = self.peers[peer].transfers.front() {
-                if self.peers[peer].transfer_bytes >= limits.window_bytes {
-                    break; // an ack goes on
-                }
+        let (first, peers) = (self.pacing.first_peer, self.peers.len());
+        for peer in (0..peers).map(|offset| (first % peers + offset) % peers) {
+            // When the window is full, an ack resumes the transfers; when the bandwidth is used up, a tick.
+            while self.peers[peer].transfer_bytes < limits.window_bytes
+                && let Some(place) = self.next_transfer(peer)
+            {
                 if budget == 0 {
                     self.turn.more = true;
                     return;
                 }
+                let (slot, attach) = self.peers[peer].transfers[place];
                 let (ended, bytes) = self.pump_one(slot, peer, attach);
                 budget = budget.saturating_sub(bytes);
                 if ended {
-                    self.peers[peer].transfers.pop_front();
+                    self.peers[peer].transfers.remove(place);
                 }
             }
         }
     }
 
+    /// The place in the peer's queue of the transfer to go on with. The bandwidth limit holds up only newcomers.
+    fn next_transfer(&self, peer: PeerIndex) -> Option<usize> {
+        let is_newcomer = |slot: SlotId| {
+            let followers = self.slot(slot).lead().map_or(&[][..], |lead| &lead.followers);
+            followers.iter().any(|follower| follower.peer == peer && !follower.member)
+        };
+        let mut first_two = self.peers[peer].transfers.iter().take(2);
+        first_two.position(|(slot, _)| self.bandwidth_left() > 0 || !is_newcomer(*slot))
+    }
+
     /// Sends one chunk; returns whether the transfer has ended, and what that cost of the turn's budget.
     fn pump_one(&mut self, slot: SlotId, peer: PeerIndex, attach: u64) -> (bool, usize) {
-        let index = self.index(slot);
+        let (index, bandwidth, mut limits) = (self.index(slot), self.bandwidth_left(), self.options.limits);
         let Some(follower) = self.slots[index].replication_mut().follower_mut(peer) else { return (true, 0) };
         if follower.attach != attach {
             return (true, 0);
         }
         if follower.state == FollowerState::WaitsForTransfer {
             follower.state = FollowerState::Filling(Box::default());
+            let slot_bytes: usize = self.tables.tables_of(slot).map(|(_, table)| table.used_bytes()).sum();
+            follower.credit = WriteCredit::new(slot_bytes + limits.window_bytes);
             self.send_acknowledged(peer, slot, attach, 0, &ToReplica::TransferBegin { slot, attach });
         }
         let follower = self.slots[index].replication_mut().follower_mut(peer).expect("seen above");
         let FollowerState::Filling(walk) = &mut follower.state else { return (true, 0) };
-        let chunk = walk.step(&self.tables, slot, self.options.limits);
+        let is_newcomer = !follower.member;
+        if is_newcomer {
+            limits.chunk_bytes = limits.chunk_bytes.min(bandwidth);
+        }
+        let chunk = walk.step(&self.tables, slot, limits);
         let is_done = walk.is_done();
+        self.pacing.add_credit(index, &mut follower.credit, chunk.cost.div_ceil(2) as i64);
         if is_done {
             follower.state = FollowerState::InStep;
         }
         let bytes = chunk.parts.iter().map(Vec::len).sum::<usize>() as u64;
+        if is_newcomer {
+            self.use_bandwidth(bytes);
+        }
         self.counters.keys_sent += chunk.keys;
         self.counters.bytes_sent += bytes;
         self.counters.plan_keys_sent += chunk.keys;

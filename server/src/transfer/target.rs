@@ -6,7 +6,7 @@ use crate::command::{EffectIter, SlotKeys};
 use crate::persist::record::{RecordHeader, RecordKind};
 use crate::replication::EpochHistory;
 use crate::shard::Shard;
-use crate::shard::slot::{Incoming, LinkId};
+use crate::shard::slot::{Incoming, LinkId, Role};
 
 impl Shard {
     /// The index of the slot if `link` may build its copy in attachment `attach`; else a refusal is queued.
@@ -39,6 +39,12 @@ impl Shard {
         for effect in EffectIter::new(effects) {
             let (database, effect) = effect.expect("checked on arrival");
             incoming.keys.apply(database, &effect, self.tables.hasher());
+        }
+        let bytes = incoming.keys.used_bytes();
+        if self.slots[index].replication_mut().role == Role::Outside && !self.has_room_for_copies(bytes) {
+            // A move must not make this node evict keys or refuse writes, so its plan is stopped.
+            self.turn.no_room = self.cluster().and_then(|state| state.plan.as_ref()).map(|plan| plan.id);
+            return self.detach(index);
         }
         let payload = [&attach.to_le_bytes()[..], effects].concat();
         self.log_install(RecordKind::InstallPart, slot, Position::default(), &payload);

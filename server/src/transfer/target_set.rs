@@ -13,8 +13,13 @@ impl Shard {
         self.cluster().is_some_and(|state| state.health_of(self.options.me).status == MemberStatus::Draining)
     }
 
-    /// The set that a slot led here should have next, if that differs from its present one.
+    /// The set that a slot led here should have next, if it needs an entry. After a move was called off, that is the
+    /// present set: the new epoch makes the newcomers drop their copies.
     pub(super) fn target_set(&self, state: &ClusterState, slot: SlotId, lead: &Lead) -> Option<Vec<NodeId>> {
+        self.other_set(state, slot, lead).or_else(|| lead.had_newcomers.then(|| lead.set.clone()))
+    }
+
+    fn other_set(&self, state: &ClusterState, slot: SlotId, lead: &Lead) -> Option<Vec<NodeId>> {
         let is_available = |node: &NodeId| state.is_active(*node) && !self.unreachable.contains(node);
         let planned = state.plan.as_ref().and_then(|plan| plan.targets.run_of(slot)).map(|run| &run.replicas);
         let target = if self.is_draining() {

@@ -68,6 +68,14 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
         ConfigCommand::ChangeMembers { change, replaces, targets } => {
             membership::change_members(state, change, *replaces, targets)
         }
+        ConfigCommand::CreateSeeded { cluster_id, members, slots, replicas, write_quorum, hash_seed } => {
+            create(state, *cluster_id, members, slots, *replicas, *write_quorum)
+                .inspect(|_| state.hash_seed = Some(*hash_seed))
+        }
+        &ConfigCommand::SetHashSeed(seed) => check_created(state).map(|()| {
+            state.hash_seed.get_or_insert(seed);
+            ConfigReply::Done
+        }),
         ConfigCommand::CancelPlan { id, reason } => membership::cancel_plan(state, *id, reason),
         &ConfigCommand::SetBandwidth(bytes_per_second) => check_created(state).map(|()| {
             state.max_bandwidth = bytes_per_second;
@@ -304,6 +312,7 @@ pub(super) fn store_plan(state: &mut ClusterState, targets: &[SlotRun]) -> Resul
     let slots_total = targets.runs().iter().map(|run| run.len() as u32).sum();
     state.plan = Some(PlanState { id, slots_total, targets });
     state.stopped = None;
+    state.repairing.clear();
     Ok(Some(id))
 }
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carousel_protocol::NodeId;
+use carousel_protocol::{NodeId, SlotRun};
 
-use super::{ClusterState, MemberStatus};
+use super::{ClusterState, MemberStatus, PlanState, StoppedPlan};
 
 /// One line for the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,10 +24,30 @@ pub fn events_between(old: &ClusterState, new: &ClusterState) -> Vec<ClusterEven
     failover_events(old, new, &mut events);
     let (old_plan, new_plan) = (old.plan.as_ref(), new.plan.as_ref());
     if old_plan.map(|plan| plan.id) != new_plan.map(|plan| plan.id) {
-        let ended =
-            old_plan.map(|plan| format!("rebalance {} is done: {} slots changed", plan.id, plan.slots_total));
-        let began = new_plan
-            .map(|plan| format!("rebalance {} started: {} slots to change", plan.id, plan.slots_total));
+        let stopped = |plan: &&PlanState| new.stopped.as_ref().filter(|stopped| stopped.id == plan.id);
+        if let Some(StoppedPlan { id, reason }) = old_plan.as_ref().and_then(stopped) {
+            events.push(ClusterEvent::Warning(format!("rebalance {id} has stopped: {reason}")));
+        }
+        let ended = old_plan.filter(|plan| stopped(plan).is_none()).map(|plan| {
+            let is_reached = |target: &SlotRun| {
+                target
+                    .slots()
+                    .all(|slot| new.slots.run_of(slot).is_some_and(|run| run.replicas == target.replicas))
+            };
+            match new_plan.is_none() || plan.targets.runs().iter().all(is_reached) {
+                true => format!("rebalance {} is done: {} slots changed", plan.id, plan.slots_total),
+                false => format!("rebalance {} is superseded", plan.id),
+            }
+        });
+        let began = new_plan.map(|plan| {
+            let dead: Vec<_> = new.repairing.iter().map(|node| new.address_of(*node)).collect();
+            let why = if dead.is_empty() {
+                String::new()
+            } else {
+                format!(", to rebuild the copies of {}", dead.join(", "))
+            };
+            format!("rebalance {} started: {} slots to change{why}", plan.id, plan.slots_total)
+        });
         events.extend(ended.into_iter().chain(began).map(ClusterEvent::Notice));
     }
     if old.cluster_id.is_some() && old.quorums() != new.quorums() {
@@ -40,6 +60,15 @@ pub fn events_between(old: &ClusterState, new: &ClusterState) -> Vec<ClusterEven
 }
 
 fn member_events(old: &ClusterState, new: &ClusterState, events: &mut Vec<ClusterEvent>) {
+    for &node in new.leaving.difference(&old.leaving) {
+        events.push(ClusterEvent::Notice(format!("node {} is leaving the cluster", new.address_of(node))));
+    }
+    for &node in old.members.keys().filter(|node| !new.members.contains_key(node)) {
+        events.push(ClusterEvent::Notice(format!(
+            "node {} was removed from the cluster",
+            old.address_of(node)
+        )));
+    }
     for (&node, member) in &new.members {
         let address = new.address_of(node);
         let Some(before) = old.members.get(&node) else {

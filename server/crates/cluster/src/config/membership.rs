@@ -127,7 +127,8 @@ pub(super) fn change_members(
     next.change_members(change)?;
     next.plan = None;
     let id = store_plan(&mut next, targets)?;
-    if matches!(change, MemberChange::Repair(_)) {
+    if let MemberChange::Repair(dead) = change {
+        next.repairing.clone_from(dead);
         // Nobody asked for a repair, so it leaves other slots and drained nodes as they are.
         next.preferred.update(targets.iter().flat_map(SlotRun::slots).map(|slot| (slot, None)));
     } else if id.is_some() {
@@ -159,5 +160,88 @@ pub(super) fn finish_removals(state: &mut ClusterState) {
         state.weights.remove(&node);
         state.hostnames.remove(&node);
         state.removed.insert(node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::testing::{balanced_cluster, finish_plan, move_slots, node, spec};
+    use crate::config::{ConfigCommand, apply};
+    use crate::moves;
+
+    fn command(state: &ClusterState, change: MemberChange) -> ConfigCommand {
+        let targets = moves::for_change(state, &change, &BTreeSet::new()).unwrap().targets;
+        ConfigCommand::ChangeMembers { change, replaces: None, targets }
+    }
+
+    fn begin(state: &mut ClusterState, change: MemberChange) -> ConfigReply {
+        let command = command(state, change);
+        apply(state, &command)
+    }
+
+    #[test]
+    fn a_node_leaves_with_its_last_copy_and_cannot_join_again() {
+        let mut state = balanced_cluster(4);
+        begin(&mut state, MemberChange::Remove(node(4)));
+        assert!(state.members.contains_key(&node(4)));
+        finish_plan(&mut state);
+        assert_eq!((state.members.len(), &state.removed), (3, &BTreeSet::from([node(4)])));
+        assert!(matches!(apply(&mut state, &ConfigCommand::AddMember(spec(4, 2))), ConfigReply::Refused(_)));
+    }
+
+    #[test]
+    fn a_late_entry_that_names_a_removed_node_is_refused_per_slot() {
+        let mut state = balanced_cluster(3);
+        begin(&mut state, MemberChange::Add(spec(4, 1)));
+        let plan = state.plan.clone().unwrap();
+        let late = move_slots(&state, plan.targets.runs());
+        apply(&mut state, &ConfigCommand::CancelPlan { id: plan.id, reason: "test".into() });
+        assert_eq!(begin(&mut state, MemberChange::Remove(node(4))), ConfigReply::Planned(None));
+        let ConfigReply::Changed(outcomes) = apply(&mut state, &late) else { panic!("not judged per slot") };
+        assert!(outcomes.iter().any(|outcome| outcome.refused == 1) && !state.has_copies(node(4)));
+    }
+
+    #[test]
+    fn a_replacement_may_have_the_old_address_and_gets_only_the_old_copies() {
+        let mut state = balanced_cluster(5);
+        let new = MemberSpec { id: node(6), ..spec(2, 1) };
+        let change = MemberChange::Replace { old: node(2), new };
+        let plan = moves::for_change(&state, &change, &BTreeSet::from([node(2)])).unwrap();
+        let held = plan.nodes.iter().find(|share| share.id == node(2)).unwrap().slots_before;
+        assert_eq!((plan.slots, plan.copies), (held, held));
+        begin(&mut state, change);
+        assert_eq!(state.member_named(&state.address_of(node(2))), Some(node(6)));
+        finish_plan(&mut state);
+        assert!(state.removed.contains(&node(2)));
+    }
+
+    #[test]
+    fn a_cancelled_removal_keeps_the_node() {
+        let mut state = balanced_cluster(4);
+        let ConfigReply::Planned(Some(id)) = begin(&mut state, MemberChange::Remove(node(4))) else {
+            panic!()
+        };
+        apply(&mut state, &ConfigCommand::CancelPlan { id, reason: "test".into() });
+        assert!(state.plan.is_none() && state.weight_of(node(4)) > 0);
+    }
+
+    #[test]
+    fn of_two_changes_made_from_one_state_the_second_is_refused_whole() {
+        let mut state = balanced_cluster(5);
+        let second = command(&state, MemberChange::Remove(node(4)));
+        begin(&mut state, MemberChange::Remove(node(5)));
+        let before = state.clone();
+        assert!(matches!(apply(&mut state, &second), ConfigReply::Refused(_)));
+        assert_eq!(state, ClusterState { version: before.version + 1, ..before });
+    }
+
+    #[test]
+    fn the_last_weight_cannot_be_taken_away() {
+        let state = balanced_cluster(1);
+        for change in [MemberChange::Remove(node(1)), MemberChange::Weight { node: node(1), weight: Some(0) }]
+        {
+            assert!(moves::for_change(&state, &change, &BTreeSet::new()).is_err());
+        }
     }
 }

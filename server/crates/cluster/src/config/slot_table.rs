@@ -1,6 +1,6 @@
 //! Ranges of slots, and a run-length table of one value per slot.
 
-use carousel_protocol::{SlotId, SlotRun};
+use carousel_protocol::{SlotId, SlotMap, SlotRun};
 use serde::{Deserialize, Serialize};
 
 /// Neighbouring slots, both ends included.
@@ -28,6 +28,21 @@ impl SlotRange {
             }
         }
         ranges
+    }
+
+    /// The slots whose epoch or recovery state differs between two complete maps, in order.
+    pub fn changed_between(old: &SlotMap, new: &SlotMap) -> Vec<Self> {
+        let (mut old, mut new) = (old.runs().iter().peekable(), new.runs().iter().peekable());
+        let mut changed = Vec::new();
+        while let (Some(a), Some(b)) = (old.peek(), new.peek()) {
+            let (first, last) = (a.first.max(b.first), a.last.min(b.last));
+            if (a.epoch, a.recovering) != (b.epoch, b.recovering) {
+                changed.push(Self { first, last });
+            }
+            old.next_if(|run| run.last == last);
+            new.next_if(|run| run.last == last);
+        }
+        changed
     }
 
     /// Reads a list such as `0-99,200`. The result is sorted.
@@ -124,6 +139,17 @@ mod tests {
 
     fn slot(raw: u16) -> SlotId {
         SlotId::new(raw).unwrap()
+    }
+
+    #[test]
+    fn a_list_of_ranges_is_sorted_and_checked() {
+        let range = |first, last| SlotRange { first: slot(first), last: slot(last) };
+        assert_eq!(SlotRange::parse_list("200, 0-99"), Ok(vec![range(0, 99), range(200, 200)]));
+        for (text, why) in
+            [("9-3", "reversed"), ("0-9,9", "overlap"), ("16384", "not a slot"), ("1,", "not a slot")]
+        {
+            assert!(SlotRange::parse_list(text).unwrap_err().contains(why), "{text}");
+        }
     }
 
     #[test]

@@ -51,6 +51,10 @@ pub struct ClusterState {
     pub removed: BTreeSet<NodeId>,
     /// Bytes per second that each node may send for planned moves; 0 for no limit.
     pub max_bandwidth: u64,
+    /// Orders keys and fields alike on all nodes, so that scan cursors are valid on every copy. Secret.
+    pub hash_seed: Option<u64>,
+    /// The dead nodes whose copies the latest plan rebuilds, if it is a repair.
+    pub repairing: BTreeSet<NodeId>,
     /// The latest plan, if it was cancelled or had to stop.
     pub stopped: Option<StoppedPlan>,
 }
@@ -271,6 +275,23 @@ pub enum ConfigCommand {
     },
     /// Sets [`ClusterState::max_bandwidth`].
     SetBandwidth(u64),
+    /// [`Self::Create`] and [`Self::SetHashSeed`] in one entry, so that no key is stored before the seed is known.
+    CreateSeeded {
+        /// Its name.
+        cluster_id: NodeId,
+        /// Its first members.
+        members: Vec<MemberSpec>,
+        /// Complete placement of all slots.
+        slots: Vec<SlotRun>,
+        /// N.
+        replicas: u8,
+        /// W.
+        write_quorum: u8,
+        /// See [`ClusterState::hash_seed`].
+        hash_seed: u64,
+    },
+    /// Sets [`ClusterState::hash_seed`], unless it is set.
+    SetHashSeed(u64),
 }
 
 /// What applying a command answers to its proposer.

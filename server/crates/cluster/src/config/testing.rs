@@ -2,7 +2,9 @@
 
 use carousel_protocol::{Epoch, NodeId, SlotId, SlotRun};
 
+use super::SlotChange;
 use super::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, SlotRange, apply};
+use crate::placement::{PlacementMember, initial_placement};
 
 pub(crate) fn node(n: u8) -> NodeId {
     NodeId([n; 20])
@@ -48,4 +50,37 @@ pub(crate) fn cluster_of_three(write_quorum: u8) -> ClusterState {
     let mut state = ClusterState::default();
     assert_eq!(apply(&mut state, &create), ConfigReply::Done);
     state
+}
+
+/// Nodes 1 to `nodes` with equal shares, N = 3 and W = 2.
+pub(crate) fn balanced_cluster(nodes: u8) -> ClusterState {
+    let share = |n| PlacementMember { id: node(n), weight: spec(n, 1).weight, zone: String::new() };
+    let slots = initial_placement(&(1..=nodes).map(share).collect::<Vec<_>>(), 3);
+    let members = (1..=nodes).map(|n| spec(n, 1)).collect();
+    let mut state = ClusterState::default();
+    apply(
+        &mut state,
+        &ConfigCommand::Create { cluster_id: node(99), members, slots, replicas: 3, write_quorum: 2 },
+    );
+    state
+}
+
+/// The entry that gives slots their target sets.
+pub(crate) fn move_slots(state: &ClusterState, targets: &[SlotRun]) -> ConfigCommand {
+    let change = |slot: SlotId, target: &SlotRun| SlotChange {
+        first: slot,
+        last: slot,
+        expected_epoch: state.slots.run_of(slot).unwrap().epoch,
+        replicas: target.replicas.clone(),
+        incarnations: Vec::new(),
+    };
+    let changes = targets.iter().flat_map(|run| run.slots().map(|slot| change(slot, run))).collect();
+    ConfigCommand::ChangeSlots { changes, epoch: None }
+}
+
+/// Moves all slots of the plan in progress.
+pub(crate) fn finish_plan(state: &mut ClusterState) {
+    let command = move_slots(state, state.plan.as_ref().unwrap().targets.runs());
+    apply(state, &command);
+    assert_eq!(state.plan, None);
 }

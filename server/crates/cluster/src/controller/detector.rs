@@ -103,6 +103,11 @@ impl Detector {
         last_ns.max(watched.expected_ns).max(self.resumed_ns) + lease_ns(step.state, node)
     }
 
+    /// When the node as a whole counts as down unless it renews first.
+    pub(super) fn node_deadline_ns(&self, node: NodeId, step: &Step<'_>) -> u64 {
+        self.deadline_ns(node, None, step)
+    }
+
     /// The earliest deadline of any shard of the node.
     pub(super) fn first_deadline_ns(&self, node: NodeId, step: &Step<'_>) -> u64 {
         let failed = self.nodes[&node].failed_shards.iter().min_by_key(|(_, last_ns)| **last_ns);

@@ -8,7 +8,8 @@ use carousel_protocol::{Epoch, NodeId};
 use super::detector::Detector;
 use super::lease::Grants;
 use super::recovery::Recovery;
-use super::{Action, Leadership, MS, Renewal, SealReply, Step, Ticket};
+use super::repair::Repair;
+use super::{Action, Leadership, LocalNode, MS, Renewal, SealReply, Step, Ticket};
 use crate::config::{ClusterState, ConfigReply};
 use crate::planted::{Bug, is_planted};
 
@@ -22,6 +23,7 @@ pub(super) struct Leader {
     grants: Grants,
     detector: Detector,
     recovery: Recovery,
+    repair: Repair,
     /// Renewals for the next round.
     waiting: Vec<(Ticket, Renewal)>,
     /// Renewals of the round in progress, if there is one.
@@ -40,6 +42,7 @@ impl Leader {
             grants: Grants::new(predecessor_silent_since_ns),
             detector: Detector::new(predecessor_silent_since_ns, step),
             recovery: Recovery::new(term),
+            repair: Repair::default(),
             waiting: Vec::new(),
             round: None,
             round_began_ns: 0,
@@ -82,7 +85,7 @@ impl Leader {
         self.waiting.push((ticket, renewal));
     }
 
-    pub(super) fn round_ended(&mut self, is_confirmed: bool, step: &mut Step<'_>) {
+    pub(super) fn round_ended(&mut self, is_confirmed: bool, local: &LocalNode, step: &mut Step<'_>) {
         let Some(renewals) = self.round.take() else { return };
         let may_grant = is_confirmed || is_planted(Bug::GrantWithoutMajority);
         for (ticket, renewal) in renewals {
@@ -92,6 +95,7 @@ impl Leader {
         if is_confirmed {
             self.confirmed_ns = self.round_began_ns;
             self.detector.judge(self.term, self.confirmed_ns, step);
+            self.repair.judge(&self.detector, local.repair_delay_ms, self.confirmed_ns, step);
         }
     }
 

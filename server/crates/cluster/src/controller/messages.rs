@@ -30,6 +30,11 @@ pub enum Event {
         /// The slots.
         slots: Vec<SlotRange>,
     },
+    /// A shard has refused a copy for want of memory.
+    NoRoom {
+        /// The plan that was in progress.
+        plan: u64,
+    },
     /// Answers [`Action::Propose`] and [`Action::Register`], exactly once each.
     Proposed {
         /// From the action.
@@ -145,6 +150,8 @@ pub enum Purpose {
     Changes,
     /// A confirmation of a new W.
     ConfirmQuorum,
+    /// The leader starts a repair, or a node stops a plan that does not fit it.
+    Membership,
     /// The leader changes a member's health.
     Health {
         /// The leader's term.

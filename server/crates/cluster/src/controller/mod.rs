@@ -1,8 +1,8 @@
 //! A node's control logic as one state machine: events in, actions out.
 //!
 //! Every node registers its process (`registration`), renews its lease (`lease`) and proposes the changes that its
-//! shards have prepared (`proposals`). The config group's leader also grants leases, detects failures and recovers
-//! slots (`leader`).
+//! shards have prepared (`proposals`). The config group's leader also grants leases, detects failures, recovers slots
+//! and repairs replica sets (`leader`).
 //!
 //! Times are nanoseconds on the node's own monotonic clock. Clocks of different nodes are never compared; their rates
 //! may differ by up to a tenth.
@@ -14,6 +14,7 @@ mod messages;
 mod proposals;
 mod recovery;
 mod registration;
+mod repair;
 #[cfg(test)]
 mod tests;
 
@@ -148,6 +149,7 @@ impl Controller {
             (Event::QuorumHeld { change, slots }, _) => {
                 step.propose(Purpose::ConfirmQuorum, ConfigCommand::ConfirmQuorum { change, slots });
             }
+            (Event::NoRoom { plan }, _) => self.proposer.stop_plan(plan, local.spec.id, step),
             (Event::Proposed { purpose, outcome }, leader) => match (purpose, leader) {
                 (Purpose::Registration, _) => self.registration.answered(outcome, now_ns),
                 (Purpose::Changes, _) => self.proposer.answered(outcome, step),
@@ -157,15 +159,21 @@ impl Controller {
                 (Purpose::Recovery { term }, Some(leader)) if leader.term() == term => {
                     leader.recovery_answered(outcome, step);
                 }
-                // A shard repeats its confirmation until the state has it; the others are from an earlier term.
-                (Purpose::ConfirmQuorum | Purpose::Health { .. } | Purpose::Recovery { .. }, _) => {}
+                // The first two are repeated until the state has them; the others are from an earlier term.
+                (
+                    Purpose::ConfirmQuorum
+                    | Purpose::Membership
+                    | Purpose::Health { .. }
+                    | Purpose::Recovery { .. },
+                    _,
+                ) => {}
             },
             (Event::Renewal { ticket, renewal }, Some(leader)) => leader.renewal(ticket, renewal, step),
             (Event::Renewal { ticket, .. }, None) => {
                 step.actions.push(Action::Answer { ticket, grant: None })
             }
             (Event::LeaderConfirmed { term, is_confirmed }, Some(leader)) if leader.term() == term => {
-                leader.round_ended(is_confirmed, step);
+                leader.round_ended(is_confirmed, local, step);
             }
             (Event::Sealed { node, epoch, reply }, Some(leader)) => leader.sealed(node, epoch, reply),
             (Event::LeaderConfirmed { .. } | Event::Sealed { .. }, _) => {}

@@ -4,12 +4,15 @@
 
 use std::collections::VecDeque;
 
+use carousel_protocol::NodeId;
+
 use super::{Action, MS, Purpose, ReadyChange, Step};
 use crate::config::{ConfigCommand, ConfigReply, SlotChange, SlotRange};
 
 /// Slots in one entry: few enough that the freeze of each stays short.
-const SLOTS_PER_ENTRY: usize = 512;
+const SLOTS_PER_ENTRY: usize = 2048;
 const RETRY_NS: u64 = 50 * MS;
+const STOP_AGAIN_NS: u64 = 500 * MS;
 
 #[derive(Default)]
 pub(super) struct Proposer {
@@ -18,11 +21,24 @@ pub(super) struct Proposer {
     entry: Vec<SlotChange>,
     is_proposing: bool,
     not_before_ns: u64,
+    stop_again_ns: u64,
 }
 
 impl Proposer {
     pub(super) fn add(&mut self, ready: Vec<ReadyChange>) {
         self.queue.extend(ready);
+    }
+
+    /// Stops a plan that would fill this node beyond its `maxmemory`.
+    pub(super) fn stop_plan(&mut self, id: u64, me: NodeId, step: &mut Step<'_>) {
+        if step.state.plan.as_ref().is_some_and(|plan| plan.id == id) && step.now_ns >= self.stop_again_ns {
+            self.stop_again_ns = step.now_ns + STOP_AGAIN_NS;
+            let reason = format!(
+                "{} does not have enough memory for more copies: raise its maxmemory, or lower its weight",
+                step.state.address_of(me)
+            );
+            step.propose(Purpose::Membership, ConfigCommand::CancelPlan { id, reason });
+        }
     }
 
     pub(super) fn poll(&mut self, step: &mut Step<'_>) {

@@ -1,0 +1,125 @@
+//! Repair, on the config leader: rebuilds the copies of nodes that have been dead for `replica-repair-delay`.
+//!
+//! It also finishes the removal of a leaving node that a late entry has given another copy.
+
+use std::collections::BTreeSet;
+
+use carousel_protocol::{NodeId, SlotRun};
+
+use super::detector::Detector;
+use super::{MS, Purpose, Step};
+use crate::config::{ClusterState, ConfigCommand, MemberChange};
+use crate::moves;
+
+/// Pause between two looks for something to repair.
+const INTERVAL_NS: u64 = 500 * MS;
+
+#[derive(Default)]
+pub(super) struct Repair {
+    not_before_ns: u64,
+    /// The stopped plan seen last.
+    stopped: Option<u64>,
+}
+
+impl Repair {
+    /// Proposes a repair if one is due as of `confirmed_ns`, when this node was certainly the leader.
+    pub(super) fn judge(
+        &mut self,
+        detector: &Detector,
+        delay_ms: u64,
+        confirmed_ns: u64,
+        step: &mut Step<'_>,
+    ) {
+        let (state, delay_ns) = (&**step.state, delay_ms.saturating_mul(MS));
+        let stopped = state.stopped.as_ref().map(|plan| plan.id);
+        if std::mem::replace(&mut self.stopped, stopped) != stopped && stopped.is_some() {
+            // Whatever stopped that plan would stop the next one too.
+            self.not_before_ns = confirmed_ns.saturating_add(delay_ns);
+        }
+        if confirmed_ns < self.not_before_ns {
+            return;
+        }
+        self.not_before_ns = confirmed_ns + INTERVAL_NS;
+        let silent_for = |ns: u64| -> BTreeSet<NodeId> {
+            let is_silent =
+                |node: &NodeId| confirmed_ns >= detector.node_deadline_ns(*node, step).saturating_add(ns);
+            state.members.keys().copied().filter(is_silent).collect()
+        };
+        let dead = if delay_ms == 0 { BTreeSet::new() } else { silent_for(delay_ns) };
+        if let Some(command) = plan_repair(state, dead, &silent_for(0)) {
+            step.propose(Purpose::Membership, command);
+        }
+    }
+}
+
+fn plan_repair(
+    state: &ClusterState,
+    dead: BTreeSet<NodeId>,
+    down: &BTreeSet<NodeId>,
+) -> Option<ConfigCommand> {
+    let names =
+        |run: &SlotRun, nodes: &BTreeSet<NodeId>| run.replicas.iter().any(|node| nodes.contains(node));
+    // A plan in progress is superseded only if it has a place for a dead node.
+    if state.plan.as_ref().is_some_and(|plan| !plan.targets.runs().iter().any(|run| names(run, &dead))) {
+        return None;
+    }
+    let has_primary = |run: &&SlotRun| !run.recovering && !down.contains(&run.primary());
+    if !state
+        .slots
+        .runs()
+        .iter()
+        .filter(has_primary)
+        .any(|run| names(run, &dead) || names(run, &state.leaving))
+    {
+        return None;
+    }
+    // A repair never makes a set smaller: that would lower its write quorum because of a failure.
+    let staying: Vec<_> = state.members.keys().filter(|node| state.weight_of(**node) > 0).collect();
+    if staying.iter().filter(|node| !down.contains(node)).count() < staying.len().min(state.replicas.into()) {
+        return None;
+    }
+    let change = MemberChange::Repair(dead);
+    let targets = moves::for_change(state, &change, down).ok()?.targets;
+    let replaces = state.plan.as_ref().map(|plan| plan.id);
+    (!targets.is_empty()).then_some(ConfigCommand::ChangeMembers { change, replaces, targets })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::apply;
+    use crate::config::testing::{balanced_cluster, finish_plan, node};
+
+    /// A cluster in which node 1 has died and lost its primary slots.
+    fn after_failover(nodes: u8) -> (ClusterState, BTreeSet<NodeId>) {
+        let mut state = balanced_cluster(nodes);
+        let mut runs = state.slots.runs().to_vec();
+        runs.iter_mut().filter(|run| run.primary() == node(1)).for_each(|run| run.replicas.rotate_left(1));
+        state.slots = carousel_protocol::SlotMap::new(runs);
+        (state, BTreeSet::from([node(1)]))
+    }
+
+    #[test]
+    fn only_the_slots_of_the_dead_node_move_and_it_stays_a_member() {
+        let (mut state, dead) = after_failover(5);
+        let before = state.clone();
+        let command = plan_repair(&state, dead.clone(), &dead).unwrap();
+        apply(&mut state, &command);
+        assert_eq!(plan_repair(&state, dead.clone(), &dead), None, "the plan is left to run");
+        finish_plan(&mut state);
+        assert!(!state.has_copies(node(1)) && state.members.contains_key(&node(1)));
+        for run in before.slots.runs() {
+            for now in run.slots().map(|slot| &state.slots.run_of(slot).unwrap().replicas) {
+                assert!(now.len() == 3 && (run.replicas.contains(&node(1)) || *now == run.replicas));
+            }
+        }
+    }
+
+    #[test]
+    fn without_a_spare_node_nothing_is_repaired() {
+        let (state, dead) = after_failover(3);
+        assert_eq!(plan_repair(&state, dead.clone(), &dead), None);
+        let (state, dead) = after_failover(4);
+        assert_eq!(plan_repair(&state, dead, &BTreeSet::from([node(1), node(2)])), None);
+    }
+}

@@ -101,6 +101,17 @@ def test_wait_and_a_connections_write_quorum_count_the_copies_that_there_are(mak
         assert f"address={third.address}".encode() in raw.call("INFO", "replication")
 
 
+def test_wait_counts_a_write_whose_slot_has_left_the_node(make_cluster):
+    primary, other, _ = make_cluster(3).nodes
+    key = keys_of(primary, 1)[0]
+    with Raw(primary.port) as raw:
+        write(raw, key, "v")
+        admin(other, "migrate", "--slots", str(crc_hqx(key.encode(), 0) % 16384), "--to", other.address, "--wait")
+        eventually("the slot has left", lambda: raw.call("GET", key).startswith(b"-MOVED"))
+        # The node's other slots would sync on both replicas. Of this one it can no longer know, so it does not wait.
+        assert raw.call("WAITAOF", 0, 2, 0) == b"*2\r\n:0\r\n:0\r\n"
+
+
 def test_quorums_change_and_the_copies_stay_equal(make_cluster):
     nodes = make_cluster(3, "--replicas", "1").nodes
     keys = keys_of(nodes[0], 3)

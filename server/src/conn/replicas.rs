@@ -21,34 +21,52 @@ use super::sync::syncs_always;
 use super::work::Work;
 use crate::Now;
 use crate::command::{replicas_acknowledging, replicas_wanted};
+use crate::replication::progress::{Holders, WriteMark};
+use crate::shard::Shard;
 use crate::shard::drive::ShardHandle;
 
 /// Pause between two looks at the replicas, at first and at most.
 const POLL_FIRST: Duration = Duration::from_micros(200);
 const POLL_MAX: Duration = Duration::from_millis(20);
+const POLLS_PER_SYNC: u64 = 50;
 
-/// The slots that a connection has written to since its last `WAIT`. Without any, all slots count.
+/// The slots that a connection has written to since its last `WAIT`. Without any, all slots led here count.
 #[derive(Clone, Default)]
-pub(super) struct WrittenSlots(Option<Box<[u64; SlotId::COUNT as usize / 64]>>);
+pub(super) struct WrittenSlots {
+    slots: Option<Box<[u64; SlotId::COUNT as usize / 64]>>,
+    /// A write may have touched any slot.
+    is_all: bool,
+}
 
 impl WrittenSlots {
     /// Notes a write to one slot, or with `None` to all.
     #[inline]
     pub(super) fn note(&mut self, slot: Option<SlotId>) {
-        let words = self.0.get_or_insert_with(|| Box::new([0; _]));
         match slot {
-            Some(slot) => words[slot.index() / 64] |= 1 << (slot.index() % 64),
-            None => words.fill(u64::MAX),
+            Some(slot) => {
+                self.slots.get_or_insert_with(|| Box::new([0; _]))[slot.index() / 64] |=
+                    1 << (slot.index() % 64)
+            }
+            None => self.is_all = true,
         }
     }
 
-    fn contains(&self, slot: SlotId) -> bool {
-        self.0.as_ref().is_none_or(|words| words[slot.index() / 64] & 1 << (slot.index() % 64) != 0)
+    fn marks_on(&self, shard: &Shard) -> Vec<WriteMark> {
+        let has = |words: &[u64], slot: SlotId| words[slot.index() / 64] & 1 << (slot.index() % 64) != 0;
+        let mut marks = self
+            .slots
+            .as_deref()
+            .map_or(Vec::new(), |words| shard.mark_writes(Some(&|slot| has(words, slot))));
+        if self.is_all || self.slots.is_none() {
+            marks.extend(shard.mark_writes(None));
+        }
+        marks
     }
 }
 
-/// Waits until `wanted` replicas hold everything that the slots have now, or with `synced` have it on disk. `count`
-/// follows their number. It stays as it is if this node leads none of the slots.
+/// Waits until `wanted` replicas hold everything that the slots have now, or with `synced` have it on disk, or until
+/// that can no longer be known because a slot has got another primary. `count` follows their number. It stays as it is
+/// if this node has led none of the slots.
 async fn count_replicas(
     handle: &Rc<ShardHandle>,
     slots: WrittenSlots,
@@ -59,20 +77,28 @@ async fn count_replicas(
     let slots = Arc::new(slots);
     let marking = (0..handle.shard_count).map(ShardId).map(|shard| {
         let slots = slots.clone();
-        handle.on_shard(shard, move |handle| {
-            (shard, Arc::new(handle.core.borrow_mut().mark_writes(|slot| slots.contains(slot), synced)))
-        })
+        handle.on_shard(shard, move |handle| (shard, Arc::new(slots.marks_on(&handle.core.borrow()))))
     });
     let marks: Vec<_> =
         join_all(marking).await.into_iter().flatten().filter(|(_, marks)| !marks.is_empty()).collect();
     let mut pause = POLL_FIRST;
-    loop {
+    for poll in 0_u64.. {
+        // A replica that reconnects has to be asked again.
+        let asks = synced && poll % POLLS_PER_SYNC == 0;
         let counting = marks.iter().cloned().map(|(shard, marks)| {
-            handle.on_shard(shard, move |handle| handle.core.borrow().replicas_holding(&marks, synced))
+            handle.on_shard(shard, move |handle| {
+                let mut core = handle.core.borrow_mut();
+                if asks {
+                    core.ask_to_sync(&marks);
+                }
+                core.replicas_holding(&marks, synced)
+            })
         });
-        let least = join_all(counting).await.into_iter().map(|counted| counted.unwrap_or(0)).min();
-        count.set(least.unwrap_or(count.get()));
-        if count.get() >= wanted {
+        let stopped = Holders { count: 0, may_grow: false };
+        let least =
+            join_all(counting).await.into_iter().map(|held| held.ok().flatten().unwrap_or(stopped)).min();
+        count.set(least.map_or(count.get(), |least| least.count));
+        if count.get() >= wanted || least.is_some_and(|least| !least.may_grow) {
             return;
         }
         handle.sleep(pause).await;
@@ -94,7 +120,7 @@ impl Connection {
         if !handle.is_member() && (is_aof || wanted == 0) {
             return None;
         }
-        // If the slots have moved away since, all that is known is that the writes were committed.
+        // The count of a node that leads no slot.
         let committed = if is_aof || self.session.write_quorum.is_some() {
             0
         } else {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::Now;
 use crate::config::SlotRange;
 use crate::shard::Shard;
-use crate::shard::slot::FollowerState;
+use crate::shard::slot::{Follower, FollowerState};
 
 /// A confirmation of a new W is repeated after this time, until the agreed state has it.
 const CONFIRM_AGAIN_NS: u64 = 200_000_000;
@@ -41,42 +41,68 @@ pub struct WriteMark {
     reign: u32,
 }
 
+/// The number of replicas that hold some writes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Holders {
+    /// The number.
+    pub count: usize,
+    /// It may still grow. That ends when the slot gets another primary.
+    pub may_grow: bool,
+}
+
 impl Shard {
-    /// Marks the present end of those slots that are `wanted` and led here. With `sync`, asks their replicas to sync
-    /// their logs up to there.
-    pub fn mark_writes(&mut self, wanted: impl Fn(SlotId) -> bool, sync: bool) -> Vec<WriteMark> {
+    /// Marks the present end of the slots led here, or only of those that were `written`. A written slot that has got
+    /// another primary since is marked where it ended here.
+    pub fn mark_writes(&self, written: Option<&dyn Fn(SlotId) -> bool>) -> Vec<WriteMark> {
         let mark = |slot: SlotId| {
             let state = self.slot(slot);
-            let replication = state.replication.as_ref().filter(|replication| replication.lead.is_some())?;
-            Some(WriteMark { slot, seq: state.last_seq, reign: replication.reign })
+            let copy = state.replication.as_ref()?;
+            match copy.lead {
+                Some(_) => Some(WriteMark { slot, seq: state.last_seq, reign: copy.reign }),
+                None => Some(WriteMark {
+                    slot,
+                    seq: copy.reign_last,
+                    reign: written.and(copy.reign.checked_sub(1))?,
+                }),
+            }
         };
-        let marks: Vec<_> = self.tables.slots().filter(|slot| wanted(*slot)).filter_map(mark).collect();
-        if sync {
-            marks.iter().for_each(|mark| self.start_round(mark.slot, true));
-        }
-        marks
+        self.tables
+            .slots()
+            .filter(|slot| written.is_none_or(|written| written(*slot)))
+            .filter_map(mark)
+            .collect()
     }
 
-    /// The number of replicas that hold every marked record, or with `synced` have it on disk.
-    pub fn replicas_holding(&self, marks: &[WriteMark], synced: bool) -> usize {
-        let count = |&WriteMark { slot, seq, reign }: &WriteMark| {
-            let Some(copy) = self.slot(slot).replication.as_ref() else { return 0 };
+    /// Asks the replicas to sync their logs, where one has not reported the marked records as synced.
+    pub fn ask_to_sync(&mut self, marks: &[WriteMark]) {
+        for mark in marks {
+            let lead = self.slot(mark.slot).lead();
+            if lead.is_some_and(|lead| lead.in_step().any(|follower| follower.synced < mark.seq)) {
+                self.start_round(mark.slot, true);
+            }
+        }
+    }
+
+    /// The replicas that hold every marked record, or with `synced` have it on disk.
+    pub fn replicas_holding(&self, marks: &[WriteMark], synced: bool) -> Option<Holders> {
+        let holders = |&WriteMark { slot, seq, reign }: &WriteMark| {
+            let copy = self.slot(slot).replication.as_ref().expect("it was marked");
             if let Some(lead) = copy.lead.as_ref().filter(|_| copy.reign == reign) {
-                return lead
-                    .in_step()
-                    .filter(|follower| seq <= if synced { follower.synced } else { follower.acked })
-                    .count();
+                let holds =
+                    |follower: &&Follower| seq <= if synced { follower.synced } else { follower.acked };
+                return Holders { count: lead.in_step().filter(holds).count(), may_grow: true };
             }
             // The slot has another primary by now: what counts is how far its copies were at that point.
             let copies =
                 self.cluster().and_then(|state| state.slots.run_of(slot)).map_or(1, |run| run.replicas.len());
-            match copy.reign == reign.wrapping_add(1) && !synced {
+            let count = match copy.reign == reign.wrapping_add(1) && !synced {
                 true if seq <= copy.reign_on_all => copies - 1,
                 true if seq <= copy.reign_committed => self.write_quorum_of(copies) - 1,
                 true | false => 0,
-            }
+            };
+            Holders { count, may_grow: false }
         };
-        marks.iter().map(count).min().unwrap_or(0)
+        marks.iter().map(holders).min()
     }
 
     /// The lag of every node that holds copies of slots led here.
@@ -105,6 +131,7 @@ impl Shard {
     pub fn tick_replication(&mut self, now: Now) {
         let Some(state) = self.cluster().filter(|_| self.active()).cloned() else { return };
         self.check_lease(now);
+        self.tick_pacing(now);
         self.acks_watched_ticks.update(|ticks| ticks.saturating_sub(1));
         self.peers.iter_mut().for_each(|peer| peer.note_time(now.mono_ns));
         // A draining node's best successor may change without a new map.

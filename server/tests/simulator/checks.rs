@@ -61,6 +61,14 @@ pub struct Counts {
     pub replica_reads: u64,
     /// Changes of W.
     pub quorum_changes: u64,
+    /// Nodes that have left the cluster.
+    pub removals: u64,
+    /// Plans that were cancelled.
+    pub cancellations: u64,
+    /// Plans that the config leader made to rebuild copies.
+    pub repairs: u64,
+    /// Times that a write had to wait for a transfer.
+    pub throttled: u64,
 }
 
 impl Checks {
@@ -156,6 +164,10 @@ impl World {
             let run = state.slots.run_of(slot).expect("every slot is placed");
             let set = self.checks.sets.entry((slot, run.epoch)).or_insert_with(|| run.replicas.clone());
             assert_eq!(*set, run.replicas, "slot {slot} has two sets in epoch {}", run.epoch);
+            assert!(
+                run.replicas.iter().all(|id| state.members.contains_key(id)),
+                "slot {slot} is on a removed node"
+            );
             assert!(run.epoch <= state.last_epoch, "epochs come from one counter");
         }
     }
@@ -190,7 +202,13 @@ impl World {
         {
             return Err(format!("the new W is not confirmed for slot {slot}"));
         }
+        if let Some(node) = state.leaving.first() {
+            return Err(format!("{node:?} has not left"));
+        }
         for (node, machine) in self.nodes.iter().enumerate() {
+            if !state.members.contains_key(&machine.id) {
+                continue;
+            }
             if !state.is_active(machine.id) {
                 return Err(format!("n{node} is not active: {:?}", state.health_of(machine.id)));
             }
@@ -285,8 +303,17 @@ impl World {
         for &slot in &self.scenario.slots {
             let run = state.slots.run_of(slot).expect("every slot is placed");
             let content = content_of(self.core_of(run.primary(), slot), slot);
-            for (node, machine) in self.nodes.iter().enumerate() {
+            for (node, machine) in
+                self.nodes.iter().enumerate().filter(|(_, machine)| machine.process.is_some())
+            {
                 let core = self.core_of(machine.id, slot);
+                if !state.members.contains_key(&machine.id) {
+                    assert!(
+                        !is_serving(core.serve(slot)),
+                        "slot {slot}: n{node} is not in the cluster and serves"
+                    );
+                    continue;
+                }
                 if run.replicas.contains(&machine.id) {
                     let copy = content_of(core, slot);
                     let differing = content.iter().filter(|(key, held)| copy.get(*key) != Some(held));

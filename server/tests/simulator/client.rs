@@ -410,7 +410,13 @@ impl World {
                 }
             }
             Err(Refusal::Park(text)) => self.reply(client, attempt, error(&text)),
-            Err(Refusal::Locked | Refusal::NotAlone) => unreachable!("no transaction locks slots here"),
+            // No transaction locks slots here, so the slot's writers are throttled.
+            Err(Refusal::Locked) => {
+                let waiting = Waiting { client, attempt, deadline: park_until, state: Kept::Parked };
+                self.live_seat(at.node, at.seat).waiting.push(waiting);
+                self.checks.counts.throttled += 1;
+            }
+            Err(Refusal::NotAlone) => unreachable!("no client waits to move elements here"),
         }
     }
 

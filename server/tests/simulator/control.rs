@@ -28,6 +28,7 @@ impl World {
             return;
         }
         let (now_ns, spec, lease_ms) = (self.clock(node).mono_ns, self.spec(node), self.scenario.lease_ms);
+        let repair_delay_ms = self.scenario.repair_delay_ms;
         let process = self.process(node, life).expect("alive");
         let failed_shards =
             process.seats.iter().filter(|seat| seat.core.has_lost_log()).map(|seat| seat.id).collect();
@@ -36,7 +37,7 @@ impl World {
             lease_ms,
             replica_port: 0,
             hostname: String::new(),
-            repair_delay_ms: 0,
+            repair_delay_ms,
             failed_shards,
         };
         let mut actions = Vec::new();

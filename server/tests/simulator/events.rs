@@ -88,6 +88,8 @@ pub enum Event {
 
     /// The next fault.
     Fault,
+    /// Something that was waiting for a moment of a move.
+    Strike { strike: super::faults::Strike, node: usize },
     /// A process dies.
     Kill { node: usize },
     /// A crashed node starts again.

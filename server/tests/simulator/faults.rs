@@ -2,6 +2,7 @@
 
 use carousel_protocol::{NodeId, SlotId, SlotRun};
 use carousel_server::config::{ConfigCommand, MemberStatus, Quorums};
+use carousel_server::shard::slot::Change;
 
 use super::disk::Disk;
 use super::events::{At, Event};
@@ -9,20 +10,42 @@ use super::node::CrashPoint;
 use super::scenario::{CLOCK_SKEW_MS, Fault, Logging, MS};
 use super::world::World;
 
-/// A step of a move at which a node may die.
+/// A step of a move at which something may go wrong.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MoveStep {
+    /// A newcomer is being filled.
+    Filling,
+    /// Its newcomers are filled, and its primary waits for the last acknowledgements.
+    Closing,
     /// Its entry is on its way to the config group.
     Proposed,
     /// Its entry was applied, and nobody has heard of that.
     Applied,
 }
 
-/// A node that is to die when a slot's move has come to a step.
+/// What happens at a moment of a move.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Strike {
+    /// A node dies.
+    Kill,
+    /// The plan is cancelled.
+    Cancel,
+    /// Both at once.
+    KillAndCancel,
+    /// A node is removed.
+    Remove,
+    /// A node is replaced.
+    Replace,
+    /// A node dies for good, and is removed soon after.
+    LoseAndRemove,
+}
+
+/// What is to happen to a node when a slot's move has come to a step.
 #[derive(Clone, Copy, Debug)]
 pub struct Ambush {
     slot: SlotId,
     step: MoveStep,
+    strike: Strike,
     node: usize,
 }
 
@@ -134,7 +157,17 @@ impl World {
                 let slots = self.rng.between(1, 8) as usize;
                 self.plan_moves(slots, false);
             }
-            Fault::MoveUnderFire => self.move_under_fire(),
+            Fault::MoveUnderFire => self.move_under_fire(Strike::Kill),
+            Fault::ChangeDuringMove => {
+                use Strike::*;
+                let strike = self.rng.pick(&[Cancel, Cancel, KillAndCancel, Remove, Replace, LoseAndRemove]);
+                self.move_under_fire(strike);
+            }
+            Fault::RemoveNode => self.remove_node(node),
+            Fault::ReplaceNode => self.replace_node(node),
+            Fault::LoseNode => self.lose_node(node),
+            Fault::CancelPlan => self.cancel_plan(),
+            Fault::LimitBandwidth => self.limit_bandwidth(),
             Fault::AddNode => {
                 if self.nodes.len() < self.scenario.nodes_max {
                     let node = self.add_node();
@@ -291,13 +324,13 @@ impl World {
     }
 
     /// A slot moves while links between its old primary and other nodes are slow or cut, and the primary, or
-    /// another, dies at some step of it.
-    fn move_under_fire(&mut self) {
+    /// another, is struck at some step of it.
+    fn move_under_fire(&mut self, strike: Strike) {
         let targets = self.plan_moves(1, true);
         let Some(target) = targets.first() else { return };
         let state = self.group.latest();
-        let primary = state.slots.run_of(target.first).expect("every slot is placed").primary();
-        let primary = self.node_of(primary).expect("simulated slots are on simulated nodes");
+        let set = &state.slots.run_of(target.first).expect("every slot is placed").replicas;
+        let primary = self.node_of(set[0]).expect("simulated slots are on simulated nodes");
         for other in &target.replicas {
             let other = self.node_of(*other).expect("simulated slots are on simulated nodes");
             if other != primary && self.rng.one_in(2) {
@@ -306,23 +339,41 @@ impl World {
             }
         }
         let node = if self.rng.one_in(3) { self.rng.index(self.nodes.len()) } else { primary };
-        match self.rng.below(4) {
+        let newcomer = target.replicas.iter().find(|id| !set.contains(id)).and_then(|id| self.node_of(*id));
+        let node = newcomer.filter(|_| self.rng.one_in(3)).unwrap_or(node);
+        use MoveStep::*;
+        match self.rng.below(6) {
             0 => {}
             1 => {
                 let soon = self.rng.between(0, 60 * MS);
-                self.after(soon, Event::Kill { node });
+                self.after(soon, Event::Strike { strike, node });
             }
-            2 => self.ambush = Some(Ambush { slot: target.first, step: MoveStep::Proposed, node }),
-            _ => self.ambush = Some(Ambush { slot: target.first, step: MoveStep::Applied, node }),
+            _ => {
+                let step = self.rng.pick(&[Filling, Closing, Proposed, Proposed, Applied, Applied]);
+                self.ambush = Some(Ambush { slot: target.first, step, strike, node });
+            }
         }
     }
 
-    /// A move has come to a step: if a node is to die there, it does.
+    /// Notes the steps of a move that only its primary sees.
+    pub fn watch_move(&mut self, at: At) {
+        let Some(Ambush { slot, .. }) = self.ambush else { return };
+        if self.seat_of(at.node, slot) != Some(at.seat) {
+            return;
+        }
+        match self.live_seat(at.node, at.seat).core.slot(slot).lead().map(|lead| &lead.change) {
+            Some(Change::Filling { .. }) => self.move_reached(slot, MoveStep::Filling),
+            Some(Change::Closing { .. }) => self.move_reached(slot, MoveStep::Closing),
+            _ => {}
+        }
+    }
+
+    /// A move has come to a step: what was waiting for that happens.
     pub fn move_reached(&mut self, slot: SlotId, step: MoveStep) {
         let waits = |ambush: &mut Ambush| (ambush.slot, ambush.step) == (slot, step);
-        if let Some(Ambush { node, .. }) = self.ambush.take_if(waits) {
+        if let Some(Ambush { strike, node, .. }) = self.ambush.take_if(waits) {
             let soon = self.rng.between(0, 6 * MS);
-            self.after(soon, Event::Kill { node });
+            self.after(soon, Event::Strike { strike, node });
         }
     }
 
@@ -382,6 +433,9 @@ impl World {
     pub fn heal(&mut self) {
         self.say(format_args!("healed"));
         self.healed = true;
+        if let Some(node) = self.lost_node.take() {
+            self.after(MS, Event::Restart { node });
+        }
         for node in 0..self.nodes.len() {
             if self.nodes[node].has_lost_log() {
                 self.kill(node, false);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use carousel_cluster::controller::{self, Purpose};
+use carousel_cluster::controller::{self, Purpose, incarnation_of};
 use carousel_protocol::{NodeId, SlotId, SlotRun};
 use carousel_server::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, SlotRange, apply};
 
@@ -190,6 +190,10 @@ impl World {
                 self.move_reached(slot, MoveStep::Applied);
             }
         }
+        let counts = &mut self.checks.counts;
+        counts.removals += (after.removed.len() - before.removed.len()) as u64;
+        counts.cancellations += u64::from(after.stopped.is_some() && after.stopped != before.stopped);
+        counts.repairs += u64::from(!after.repairing.is_empty() && after.repairing != before.repairing);
         self.checks.counts.quorum_changes += u64::from(before.write_quorum != after.write_quorum);
         if let (ConfigCommand::SetQuorums { .. }, Some(change)) = (command, &after.quorum_change) {
             // On behalf of the node that holds the slots which are not simulated.
@@ -231,8 +235,8 @@ impl World {
         };
         process.view = version;
         let (life, seats, begun) = (process.life, process.seats.len(), process.begun);
-        if let Some(member) = state.members.get(&id) {
-            let registered = member.spec.process == process.number;
+        if state.members.contains_key(&id) || state.removed.contains(&id) {
+            let registered = incarnation_of(&state, id, process.number).is_some();
             if registered && !begun {
                 self.begin(node, is_whole);
             }
@@ -249,7 +253,7 @@ impl World {
         let state = self.group.state(version);
         let id = self.nodes[at.node].id;
         let Some(seat) = self.seat(at.node, at.life, at.seat) else { return };
-        if version < seat.map || !state.members.contains_key(&id) {
+        if version < seat.map {
             return;
         }
         seat.map = version;
@@ -310,7 +314,7 @@ fn show(command: &ConfigCommand) -> String {
                 .collect();
             format!("change {} epoch {epoch:?}", changes.join("; "))
         }
-        ConfigCommand::Register { spec, expected } => {
+        ConfigCommand::Register { spec, expected } | ConfigCommand::Reregister { spec, expected } => {
             format!("register {} as {:x} after {expected}", names(&[spec.id]), spec.process)
         }
         ConfigCommand::AddMember(spec) => format!("add {}", names(&[spec.id])),
@@ -318,6 +322,10 @@ fn show(command: &ConfigCommand) -> String {
             let targets: Vec<_> =
                 targets.iter().map(|run| format!("{} to {}", run.first, names(&run.replicas))).collect();
             format!("plan {}", targets.join("; "))
+        }
+        ConfigCommand::ChangeMembers { change, replaces, targets } => {
+            let plan = ConfigCommand::SetPlan { expected_version: 0, targets: targets.clone() };
+            format!("{change:?} instead of {replaces:?}: {}", show(&plan))
         }
         ConfigCommand::Recover { epoch, changes, lossy } => {
             let command = ConfigCommand::ChangeSlots { changes: changes.clone(), epoch: Some(*epoch) };

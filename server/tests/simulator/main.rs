@@ -20,6 +20,7 @@ mod events;
 mod faults;
 mod group;
 mod links;
+mod membership;
 mod model;
 mod node;
 mod plant;
@@ -149,6 +150,10 @@ fn seeds_are_busy() {
     mean("failovers of live primaries", |counts| 10 * counts.suspicions, 5);
     mean("reads at replicas", |counts| counts.replica_reads, 2);
     mean("quorum changes", |counts| 10 * counts.quorum_changes, 2);
+    mean("removed nodes", |counts| 10 * counts.removals, 1);
+    mean("cancelled plans", |counts| 10 * counts.cancellations, 1);
+    mean("repairs", |counts| 40 * counts.repairs, 1);
+    mean("throttled writes", |counts| 10 * counts.throttled, 1);
     mean("recoveries", |counts| counts.recoveries, 25);
 }
 

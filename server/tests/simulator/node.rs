@@ -206,7 +206,8 @@ impl World {
             map: 0,
             checkpoint: None,
         };
-        let was_member = self.group.state(version).members.contains_key(&id);
+        let known = self.group.state(version);
+        let was_member = known.members.contains_key(&id) || known.removed.contains(&id);
         // Planted: the process passes itself off as the one that died.
         let number = match self.group.latest().members.get(&id) {
             Some(member) if self.plant == Plant::RestartReusesEpoch => member.spec.process,
@@ -365,6 +366,7 @@ impl World {
         if output.more {
             self.touch(at);
         }
+        self.watch_move(at);
         self.check_seat(at);
     }
 

@@ -33,6 +33,7 @@ impl Plant {
         scenario.nodes = 3;
         scenario.lease_ms = 300;
         scenario.logging = Logging::EverySecond;
+        scenario.repair_delay_ms = 0;
         scenario.phantoms = false;
         scenario.resharding = false;
         scenario.think_ns = 8 * MS;

@@ -164,6 +164,7 @@ impl World {
             | Event::Resend { .. }
             | Event::OutOfTime { .. }
             | Event::Fault
+            | Event::Strike { .. }
             | Event::Kill { .. }
             | Event::Restart { .. }
             | Event::Cut { .. }
@@ -210,10 +211,11 @@ impl World {
             Event::Resend { client, attempt, node } => self.resend(client, attempt, node),
             Event::OutOfTime { client, attempt } => self.out_of_time(client, attempt),
             Event::Fault => self.fault(),
+            Event::Strike { strike, node } => self.strike(strike, node),
             Event::Kill { node } if self.healed => self.say(format_args!("n{node} is spared")),
             Event::Kill { node } => self.kill(node, false),
             Event::Restart { node } => {
-                if self.nodes[node].process.is_none() {
+                if self.nodes[node].process.is_none() && self.lost_node != Some(node) {
                     self.start(node);
                 }
             }

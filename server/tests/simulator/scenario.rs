@@ -57,6 +57,18 @@ pub enum Fault {
     Plan,
     /// An operator plans a move, and something happens to the nodes that take part in it at once.
     MoveUnderFire,
+    /// An operator plans a move, and cancels it or removes or replaces a node at some step of it.
+    ChangeDuringMove,
+    /// An operator removes a node, dead or alive.
+    RemoveNode,
+    /// An operator replaces a node, dead or alive.
+    ReplaceNode,
+    /// A node dies for longer than the repair delay.
+    LoseNode,
+    /// An operator cancels the plan in progress.
+    CancelPlan,
+    /// An operator limits the bandwidth of moves.
+    LimitBandwidth,
     /// An operator adds a node.
     AddNode,
     /// Another node is elected to lead the config group; the old leader learns of it later.
@@ -86,6 +98,8 @@ pub struct Scenario {
     pub write_quorum: u8,
     /// The setting `failover-timeout`.
     pub lease_ms: u32,
+    /// The setting `replica-repair-delay`.
+    pub repair_delay_ms: u64,
     /// One in so many writes comes with a W of its own.
     pub own_quorums: u64,
     /// How firmly logs hold.
@@ -153,6 +167,7 @@ impl Scenario {
             nodes,
             nodes_max: 7,
             lease_ms: rng.pick(&[300, 300, 600]),
+            repair_delay_ms: rng.pick(&[0, 50, 300]),
             own_quorums: 8,
             replicas,
             write_quorum,
@@ -186,7 +201,24 @@ impl Scenario {
 
     fn profile(rng: &mut Rng) -> Vec<(Fault, u64)> {
         use Fault::*;
-        match rng.below(5) {
+        match rng.below(7) {
+            // Nodes come and go during moves and failovers.
+            5 | 6 => vec![
+                (ChangeDuringMove, 16),
+                (Plan, 4),
+                (RemoveNode, 2),
+                (ReplaceNode, 2),
+                (LoseNode, 1),
+                (CancelPlan, 4),
+                (LimitBandwidth, 2),
+                (AddNode, 2),
+                (Kill, 2),
+                (KillInTurn, 2),
+                (Isolate, 2),
+                (Pause, 1),
+                (ResetLink, 2),
+                (ChangeLeader, 1),
+            ],
             // Moves on a good day: hand-overs must be perfect.
             0 => vec![
                 (Plan, 20),
@@ -255,6 +287,9 @@ impl Scenario {
                 (EmptyDisk, 1),
                 (SetQuorums, 4),
                 (Drain, 2),
+                (ChangeDuringMove, 3),
+                (CancelPlan, 2),
+                (RemoveNode, 1),
                 (ChangeLeader, 3),
                 (AddNode, 1),
             ],

@@ -78,8 +78,10 @@ pub struct World {
     pub checks: Checks,
     /// No fault happens any more, and what was cut is joined again.
     pub healed: bool,
-    /// A node that dies at some step of a move.
+    /// What happens at some step of a move.
     pub ambush: Option<Ambush>,
+    /// A node that is not restarted until all faults have ended.
+    pub lost_node: Option<usize>,
     queue: BinaryHeap<Reverse<Scheduled>>,
     scheduled: u64,
     last_life: Life,
@@ -110,6 +112,7 @@ impl World {
             checks: Checks::new(&scenario),
             healed: false,
             ambush: None,
+            lost_node: None,
             queue: BinaryHeap::new(),
             scheduled: 0,
             last_life: 0,

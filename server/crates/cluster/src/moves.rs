@@ -55,7 +55,7 @@ pub fn for_change(
         for (run, slot) in state.slots.runs().iter().flat_map(|run| run.slots().map(move |slot| (run, slot)))
         {
             let set = &mut sets.0[slot.index()];
-            if run.recovering || excluded.contains(&run.primary()) {
+            if run.recovering || down.contains(&run.primary()) {
                 // Only a primary can make a copy.
                 set.clone_from(&run.replicas);
             } else if *set != run.replicas {

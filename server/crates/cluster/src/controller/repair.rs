@@ -116,6 +116,16 @@ mod tests {
     }
 
     #[test]
+    fn a_leaving_node_without_a_plan_also_loses_its_primary_slots() {
+        let mut state = balanced_cluster(4);
+        state.leaving.insert(node(4));
+        let command = plan_repair(&state, BTreeSet::new(), &BTreeSet::new()).unwrap();
+        apply(&mut state, &command);
+        finish_plan(&mut state);
+        assert!(state.removed.contains(&node(4)));
+    }
+
+    #[test]
     fn without_a_spare_node_nothing_is_repaired() {
         let (state, dead) = after_failover(3);
         assert_eq!(plan_repair(&state, dead.clone(), &dead), None);

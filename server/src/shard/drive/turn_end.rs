@@ -126,6 +126,9 @@ impl ShardHandle {
         if let Some((change, slots)) = output.quorum_held {
             self.tell_controller(Event::QuorumHeld { change, slots });
         }
+        if let Some(plan) = output.no_room {
+            self.tell_controller(Event::NoRoom { plan });
+        }
         output.more
     }
 

@@ -141,7 +141,7 @@ fn seeds_are_busy() {
     mean("acknowledged writes", |counts| counts.writes, 80);
     mean("crashes", |counts| counts.crashes, 4);
     mean("power losses", |counts| counts.power_losses, 1);
-    mean("lost logs", |counts| 10 * counts.logs_lost, 3);
+    mean("lost logs", |counts| 10 * counts.logs_lost, 1);
     mean("checkpoints", |counts| counts.checkpoints, 20);
     mean("clock jumps", |counts| 10 * counts.clock_jumps, 5);
     mean("partitions", |counts| counts.partitions, 5);

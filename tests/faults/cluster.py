@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import shutil
 import signal
 import subprocess
 import time
@@ -89,9 +90,29 @@ class Range:
 
 class Cluster:
     def __init__(self, setup: Setup, directory: Path, size: int) -> None:
-        self.network = setup.network
+        self.setup, self.directory, self.network = setup, directory, setup.network
         self.nodes = {node.host: node for node in (Node(setup, directory) for _ in range(size))}
         self.hosts = list(self.nodes)
+
+    def start_another(self) -> str:
+        """Starts a node that is no member yet, and returns its host."""
+        node = Node(self.setup, self.directory)
+        self.nodes[node.host] = node
+        self.hosts.append(node.host)
+        node.start()
+        return node.host
+
+    def discard(self, host: str) -> None:
+        """Kills and forgets a node that is no member any more."""
+        self.nodes.pop(host).kill()
+        self.hosts.remove(host)
+        shutil.rmtree(self.directory / "data" / host)
+
+    async def admin(self, host: str, *words: str) -> tuple[int, str, str]:
+        """Runs cluster-admin while the load goes on. Returns its exit code, output and error output."""
+        argv = [str(self.setup.binaries / "cluster-admin"), "--node", f"{host}:{PORT}", *words]
+        done = await asyncio.to_thread(subprocess.run, argv, capture_output=True, text=True, timeout=2 * PATIENCE_S)
+        return done.returncode, done.stdout, done.stderr
 
     def others(self, *hosts: str) -> list[str]:
         return [host for host in self.hosts if host not in hosts]

@@ -8,16 +8,21 @@ import traceback
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 
+import moves
 import scenarios
 from cluster import Setup
 from network import Network
+
+USUAL = ["random-faults", "stale-read", "voters-down"]
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="tests/faults/run", description=__doc__)
     parser.add_argument("--faults", type=int, default=5, help="number of random faults (default 5)")
     parser.add_argument("--seed", type=int, default=1, help="chooses the faults and their order (default 1)")
-    parser.add_argument("--only", choices=["random-faults", "stale-read", "voters-down"], help="run one scenario")
+    parser.add_argument(
+        "--only", choices=[*USUAL, "moves"], help="run one scenario (default: all but moves, which kills during moves)"
+    )
     # Set by tests/faults/run.
     for name in ("--binaries", "--checker", "--work"):
         parser.add_argument(name, type=Path, required=True, help=argparse.SUPPRESS)
@@ -34,8 +39,9 @@ def main() -> int:
         "random-faults": lambda path: scenarios.random_faults(setup, path, arguments.seed, arguments.faults),
         "stale-read": lambda path: scenarios.stale_read(setup, path),
         "voters-down": lambda path: scenarios.voters_down(setup, path, arguments.seed),
+        "moves": lambda path: moves.kills_during_moves(setup, path, arguments.seed, arguments.faults),
     }
-    names = [arguments.only] if arguments.only else list(runs)
+    names = [arguments.only] if arguments.only else USUAL
     failed = 0
     for name in names:
         print(f"-- {name}")

@@ -154,7 +154,11 @@ fn describe(plan: &Plan, dry_run: bool) -> String {
     format!(
         "{table}\n{} {}: {} to copy ({}, {} of memory), {} get another primary",
         human::plural(u64::from(plan.slots), "slot"),
-        if dry_run { "would change" } else { "change" },
+        match (dry_run, plan.slots) {
+            (true, _) => "would change",
+            (false, 1) => "changes",
+            (false, _) => "change",
+        },
         human::plural(u64::from(plan.copies), "slot"),
         human::plural(plan.keys, "key"),
         human::bytes(plan.bytes),

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::Settings;
-use super::table::{NOT_AN_INTEGER, NOT_MEMORY, parse_integer, parse_memory, within};
+use super::values::{NOT_AN_INTEGER, NOT_MEMORY, parse_integer, parse_memory, within};
 use Values::{Integer, Memory, OneOf, Primary, SomeOf, Text, YesNo};
 
 /// A setting of Redis that Carousel does not have.

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use super::default_user::Login;
 use super::foreign::{self, Verdict};
-use super::{Settings, TABLE, split_words, table};
+use super::values::{NOT_AN_INTEGER, NOT_MEMORY};
+use super::{Kind, Settings, TABLE, split_words, table};
 use crate::command::{Case, glob_match};
 use crate::limits::INCLUDE_DEPTH_MAX;
 
@@ -248,19 +249,19 @@ impl Loader {
             self.names_save |= spec.name == "save";
             let value = match (&spec.kind, values) {
                 // As in Redis, several lines are several points, and an empty one takes them all away.
-                (table::Kind::Words { .. }, values)
+                (Kind::Words { .. }, values)
                     if spec.name == "save" && values.iter().any(|v| !v.is_empty()) =>
                 {
                     [&self.settings.save[..], values].concat().join(" ")
                 }
-                (table::Kind::Words { .. } | table::Kind::Composite { .. }, values) => values.join(" "),
+                (Kind::Words { .. } | Kind::Composite { .. }, values) => values.join(" "),
                 (_, [value]) => value.clone(),
                 (_, []) => return Err(format!("a value is missing: {}", spec.values())),
                 (_, [_, _, ..]) => return Err("wrong number of arguments".into()),
             };
             return spec.set(&mut self.settings, &value).map_err(|why| match why.as_str() {
                 // Other faults name what is allowed themselves.
-                table::NOT_AN_INTEGER | table::NOT_MEMORY => format!("{why}: {}", spec.values()),
+                NOT_AN_INTEGER | NOT_MEMORY => format!("{why}: {}", spec.values()),
                 _ => why,
             });
         }

@@ -8,9 +8,12 @@ mod default_user;
 pub mod foreign;
 mod load;
 mod output_limits;
+mod page;
 mod percentiles;
 mod rewrite;
+mod spec;
 pub mod table;
+mod values;
 mod words;
 
 use std::collections::BTreeMap;
@@ -24,9 +27,11 @@ use crate::store::Packing;
 
 pub use load::{Invocation, Loaded, SettingsError, help, invoke, version};
 pub use output_limits::{OutputLimit, OutputLimits};
+pub use page::markdown;
 pub use percentiles::Percentiles;
 pub use rewrite::{RewriteError, rewrite_file};
-pub use table::{Kind, SettingSpec, TABLE, markdown};
+pub use spec::{Kind, SettingSpec};
+pub use table::TABLE;
 pub use words::{quote_word, split_words};
 
 /// All values in force. Cheap enough to clone for each `CONFIG SET`; readers share it behind an `Arc`.

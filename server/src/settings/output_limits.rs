@@ -1,6 +1,6 @@
 //! The value of `client-output-buffer-limit`.
 
-use super::table::parse_memory;
+use super::values::parse_memory;
 
 /// When a client that does not read its replies is cut off. Zeros stand for no limit.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]

@@ -84,7 +84,7 @@ pub struct Redirect {
 
 impl Redirect {
     /// Parses `MOVED 3999 127.0.0.1:7001` and `ASK ...`. An empty host means the host of `from`, the node
-    /// that redirects. `None` where the text is neither.
+    /// that redirects. `None` where the text is neither, or names the unknown host `?`.
     pub fn parse(text: &str, from: &Address) -> Option<Self> {
         let mut words = text.split(' ');
         let ask = match words.next()? {
@@ -93,7 +93,7 @@ impl Redirect {
             _ => return None,
         };
         let slot = words.next()?.parse().ok().and_then(SlotId::new)?;
-        let (host, port) = words.next()?.rsplit_once(':')?;
+        let (host, port) = words.next()?.rsplit_once(':').filter(|(host, _)| *host != "?")?;
         let host = if host.is_empty() { from.host() } else { host };
         Some(Self { ask, slot, to: Address::new(host, port.parse().ok()?)? })
     }
@@ -305,7 +305,9 @@ mod tests {
     fn an_empty_host_in_a_redirection_is_the_host_that_redirects() {
         let redirect = Redirect::parse("MOVED 1 :7002", &at(1)).unwrap();
         assert_eq!(redirect.to.as_str(), "h:7002");
-        for text in ["MOVED", "MOVED x h:1", "MOVED 16384 h:1", "MOVED 1", "MOVED 1 h", "ASKED 1 h:1"] {
+        for text in
+            ["MOVED", "MOVED x h:1", "MOVED 16384 h:1", "MOVED 1", "MOVED 1 h", "MOVED 1 ?:1", "ASKED 1 h:1"]
+        {
             assert_eq!(Redirect::parse(text, &at(1)), None, "{text}");
         }
     }

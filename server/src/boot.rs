@@ -12,7 +12,9 @@ use carousel_protocol::{NodeId, ShardId};
 use futures::channel::oneshot;
 use tokio::sync::mpsc;
 
+use crate::config::host_port;
 use crate::control::accept::listen;
+use crate::control::address::ephemeral_port_warning;
 use crate::control::door::{Door, UnixDoor};
 use crate::control::service_manager::tell_ready;
 use crate::control::{ControlSeat, FoundOnDisk, run_control};
@@ -42,6 +44,9 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     doors.extend(UnixDoor::open(&settings).map_err(anyhow::Error::msg)?.map(Door::Unix));
     let peers = listen(&settings, settings.peer_port(), "--peer-port")
         .map_err(|error| anyhow!("for other nodes: {error}"))?;
+    if let Some(warning) = ephemeral_port_warning(settings.peer_port()) {
+        tracing::warn!("{warning}");
+    }
     let selected = settings.runtime.select()?;
     let shard_count = if settings.shards == 0 { default_shards() as u16 } else { settings.shards };
     let clients_possible = clients_possible(shard_count);
@@ -250,8 +255,8 @@ fn banner(settings: &Settings, shards: u16, runtime: &str, me: NodeId, admin: &s
     let host = settings.announced_host().unwrap_or_else(|| "127.0.0.1".into());
     let node = match settings.port {
         0 => settings.unixsocket.clone(),
-        port if settings.cluster_announce_ip.is_empty() => format!("{host}:{port}"),
-        _ => format!("{host}:{}", settings.announced_port()),
+        port if settings.cluster_announce_ip.is_empty() => host_port(&host, port),
+        _ => host_port(&host, settings.announced_port()),
     };
     format!(
         "{} is ready at {way_in}: {shards} shard(s), {runtime}, data in {dir} ({log}), node {me}. \
@@ -289,6 +294,7 @@ mod tests {
             ("0.0.0.0", "", "127.0.0.1"),
             ("-10.0.0.9 10.0.0.5", "", "10.0.0.5"),
             ("*", "10.0.0.7", "10.0.0.7"),
+            ("::1", "", "[::1]"),
         ] {
             let mut settings = Settings {
                 bind: bind.split(' ').map(String::from).collect(),

@@ -4,7 +4,8 @@
 //! same on all nodes that have the same map. Primaries are shown under their client port.
 //! `CLUSTER SLOTS` also shows the replicas that have a `replica-port`, under that port and an id of their own, because clients
 //! break on an endpoint that is both primary and replica. A node that belongs to
-//! no cluster shows itself as the owner of all slots, at the address that the client reached it at.
+//! no cluster shows itself as the owner of all slots, at the address that the client reached it at, or of none
+//! while it refuses data commands.
 
 use std::net::Ipv4Addr;
 
@@ -14,7 +15,7 @@ use carousel_protocol::{NodeId, SlotId, key_slot};
 
 use super::session::{Session, help, subcommand};
 use crate::metrics::{MapView, NodeView, PrimaryRange};
-use crate::settings::Settings;
+use crate::settings::{EndpointType, Settings};
 
 pub(super) fn cluster(
     spec: &'static CommandSpec,
@@ -27,26 +28,33 @@ pub(super) fn cluster(
     if !node.is_cluster() {
         return reply.error("ERR This instance has cluster support disabled");
     }
-    let map = node.map();
+    let (map, settings) = (node.map(), node.settings());
+    let preferred = settings.cluster_preferred_endpoint_type;
+    let is_refusing = node.refusal.load().is_some();
+    let has_map = map.joined() && !is_refusing || map.has_left();
     match sub.name {
         "KEYSLOT" => reply.integer(key_slot(argv.get(2)).get().into()),
         // Each node has slots of its own, so it is a shard, as Redis Cluster means that, by itself.
         "MYID" | "MYSHARDID" => reply.bulk(map.me.to_string().as_bytes()),
-        "INFO" => reply.verbatim("txt", info(&map, &node.settings()).as_bytes()),
-        "SLOTS" if map.joined() => cached(reply, &map, Cached::Slots),
-        "SHARDS" if map.joined() => cached(reply, &map, Cached::Shards),
-        "NODES" if map.joined() => {
+        "INFO" => reply.verbatim("txt", info(&map, &settings, is_refusing).as_bytes()),
+        "SLOTS" if has_map => cached(reply, &map, Cached::Slots, preferred),
+        "SHARDS" if has_map => cached(reply, &map, Cached::Shards, preferred),
+        "NODES" if has_map => {
             let text =
                 map.rendered().nodes.get_or_init(|| nodes(&map, &endpoints(&map), &map.primary_ranges()));
             reply.verbatim("txt", text.as_bytes());
         }
-        "SLOTS" => {
-            slots(reply, &[(all_slots(map.me), vec![&Endpoint::lone(&map, session, &node.settings())])])
-        }
-        "SHARDS" => shards(reply, &[Endpoint::lone(&map, session, &node.settings())], &[all_slots(map.me)]),
-        "NODES" => {
-            let lone = [Endpoint::lone(&map, session, &node.settings())];
-            reply.verbatim("txt", nodes(&map, &lone, &[all_slots(map.me)]).as_bytes());
+        "SLOTS" | "SHARDS" | "NODES" => {
+            let lone = [Endpoint::lone(&map, session, &settings)];
+            let ranges = Vec::from_iter((!is_refusing).then(|| all_slots(map.me)));
+            match sub.name {
+                "SLOTS" => {
+                    let ranges: Vec<_> = ranges.iter().map(|range| (*range, vec![&lone[0]])).collect();
+                    slots(reply, &ranges, preferred);
+                }
+                "SHARDS" => shards(reply, &lone, &ranges, preferred),
+                _ => reply.verbatim("txt", nodes(&map, &lone, &ranges).as_bytes()),
+            }
         }
         // The links between nodes are not those of Redis' bus.
         "LINKS" => reply.array(0),
@@ -60,6 +68,8 @@ pub(super) fn cluster(
 struct Endpoint {
     id: NodeId,
     host: String,
+    /// Empty for none.
+    hostname: String,
     port: u16,
     peer_port: u16,
     reachable: bool,
@@ -73,8 +83,13 @@ impl Endpoint {
             "" => session.client.laddr.ip().unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string(),
             announced => announced.into(),
         };
-        let (port, peer_port) = (settings.announced_port(), settings.peer_port());
-        Self { id: map.me, host, port, peer_port, reachable: true }
+        let (port, peer_port) = (settings.announced_port(), settings.announced_peer_port());
+        let hostname = settings.cluster_announce_hostname.clone();
+        Self { id: map.me, host, hostname, port, peer_port, reachable: true }
+    }
+
+    fn named(&self, preferred: EndpointType) -> &str {
+        preferred.endpoint(&self.host, &self.hostname)
     }
 }
 
@@ -83,9 +98,11 @@ fn endpoints(map: &MapView) -> Vec<Endpoint> {
     let of = |(&id, member): (&NodeId, &crate::config::Member)| Endpoint {
         id,
         host: member.spec.host.clone(),
+        hostname: map.state.hostnames.get(&id).cloned().unwrap_or_default(),
         port: member.spec.port,
         peer_port: member.spec.peer_port,
-        reachable: !map.unreachable.contains(&id),
+        // The members no longer answer a node that has left.
+        reachable: !map.unreachable.contains(&id) || map.has_left(),
     };
     map.state.members.iter().map(of).collect()
 }
@@ -102,18 +119,18 @@ enum Cached {
 }
 
 /// Appends a reply that is made once per map and protocol version.
-fn cached(reply: &mut ReplyWriter<'_>, map: &MapView, which: Cached) {
+fn cached(reply: &mut ReplyWriter<'_>, map: &MapView, which: Cached, preferred: EndpointType) {
     let version = reply.version;
     let cell = match which {
-        Cached::Slots => map.rendered().slots(version),
-        Cached::Shards => map.rendered().shards(version),
+        Cached::Slots => map.rendered().slots(version, preferred),
+        Cached::Shards => map.rendered().shards(version, preferred),
     };
     let bytes = cell.get_or_init(|| {
         let mut bytes = Vec::new();
         let mut writer = ReplyWriter::new(&mut bytes, version);
         match which {
-            Cached::Slots => slots_of_cluster(&mut writer, map),
-            Cached::Shards => shards(&mut writer, &endpoints(map), &map.primary_ranges()),
+            Cached::Slots => slots_of_cluster(&mut writer, map, preferred),
+            Cached::Shards => shards(&mut writer, &endpoints(map), &map.primary_ranges(), preferred),
         }
         bytes
     });
@@ -121,7 +138,7 @@ fn cached(reply: &mut ReplyWriter<'_>, map: &MapView, which: Cached) {
 }
 
 /// `CLUSTER SLOTS` of a member: neighbouring runs that look the same to a client are one range.
-fn slots_of_cluster(reply: &mut ReplyWriter<'_>, map: &MapView) {
+fn slots_of_cluster(reply: &mut ReplyWriter<'_>, map: &MapView, preferred: EndpointType) {
     let primaries = endpoints(map);
     let replica_endpoint = |endpoint: &Endpoint| {
         let port = map.state.health_of(endpoint.id).replica_port;
@@ -131,6 +148,7 @@ fn slots_of_cluster(reply: &mut ReplyWriter<'_>, map: &MapView) {
             id,
             port,
             host: endpoint.host.clone(),
+            hostname: endpoint.hostname.clone(),
             ..*endpoint
         })
     };
@@ -151,11 +169,11 @@ fn slots_of_cluster(reply: &mut ReplyWriter<'_>, map: &MapView) {
                 .push((PrimaryRange { first: run.first, last: run.last, primary: run.primary() }, nodes)),
         }
     }
-    slots(reply, &ranges);
+    slots(reply, &ranges, preferred);
 }
 
 /// Per range: first and last slot, then its primary and replicas, each as host, port, id and further names.
-fn slots(reply: &mut ReplyWriter<'_>, ranges: &[(PrimaryRange, Vec<&Endpoint>)]) {
+fn slots(reply: &mut ReplyWriter<'_>, ranges: &[(PrimaryRange, Vec<&Endpoint>)], preferred: EndpointType) {
     reply.array(ranges.len());
     for (range, nodes) in ranges {
         reply.array(2 + nodes.len());
@@ -163,16 +181,28 @@ fn slots(reply: &mut ReplyWriter<'_>, ranges: &[(PrimaryRange, Vec<&Endpoint>)])
         reply.integer(range.last.get().into());
         for node in nodes {
             reply.array(4);
-            reply.bulk(node.host.as_bytes());
+            match preferred {
+                EndpointType::Unknown => reply.null(),
+                EndpointType::Ip | EndpointType::Hostname => reply.bulk(node.named(preferred).as_bytes()),
+            }
             reply.integer(node.port.into());
             reply.bulk(node.id.to_string().as_bytes());
-            reply.map(0);
+            let ip = (preferred != EndpointType::Ip).then_some(["ip", &node.host]);
+            let has_hostname = preferred != EndpointType::Hostname && !node.hostname.is_empty();
+            let others = [ip, has_hostname.then_some(["hostname", &node.hostname])];
+            reply.map(others.iter().flatten().count());
+            others.iter().flatten().flatten().for_each(|text| reply.bulk(text.as_bytes()));
         }
     }
 }
 
 /// Per node: its ranges, and itself as the one node that clients see of them.
-fn shards(reply: &mut ReplyWriter<'_>, endpoints: &[Endpoint], ranges: &[PrimaryRange]) {
+fn shards(
+    reply: &mut ReplyWriter<'_>,
+    endpoints: &[Endpoint],
+    ranges: &[PrimaryRange],
+    preferred: EndpointType,
+) {
     reply.array(endpoints.len());
     for endpoint in endpoints {
         let led: Vec<_> = ranges.iter().filter(|range| range.primary == endpoint.id).collect();
@@ -185,7 +215,7 @@ fn shards(reply: &mut ReplyWriter<'_>, endpoints: &[Endpoint], ranges: &[Primary
         }
         reply.bulk(b"nodes");
         reply.array(1);
-        reply.map(7);
+        reply.map(7 + usize::from(!endpoint.hostname.is_empty()));
         let text = |reply: &mut ReplyWriter<'_>, name: &str, value: &str| {
             reply.bulk(name.as_bytes());
             reply.bulk(value.as_bytes());
@@ -194,7 +224,10 @@ fn shards(reply: &mut ReplyWriter<'_>, endpoints: &[Endpoint], ranges: &[Primary
         reply.bulk(b"port");
         reply.integer(endpoint.port.into());
         text(reply, "ip", &endpoint.host);
-        text(reply, "endpoint", &endpoint.host);
+        text(reply, "endpoint", endpoint.named(preferred));
+        if !endpoint.hostname.is_empty() {
+            text(reply, "hostname", &endpoint.hostname);
+        }
         text(reply, "role", "master");
         reply.bulk(b"replication-offset");
         reply.integer(0);
@@ -202,7 +235,7 @@ fn shards(reply: &mut ReplyWriter<'_>, endpoints: &[Endpoint], ranges: &[Primary
     }
 }
 
-/// Per node a line of `id ip:port@peer-port flags primary ping pong epoch link` and its ranges.
+/// Per node a line of `id ip:port@peer-port[,hostname] flags primary ping pong epoch link` and its ranges.
 fn nodes(map: &MapView, endpoints: &[Endpoint], ranges: &[PrimaryRange]) -> String {
     let mut text = String::new();
     for endpoint in endpoints {
@@ -212,9 +245,12 @@ fn nodes(map: &MapView, endpoints: &[Endpoint], ranges: &[PrimaryRange]) -> Stri
             (false, false) => "master,fail?",
         };
         let link = if endpoint.reachable { "connected" } else { "disconnected" };
-        let Endpoint { id, host, port, peer_port, .. } = endpoint;
+        let Endpoint { id, host, hostname, port, peer_port, .. } = endpoint;
+        let comma = if hostname.is_empty() { "" } else { "," };
         let epoch = map.epoch_of(*id);
-        text.push_str(&format!("{id} {host}:{port}@{peer_port} {flags} - 0 0 {epoch} {link}"));
+        text.push_str(&format!(
+            "{id} {host}:{port}@{peer_port}{comma}{hostname} {flags} - 0 0 {epoch} {link}"
+        ));
         for range in ranges.iter().filter(|range| range.primary == *id) {
             if range.first == range.last {
                 text.push_str(&format!(" {}", range.first));
@@ -227,13 +263,13 @@ fn nodes(map: &MapView, endpoints: &[Endpoint], ranges: &[PrimaryRange]) -> Stri
     text
 }
 
-fn info(map: &MapView, settings: &Settings) -> String {
-    let runs = if map.joined() { map.state.slots.runs() } else { &[] };
+fn info(map: &MapView, settings: &Settings, is_refusing: bool) -> String {
+    let runs = if map.joined() && !is_refusing { map.state.slots.runs() } else { &[] };
     let count = |wanted: &dyn Fn(&carousel_protocol::SlotRun) -> bool| -> usize {
         runs.iter().filter(|run| wanted(run)).map(|run| run.len()).sum()
     };
     let all = usize::from(SlotId::COUNT);
-    let assigned = if map.joined() { count(&|_| true) } else { all };
+    let assigned = if map.joined() || is_refusing { count(&|_| true) } else { all };
     let failed = count(&|run| run.recovering);
     let suspect = count(&|run| map.is_suspect(run));
     let ok = assigned - failed - suspect;
@@ -265,6 +301,8 @@ INFO
     Return information about the cluster.
 KEYSLOT <key>
     Return the hash slot for <key>.
+MEET <host> <port> [<bus-port>]
+    Bring this node and the one at the address into one cluster, or find a member that has moved.
 MYID
     Return the node id.
 NODES
@@ -495,6 +533,52 @@ mod tests {
         assert!(reply.contains("slots\r\n*4\r\n:5001\r\n:5001\r\n:12001\r\n:16383\r\n"));
         assert!(reply.contains("slots\r\n*0\r\n"), "a node without slots is listed");
         assert_eq!(reply.matches("role\r\n$6\r\nmaster\r\n").count(), 4);
+    }
+
+    #[test]
+    fn nodes_are_named_by_the_preferred_endpoint_type() {
+        let mut state = state();
+        state.slots = SlotMap::new(vec![run(0, 9, &[1], 1), run(10, 16_383, &[2], 1)]);
+        state.members.get_mut(&id(2)).unwrap().spec.host = "fd00::2".into();
+        state.hostnames.insert(id(1), "kv-1".into());
+        let mut tester = tester(1, state, &[]);
+        for (preferred, [first, first_more, second, second_more], endpoint) in [
+            ("ip", ["$8|10.0.0.1", "*2|$8|hostname|$4|kv-1", "$7|fd00::2", "*0"], "$8|10.0.0.1"),
+            ("hostname", ["$4|kv-1", "*2|$2|ip|$8|10.0.0.1", "$1|?", "*2|$2|ip|$7|fd00::2"], "$4|kv-1"),
+            (
+                "unknown-endpoint",
+                ["$-1", "*4|$2|ip|$8|10.0.0.1|$8|hostname|$4|kv-1", "$-1", "*2|$2|ip|$7|fd00::2"],
+                "$0|",
+            ),
+        ] {
+            assert_eq!(
+                tester.run(&format!("CONFIG SET cluster-preferred-endpoint-type {preferred}")),
+                "+OK\r\n"
+            );
+            let slots = format!(
+                "*2|*3|:0|:9|*4|{first}|:7001|$40|{}|{first_more}|*3|:10|:16383|*4|{second}|:7002|$40|{}|{second_more}|",
+                id(1),
+                id(2)
+            );
+            check(&mut tester, &[("CLUSTER SLOTS", &slots)]);
+            let shards = tester.run("CLUSTER SHARDS").replace("\r\n", "|");
+            assert!(shards.contains(&format!("|$8|endpoint|{endpoint}|$8|hostname|$4|kv-1|")), "{shards}");
+        }
+        let nodes = tester.run("CLUSTER NODES");
+        assert!(
+            nodes.contains(" 10.0.0.1:7001@17001,kv-1 myself")
+                && nodes.contains(" fd00::2:7002@17002 master")
+        );
+    }
+
+    #[test]
+    fn a_node_that_refuses_data_claims_no_slot() {
+        let mut tester = Tester::new();
+        tester.node.refusal.publish(Some("waiting".to_owned()));
+        check(&mut tester, &[("CLUSTER SLOTS", "*0|")]);
+        assert!(tester.run("CLUSTER NODES").contains(" connected\n"));
+        let info = tester.run("CLUSTER INFO");
+        assert!(info.contains("cluster_state:fail\r\ncluster_slots_assigned:0\r\n"), "{info}");
     }
 
     #[test]

@@ -21,6 +21,8 @@ pub struct FoundOnDisk {
     pub is_logged: Arc<AtomicBool>,
     /// The logs had copies of a cluster's slots.
     pub holds_copies: bool,
+    /// The config group's file says that an earlier process had begun to join a cluster.
+    pub(super) was_joining: bool,
 }
 
 impl FoundOnDisk {
@@ -46,8 +48,9 @@ impl FoundOnDisk {
             || {
                 let last = Incarnation(incarnation.0.saturating_sub(1));
                 let dir = self.dir();
-                let found =
-                    wholeness(dir.previous_run(), dir.last_end(), self.marks, last, dir.last_registration());
+                // The first incarnation comes with the membership, and is noted by the config group.
+                let registration = dir.last_registration().max(Incarnation(self.was_joining.into()));
+                let found = wholeness(dir.previous_run(), dir.last_end(), self.marks, last, registration);
                 if let Err(why) = &found {
                     tracing::warn!(%why, "the copies of this start may lack acknowledged writes until they have caught up");
                 }

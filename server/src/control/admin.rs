@@ -50,6 +50,7 @@ impl Control {
             ControlRequest::Reserve { ms, token } => {
                 self.reserve_here(Duration::from_millis(ms), token).await.and_then(json)
             }
+            ControlRequest::Join(request) => self.answer_join(request).await,
             ControlRequest::Save(request) => self.checkpoints.answer(request).await,
             ControlRequest::Configure(change) => self.configure(&change).await,
             ControlRequest::Shutdown { save, force, now } => {

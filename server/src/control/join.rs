@@ -1,25 +1,25 @@
-//! Making nodes members: `CAROUSEL CREATE` and `ADDNODE`.
+//! Making nodes members: the checks and the reservation that every newcomer goes through, and `CAROUSEL ADDNODE`.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddrV4;
+use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_protocol::NodeId;
-use carousel_protocol::admin::{Added, Created, MembersChanged};
+use carousel_protocol::admin::{Added, MembersChanged};
+use carousel_protocol::resp::Reply;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::address::resolve;
 use super::admin::PROPOSE_TIMEOUT;
 use super::moves::member_named;
 use super::node_rpc::stats_here;
-use super::probe::{Probe, probe, release, reserve};
-use super::request::QuorumOptions;
+use super::probe::{Probe, call_within, probe, release, reserve};
 use super::reservation::RESERVATION;
 use super::run::Control;
 use super::status::notes;
-use crate::config::{ConfigCommand, ConfigReply, MemberChange, MemberSpec, Quorums};
-use crate::placement::{PlacementMember, initial_placement};
-use crate::raft::CreateError;
+use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberChange, MemberSpec, host_port};
+use crate::settings::HostPort;
 
 /// N of a new cluster, unless the operator chooses it.
 pub(super) const DEFAULT_REPLICAS: u8 = 3;
@@ -27,11 +27,23 @@ pub(super) const DEFAULT_REPLICAS: u8 = 3;
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between questions to a new member whether it knows.
 const JOIN_POLL: Duration = Duration::from_millis(20);
+/// How long a node may take to save its keys before it replaces a member.
+const SET_ASIDE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Part of the refusal of a node at a member's address; a node that asked to be added recognises it by this.
+pub(super) const USE_REPLACE: &str = "--replace";
+
+/// A node that is to become a member.
+pub(super) struct Newcomer {
+    /// Where this node reaches it. The spec has the address that it announces.
+    pub(super) address: String,
+    pub(super) spec: MemberSpec,
+    pub(super) probe: Probe,
+}
 
 impl Control {
     pub(super) async fn probe_here(&self) -> Probe {
-        let keys = stats_here(&self.view, &self.shards).await.keys;
-        let spec = self.spec();
+        let stats = stats_here(&self.view, &self.shards).await;
+        let (spec, settings) = (self.spec(), self.view.settings());
         let state = self.group.state().borrow().clone();
         Probe {
             carousel_version: env!("CARGO_PKG_VERSION").into(),
@@ -44,35 +56,37 @@ impl Control {
             process: spec.process,
             cluster_id: state.cluster_id.map(|id| id.to_string()),
             joined: self.view.map().joined(),
-            keys,
-            databases: self.view.settings().databases,
+            keys: stats.keys,
+            databases: settings.databases,
+            announced_host: settings.cluster_announce_ip.clone(),
+            announced_port: settings.cluster_announce_port,
+            bytes: stats.bytes,
+            bytes_max: stats.bytes_max,
+            was_member: self.was_member,
+            has_wrong_identity: self.has_wrong_identity(),
         }
     }
 
     /// Who is at these addresses; each must be a node without a cluster. That it is empty, only its shards know for
     /// certain: see [`Self::reserve_newcomers`].
-    async fn probe_newcomers(&self, addresses: &[String]) -> Result<Vec<MemberSpec>, String> {
+    pub(super) async fn probe_newcomers(&self, addresses: &[String]) -> Result<Vec<Newcomer>, String> {
         let settings = self.view.settings();
-        let password = settings.password();
-        for address in addresses {
-            let Ok(parsed) = address.parse::<SocketAddrV4>() else {
+        let named: Result<Vec<HostPort>, _> = addresses.iter().map(|address| address.parse()).collect();
+        let named = named.map_err(|why| format!("ERR {why}"))?;
+        let addresses: Vec<_> = named.iter().map(HostPort::to_string).collect();
+        let probes = join_all(addresses.iter().map(|address| probe(address, settings.password()))).await;
+        let mut newcomers: Vec<Newcomer> = Vec::with_capacity(addresses.len());
+        for ((address, named), probed) in addresses.into_iter().zip(named).zip(probes) {
+            let probed = probed.map_err(|why| format!("ERR {why}"))?;
+            let id: NodeId = probed.id.parse().map_err(|_| format!("ERR {address} names no node id"))?;
+            if self.group.state().borrow().removed.contains(&id) {
                 return Err(format!(
-                    "ERR '{address}' is not an IPv4 address with a port, for example 127.0.0.1:7000"
-                ));
-            };
-            if parsed.ip().is_unspecified() {
-                return Err(format!(
-                    "ERR '{address}' is no address that clients and other nodes can reach: name the one of its interface"
+                    "ERR {address} was removed from this cluster: start it with an empty data directory to add it again"
                 ));
             }
-        }
-        let probes = join_all(addresses.iter().map(|address| probe(address, password))).await;
-        let mut specs: Vec<MemberSpec> = Vec::with_capacity(addresses.len());
-        for (address, probed) in addresses.iter().zip(probes) {
-            let probed = probed.map_err(|why| format!("ERR {why}"))?;
-            if let Some(cluster) = probed.cluster_id {
+            if let Some(cluster) = &probed.cluster_id {
                 let own = self.group.state().borrow().cluster_id;
-                if own.is_some_and(|own| own.to_string() == cluster) {
+                if own.is_some_and(|own| own.to_string() == *cluster) {
                     return Err(format!(
                         "ERR {address} is a member of cluster {cluster} already, which is this one: 'rebalance' gives it its part"
                     ));
@@ -96,158 +110,116 @@ impl Control {
                     probed.databases, settings.databases
                 ));
             }
-            let (host, port) = address.rsplit_once(':').expect("an address has a port");
-            let id: NodeId = probed.id.parse().map_err(|_| format!("ERR {address} names no node id"))?;
-            if let Some(twin) = specs.iter().find(|spec| spec.id == id) {
-                return Err(format!("ERR {address} and {}:{} are the same node", twin.host, twin.port));
+            if let Some(twin) = newcomers.iter().find(|newcomer| newcomer.spec.id == id) {
+                return Err(format!("ERR {address} and {} are the same node", twin.address));
             }
-            specs.push(MemberSpec {
+            let spec = MemberSpec {
                 id,
-                host: host.into(),
-                port: port.parse().map_err(|_| format!("ERR '{address}' has no port"))?,
+                host: if probed.announced_host.is_empty() {
+                    named.host
+                } else {
+                    probed.announced_host.clone()
+                },
+                port: if probed.announced_port == 0 { named.port } else { probed.announced_port },
                 peer_port: probed.peer_port,
                 shards: probed.shards,
                 weight: probed.weight,
-                zone: probed.zone,
+                zone: probed.zone.clone(),
                 process: probed.process,
-            });
+            };
+            newcomers.push(Newcomer { address, spec, probe: probed });
         }
-        self.ping_newcomers(&specs).await?;
-        Ok(specs)
-    }
-
-    /// Makes sure that the peer ports can be reached, and that the right nodes answer there: who joins and cannot be
-    /// reached leaves the cluster half made.
-    async fn ping_newcomers(&self, specs: &[MemberSpec]) -> Result<(), String> {
-        let pings = specs.iter().map(|spec| async move {
-            let peers = format!("{}:{}", spec.host, spec.peer_port);
-            (spec, self.group.ping(&peers, spec.id, PING_TIMEOUT).await)
-        });
-        for (spec, answer) in join_all(pings).await {
-            if let Err(error) = answer {
-                tracing::warn!(node = %spec.id, %error, "no answer from a peer port");
-                return Err(format!(
-                    "ERR {}: its peer port {} cannot be reached from here: open it between all nodes, and see --bind",
-                    address_of(spec),
-                    spec.peer_port
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// Keeps clients out of nodes that are about to join, which must be empty; all or none. They wait until the config group has decided,
-    /// if it is asked now.
-    async fn reserve_newcomers(&self, addresses: &[String]) -> Result<(), String> {
-        let begun = Instant::now();
-        reserve(addresses, self.view.settings().password(), RESERVATION, self.process)
+        join_all(newcomers.iter().map(|newcomer| self.ping(newcomer)))
             .await
-            .map_err(|why| format!("ERR {why}"))?;
-        if begun.elapsed() + PROPOSE_TIMEOUT < RESERVATION {
-            return Ok(());
-        }
-        // This process stood still.
-        self.release_newcomers(addresses).await;
-        Err("ERR it took too long to begin: the nodes that are to join are on their own again. Try again"
-            .into())
+            .into_iter()
+            .collect::<Result<(), _>>()?;
+        Ok(newcomers)
     }
 
-    /// Gives them back to their clients.
-    async fn release_newcomers(&self, addresses: &[String]) {
-        release(addresses, self.view.settings().password(), self.process).await;
-    }
-
-    pub(super) async fn create(
-        &self,
-        addresses: Vec<String>,
-        options: QuorumOptions,
-    ) -> Result<Created, String> {
-        let replicas = options.replicas.unwrap_or(DEFAULT_REPLICAS);
-        let write_quorum = options.write_quorum.unwrap_or(replicas / 2 + 1);
-        Quorums { replicas, write: write_quorum, read: None }.check().map_err(|why| format!("ERR {why}"))?;
-        let _one_at_a_time = self.joining.lock().await;
-        if let Some(cluster) = self.group.state().borrow().cluster_id {
-            return Err(format!(
-                "ERR this node is a member of cluster {cluster} already; use add-node to grow it"
-            ));
-        }
-        if self.view.settings().port == 0 {
-            return Err("ERR other nodes and clients cannot reach this node: start it with a port".into());
-        }
-        let members = self.probe_newcomers(&addresses).await?;
-        if !members.iter().any(|member| member.id == self.me) {
-            return Err(
-                "ERR the node that is asked to create a cluster must be one of its nodes: name it too".into(),
-            );
-        }
-        self.reserve_newcomers(&addresses).await?;
-        let cluster_id = NodeId(crate::boot::random_bytes());
-        let placement: Vec<_> = members.iter().map(placement_member).collect();
-        let command = ConfigCommand::Create {
-            cluster_id,
-            members: members.clone(),
-            slots: initial_placement(&placement, replicas),
-            replicas,
-            write_quorum,
-        };
-        if let Err(error) = self.group.create(command, PROPOSE_TIMEOUT).await {
-            return Err(match error {
-                CreateError::Refused(_) | CreateError::Exists(_) => {
-                    self.release_newcomers(&addresses).await;
-                    format!("ERR {error}")
-                }
-                // The cluster exists, or may yet: no client gets in before the time of the reservations is over.
-                CreateError::Start(_)
-                | CreateError::Propose(_)
-                | CreateError::Incomplete { .. }
-                | CreateError::Unsettled { .. } => format!("ERR {error}"),
-            });
-        }
-        // Clients may come at once.
-        for joined in join_all(addresses.iter().map(|address| self.wait_until_joined(address))).await {
-            if let Err(why) = joined {
-                tracing::warn!("{why}");
-            }
-        }
-        let state = self.group.state().borrow().clone();
-        Ok(Created {
-            cluster_id: cluster_id.to_string(),
-            nodes: self.node_statuses(&state, &BTreeMap::new()),
-            replicas,
-            write_quorum,
-            notes: notes(&state),
+    /// Makes sure that the peer port can be reached, and that the right node answers there: a member that cannot be
+    /// reached leaves the cluster half made.
+    async fn ping(&self, Newcomer { address, spec, probe }: &Newcomer) -> Result<(), String> {
+        let peers = host_port(&spec.host, spec.peer_port);
+        resolve(&peers).await.map_err(|why| format!("ERR {address}: {why}; see its cluster-announce-ip"))?;
+        let Err(error) = self.group.ping(&peers, spec.id, PING_TIMEOUT).await else { return Ok(()) };
+        tracing::warn!(node = %spec.id, %error, "no answer from a peer port");
+        Err(match probe.announced_host.is_empty() {
+            true => format!(
+                "ERR {address}: its peer port {} cannot be reached from here: open it between all nodes, and see --bind",
+                spec.peer_port
+            ),
+            false => format!(
+                "ERR {address}: its announced peer address {peers} cannot be reached from here: open it between all nodes, and \
+                 see cluster-announce-ip and cluster-announce-bus-port"
+            ),
         })
     }
 
-    pub(super) async fn add_node(&self, address: String) -> Result<Added, String> {
+    /// Reserves nodes that are about to join, all or none, until the config group has decided, if it is asked now. They must be
+    /// empty, except this node if it `keeps_own_keys`.
+    pub(super) async fn reserve_newcomers(
+        self: &Arc<Self>,
+        newcomers: &[Newcomer],
+        keeps_own_keys: bool,
+    ) -> Result<(), String> {
+        let begun = Instant::now();
+        let empty = newcomers.iter().filter(|newcomer| !keeps_own_keys || newcomer.spec.id != self.me);
+        let empty: Vec<_> = empty.map(|newcomer| newcomer.address.clone()).collect();
+        reserve(&empty, self.view.settings().password(), RESERVATION, self.process)
+            .await
+            .map_err(|why| format!("ERR {why}"))?;
+        let mut outcome = Ok(());
+        if keeps_own_keys {
+            outcome = self.reserve_with_keys(self.process).await;
+        }
+        if outcome.is_ok() && begun.elapsed() + PROPOSE_TIMEOUT >= RESERVATION {
+            // This process stood still.
+            outcome = Err(
+                "ERR it took too long to begin: the nodes that are to join are on their own again. Try again"
+                    .into(),
+            );
+        }
+        if outcome.is_err() {
+            self.release_newcomers(newcomers).await;
+        }
+        outcome
+    }
+
+    /// Gives them back to their clients.
+    pub(super) async fn release_newcomers(&self, newcomers: &[Newcomer]) {
+        let addresses: Vec<_> = newcomers.iter().map(|newcomer| newcomer.address.clone()).collect();
+        release(&addresses, self.view.settings().password(), self.process).await;
+    }
+
+    pub(super) async fn add_node(self: &Arc<Self>, address: String) -> Result<Added, String> {
         let _one_at_a_time = self.joining.lock().await;
-        self.cluster()?;
-        let specs = self.probe_newcomers(std::slice::from_ref(&address)).await?;
-        let spec = specs.into_iter().next().expect("one address, one node");
-        let id = spec.id;
-        self.reserve_newcomers(std::slice::from_ref(&address)).await?;
+        let state = self.cluster()?;
+        let newcomers = self.probe_newcomers(&[address]).await?;
+        let Newcomer { address, spec, .. } = &newcomers[0];
+        check_address_is_free(&state, spec, None).await?;
+        self.reserve_newcomers(&newcomers, false).await?;
         // One that is a member and does not know it was not reached in time: it waits for the others once more.
-        if !self.group.state().borrow().members.contains_key(&id) {
-            match self.propose(ConfigCommand::AddMember(spec)).await? {
+        if !self.group.state().borrow().members.contains_key(&spec.id) {
+            match self.propose(ConfigCommand::AddMember(spec.clone())).await? {
                 ConfigReply::Registered(_) => {}
                 ConfigReply::Refused(why) => {
-                    self.release_newcomers(std::slice::from_ref(&address)).await;
+                    self.release_newcomers(&newcomers).await;
                     return Err(format!("ERR {why}"));
                 }
                 other => return Err(format!("ERR the config group answered {other:?}")),
             }
         }
-        let state = self.state_with(|state| state.members.contains_key(&id)).await?;
-        self.wait_until_joined(&address).await?;
+        let state = self.state_with(|state| state.members.contains_key(&spec.id)).await?;
+        self.wait_until_joined(address).await?;
         let notes = notes(&state);
         let nodes = self.node_statuses(&state, &BTreeMap::new());
-        let node = nodes.into_iter().find(|node| node.id == id.to_string()).expect("it is a member");
+        let node = nodes.into_iter().find(|node| node.id == spec.id.to_string()).expect("it is a member");
         Ok(Added { node, notes })
     }
 
     /// Adds a node and gives it its share, or the copies of the member that it replaces.
     pub(super) async fn add_node_and_move(
-        &self,
+        self: &Arc<Self>,
         address: String,
         replace: Option<String>,
         dry_run: bool,
@@ -255,29 +227,51 @@ impl Control {
         let _one_at_a_time = self.joining.lock().await;
         let state = self.cluster()?;
         let old = replace.map(|name| member_named(&state, &name)).transpose()?;
-        let addresses = std::slice::from_ref(&address);
-        let new = self.probe_newcomers(addresses).await?.pop().expect("one address, one node");
-        let id = new.id;
+        let newcomers = self.probe_newcomers(&[address]).await?;
+        let Newcomer { address, spec, probe } = &newcomers[0];
+        check_address_is_free(&state, spec, old).await?;
         let change = match old {
-            Some(old) => MemberChange::Replace { old, new },
-            None => MemberChange::Add(new),
+            Some(old) => MemberChange::Replace { old, new: spec.clone() },
+            None => MemberChange::Add(spec.clone()),
         };
-        let checked = self.change_members(change.clone(), true).await?;
-        if dry_run {
-            return Ok(checked);
+        let stray_keys = (old.is_some() && probe.has_wrong_identity && probe.keys > 0).then(|| {
+            format!(
+                "{address} accepted {} key(s) before the cluster reached it. They do not become part of the cluster: the node \
+                 saves them as RESTORE commands under set-aside/ in its data directory.",
+                probe.keys
+            )
+        });
+        let mut changed = self.change_members(change.clone(), true).await?;
+        if !dry_run {
+            if stray_keys.is_some() {
+                self.have_keys_set_aside(address).await?;
+            }
+            self.reserve_newcomers(&newcomers, false).await?;
+            let outcome = self.change_members(change, false).await;
+            if outcome.is_err() && !self.cluster()?.members.contains_key(&spec.id) {
+                self.release_newcomers(&newcomers).await;
+            }
+            changed = outcome?;
+            self.wait_until_joined(address).await?;
         }
-        self.reserve_newcomers(addresses).await?;
-        let changed = self.change_members(change, false).await;
-        if changed.is_ok() {
-            self.wait_until_joined(&address).await?;
-        } else if !self.cluster()?.members.contains_key(&id) {
-            self.release_newcomers(addresses).await;
+        changed.notes.extend(stray_keys);
+        Ok(changed)
+    }
+
+    async fn have_keys_set_aside(&self, address: &str) -> Result<(), String> {
+        let settings = self.view.settings();
+        match call_within(address, settings.password(), &[b"CAROUSEL", b"SETASIDE"], SET_ASIDE_TIMEOUT).await
+        {
+            Ok(Reply::Error(text)) => {
+                Err(format!("ERR {address}: {}", text.strip_prefix("ERR ").unwrap_or(&text)))
+            }
+            Ok(_) => Ok(()),
+            Err(why) => Err(format!("ERR {why}")),
         }
-        changed
     }
 
     /// Waits until the node at `address` knows itself that it is a member: from then on it redirects clients.
-    async fn wait_until_joined(&self, address: &str) -> Result<(), String> {
+    pub(super) async fn wait_until_joined(&self, address: &str) -> Result<(), String> {
         let settings = self.view.settings();
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         loop {
@@ -296,10 +290,29 @@ impl Control {
     }
 }
 
-fn address_of(spec: &MemberSpec) -> String {
-    format!("{}:{}", spec.host, spec.port)
-}
-
-fn placement_member(spec: &MemberSpec) -> PlacementMember {
-    PlacementMember { id: spec.id, weight: spec.weight, zone: spec.zone.clone() }
+/// Refuses a newcomer at the address of a member other than the one that it replaces, also under another name.
+async fn check_address_is_free(
+    state: &ClusterState,
+    new: &MemberSpec,
+    replaced: Option<NodeId>,
+) -> Result<(), String> {
+    let address = host_port(&new.host, new.port);
+    let sockets = &resolve(&address).await.unwrap_or_default();
+    let stays = |id: NodeId| id != new.id && Some(id) != replaced && !state.leaving.contains(&id);
+    let rivals = state
+        .members
+        .values()
+        .map(|member| &member.spec)
+        .filter(|spec| spec.port == new.port && stays(spec.id));
+    let clashes = rivals.map(|spec| async move {
+        let theirs = resolve(&host_port(&spec.host, spec.port)).await.unwrap_or_default();
+        (spec.host == new.host || theirs.iter().any(|socket| sockets.contains(socket))).then_some(spec.id)
+    });
+    match join_all(clashes).await.into_iter().flatten().next() {
+        None => Ok(()),
+        Some(id) => Err(format!(
+            "ERR the address {address} is that of node {id}, which is a member: restart that node with its own data directory, or \
+             run 'cluster-admin add-node {address} {USE_REPLACE} {id}'"
+        )),
+    }
 }

@@ -66,7 +66,7 @@ pub(super) async fn load_shards(
         taken.context("a shard has stopped")?.context("the thread that syncs a log cannot be started")?;
     }
     let dir = Arc::new(Mutex::new(dir));
-    Ok(Some(FoundOnDisk { dir, marks, is_logged, holds_copies }))
+    Ok(Some(FoundOnDisk { dir, marks, is_logged, holds_copies, was_joining: false }))
 }
 
 /// Tells the service manager every second how far it has come; never completes.

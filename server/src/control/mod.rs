@@ -5,19 +5,24 @@
 
 pub mod accept;
 mod activate;
+pub(crate) mod address;
 mod admin;
 mod checkpoint;
 mod configure;
 mod controller;
+mod create;
 pub mod door;
 mod entrances;
 mod failover;
 mod gain;
+mod identity;
 mod inspect;
 mod join;
 mod loading;
+mod meet;
 mod moves;
 mod node_rpc;
+mod notes;
 mod probe;
 mod publish;
 mod quorum;
@@ -25,11 +30,13 @@ mod recover_config;
 mod request;
 mod reservation;
 mod run;
+mod seeds;
 pub mod service_manager;
 mod status;
 mod stop_signals;
 
 pub use activate::FoundOnDisk;
+pub use meet::JoinRequest;
 pub use node_rpc::{NodeReply, NodeRequest};
 pub use probe::Probe;
 pub use request::{ControlRequest, SaveRequest, ToControl};

@@ -7,15 +7,16 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::address::resolve;
 use crate::limits::SHARDS_MAX;
 
 /// How long a node may take to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// More than any answer to a probe.
-const REPLY_BYTES_MAX: usize = 64 * 1024;
+/// More than any answer; the longest lists the nodes of a new cluster.
+const REPLY_BYTES_MAX: usize = 1024 * 1024;
 
 /// What a node says of itself to those who may join it: the reply of `CAROUSEL PROBE`, as JSON.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Probe {
     /// Its software's version.
     pub carousel_version: String,
@@ -23,7 +24,7 @@ pub struct Probe {
     pub peer_protocol: u16,
     /// Node id, 40 hex digits.
     pub id: String,
-    /// Peer port.
+    /// The peer port that it announces.
     pub peer_port: u16,
     /// Number of shards.
     pub shards: u16,
@@ -41,6 +42,24 @@ pub struct Probe {
     pub keys: u64,
     /// How many numbered databases it has.
     pub databases: u16,
+    /// Its `cluster-announce-ip`.
+    #[serde(default)]
+    pub(super) announced_host: String,
+    /// Its `cluster-announce-port`.
+    #[serde(default)]
+    pub(super) announced_port: u16,
+    /// Bytes of the keys and values that it holds.
+    #[serde(default)]
+    pub(super) bytes: u64,
+    /// Bytes that its `maxmemory` leaves for them; 0 for no limit.
+    #[serde(default)]
+    pub(super) bytes_max: u64,
+    /// Its data directory is a member's, even if it does not know of which cluster.
+    #[serde(default)]
+    pub(super) was_member: bool,
+    /// A cluster has called it as one of its members, which it is not.
+    #[serde(default)]
+    pub(super) has_wrong_identity: bool,
 }
 
 /// Sends one command to a node's client port and returns its reply; an `-ERR` reply is [`Reply::Error`].
@@ -48,8 +67,18 @@ pub struct Probe {
 /// # Errors
 /// One line for the operator that says what is wrong with that address.
 pub(super) async fn call(address: &str, password: Option<&str>, args: &[&[u8]]) -> Result<Reply, String> {
+    call_within(address, password, args, PROBE_TIMEOUT).await
+}
+
+/// As [`call`], for a command that may take this long.
+pub(super) async fn call_within(
+    address: &str,
+    password: Option<&str>,
+    args: &[&[u8]],
+    timeout: Duration,
+) -> Result<Reply, String> {
     let exchange = async {
-        let mut stream = TcpStream::connect(address).await.map_err(|error| {
+        let mut stream = TcpStream::connect(&resolve(address).await?[..]).await.map_err(|error| {
             format!(
                 "cannot reach {address}: {error}. Is carousel-server running there, and the address right?"
             )
@@ -84,9 +113,9 @@ pub(super) async fn call(address: &str, password: Option<&str>, args: &[&[u8]]) 
             }
         }
     };
-    tokio::time::timeout(PROBE_TIMEOUT, exchange)
+    tokio::time::timeout(timeout, exchange)
         .await
-        .map_err(|_| format!("{address} did not answer within {} s", PROBE_TIMEOUT.as_secs()))?
+        .map_err(|_| format!("{address} did not answer within {} s", timeout.as_secs()))?
 }
 
 /// What a node says to a connection that it does not take, before it closes it.
@@ -220,6 +249,7 @@ mod tests {
             joined: false,
             keys: 0,
             databases: 16,
+            ..Probe::default()
         };
         for (shards, possible) in [(0, false), (1, true), (SHARDS_MAX, true), (SHARDS_MAX + 1, false)] {
             let json = serde_json::to_vec(&probe(shards)).unwrap();

@@ -7,6 +7,7 @@ use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use futures::channel::oneshot;
 
+use super::meet::JoinRequest;
 use crate::command::SettingsChange;
 use crate::config::SlotRange;
 
@@ -99,6 +100,8 @@ pub enum ControlRequest {
         /// Number of the process that lets the node join: only that one can prolong or end it.
         token: u64,
     },
+    /// `CLUSTER MEET`, `CAROUSEL SETASIDE`
+    Join(JoinRequest),
     /// `SAVE`, `BGSAVE`, `BGREWRITEAOF`
     Save(SaveRequest),
     /// `CONFIG SET` of what takes more than new values
@@ -181,7 +184,7 @@ pub enum SaveRequest {
 impl ControlRequest {
     /// The answer is a status, not a bulk string.
     pub fn answers_status(&self) -> bool {
-        matches!(self, Self::Save(_) | Self::Configure(_))
+        matches!(self, Self::Save(_) | Self::Configure(_) | Self::Join(_))
     }
 
     /// What a request of a client means.
@@ -189,6 +192,9 @@ impl ControlRequest {
     /// # Errors
     /// The text of an error reply.
     pub fn parse(spec: &CommandSpec, argv: Argv<'_>) -> Result<Self, String> {
+        if let Some(request) = JoinRequest::parse(spec, argv)? {
+            return Ok(Self::Join(request));
+        }
         match spec.id {
             CommandId::Shutdown => return parse_shutdown(argv),
             CommandId::Save => return Ok(Self::Save(SaveRequest::Save)),

@@ -2,7 +2,7 @@
 //!
 //! Joining drops whatever the node has, so clients are kept out from the moment when somebody begins to have it join. If nothing comes
 //! of that, the node is its own again after a while, and from then on takes no calls of other nodes: they could make it a member behind
-//! the back of its clients.
+//! the back of its clients. The exception is a node that creates a cluster from its own keys, which keeps serving.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::node_rpc::stats_here;
 use super::run::Control;
 use crate::shard::drive::ToShard;
 use crate::shard::{FOR_ANYBODY, Reservation};
@@ -40,6 +41,20 @@ impl Control {
         duration: Duration,
         token: u64,
     ) -> Result<&'static str, String> {
+        self.reserve(duration, token, self.are_keys_set_aside()).await.map(|()| "reserved")
+    }
+
+    /// As [`Self::reserve_here`], for a node that may hold keys. It goes on serving them.
+    pub(super) async fn reserve_with_keys(self: &Arc<Self>, token: u64) -> Result<(), String> {
+        self.reserve(RESERVATION, token, true).await
+    }
+
+    async fn reserve(
+        self: &Arc<Self>,
+        duration: Duration,
+        token: u64,
+        with_keys: bool,
+    ) -> Result<(), String> {
         if self.group.state().borrow().cluster_id.is_some() {
             return Err("ERR this node is a member of a cluster already".into());
         }
@@ -53,7 +68,7 @@ impl Control {
             // All are told before any answers: of two who ask at once, all shards hear the same one first.
             let waits = self.shards.iter().map(|shard| {
                 let (reply, outcome) = futures::channel::oneshot::channel();
-                shard.send(ToShard::Reserve { token, reply });
+                shard.send(ToShard::Reserve { token, with_keys, reply });
                 outcome
             });
             let outcomes = join_all(waits).await;
@@ -66,9 +81,15 @@ impl Control {
         let came_to = |wanted| outcomes.contains(&Ok(wanted));
         let why = if came_to(Reservation::Taken) {
             format!("is just being joined by another node: try again in {} s", RESERVATION.as_secs())
+        } else if came_to(Reservation::HoldsKeys) && self.has_wrong_identity() {
+            "this node holds keys that it accepted before a cluster called it as one of its members: 'add-node --replace' saves \
+             them in a file. To drop them, empty its data directory and start it with --join"
+                .into()
         } else if came_to(Reservation::HoldsKeys) {
             "this node holds keys; only an empty node can join: FLUSHALL it first if they are not needed"
                 .into()
+        } else if came_to(Reservation::Busy) && with_keys {
+            "this node executes transactions over several shards without a pause: try again".into()
         } else if came_to(Reservation::Busy) {
             "this node executes transactions all the time; only an empty node that nobody uses can join"
                 .into()
@@ -79,7 +100,7 @@ impl Control {
         } else {
             *reserved = Some(Reserved { token, until: Instant::now() + duration.min(RESERVATION) });
             tokio::spawn(self.clone().release_in_time(token));
-            return Ok("reserved");
+            return Ok(());
         };
         if is_new {
             self.release_shards(token).await;
@@ -92,8 +113,12 @@ impl Control {
         if self.was_member || !self.group.is_invited() {
             return;
         }
-        match self.reserve_here(RESERVATION, FOR_ANYBODY).await {
-            Ok(_) => tracing::warn!(
+        let has_keys = stats_here(&self.view, &self.shards).await.keys > 0;
+        match self.reserve(RESERVATION, FOR_ANYBODY, has_keys).await {
+            Ok(()) if has_keys => tracing::warn!(
+                "this node was about to join a cluster when it ended; its keys are as they were"
+            ),
+            Ok(()) => tracing::warn!(
                 "this node was about to join a cluster when it ended: it lets clients in when it has, or in {} s if it does not",
                 RESERVATION.as_secs()
             ),

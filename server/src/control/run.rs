@@ -9,10 +9,12 @@ use tokio::sync::{Notify, mpsc};
 
 use super::accept::ClientPlaces;
 use super::activate::FoundOnDisk;
+use super::address::host_to_register;
 use super::checkpoint::Checkpoints;
 use super::controller::{Input, run_controller};
 use super::door::Door;
 use super::entrances::Entrances;
+use super::identity::Identity;
 use super::loading::load_shards;
 use super::node_rpc::node_handler;
 use super::publish::Publisher;
@@ -76,6 +78,9 @@ pub(super) struct Control {
     pub(super) reserved: tokio::sync::Mutex<Option<Reserved>>,
     /// What is on disk is that of a member, whatever the config group says by now.
     pub(super) was_member: bool,
+    /// The host that this process registers; empty to keep the one that the cluster knows.
+    host: String,
+    pub(super) identity: std::sync::Mutex<Identity>,
     /// What the node listens on.
     pub(super) entrances: tokio::sync::Mutex<Entrances>,
 }
@@ -87,9 +92,9 @@ impl Control {
         let shards = self.shards.len() as u16;
         MemberSpec {
             id: self.me,
-            host: settings.cluster_announce_ip.clone(),
+            host: self.host.clone(),
             port: settings.announced_port(),
-            peer_port: settings.peer_port(),
+            peer_port: settings.announced_peer_port(),
             shards,
             weight: if settings.weight == 0 { shards.into() } else { settings.weight },
             zone: settings.zone.clone(),
@@ -125,6 +130,8 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     // From here on one listens all the time: a signal that nobody listens for at its moment would be lost.
     let mut signals = StopSignals::listen()?;
     outlive_others()?;
+    let is_directory_new = dir.previous_run().is_none();
+    let host = host_to_register(&view.settings());
     let loaded = load_shards(dir, options, &view, &shards, &mut mailbox, &mut signals).await?;
     let Some(mut found) = loaded else { return Ok(None) };
     let stop = Arc::new(Notify::new());
@@ -134,6 +141,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
     let has_begun = group.has_begun().await;
     let was_member = has_begun || found.holds_copies || found.dir().was_members();
+    found.was_joining = group.is_invited();
     if was_member && view.settings().port == 0 {
         let reason =
             "this node is a member of a cluster, whose nodes and clients must reach it: set port".into();
@@ -175,9 +183,14 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         joining: tokio::sync::Mutex::new(()),
         reserved: tokio::sync::Mutex::new(None),
         was_member,
+        host,
+        identity: std::sync::Mutex::default(),
         entrances: tokio::sync::Mutex::new(entrances),
     });
     control.reserve_again().await;
+    control.guard_identity(is_directory_new).await;
+    control.use_seeds().await;
+    tokio::spawn(control.clone().note_own_address());
     tokio::spawn(run_controller(
         control.clone(),
         (to_controller.clone(), inputs),

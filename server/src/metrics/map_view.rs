@@ -7,6 +7,10 @@ use carousel_protocol::resp::Version;
 use carousel_protocol::{Epoch, NodeId, SlotId, SlotRun};
 
 use crate::config::{ClusterState, Member};
+use crate::settings::EndpointType;
+
+/// Forms of a reply: per protocol version and endpoint type.
+const FORMS: usize = 2 * EndpointType::ALL.len();
 
 /// A state of the cluster, this node in it, and whom it does not reach. Never changes: a new one is published.
 pub struct MapView {
@@ -24,28 +28,29 @@ pub struct MapView {
 /// Replies made once per view: they are long in a big cluster, and every client asks for them after a change.
 #[derive(Default)]
 pub(crate) struct Rendered {
-    slots: [OnceLock<Vec<u8>>; 2],
-    shards: [OnceLock<Vec<u8>>; 2],
+    slots: [OnceLock<Vec<u8>>; FORMS],
+    shards: [OnceLock<Vec<u8>>; FORMS],
     pub(crate) nodes: OnceLock<String>,
 }
 
 impl Rendered {
-    /// `CLUSTER SLOTS`, per protocol version.
-    pub(crate) fn slots(&self, version: Version) -> &OnceLock<Vec<u8>> {
-        &self.slots[index(version)]
+    /// `CLUSTER SLOTS`, in one of its forms.
+    pub(crate) fn slots(&self, version: Version, preferred: EndpointType) -> &OnceLock<Vec<u8>> {
+        &self.slots[index(version, preferred)]
     }
 
-    /// `CLUSTER SHARDS`, per protocol version.
-    pub(crate) fn shards(&self, version: Version) -> &OnceLock<Vec<u8>> {
-        &self.shards[index(version)]
+    /// `CLUSTER SHARDS`, in one of its forms.
+    pub(crate) fn shards(&self, version: Version, preferred: EndpointType) -> &OnceLock<Vec<u8>> {
+        &self.shards[index(version, preferred)]
     }
 }
 
-fn index(version: Version) -> usize {
-    match version {
-        Version::Resp2 => 0,
-        Version::Resp3 => 1,
-    }
+fn index(version: Version, preferred: EndpointType) -> usize {
+    2 * preferred as usize
+        + match version {
+            Version::Resp2 => 0,
+            Version::Resp3 => 1,
+        }
 }
 
 /// Neighbouring slots of one primary, as clients see them.
@@ -85,6 +90,11 @@ impl MapView {
     /// before that state knows the node; until then it is a lone node.
     pub fn joined(&self) -> bool {
         self.state.cluster_id.is_some() && self.state.members.contains_key(&self.me)
+    }
+
+    /// Has this node seen the entry that removed it? Then the state is the last map that it got.
+    pub(crate) fn has_left(&self) -> bool {
+        self.state.removed.contains(&self.me)
     }
 
     /// The member of that id.

@@ -6,6 +6,7 @@
 
 mod default_user;
 pub mod foreign;
+mod host;
 mod load;
 mod output_limits;
 mod page;
@@ -25,6 +26,7 @@ use carousel_protocol::PEER_PORT_OFFSET;
 use crate::command::{Order, Scope, Tracking};
 use crate::store::Packing;
 
+pub(crate) use host::HostPort;
 pub use load::{Invocation, Loaded, SettingsError, help, invoke, version};
 pub use output_limits::{OutputLimit, OutputLimits};
 pub use page::markdown;
@@ -109,10 +111,16 @@ pub struct Settings {
     pub cluster_enabled: bool,
     /// Milliseconds that a write waits for its quorum.
     pub write_timeout_ms: u64,
-    /// IPv4 address that the node tells others; empty to find out.
+    /// Host name or IP address that the node tells others; empty to find out.
     pub cluster_announce_ip: String,
     /// Client port that the node tells others; 0 for `port`.
     pub cluster_announce_port: u16,
+    /// Peer port that the node tells others; 0 for its own.
+    pub cluster_announce_bus_port: u16,
+    /// How redirections and the slot map name a node.
+    pub cluster_preferred_endpoint_type: EndpointType,
+    /// Client addresses of nodes of the cluster, as written.
+    pub join: Vec<String>,
     /// Host name that the node tells clients; empty for none.
     pub cluster_announce_hostname: String,
     /// File with the secret that peers prove to each other; empty for none.
@@ -198,6 +206,9 @@ impl Default for Settings {
             write_timeout_ms: 0,
             cluster_announce_ip: String::new(),
             cluster_announce_port: 0,
+            cluster_announce_bus_port: 0,
+            cluster_preferred_endpoint_type: EndpointType::Ip,
+            join: Vec::new(),
             cluster_announce_hostname: String::new(),
             cluster_secret_file: String::new(),
             replica_repair_delay_s: 0,
@@ -272,6 +283,19 @@ impl Settings {
             0 => self.port,
             port => port,
         }
+    }
+
+    /// Peer port that other nodes are told.
+    pub(crate) fn announced_peer_port(&self) -> u16 {
+        match self.cluster_announce_bus_port {
+            0 => self.peer_port(),
+            port => port,
+        }
+    }
+
+    /// The addresses that `join` names.
+    pub(crate) fn seeds(&self) -> Vec<HostPort> {
+        host::parse_addresses(&self.join).expect("checked when it was set")
     }
 
     /// Host by which clients find this node: `cluster-announce-ip`, or else the first address that `bind` names besides
@@ -358,6 +382,9 @@ impl Settings {
     fn check_without_port(&self) -> Result<(), String> {
         if self.unixsocket.is_empty() {
             return Err("port 0 without unixsocket leaves no way in: set one of them".into());
+        }
+        if !self.join.is_empty() {
+            return Err("a node without a port cannot join a cluster: set port".into());
         }
         if self.peer_port != 0 {
             return Err(format!(
@@ -450,6 +477,31 @@ choice! {
         Auto = "auto",
         /// They are refused.
         Strict = "strict",
+    }
+}
+
+choice! {
+    /// How redirections and the slot map name a node.
+    EndpointType {
+        /// By the host that other nodes use.
+        Ip = "ip",
+        /// By its `cluster-announce-hostname`.
+        Hostname = "hostname",
+        /// Not at all: the client keeps the host that it is connected to.
+        Unknown = "unknown-endpoint",
+    }
+}
+
+impl EndpointType {
+    /// What clients are told of a node with this host and this host name, which is empty if it has none.
+    pub(crate) fn endpoint<'a>(self, host: &'a str, hostname: &'a str) -> &'a str {
+        match self {
+            Self::Ip => host,
+            Self::Hostname if !hostname.is_empty() => hostname,
+            Self::Hostname if host.parse::<IpAddr>().is_err() => host,
+            Self::Hostname => "?",
+            Self::Unknown => "",
+        }
     }
 }
 

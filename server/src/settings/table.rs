@@ -2,11 +2,12 @@
 
 use carousel_protocol::Database;
 
+use super::host::{check_host_name, parse_addresses, parse_host};
 use super::spec::{Kind, SettingSpec};
-use super::values::{any, ipv4_or_empty, no_space, not_empty};
+use super::values::{any, no_space, not_empty};
 use super::{
-    AppendFsync, CrossSlot, DebugCommand, EvictionPolicy, LogLevel, Percentiles, Pinning, RuntimeChoice,
-    Settings, listen_address,
+    AppendFsync, CrossSlot, DebugCommand, EndpointType, EvictionPolicy, LogLevel, Percentiles, Pinning,
+    RuntimeChoice, listen_address,
 };
 use crate::limits::{BULK_BYTES_MAX, BULK_BYTES_MIN, SHARDS_MAX};
 
@@ -496,13 +497,37 @@ pub const TABLE: &[SettingSpec] = &[
               refuses CLUSTER, as some clients want it to use other databases than 0. It can join a cluster all the same, and says so then.",
     },
     SettingSpec {
+        name: "join",
+        default: "",
+        unit: "",
+        kind: Kind::Words {
+            get: |settings| &settings.join,
+            set: |settings, words| {
+                parse_addresses(&words)?;
+                settings.join = words;
+                Ok(())
+            },
+        },
+        mutable: false,
+        doc: "Client addresses of nodes of the cluster, `HOST:PORT[,...]`. An empty node asks them to add it, and refuses data \
+              commands until it is a member. A member uses them to find its cluster again, so the setting can stay. A node that \
+              holds keys does not join.",
+    },
+    SettingSpec {
         name: "cluster-announce-ip",
         default: "",
         unit: "",
-        kind: text!(cluster_announce_ip, ipv4_or_empty),
+        kind: Kind::Text {
+            get: |settings| settings.cluster_announce_ip.clone(),
+            set: |settings, value| {
+                settings.cluster_announce_ip =
+                    if value.is_empty() { String::new() } else { parse_host(value)? };
+                Ok(())
+            },
+        },
         mutable: false,
-        doc: "IPv4 address that clients and other nodes are told to connect to. Empty: the \
-              address that it was named by in `create` or `add-node`.",
+        doc: "Host name or IP address that clients and other nodes are told to connect to. Empty: the host that the node was \
+              named by in `create` or `add-node`, or its new address if that one has left the machine.",
     },
     SettingSpec {
         name: "cluster-announce-port",
@@ -510,15 +535,32 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(cluster_announce_port, 0, u16::MAX),
         mutable: false,
-        doc: "Client port that others are told. 0 is `port`.",
+        doc: "Client port that others are told, for a mapped port. 0 is `port`.",
+    },
+    SettingSpec {
+        name: "cluster-announce-bus-port",
+        default: "0",
+        unit: "",
+        kind: integer!(cluster_announce_bus_port, 0, u16::MAX),
+        mutable: true,
+        doc: "Peer port that other nodes are told, for a mapped port. 0 is `peer-port`. A member announces a change at its next start.",
     },
     SettingSpec {
         name: "cluster-announce-hostname",
         default: "",
         unit: "",
-        kind: text!(cluster_announce_hostname, no_space),
+        kind: text!(cluster_announce_hostname, check_host_name),
         mutable: true,
-        doc: "Host name that clients are told besides the address.",
+        doc: "Host name that clients are told besides the address. Other nodes do not use it.",
+    },
+    SettingSpec {
+        name: "cluster-preferred-endpoint-type",
+        default: "ip",
+        unit: "",
+        kind: choice!(cluster_preferred_endpoint_type, EndpointType),
+        mutable: true,
+        doc: "How this node names nodes in `MOVED`, `ASK`, `CLUSTER SLOTS` and `CLUSTER SHARDS`: by their address, by their \
+              `cluster-announce-hostname` (`?` if they have no name), or by port only, so that a client keeps its host.",
     },
     SettingSpec {
         name: "cluster-secret-file",
@@ -711,6 +753,7 @@ pub fn find(name: &str) -> Option<&'static SettingSpec> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Settings;
 
     #[test]
     fn every_setting_survives_its_text() {
@@ -759,8 +802,8 @@ mod tests {
             ("bind", "", "at least one address is needed"),
             ("zone", "a b", "argument must not contain spaces"),
             ("dir", "", "argument must not be empty"),
-            ("cluster-announce-ip", "kv.example", "'kv.example' is not an IPv4 address"),
-            ("cluster-announce-ip", "::1", "'::1' is not an IPv4 address"),
+            ("cluster-announce-ip", "kv:7000", "'kv:7000' is not a host name or an IP address"),
+            ("join", "a:1,b", "'b' is not HOST:PORT, for example 127.0.0.1:7000"),
         ] {
             let mut settings = Settings::default();
             assert_eq!(find(name).unwrap().set(&mut settings, text), Err(error.into()), "{name} {text}");

@@ -52,14 +52,6 @@ pub(super) fn not_empty(value: &str) -> Result<(), String> {
     if value.is_empty() { Err("argument must not be empty".into()) } else { Ok(()) }
 }
 
-pub(super) fn ipv4_or_empty(value: &str) -> Result<(), String> {
-    if value.is_empty() || value.parse::<std::net::Ipv4Addr>().is_ok() {
-        Ok(())
-    } else {
-        Err(format!("'{value}' is not an IPv4 address"))
-    }
-}
-
 pub(super) fn no_space(value: &str) -> Result<(), String> {
     match value.chars().find(|c| c.is_whitespace() || c.is_control()) {
         Some(_) => Err("argument must not contain spaces".into()),

@@ -236,8 +236,9 @@ impl Shard {
     /// May a request execute now that is about all slots, whichever there are here?
     ///
     /// # Errors
-    /// A transaction holds one of them.
+    /// A transaction holds one of them, or the node serves no data.
     pub fn admit_to_all(&self) -> Result<(), Refusal> {
+        self.admit_data()?;
         match self.has_locks() && !self.is_acting() {
             true if self.has_doubts() => Err(Refusal::Answer(IN_DOUBT.into())),
             true => Err(Refusal::Locked),

@@ -1,4 +1,4 @@
-//! A lone shard's way into a cluster: the reservation that keeps clients out, and the first map.
+//! A lone shard's way into a cluster: the reservation, and the first map.
 
 use carousel_protocol::{Epoch, Seq};
 
@@ -6,22 +6,42 @@ use super::lease::Lease;
 use super::slot::{Role, Serve, Slot};
 use super::{FOR_ANYBODY, Reservation, Shard, Standing};
 
+/// Keys are saved in pieces of about this size.
+const SAVED_BYTES_PER_WRITE: usize = 8 << 20;
+
 impl Shard {
-    /// Keeps the node's keys away from clients until it has joined a cluster, or is [released](Self::release). A shard that holds
-    /// keys cannot be reserved, nor one that is reserved by another `token`.
+    /// Keeps clients out until the node has joined a cluster, or is [released](Self::release). A shard that holds keys cannot be
+    /// reserved, nor one that is reserved by another `token`.
     pub fn reserve(&mut self, token: u64) -> Reservation {
-        match self.standing {
-            Standing::Member { .. } => return Reservation::Member,
-            Standing::Reserved { token: other } if other != token && other != FOR_ANYBODY => {
-                return Reservation::Taken;
-            }
-            Standing::Lone if self.has_locks() => return Reservation::Busy,
-            Standing::Lone if self.tables.keys_total() > 0 => return Reservation::HoldsKeys,
-            Standing::Lone | Standing::Reserved { .. } => {}
+        if let Some(obstacle) = self.obstacle_to(token) {
+            return obstacle;
+        }
+        if self.tables.keys_total() > 0 {
+            return Reservation::HoldsKeys;
         }
         self.standing = Standing::Reserved { token };
         self.serve.fill(Serve::Elsewhere);
         Reservation::Made
+    }
+
+    /// As [`Self::reserve`], but the shard may hold keys and goes on serving them. Only transactions that need locks wait, because
+    /// the first map must not find a slot locked.
+    pub(crate) fn reserve_with_keys(&mut self, token: u64) -> Reservation {
+        self.obstacle_to(token).unwrap_or_else(|| {
+            self.standing = Standing::Reserved { token };
+            Reservation::Made
+        })
+    }
+
+    fn obstacle_to(&self, token: u64) -> Option<Reservation> {
+        match self.standing {
+            Standing::Member { .. } => Some(Reservation::Member),
+            Standing::Reserved { token: other } if other != token && other != FOR_ANYBODY => {
+                Some(Reservation::Taken)
+            }
+            Standing::Lone if self.has_locks() => Some(Reservation::Busy),
+            Standing::Lone | Standing::Reserved { .. } => None,
+        }
     }
 
     /// Lets clients in again where `token` has reserved the shard; elsewhere it changes nothing.
@@ -35,27 +55,66 @@ impl Shard {
         self.standing = Standing::Lone;
         let outside = |slot: &Slot| slot.replication.as_ref().is_none_or(|r| r.role == Role::Outside);
         assert!(self.slots.iter().all(outside), "a lone node is in no set");
-        self.serve.fill(Serve::Leading);
+        let serve = self.serve_when_unlocked();
+        self.serve.fill(serve);
         self.turn.news = true;
     }
 
+    /// Gives all keys to `write`, as `SELECT` and `RESTORE` commands.
+    pub(crate) fn save_lone_keys<E>(&self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        let mut commands = Vec::new();
+        for slot in self.tables.slots() {
+            self.keys_as_commands(slot, &mut commands);
+            if commands.len() >= SAVED_BYTES_PER_WRITE {
+                write(&std::mem::take(&mut commands))?;
+            }
+        }
+        if commands.is_empty() { Ok(()) } else { write(&commands) }
+    }
+
+    fn keys_as_commands(&self, slot: carousel_protocol::SlotId, out: &mut Vec<u8>) {
+        use carousel_protocol::resp::encode_request;
+        let mut payload = Vec::new();
+        for (database, table) in self.tables.tables_of(slot).filter(|(_, table)| !table.is_empty()) {
+            encode_request(out, &[b"SELECT", database.get().to_string().as_bytes()]);
+            for entry in table.iter() {
+                payload.clear();
+                crate::rdb::save(entry.value(), &mut payload, usize::MAX);
+                let expiry = entry.expire_at_ms().unwrap_or(0).to_string();
+                encode_request(out, &[b"RESTORE", entry.key(), expiry.as_bytes(), &payload, b"ABSTTL"]);
+            }
+        }
+    }
+
+    /// Prepares for the first map. That decides what becomes of the keys from before: the slots that it gives to this node start
+    /// with them, and the others lose them like any copy that is not needed.
     pub(super) fn leave_lone_life(&mut self) {
         self.effects.set_recording(true);
         self.lease = Lease::NONE;
+        self.refusals.of_data = None;
         for slot in self.tables.slots() {
-            // Seqs of a life without a cluster compare with nobody's. (A restarted member's copies, just read from
-            // its log, have epochs.)
-            let had = self.slot(slot).replication.as_ref();
-            if self.slot(slot).last_seq > Seq(0) && had.is_none_or(|had| had.history.last_epoch() == Epoch(0))
-            {
-                let keys = self.tables.keys_of(slot);
-                if keys > 0 {
-                    tracing::error!(%slot, keys, "keys written while the node was joining are dropped");
-                }
-                self.drop_copy(slot);
-            }
             let index = self.index(slot);
+            // A restarted member's copies, just read from its log, have epochs.
+            let had = self.slots[index].replication.as_ref();
+            if had.is_none_or(|had| had.history.last_epoch() == Epoch(0)) {
+                if self.tables.keys_of(slot) > 0 {
+                    self.make_copy_of_lone_keys(index);
+                    // Slots may move away only after the log says that they were in the cluster.
+                    self.turn.needs_sync = true;
+                } else if self.slots[index].last_seq > Seq(0) {
+                    self.drop_copy(slot);
+                }
+            }
             self.serve[index] = Serve::Elsewhere;
         }
+    }
+
+    /// Makes a slot's keys a complete copy at epoch 0, which checkpoints keep and any copy of a cluster supersedes.
+    pub(super) fn make_copy_of_lone_keys(&mut self, index: usize) {
+        let slot = &mut self.slots[index];
+        // Without a log nothing was counted, and seq 0 would pass for an empty copy.
+        slot.last_seq = slot.last_seq.max(Seq(1));
+        slot.commit = slot.last_seq;
+        slot.replication_mut().complete = true;
     }
 }

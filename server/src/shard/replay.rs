@@ -191,9 +191,12 @@ impl Shard {
 
     /// The log has ended: what it was still building is not a copy.
     pub fn replay_done(&mut self) {
-        for slot in &mut self.slots {
-            if let Some(replication) = slot.replication.as_mut() {
-                replication.incoming = None;
+        for index in 0..self.slots.len() {
+            let Some(replication) = self.slots[index].replication.as_mut() else { continue };
+            replication.incoming = None;
+            // A node that brought keys into a cluster may have sealed the slot before it first served it.
+            if !replication.complete && self.tables.keys_of(self.slot_at(index)) > 0 {
+                self.make_copy_of_lone_keys(index);
             }
         }
         self.turn.log.clear();

@@ -7,6 +7,7 @@ use carousel_protocol::{NodeId, SlotId};
 use super::slot::Serve;
 use super::transaction::IN_DOUBT;
 use super::{Shard, Standing};
+use crate::config::ClusterState;
 
 /// Why a shard does not execute a request now.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,11 +53,12 @@ impl Shard {
     #[cold]
     fn admit_slowly(&self, slot: SlotId, write: bool, serve: Serve) -> Result<(), Refusal> {
         match serve {
+            Serve::Locked if self.is_acting_on(slot) => Ok(()),
+            _ if self.refusals.of_data.is_some() => Err(self.moved(slot)),
             Serve::Leading => self.admit_by_lease(slot),
             Serve::LeadingReadOnly if !write => self.admit_by_lease(slot),
             Serve::LeadingReadOnly => Err(Refusal::Park(NO_REPLICAS.into())),
             Serve::Waiting | Serve::Deposed => Err(Refusal::Park(TRY_AGAIN.into())),
-            Serve::Locked if self.is_acting_on(slot) => Ok(()),
             Serve::Locked if self.is_in_doubt(slot) => Err(Refusal::Answer(IN_DOUBT.into())),
             Serve::Locked => Err(Refusal::Locked),
             Serve::Frozen => Err(self.ask(slot)),
@@ -81,13 +83,28 @@ impl Shard {
         let to = self.slot(slot).lead().and_then(|lead| lead.change.target()).map(|target| target[0]);
         let state = self.cluster().expect("only a member freezes a slot");
         let known = |node: &NodeId| state.slots.runs().iter().any(|run| run.primary() == *node);
-        Refusal::Park(match to.filter(known).and_then(|node| state.members.get(&node)) {
-            Some(member) => format!("ASK {slot} {}:{}", member.spec.host, member.spec.port).into(),
+        Refusal::Park(match to.filter(known).filter(|node| state.members.contains_key(node)) {
+            Some(node) => format!("ASK {slot} {}", self.endpoint_of(state, node)).into(),
             None => TRY_AGAIN.into(),
         })
     }
 
+    /// A member as redirections name it. Clients split at the last colon, so an IPv6 address has no brackets.
+    fn endpoint_of(&self, state: &ClusterState, node: NodeId) -> String {
+        let (spec, hostname) = (&state.members[&node].spec, state.hostnames.get(&node));
+        format!(
+            "{}:{}",
+            self.refusals.endpoint_type.endpoint(&spec.host, hostname.map_or("", String::as_str)),
+            spec.port
+        )
+    }
+
     pub(crate) fn moved(&self, slot: SlotId) -> Refusal {
+        // A node that has seen the entry that removed it has a map to redirect by.
+        let has_left = self.cluster().is_some_and(|state| state.removed.contains(&self.options.me));
+        if let Some(error) = self.refusals.of_data.as_ref().filter(|_| !has_left) {
+            return Refusal::Answer(error.to_string());
+        }
         let Standing::Member { state, incarnation } = &self.standing else {
             let lone = matches!(self.standing, Standing::Lone);
             return Refusal::Answer(if lone { FORGOTTEN } else { JOINING }.into());
@@ -108,13 +125,12 @@ impl Shard {
                 if incarnation.is_some() { "is being taken over" } else { "waits for this node to register" };
             return Refusal::Answer(format!("CLUSTERDOWN Hash slot {slot} {reason}"));
         }
-        let spec = &state.members[&primary].spec;
-        if self.unreachable.contains(&primary) {
+        if self.unreachable.contains(&primary) && !has_left {
+            let address = state.address_of(primary);
             return Refusal::Answer(format!(
-                "CLUSTERDOWN Hash slot {slot} is led by {}:{}, which is down",
-                spec.host, spec.port
+                "CLUSTERDOWN Hash slot {slot} is led by {address}, which is down"
             ));
         }
-        Refusal::Answer(format!("MOVED {slot} {}:{}", spec.host, spec.port))
+        Refusal::Answer(format!("MOVED {slot} {}", self.endpoint_of(state, primary)))
     }
 }

@@ -141,6 +141,9 @@ impl Shard {
         wanted: &Wanted,
         writes: bool,
     ) -> Result<bool, Refusal> {
+        if *wanted == Wanted::All {
+            self.admit_data()?;
+        }
         let indices: Vec<usize> = match wanted {
             Wanted::Slots(slots) => slots.iter().map(|slot| self.index(*slot)).collect(),
             Wanted::All => (0..self.slots.len()).filter(|i| self.serve[*i] != Serve::Elsewhere).collect(),
@@ -149,6 +152,9 @@ impl Shard {
             if let Err(refusal) = self.admit(self.slot_at(index), writes) {
                 return if refusal == Refusal::Locked { Ok(false) } else { Err(refusal) };
             }
+        }
+        if matches!(self.standing, Standing::Reserved { .. }) && !indices.is_empty() {
+            return Ok(false);
         }
         for &index in &indices {
             self.serve[index] = Serve::Locked;
@@ -238,7 +244,7 @@ impl Shard {
         for &index in &held.indices {
             self.locks.holders.remove(&index);
             if self.serve[index] == Serve::Locked {
-                self.serve[index] = Serve::Leading;
+                self.serve[index] = self.serve_when_unlocked();
                 self.refresh_serve(index);
                 self.advance_change(index);
             }

@@ -86,10 +86,11 @@ async fn create_with_something_else_than_a_node_leaves_the_nodes_alone() {
 }
 
 #[tokio::test]
-async fn create_with_a_node_that_holds_keys_leaves_all_of_them_as_they_were() {
+async fn create_with_two_nodes_that_hold_keys_leaves_all_of_them_as_they_were() {
     let nodes = [Server::start_new(&[("shards", "2")]).await, Server::start_new(&[("shards", "2")]).await];
     let addresses = nodes.each_ref().map(Server::address);
     // Just written: no published count of keys knows it yet.
+    nodes[0].raw().await.call("SET precious 0").await;
     nodes[1].raw().await.call("SET precious 1").await;
     let words = ["create", &addresses[0], &addresses[1]];
     for _ in 0..2 {
@@ -107,7 +108,9 @@ async fn create_with_a_node_that_holds_keys_leaves_all_of_them_as_they_were() {
         }
     }
     assert_eq!(nodes[1].raw().await.call("GET precious").await.as_str(), Some("1"));
-    nodes[1].raw().await.call("FLUSHALL").await;
+    for node in &nodes {
+        node.raw().await.call("FLUSHALL").await;
+    }
     eventually("a flushed node can be used", async || {
         let said = try_admin(&nodes[0], &words).await;
         if said.code == 0 { Ok(()) } else { Err(said.err) }

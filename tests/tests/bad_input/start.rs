@@ -33,7 +33,8 @@ async fn settings_that_do_not_parse_are_named() {
         ("runtime", "fast", "argument(s) must be one of the following: auto, uring, epoll, glommio"),
         ("bind", "nonsense", "'nonsense' is not an IP address"),
         ("proto-max-bulk-len", "lots", "argument must be a memory value: 1mb-1gb"),
-        ("cluster-announce-ip", "kv.example", "'kv.example' is not an IPv4 address"),
+        ("cluster-announce-ip", "kv:7000", "'kv:7000' is not a host name or an IP address"),
+        ("join", "kv", "'kv' is not HOST:PORT, for example 127.0.0.1:7000"),
         ("no-such-setting", "1", "unknown setting (see --help)"),
     ];
     for (name, value, wrong) in cases {

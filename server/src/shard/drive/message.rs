@@ -107,6 +107,8 @@ pub enum ToShard {
     Reserve {
         /// Whose reservation it is.
         token: u64,
+        /// The shard may hold keys, and goes on serving them.
+        with_keys: bool,
         /// Gets what came of it.
         reply: oneshot::Sender<Reservation>,
     },

@@ -410,6 +410,7 @@ impl ShardHandle {
         core.effects.set_caches(caches.clone());
         core.value_bytes_max = self.bulk_bytes_max.get();
         core.is_cross_slot_strict = self.is_cross_slot_strict.get();
+        core.refusals.endpoint_type = settings.cluster_preferred_endpoint_type;
         core.settings_version = self.settings_version.get();
     }
 
@@ -512,6 +513,7 @@ impl ShardHandle {
             ToShard::Lease { version, until_ns } => self.core.borrow_mut().grant_lease(version, until_ns),
             ToShard::Map { state, incarnation } => {
                 self.is_member.set(true);
+                let incarnation = incarnation.filter(|_| !self.core.borrow().is_removed_since(&state));
                 self.core.borrow_mut().apply_map(state, incarnation);
                 self.core.borrow_mut().redirect_blocked();
                 self.serve_blocked();
@@ -526,8 +528,10 @@ impl ShardHandle {
             ToShard::Work(work) => work(self),
             ToShard::Seal { epoch, slots, reply } => self.seal(epoch, slots, reply),
             ToShard::ChangeRefused { slot, epoch } => self.core.borrow_mut().change_refused(slot, epoch),
-            ToShard::Reserve { token, reply } => {
-                let _ = reply.send(self.core.borrow_mut().reserve(token));
+            ToShard::Reserve { token, with_keys, reply } => {
+                let mut core = self.core.borrow_mut();
+                let _ =
+                    reply.send(if with_keys { core.reserve_with_keys(token) } else { core.reserve(token) });
             }
             ToShard::Release { token, reply } => {
                 self.core.borrow_mut().release(token);

@@ -1,0 +1,198 @@
+//! Keeps a node from serving under the wrong identity.
+//!
+//! A lone node serves every slot. At the address of a cluster's member that would answer nil for keys that exist, and
+//! acknowledge writes that never reach the cluster. So a node refuses data commands once it has a reason to think that its
+//! clients expect a member, and so does a node that has been removed.
+
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use carousel_protocol::NodeId;
+use futures::channel::oneshot;
+use futures::future::join_all;
+
+use super::notes::Note;
+use super::run::Control;
+use crate::persist::set_aside;
+use crate::shard::drive::ToShard;
+
+/// Why a node serves no data, from the weakest reason to the strongest.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Exclusion {
+    /// The setting `join` names a cluster that the node is not in yet.
+    NotJoined,
+    /// A seed has refused the node, with this line, because its address is a member's.
+    AddressTaken(String),
+    /// A cluster has called the node as this member. `None` if the note of that is damaged.
+    CalledAs(Option<NodeId>),
+    /// It has been removed from its cluster.
+    Removed,
+}
+
+impl Exclusion {
+    fn rank(&self) -> u8 {
+        match self {
+            Self::NotJoined => 0,
+            Self::AddressTaken(_) => 1,
+            Self::CalledAs(_) => 2,
+            Self::Removed => 3,
+        }
+    }
+
+    /// What happened, and what to do.
+    fn line(&self) -> String {
+        match self {
+            Self::NotJoined => "This node has not joined a cluster yet. It keeps asking the nodes that --join names; see its \
+                                log. For a new cluster, run 'cluster-admin create'"
+                .into(),
+            Self::AddressTaken(why) => format!("This node cannot join its cluster: {why}"),
+            Self::CalledAs(member) => {
+                let member = member.map_or_else(|| "NODE".into(), |id| id.to_string());
+                format!(
+                    "A cluster expects its member {member} at this address, and this data directory is not that member's. \
+                     Restart the node with the right directory, or run 'cluster-admin add-node ADDRESS --replace {member}'. To \
+                     use it on its own, delete the file '{}' in its data directory and restart it at another address",
+                    Note::WrongIdentity.name()
+                )
+            }
+            Self::Removed => "This node has been removed from its cluster and serves no data. Stop it; to use it again, empty \
+                              its data directory"
+                .into(),
+        }
+    }
+}
+
+/// What the control thread knows of the node's identity.
+#[derive(Default)]
+pub(super) struct Identity {
+    exclusion: Option<Exclusion>,
+    /// The keys that it accepted under the wrong identity are saved, so that it may join without them.
+    are_keys_set_aside: bool,
+}
+
+impl Control {
+    /// Acts on what earlier processes found out, and watches for more. Must be called before clients are served.
+    pub(super) async fn guard_identity(self: &Arc<Self>, _is_directory_new: bool) {
+        let settings = self.view.settings();
+        if self.was_member && Note::Removed.read(&settings.dir).is_some() {
+            self.exclude(Exclusion::Removed);
+        } else if let Some(member) = Note::WrongIdentity.read(&settings.dir).filter(|_| !self.was_member) {
+            self.exclude(Exclusion::CalledAs(member.parse().ok()));
+        }
+        self.check_identity();
+        tokio::spawn(self.clone().watch_identity());
+    }
+
+    async fn watch_identity(self: Arc<Self>) {
+        let mut states = self.group.state();
+        let mut is_member = false;
+        loop {
+            self.check_identity();
+            if !is_member && states.borrow().members.contains_key(&self.me) {
+                is_member = true;
+                self.end_exclusion();
+            }
+            if states.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn check_identity(&self) {
+        if self.group.state().borrow().removed.contains(&self.me) {
+            self.exclude(Exclusion::Removed);
+        }
+    }
+
+    /// Stops serving data, unless that has been done for as strong a reason. A member stops only when it is removed.
+    pub(super) fn exclude(&self, why: Exclusion) {
+        let is_member = self.was_member || self.group.state().borrow().members.contains_key(&self.me);
+        let is_known = self.exclusion().is_some_and(|known| known.rank() >= why.rank());
+        if is_known || is_member && why != Exclusion::Removed {
+            return;
+        }
+        let line = why.line();
+        let refusal: Arc<str> = format!("CLUSTERDOWN {line}").into();
+        for shard in &self.shards {
+            let refusal = refusal.clone();
+            shard.send(ToShard::Work(Box::new(move |handle| {
+                handle.core.borrow_mut().refuse_data(refusal);
+                handle.wake_waiting();
+            })));
+        }
+        self.view.refusal.publish(Some(line.clone()));
+        let dir = &self.view.settings().dir;
+        match &why {
+            Exclusion::NotJoined | Exclusion::AddressTaken(_) => tracing::info!("{line}"),
+            Exclusion::CalledAs(member) => {
+                Note::WrongIdentity.write(dir, &member.map(|id| id.to_string()).unwrap_or_default());
+                tracing::error!("{line}");
+            }
+            Exclusion::Removed => {
+                Note::Removed.write(dir, &self.me.to_string());
+                tracing::warn!("{line}");
+            }
+        }
+        self.identity().exclusion = Some(why);
+    }
+
+    /// The node is a member now. Its shards learn that from their first map.
+    fn end_exclusion(&self) {
+        if !self.is_removed() {
+            *self.identity() = Identity::default();
+            self.view.refusal.publish(None);
+            Note::WrongIdentity.remove(&self.view.settings().dir);
+        }
+    }
+
+    pub(super) fn exclusion(&self) -> Option<Exclusion> {
+        self.identity().exclusion.clone()
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.exclusion() == Some(Exclusion::Removed)
+    }
+
+    pub(super) fn has_wrong_identity(&self) -> bool {
+        matches!(self.exclusion(), Some(Exclusion::CalledAs(_)))
+    }
+
+    pub(super) fn are_keys_set_aside(&self) -> bool {
+        self.identity().are_keys_set_aside
+    }
+
+    /// Saves the keys that the node accepted under the wrong identity. They stay in memory until it has joined.
+    pub(super) async fn set_keys_aside(&self) -> Result<(), String> {
+        if !self.has_wrong_identity() {
+            return Err(
+                "ERR no cluster has called this node as one of its members, so its keys are its own".into()
+            );
+        }
+        if self.are_keys_set_aside() {
+            return Ok(());
+        }
+        let saves = self.shards.iter().map(|shard| {
+            let (reply, saved) = oneshot::channel();
+            shard.send(ToShard::Work(Box::new(move |handle| {
+                let (core, dir) = (handle.core.borrow(), &handle.node.settings().dir);
+                let _ = reply.send(
+                    core.save_lone_keys(|commands| set_aside::append(dir, handle.id, commands).map(drop)),
+                );
+            })));
+            saved
+        });
+        for saved in join_all(saves).await {
+            let saved = saved.map_err(|_| "ERR this node is stopping")?;
+            saved.map_err(|error| format!("ERR this node cannot save its keys: {error}"))?;
+        }
+        self.identity().are_keys_set_aside = true;
+        tracing::warn!(
+            "the keys that this node accepted before its cluster reached it are saved as RESTORE commands in {}",
+            self.view.settings().dir.join("set-aside").display()
+        );
+        Ok(())
+    }
+
+    fn identity(&self) -> MutexGuard<'_, Identity> {
+        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -21,13 +21,14 @@ use crate::control::{ControlSeat, FoundOnDisk, run_control};
 use crate::descriptors::clients_possible;
 use crate::limits::ShardLimits;
 use crate::metrics::{MapView, NodeView, ProcessIdentity};
+use crate::peer::secret::Secret;
 use crate::persist::{DataDir, DiskStorage, LogOptions, LogPosition, SyncPolicy};
 use crate::runtime::epoll::Epoll;
 #[cfg(feature = "glommio")]
 use crate::runtime::glommio::Glommio;
 use crate::runtime::uring::Uring;
 use crate::runtime::{CpuId, RunOptions, Runtime, RuntimeKind, default_shards};
-use crate::settings::{AppendFsync, LogLevel, Settings, foreign, version};
+use crate::settings::{AppendFsync, LogLevel, Settings, SettingsError, foreign, version};
 use crate::shard::drive::{Cores, ShardSeat, ToShard, run_shard};
 use crate::shard::mailbox::{Mailbox, Sender, mailbox};
 use crate::shard::{Shard, ShardOptions};
@@ -37,6 +38,8 @@ use crate::shard::{Shard, ShardOptions};
 /// # Errors
 /// One line for the operator: what is in the way and what to do.
 pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyhow::Result<()> {
+    let secret = Secret::from_setting(&settings.cluster_secret_file)
+        .map_err(|reason| SettingsError { place: "settings".into(), reason })?;
     let clients = listen(&settings, settings.port, "--port").map_err(anyhow::Error::msg)?;
     let mut doors: Vec<Door> = clients.into_iter().map(Door::Tcp).collect();
     let readers = listen(&settings, settings.replica_port, "--replica-port").map_err(anyhow::Error::msg)?;
@@ -134,6 +137,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         clients: doors,
         clients_possible: clients_possible as usize,
         peers,
+        secret,
         dir,
         options,
         ready: Box::new(ready),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::notes::Note;
 use super::run::Control;
+use crate::config::{ClusterState, host_port};
 use crate::settings::{HostPort, Settings};
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,26 +27,36 @@ pub(super) async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
     Err(format!("the name in {address} does not resolve: {why}"))
 }
 
-/// The host that a starting member registers; empty to keep the one that the cluster knows.
-///
-/// Without `cluster-announce-ip` the host changes only if it was an address of this machine in the last run and is none now.
-/// A name, or an address that is translated on its way here, stays.
-pub(super) fn host_to_register(settings: &Settings) -> String {
+/// The host that a starting member registers, if the node itself can tell: `cluster-announce-ip`, or else an address of this
+/// machine, provided that the cluster knew it by one in the last run.
+pub(super) fn host_to_register(settings: &Settings) -> Option<String> {
     if !settings.cluster_announce_ip.is_empty() {
-        return settings.cluster_announce_ip.clone();
+        return Some(settings.cluster_announce_ip.clone());
     }
-    let last = Note::LocalAddress.read(&settings.dir).and_then(|text| text.parse().ok());
-    let Some(last) = last.filter(|ip| !is_reached_at(settings, *ip)) else { return String::new() };
+    let last: IpAddr = Note::LocalAddress.read(&settings.dir)?.parse().ok()?;
+    if is_reached_at(settings, last) {
+        return Some(last.to_string());
+    }
     // A wrong `bind` must not hide the member from other machines for good.
     let is_usable = |ip: &IpAddr| last.is_loopback() || !ip.is_loopback();
     let Some(now) = own_ips_towards(settings, last).find(is_usable) else {
         tracing::warn!(
             "this node no longer listens at {last}, where its cluster knows it: set bind or cluster-announce-ip"
         );
-        return String::new();
+        return Some(last.to_string());
     };
     tracing::info!("this node no longer listens at {last}, and tells its cluster the new address {now}");
-    now.to_string()
+    Some(now.to_string())
+}
+
+/// The peer address that this node offers to members that have lost it. With the unspecified host they try the source address
+/// of its connections.
+pub(super) fn peer_address_to_offer(settings: &Settings, host: Option<&str>) -> String {
+    let mut bound =
+        settings.listen_on().into_iter().filter(|address| !address.optional).map(|address| address.ip);
+    let only = bound.next().filter(|ip| !ip.is_unspecified() && bound.next().is_none());
+    let only = only.unwrap_or(Ipv4Addr::UNSPECIFIED.into()).to_string();
+    host_port(host.unwrap_or(&only), settings.announced_peer_port())
 }
 
 /// Addresses at which `other` may reach this node, best first: the one on the route there, then those of `bind`.
@@ -87,10 +98,24 @@ impl Control {
         Ok(HostPort { host: own.to_string(), port: settings.port })
     }
 
+    /// Learns the host to register from the other members, if the node cannot tell it: its address may be translated. A name stays.
+    pub(super) async fn settle_host(&self) {
+        if !self.was_member || self.host.get().is_some() {
+            return;
+        }
+        let dialled = self.group.own_host().await;
+        let state = self.group.state().borrow().clone();
+        let has_ip =
+            state.members.get(&self.me).is_some_and(|member| member.spec.host.parse::<IpAddr>().is_ok());
+        if let Some(host) = dialled.filter(|_| has_ip) {
+            self.host.get_or_init(|| host);
+        }
+    }
+
     /// Keeps on disk whether the cluster knows this node by an address of this machine; see [`host_to_register`].
     pub(super) async fn note_own_address(self: Arc<Self>) {
         let mut states = self.group.state();
-        let is_registered = |state: &Arc<crate::config::ClusterState>| {
+        let is_registered = |state: &Arc<ClusterState>| {
             state.members.get(&self.me).is_some_and(|member| member.spec.process == self.process)
         };
         let Ok(state) = states.wait_for(is_registered).await.map(|state| state.clone()) else { return };
@@ -153,9 +178,15 @@ mod tests {
                 ..Settings::default()
             })
         };
-        assert_eq!(host("127.0.0.3", ""), "", "it is known by a name, or by a translated address");
+        assert_eq!(host("127.0.0.3", ""), None, "it is known by a name, or by a translated address");
         Note::LocalAddress.write(dir.path(), "127.0.0.2");
-        assert_eq!([host("127.0.0.2", ""), host("*", "")], ["", ""]);
-        assert_eq!([host("127.0.0.3", ""), host("127.0.0.3", "kv-1")], ["127.0.0.3", "kv-1"]);
+        for (bind, announced, expected) in [
+            ("127.0.0.2", "", "127.0.0.2"),
+            ("*", "", "127.0.0.2"),
+            ("127.0.0.3", "", "127.0.0.3"),
+            ("127.0.0.3", "kv-1", "kv-1"),
+        ] {
+            assert_eq!(host(bind, announced).as_deref(), Some(expected), "bind {bind}");
+        }
     }
 }

@@ -4,7 +4,9 @@
 //! acknowledge writes that never reach the cluster. So a node refuses data commands once it has a reason to think that its
 //! clients expect a member, and so does a node that has been removed.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use carousel_protocol::NodeId;
 use futures::channel::oneshot;
@@ -14,6 +16,10 @@ use super::notes::Note;
 use super::run::Control;
 use crate::persist::set_aside;
 use crate::shard::drive::ToShard;
+
+/// How long a node with a new data directory waits for a cluster's call before it serves. Members dial a missing peer more
+/// often than this.
+const FIRST_CALL_WAIT: Duration = Duration::from_millis(400);
 
 /// Why a node serves no data, from the weakest reason to the strongest.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -71,19 +77,26 @@ pub(super) struct Identity {
 
 impl Control {
     /// Acts on what earlier processes found out, and watches for more. Must be called before clients are served.
-    pub(super) async fn guard_identity(self: &Arc<Self>, _is_directory_new: bool) {
+    pub(super) async fn guard_identity(self: &Arc<Self>, is_directory_new: bool) {
         let settings = self.view.settings();
         if self.was_member && Note::Removed.read(&settings.dir).is_some() {
             self.exclude(Exclusion::Removed);
         } else if let Some(member) = Note::WrongIdentity.read(&settings.dir).filter(|_| !self.was_member) {
             self.exclude(Exclusion::CalledAs(member.parse().ok()));
         }
+        let is_local = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
+        let is_for_this_machine = settings.port == 0 || settings.listen_on().iter().all(|at| is_local(at.ip));
+        if is_directory_new && !is_for_this_machine && settings.join.is_empty() {
+            let _ =
+                tokio::time::timeout(FIRST_CALL_WAIT, self.group.called_as().wait_for(Option::is_some)).await;
+        }
         self.check_identity();
         tokio::spawn(self.clone().watch_identity());
     }
 
     async fn watch_identity(self: Arc<Self>) {
-        let mut states = self.group.state();
+        let (mut states, mut called, mut removed) =
+            (self.group.state(), self.group.called_as(), self.group.was_removed());
         let mut is_member = false;
         loop {
             self.check_identity();
@@ -91,15 +104,21 @@ impl Control {
                 is_member = true;
                 self.end_exclusion();
             }
-            if states.changed().await.is_err() {
-                return;
+            tokio::select! {
+                changed = states.changed() => if changed.is_err() { return },
+                Ok(()) = called.changed() => {}
+                Ok(()) = removed.changed() => {}
             }
         }
     }
 
     fn check_identity(&self) {
-        if self.group.state().borrow().removed.contains(&self.me) {
+        let is_removed = self.group.state().borrow().removed.contains(&self.me);
+        let called_as = *self.group.called_as().borrow();
+        if is_removed || *self.group.was_removed().borrow() {
             self.exclude(Exclusion::Removed);
+        } else if called_as.is_some() {
+            self.exclude(Exclusion::CalledAs(called_as));
         }
     }
 

@@ -19,6 +19,8 @@ use super::reservation::RESERVATION;
 use super::run::Control;
 use super::status::notes;
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberChange, MemberSpec, host_port};
+use crate::peer::rpc::RpcError;
+use crate::raft::PeerCallError;
 use crate::settings::HostPort;
 
 /// N of a new cluster, unless the operator chooses it.
@@ -142,6 +144,9 @@ impl Control {
         let peers = host_port(&spec.host, spec.peer_port);
         resolve(&peers).await.map_err(|why| format!("ERR {address}: {why}; see its cluster-announce-ip"))?;
         let Err(error) = self.group.ping(&peers, spec.id, PING_TIMEOUT).await else { return Ok(()) };
+        if let PeerCallError::Rpc(error @ RpcError::Secret { .. }) = &error {
+            return Err(format!("ERR {error}"));
+        }
         tracing::warn!(node = %spec.id, %error, "no answer from a peer port");
         Err(match probe.announced_host.is_empty() {
             true => format!(

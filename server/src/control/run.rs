@@ -1,7 +1,7 @@
 //! The control thread's life.
 
 use std::net::TcpListener;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use carousel_protocol::{Incarnation, NodeId};
@@ -9,7 +9,7 @@ use tokio::sync::{Notify, mpsc};
 
 use super::accept::ClientPlaces;
 use super::activate::FoundOnDisk;
-use super::address::host_to_register;
+use super::address::{host_to_register, peer_address_to_offer};
 use super::checkpoint::Checkpoints;
 use super::controller::{Input, run_controller};
 use super::door::Door;
@@ -25,6 +25,7 @@ use super::stop_signals::{StopSignals, outlive_others};
 use crate::config::MemberSpec;
 use crate::metrics::NodeView;
 use crate::peer::hello::ShardLinkHello;
+use crate::peer::secret::Secret;
 use crate::persist::{DataDir, DiskStorage};
 use crate::raft::{ConfigGroup, GroupOptions};
 use crate::settings::{LogLevel, SettingsError};
@@ -53,6 +54,8 @@ pub struct ControlSeat {
     pub clients_possible: usize,
     /// Sockets for other nodes.
     pub peers: Vec<TcpListener>,
+    /// What `cluster-secret-file` holds.
+    pub secret: Option<Secret>,
     /// The data directory.
     pub dir: DataDir<DiskStorage>,
     /// Of the shards to be built from it.
@@ -78,8 +81,8 @@ pub(super) struct Control {
     pub(super) reserved: tokio::sync::Mutex<Option<Reserved>>,
     /// What is on disk is that of a member, whatever the config group says by now.
     pub(super) was_member: bool,
-    /// The host that this process registers; empty to keep the one that the cluster knows.
-    host: String,
+    /// The host that this process registers; unset to keep the one that the cluster knows.
+    pub(super) host: OnceLock<String>,
     pub(super) identity: std::sync::Mutex<Identity>,
     /// What the node listens on.
     pub(super) entrances: tokio::sync::Mutex<Entrances>,
@@ -92,7 +95,7 @@ impl Control {
         let shards = self.shards.len() as u16;
         MemberSpec {
             id: self.me,
-            host: self.host.clone(),
+            host: self.host.get().cloned().unwrap_or_default(),
             port: settings.announced_port(),
             peer_port: settings.announced_peer_port(),
             shards,
@@ -119,6 +122,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         clients,
         clients_possible,
         peers,
+        secret,
         dir,
         options,
         ready,
@@ -135,9 +139,11 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     let loaded = load_shards(dir, options, &view, &shards, &mut mailbox, &mut signals).await?;
     let Some(mut found) = loaded else { return Ok(None) };
     let stop = Arc::new(Notify::new());
-    let options = GroupOptions::new(found.dir().config_dir(), me);
+    let announce = Some(peer_address_to_offer(&view.settings(), host.as_deref()));
+    let options = GroupOptions { announce, secret, ..GroupOptions::new(found.dir().config_dir(), me) };
     let (to_controller, inputs) = mpsc::unbounded_channel();
     let group = ConfigGroup::open(options, node_handler(&view, &shards, &to_controller)).await?;
+    crate::peer::link::give_dialer(&shards, &group.dialer());
     // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
     let has_begun = group.has_begun().await;
     let was_member = has_begun || found.holds_copies || found.dir().was_members();
@@ -183,7 +189,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         joining: tokio::sync::Mutex::new(()),
         reserved: tokio::sync::Mutex::new(None),
         was_member,
-        host,
+        host: host.map(OnceLock::from).unwrap_or_default(),
         identity: std::sync::Mutex::default(),
         entrances: tokio::sync::Mutex::new(entrances),
     });
@@ -191,11 +197,12 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     control.guard_identity(is_directory_new).await;
     control.use_seeds().await;
     tokio::spawn(control.clone().note_own_address());
-    tokio::spawn(run_controller(
-        control.clone(),
-        (to_controller.clone(), inputs),
-        found.dir().registration_note(),
-    ));
+    let (registering, channel, note) =
+        (control.clone(), (to_controller.clone(), inputs), found.dir().registration_note());
+    tokio::spawn(async move {
+        registering.settle_host().await;
+        run_controller(registering, channel, note).await;
+    });
     view.loading.end();
     shards.iter().for_each(|shard| shard.send(ToShard::Open));
     ready();

@@ -137,6 +137,6 @@ impl Control {
 
     /// Tells the config group that a member may listen at this peer address.
     pub(super) async fn find_member_at(&self, peer_address: &HostPort) -> Result<(), String> {
-        Err(format!("a member cannot be looked for at {peer_address} yet"))
+        self.group.meet(&peer_address.to_string()).await
     }
 }

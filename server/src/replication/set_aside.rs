@@ -23,7 +23,14 @@ impl Shard {
             return;
         }
         self.apply_up_to(index, Seq(u64::MAX));
-        let (out, mut payload) = (&mut self.turn.set_aside, Vec::new());
+        let mut out = std::mem::take(&mut self.turn.set_aside);
+        self.keys_as_commands(slot, &mut out);
+        self.turn.set_aside = out;
+    }
+
+    /// Appends the commands that restore the slot's keys.
+    pub(crate) fn keys_as_commands(&self, slot: SlotId, out: &mut Vec<u8>) {
+        let mut payload = Vec::new();
         for (database, table) in self.tables.tables_of(slot).filter(|(_, table)| !table.is_empty()) {
             encode_request(out, &[b"SELECT", database.get().to_string().as_bytes()]);
             for entry in table.iter() {

@@ -72,20 +72,6 @@ impl Shard {
         if commands.is_empty() { Ok(()) } else { write(&commands) }
     }
 
-    fn keys_as_commands(&self, slot: carousel_protocol::SlotId, out: &mut Vec<u8>) {
-        use carousel_protocol::resp::encode_request;
-        let mut payload = Vec::new();
-        for (database, table) in self.tables.tables_of(slot).filter(|(_, table)| !table.is_empty()) {
-            encode_request(out, &[b"SELECT", database.get().to_string().as_bytes()]);
-            for entry in table.iter() {
-                payload.clear();
-                crate::rdb::save(entry.value(), &mut payload, usize::MAX);
-                let expiry = entry.expire_at_ms().unwrap_or(0).to_string();
-                encode_request(out, &[b"RESTORE", entry.key(), expiry.as_bytes(), &payload, b"ABSTTL"]);
-            }
-        }
-    }
-
     /// Prepares for the first map. That decides what becomes of the keys from before: the slots that it gives to this node start
     /// with them, and the others lose them like any copy that is not needed.
     pub(super) fn leave_lone_life(&mut self) {

@@ -57,6 +57,8 @@ impl Shard {
             _ if self.refusals.of_data.is_some() => Err(self.moved(slot)),
             Serve::Leading => self.admit_by_lease(slot),
             Serve::LeadingReadOnly if !write => self.admit_by_lease(slot),
+            // The slot is being copied, and its writers have to wait for the copy.
+            Serve::LeadingReadOnly if self.is_throttled(slot) => Err(Refusal::Locked),
             Serve::LeadingReadOnly => Err(Refusal::Park(NO_REPLICAS.into())),
             Serve::Waiting | Serve::Deposed => Err(Refusal::Park(TRY_AGAIN.into())),
             Serve::Locked if self.is_in_doubt(slot) => Err(Refusal::Answer(IN_DOUBT.into())),
@@ -99,11 +101,18 @@ impl Shard {
         )
     }
 
+    /// Where a removed node sends clients. Its last map may still name itself; any member can redirect them further.
+    fn redirect_after_removal(&self, slot: SlotId) -> Option<String> {
+        let state = self.cluster()?;
+        let planned = state.plan.as_ref().and_then(|plan| plan.targets.run_of(slot));
+        let primaries = state.slots.run_of(slot).into_iter().chain(planned).map(|run| run.primary());
+        let node = primaries.chain(state.members.keys().copied()).find(|node| *node != self.options.me)?;
+        Some(format!("MOVED {slot} {}", self.endpoint_of(state, node)))
+    }
+
     pub(crate) fn moved(&self, slot: SlotId) -> Refusal {
-        // A node that has seen the entry that removed it has a map to redirect by.
-        let has_left = self.cluster().is_some_and(|state| state.removed.contains(&self.options.me));
-        if let Some(error) = self.refusals.of_data.as_ref().filter(|_| !has_left) {
-            return Refusal::Answer(error.to_string());
+        if let Some(error) = &self.refusals.of_data {
+            return Refusal::Answer(self.redirect_after_removal(slot).unwrap_or_else(|| error.to_string()));
         }
         let Standing::Member { state, incarnation } = &self.standing else {
             let lone = matches!(self.standing, Standing::Lone);
@@ -125,7 +134,7 @@ impl Shard {
                 if incarnation.is_some() { "is being taken over" } else { "waits for this node to register" };
             return Refusal::Answer(format!("CLUSTERDOWN Hash slot {slot} {reason}"));
         }
-        if self.unreachable.contains(&primary) && !has_left {
+        if self.unreachable.contains(&primary) {
             let address = state.address_of(primary);
             return Refusal::Answer(format!(
                 "CLUSTERDOWN Hash slot {slot} is led by {address}, which is down"

@@ -2,7 +2,7 @@
 
 use carousel_protocol::PEER_PORT_OFFSET;
 use carousel_tests::cluster::{admin, run_admin, status_at, try_admin};
-use carousel_tests::{Server, free_port};
+use carousel_tests::{Cluster, Server, free_port, keys};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::{await_error, await_members, call, node, started};
@@ -50,6 +50,30 @@ async fn a_cluster_is_made_of_ipv6_addresses() {
     await_error(other, "GET k", &format!("MOVED 7629 ::1:{}", owner.port())).await;
     let said = run_admin(&["--node", &format!("[::1]:{}", other.port()), "cli", "SET", "k", "v"]).await;
     assert_eq!(said.out.trim(), "OK", "{said:?}");
+}
+
+#[tokio::test]
+async fn members_that_all_restart_at_new_addresses_find_each_other_by_meet_and_by_their_seeds() {
+    let mut cluster = Cluster::create_from((0..3).map(|_| node(&[])).collect()).await;
+    keys::write(&cluster, 60).await;
+    for (network, has_seeds) in [("127.0.71", false), ("127.0.72", true)] {
+        cluster.kill_all();
+        for (i, node) in cluster.nodes.iter_mut().enumerate() {
+            node.set_host(&format!("{network}.{}", i + 1));
+        }
+        let addresses: Vec<_> = cluster.nodes.iter().map(Server::address).collect();
+        if has_seeds {
+            cluster.nodes.iter_mut().for_each(|node| node.set("join", &addresses[0]));
+        }
+        cluster.start_all().await;
+        for other in addresses[1..].iter().filter(|_| !has_seeds) {
+            let met = call(&cluster.nodes[0], &format!("CLUSTER MEET {}", other.replace(':', " "))).await;
+            assert_eq!(met.as_str(), Some("OK"), "{met:?}");
+        }
+        await_members(&cluster.nodes[2], addresses).await;
+        cluster.await_service().await;
+        keys::assert_right(&cluster, 60).await;
+    }
 }
 
 /// Forwards connections, as a container's port mapping does.

@@ -1,6 +1,7 @@
 //! How nodes come into a cluster: with keys, by names and mapped ports, by `--join`, and never under the wrong identity.
 
 mod addresses;
+mod identity;
 mod seeds;
 mod with_keys;
 

@@ -67,7 +67,7 @@ async fn the_keys_are_spread_while_their_clients_see_no_error_and_outlive_their_
     cluster.await_rebalanced().await;
     let copies: Vec<_> = cluster.status().await.nodes.iter().map(|node| node.slots).collect();
     assert_eq!(copies, [16_384; 3]);
-    cluster.nodes[1].kill();
+    cluster.nodes[1].stop().await;
     cluster.await_service().await;
     assert_has_all_keys(&cluster).await;
     let counter: i64 =

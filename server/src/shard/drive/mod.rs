@@ -82,6 +82,8 @@ pub struct ShardHandle {
     control: tokio::sync::mpsc::UnboundedSender<ToControl>,
     pub(crate) links_out: RefCell<BTreeMap<PeerIndex, Rc<LinkOut>>>,
     pub(crate) links_in: RefCell<BTreeMap<LinkId, Rc<LinkIn>>>,
+    /// Makes the links to other nodes; set once the control thread has one.
+    pub(crate) dialer: std::cell::OnceCell<crate::peer::dial::Dialer>,
     next_link: Cell<u64>,
     /// What the wall clock showed when the monotonic clock began, as of the last look at it; Unix time.
     unix_ns_at_start: Cell<u64>,
@@ -148,6 +150,7 @@ pub async fn run_shard<R: Runtime>(seat: ShardSeat) {
         control,
         links_out: RefCell::default(),
         links_in: RefCell::default(),
+        dialer: Default::default(),
         next_link: Cell::new(0),
         unix_ns_at_start: Cell::new(0),
         park_ns: Cell::new(0),

@@ -44,6 +44,31 @@ const _: () = assert!((INLINE_BYTES_MAX as u64) < BULK_BYTES_MIN, "an inline req
 /// Bytes of records that a shard keeps in memory to bring followers into step without a transfer.
 pub const TAIL_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// With `maxmemory`, the tails of all shards take this fraction of it at most...
+pub const TAILS_PART_OF_MAXMEMORY: u64 = 32;
+
+/// ...and what waits for slow replicas this fraction. Beyond it, the slowest loses its link and is brought into sync again.
+pub const LAG_PART_OF_MAXMEMORY: u64 = 8;
+
+/// Bytes that may wait for a shard's slow replicas however low `maxmemory` is: an ordinary burst must not end a link.
+pub const LAG_BYTES_MIN: usize = 2 * 1024 * 1024;
+
+/// What the replication state of all slots takes on a member of a cluster, about.
+pub const SLOT_STATE_BYTES: u64 = 12 * 1024 * 1024;
+
+/// A member sets aside this fraction of `maxmemory` at most for that state and the tails...
+pub const REPLICATION_PART_OF_MAXMEMORY: u64 = 8;
+
+/// ...and this fraction at most for everything else that is not keys.
+pub const OVERHEAD_PART_OF_MAXMEMORY: u64 = 4;
+
+/// So much of that overhead does not count, like what an empty process takes: the config group's log and the links need some
+/// megabytes more after a move, and no key is to be evicted for that.
+pub const MEMBER_OVERHEAD_BYTES: u64 = 8 * 1024 * 1024;
+
+/// A flush that a client sends node by node leaves no older key if all nodes answer within this time.
+pub const FLUSH_WINDOW: Duration = Duration::from_secs(10);
+
 /// Keys looked at per step of a transfer.
 pub const TRANSFER_CHUNK_KEYS: usize = 256;
 

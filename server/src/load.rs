@@ -15,7 +15,7 @@ use crate::metrics::{Loading, NodeView};
 use crate::persist::transactions::{Note, Verdict, decide};
 use crate::persist::{
     DataDir, DataDirError, DiskStorage, Log, LogMarks, LogReport, RecordHeader, RecordKind, append_record,
-    record_bytes,
+    hash_seed, record_bytes,
 };
 use crate::settings::SettingsError;
 use crate::shard::{Shard, ShardOptions};
@@ -69,7 +69,9 @@ pub fn load(
     }
     let verdict = judge_transactions(&dir)?;
     let opens = is_logged && layout.shards == shard_count && !verdict.needs_new_logs;
-    let parts = read_all(&dir, options, &verdict, opens, &view.loading)?;
+    let seed = stored_hash_seed(&dir);
+    view.set_hash_seed(seed);
+    let parts = read_all(&dir, options, seed, &verdict, opens, &view.loading)?;
     let has_other_shards = layout.shards != shard_count;
     let (mut shards, mut logs, mut reports) = (Vec::new(), Vec::new(), Vec::new());
     for (at, part) in parts.into_iter().enumerate() {
@@ -133,10 +135,22 @@ pub fn load(
     Ok(Loaded { shards, logs, marks, dir })
 }
 
+/// The seed that the keys are sorted by: that of the last start or of the node's cluster, or else a new one.
+fn stored_hash_seed(dir: &DataDir<DiskStorage>) -> u64 {
+    hash_seed::read(dir.path()).unwrap_or_else(|| {
+        let seed = u64::from_le_bytes(crate::boot::random_bytes());
+        if let Err(error) = hash_seed::write(dir.path(), seed) {
+            tracing::warn!(%error, "cannot store the hash seed: scans begin again after a restart");
+        }
+        seed
+    })
+}
+
 /// Reads all logs, on a thread per shard, and says every second how far that is.
 fn read_all(
     dir: &DataDir<DiskStorage>,
     options: Vec<ShardOptions>,
+    seed: u64,
     verdict: &Verdict,
     opens: bool,
     loading: &Loading,
@@ -150,7 +164,7 @@ fn read_all(
                 let done = done.clone();
                 let thread = std::thread::Builder::new().name(format!("load-{}", options.id));
                 thread.spawn_scoped(scope, move || {
-                    let part = read_shard(dir, options, verdict, opens, loading);
+                    let part = read_shard(dir, options, seed, verdict, opens, loading);
                     // The receiver lives as long as anybody is waited for.
                     let _ = done.send(());
                     part
@@ -204,12 +218,14 @@ fn judge_transactions(dir: &DataDir<DiskStorage>) -> anyhow::Result<Verdict> {
 fn read_shard(
     dir: &DataDir<DiskStorage>,
     options: ShardOptions,
+    seed: u64,
     verdict: &Verdict,
     opens: bool,
     loading: &Loading,
 ) -> anyhow::Result<Part> {
     let (id, shard_count) = (options.id, options.shard_count);
     let mut shard = Shard::new(options);
+    shard.tables.set_hash_seed(seed);
     let mut meter = Meter { loading, bytes: 0, keys: 0 };
     let mut sink = |header: RecordHeader, payload: &[u8]| {
         let is_ours = ShardId::of_slot(header.slot, shard_count) == id;

@@ -31,7 +31,7 @@ ABSENT = [
     (r"MODULE(\|.*)?", "no modules"),
     (r"ACL\|(DRYRUN|GENPASS)", "there is one user"),
     (
-        r"CLUSTER\|((ADD|DEL)SLOTS(RANGE)?|FLUSHSLOTS|SETSLOT|MEET|FORGET|RESET|REPLICATE|REPLICAS|SLAVES|FAILOVER|SAVECONFIG"
+        r"CLUSTER\|((ADD|DEL)SLOTS(RANGE)?|FLUSHSLOTS|SETSLOT|FORGET|RESET|REPLICATE|REPLICAS|SLAVES|FAILOVER|SAVECONFIG"
         r"|BUMPEPOCH|SET-CONFIG-EPOCH|COUNT-FAILURE-REPORTS)",
         "slots, members and copies are the config group's: CAROUSEL",
     ),
@@ -52,6 +52,7 @@ LEFT_OUT = {
     "ACL|DELUSER": "as ACL SETUSER",
     "ACL|LOAD": "as ACL SETUSER",
     "ACL|SAVE": "as ACL SETUSER",
+    "CLUSTERSCAN": "Redis does not have it; in the Rust tests",
     "CAROUSEL": "Redis has none of it; in the Rust tests",
     "CLIENT|QUORUM": "Redis does not have it; in the Rust tests",
 }
@@ -134,7 +135,7 @@ COMMAND_INFO = [
 ]
 
 #: Commands of ours alone.
-OWN_COMMANDS = {"CAROUSEL": "for Carousel's operators"}
+OWN_COMMANDS = {"CAROUSEL": "for Carousel's operators", "CLUSTERSCAN": "as in Valkey 9.1"}
 
 
 def ends_transaction(name, args):

@@ -203,3 +203,12 @@ const MEMORY: &[SubcommandSpec] = &[
         .flags(ALWAYS)
         .docs("4.0.0", "Returns helpful text about the different subcommands."),
 ];
+
+/// Commands that were added after the first release. They come last, so that the others keep their indices.
+pub(super) const LATER_ROWS: &[CommandSpec] = &[
+    // The cursor is no key, but is routed like one.
+    CommandSpec::new(CommandId::ClusterScan, "CLUSTERSCAN", AtLeast(2), Keys::FIRST, Place::Key)
+        .tips(&[NondeterministicOutput, ToSome, OwnAggregate])
+        .flags(READ)
+        .docs("cluster", "9.1.0", "Iterates over the key names of the whole cluster."),
+];

@@ -137,6 +137,7 @@ command_ids! {
     Ping Echo Quit Reset Hello Auth Select Client Command Config Info Time
     ReadOnly ReadWrite Asking Cluster Save BgSave BgRewriteAof LastSave Shutdown Carousel
     Monitor SlowLog Latency Debug LolWut Role ReplicaOf SlaveOf Failover Wait WaitAof Acl
+    ClusterScan
 }
 
 impl CommandId {
@@ -246,7 +247,7 @@ impl CommandSpec {
     fn subject(&self) -> Option<&'static str> {
         match (self.id, self.group) {
             (CommandId::DbSize | CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb, _)
-            | (CommandId::RestoreAsking, _) => Some("@keyspace"),
+            | (CommandId::RestoreAsking | CommandId::ClusterScan, _) => Some("@keyspace"),
             (CommandId::Command | CommandId::ReadOnly | CommandId::ReadWrite, _) => Some("@connection"),
             (CommandId::Asking | CommandId::Wait | CommandId::WaitAof, _) => Some("@connection"),
             (CommandId::Sort | CommandId::SortRo, _) => None,
@@ -396,6 +397,7 @@ const fn table() -> [CommandSpec; COMMAND_COUNT] {
         transactions::ROWS,
         server::ROWS,
         operators::ROWS,
+        generic::LATER_ROWS,
     ];
     let mut table = [strings::ROWS[0]; COMMAND_COUNT];
     let (mut file, mut count) = (0, 0);

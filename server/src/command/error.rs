@@ -202,6 +202,24 @@ pub enum CommandError {
     /// Not a cursor that SCAN gave.
     #[error("ERR invalid cursor")]
     Cursor,
+    /// Not a cursor that CLUSTERSCAN gave.
+    #[error("ERR Invalid cursor")]
+    ClusterCursor,
+    /// CLUSTERSCAN's cursor is of another slot than its option names.
+    #[error("ERR Cursor slot mismatch with SLOT argument")]
+    CursorSlot,
+    /// The value of CLUSTERSCAN's option SLOT.
+    #[error("ERR Invalid or out of range slot")]
+    SlotOption,
+    /// CLUSTERSCAN's option SLOT is repeated.
+    #[error("ERR SLOT option can only be specified once")]
+    SlotTwice,
+    /// The value of CLUSTERSCAN's option TYPE.
+    #[error("ERR unknown type name '{name}'")]
+    TypeName {
+        /// As it was given.
+        name: String,
+    },
     /// An option of EXPIRE that does not exist.
     #[error("ERR Unsupported option {option}")]
     UnsupportedOption {

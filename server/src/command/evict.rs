@@ -92,6 +92,7 @@ pub struct StepBounds {
 pub struct Evictor {
     pool: Vec<Candidate>,
     weights: Weights,
+    victims: Vec<(SlotId, usize)>,
 }
 
 struct Candidate {
@@ -156,6 +157,7 @@ impl Evictor {
         now_ms: u64,
     ) -> Evicted {
         let (mut keys, mut name_bytes) = (0, 0);
+        self.victims.clear();
         if rules.scope == Scope::Nothing {
             return if tables.used_bytes() > limit { Evicted::Nothing } else { Evicted::Enough };
         }
@@ -169,12 +171,19 @@ impl Evictor {
                 Err(why) => return why,
             };
             let at = tables.key_at(victim.slot, victim.database, &victim.key);
+            let before = tables.used_bytes();
             if tables.evict(at, &victim.key, effects) {
+                self.victims.push((victim.slot, before.saturating_sub(tables.used_bytes())));
                 keys += 1;
                 name_bytes += victim.key.len();
             }
         }
         Evicted::Enough
+    }
+
+    /// The slot of each key that the last step removed, and the bytes that this freed.
+    pub(crate) fn victims(&self) -> &[(SlotId, usize)] {
+        &self.victims
     }
 
     /// The key that goes next, or what came of the search: [`Evicted::Later`] or [`Evicted::Nothing`].

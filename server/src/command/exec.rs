@@ -12,8 +12,8 @@ use super::error::CommandError;
 use super::list::{self, End, Missing};
 use super::tables::{KeyAt, Tables};
 use super::{
-    bitfield, bitmap, blocking, debug, dump, hash, key, keyspace, lcs, memory, scan, set, sort, sorted_set,
-    string,
+    bitfield, bitmap, blocking, cluster_scan, debug, dump, hash, key, keyspace, lcs, memory, scan, set, sort,
+    sorted_set, string,
 };
 use crate::store::{EntryRef, View};
 use crate::{Now, limits};
@@ -277,6 +277,7 @@ fn dispatch_others(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'
         CommandId::Dump => dump::dump(exec, argv),
         CommandId::Restore | CommandId::RestoreAsking => dump::restore(exec, argv),
         CommandId::Scan => scan::scan(exec, argv),
+        CommandId::ClusterScan => cluster_scan::cluster_scan(exec, argv),
         CommandId::Keys => keyspace::keys(exec, argv),
         CommandId::DbSize => keyspace::dbsize(exec),
         CommandId::FlushAll | CommandId::FlushDb => keyspace::flush(spec, exec, argv),

@@ -227,12 +227,18 @@ fn memory(text: &mut Text, facts: &Facts<'_>) {
     text.line("rss_overhead_bytes", usage.rss_bytes.saturating_sub(usage.resident_bytes));
     text.line("mem_fragmentation_ratio", format!("{:.2}", ratio(usage.rss_bytes, usage.allocated_bytes)));
     text.line("mem_fragmentation_bytes", usage.rss_bytes.saturating_sub(usage.allocated_bytes));
-    text.line("mem_not_counted_for_evict", facts.node.memory_when_empty());
+    let totals = &facts.totals;
+    text.line("mem_not_counted_for_evict", facts.node.memory_not_counted(totals.replication_bytes()));
     text.line("mem_clients_normal", facts.buffers().all);
+    text.line("mem_replication_backlog", totals.backlog_bytes);
+    text.line("mem_total_replication_buffers", totals.replication_buffer_bytes());
+    text.line("mem_clients_slaves", totals.link_bytes);
+    text.line("mem_replication_pending", totals.pending_bytes);
+    text.line("mem_incoming_copies", totals.incoming_bytes);
+    text.line("mem_slot_state", totals.slot_state_bytes);
+    text.line("maxmemory_for_data", facts.node.limit_for_keys(facts.node.map().joined()).unwrap_or(0));
+    text.line("replica_links_at_maxmemory", totals.full_replicas);
     text.constants(&[
-        ("mem_replication_backlog", "0"),
-        ("mem_total_replication_buffers", "0"),
-        ("mem_clients_slaves", "0"),
         ("mem_cluster_links", "0"),
         ("mem_aof_buffer", "0"),
         ("mem_allocator", "jemalloc-5.3.0"),
@@ -332,6 +338,7 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.constants(&[("sync_full", "0"), ("sync_partial_ok", "0"), ("sync_partial_err", "0")]);
     text.line("expired_keys", totals.expired_keys);
     text.line("evicted_keys", totals.evicted_keys);
+    text.line("slow_replica_disconnections", totals.replicas_dropped);
     text.constants(&[
         ("expired_stale_perc", "0.00"),
         ("expired_time_cap_reached_count", "0"),

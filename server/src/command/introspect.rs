@@ -81,6 +81,11 @@ impl Entry {
         }
     }
 
+    /// Whether it is routed by an argument that is no key.
+    fn has_cursor_for_key(self) -> bool {
+        matches!(self, Self::Command(spec) if spec.id == CommandId::ClusterScan)
+    }
+
     fn subcommands(self) -> &'static [SubcommandSpec] {
         match self {
             Self::Command(spec) => spec.shown_subcommands(),
@@ -150,7 +155,8 @@ impl Entry {
             }
             reply.bulk(b"flags");
             let may_lack = matches!(spec.places, KeyPlaces::Behind { .. }).then_some("incomplete");
-            simple_set(reply, &spec.access.words().iter().copied().chain(may_lack).collect::<Vec<_>>());
+            let words = if self.has_cursor_for_key() { &["not_key"] } else { spec.access.words() };
+            simple_set(reply, &words.iter().copied().chain(may_lack).collect::<Vec<_>>());
             let (begin, find): (i64, _) = match spec.places {
                 KeyPlaces::Range { first, last, step } => {
                     (first.into(), [("lastkey", last.into()), ("keystep", step.into()), ("limit", 0)])
@@ -372,7 +378,7 @@ fn get_keys(request: Argv<'_>, reply: &mut ReplyWriter<'_>, shown: Shown) {
         Some(sub) => sub.keys,
         None => Entry::Command(spec).keys(),
     };
-    if keys.first == 0 {
+    if keys.first == 0 || Entry::Command(spec).has_cursor_for_key() {
         return reply.error("ERR The command has no key arguments");
     }
     // A value that lacks at the end changes nothing about the keys.

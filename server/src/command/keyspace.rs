@@ -72,6 +72,11 @@ pub(super) fn dbsize(exec: &mut Exec<'_>) -> Outcome {
     Ok(())
 }
 
+/// Whether it is FLUSHALL or FLUSHDB.
+pub(crate) fn is_flush(spec: &CommandSpec) -> bool {
+    matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb)
+}
+
 /// `FLUSHALL [ASYNC | SYNC]`: all databases; `FLUSHDB [ASYNC | SYNC]`: the selected one.
 pub(super) fn flush(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let is_known =

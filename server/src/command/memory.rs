@@ -74,8 +74,8 @@ fn stats(node: &NodeView, reply: &mut ReplyWriter<'_>) {
         ("peak.allocated", Fact::Bytes(peak)),
         ("total.allocated", Fact::Bytes(usage.allocated_bytes)),
         ("startup.allocated", Fact::Bytes(node.memory_when_empty())),
-        ("replication.backlog", Fact::Bytes(0)),
-        ("clients.slaves", Fact::Bytes(0)),
+        ("replication.backlog", Fact::Bytes(totals.backlog_bytes)),
+        ("clients.slaves", Fact::Bytes(totals.link_bytes)),
         ("clients.normal", Fact::Bytes(node.clients.buffers().all as u64)),
         ("cluster.links", Fact::Bytes(0)),
         ("aof.buffer", Fact::Bytes(0)),
@@ -140,12 +140,13 @@ fn doctor(node: &NodeView) -> String {
             "* No limit: the process has most of the machine's memory, and maxmemory is not set.\n",
         );
     }
-    if settings.maxmemory > 0 && usage.allocated_bytes > settings.maxmemory + node.memory_when_empty() {
+    let not_counted = node.memory_not_counted(node.totals().replication_bytes());
+    if settings.maxmemory > 0 && usage.allocated_bytes > settings.maxmemory + not_counted {
         advice.push_str("* Full: more memory is in use than maxmemory allows.\n");
     }
     if node.memory_beside_keys() > keys_bytes {
         advice.push_str(
-            "* Overhead: buffers of clients, of the log and of replication take more memory than the keys. CLIENT LIST tells \
+            "* Overhead: buffers of clients and of the log take more memory than the keys. CLIENT LIST tells \
              which clients.\n",
         );
     }

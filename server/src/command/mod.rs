@@ -11,6 +11,7 @@ mod blocking;
 mod caching;
 mod client;
 mod cluster;
+mod cluster_scan;
 mod connection;
 mod databases;
 mod debug;
@@ -56,6 +57,7 @@ pub use alone::{WaitAof, replicas_acknowledging, replicas_wanted, wait_aof_reply
 pub use blocking::{
     awaited_keys, block_timeout_ms, filled_keys, filled_slots, has_awaited, is_move, reply_nothing,
 };
+pub(crate) use cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
 pub use databases::{DatabaseKeys, SlotKeys, WalkPosition};
 pub use debug::debug_refusal;
 pub use digest::DataDigest;
@@ -72,8 +74,10 @@ pub use evict::{Evicted, EvictionRules, Evictor, Order, Removal, Scope, StepBoun
 pub use exec::{Exec, LogRoom, execute};
 pub use expire::{ExpireCycle, Expired};
 pub use glob::{Case, glob_match};
+pub(crate) use keyspace::is_flush;
 pub use migrate::Migration;
 pub use monitor::monitor_line;
+pub(crate) use scan::has_foreign_cursor;
 pub use scan::{parse_scan_cursor, scan_cursor_shard};
 pub use server::{NOT_BOUND, SettingsChange};
 pub use sort::{looked_up_keys, looks_up_keys};

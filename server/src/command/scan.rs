@@ -10,10 +10,15 @@
 //! That is below 2^53, so it survives clients that read it into a double. A position is of hashes, not of a
 //! table's memory, so every key that is there from the first call to the last is returned, however the tables
 //! grow; each exactly once, unless its slot moves.
+//!
+//! HSCAN, SSCAN and ZSCAN use the upper 14 bits for the fingerprint of the hash seed instead. A cursor of another seed begins
+//! the collection again, which repeats items and skips none.
 
 use carousel_protocol::ShardId;
+use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 
+use super::cluster_scan::is_foreign_cursor;
 use super::error::CommandError;
 use super::exec::{Exec, Outcome, integer};
 use super::glob::{Case, glob_match};
@@ -21,7 +26,8 @@ use super::tables::{LocalSlots, is_due};
 use crate::store::{EntryRef, KeyHasher, ScanPosition, Table};
 
 const POSITION_BITS: u32 = ScanPosition::BITS - ScanPosition::SPARE_BITS;
-const _: () = assert!(POSITION_BITS + 14 <= 53, "a cursor survives a double");
+const UPPER_BITS: u32 = 14;
+const _: () = assert!(POSITION_BITS + UPPER_BITS <= 53, "a cursor survives a double");
 
 /// Keys that a call looks at unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;
@@ -62,11 +68,40 @@ fn first_ordinal(slots: &LocalSlots) -> u64 {
     before.sum::<usize>() as u64
 }
 
+/// The position in a cursor's lower bits.
+pub(super) fn position_of(cursor: u64) -> ScanPosition {
+    let prefix = cursor << ScanPosition::SPARE_BITS & ((1 << ScanPosition::BITS) - 1);
+    ScanPosition::new(prefix).expect("it has no more bits than a position")
+}
+
+/// The lower bits of a cursor at that position.
+pub(super) fn position_bits(position: ScanPosition) -> u64 {
+    position.get() >> ScanPosition::SPARE_BITS
+}
+
+/// The upper bits of a collection's cursor; never zero.
+fn order_bits(hasher: &KeyHasher) -> u64 {
+    u64::from(hasher.fingerprint()) % ((1 << UPPER_BITS) - 1) + 1
+}
+
+/// Whether a request continues a scan that began in another order than this hasher's.
+pub(crate) fn has_foreign_cursor(id: CommandId, argv: Argv<'_>, hasher: &KeyHasher) -> bool {
+    match id {
+        CommandId::HScan | CommandId::SScan | CommandId::ZScan => parse_scan_cursor(argv.get(2))
+            .is_some_and(|cursor| cursor != 0 && cursor >> POSITION_BITS != order_bits(hasher)),
+        CommandId::ClusterScan => is_foreign_cursor(argv.get(1), hasher),
+        _ => false,
+    }
+}
+
+/// Takes the name and value of an option that only one command has.
+type OtherOption<'f> = dyn FnMut(&[u8], &[u8]) -> Outcome + 'f;
+
 /// What the SCAN family is told besides the cursor.
 pub(super) struct ScanOptions<'a> {
-    pattern: Option<&'a [u8]>,
-    count: usize,
-    type_name: Option<&'a [u8]>,
+    pub(super) pattern: Option<&'a [u8]>,
+    pub(super) count: usize,
+    pub(super) type_name: Option<&'a [u8]>,
 }
 
 impl<'a> ScanOptions<'a> {
@@ -81,6 +116,15 @@ impl<'a> ScanOptions<'a> {
 
     /// Those from that argument on.
     fn parse(argv: Argv<'a>, first: usize) -> Result<Self, CommandError> {
+        Self::parse_with(argv, first, &mut |_, _| Err(CommandError::Syntax))
+    }
+
+    /// The same for a command that has `other` options too.
+    pub(super) fn parse_with(
+        argv: Argv<'a>,
+        first: usize,
+        other: &mut OtherOption<'_>,
+    ) -> Result<Self, CommandError> {
         let mut options = Self { pattern: None, count: COUNT_DEFAULT, type_name: None };
         for at in (first..argv.len()).step_by(2) {
             let is = |name: &str| argv.get(at).eq_ignore_ascii_case(name.as_bytes());
@@ -99,7 +143,7 @@ impl<'a> ScanOptions<'a> {
             } else if is("TYPE") {
                 options.type_name = Some(argument);
             } else {
-                return Err(CommandError::Syntax);
+                other(argv.get(at), argument)?;
             }
         }
         Ok(options)
@@ -108,6 +152,12 @@ impl<'a> ScanOptions<'a> {
     /// Whether an item, or a key, of that name is to be returned.
     pub(super) fn wants(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob_match(pattern, name, Case::Sensitive))
+    }
+
+    /// Whether a key is to be returned, by its name and its type.
+    pub(super) fn wants_key(&self, entry: &EntryRef<'_>) -> bool {
+        let type_of = || entry.value().type_of().name().as_bytes();
+        self.wants(entry.key()) && self.type_name.is_none_or(|name| name.eq_ignore_ascii_case(type_of()))
     }
 }
 
@@ -119,11 +169,11 @@ pub(super) fn step<'t, T>(
     options: &ScanOptions<'_>,
     item: impl Fn(EntryRef<'t>) -> T,
 ) -> (u64, Vec<T>) {
-    let position = ScanPosition::new(cursor << ScanPosition::SPARE_BITS & ((1 << ScanPosition::BITS) - 1));
+    let order = order_bits(hasher);
+    let from = if cursor >> POSITION_BITS == order { position_of(cursor) } else { ScanPosition::START };
     let mut found = Vec::new();
-    let from = position.unwrap_or(ScanPosition::START);
     let next = table.scan(hasher, from, options.count, &mut |entry| found.push(item(entry)));
-    (next.map_or(0, |next| next.get() >> ScanPosition::SPARE_BITS), found)
+    (next.map_or(0, |next| order << POSITION_BITS | position_bits(next)), found)
 }
 
 /// The head of a reply of the SCAN family: a cursor, then so many elements, which follow.
@@ -137,15 +187,11 @@ pub(super) fn reply_items(reply: &mut ReplyWriter<'_>, cursor: u64, len: usize) 
 pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let cursor = parse_scan_cursor(argv.get(1)).ok_or(CommandError::Cursor)?;
     let options = ScanOptions::parse(argv, 2)?;
-    let has_type = |entry: &EntryRef<'_>| {
-        let type_of = || entry.value().type_of().name().as_bytes();
-        options.type_name.is_none_or(|name| name.eq_ignore_ascii_case(type_of()))
-    };
     let budget = options.count;
 
     let slots = exec.tables.local_slots();
     let first_ordinal = first_ordinal(&slots);
-    let mut from = ScanPosition::new(cursor << ScanPosition::SPARE_BITS & ((1 << ScanPosition::BITS) - 1));
+    let mut from = Some(position_of(cursor));
     let mut local_index = (cursor >> POSITION_BITS).checked_sub(first_ordinal).unwrap_or(u64::MAX);
 
     let mut elements = Vec::new();
@@ -162,7 +208,7 @@ pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
             let position = from.unwrap_or(ScanPosition::START);
             next = table.scan(exec.tables.hasher(), position, budget - visited, &mut |entry| {
                 visited += 1;
-                if options.wants(entry.key()) && has_type(&entry) && !is_due(&entry, exec.now.unix_ms) {
+                if options.wants_key(&entry) && !is_due(&entry, exec.now.unix_ms) {
                     keys.bulk(entry.key());
                     returned += 1;
                 }
@@ -179,7 +225,7 @@ pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         0
     } else {
         let ordinal = first_ordinal + local_index.min(slots.len() as u64);
-        let position = from.map_or(0, |position| position.get() >> ScanPosition::SPARE_BITS);
+        let position = from.map_or(0, position_bits);
         ordinal << POSITION_BITS | position
     };
     reply_items(&mut exec.reply, next_cursor, returned);

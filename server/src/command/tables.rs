@@ -110,6 +110,8 @@ pub struct KeyCounters {
 pub struct Tables {
     slots: LocalSlots,
     hasher: KeyHasher,
+    /// See [`Self::process_number`].
+    process_number: u64,
     /// Of database 0.
     tables: Vec<Table>,
     others: Databases,
@@ -131,7 +133,7 @@ pub struct Tables {
 }
 
 impl Tables {
-    /// Empty tables for all slots of a shard; `hasher` is the shard's for as long as the tables live.
+    /// Empty tables for all slots of a shard; `hasher` also seeds their dice.
     pub fn new(shard: ShardId, shard_count: u16, hasher: KeyHasher) -> Self {
         Self::of_slots(LocalSlots::new(shard, shard_count), hasher)
     }
@@ -148,6 +150,7 @@ impl Tables {
         let others = Databases::default();
         Self {
             slots,
+            process_number: hasher.hash(b"process"),
             tables,
             others,
             volatile: SlotSet::new(slots.len()),
@@ -238,6 +241,19 @@ impl Tables {
         &self.hasher
     }
 
+    /// Sorts keys by another seed from now on. There must be no key, here or in a copy under construction.
+    pub(crate) fn set_hash_seed(&mut self, seed: u64) {
+        assert!(self.table_bytes == 0, "keys would not be found any more");
+        let packing = *self.hasher.packing();
+        self.hasher = KeyHasher::new(seed);
+        self.hasher.set_packing(packing);
+    }
+
+    /// A random number of this process. Unlike the hasher's seed, it is new at every start.
+    pub(crate) fn process_number(&self) -> u64 {
+        self.process_number
+    }
+
     /// Puts keys (in tables built with the same hasher) in the place of a slot's, in all databases, and returns the old
     /// ones.
     #[must_use = "dropping large tables takes time"]
@@ -301,7 +317,6 @@ impl Tables {
     }
 
     /// Of those, the bytes of a slot's keys in all databases.
-    #[cfg(test)]
     pub fn used_bytes_of(&self, slot: SlotId) -> usize {
         self.tables_of(slot).map(|(_, table)| table.used_bytes()).sum()
     }

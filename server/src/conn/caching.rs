@@ -17,7 +17,8 @@ use crate::shard::encoded::Encoded;
 
 /// Notes the keys of a command that is about to be executed, where the client keeps copies.
 pub(super) fn note_keys(handle: &ShardHandle, session: &Session, spec: &CommandSpec, argv: Argv<'_>) {
-    let Some(cache) = &session.cache else { return };
+    // The cursor of CLUSTERSCAN is no key.
+    let Some(cache) = session.cache.as_ref().filter(|_| spec.id != CommandId::ClusterScan) else { return };
     let is_read = spec.flags_for(argv).contains(Flags::READONLY);
     for index in spec.key_indices(argv) {
         let key = argv.get(index);

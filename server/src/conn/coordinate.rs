@@ -18,7 +18,7 @@ use futures::future::{Either, join_all, select};
 use super::filled::Changed;
 use super::scatter::Share;
 use super::{caching, copy, cross, scatter};
-use crate::command::{OUT_OF_MEMORY, draw, filled_slots};
+use crate::command::{OUT_OF_MEMORY, draw, filled_slots, is_flush};
 use crate::persist::transactions::TransactionId;
 use crate::shard::drive::{Released, ShardHandle, Stopped};
 use crate::shard::encoded::{Caller, Encoded, slots_of};
@@ -80,6 +80,8 @@ pub(super) struct Need {
     log_bytes: usize,
     /// It may take more memory than it gives back.
     grows: bool,
+    /// It has a FLUSHALL or FLUSHDB.
+    flushes: bool,
 }
 
 /// By shard, what a transaction needs.
@@ -88,7 +90,7 @@ pub(super) type Needs = BTreeMap<ShardId, Need>;
 impl Need {
     /// That of a command which makes so many bytes of records.
     pub(super) fn of(spec: &CommandSpec, log_bytes: usize) -> Self {
-        Self { log_bytes, grows: spec.flags.contains(Flags::DENYOOM) }
+        Self { log_bytes, grows: spec.flags.contains(Flags::DENYOOM), flushes: is_flush(spec) }
     }
 
     /// Takes it, on the shard that acts. Within an `EXEC` other commands may have changed something: a half would be worse than too
@@ -103,10 +105,14 @@ impl Need {
         core: &mut Shard,
     ) -> Result<(), Cow<'static, str>> {
         let log_bytes = core.turn_log_bytes() + self.log_bytes;
+        if self.flushes {
+            core.admit_flush(handle.now()).map_err(Refusal::into_text)?;
+            core.pause_hand_overs(handle.now());
+        }
         if is_exec {
             return Ok(handle.log_room_within(log_bytes)?);
         }
-        if self.grows && core.is_out_of_memory() {
+        if self.grows && (core.is_out_of_memory() || core.acts_on_full_replica()) {
             // Nothing is evicted within a transaction, but soon.
             return Err(OUT_OF_MEMORY.into());
         }
@@ -208,7 +214,11 @@ pub(super) fn needs_of(commands: &[Encoded], handle: &ShardHandle) -> Result<Nee
             };
             let own = Need::of(command.spec, record_bytes(command, slots));
             let need = needs.entry(shard).or_default();
-            *need = Need { log_bytes: need.log_bytes + own.log_bytes, grows: need.grows || own.grows };
+            *need = Need {
+                log_bytes: need.log_bytes + own.log_bytes,
+                grows: need.grows || own.grows,
+                flushes: need.flushes || own.flushes,
+            };
         }
     }
     Ok(needs)

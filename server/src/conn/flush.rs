@@ -2,10 +2,11 @@
 
 use std::hint::black_box;
 
-use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::{ShardId, SlotId};
 
 use super::serve::Connection;
+use crate::command::is_flush;
 use crate::control::{ControlRequest, SaveRequest};
 
 /// What a record of a slot takes until it is written, and its keys until they are freed.
@@ -26,9 +27,18 @@ pub(super) enum FlushMemory {
 }
 
 impl Connection {
+    /// Before a flush in a cluster, has all shards pause the hand-overs that would keep it waiting.
+    pub(super) fn make_way_for_flush(&self, spec: &CommandSpec) {
+        if is_flush(spec) && self.handle.is_member() {
+            for shard in (0..self.handle.shard_count).map(ShardId) {
+                self.handle.post(shard, |handle| handle.core.borrow_mut().make_way_for_flush(handle.now()));
+            }
+        }
+    }
+
     /// Whether a command that looks at all shards removes so much that it is to have [memory](Self::fetch_memory) first.
     pub(super) fn needs_memory(&mut self, spec: &CommandSpec) -> bool {
-        if !matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb) {
+        if !is_flush(spec) {
             return false;
         }
         let keys = self.handle.node.shards.iter().map(|shard| shard.keys.get()).sum::<u64>();

@@ -25,6 +25,7 @@ use super::work::Work;
 use super::{copy, cross, debug, round, scatter};
 use crate::command::WaitAof;
 use crate::command::session::{Session, run_connection_command, wrong_subcommand};
+use crate::command::{cluster_scan_has_slot, cluster_scan_without_slot};
 use crate::control::ControlRequest;
 use crate::runtime::hang_up::HangUp;
 use crate::runtime::{Runtime, Stream, Writer as _, turns};
@@ -462,6 +463,9 @@ impl Connection {
         }
         self.handle.metrics.command(entry);
         match (spec.place_for(argv), request.slot) {
+            (Place::Key, _) if spec.id == CommandId::ClusterScan && !cluster_scan_has_slot(argv) => {
+                self.begin_cluster_scan(now, spec, argv)
+            }
             // SORT_RO has one key, and looks at others by its patterns.
             (Place::Key, Some(slot)) if spec.keys.is_one() && spec.id != CommandId::SortRo => {
                 self.run_on_slot(now, spec, slot, argv)
@@ -474,17 +478,7 @@ impl Connection {
                 self.handle.metrics.command_not_executed(entry);
                 ControlFlow::Break(Pause::Parked)
             }
-            (Place::AllShards, _) if self.is_saved_after(spec) => {
-                ControlFlow::Break(Pause::Work(Work::Commands(vec![self.encoded(spec, argv)])))
-            }
-            (Place::AllShards, _) if self.handle.shard_count == 1 => self.run_on_shard(now, spec, argv),
-            // Where commands may have keys of several shards, nobody is to see half of one.
-            (Place::AllShards, _)
-                if is_write(spec) || self.handle.may_cross_slots() && spec.merge != Merge::Any =>
-            {
-                self.run_on_shards(now, spec, argv)
-            }
-            (Place::AllShards, _) => ControlFlow::Break(Pause::Work(Work::Look(self.encoded(spec, argv)))),
+            (Place::AllShards, _) => self.run_on_all_shards(now, spec, argv),
             (Place::Blocking, slot) => {
                 self.run_blocking(now, spec, slot.unwrap_or_else(|| self.handle.first_slot()), argv)
             }
@@ -507,6 +501,45 @@ impl Connection {
                 Err(text) => self.refuse(spec, &text),
             },
         }
+    }
+
+    /// A command about all keys of the node.
+    fn run_on_all_shards(
+        &mut self,
+        now: Now,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> ControlFlow<Pause> {
+        if self.parked_since_ns.is_none() {
+            self.make_way_for_flush(spec);
+        }
+        if self.is_saved_after(spec) {
+            return ControlFlow::Break(Pause::Work(Work::Commands(vec![self.encoded(spec, argv)])));
+        }
+        if self.handle.shard_count == 1 {
+            return self.run_on_shard(now, spec, argv);
+        }
+        // Where commands may have keys of several shards, nobody is to see half of one.
+        if is_write(spec) || self.handle.may_cross_slots() && spec.merge != Merge::Any {
+            return self.run_on_shards(now, spec, argv);
+        }
+        ControlFlow::Break(Pause::Work(Work::Look(self.encoded(spec, argv))))
+    }
+
+    /// A CLUSTERSCAN whose cursor names no slot.
+    #[cold]
+    fn begin_cluster_scan(
+        &mut self,
+        now: Now,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> ControlFlow<Pause> {
+        if let Some(text) = &*self.handle.node.refusal.load() {
+            return self.refuse(spec, text);
+        }
+        let start = self.batch.out.len();
+        cluster_scan_without_slot(argv, &mut ReplyWriter::new(&mut self.batch.out, self.session.version));
+        self.answer(spec, Ok(()), now, start)
     }
 
     /// Answers an error for what the command is, whatever its keys: an EXEC ends its transaction by that.

@@ -192,6 +192,7 @@ impl Connection {
             return self.fail(spec, scatter::CROSS_SLOT);
         }
         let all = commands.iter().any(wants_all);
+        commands.iter().for_each(|command| self.make_way_for_flush(command.spec));
         let wants = wants(slots.iter().copied(), all, &self.handle);
         let takes_time = |spec: &CommandSpec| spec.place == Place::Remote || self.is_saved_after(spec);
         let is_brief = !commands.iter().any(|command| takes_time(command.spec) || reports(command));

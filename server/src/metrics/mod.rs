@@ -2,6 +2,7 @@
 //!
 //! One [`NodeView`] is shared by all threads. Its owners publish into it; nothing on the data path waits for it.
 
+mod budget;
 mod caches;
 pub mod clients;
 mod histogram;
@@ -118,6 +119,7 @@ pub struct NodeView {
     beside_keys: Mutex<BesideKeys>,
     beside_keys_bytes: AtomicU64,
     empty_bytes: AtomicU64,
+    hash_seed: AtomicU64,
     /// As a member of a cluster: its copies may lack acknowledged writes, until the other nodes have brought them.
     pub catches_up: AtomicBool,
 }
@@ -139,12 +141,14 @@ impl BesideKeys {
     /// Takes a sample by what the process and what its keys use; returns the least of the last ones beyond what the process needs in
     /// any case, and that: a limit that is small for so many shards is to leave room for keys. The least, because what has been deleted
     /// and is freed bit by bit counts neither as keys nor as free: keys that are there must not make room for it.
-    fn sample(&mut self, allocated: u64, keys: u64) -> (u64, u64) {
+    ///
+    /// What `replication` takes is left out: it has a budget of its own.
+    fn sample(&mut self, allocated: u64, keys: u64, replication: u64) -> (u64, u64) {
         let bytes = allocated.saturating_sub(keys);
         if self.samples.len() == Self::SAMPLES {
             self.samples.pop_front();
         }
-        self.samples.push_back(bytes);
+        self.samples.push_back(bytes.saturating_sub(replication));
         // What keys use is told a moment late. While many are deleted the rest looks like less than it is, and while many are written
         // like more.
         let settled = self.last.replace((bytes, keys)).filter(|(_, before)| *before == keys);
@@ -181,6 +185,7 @@ impl NodeView {
             beside_keys: Mutex::default(),
             beside_keys_bytes: AtomicU64::new(0),
             empty_bytes: AtomicU64::new(0),
+            hash_seed: AtomicU64::new(0),
             catches_up: AtomicBool::new(false),
         }
     }
@@ -293,27 +298,24 @@ impl NodeView {
         }
         let mut beside_keys = self.beside_keys.lock().unwrap_or_else(PoisonError::into_inner);
         let lasting = allocated.saturating_sub(totals.passing_bytes);
-        let (bytes, empty) = beside_keys.sample(lasting, totals.used_bytes);
+        let (bytes, empty) = beside_keys.sample(lasting, totals.used_bytes, totals.replication_bytes());
         self.beside_keys_bytes.store(bytes, Ordering::Relaxed);
         self.empty_bytes.store(empty, Ordering::Relaxed);
     }
 
-    /// Bytes that the process uses beside keys and their tables, and beyond what it does when it is empty: the least of the last
+    /// Bytes that the process uses beside keys, their tables and replication, and beyond what it does when it is empty: the least of the last
     /// seconds.
     pub fn memory_beside_keys(&self) -> u64 {
         self.beside_keys_bytes.load(Ordering::Relaxed)
     }
 
-    /// The part of `maxmemory` that the shards share for keys and their tables; `None` for no limit.
-    pub(crate) fn limit_for_keys(&self) -> Option<u64> {
-        let maxmemory = self.settings().maxmemory;
-        (maxmemory > 0).then(|| maxmemory.saturating_sub(self.memory_beside_keys()))
+    /// The secret seed that this process has sorted the keys of its data directory by.
+    pub fn hash_seed(&self) -> u64 {
+        self.hash_seed.load(Ordering::Relaxed)
     }
 
-    /// Bytes of keys and tables that the node can hold before it evicts or refuses writes; 0 for no limit.
-    pub fn bytes_for_data(&self) -> u64 {
-        let usable = |limit| self.memory_board.usable_bytes(limit as usize).max(1) as u64;
-        self.limit_for_keys().map_or(0, usable)
+    pub(crate) fn set_hash_seed(&self, seed: u64) {
+        self.hash_seed.store(seed, Ordering::Relaxed);
     }
 
     /// Bytes that the process uses when it is empty, which `maxmemory` does not count.
@@ -383,16 +385,21 @@ mod tests {
     #[test]
     fn what_an_empty_process_uses_is_not_mistaken_while_keys_change() {
         let mut beside = BesideKeys::default();
-        assert_eq!(beside.sample(20, 0), (0, 20));
-        assert_eq!(beside.sample(120, 100), (0, 20));
+        assert_eq!(beside.sample(20, 0, 0), (0, 20));
+        assert_eq!(beside.sample(120, 100, 0), (0, 20));
         // Half of the keys have been freed, and the shards have not said so yet.
-        assert_eq!(beside.sample(70, 100).1, 20);
-        assert_eq!(beside.sample(20, 0).1, 20);
+        assert_eq!(beside.sample(70, 100, 0).1, 20);
+        assert_eq!(beside.sample(20, 0, 0).1, 20);
         // It does use less by now.
-        beside.sample(15, 0);
-        assert_eq!(beside.sample(15, 0).1, 15);
-        (0..BesideKeys::SAMPLES).for_each(|_| _ = beside.sample(45, 0));
-        assert_eq!(beside.sample(45, 0), (30, 15));
+        beside.sample(15, 0, 0);
+        assert_eq!(beside.sample(15, 0, 0).1, 15);
+        (0..BesideKeys::SAMPLES).for_each(|_| _ = beside.sample(45, 0, 0));
+        assert_eq!(beside.sample(45, 0, 0), (30, 15));
+        assert_eq!(
+            beside.sample(45, 0, 40),
+            (0, 15),
+            "replication is not counted, and not part of an empty process"
+        );
     }
 
     #[test]

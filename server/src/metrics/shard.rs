@@ -147,6 +147,18 @@ metrics! {
         keys_led,
         /// Bytes of memory of all copies that it holds.
         used_bytes,
+        /// Bytes of records that it keeps for replicas that fall behind.
+        backlog_bytes,
+        /// Bytes that wait to be sent to replicas, or to be acknowledged by them.
+        link_bytes,
+        /// Bytes of records that it has received as a replica and not applied.
+        pending_bytes,
+        /// Bytes of copies under construction.
+        incoming_bytes,
+        /// Bytes of the replication state of its slots.
+        slot_state_bytes,
+        /// Links to replicas that are at their `maxmemory`.
+        full_replicas,
         /// While it uses more memory than it may and has nothing to evict: 1 + the version of the settings that say so. Else 0.
         out_of_memory,
         /// 1 while writes are refused because its log finds no room on the disk.
@@ -194,6 +206,8 @@ metrics! {
         expired_keys,
         /// Keys that were removed because memory was short.
         evicted_keys,
+        /// Links that were closed because too much waited for their replica.
+        replicas_dropped,
         /// Reads that found their key.
         keyspace_hits,
         /// Reads that did not.
@@ -224,6 +238,18 @@ metrics! {
         transfer_keys,
         /// Bytes sent in transfers of slots.
         transfer_bytes,
+    }
+}
+
+impl Totals {
+    /// Bytes of replication's buffers.
+    pub(crate) fn replication_buffer_bytes(&self) -> u64 {
+        self.backlog_bytes + self.link_bytes + self.pending_bytes
+    }
+
+    /// Bytes of everything that replication takes besides the keys.
+    pub(crate) fn replication_bytes(&self) -> u64 {
+        self.replication_buffer_bytes() + self.incoming_bytes + self.slot_state_bytes
     }
 }
 

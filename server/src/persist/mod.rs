@@ -19,6 +19,7 @@
 pub mod checkpoint;
 pub mod data_dir;
 mod facts;
+pub(crate) mod hash_seed;
 pub mod index;
 pub mod log;
 pub mod record;

@@ -47,7 +47,11 @@ impl Shard {
                 self.follower_confirmed(peer, slot, attach, round, synced)
             }
             ToPrimary::Probe { slot, probe } => self.follower_probes(now, peer, slot, probe),
-            _ => unreachable!("the primary handles the stream's messages"),
+            ToPrimary::Room(allowance) => self.replica_reported_room(peer, allowance),
+            ToPrimary::Flushed { scope, hold_ms } => self.follower_flushed(now, peer, scope, hold_ms),
+            ToPrimary::Standing { .. } | ToPrimary::Refuse { .. } | ToPrimary::Ack { .. } => {
+                unreachable!("the primary handles the stream's messages")
+            }
         }
     }
 

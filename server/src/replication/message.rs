@@ -5,10 +5,11 @@
 //! `[body length: u32 LE][tag: u8][body]`. Records travel with the bytes that the log has (`persist::record`).
 
 use bytes::{Buf, Bytes, BytesMut};
-use carousel_protocol::{Epoch, Incarnation, Position, Seq, SlotId};
+use carousel_protocol::{Database, Epoch, Incarnation, Position, Seq, SlotId};
 
 use super::EpochHistory;
 use super::confirm::Probe;
+use super::flush::FlushScope;
 use crate::limits::PEER_FRAME_BYTES_MAX;
 
 /// From a primary to a shard that holds, or will hold, a copy.
@@ -105,6 +106,24 @@ pub enum ToReplica {
         /// The sender's wall clock when the probe arrived.
         unix_ms: u64,
     },
+    /// To a replica that has reported a limit, behind the commits that it counts. Answered by [`ToPrimary::Room`].
+    Growth {
+        /// Net bytes by which committed writes have grown the copies on this link while they had a limit.
+        bytes: i64,
+        /// The sender evicts if it is asked to.
+        can_evict: bool,
+    },
+}
+
+/// How far a primary's copies on a replica may grow.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Allowance {
+    /// The replica has no limit any more.
+    Unlimited,
+    /// It has a limit, and waits for the first [`ToReplica::Growth`].
+    Unknown,
+    /// Up to this growth.
+    UpTo(i64),
 }
 
 /// From a shard that holds copies to the primary that dialled it.
@@ -153,6 +172,15 @@ pub enum ToPrimary {
         /// The details.
         probe: Probe,
     },
+    /// What `maxmemory` leaves for the copies on this link.
+    Room(Allowance),
+    /// The sender has flushed: do not hand over older keys for a while.
+    Flushed {
+        /// What it has removed.
+        scope: FlushScope,
+        /// For how long.
+        hold_ms: u64,
+    },
 }
 
 /// The bytes on a link make no sense; the link is closed.
@@ -180,7 +208,8 @@ impl ToReplica {
             | Self::Freeze { .. }
             | Self::Unfreeze { .. }
             | Self::Confirm { .. }
-            | Self::ProbeReply { .. } => false,
+            | Self::ProbeReply { .. }
+            | Self::Growth { .. } => false,
         }
     }
 
@@ -233,12 +262,20 @@ impl ToReplica {
                 put_probe(out, *probe);
                 put_u64s(out, &[*unix_ms]);
             }),
+            Self::Growth { bytes, can_evict } => frame(out, 12, |out| {
+                put_u64s(out, &[bytes.cast_unsigned()]);
+                out.push((*can_evict).into());
+            }),
         }
     }
 
     fn decode(tag: u8, mut body: Bytes) -> Option<Self> {
         if tag == 2 {
             return Some(Self::Record(body));
+        }
+        if tag == 12 {
+            let (bytes, can_evict) = (take_u64(&mut body)?.cast_signed(), body.try_get_u8().ok()? != 0);
+            return body.is_empty().then_some(Self::Growth { bytes, can_evict });
         }
         let slot = take_slot(&mut body)?;
         let message = match tag {
@@ -296,6 +333,25 @@ impl ToPrimary {
                 put_slot(out, *slot);
                 put_probe(out, *probe);
             }),
+            Self::Room(allowance) => frame(out, 69, |out| match allowance {
+                Allowance::Unlimited => out.push(0),
+                Allowance::Unknown => out.push(1),
+                Allowance::UpTo(bytes) => {
+                    out.push(2);
+                    put_u64s(out, &[bytes.cast_unsigned()]);
+                }
+            }),
+            Self::Flushed { scope, hold_ms } => frame(out, 70, |out| {
+                put_u64s(out, &[*hold_ms]);
+                match scope {
+                    FlushScope::Upcoming => out.push(0),
+                    FlushScope::All => out.push(1),
+                    FlushScope::Database(database) => {
+                        out.push(2);
+                        put_u64s(out, &[database.get().into()]);
+                    }
+                }
+            }),
         }
     }
 
@@ -320,6 +376,21 @@ impl ToPrimary {
                 synced: Seq(take_u64(&mut body)?),
             },
             68 => Self::Probe { slot: take_slot(&mut body)?, probe: take_probe(&mut body)? },
+            69 => Self::Room(match body.try_get_u8().ok()? {
+                0 => Allowance::Unlimited,
+                1 => Allowance::Unknown,
+                2 => Allowance::UpTo(take_u64(&mut body)?.cast_signed()),
+                _ => return None,
+            }),
+            70 => Self::Flushed {
+                hold_ms: take_u64(&mut body)?,
+                scope: match body.try_get_u8().ok()? {
+                    0 => FlushScope::Upcoming,
+                    1 => FlushScope::All,
+                    2 => FlushScope::Database(Database::new(take_u64(&mut body)?.try_into().ok()?)?),
+                    _ => return None,
+                },
+            },
             _ => return None,
         };
         body.is_empty().then_some(message)
@@ -461,6 +532,7 @@ mod tests {
             ToReplica::ProbeReply { slot, probe: PROBE, unix_ms: 77 },
             ToReplica::Freeze { slot, epoch: Epoch(4) },
             ToReplica::Unfreeze { slot, epoch: Epoch(4) },
+            ToReplica::Growth { bytes: -70_000, can_evict: true },
         ]
     }
 
@@ -487,6 +559,12 @@ mod tests {
             ToPrimary::Ack { count: 12 },
             ToPrimary::Confirmed { slot, attach: 1, round: 6, synced: Seq(2) },
             ToPrimary::Probe { slot, probe: PROBE },
+            ToPrimary::Room(Allowance::Unlimited),
+            ToPrimary::Room(Allowance::Unknown),
+            ToPrimary::Room(Allowance::UpTo(-5)),
+            ToPrimary::Flushed { scope: FlushScope::Upcoming, hold_ms: 1000 },
+            ToPrimary::Flushed { scope: FlushScope::All, hold_ms: 10_000 },
+            ToPrimary::Flushed { scope: FlushScope::Database(Database::new(9).unwrap()), hold_ms: 1 },
         ] {
             let (mut frames, mut bytes) = (Frames::default(), Vec::new());
             message.encode(&mut bytes);

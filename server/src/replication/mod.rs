@@ -4,8 +4,11 @@
 pub(crate) mod confirm;
 pub(crate) mod digest;
 pub mod flush;
+mod hash_seed;
 pub mod history;
 pub mod message;
+#[cfg(test)]
+mod pair_tests;
 pub mod primary;
 pub(crate) mod progress;
 pub(crate) mod recent;

@@ -36,6 +36,16 @@ impl RecentRecords {
         }
         self.chunks.back_mut().expect("just made sure").extend_from_slice(record);
     }
+
+    /// Drops the chunks that are too large for a new allowance of the tails.
+    pub(crate) fn resize(&mut self, tail_bytes: usize) {
+        self.chunks.retain(|chunk| chunk.capacity() <= tail_bytes / SHARE_OF_TAILS / CHUNKS);
+    }
+
+    /// The memory that it takes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.chunks.iter().map(Vec::capacity).sum()
+    }
 }
 
 impl Shard {

@@ -25,6 +25,7 @@ impl Shard {
         let inbound = Inbound { from, frames: Frames::default(), received: 0, acked: 0, out: Vec::new() };
         let before = self.links.insert(link, inbound);
         assert!(before.is_none(), "a link's number is used once");
+        self.repeat_flushes(link);
         true
     }
 
@@ -35,6 +36,9 @@ impl Shard {
             let Some(replication) = self.slots[index].replication.as_mut() else { continue };
             if replication.link.is_some_and(|attached| attached.link == link) {
                 replication.link = None;
+                if self.serve[index] == Serve::Waiting {
+                    self.expect_slot();
+                }
                 self.stop_waiting_for_handover(index);
             }
             let replication = self.slots[index].replication_mut();
@@ -52,7 +56,10 @@ impl Shard {
         inbound.frames.push(bytes);
         loop {
             let inbound = self.links.get_mut(&link).expect("links end only by inbound_down");
-            let Some(message) = inbound.frames.next_to_replica()? else { return Ok(()) };
+            let Some(message) = inbound.frames.next_to_replica()? else {
+                self.keep_memory_posted();
+                return Ok(());
+            };
             if message.acknowledged() {
                 inbound.received += 1;
             }
@@ -101,10 +108,15 @@ impl Shard {
                 self.transfer_part(link, slot, attach, &effects);
             }
             ToReplica::TransferDone { slot, attach, position, history, loss_epoch } => {
+                let before = self.tables.used_bytes();
                 self.transfer_done(link, slot, attach, (position, history), loss_epoch);
+                if let Some(index) = self.own_index(slot) {
+                    self.note_copy_growth(index, self.tables.used_bytes() as i64 - before as i64);
+                }
             }
             ToReplica::Confirm { slot, round, sync } => self.confirm(link, slot, round, sync),
             ToReplica::ProbeReply { slot, probe, unix_ms } => self.probe_answered(link, slot, probe, unix_ms),
+            ToReplica::Growth { bytes, can_evict } => self.primary_reported_growth(link, bytes, can_evict),
             ToReplica::Freeze { slot, .. } => {
                 if let Some(index) = self.attached_index(link, slot)
                     && self.serve[index] == Serve::Elsewhere
@@ -259,10 +271,12 @@ impl Shard {
 
     /// Applies effects that were checked to decode.
     pub(crate) fn apply_effects(&mut self, slot: SlotId, payload: &[u8]) {
+        let before = self.tables.used_bytes();
         for effect in EffectIter::new(payload) {
             let (database, effect) = effect.expect("checked on arrival");
             self.tables.apply(slot, database, &effect);
         }
+        self.note_copy_growth(self.index(slot), self.tables.used_bytes() as i64 - before as i64);
         self.follow_checkpoint(self.index(slot), payload);
     }
 

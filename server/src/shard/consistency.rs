@@ -8,6 +8,7 @@ use carousel_protocol::{Seq, SlotId};
 use super::route::NO_REPLICAS;
 use super::{Hold, HoldState, Refusal, Request, Room, Shard};
 use crate::Now;
+use crate::command::has_foreign_cursor;
 use crate::limits::REPLICAS_MAX;
 use crate::planted::{Bug, is_planted};
 
@@ -62,6 +63,8 @@ impl Shard {
         let (slot, flags) = (request.slot, request.spec.flags);
         if flags.contains(Flags::READONLY)
             && let Some(copies) = self.replica_read_quorum(slot, consistency)
+            // A scan that began again at every copy would never end, so only the primary begins it again.
+            && !has_foreign_cursor(request.spec.id, request.argv, self.tables.hasher())
         {
             return self.read_at_replica(now, request, (copies, arrived_ns), out).map(|()| Hold::None);
         }

@@ -4,11 +4,13 @@ use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, Seq, SlotId};
 
+use super::route::TRY_AGAIN;
 use super::slot::{Lead, Replication, Serve, Slot};
 use super::transaction::IN_DOUBT;
 use super::{Refusal, Shard, Standing};
-use crate::command::{Exec, KeyAt, LogRoom, execute, filled_slots};
+use crate::command::{Exec, KeyAt, LogRoom, execute, filled_slots, is_flush};
 use crate::persist::record::{RECORD_BYTES_MAX, RecordKind};
+use crate::replication::flush::FlushScope;
 use crate::store::prefetch;
 use crate::{Now, limits};
 
@@ -143,6 +145,7 @@ impl Shard {
         self.admit(request.slot, write)?;
         if write {
             self.make_room_for(now, request.spec, &room)?;
+            self.admit_by_replicas(request.spec, request.slot)?;
             self.admit_alone(|| filled_slots(request.spec, request.argv))?;
         }
         let taken = if write { self.take_room(request, 1, &room)? } else { 0 };
@@ -176,6 +179,7 @@ impl Shard {
         slots.iter().try_for_each(|slot| self.admit(*slot, write))?;
         if write {
             self.make_room_for(now, request.spec, &room)?;
+            self.admit_by_replicas(request.spec, request.slot)?;
             self.admit_alone(|| filled_slots(request.spec, request.argv))?;
         }
         let taken = if write { self.take_room(request, slots.len(), &room)? } else { 0 };
@@ -208,8 +212,10 @@ impl Shard {
         }
         let mut taken = 0;
         if request.spec.flags.contains(Flags::WRITE) {
-            if let Some(text) = self.refuse_write_on_all() {
-                return Err(Refusal::Answer(text.into()));
+            self.admit_write_on_all()?;
+            // A transaction has asked before it changed anything.
+            if is_flush(request.spec) && !self.is_acting() {
+                self.admit_flush(now)?;
             }
             self.check_lease(now);
             if !self.is_acting() {
@@ -217,7 +223,16 @@ impl Shard {
             }
             taken = self.take_room(request, self.slots.len(), &room)?;
         }
+        let (start, sizes) = (out.len(), is_flush(request.spec).then(|| self.slot_sizes()));
         let hold = self.execute_admitted(now, request, &[], out, &|bytes| room(taken + bytes));
+        if let Some(sizes) = sizes.filter(|_| out.get(start) == Some(&b'+')) {
+            self.note_growth_since(&sizes);
+            let is_all = request.spec.id == CommandId::FlushAll;
+            self.note_flushed(
+                now,
+                if is_all { FlushScope::All } else { FlushScope::Database(request.database) },
+            );
+        }
         self.after_command(now, &room);
         Ok(match self.standing {
             Standing::Member { .. } => self.holds_of_open(),
@@ -229,7 +244,7 @@ impl Shard {
 
     /// What a member's reply waits for that may have seen any slot: for each that is led here and has anything uncommitted.
     pub(crate) fn holds_of_open(&self) -> Vec<Hold> {
-        let open = self.tables.slots().filter(|slot| self.leads(*slot) && self.is_open(*slot));
+        let open = self.tables.slots().filter(|slot| self.is_listed(*slot) && self.is_open(*slot));
         open.map(|slot| self.commit_hold_of(slot)).collect()
     }
 
@@ -270,19 +285,21 @@ impl Shard {
 
     /// A command that changes all slots of the node, as FLUSHALL, must not pass over those that are just being handed
     /// over, and must not be held for want of replicas.
-    fn refuse_write_on_all(&self) -> Option<&'static str> {
-        let led = self.slots.iter().zip(&self.serve).filter(|(slot, _)| slot.lead().is_some());
-        // Slots that are locked are so for the one who asks.
-        let serves = |serve: &Serve| matches!(serve, Serve::Leading | Serve::Locked);
-        led.map(|(_, serve)| *serve).find(|serve| !serves(serve)).map(|serve| match serve {
-            Serve::LeadingReadOnly => super::route::NO_REPLICAS,
-            Serve::Leading
-            | Serve::Locked
-            | Serve::Waiting
-            | Serve::Frozen
-            | Serve::Deposed
-            | Serve::Elsewhere => super::route::TRY_AGAIN,
-        })
+    fn admit_write_on_all(&self) -> Result<(), Refusal> {
+        for (slot, serve) in self.tables.slots().zip(&self.serve) {
+            // Outside a cluster every slot is the node's, even while it does not serve them.
+            let is_own = self.cluster().is_none() || self.slot(slot).lead().is_some();
+            // Slots that are locked are so for the one who asks.
+            if is_own && !matches!(serve, Serve::Leading | Serve::Locked) {
+                return Err(match self.admit(slot, true) {
+                    // The command has no slot to be redirected by.
+                    _ if *serve == Serve::Frozen => Refusal::Park(TRY_AGAIN.into()),
+                    Err(refusal) => refusal,
+                    Ok(()) => continue,
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Executes a read on a replica's copy, which it does not change: keys whose time has passed are only hidden.
@@ -304,9 +321,20 @@ impl Shard {
         // To use keys is all that TOUCH is for, whatever CLIENT NO-TOUCH has said.
         let counts_as_use = request.counts_as_use || request.spec.id == CommandId::Touch;
         self.tables.begin_command(now.unix_ms, counts_as_use && is_use(request.spec.id));
-        let (serve, local) = (&self.serve, self.tables.local_slots());
+        let (serve, slots, local) = (&self.serve, &self.slots, self.tables.local_slots());
+        let has_lease = !self.lease.has_expired;
         let owned = |slot: SlotId| {
-            matches!(serve[local.index_of(slot)], Serve::Leading | Serve::LeadingReadOnly | Serve::Locked)
+            let index = local.index_of(slot);
+            let (serve, slot) = (serve[index], &slots[index]);
+            match request.spec.id {
+                // Its reply waits only for its first slot, so it goes on only into slots that nothing has to wait for.
+                CommandId::ClusterScan => {
+                    matches!(serve, Serve::Leading | Serve::LeadingReadOnly)
+                        && has_lease
+                        && slot.last_seq <= slot.commit
+                }
+                _ => is_listed(serve, slot),
+            }
         };
         let is_alone = matches!(self.standing, Standing::Lone | Standing::Reserved { .. });
         let mut exec = Exec {
@@ -335,9 +363,19 @@ impl Shard {
         out: &mut Vec<u8>,
         room: &dyn Fn(usize) -> Result<(), &'static str>,
     ) -> Hold {
+        let bytes_before = self.tables.used_bytes();
+        // A slot that is changing hands is listed, but must not change: RANDOMKEY only hides the expired keys that it meets.
+        let hides_expired = request.spec.id == CommandId::RandomKey
+            && self.serve.iter().any(|serve| matches!(serve, Serve::Frozen | Serve::Waiting));
+        self.tables.set_read_only(hides_expired);
         self.run_command(now, request, out, room);
+        self.tables.set_read_only(false);
         self.confirm_without_lease(seen);
         if !self.effects.is_empty() {
+            if self.tracks_growth() && !seen.is_empty() {
+                let (seq, bytes) = (self.slot(request.slot).last_seq.next(), self.tables.used_bytes());
+                self.note_growth(request.slot, seq, bytes as i64 - bytes_before as i64);
+            }
             self.record_as_one();
         }
         self.keep_memory_posted();
@@ -365,6 +403,10 @@ impl Shard {
     /// Whether commands see the slot's keys here.
     pub(crate) fn leads(&self, slot: SlotId) -> bool {
         matches!(self.serve(slot), Serve::Leading | Serve::LeadingReadOnly | Serve::Locked)
+    }
+
+    fn is_listed(&self, slot: SlotId) -> bool {
+        is_listed(self.serve(slot), self.slot(slot))
     }
 
     fn is_open(&self, slot: SlotId) -> bool {
@@ -471,6 +513,16 @@ impl Shard {
             self.record_effects();
         }
         expired.is_worth_more()
+    }
+}
+
+/// Whether KEYS, SCAN, DBSIZE and RANDOMKEY see the slot. One that changes hands is its primary's until the map says otherwise, so
+/// that its keys are not missing on both nodes.
+fn is_listed(serve: Serve, slot: &Slot) -> bool {
+    match serve {
+        Serve::Leading | Serve::LeadingReadOnly | Serve::Locked | Serve::Frozen => true,
+        Serve::Waiting => slot.lead().is_some(),
+        Serve::Deposed | Serve::Elsewhere => false,
     }
 }
 

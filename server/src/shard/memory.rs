@@ -1,10 +1,17 @@
 //! Keeping a shard within its share of the memory.
 
-use carousel_protocol::ShardId;
-use carousel_protocol::command_table::{CommandSpec, Flags};
+mod buffers;
+mod fair;
+mod room;
 
-use super::share::{MemoryBoard, MemoryShare, MemoryUse};
-use super::slot::Serve;
+use carousel_protocol::command_table::{CommandSpec, Flags};
+use carousel_protocol::{ShardId, SlotId};
+
+pub(super) use room::Rooms;
+use room::replicas_of;
+
+use super::share::{MemoryBoard, MemoryUse};
+use super::slot::{Lead, PeerIndex, Serve};
 use super::{Refusal, Shard};
 use crate::command::{Evicted, EvictionRules, OUT_OF_MEMORY, Removal, Scope, StepBounds, Tracking};
 use crate::store::Packing;
@@ -33,21 +40,42 @@ impl Shard {
         self.tables.set_bytes_max(rules.limit_bytes.map(|of_node| self.share.limit_or_part(of_node)));
         if self.memory.eviction.scope != rules.eviction.scope {
             self.nothing_to_evict = false;
+            self.refresh_rooms();
         }
         self.memory = rules;
+        self.note_caught_up_replicas();
+        self.review_room();
         self.post_memory();
+    }
+
+    /// Housekeeping that looks at every slot; to be called about once a second.
+    pub(crate) fn tidy_memory(&mut self) {
+        self.refresh_rooms();
+        self.shrink_queues();
     }
 
     /// From now on it shares the limit with the others on the board, where it is `own`.
     pub fn share_memory(&mut self, board: MemoryBoard, own: ShardId) {
-        self.share = MemoryShare::new(board, own);
+        self.share.set_board(board, own);
         self.post_memory();
     }
 
     fn memory_use(&self) -> MemoryUse {
         // Where any key may go, only the slots' state is in the way, as at a start: others are not to lose their keys for that.
         let has_any = self.memory.eviction.scope == Scope::All || !self.has_nothing_to_evict();
-        MemoryUse { bytes: self.tables.used_bytes(), can_evict: has_any && !self.has_lost_log() }
+        let can_evict = (has_any || self.share.rooms.copies_can_shrink) && !self.has_lost_log();
+        MemoryUse { bytes: self.counted_bytes(), arriving_bytes: self.share.rooms.arriving_bytes, can_evict }
+    }
+
+    /// The bytes that count towards the limit.
+    #[inline]
+    fn counted_bytes(&self) -> usize {
+        self.tables.used_bytes().saturating_sub(self.share.rooms.arriving_bytes)
+    }
+
+    /// The bytes that this shard may use just now.
+    fn shard_limit(&self) -> Option<usize> {
+        self.memory.limit_bytes.map(|of_node| self.share.limit(of_node))
     }
 
     fn post_memory(&mut self) {
@@ -56,8 +84,9 @@ impl Shard {
 
     /// Keys may have come or gone: where there is a limit, the other shards hear of it before it matters.
     #[inline]
-    pub(super) fn keep_memory_posted(&mut self) {
+    pub(crate) fn keep_memory_posted(&mut self) {
         if self.memory.limit_bytes.is_some() && self.share.is_news(self.memory_use()) {
+            self.review_room_if_changed();
             self.post_memory();
         }
     }
@@ -86,7 +115,37 @@ impl Shard {
         now: Now,
         room: &dyn Fn(usize) -> Result<(), &'static str>,
     ) -> Result<(), Refusal> {
-        if self.uses_too_much() { self.make_room_slowly(now, room) } else { Ok(()) }
+        if self.needs_room() { self.make_room_slowly(now, room) } else { Ok(()) }
+    }
+
+    /// Whether this shard, or one of its replicas, is above its limit.
+    #[inline]
+    pub(crate) fn needs_room(&self) -> bool {
+        self.uses_too_much() || self.full_replicas() > 0
+    }
+
+    /// Refuses a command that may need more memory than a replica of its slot has. Not within a transaction, which has asked before.
+    #[inline]
+    pub(super) fn admit_by_replicas(&self, spec: &CommandSpec, slot: SlotId) -> Result<(), Refusal> {
+        match self.has_full_replica(slot) && spec.flags.contains(Flags::DENYOOM) && self.may_serve_blocked() {
+            true => Err(Refusal::Answer(OUT_OF_MEMORY.into())),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether a replica of the slot is at its limit, and nothing can be evicted for it.
+    #[inline]
+    pub(crate) fn has_full_replica(&self, slot: SlotId) -> bool {
+        let replicas = &self.share.rooms.replicas;
+        let is_full = |peer: PeerIndex| {
+            replicas.get(&peer).is_some_and(|room| match self.memory.eviction.scope {
+                Scope::Nothing => room.excess() > 0,
+                Scope::Volatile => room.excess() > 0 && room.is_stuck,
+                // What this write adds can be evicted.
+                Scope::All => false,
+            })
+        };
+        !replicas.is_empty() && replicas_of(self.slot(slot)).any(|follower| is_full(follower.peer))
     }
 
     /// Runs what is not to be refused for want of memory any more, because other shards do their part of it.
@@ -98,10 +157,21 @@ impl Shard {
         result
     }
 
-    /// Whether more memory is used than may be.
+    /// Whether more memory is used than may be, and it is for the slots led here to give way.
     #[inline]
     pub(crate) fn uses_too_much(&self) -> bool {
-        self.memory.limit_bytes.is_some_and(|limit| self.share.is_exceeded(self.tables.used_bytes(), limit))
+        self.memory.limit_bytes.is_some_and(|limit| self.share.is_exceeded(self.counted_bytes(), limit))
+            && self.own_excess() > 0
+    }
+
+    /// Bytes that the slots led here must give back for this shard's own limit. The primaries of its copies give back the rest.
+    fn own_excess(&self) -> usize {
+        let excess = self.shard_limit().map_or(0, |limit| self.counted_bytes().saturating_sub(limit));
+        let rooms = &self.share.rooms;
+        match rooms.own.filter(|_| self.memory.eviction.scope != Scope::Nothing) {
+            Some(room) => excess.min((-room).max(0) as usize),
+            None => excess,
+        }
     }
 
     /// Whether the node can take `extra_bytes` more without evicting or refusing writes. Complete copies count whether or
@@ -140,38 +210,80 @@ impl Shard {
         }
     }
 
-    /// Removes keys while more memory is used than may be, up to the bounds of one step.
+    /// Removes keys while more memory is used than may be, here or on a replica, up to the bounds of one step.
+    /// [`Evicted::Nothing`] is only about this shard's own limit.
     pub fn evict(&mut self, now: Now) -> Evicted {
-        let Some(limit) = self.memory.limit_bytes.map(|of_node| self.share.limit(of_node)) else {
-            return Evicted::Enough;
+        let mut evicted = Evicted::Enough;
+        if self.memory.limit_bytes.is_some() {
+            let excess = self.own_excess();
+            if excess > 0 || self.has_lost_log() {
+                evicted = self.evict_step(now, None, excess);
+                self.share.rooms.is_stuck = evicted == Evicted::Nothing;
+            }
+            self.nothing_to_evict = evicted == Evicted::Nothing;
+            self.keep_memory_posted();
+            if excess > 0 && evicted != Evicted::Nothing {
+                let has_more = evicted == Evicted::Enough && self.full_replicas() > 0;
+                return if has_more { Evicted::Some } else { evicted };
+            }
+        }
+        if self.evict_for_replica(now) && evicted == Evicted::Enough { Evicted::Some } else { evicted }
+    }
+
+    /// Does one step for the replica that is furthest above its limit. Returns whether another step may help.
+    fn evict_for_replica(&mut self, now: Now) -> bool {
+        if self.memory.eviction.scope == Scope::Nothing {
+            return false;
+        }
+        let rooms = self.share.rooms.replicas.iter().filter(|(_, room)| room.excess() > 0);
+        let Some((&peer, room)) = rooms.max_by_key(|(_, room)| (!room.is_stuck, room.excess())) else {
+            return false;
         };
+        let evicted = self.evict_step(now, Some(peer), room.excess());
+        if let Some(room) = self.share.rooms.replicas.get_mut(&peer) {
+            room.is_stuck = evicted == Evicted::Nothing;
+        }
+        self.keep_memory_posted();
+        matches!(evicted, Evicted::Enough | Evicted::Some) && self.full_replicas() > 0
+    }
+
+    /// Evicts up to `bytes` from the slots that have a copy on `replica`, or from all that are led here.
+    fn evict_step(&mut self, now: Now, replica: Option<PeerIndex>, bytes: usize) -> Evicted {
         if self.has_lost_log() {
             return Evicted::Nothing;
         }
-        let (serve, local) = (&self.serve, self.tables.local_slots());
+        let (serve, slots, local) = (&self.serve, &self.slots, self.tables.local_slots());
         // A transaction in doubt may hold its slots for as long as the process runs.
         let later = if self.has_doubts() { Removal::Never } else { Removal::Later };
-        let removal = |slot| match serve[local.index_of(slot)] {
-            Serve::Leading => Removal::Now,
-            Serve::Locked | Serve::Waiting => later,
-            _ => Removal::Never,
+        let removal = |slot| {
+            let index = local.index_of(slot);
+            let is_wanted = |peer| replicas_of(&slots[index]).any(|follower| follower.peer == peer);
+            match serve[index] {
+                Serve::Elsewhere => Removal::Never,
+                _ if !replica.is_none_or(is_wanted) => Removal::Never,
+                Serve::Leading => Removal::Now,
+                Serve::Locked | Serve::Waiting | Serve::Frozen => later,
+                Serve::LeadingReadOnly if slots[index].lead().is_some_and(Lead::is_throttled) => later,
+                Serve::LeadingReadOnly | Serve::Deposed => Removal::Never,
+            }
         };
         let bounds =
             StepBounds { keys: limits::EVICT_KEYS_PER_STEP, name_bytes: limits::EVICT_LOG_BYTES / 2 };
         self.tables.begin_command(now.unix_ms, true);
-        let evicted = self.evictor.step(
-            &mut self.tables,
-            &mut self.effects,
-            self.memory.eviction,
-            &removal,
-            (limit, bounds),
-            now.unix_ms,
-        );
+        let limit = self.tables.used_bytes().saturating_sub(bytes);
+        let tracks_growth = self.tracks_growth();
+        let of_replica = replica.and_then(|peer| self.share.rooms.replicas.get_mut(&peer));
+        let evictor = of_replica.map_or(&mut self.evictor, |room| &mut room.evictor);
+        let rules = self.memory.eviction;
+        let evicted =
+            evictor.step(&mut self.tables, &mut self.effects, rules, &removal, (limit, bounds), now.unix_ms);
+        let victims = if tracks_growth { evictor.victims().to_vec() } else { Vec::new() };
         if !self.effects.is_empty() {
             self.record_effects();
         }
-        self.nothing_to_evict = evicted == Evicted::Nothing;
-        self.keep_memory_posted();
+        for (slot, bytes) in victims {
+            self.note_growth(slot, self.slot(slot).last_seq, -(bytes as i64));
+        }
         evicted
     }
 }

@@ -9,17 +9,24 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use carousel_protocol::ShardId;
 
-/// By how many bytes commands may change a shard's use before it posts that. What comes from other nodes is posted at each tick.
+use super::memory::Rooms;
+
+/// By how many bytes a shard's use may change before it posts that.
 const UNPOSTED_BYTES_MAX: usize = 32 << 10;
 
 /// This fraction of a shard's share is kept free for it, so that it finds room when it begins to fill.
 const KEPT_PART: usize = 16;
 
+/// Moves leave this fraction of the limit free: copies grow a little when they are read as primaries.
+const MOVE_MARGIN_PART: usize = 32;
+
 /// What a shard takes of the node's memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct MemoryUse {
-    /// Of keys and tables.
+    /// Of keys and tables that count towards the limit.
     pub(super) bytes: usize,
+    /// Of copies that do not count yet, because the node is not in their set.
+    pub(super) arriving_bytes: usize,
     /// It gives back what it has above its limit.
     pub(super) can_evict: bool,
 }
@@ -29,6 +36,7 @@ pub(super) struct MemoryUse {
 #[repr(align(128))]
 struct Posted {
     bytes: AtomicUsize,
+    arriving_bytes: AtomicUsize,
     can_evict: AtomicBool,
 }
 
@@ -42,10 +50,10 @@ impl MemoryBoard {
         Self((0..shard_count).map(|_| Posted::default()).collect())
     }
 
-    /// The bytes of `node_limit` that the shards can fill together before any of them evicts, however the keys are spread.
+    /// The bytes of `node_limit` that moves may fill: a little less than where any shard evicts, however the keys are spread.
     pub(crate) fn usable_bytes(&self, node_limit: usize) -> usize {
         let shards = self.0.len().max(1);
-        node_limit - node_limit / shards / KEPT_PART * (shards - 1)
+        node_limit - node_limit / shards / KEPT_PART * (shards - 1) - node_limit / MOVE_MARGIN_PART
     }
 }
 
@@ -57,23 +65,28 @@ pub(super) struct MemoryShare {
     posted: MemoryUse,
     /// Its limit when it last posted: below this it does not look at the others'.
     known_limit: usize,
+    /// How its part is divided among the primaries of its slots.
+    pub(super) rooms: Rooms,
 }
 
 impl MemoryShare {
-    pub(super) fn new(board: MemoryBoard, own: ShardId) -> Self {
-        Self { board, own: own.index(), ..Self::default() }
+    pub(super) fn set_board(&mut self, board: MemoryBoard, own: ShardId) {
+        (self.board, self.own) = (board, own.index());
     }
 
     /// Whether the others are to hear of this.
     #[inline]
     pub(super) fn is_news(&self, now: MemoryUse) -> bool {
-        now.bytes.abs_diff(self.posted.bytes) > UNPOSTED_BYTES_MAX || now.can_evict != self.posted.can_evict
+        let changed =
+            now.bytes.abs_diff(self.posted.bytes) + now.arriving_bytes.abs_diff(self.posted.arriving_bytes);
+        changed > UNPOSTED_BYTES_MAX || now.can_evict != self.posted.can_evict
     }
 
     /// Tells the others, and looks at what they leave of `node_limit` bytes.
     pub(super) fn post(&mut self, now: MemoryUse, node_limit: usize) {
         if let Some(posted) = self.board.0.get(self.own) {
             posted.bytes.store(now.bytes, Relaxed);
+            posted.arriving_bytes.store(now.arriving_bytes, Relaxed);
             posted.can_evict.store(now.can_evict, Relaxed);
         }
         (self.posted, self.known_limit) = (now, self.limit(node_limit));
@@ -88,7 +101,8 @@ impl MemoryShare {
     /// Whether the node stays below the point where eviction begins if this shard holds `bytes`.
     pub(super) fn fits(&self, bytes: usize, node_limit: usize) -> bool {
         let others = self.board.0.iter().enumerate().filter(|(shard, _)| *shard != self.own);
-        let others_bytes: usize = others.map(|(_, posted)| posted.bytes.load(Relaxed)).sum();
+        let all_bytes = |posted: &Posted| posted.bytes.load(Relaxed) + posted.arriving_bytes.load(Relaxed);
+        let others_bytes: usize = others.map(|(_, posted)| all_bytes(posted)).sum();
         bytes.saturating_add(others_bytes) <= self.board.usable_bytes(node_limit)
     }
 
@@ -102,6 +116,7 @@ impl MemoryShare {
         let others = self.board.0.iter().enumerate().filter(|(shard, _)| *shard != self.own);
         let read = |(_, posted): (usize, &Posted)| MemoryUse {
             bytes: posted.bytes.load(Relaxed),
+            arriving_bytes: 0,
             can_evict: posted.can_evict.load(Relaxed),
         };
         limit_of_shard(node_limit, others.map(read))
@@ -126,11 +141,11 @@ mod tests {
     use super::*;
 
     fn evicts(bytes: usize) -> MemoryUse {
-        MemoryUse { bytes, can_evict: true }
+        MemoryUse { bytes, arriving_bytes: 0, can_evict: true }
     }
 
     fn keeps(bytes: usize) -> MemoryUse {
-        MemoryUse { bytes, can_evict: false }
+        MemoryUse { bytes, arriving_bytes: 0, can_evict: false }
     }
 
     fn limit_beside(others: &[MemoryUse]) -> usize {
@@ -161,7 +176,8 @@ mod tests {
     #[test]
     fn room_that_another_has_made_is_found_at_once() {
         let board = MemoryBoard::new(2);
-        let [mut first, mut second] = [0, 1].map(|shard| MemoryShare::new(board.clone(), ShardId(shard)));
+        let [mut first, mut second] =
+            [0, 1].map(|own| MemoryShare { board: board.clone(), own, ..MemoryShare::default() });
         first.post(keeps(1500), 1600);
         second.post(keeps(200), 1600);
         assert!(second.is_exceeded(200, 1600));

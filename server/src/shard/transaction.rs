@@ -125,7 +125,7 @@ impl Shard {
     pub fn new_transaction(&mut self) -> TransactionId {
         self.locks.last_number += 1;
         TransactionId {
-            process: self.tables.hasher().hash(b"process"),
+            process: self.tables.process_number(),
             shard: self.options.id,
             number: self.locks.last_number,
         }
@@ -296,6 +296,12 @@ impl Shard {
     /// Whether the transaction whose request is being executed holds the slot.
     pub(crate) fn is_acting_on(&self, slot: SlotId) -> bool {
         self.locks.acting.is_some() && self.locks.holders.get(&self.index(slot)) == self.locks.acting.as_ref()
+    }
+
+    /// Whether the transaction whose request is being executed holds a slot that [has a full replica](Self::has_full_replica).
+    pub(crate) fn acts_on_full_replica(&self) -> bool {
+        let held = self.locks.acting.and_then(|transaction| self.locks.held.get(&transaction));
+        held.is_some_and(|held| held.indices.iter().any(|index| self.has_full_replica(self.slot_at(*index))))
     }
 
     /// Whether a request is being executed for a transaction that holds slots.

@@ -6,18 +6,30 @@ use super::packing::Packing;
 
 /// Hashes keys under a secret seed, so that nobody outside can choose keys that collide.
 ///
-/// All tables of a shard share one; hashes never leave the process.
+/// All tables of a shard share one. All nodes of a cluster use the same seed, so that a position in a table's order means the
+/// same on every copy.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyHasher {
+    seed: u64,
     secrets: RapidSecrets,
     /// Up to where collections are packed: what else all tables of a shard share.
     packing: Packing,
 }
 
 impl KeyHasher {
-    /// A hasher of that seed. The seed is drawn at random by the process, or fixed by a simulation.
+    /// A hasher of that seed. The seed is drawn at random, or fixed by a simulation.
     pub fn new(seed: u64) -> Self {
-        Self { secrets: RapidSecrets::seed(seed), packing: Packing::default() }
+        Self { seed, secrets: RapidSecrets::seed(seed), packing: Packing::default() }
+    }
+
+    /// Whether it has that seed.
+    pub(crate) fn has_seed(&self, seed: u64) -> bool {
+        self.seed == seed
+    }
+
+    /// Names its order in cursors. It tells no more about the seed than the position of any key does.
+    pub(crate) fn fingerprint(&self) -> u32 {
+        self.hash(b"order") as u32
     }
 
     /// Up to where collections are packed.

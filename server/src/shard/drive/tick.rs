@@ -33,6 +33,11 @@ impl ShardHandle {
         self.metrics.set_databases(core.keys_by_database());
         if self.is_member() {
             self.metrics.set_replica_lag(core.replica_lag(self.now()));
+            let bytes = core.replication_bytes();
+            self.metrics.backlog_bytes.set(bytes.backlog as u64);
+            self.metrics.pending_bytes.set(bytes.pending as u64);
+            self.metrics.incoming_bytes.set(bytes.incoming as u64);
+            self.metrics.slot_state_bytes.set(bytes.slots as u64);
         }
     }
 
@@ -45,6 +50,9 @@ impl ShardHandle {
         self.metrics.plan_keys.set(core.counters.plan_keys_sent);
         self.metrics.plan_bytes.set(core.counters.plan_bytes_sent);
         self.metrics.used_bytes.set(core.tables.used_bytes() as u64);
+        let queued: usize = self.links_out.borrow().values().map(|out| out.memory_bytes()).sum();
+        self.metrics.link_bytes.set((queued + core.in_flight_bytes()) as u64);
+        self.metrics.full_replicas.set(core.full_replicas() as u64);
         self.metrics.expired_keys.set(counted.expired);
         self.metrics.evicted_keys.set(counted.evicted);
         self.metrics.transfer_keys.set(core.counters.keys_sent);
@@ -106,19 +114,48 @@ impl ShardHandle {
         let by_these = 1 + self.node.settings.version();
         let is_full = |shard: &ShardMetrics| shard.out_of_memory.get() == by_these;
         let others_have = || !self.node.shards.iter().any(|shard| is_full(shard));
-        if !self.core.borrow().uses_too_much() && others_have() {
+        if !self.core.borrow().needs_room() && others_have() {
             return Ok(());
         }
-        let shards: BTreeSet<_> = slots.into_iter().map(|slot| self.owner(slot)).collect();
+        let slots: Vec<SlotId> = slots.into_iter().collect();
+        let shards: BTreeSet<_> = slots.iter().map(|slot| self.owner(*slot)).collect();
         for shard in shards {
             if shard == self.id {
                 let made = self.core.borrow_mut().make_room(now, &|bytes| self.log_room(bytes));
                 made.map_err(Refusal::into_text)?;
+                let mut own = slots.iter().filter(|slot| self.owner(**slot) == self.id);
+                if own.any(|slot| self.core.borrow().has_full_replica(*slot)) {
+                    return Err(OUT_OF_MEMORY.into());
+                }
             } else if is_full(&self.node.shards[shard.index()]) {
                 return Err(OUT_OF_MEMORY.into());
             }
         }
         Ok(())
+    }
+
+    /// Closes the link of the slowest replica if more waits for slow replicas than `maxmemory` allows. Its copies are brought into
+    /// sync again when the link is back.
+    pub(super) fn drop_slow_replica(&self, now: Now) {
+        let Some(bytes_max) = self.node.lag_bytes_per_shard() else { return };
+        let (core, links) = (self.core.borrow(), self.links_out.borrow());
+        let lags =
+            links.iter().map(|(peer, out)| (core.lag_bytes(now, *peer, out.queued_bytes()), *peer, out));
+        let total: usize = lags.clone().map(|(bytes, ..)| bytes).sum();
+        let Some((bytes, peer, out)) = lags.max_by_key(|(bytes, ..)| *bytes).filter(|_| total > bytes_max)
+        else {
+            return;
+        };
+        let node = core.peer_index.iter().find(|(_, index)| **index == peer).map(|((node, _), _)| *node);
+        let replica =
+            node.zip(core.cluster()).map(|(node, state)| state.address_of(node)).unwrap_or_default();
+        tracing::warn!(
+            replica,
+            bytes,
+            "a replica is too far behind for maxmemory: closing its link to resync it"
+        );
+        self.metrics.replicas_dropped.add(1);
+        out.close();
     }
 
     /// Whether keys may be removed that nobody asks about: not without room in the log, nor while writes are paused, when
@@ -145,12 +182,13 @@ impl ShardHandle {
         let settings = self.node.settings();
         let (scope, order) = settings.maxmemory_policy.scope_and_order();
         let samples = (settings.maxmemory_samples as usize).min(limits::EVICT_SAMPLES_MAX);
-        let limit_bytes = self.node.limit_for_keys().map(|bytes| bytes as usize);
+        let limit_bytes = self.node.limit_for_keys(self.is_member()).map(|bytes| bytes as usize);
         let eviction = EvictionRules { scope, order, samples };
         let rules =
             MemoryRules { limit_bytes, eviction, tracking: settings.tracking(), packing: settings.packing() };
         let mut core = self.core.borrow_mut();
         core.set_memory(self.now(), rules);
+        core.set_tail_bytes(self.node.tail_bytes_per_shard());
         self.metrics.out_of_memory.set(if core.is_out_of_memory() {
             1 + self.settings_version.get()
         } else {
@@ -200,9 +238,16 @@ pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
         handle.compare_logs();
         handle.complete_doubtful();
         handle.core.borrow_mut().tick_replication(now);
+        handle.core.borrow_mut().tick_flushes(now);
+        handle.drop_slow_replica(now);
         handle.metrics.ticks.add(1);
         if now.mono_ns >= keys_counted_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {
             keys_counted_ns = now.mono_ns;
+            if handle.is_member() {
+                let mut core = handle.core.borrow_mut();
+                core.tidy_memory();
+                core.adopt_hash_seed();
+            }
             handle.publish_key_counts();
         }
         handle.publish_counters();

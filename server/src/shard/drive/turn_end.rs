@@ -18,6 +18,9 @@ use crate::runtime::{LocalNotify, Runtime};
 use crate::settings::AppendFsync;
 use crate::shard::slot::{LinkId, PeerIndex};
 
+/// While so much is queued on a link, the lag of replicas is checked at every turn, and not only at ticks.
+const LAG_CHECKED_BYTES: usize = 256 * 1024;
+
 /// What waits for the end of a turn, or for its durability.
 #[derive(Default)]
 pub(super) struct TurnEnd {
@@ -201,6 +204,10 @@ impl ShardHandle {
     }
 
     fn send_to_replicas(&self, sends: Vec<(PeerIndex, Vec<u8>)>) {
+        // Before these bytes count: one large write does not make a replica slow.
+        if self.links_out.borrow().values().any(|out| out.queued_bytes() > LAG_CHECKED_BYTES) {
+            self.drop_slow_replica(self.now());
+        }
         let links = self.links_out.borrow();
         for (peer, bytes) in sends {
             if let Some(out) = links.get(&peer) {

@@ -1,0 +1,144 @@
+//! Copies count towards `maxmemory`, and their primaries make room for them.
+
+use carousel_tests::cluster::admin;
+use carousel_tests::wait::same;
+use carousel_tests::{Cluster, Server, eventually};
+
+use crate::router::{fill, run, run_all, sets};
+use crate::{PATIENT, PROMPT, number, sizes, three_nodes};
+
+const MIB: u64 = 1 << 20;
+const VALUE_BYTES: usize = 8000;
+/// Keys that take twice the smallest limit of these tests.
+const TOO_MANY: usize = 4000;
+const LRU: (&str, &str) = ("maxmemory-policy", "allkeys-lru");
+const SMALL: (&str, &str) = ("maxmemory", "16mb");
+
+async fn data_bytes(node: &Server) -> u64 {
+    number(node, "used_memory_dataset").await
+}
+
+/// Waits until no node is above its limit, and checks that `fullest` makes use of its memory.
+async fn assert_full_within_limits(cluster: &Cluster, fullest: usize) {
+    for node in cluster.nodes.iter().filter(|node| node.is_running()) {
+        eventually(format!("{} is within its limit", node.address()), async || {
+            let (bytes, limit) = (data_bytes(node).await, number(node, "maxmemory_for_data").await);
+            if limit == 0 || bytes <= limit { Ok(()) } else { Err(format!("{bytes} of {limit} bytes")) }
+        })
+        .await;
+    }
+    let node = &cluster.nodes[fullest];
+    let (bytes, limit) = (data_bytes(node).await, number(node, "maxmemory").await);
+    assert!(bytes > limit / 2, "too much was evicted: {bytes} of {limit} bytes are left");
+}
+
+/// Each running node has about as many of the keys as of the slots.
+async fn assert_fair_shares(cluster: &Cluster) {
+    let (led, sizes) = (cluster.led().await, sizes(cluster).await);
+    let running = cluster.nodes.iter().zip(&led).filter(|(node, _)| node.is_running());
+    let total: i64 = sizes.iter().sum();
+    for ((_, slots), keys) in running.zip(&sizes) {
+        let fair = total * i64::from(*slots) / 16_384;
+        assert!((fair * 3 / 4..=fair * 5 / 4).contains(keys), "keys {sizes:?} for slots {led:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_cache_takes_every_write_and_keeps_fair_shares_also_after_a_failover() {
+    let mut cluster = three_nodes(&[SMALL, LRU, PROMPT]).await;
+    fill(&cluster, "a", TOO_MANY, VALUE_BYTES).await;
+    assert_full_within_limits(&cluster, 0).await;
+    assert_fair_shares(&cluster).await;
+
+    cluster.nodes[2].kill();
+    eventually("its slots have failed over", async || same(cluster.led().await[2], 0)).await;
+    cluster.await_service().await;
+    fill(&cluster, "b", TOO_MANY / 2, VALUE_BYTES).await;
+    assert_full_within_limits(&cluster, 0).await;
+    assert_fair_shares(&cluster).await;
+}
+
+#[tokio::test]
+async fn the_smallest_copy_decides_whatever_the_weights_and_shards() {
+    let nodes = [("0", "2", "1"), ("64mb", "1", "3"), ("16mb", "1", "2")].map(|(limit, weight, shards)| {
+        Server::new(&[("maxmemory", limit), ("weight", weight), ("shards", shards), LRU, PATIENT])
+    });
+    let cluster = Cluster::create_from(nodes.into()).await;
+    fill(&cluster, "a", TOO_MANY, VALUE_BYTES).await;
+    assert_full_within_limits(&cluster, 2).await;
+    assert_fair_shares(&cluster).await;
+
+    // Now it leads nothing, and still has all copies.
+    admin(&cluster.nodes[0], &["failover", &cluster.nodes[2].address()]).await;
+    eventually("it is drained", async || same(cluster.led().await[2], 0)).await;
+    fill(&cluster, "b", TOO_MANY / 2, VALUE_BYTES).await;
+    assert_full_within_limits(&cluster, 2).await;
+    assert_fair_shares(&cluster).await;
+}
+
+#[tokio::test]
+async fn without_eviction_writes_are_refused_when_a_replica_is_full() {
+    let nodes = ["0", "0", "16mb"].map(|limit| Server::new(&[("maxmemory", limit), PATIENT]));
+    let cluster = Cluster::create_from(nodes.into()).await;
+    let replies = run_all(&cluster, &sets("a", TOO_MANY, VALUE_BYTES)).await;
+    let errors: Vec<_> = replies.iter().filter_map(|reply| reply.as_error()).collect();
+    assert!(errors.len() > TOO_MANY / 3, "{} writes were refused", errors.len());
+    assert!(errors.iter().all(|error| error.starts_with("OOM ")), "{errors:?}");
+    assert_eq!(sizes(&cluster).await.iter().sum::<i64>() as usize, TOO_MANY - errors.len());
+    let bytes = data_bytes(&cluster.nodes[2]).await;
+    assert!((8 * MIB..18 * MIB).contains(&bytes), "{bytes} bytes");
+    assert_eq!(number(&cluster.nodes[0], "replica_links_at_maxmemory").await, 1);
+
+    let deletes: Vec<_> = (0..TOO_MANY / 4).map(|n| format!("DEL a{n}")).collect();
+    assert!(run_all(&cluster, &deletes).await.iter().all(|reply| reply.as_integer() == Some(1)));
+    for key in ["b", "c", "d", "e"] {
+        let set = format!("SET {key} v");
+        eventually("there is room again", async || same(run(&cluster, &set).await.as_str(), Some("OK")))
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn a_stalled_replica_is_dropped_and_resynced_and_takes_no_room_from_keys() {
+    const KEYS: usize = 100;
+    let cluster = three_nodes(&[SMALL, ("failover-timeout", "30000")]).await;
+    // Keys of one slot, so of one primary.
+    fill(&cluster, "{x}", KEYS, 8 * VALUE_BYTES).await;
+    let leader = sizes(&cluster).await.iter().position(|keys| *keys > 0).expect("one has the keys");
+    let (primary, stalled) = (&cluster.nodes[leader], &cluster.nodes[(leader + 1) % 3]);
+    let mut raw = primary.raw().await;
+    stalled.suspend();
+    let mut most = 0;
+    for _ in 0..6 {
+        for command in sets("{x}", KEYS, 8 * VALUE_BYTES) {
+            assert_eq!(raw.call(&command).await.as_str(), Some("OK"));
+        }
+        most = most.max(number(primary, "mem_total_replication_buffers").await);
+    }
+    stalled.resume();
+    assert!((1..=8 * MIB).contains(&most), "{most} bytes of buffers");
+    assert!((1..=MIB).contains(&number(primary, "mem_replication_backlog").await));
+    assert!(number(primary, "slow_replica_disconnections").await > 0);
+    cluster.await_whole().await;
+    eventually("the copies are alike again", async || {
+        let said = carousel_tests::cluster::try_admin(primary, &["check", "--deep"]).await;
+        if said.code == 0 { Ok(()) } else { Err(format!("{said:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_rebalance_whose_data_fits_evicts_nothing() {
+    const KEYS: usize = 1100;
+    let settings = [SMALL, LRU, PATIENT];
+    let mut cluster = three_nodes(&settings).await;
+    fill(&cluster, "a", KEYS, VALUE_BYTES).await;
+    cluster.nodes.push(Server::start_new(&settings).await);
+    admin(&cluster.nodes[0], &["add-node", &cluster.nodes[3].address()]).await;
+    admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
+    cluster.await_rebalanced().await;
+    for node in &cluster.nodes {
+        assert_eq!(number(node, "evicted_keys").await, 0);
+    }
+    assert_eq!(sizes(&cluster).await.iter().sum::<i64>() as usize, KEYS);
+}

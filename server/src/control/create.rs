@@ -82,7 +82,8 @@ impl Control {
         let cluster_id = NodeId(crate::boot::random_bytes());
         let placed_on = holder.map_or(nodes, std::slice::from_ref);
         let placement: Vec<_> = placed_on.iter().map(placement_member).collect();
-        let command = ConfigCommand::Create {
+        let command = ConfigCommand::CreateSeeded {
+            hash_seed: self.view.hash_seed(),
             cluster_id,
             members: nodes.iter().map(|node| node.spec.clone()).collect(),
             slots: initial_placement(&placement, replicas),

@@ -15,6 +15,7 @@ pub mod door;
 mod entrances;
 mod failover;
 mod gain;
+mod hash_seed;
 mod identity;
 mod inspect;
 mod join;

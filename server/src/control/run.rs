@@ -197,6 +197,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     control.guard_identity(is_directory_new).await;
     control.use_seeds().await;
     tokio::spawn(control.clone().note_own_address());
+    tokio::spawn(super::hash_seed::keep_hash_seed(control.clone()));
     let (registering, channel, note) =
         (control.clone(), (to_controller.clone(), inputs), found.dir().registration_note());
     tokio::spawn(async move {

@@ -47,9 +47,6 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     doors.extend(UnixDoor::open(&settings).map_err(anyhow::Error::msg)?.map(Door::Unix));
     let peers = listen(&settings, settings.peer_port(), "--peer-port")
         .map_err(|error| anyhow!("for other nodes: {error}"))?;
-    if let Some(warning) = ephemeral_port_warning(settings.peer_port()) {
-        tracing::warn!("{warning}");
-    }
     let selected = settings.runtime.select()?;
     let shard_count = if settings.shards == 0 { default_shards() as u16 } else { settings.shards };
     let clients_possible = clients_possible(shard_count);
@@ -120,6 +117,9 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         move || {
             tracing::info!("{}", banner(&settings, shard_count, &reason, me, &admin()));
             tell_ready(&format!("ready at {} with {shard_count} shard(s), {reason}", way_in(&settings)));
+            if let Some(warning) = ephemeral_port_warning(settings.peer_port()) {
+                tracing::warn!("{warning}");
+            }
             if clients_possible < clients_wanted {
                 tracing::warn!(
                     "the limit of open files (ulimit -n) is enough for {clients_possible} clients, fewer than maxclients \

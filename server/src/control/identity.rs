@@ -45,12 +45,17 @@ impl Exclusion {
     }
 
     /// What happened, and what to do.
-    fn line(&self) -> String {
+    fn line(&self, me: NodeId) -> String {
         match self {
             Self::NotJoined => "This node has not joined a cluster yet. It keeps asking the nodes that --join names; see its \
                                 log. For a new cluster, run 'cluster-admin create'"
                 .into(),
             Self::AddressTaken(why) => format!("This node cannot join its cluster: {why}"),
+            Self::CalledAs(Some(member)) if *member == me => format!(
+                "A cluster lists this node as a member, but its data directory is from before it joined. If the node holds no \
+                 keys, run 'cluster-admin add-node ADDRESS'. Otherwise restart it with its latest directory, or with an empty one \
+                 and run 'cluster-admin add-node ADDRESS --replace {me}'"
+            ),
             Self::CalledAs(member) => {
                 let member = member.map_or_else(|| "NODE".into(), |id| id.to_string());
                 format!(
@@ -129,7 +134,7 @@ impl Control {
         if is_known || is_member && why != Exclusion::Removed {
             return;
         }
-        let line = why.line();
+        let line = why.line(self.me);
         let refusal: Arc<str> = format!("CLUSTERDOWN {line}").into();
         for shard in &self.shards {
             let refusal = refusal.clone();

@@ -104,3 +104,70 @@ impl Shard {
         slot.replication_mut().complete = true;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use carousel_protocol::key_slot;
+
+    use super::*;
+    use crate::persist::record::{RecordHeader, RecordKind};
+    use crate::shard::testing::{lone_shard, run, try_run};
+    use crate::shard::{Refusal, Wanted};
+
+    /// The shard that a start builds from a rewritten log of this one.
+    fn rewritten(shard: &Shard) -> Shard {
+        let mut next = lone_shard();
+        shard.dump(&mut |header, payload| next.replay(header, payload).unwrap());
+        next.replay_done();
+        next
+    }
+
+    #[test]
+    fn lone_keys_outlive_restarts_between_the_first_seal_and_the_first_barrier() {
+        let slot = key_slot(b"k");
+        let mut shard = lone_shard();
+        run(&mut shard, "SET k v");
+
+        let mut restarted = rewritten(&shard);
+        let promise = RecordHeader { kind: RecordKind::Promise, slot, epoch: Epoch(2), seq: Seq(0) };
+        restarted.replay(promise, &slot.get().to_le_bytes()).unwrap();
+        restarted.replay_done();
+        assert_eq!(rewritten(&restarted).tables.keys_of(slot), 1);
+
+        shard.apply_map(Arc::default(), None);
+        shard.begin(true);
+        assert!(shard.seal(Epoch(2), &[slot])[0].copy.is_some());
+        assert_eq!(rewritten(&shard).tables.keys_of(slot), 1);
+    }
+
+    #[test]
+    fn a_shard_that_is_reserved_with_its_keys_serves_them_and_gives_no_lock() {
+        let mut shard = lone_shard();
+        run(&mut shard, "SET k v");
+        assert_eq!(
+            [shard.reserve(1), shard.reserve_with_keys(1)],
+            [Reservation::HoldsKeys, Reservation::Made]
+        );
+        assert_eq!(run(&mut shard, "GET k"), "$1|v|");
+        let id = shard.new_transaction();
+        assert_eq!(shard.try_lock(id, &Wanted::All, true), Ok(false));
+        shard.release(1);
+        assert_eq!(shard.try_lock(id, &Wanted::All, true), Ok(true));
+    }
+
+    #[test]
+    fn a_refusal_of_data_outlasts_a_lock_and_a_reservation() {
+        let mut shard = lone_shard();
+        let id = shard.new_transaction();
+        assert_eq!(shard.try_lock(id, &Wanted::Slots(vec![key_slot(b"k")]), true), Ok(true));
+        shard.refuse_data("CLUSTERDOWN no".into());
+        shard.unlock(id);
+        let refused = Err(Refusal::Answer("CLUSTERDOWN no".into()));
+        assert_eq!(try_run(&mut shard, "GET k"), refused);
+        assert_eq!(shard.reserve(1), Reservation::Made);
+        shard.release(1);
+        assert_eq!(try_run(&mut shard, "GET k"), refused);
+    }
+}

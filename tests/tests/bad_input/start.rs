@@ -307,13 +307,12 @@ async fn a_password_that_the_others_do_not_have_is_found_out_before_anything_is_
 
 #[tokio::test]
 async fn a_member_that_comes_back_at_the_port_of_another_says_so_once_and_what_to_do() {
-    let mut cluster = Cluster::create(3).await;
-    let (own, taken) = (cluster.nodes[1].port(), cluster.nodes[2].port());
-    cluster.nodes[2].kill();
+    let nodes = (0..3).map(|_| Server::new(&[("failover-timeout", "5000")]));
+    let mut cluster = Cluster::create_from(nodes.collect()).await;
+    let taken = cluster.nodes[2].port();
     cluster.nodes[1].stop().await;
-    cluster.nodes[1].set("port", &taken.to_string());
-    // The config group reaches it as before, so it is heard and refused.
-    cluster.nodes[1].set("peer-port", &(own + carousel_protocol::PEER_PORT_OFFSET).to_string());
+    // Only an active member keeps its address. The config group reaches this one as before, so it is heard and refused.
+    cluster.nodes[1].set("cluster-announce-port", &taken.to_string());
     cluster.nodes[1].spawn();
     let said = "this node cannot register: the address ";
     eventually("it says so", async || {
@@ -326,8 +325,7 @@ async fn a_member_that_comes_back_at_the_port_of_another_says_so_once_and_what_t
     assert_eq!(log.matches(said).count(), 1, "{log}");
     assert!(log.contains("start it with its old --port"), "{log}");
     // As it was, it is a member again.
-    cluster.nodes[1].set("port", &own.to_string());
+    cluster.nodes[1].set("cluster-announce-port", "0");
     cluster.nodes[1].start().await;
-    cluster.nodes[2].start().await;
     cluster.await_service().await;
 }

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::{await_error, await_members, call, node, started};
 
 /// The node that redirects for the key `k`, and the one that serves it.
-async fn by_key_owner<'a>(nodes: [&'a Server; 2]) -> [&'a Server; 2] {
+async fn by_key_owner(nodes: [&Server; 2]) -> [&Server; 2] {
     let is_first = carousel_tests::eventually("a node serves the key", async || {
         match call(nodes[0], "SET k v").await.as_error() {
             None => Ok(true),

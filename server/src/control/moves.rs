@@ -13,6 +13,7 @@ use super::run::Control;
 use super::status::{can_fail_over, notes, slots_in};
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberChange, SlotRange};
 use crate::placement;
+use crate::transfer::target::headroom;
 
 /// Any entry of the config group makes a command with an expected version stale, so it is prepared this many times.
 const ATTEMPTS: u32 = 5;
@@ -252,12 +253,13 @@ pub(super) fn check_fit(
     for node in plan.nodes.iter().filter(|node| node.slots_after > node.slots_before) {
         let Some(stats) = stats.get(&node.id).filter(|stats| stats.bytes_max > 0) else { continue };
         let needed = stats.bytes + mean.bytes(node.slots_after - node.slots_before);
-        if needed > stats.bytes_max {
+        let room = stats.bytes_max - headroom(stats.bytes_max as usize) as u64;
+        if needed > room {
             return Err(format!(
-                "ERR {} would need about {} MiB, and its maxmemory leaves {} MiB for data: raise it, or lower the node's weight",
+                "ERR {} would need about {} MiB, and its maxmemory leaves {} MiB for copies: raise it, or lower the node's weight",
                 state.address_of(node.id),
                 needed.div_ceil(1 << 20),
-                stats.bytes_max >> 20
+                room >> 20
             ));
         }
     }

@@ -142,7 +142,6 @@ pub struct Shard {
     pub(crate) links: BTreeMap<LinkId, Inbound>,
     /// Members that the node does not reach; their slots answer CLUSTERDOWN instead of MOVED.
     pub(crate) unreachable: Arc<BTreeSet<NodeId>>,
-    #[allow(dead_code)]
     pub(crate) refusals: refusals::Refusals,
     pub(crate) last_attach: u64,
     pub(crate) lease: lease::Lease,

@@ -8,6 +8,11 @@ use crate::replication::EpochHistory;
 use crate::shard::Shard;
 use crate::shard::slot::{Incoming, LinkId, Role};
 
+/// The part of a memory limit that moves leave free, because what a node needs besides its keys grows with them and varies.
+pub(crate) fn headroom(limit_bytes: usize) -> usize {
+    (limit_bytes / 10).max((limit_bytes / 4).min(4 << 20))
+}
+
 impl Shard {
     /// The index of the slot if `link` may build its copy in attachment `attach`; else a refusal is queued.
     fn building_index(&mut self, link: LinkId, slot: SlotId, attach: u64) -> Option<usize> {
@@ -40,7 +45,7 @@ impl Shard {
             let (database, effect) = effect.expect("checked on arrival");
             incoming.keys.apply(database, &effect, self.tables.hasher());
         }
-        let bytes = incoming.keys.used_bytes();
+        let bytes = incoming.keys.used_bytes() + self.memory.limit_bytes.map_or(0, headroom);
         if self.slots[index].replication_mut().role == Role::Outside && !self.has_room_for_copies(bytes) {
             // A move must not make this node evict keys or refuse writes, so its plan is stopped.
             self.turn.no_room = self.cluster().and_then(|state| state.plan.as_ref()).map(|plan| plan.id);

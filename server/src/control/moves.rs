@@ -309,6 +309,8 @@ fn report(
         slots_before: node.slots_before,
         slots_after: node.slots_after,
     };
+    let mut nodes: Vec<_> = plan.nodes.iter().map(node).collect();
+    nodes.sort_by(|a, b| a.address.cmp(&b.address));
     Plan {
         id,
         slots: plan.slots,
@@ -316,7 +318,7 @@ fn report(
         copies: plan.copies,
         keys: mean.keys(plan.copies),
         bytes: mean.bytes(plan.copies),
-        nodes: plan.nodes.iter().map(node).collect(),
+        nodes,
     }
 }
 

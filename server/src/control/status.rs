@@ -92,6 +92,18 @@ impl Control {
                 "The peer port of {open} is open beyond loopback without a secret: set cluster-secret-file on all nodes."
             ));
         }
+        let wanted = state
+            .members
+            .keys()
+            .filter(|node| state.weight_of(**node) > 0)
+            .count()
+            .min(state.replicas.into());
+        let short = slots_in(state.slots.runs().iter().filter(|run| run.replicas.len() < wanted));
+        if short > 0 && state.plan.is_none() {
+            notes.push(format!(
+                "{short} slots have fewer than {wanted} copies: run 'rebalance' when all nodes are up."
+            ));
+        }
         if let Some(without) = list(self.group.members_without_secret()) {
             notes.push(format!(
                 "The cluster secret is not enforced yet, because {without} did not prove it: restart them with cluster-secret-file, or remove them."

@@ -14,8 +14,8 @@ pub fn rebalance(state: &ClusterState, replicas: u8) -> Plan {
 
 /// The moves that go with a change of the membership. No copy is placed on a node that is `down`.
 ///
-/// While all staying nodes are up, the result is a balanced cluster. Otherwise, and in a repair, only the slots of the
-/// nodes that go are moved.
+/// While all staying nodes are up, the result is a balanced cluster. Otherwise, and in a repair, only those slots
+/// change that have a copy on a node that goes, or too few copies.
 ///
 /// # Errors
 /// The change does not fit the state; one line for the operator.
@@ -46,7 +46,7 @@ pub fn for_change(
     for run in &planned.targets {
         for slot in run.slots() {
             let set = &mut sets.0[slot.index()];
-            if !is_partial || set.iter().any(|node| going.contains(node)) {
+            if !is_partial || set.len() < run.replicas.len() || set.iter().any(|node| going.contains(node)) {
                 set.clone_from(&run.replicas);
             }
         }

@@ -160,7 +160,6 @@ pub struct Shard {
     /// Changes begun and not ended.
     pub(crate) changes_active: usize,
     pub(crate) pacing: Pacing,
-    #[allow(dead_code)]
     pub(crate) flushes: crate::replication::flush::FlushHolds,
     pub(crate) expire_cycle: ExpireCycle,
     pub(crate) memory: MemoryRules,

@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_name_and_a_blank_bring_a_hint_that_goes_with_the_first_argument() {
-        assert_eq!(hint("get ").unwrap(), " Returns the string value of a key. Arguments: key");
+        assert_eq!(hint("get ").unwrap(), " Reads the string at a key. Arguments: key");
         assert!(hint("client setname ").unwrap().ends_with("Arguments: connection-name"));
         assert!(hint("dbsize ").unwrap().ends_with("Arguments: none"));
         for line in ["get", "get k", "get k ", "client nosuch ", "nosuch ", "", " "] {
@@ -228,7 +228,7 @@ mod tests {
         let words = |line: &str| line.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
         assert_eq!(
             help(&words("get")),
-            "  GET\n  summary: Returns the string value of a key.\n  since: 1.0.0\n  group: string\n  arguments: key\n"
+            "  GET\n  summary: Reads the string at a key.\n  since: 1.0.0\n  group: string\n  arguments: key\n"
         );
         assert!(help(&words("config")).ends_with("  subcommands: GET, RESETSTAT, REWRITE, SET, HELP\n"));
         let text = help(&words("client setname"));

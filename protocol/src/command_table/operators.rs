@@ -18,87 +18,85 @@ const ON_ALL_NODES: &[Tip] = &[ToAllNodes, AllSucceed];
 pub(super) const ROWS: &[CommandSpec] = &[
     CommandSpec::new(CommandId::Monitor, "MONITOR", Exactly(1), Keys::NONE, Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("server", "1.0.0", "Listens for all requests received by the server in real-time."),
+        .docs("server", "1.0.0", "Streams the commands that this node runs to this connection."),
     CommandSpec::new(CommandId::SlowLog, "SLOWLOG", AtLeast(2), Keys::NONE, Place::Connection)
         .subcommands(SLOWLOG)
-        .docs("server", "2.2.12", "A container for slow log commands."),
+        .docs("server", "2.2.12", "Inspects this node's record of slow commands."),
     CommandSpec::new(CommandId::Latency, "LATENCY", AtLeast(2), Keys::NONE, Place::Connection)
         .subcommands(LATENCY)
-        .docs("server", "2.8.13", "A container for latency diagnostics commands."),
+        .docs("server", "2.8.13", "Inspects latency spikes and command timings."),
     CommandSpec::new(CommandId::Debug, "DEBUG", AtLeast(2), Keys::NONE, Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
         .subcommands(DEBUG)
-        .docs("server", "1.0.0", "A container for debugging commands."),
+        .docs("server", "1.0.0", "Provides hooks for tests and troubleshooting."),
     CommandSpec::new(CommandId::LolWut, "LOLWUT", AtLeast(1), Keys::NONE, Place::Connection)
         .flags(&[Flags::READONLY, Flags::FAST])
-        .docs("server", "5.0.0", "Displays computer art and the Redis version."),
+        .docs("server", "5.0.0", "Draws a carousel and shows the server's version."),
     CommandSpec::new(CommandId::Role, "ROLE", Exactly(1), Keys::NONE, Place::Connection)
         .flags(&[Flags::NOSCRIPT, Flags::LOADING, Flags::STALE, Flags::FAST, Flags::ADMIN_CATEGORY])
-        .docs("server", "2.8.12", "Returns the replication role."),
+        .docs("server", "2.8.12", "Always replies master, because replication is per slot, not per node."),
     CommandSpec::new(CommandId::ReplicaOf, "REPLICAOF", Exactly(3), Keys::NONE, Place::Connection)
         .flags(REPLICATES)
-        .docs("server", "5.0.0", "Configures a server as replica of another, or promotes it to a master."),
+        .docs("server", "5.0.0", "Accepts only NO ONE, because the cluster places replicas itself."),
     CommandSpec::new(CommandId::SlaveOf, "SLAVEOF", Exactly(3), Keys::NONE, Place::Connection)
         .flags(REPLICATES)
-        .docs("server", "1.0.0", "Sets a Redis server as a replica of another, or promotes it to being a master."),
+        .docs("server", "1.0.0", "Older name of REPLICAOF."),
     CommandSpec::new(CommandId::Failover, "FAILOVER", AtLeast(1), Keys::NONE, Place::Connection)
         .flags(&[Flags::ADMIN, Flags::NOSCRIPT, Flags::STALE])
-        .docs("server", "6.2.0", "Starts a coordinated failover from a server to one of its replicas."),
+        .docs("server", "6.2.0", "Always replies with an error. Use CAROUSEL FAILOVER instead."),
     CommandSpec::new(CommandId::Wait, "WAIT", Exactly(3), Keys::NONE, Place::Connection)
         .tips(&[ToAllShards, Least])
         .docs(
             "generic",
             "3.0.0",
-            "Blocks until the asynchronous replication of all preceding write commands sent by the connection is completed.",
+            "Waits until enough replicas hold this connection's writes, or a timeout passes.",
         ),
     CommandSpec::new(CommandId::WaitAof, "WAITAOF", Exactly(4), Keys::NONE, Place::Connection)
         .tips(&[ToAllShards, Least])
         .flags(&[Flags::NOSCRIPT])
-        .docs(
-            "generic",
-            "7.2.0",
-            "Blocks until all of the preceding write commands sent by the connection are written to the append-only file of the master and/or replicas.",
-        ),
-    CommandSpec::new(CommandId::Acl, "ACL", AtLeast(2), Keys::NONE, Place::Connection)
-        .subcommands(ACL)
-        .docs("server", "6.0.0", "A container for Access List Control commands."),
+        .docs("generic", "7.2.0", "Waits until enough copies have synced this connection's writes to disk."),
+    CommandSpec::new(CommandId::Acl, "ACL", AtLeast(2), Keys::NONE, Place::Connection).subcommands(ACL).docs(
+        "server",
+        "6.0.0",
+        "Describes the only user, default.",
+    ),
 ];
 
 const LATENCY: &[SubcommandSpec] = &[
     SubcommandSpec::new("DOCTOR", Exactly(2), Place::Connection)
         .tips(OF_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("2.8.13", "Returns a human-readable latency analysis report."),
+        .docs("2.8.13", "Explains the recorded spikes in plain text."),
     SubcommandSpec::new("GRAPH", Exactly(3), Place::Connection)
         .tips(OF_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("2.8.13", "Returns a latency graph for an event."),
+        .docs("2.8.13", "Draws one event's spikes as a text chart."),
     SubcommandSpec::new("HISTOGRAM", AtLeast(2), Place::Connection)
         .tips(OF_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("7.0.0", "Returns the cumulative distribution of latencies of a subset or all commands."),
+        .docs("7.0.0", "Counts each command's calls by how long they took."),
     SubcommandSpec::new("HISTORY", Exactly(3), Place::Connection)
         .tips(OF_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("2.8.13", "Returns timestamp-latency samples for an event."),
+        .docs("2.8.13", "Lists when each spike of an event happened and how long it lasted."),
     SubcommandSpec::new("LATEST", Exactly(2), Place::Connection)
         .tips(OF_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("2.8.13", "Returns the latest latency samples for all events."),
+        .docs("2.8.13", "Shows the newest and the longest spike of each event."),
     SubcommandSpec::new("RESET", AtLeast(2), Place::Connection)
         .tips(&[ToAllNodes, AddUp])
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("2.8.13", "Resets the latency data for one or more events."),
+        .docs("2.8.13", "Forgets the spikes of the given events, or of all events."),
     SubcommandSpec::new("HELP", Exactly(2), Place::Connection)
         .flags(ALWAYS)
-        .docs("2.8.13", "Returns helpful text about the different subcommands."),
+        .docs("2.8.13", "Explains how to use LATENCY."),
 ];
 
 /// Only what does not execute on the connection; the others are in no table of Redis' either.
 const DEBUG: &[SubcommandSpec] = &[
     SubcommandSpec::new("OBJECT", Exactly(3), Place::Slot)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("1.0.0", "Returns low-level information about a key and its value."),
+        .docs("1.0.0", "Describes how a key is stored."),
     SubcommandSpec::new("DIGEST-VALUE", AtLeast(3), Place::Slot)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
         .docs("5.0.0", "Returns fingerprints of the values of keys."),
@@ -107,56 +105,56 @@ const DEBUG: &[SubcommandSpec] = &[
 const ACL: &[SubcommandSpec] = &[
     SubcommandSpec::new("CAT", AtLeast(2), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Lists the ACL categories, or the commands inside a category."),
+        .docs("6.0.0", "Names the command categories, or the commands in one of them."),
     SubcommandSpec::new("DELUSER", AtLeast(3), Place::Connection)
         .tips(ON_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Deletes ACL users, and terminates their connections."),
+        .docs("6.0.0", "Always replies with an error, because default is the only user."),
     SubcommandSpec::new("GETUSER", Exactly(3), Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Lists the ACL rules of a user."),
+        .docs("6.0.0", "Shows the flags and permissions of the user default."),
     SubcommandSpec::new("LIST", Exactly(2), Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Dumps the effective rules in ACL file format."),
+        .docs("6.0.0", "Shows the user default as one line of rules."),
     SubcommandSpec::new("LOAD", Exactly(2), Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Reloads the rules from the configured ACL file."),
+        .docs("6.0.0", "Always replies with an error, because there is no ACL file."),
     SubcommandSpec::new("LOG", AtLeast(2), Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Lists recent security events generated due to ACL rules."),
+        .docs("6.0.0", "Replies with an empty list, because denials are not recorded."),
     SubcommandSpec::new("SAVE", Exactly(2), Place::Connection)
         .tips(ON_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Saves the effective ACL rules in the configured ACL file."),
+        .docs("6.0.0", "Always replies with an error, because there is no ACL file."),
     SubcommandSpec::new("SETUSER", AtLeast(3), Place::Connection)
         .tips(ON_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Creates and modifies an ACL user and its rules."),
+        .docs("6.0.0", "Always replies with an error. Set a password with requirepass."),
     SubcommandSpec::new("USERS", Exactly(2), Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Lists all ACL users."),
+        .docs("6.0.0", "Names the only user, default."),
     SubcommandSpec::new("WHOAMI", Exactly(2), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Returns the authenticated username of the current connection."),
+        .docs("6.0.0", "Names this connection's user, which is always default."),
     SubcommandSpec::new("HELP", Exactly(2), Place::Connection)
         .flags(ALWAYS)
-        .docs("6.0.0", "Returns helpful text about the different subcommands."),
+        .docs("6.0.0", "Explains how to use ACL."),
 ];
 
 const SLOWLOG: &[SubcommandSpec] = &[
     SubcommandSpec::new("GET", AtLeast(2), Place::Connection)
         .tips(&[ToAllNodes, NondeterministicOutput])
         .flags(ADMIN_ALWAYS)
-        .docs("2.2.12", "Returns the slow log's entries."),
+        .docs("2.2.12", "Lists the recorded slow commands, newest first."),
     SubcommandSpec::new("LEN", Exactly(2), Place::Connection)
         .tips(&[ToAllNodes, AddUp, NondeterministicOutput])
         .flags(ADMIN_ALWAYS)
-        .docs("2.2.12", "Returns the number of entries in the slow log."),
+        .docs("2.2.12", "Counts the recorded slow commands."),
     SubcommandSpec::new("RESET", Exactly(2), Place::Connection)
         .tips(ON_ALL_NODES)
         .flags(ADMIN_ALWAYS)
-        .docs("2.2.12", "Clears all entries from the slow log."),
+        .docs("2.2.12", "Forgets the recorded slow commands."),
     SubcommandSpec::new("HELP", Exactly(2), Place::Connection)
         .flags(ALWAYS)
-        .docs("6.2.0", "Returns helpful text about the different subcommands."),
+        .docs("6.2.0", "Explains how to use SLOWLOG."),
 ];

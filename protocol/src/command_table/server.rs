@@ -26,248 +26,244 @@ const SAVE_FLAGS: &[Flags] = &[Flags::ADMIN, Flags::NOSCRIPT, Flags::NO_ASYNC_LO
 const BGSAVE_FLAGS: &[Flags] = &[Flags::ADMIN, Flags::NOSCRIPT, Flags::NO_ASYNC_LOADING];
 const LASTSAVE_FLAGS: &[Flags] = &[Flags::LOADING, Flags::STALE, Flags::FAST, Flags::ADMIN_CATEGORY];
 
-pub(super) const ROWS: &[CommandSpec] =
-    &[
-        CommandSpec::new(CommandId::Ping, "PING", AtLeast(1), Keys::NONE, Place::Connection)
-            .tips(&[ToAllShards, AllSucceed])
-            .flags(FAST)
-            .docs("connection", "1.0.0", "Returns the server's liveliness response."),
-        CommandSpec::new(CommandId::Echo, "ECHO", Exactly(2), Keys::NONE, Place::Connection)
-            .flags(FAST_ALWAYS)
-            .docs("connection", "1.0.0", "Returns the given string."),
-        CommandSpec::new(CommandId::Quit, "QUIT", AtLeast(1), Keys::NONE, Place::Connection)
-            .flags(BEFORE_AUTH)
-            .docs("connection", "1.0.0", "Closes the connection."),
-        CommandSpec::new(CommandId::Reset, "RESET", Exactly(1), Keys::NONE, Place::Connection)
-            .flags(BEFORE_AUTH)
-            .docs("connection", "6.2.0", "Resets the connection."),
-        CommandSpec::new(CommandId::Hello, "HELLO", AtLeast(1), Keys::NONE, Place::Connection)
-            .flags(BEFORE_AUTH)
-            .docs("connection", "6.0.0", "Handshakes with the server."),
-        CommandSpec::new(CommandId::Auth, "AUTH", AtLeast(2), Keys::NONE, Place::Connection)
-            .flags(BEFORE_AUTH)
-            .docs("connection", "1.0.0", "Authenticates the connection."),
-        CommandSpec::new(CommandId::Select, "SELECT", Exactly(2), Keys::NONE, Place::Connection)
-            .flags(FAST_ALWAYS)
-            .docs("connection", "1.0.0", "Changes the selected database."),
-        CommandSpec::new(CommandId::Client, "CLIENT", AtLeast(2), Keys::NONE, Place::Connection)
-            .subcommands(CLIENT)
-            .docs("connection", "2.4.0", "A container for client connection commands."),
-        CommandSpec::new(CommandId::Command, "COMMAND", AtLeast(1), Keys::NONE, Place::Connection)
-            .tips(&[NondeterministicOrder])
-            .flags(ALWAYS)
-            .subcommands(COMMAND)
-            .docs("server", "2.8.13", "Returns detailed information about all commands."),
-        CommandSpec::new(CommandId::Config, "CONFIG", AtLeast(2), Keys::NONE, Place::Connection)
-            .subcommands(CONFIG)
-            .docs("server", "2.0.0", "A container for server configuration commands."),
-        CommandSpec::new(CommandId::Info, "INFO", AtLeast(1), Keys::NONE, Place::Connection)
-            .tips(&[NondeterministicOutput, ToAllShards, OwnAggregate])
-            .flags(INFO_FLAGS)
-            .docs("server", "1.0.0", "Returns information and statistics about the server."),
-        CommandSpec::new(CommandId::Time, "TIME", Exactly(1), Keys::NONE, Place::Connection)
-            .tips(&[NondeterministicOutput])
-            .flags(FAST_ALWAYS)
-            .docs("server", "2.6.0", "Returns the server time."),
-        CommandSpec::new(CommandId::ReadOnly, "READONLY", Exactly(1), Keys::NONE, Place::Connection)
-            .flags(FAST_ALWAYS)
-            .docs(
-                "cluster",
-                "3.0.0",
-                "Enables read-only queries for a connection to a replica node of the cluster.",
-            ),
-        CommandSpec::new(CommandId::ReadWrite, "READWRITE", Exactly(1), Keys::NONE, Place::Connection)
-            .flags(FAST_ALWAYS)
-            .docs(
-                "cluster",
-                "3.0.0",
-                "Enables read-write queries for a connection to a replica node of the cluster.",
-            ),
-        CommandSpec::new(CommandId::Asking, "ASKING", Exactly(1), Keys::NONE, Place::Connection)
-            .flags(FAST)
-            .docs("cluster", "3.0.0", "Signals that a cluster client is following an -ASK redirect."),
-        CommandSpec::new(CommandId::Cluster, "CLUSTER", AtLeast(2), Keys::NONE, Place::Connection)
-            .subcommands(CLUSTER)
-            .docs("cluster", "3.0.0", "A container for cluster commands."),
-        CommandSpec::new(CommandId::Save, "SAVE", Exactly(1), Keys::NONE, Place::Control)
-            .flags(SAVE_FLAGS)
-            .docs("server", "1.0.0", "Synchronously saves the database(s) to disk."),
-        CommandSpec::new(CommandId::BgSave, "BGSAVE", AtLeast(1), Keys::NONE, Place::Control)
-            .flags(BGSAVE_FLAGS)
-            .docs("server", "1.0.0", "Asynchronously saves the database(s) to disk."),
-        CommandSpec::new(CommandId::BgRewriteAof, "BGREWRITEAOF", Exactly(1), Keys::NONE, Place::Control)
-            .flags(BGSAVE_FLAGS)
-            .docs("server", "1.0.0", "Asynchronously rewrites the append-only file to disk."),
-        CommandSpec::new(CommandId::LastSave, "LASTSAVE", Exactly(1), Keys::NONE, Place::Connection)
-            .tips(&[NondeterministicOutput])
-            .flags(LASTSAVE_FLAGS)
-            .docs("server", "1.0.0", "Returns the Unix timestamp of the last successful save to disk."),
-        CommandSpec::new(CommandId::Shutdown, "SHUTDOWN", AtLeast(1), Keys::NONE, Place::Control)
-            .flags(SHUTDOWN_FLAGS)
-            .docs("server", "1.0.0", "Synchronously saves the data to disk and shuts down the server."),
-        CommandSpec::new(CommandId::Carousel, "CAROUSEL", AtLeast(2), Keys::NONE, Place::Control)
-            .flags(ADMIN)
-            .subcommands(CAROUSEL)
-            .docs("server", "0.1.0", "A container for the commands of Carousel's operators."),
-    ];
+pub(super) const ROWS: &[CommandSpec] = &[
+    CommandSpec::new(CommandId::Ping, "PING", AtLeast(1), Keys::NONE, Place::Connection)
+        .tips(&[ToAllShards, AllSucceed])
+        .flags(FAST)
+        .docs("connection", "1.0.0", "Replies PONG, or the message if one is given."),
+    CommandSpec::new(CommandId::Echo, "ECHO", Exactly(2), Keys::NONE, Place::Connection)
+        .flags(FAST_ALWAYS)
+        .docs("connection", "1.0.0", "Sends its argument back."),
+    CommandSpec::new(CommandId::Quit, "QUIT", AtLeast(1), Keys::NONE, Place::Connection)
+        .flags(BEFORE_AUTH)
+        .docs("connection", "1.0.0", "Replies OK and disconnects."),
+    CommandSpec::new(CommandId::Reset, "RESET", Exactly(1), Keys::NONE, Place::Connection)
+        .flags(BEFORE_AUTH)
+        .docs("connection", "6.2.0", "Puts this connection back into the state of a new one."),
+    CommandSpec::new(CommandId::Hello, "HELLO", AtLeast(1), Keys::NONE, Place::Connection)
+        .flags(BEFORE_AUTH)
+        .docs("connection", "6.0.0", "Chooses RESP2 or RESP3 and describes the server. It can also log in."),
+    CommandSpec::new(CommandId::Auth, "AUTH", AtLeast(2), Keys::NONE, Place::Connection)
+        .flags(BEFORE_AUTH)
+        .docs("connection", "1.0.0", "Logs in with a password."),
+    CommandSpec::new(CommandId::Select, "SELECT", Exactly(2), Keys::NONE, Place::Connection)
+        .flags(FAST_ALWAYS)
+        .docs("connection", "1.0.0", "Chooses the database that this connection's commands use."),
+    CommandSpec::new(CommandId::Client, "CLIENT", AtLeast(2), Keys::NONE, Place::Connection)
+        .subcommands(CLIENT)
+        .docs("connection", "2.4.0", "Inspects and controls connections."),
+    CommandSpec::new(CommandId::Command, "COMMAND", AtLeast(1), Keys::NONE, Place::Connection)
+        .tips(&[NondeterministicOrder])
+        .flags(ALWAYS)
+        .subcommands(COMMAND)
+        .docs("server", "2.8.13", "Describes the commands that this server supports."),
+    CommandSpec::new(CommandId::Config, "CONFIG", AtLeast(2), Keys::NONE, Place::Connection)
+        .subcommands(CONFIG)
+        .docs("server", "2.0.0", "Reads and changes this node's settings."),
+    CommandSpec::new(CommandId::Info, "INFO", AtLeast(1), Keys::NONE, Place::Connection)
+        .tips(&[NondeterministicOutput, ToAllShards, OwnAggregate])
+        .flags(INFO_FLAGS)
+        .docs("server", "1.0.0", "Reports this node's state and counters, by section."),
+    CommandSpec::new(CommandId::Time, "TIME", Exactly(1), Keys::NONE, Place::Connection)
+        .tips(&[NondeterministicOutput])
+        .flags(FAST_ALWAYS)
+        .docs("server", "2.6.0", "Reads this node's clock as Unix seconds and microseconds."),
+    CommandSpec::new(CommandId::ReadOnly, "READONLY", Exactly(1), Keys::NONE, Place::Connection)
+        .flags(FAST_ALWAYS)
+        .docs("cluster", "3.0.0", "Lets replicas answer this connection's reads."),
+    CommandSpec::new(CommandId::ReadWrite, "READWRITE", Exactly(1), Keys::NONE, Place::Connection)
+        .flags(FAST_ALWAYS)
+        .docs("cluster", "3.0.0", "Undoes READONLY, so that only primaries answer reads."),
+    CommandSpec::new(CommandId::Asking, "ASKING", Exactly(1), Keys::NONE, Place::Connection)
+        .flags(FAST)
+        .docs(
+            "cluster",
+            "3.0.0",
+            "Replies OK and changes nothing. Cluster clients send it after an ASK reply.",
+        ),
+    CommandSpec::new(CommandId::Cluster, "CLUSTER", AtLeast(2), Keys::NONE, Place::Connection)
+        .subcommands(CLUSTER)
+        .docs("cluster", "3.0.0", "Shows nodes and slots in the form that cluster clients expect."),
+    CommandSpec::new(CommandId::Save, "SAVE", Exactly(1), Keys::NONE, Place::Control).flags(SAVE_FLAGS).docs(
+        "server",
+        "1.0.0",
+        "Takes a checkpoint and replies when it is on disk.",
+    ),
+    CommandSpec::new(CommandId::BgSave, "BGSAVE", AtLeast(1), Keys::NONE, Place::Control)
+        .flags(BGSAVE_FLAGS)
+        .docs("server", "1.0.0", "Starts a checkpoint and replies at once."),
+    CommandSpec::new(CommandId::BgRewriteAof, "BGREWRITEAOF", Exactly(1), Keys::NONE, Place::Control)
+        .flags(BGSAVE_FLAGS)
+        .docs("server", "1.0.0", "Starts a checkpoint, which lets older log files be deleted."),
+    CommandSpec::new(CommandId::LastSave, "LASTSAVE", Exactly(1), Keys::NONE, Place::Connection)
+        .tips(&[NondeterministicOutput])
+        .flags(LASTSAVE_FLAGS)
+        .docs("server", "1.0.0", "Reports when the latest checkpoint finished, in Unix seconds."),
+    CommandSpec::new(CommandId::Shutdown, "SHUTDOWN", AtLeast(1), Keys::NONE, Place::Control)
+        .flags(SHUTDOWN_FLAGS)
+        .docs("server", "1.0.0", "Stops this node cleanly."),
+    CommandSpec::new(CommandId::Carousel, "CAROUSEL", AtLeast(2), Keys::NONE, Place::Control)
+        .flags(ADMIN)
+        .subcommands(CAROUSEL)
+        .docs("server", "0.1.0", "Administers the cluster. The cluster-admin tool sends these subcommands."),
+];
 
 const CLIENT: &[SubcommandSpec] = &[
     SubcommandSpec::new("CACHING", Exactly(3), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Instructs the server whether to track the keys in the next request."),
+        .docs("6.0.0", "Includes or excludes the next command's keys under OPTIN or OPTOUT tracking."),
     SubcommandSpec::new("GETNAME", Exactly(2), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("2.6.9", "Returns the name of the connection."),
-    SubcommandSpec::new("GETREDIR", Exactly(2), Place::Connection).flags(NOSCRIPT_ALWAYS).docs(
-        "6.0.0",
-        "Returns the client ID to which the connection's tracking notifications are redirected.",
-    ),
+        .docs("2.6.9", "Reads the label set by CLIENT SETNAME."),
+    SubcommandSpec::new("GETREDIR", Exactly(2), Place::Connection)
+        .flags(NOSCRIPT_ALWAYS)
+        .docs("6.0.0", "Replies 0 if tracking is on and -1 if it is off. Redirection is not supported."),
     SubcommandSpec::new("ID", Exactly(2), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("5.0.0", "Returns the unique client ID of the connection."),
+        .docs("5.0.0", "Reports the number that identifies this connection on this node."),
     SubcommandSpec::new("INFO", Exactly(2), Place::Connection)
         .tips(&[NondeterministicOutput])
         .flags(NOSCRIPT_ALWAYS)
-        .docs("6.2.0", "Returns information about the connection."),
+        .docs("6.2.0", "Shows this connection's line of CLIENT LIST."),
     SubcommandSpec::new("KILL", AtLeast(3), Place::Connection)
         .flags(ADMIN_ALWAYS)
-        .docs("2.4.0", "Terminates open connections."),
+        .docs("2.4.0", "Disconnects the clients that match an address or filters."),
     SubcommandSpec::new("LIST", AtLeast(2), Place::Connection)
         .tips(&[NondeterministicOutput])
         .flags(ADMIN_ALWAYS)
-        .docs("2.4.0", "Lists open connections."),
+        .docs("2.4.0", "Describes this node's clients, one per line."),
     SubcommandSpec::new("NO-EVICT", Exactly(3), Place::Connection)
         .flags(ADMIN_ALWAYS)
-        .docs("7.0.0", "Sets the client eviction mode of the connection."),
+        .docs("7.0.0", "Chooses whether this connection is exempt from maxmemory-clients."),
     SubcommandSpec::new("NO-TOUCH", Exactly(3), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("7.2.0", "Controls whether commands sent by the client affect the LRU/LFU of accessed keys."),
+        .docs("7.2.0", "Chooses whether this connection's commands mark keys as used."),
     SubcommandSpec::new("PAUSE", AtLeast(3), Place::Connection)
         .flags(ADMIN_ALWAYS)
-        .docs("3.0.0", "Suspends commands processing."),
+        .docs("3.0.0", "Holds back all commands, or only writes, for the given milliseconds."),
     SubcommandSpec::new("QUORUM", AtLeast(2), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
         .docs("0.1.0", "Sets or returns the write and read quorums of the connection."),
     SubcommandSpec::new("REPLY", Exactly(3), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("3.2.0", "Instructs the server whether to reply to commands."),
+        .docs("3.2.0", "Turns this connection's replies on or off, or skips the next one."),
     SubcommandSpec::new("SETINFO", Exactly(4), Place::Connection)
         .tips(ON_ALL_NODES)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("7.2.0", "Sets information specific to the client or connection."),
+        .docs("7.2.0", "Records the client library's name or version for CLIENT LIST."),
     SubcommandSpec::new("SETNAME", Exactly(3), Place::Connection)
         .tips(ON_ALL_NODES)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("2.6.9", "Sets the connection name."),
+        .docs("2.6.9", "Labels this connection in CLIENT LIST and the slow log."),
     SubcommandSpec::new("TRACKING", AtLeast(3), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Controls server-assisted client-side caching for the connection."),
+        .docs("6.0.0", "Turns invalidation messages for cached keys on or off. Needs RESP3."),
     SubcommandSpec::new("TRACKINGINFO", Exactly(2), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("6.2.0", "Returns information about server-assisted client-side caching for the connection."),
+        .docs("6.2.0", "Shows this connection's tracking mode and prefixes."),
     SubcommandSpec::new("UNBLOCK", AtLeast(3), Place::Connection)
         .flags(ADMIN_ALWAYS)
-        .docs("5.0.0", "Unblocks a client blocked by a blocking command from a different connection."),
+        .docs("5.0.0", "Ends another client's wait with a timeout reply or an error."),
     SubcommandSpec::new("UNPAUSE", Exactly(2), Place::Connection)
         .flags(ADMIN_ALWAYS)
-        .docs("6.2.0", "Resumes processing commands from paused clients."),
+        .docs("6.2.0", "Ends a CLIENT PAUSE early."),
     SubcommandSpec::new("HELP", Exactly(2), Place::Connection)
         .flags(ALWAYS)
-        .docs("5.0.0", "Returns helpful text about the different subcommands."),
+        .docs("5.0.0", "Explains how to use CLIENT."),
 ];
 
 const COMMAND: &[SubcommandSpec] = &[
     SubcommandSpec::new("COUNT", Exactly(2), Place::Connection)
         .flags(ALWAYS)
-        .docs("2.8.13", "Returns a count of commands."),
+        .docs("2.8.13", "Reports how many commands this server supports."),
     SubcommandSpec::new("DOCS", AtLeast(2), Place::Connection)
         .tips(&[NondeterministicOrder])
         .flags(ALWAYS)
-        .docs("7.0.0", "Returns documentary information about one, multiple or all commands."),
+        .docs("7.0.0", "Shows the summary, history and arguments of commands."),
     SubcommandSpec::new("GETKEYS", AtLeast(3), Place::Connection)
         .flags(ALWAYS)
-        .docs("2.8.13", "Extracts the key names from an arbitrary command."),
+        .docs("2.8.13", "Shows which arguments of a command line are keys."),
     SubcommandSpec::new("GETKEYSANDFLAGS", AtLeast(3), Place::Connection)
         .flags(ALWAYS)
-        .docs("7.0.0", "Extracts the key names and access flags for an arbitrary command."),
+        .docs("7.0.0", "Shows which arguments of a command line are keys, and how each is used."),
     SubcommandSpec::new("INFO", AtLeast(2), Place::Connection)
         .tips(&[NondeterministicOrder])
         .flags(ALWAYS)
-        .docs("2.8.13", "Returns information about one, multiple or all commands."),
+        .docs("2.8.13", "Shows the arity, flags and key positions of commands."),
     SubcommandSpec::new("LIST", AtLeast(2), Place::Connection)
         .tips(&[NondeterministicOrder])
         .flags(ALWAYS)
-        .docs("7.0.0", "Returns a list of command names."),
+        .docs("7.0.0", "Names the supported commands, optionally filtered."),
     SubcommandSpec::new("HELP", Exactly(2), Place::Connection)
         .flags(ALWAYS)
-        .docs("5.0.0", "Returns helpful text about the different subcommands."),
+        .docs("5.0.0", "Explains how to use COMMAND."),
 ];
 
 const CONFIG: &[SubcommandSpec] = &[
     SubcommandSpec::new("GET", AtLeast(3), Place::Connection)
         .flags(ADMIN_ALWAYS)
-        .docs("2.0.0", "Returns the effective values of configuration parameters."),
+        .docs("2.0.0", "Reads the settings whose names fit the given glob patterns."),
     SubcommandSpec::new("RESETSTAT", Exactly(2), Place::Connection)
         .tips(ON_ALL_NODES)
         .flags(ADMIN_ALWAYS)
-        .docs("2.0.0", "Resets the server's statistics."),
+        .docs("2.0.0", "Sets the counters in INFO back to zero."),
     SubcommandSpec::new("REWRITE", Exactly(2), Place::Connection)
         .tips(ON_ALL_NODES)
         .flags(ADMIN_ALWAYS)
-        .docs("2.8.0", "Persists the effective configuration to file."),
+        .docs("2.8.0", "Saves the current settings in the file that this node started with."),
     SubcommandSpec::new("SET", AtLeast(4), Place::Connection)
         .tips(ON_ALL_NODES)
         .flags(ADMIN_ALWAYS)
-        .docs("2.0.0", "Sets configuration parameters in-flight."),
+        .docs("2.0.0", "Changes settings on this node without a restart."),
     SubcommandSpec::new("HELP", Exactly(2), Place::Connection)
         .flags(ALWAYS)
-        .docs("5.0.0", "Returns helpful text about the different subcommands."),
+        .docs("5.0.0", "Explains how to use CONFIG."),
 ];
 
 const CLUSTER: &[SubcommandSpec] = &[
     SubcommandSpec::new("COUNTKEYSINSLOT", Exactly(3), Place::Slot)
         .flags(STALE)
-        .docs("3.0.0", "Returns the number of keys in a hash slot."),
+        .docs("3.0.0", "Counts this node's keys in a slot."),
     SubcommandSpec::new("GETKEYSINSLOT", Exactly(4), Place::Slot)
         .tips(&[NondeterministicOutput])
         .flags(STALE)
-        .docs("3.0.0", "Returns the key names in a hash slot."),
+        .docs("3.0.0", "Lists this node's keys in a slot, up to a count."),
     SubcommandSpec::new("INFO", Exactly(2), Place::Connection)
         .tips(&[NondeterministicOutput])
         .flags(STALE)
-        .docs("3.0.0", "Returns information about the state of a node."),
+        .docs("3.0.0", "Reports the cluster's health, size and epoch as this node sees them."),
     SubcommandSpec::new("KEYSLOT", Exactly(3), Place::Connection)
         .flags(STALE)
-        .docs("3.0.0", "Returns the hash slot for a key."),
+        .docs("3.0.0", "Computes which slot a key belongs to."),
     SubcommandSpec::new("LINKS", Exactly(2), Place::Connection)
         .tips(&[NondeterministicOutput])
         .flags(STALE)
-        .docs("7.0.0", "Returns a list of all TCP links to and from peer nodes."),
+        .docs("7.0.0", "Replies with an empty list, because Carousel has no Redis cluster bus."),
     SubcommandSpec::new("MEET", AtLeast(4), Place::Control)
         .flags(&[Flags::ADMIN, Flags::STALE])
         .docs("3.0.0", "Connects this node with another one."),
     SubcommandSpec::new("MYID", Exactly(2), Place::Connection)
         .flags(STALE)
-        .docs("3.0.0", "Returns the ID of a node."),
+        .docs("3.0.0", "Reports this node's ID."),
     SubcommandSpec::new("MYSHARDID", Exactly(2), Place::Connection)
         .tips(&[NondeterministicOutput])
         .flags(STALE)
-        .docs("7.2.0", "Returns the shard ID of a node."),
+        .docs("7.2.0", "Reports this node's ID, because clients see each node as one shard."),
     SubcommandSpec::new("NODES", Exactly(2), Place::Connection)
         .tips(&[NondeterministicOutput])
         .flags(STALE)
-        .docs("3.0.0", "Returns the cluster configuration for a node."),
+        .docs("3.0.0", "Describes each node and the slots that it leads, one node per line."),
     SubcommandSpec::new("SHARDS", Exactly(2), Place::Connection)
         .tips(&[NondeterministicOutput])
         .flags(ALWAYS)
-        .docs("7.0.0", "Returns the mapping of cluster slots to shards."),
+        .docs("7.0.0", "Lists each node as a shard, with the slots that it leads."),
     SubcommandSpec::new("SLOTS", Exactly(2), Place::Connection)
         .tips(&[NondeterministicOutput])
         .flags(ALWAYS)
-        .docs("3.0.0", "Returns the mapping of cluster slots to nodes."),
+        .docs("3.0.0", "Lists slot ranges with the addresses that serve them."),
     SubcommandSpec::new("HELP", Exactly(2), Place::Connection)
         .flags(ALWAYS)
-        .docs("5.0.0", "Returns helpful text about the different subcommands."),
+        .docs("5.0.0", "Explains how to use CLUSTER."),
 ];
 
 const CAROUSEL: &[SubcommandSpec] = &[

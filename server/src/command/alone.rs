@@ -193,22 +193,21 @@ const LOLWUT: &str = r"
    '-------------------'";
 
 const ACL_HELP: &str = "\
-ACL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+ACL <subcommand> [<argument> ...], where <subcommand> is one of:
 CAT [<category>]
-    List all commands that belong to <category>, or all command categories
-    when no category is specified.
+    Name the command categories, or the commands in <category>.
 GETUSER <username>
-    Get the user's details.
+    Show a user's flags and permissions. The only user is `default`.
 LIST
-    Show users details in config file format.
+    Show the user `default` as one line of rules, without its password.
 LOG [<count> | RESET]
-    Show the ACL log entries, of which there are none.
+    Reply with an empty list: denials are not recorded. RESET does nothing.
 USERS
-    List all the registered usernames.
+    Name the only user, `default`.
 WHOAMI
-    Return the current connection username.
+    Name this connection's user, which is always `default`.
 HELP
-    Print this help.";
+    Show this list.";
 
 #[cfg(test)]
 mod tests {

@@ -266,67 +266,61 @@ fn kill_filter(argv: Argv<'_>) -> Result<Filter<'_>, Vec<u8>> {
 }
 
 const HELP: &str = "\
-CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+CLIENT <subcommand> [<argument> ...], where <subcommand> is one of:
 CACHING (YES|NO)
-    Enable/disable tracking of the keys for next command in OPTIN/OPTOUT modes.
+    Track the next command's keys (YES, under OPTIN) or do not (NO, under OPTOUT).
 GETREDIR
-    Return the client ID we are redirecting to when tracking is enabled.
+    Reply 0 if tracking is on and -1 if it is off. Redirection is not supported.
 GETNAME
-    Return the name of the current connection.
+    Read the label set by SETNAME.
 ID
-    Return the ID of the current connection.
+    Report the number that identifies this connection on this node.
 INFO
-    Return information about the current client connection.
+    Show this connection's line of CLIENT LIST.
 KILL <ip:port>
-    Kill connection made from <ip:port>.
-KILL <option> <value> [<option> <value> [...]]
-    Kill connections. Options are:
-    * ADDR (<ip:port>|<unixsocket>:0)
-      Kill connections made from the specified address
-    * LADDR (<ip:port>|<unixsocket>:0)
-      Kill connections made to specified local address
-    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)
-      Kill connections by type.
+    Disconnect the client at that address.
+KILL <filter> <value> [<filter> <value> ...]
+    Disconnect and count the clients that match every filter:
+    * ADDR <address>
+      The client's address, as `addr` in CLIENT LIST.
+    * LADDR <address>
+      The address that it connected to, as `laddr` in CLIENT LIST.
+    * TYPE <type>
+      NORMAL matches every client. MASTER, REPLICA and PUBSUB match none.
     * USER <username>
-      Kill connections authenticated by <username>.
+      The client's user, which is always `default`.
     * SKIPME (YES|NO)
-      Skip killing current connection (default: yes).
+      This connection is spared unless the value is NO.
     * ID <client-id>
-      Kill connections by client id.
-LIST [options ...]
-    Return information about client connections. Options:
-    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)
-      Return clients of specified type.
-    * ID <client-id> [<client-id> [...]]
-      Return clients of specified ids.
+      The client's number, as in CLIENT ID.
+LIST [TYPE <type> | ID <client-id> ...]
+    Describe this node's clients, one per line. TYPE and ID filter as in KILL.
 UNPAUSE
-    Stop the current client pause, resuming traffic.
+    End a PAUSE early.
 PAUSE <timeout> [WRITE|ALL]
-    Suspend all, or just write, clients for <timeout> milliseconds.
+    Hold back writes, or by default all commands, for <timeout> milliseconds.
 REPLY (ON|OFF|SKIP)
-    Control the replies sent to the current connection.
+    Turn this connection's replies on or off, or skip the next one.
 SETNAME <name>
-    Assign the name <name> to the current connection.
-SETINFO <option> <value>
-    Set client meta attr. Options are:
-    * LIB-NAME: the client lib name.
-    * LIB-VER: the client lib version.
-TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]
-         [OPTIN] [OPTOUT] [NOLOOP]
-    Control server assisted client side caching.
+    Label this connection in CLIENT LIST and the slow log.
+SETINFO (LIB-NAME|LIB-VER) <value>
+    Record the client library's name or version for CLIENT LIST.
+TRACKING (ON|OFF) [BCAST] [PREFIX <prefix> ...] [OPTIN] [OPTOUT] [NOLOOP]
+    Push a message when a key that this connection has read changes, or with
+    BCAST any key under a prefix. Needs RESP3. REDIRECT is not supported.
 TRACKINGINFO
-    Report tracking status for the current connection.
-UNBLOCK <clientid> [TIMEOUT|ERROR]
-    Unblock the specified blocked client.
+    Show this connection's tracking mode and prefixes.
+UNBLOCK <client-id> [TIMEOUT|ERROR]
+    End another client's wait with a timeout reply (the default) or an error.
 NO-EVICT (ON|OFF)
-    Protect current client connection from eviction.
+    While ON, this connection is exempt from maxmemory-clients.
 NO-TOUCH (ON|OFF)
-    Will not touch LRU/LFU stats when this mode is on.
+    While ON, this connection's commands do not mark keys as used, except TOUCH.
 QUORUM [W <copies>|DEFAULT] [R <copies>|DEFAULT]
     Set how many copies this connection's writes wait for, and how many its
     reads at replicas consult. Without arguments, return both.
 HELP
-    Print this help.";
+    Show this list.";
 
 #[cfg(test)]
 mod tests {

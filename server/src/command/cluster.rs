@@ -292,31 +292,31 @@ fn info(map: &MapView, settings: &Settings, is_refusing: bool) -> String {
 }
 
 const HELP: &str = "\
-CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+CLUSTER <subcommand> [<argument> ...], where <subcommand> is one of:
 COUNTKEYSINSLOT <slot>
-    Return the number of keys in <slot>.
+    Count this node's keys in <slot>.
 GETKEYSINSLOT <slot> <count>
-    Return key names stored by current node in a slot.
+    List up to <count> of this node's keys in <slot>.
 INFO
-    Return information about the cluster.
+    Report the cluster's health, size and epoch as this node sees them.
 KEYSLOT <key>
-    Return the hash slot for <key>.
+    Compute which slot <key> belongs to.
 MEET <host> <port> [<bus-port>]
     Bring this node and the one at the address into one cluster, or find a member that has moved.
 MYID
-    Return the node id.
+    Report this node's ID.
+MYSHARDID
+    Same as MYID, because clients see each node as one shard.
 NODES
-    Return cluster configuration seen by node. Output format:
-    <id> <ip:port@peer-port> <flags> <master> <pings> <pongs> <epoch> <link> <slot> ...
+    Describe each node and the slots that it leads, one node per line.
 SLOTS
-    Return information about slots range mappings. Each range is made of:
-    start, end, master IP address, port and id
+    List slot ranges with the addresses that serve them, the primary first.
 SHARDS
-    Return information about slot range mappings and the nodes associated with them.
+    List each node as a shard, with the slots that it leads.
 LINKS
-    Return information about all network links between this node and its peers.
+    Reply with an empty list: Carousel has no Redis cluster bus.
 HELP
-    Print this help.";
+    Show this list.";
 
 #[cfg(test)]
 mod tests {

@@ -210,34 +210,32 @@ fn object(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 const HELP: &str = "\
-DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+DEBUG <subcommand> [<argument> ...], where <subcommand> is one of:
 DIGEST
-    Show the fingerprint of all keys, the one that Redis gives them.
+    Compute a Redis-compatible fingerprint of all keys.
 DIGEST-VALUE <key> [<key> ...]
-    Show the fingerprint of the value of each key, the one that Redis gives it.
+    Compute a Redis-compatible fingerprint of each key's value.
 ERROR <string>
-    Return a Redis protocol error with <string> as message.
+    Send <string> back as an error reply.
 LOADAOF
     Replace all keys by what is read from the records that the log is made of.
 LOG <message>
-    Write <message> to the server log.
+    Log <message> as a warning.
 OBJECT <key>
-    Show low level info about `key` and associated value.
+    Describe how <key> is stored.
 POPULATE <count> [<prefix>] [<size>]
-    Create <count> string keys named key:<num>. If <prefix> is specified then
-    it is used instead of the 'key' prefix. Existing keys are not overwritten.
+    Fill the database with <count> strings named <prefix>:0, <prefix>:1 and so
+    on, skipping keys that exist. The default prefix is `key`.
 PROTOCOL <type>
-    Reply with a test value of the specified type.
+    Send a sample reply of a RESP type, such as map, double or push.
 RELOAD [MERGE] [NOFLUSH] [NOSAVE]
     Take a checkpoint, and replace all keys by what is read from the records
     that it is made of. NOSAVE takes none, and needs one without later changes.
 SLEEP <seconds>
-    Stop all shards of the server for <seconds>. Decimals allowed.
-SET-ACTIVE-EXPIRE <0|1>
-    Setting it to 0 disables expiring keys in background when they are not
-    accessed (otherwise the Redis behavior). Setting it to 1 reenables back the
-    default.
+    Stall every shard for <seconds>, which may have a fraction. At most 3600.
+SET-ACTIVE-EXPIRE (0|1)
+    Stop (0) or resume (1) the background removal of expired keys.
 STRINGMATCH-LEN <len> <pattern>
     Match <pattern> against a string of <len> letters.
 HELP
-    Print this help.";
+    Show this list.";

@@ -408,27 +408,23 @@ fn get_keys(request: Argv<'_>, reply: &mut ReplyWriter<'_>, shown: Shown) {
 }
 
 const HELP: &str = "\
-COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+COMMAND <subcommand> [<argument> ...], where <subcommand> is one of:
 (no subcommand)
-    Return details about all commands.
+    Same as INFO without names.
 COUNT
-    Return the total number of commands in this server.
-LIST
-    Return a list of all commands in this server.
+    Report how many commands this server supports.
+LIST [FILTERBY (ACLCAT <category> | PATTERN <pattern> | MODULE <name>)]
+    Name the supported commands and subcommands. MODULE matches none.
 INFO [<command-name> ...]
-    Return details about multiple commands.
-    If no command names are given, documentation details for all
-    commands are returned.
+    Show the arity, flags and key positions of the named commands, or of all.
 DOCS [<command-name> ...]
-    Return documentation details about multiple commands.
-    If no command names are given, documentation details for all
-    commands are returned.
-GETKEYS <full-command>
-    Return the keys from a full command.
-GETKEYSANDFLAGS <full-command>
-    Return the keys and the access flags from a full command.
+    Show the summary, history and arguments of the named commands, or of all.
+GETKEYS <command> [<argument> ...]
+    Show which of the arguments are keys, without running the command.
+GETKEYSANDFLAGS <command> [<argument> ...]
+    Same as GETKEYS, and show how the command uses each key.
 HELP
-    Print this help.";
+    Show this list.";
 
 #[cfg(test)]
 mod tests {
@@ -549,7 +545,7 @@ mod tests {
     #[test]
     fn docs_tell_how_long_a_command_takes_and_how_it_changed() {
         let mut tester = Tester::new();
-        let dbsize = "*2|$6|dbsize|*8|$7|summary|$43|Returns the number of keys in the database.|\
+        let dbsize = "*2|$6|dbsize|*8|$7|summary|$49|Counts this node's keys in the selected database.|\
             $5|since|$5|1.0.0|$5|group|$6|server|$10|complexity|$4|O(1)|";
         check(&mut tester, &[("COMMAND DOCS dbsize", dbsize)]);
         let exists = "$10|complexity|$35|O(N) where N is the number of keys.|$7|history|\

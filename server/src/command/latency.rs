@@ -184,22 +184,21 @@ fn histogram(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>) {
 }
 
 const HELP: &str = "\
-LATENCY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+LATENCY <subcommand> [<argument> ...], where <subcommand> is one of:
 DOCTOR
-    Return a human readable latency analysis report.
+    Explain the recorded spikes in plain text.
 GRAPH <event>
-    Return an ASCII latency graph for the <event> class.
+    Draw the spikes of <event> as a text chart.
 HISTORY <event>
-    Return time-latency samples for the <event> class.
+    List each spike of <event> as a Unix time and a duration in milliseconds.
 LATEST
-    Return the latest latency samples for all events.
+    Show the newest and the longest spike of each event.
 RESET [<event> ...]
-    Reset latency data of one or more <event> classes.
-    (default: reset all data for all event classes)
-HISTOGRAM [COMMAND ...]
-    Return a cumulative distribution of commands in histogram format.
+    Forget the spikes of the named events, or of all.
+HISTOGRAM [<command-name> ...]
+    Count the calls of the named commands, or of all, by how long they took.
 HELP
-    Print this help.";
+    Show this list.";
 
 #[cfg(test)]
 mod tests {

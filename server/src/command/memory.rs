@@ -154,17 +154,17 @@ fn doctor(node: &NodeView) -> String {
 }
 
 const HELP: &str = "\
-MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+MEMORY <subcommand> [<argument> ...], where <subcommand> is one of:
 DOCTOR
-    Return memory problems reports.
+    Assess this node's memory use in plain text.
 MALLOC-STATS
-    Return internal statistics report from the memory allocator.
+    Show the allocator's own report.
 PURGE
-    Attempt to purge dirty pages for reclamation by the allocator.
+    Give unused pages back to the operating system.
 STATS
-    Return information about the memory usage of the server.
+    Break down this node's memory use by purpose.
 USAGE <key> [SAMPLES <count>]
-    Return memory in bytes used by <key> and its value. Nested values are
-    all counted, whatever <count> says.
+    Report how many bytes <key> and its value occupy. Every element is counted,
+    so SAMPLES has no effect.
 HELP
-    Print this help.";
+    Show this list.";

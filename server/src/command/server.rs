@@ -198,17 +198,17 @@ impl SettingsChange {
 }
 
 const HELP: &str = "\
-CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
-GET <pattern>
-    Return parameters matching the glob-like <pattern> and their values.
-SET <directive> <value>
-    Set the configuration <directive> to <value>.
+CONFIG <subcommand> [<argument> ...], where <subcommand> is one of:
+GET <pattern> [<pattern> ...]
+    Read the settings whose names fit a glob pattern.
+SET <name> <value> [<name> <value> ...]
+    Change settings on this node without a restart.
 RESETSTAT
-    Reset statistics reported by the INFO command.
+    Set the counters in INFO back to zero.
 REWRITE
-    Rewrite the configuration file.
+    Save the current settings in the file that this node started with.
 HELP
-    Print this help.";
+    Show this list.";
 
 #[cfg(test)]
 mod tests {

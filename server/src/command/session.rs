@@ -239,21 +239,17 @@ pub(super) fn syntax_error(reply: &mut ReplyWriter<'_>) {
 }
 
 pub(super) const OBJECT_HELP: &str = "\
-OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+OBJECT <subcommand> [<argument> ...], where <subcommand> is one of:
 ENCODING <key>
-    Return the kind of internal representation used in order to store the value
-    associated with a <key>.
+    Name the Redis encoding that corresponds to the value at <key>.
 FREQ <key>
-    Return the access frequency index of the <key>. The returned integer is
-    proportional to the logarithm of the recent access frequency of the key.
+    Report the usage counter by which eviction ranks <key>. Needs an LFU policy.
 IDLETIME <key>
-    Return the idle time of the <key>, that is the approximated number of
-    seconds elapsed since the last access to the key.
+    Report for how many seconds <key> has been unused. Fails under an LFU policy.
 REFCOUNT <key>
-    Return the number of references of the value associated with the specified
-    <key>.
+    Reply 1 if <key> exists: values are never shared.
 HELP
-    Print this help.";
+    Show this list.";
 
 #[cfg(test)]
 pub(super) mod testing {
@@ -355,8 +351,8 @@ mod tests {
         for name in ["CLIENT", "CLUSTER", "COMMAND", "CONFIG", "OBJECT"] {
             let reply = tester.run(&format!("{name} HELP"));
             let lines = reply.lines().count() - 1;
-            assert!(reply.starts_with(&format!("*{lines}\r\n+{name} <subcommand> [<arg>")), "{reply}");
-            assert!(reply.ends_with("+HELP\r\n+    Print this help.\r\n"), "{reply}");
+            assert!(reply.starts_with(&format!("*{lines}\r\n+{name} <subcommand> [<argument>")), "{reply}");
+            assert!(reply.ends_with("+HELP\r\n+    Show this list.\r\n"), "{reply}");
         }
     }
 }

@@ -57,18 +57,17 @@ fn get(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>) {
 }
 
 const HELP: &str = "\
-SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:
+SLOWLOG <subcommand> [<argument> ...], where <subcommand> is one of:
 GET [<count>]
-    Return top <count> entries from the slowlog (default: 10, -1 mean all).
-    Entries are made of:
-    id, timestamp, time in microseconds, arguments array, client IP and port,
-    client name
+    List the newest <count> slow commands: 10 by default, or all for -1. Each has
+    an ID, a Unix time, a duration in microseconds, its arguments, and the
+    client's address and name.
 LEN
-    Return the length of the slowlog.
+    Count the recorded slow commands.
 RESET
-    Reset the slowlog.
+    Forget the recorded slow commands.
 HELP
-    Print this help.";
+    Show this list.";
 
 #[cfg(test)]
 mod tests {

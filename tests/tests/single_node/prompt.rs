@@ -111,7 +111,7 @@ async fn the_prompt_edits_completes_remembers_and_connects_again() {
     screen.type_keys("\x1b[A\r");
     screen.await_text("\"a\\x00b\"").await;
     screen.type_keys("help get\r");
-    screen.await_text("summary: Returns the string value").await;
+    screen.await_text("summary: Reads the string").await;
     screen.type_keys("auth secret\r");
     screen.await_text("(error) ERR").await;
 

@@ -149,7 +149,7 @@ fn object_encoding() {
         short = &long[..44],
     ));
     let Reply::Array(help) = shard.reply(&[b"OBJECT", b"HELP"]) else { panic!("lines") };
-    assert_eq!(help[0].as_str(), Some("OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
+    assert_eq!(help[0].as_str(), Some("OBJECT <subcommand> [<argument> ...], where <subcommand> is one of:"));
 }
 
 #[test]

@@ -40,6 +40,7 @@ pub struct Cli {
     #[arg(
         long,
         global = true,
+        display_order = 100,
         value_name = "HOST:PORT|PATH",
         env = "CAROUSEL_NODE",
         default_value = "127.0.0.1:6379"
@@ -48,7 +49,7 @@ pub struct Cli {
 
     /// Password of the nodes; better given as the environment variable CAROUSEL_PASSWORD, which no other
     /// user of this machine can see
-    #[arg(long, global = true, value_name = "PASSWORD")]
+    #[arg(long, global = true, display_order = 101, value_name = "PASSWORD")]
     pub password: Option<String>,
 
     /// What to do.

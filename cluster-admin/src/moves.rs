@@ -142,7 +142,9 @@ impl<'a, T: Serialize + DeserializeOwned> Move<'a, T> {
 fn describe(plan: &Plan, dry_run: bool) -> String {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_BORDERS_ONLY).set_header(["node", "leads", "then", "holds", "then"]);
-    for node in &plan.nodes {
+    let mut nodes: Vec<_> = plan.nodes.iter().collect();
+    nodes.sort_by_key(|node| &node.address);
+    for node in nodes {
         let numbers = [node.primaries_before, node.primaries_after, node.slots_before, node.slots_after];
         let mut row = vec![node.address.clone()];
         row.extend(numbers.map(|number| human::count(u64::from(number))));

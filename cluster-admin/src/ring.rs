@@ -27,7 +27,7 @@ const SYMBOLS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz012
 const COLOURS: [u8; 12] = [32, 33, 34, 35, 36, 31, 92, 93, 94, 95, 96, 91];
 
 /// Arcs that are listed without `--arcs`.
-const ARCS_LISTED: usize = 12;
+const ARCS_LISTED: usize = 24;
 
 /// The output of `--json`.
 #[derive(Debug, Serialize)]

@@ -10,7 +10,15 @@ use crate::key_crc::crc16_of;
 
 /// A hash slot, 0..16384: `crc16-XMODEM(hash tag or whole key) mod 16384`, as in Redis Cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct SlotId(u16);
+pub struct SlotId(#[serde(deserialize_with = "slot_number")] u16);
+
+/// Decoded slots index tables like any others, so they are checked too.
+fn slot_number<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u16, D::Error> {
+    let raw = u16::deserialize(deserializer)?;
+    SlotId::new(raw)
+        .map(SlotId::get)
+        .ok_or_else(|| serde::de::Error::custom(format_args!("there is no slot {raw}")))
+}
 
 impl SlotId {
     /// How many slots there are.

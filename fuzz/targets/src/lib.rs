@@ -3,6 +3,7 @@
 //! `fuzz/fuzz_targets` hands them to libFuzzer, `tests/corpus.rs` plays the corpora, and mutates them, on a stable toolchain.
 
 mod commands;
+mod peer;
 mod records;
 mod requests;
 mod restore;
@@ -10,6 +11,7 @@ mod settings;
 mod shard;
 
 pub use commands::commands;
+pub use peer::peer;
 pub use records::records;
 pub use requests::requests;
 pub use restore::restore;
@@ -33,4 +35,5 @@ pub const TARGETS: &[Target] = &[
     Target { name: "restore", run: restore, words: restore::WORDS },
     Target { name: "commands", run: commands, words: commands::WORDS },
     Target { name: "settings", run: settings, words: settings::WORDS },
+    Target { name: "peer", run: peer, words: peer::WORDS },
 ];

@@ -96,7 +96,12 @@ fn settings() {
 }
 
 #[test]
+fn peer() {
+    fuzz("peer");
+}
+
+#[test]
 fn every_target_has_a_test_here() {
     let names: Vec<_> = TARGETS.iter().map(|target| target.name).collect();
-    assert_eq!(names, ["requests", "records", "restore", "commands", "settings"]);
+    assert_eq!(names, ["requests", "records", "restore", "commands", "settings", "peer"]);
 }

@@ -11,6 +11,8 @@
 pub(crate) mod addresses;
 pub mod dial;
 pub mod frame;
+#[doc(hidden)]
+pub mod fuzz;
 pub mod handshake;
 pub mod hello;
 pub mod link;

@@ -14,6 +14,8 @@
 
 mod disk;
 mod election;
+#[doc(hidden)]
+pub mod fuzz;
 mod gate;
 mod generation;
 mod group;

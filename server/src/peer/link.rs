@@ -131,15 +131,12 @@ fn notice_silence(socket: &impl AsFd) -> io::Result<()> {
     Ok(sockopt::set_socket_keepalive(socket, true)?)
 }
 
-static DIALER: std::sync::OnceLock<Dialer> = std::sync::OnceLock::new();
-
 /// Gives the shards the means to dial. They make no link before.
-pub fn give_dialer(_shards: &[Sender<ToShard>], dialer: &Dialer) {
-    let _ = DIALER.set(dialer.clone());
-}
-
-fn dialer(_handle: &ShardHandle) -> Option<&Dialer> {
-    DIALER.get()
+pub fn give_dialer(shards: &[Sender<ToShard>], dialer: &Dialer) {
+    for shard in shards {
+        let dialer = dialer.clone();
+        shard.send(ToShard::Work(Box::new(|handle| drop(handle.dialer.set(dialer)))));
+    }
 }
 
 /// A connection to the peer, and whether the peer has proved the secret.
@@ -148,7 +145,7 @@ async fn connect<R: Runtime>(
     node: NodeId,
     shard: ShardId,
 ) -> Option<(R::Stream, bool)> {
-    let connection = dialer(handle)?.for_link(hello_to(handle, node, shard)?).await?;
+    let connection = handle.dialer.get()?.for_link(hello_to(handle, node, shard)?).await?;
     let stream = R::adopt(connection.stream).ok()?;
     notice_silence(&stream).ok()?;
     Some((stream, connection.is_proven))
@@ -156,7 +153,8 @@ async fn connect<R: Runtime>(
 
 /// Completes when the peer is no member any more, or has not proved a secret that is required by now.
 async fn until_forbidden<R: Runtime>(handle: &ShardHandle, node: NodeId, is_proven: bool) {
-    let lacks_secret = || !is_proven && dialer(handle).is_some_and(|dialer| dialer.guard().is_required());
+    let lacks_secret =
+        || !is_proven && handle.dialer.get().is_some_and(|dialer| dialer.guard().is_required());
     while !is_gone(handle, node) && !lacks_secret() {
         R::sleep(REVIEW_PAUSE).await;
     }
@@ -273,8 +271,11 @@ fn hello_to(handle: &ShardHandle, node: NodeId, shard: ShardId) -> Option<ShardL
     })
 }
 
+/// The peer, or this node, was removed from the cluster.
 fn is_gone(handle: &ShardHandle, node: NodeId) -> bool {
-    handle.core.borrow().cluster().is_some_and(|state| state.removed.contains(&node))
+    let core = handle.core.borrow();
+    core.cluster()
+        .is_some_and(|state| state.removed.contains(&node) || state.removed.contains(&core.options.me))
 }
 
 /// Is the dialler a member of this cluster, no older process of it, and means this shard? And can this shard keep what it

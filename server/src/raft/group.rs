@@ -221,7 +221,6 @@ impl ConfigGroup {
             tasks: Mutex::new(tasks),
             disk_thread,
         };
-        crate::peer::link::give_dialer(&[], core.pool.dialer());
         Ok(Self { core: Arc::new(core) })
     }
 

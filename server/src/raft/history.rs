@@ -71,9 +71,14 @@ impl History {
         self.lock().unasked.remove(&member);
     }
 
+    /// The first ping to every member has been answered or has failed.
+    pub(super) fn has_asked_all(&self) -> bool {
+        self.lock().unasked.is_empty()
+    }
+
     /// How far this node's votes and answers to heartbeats count.
     pub(super) fn standing(&self) -> Standing {
-        let best = if self.lock().unasked.is_empty() { Standing::Intact } else { Standing::Doubtful };
+        let best = if self.has_asked_all() { Standing::Intact } else { Standing::Doubtful };
         self.invitation.standing().min(best)
     }
 

@@ -25,11 +25,7 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) fn note_removed(&self) {
-        if !self.removed.send_replace(true) {
-            tracing::warn!(
-                "this node was removed from its cluster. To use it again, empty its data directory"
-            );
-        }
+        self.removed.send_if_modified(|removed| !std::mem::replace(removed, true));
     }
 
     pub(super) fn is_removed(&self) -> bool {
@@ -44,16 +40,11 @@ impl Core {
             self.addresses().note_announced(hello.from, address, source);
         }
         let (Some(meant), Some(address)) = (hello.to, &hello.member_at) else { return };
-        if meant == self.me {
+        // A node that is called by its own id and knows of no cluster runs on a backup from before it joined.
+        if meant == self.me && self.invitation.holds() {
             self.identity.reached_at.send_replace(Some(address.clone()));
-        } else if self.state.borrow().cluster_id.is_none()
-            && self.identity.called_as.send_replace(Some(meant)).is_none()
-        {
-            tracing::warn!(
-                "other nodes look for node {meant} at this address, and this is node {}: if it is to be that one, its data directory \
-                 is empty or not mounted",
-                self.me
-            );
+        } else if self.state.borrow().cluster_id.is_none() {
+            self.identity.called_as.send_if_modified(|called| called.replace(meant) != Some(meant));
         }
     }
 }
@@ -64,7 +55,8 @@ impl ConfigGroup {
         self.core.identity.removed.subscribe()
     }
 
-    /// The member that a cluster expected at this node's address while this node was in no cluster. Never reset.
+    /// The member that a cluster expected at this node's address while this node was in no cluster. It may be this node's own
+    /// id. Never reset.
     pub fn called_as(&self) -> watch::Receiver<Option<NodeId>> {
         self.core.identity.called_as.subscribe()
     }

@@ -84,6 +84,8 @@ impl Seat {
         let goes = |id: &NodeId| state.leaving.contains(id) || state.removed.contains(id);
         voters.sort_by_key(|id| (goes(id), Some(*id) == sight.last_leader, *id));
         let may_stand = self.invitation.standing() != Standing::Lost
+            // Even the only voter asks first whether the group was recovered without it.
+            && self.history.has_asked_all()
             && !self.is_outdated()
             && !self.has_resigned.load(Ordering::Relaxed)
             && self.votes_pending.load(Ordering::Relaxed) == 0;

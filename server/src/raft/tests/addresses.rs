@@ -83,4 +83,12 @@ async fn a_new_node_at_a_members_address_learns_whom_the_cluster_expects() {
     empty.address = places[2].address;
     let node = empty.start_alone().await;
     assert_eq!(until("it is called", node.group.called_as(), Option::is_some).await, Some(places[2].id));
+    node.stop().await;
+
+    empty.id = places[2].id;
+    let restored = empty.start_alone().await;
+    assert_eq!(
+        until("it is called by its own id", restored.group.called_as(), Option::is_some).await,
+        Some(empty.id)
+    );
 }

@@ -69,7 +69,17 @@ async fn old_voters_that_went_on_by_themselves_follow_the_new_group() {
 
 #[tokio::test]
 async fn old_voters_that_hear_of_the_new_generation_elect_nobody() {
-    let (places, mut nodes) = cluster(3).await;
+    return_after_recovery(2).await;
+}
+
+#[tokio::test]
+async fn the_only_voter_does_not_lead_again_after_its_learner_was_recovered() {
+    return_after_recovery(1).await;
+}
+
+/// All members but the last are lost, and return after the recovery.
+async fn return_after_recovery(lost: usize) {
+    let (places, mut nodes) = cluster(lost as u8 + 1).await;
     for node in &nodes {
         node.take_epoch().await;
     }
@@ -80,11 +90,12 @@ async fn old_voters_that_hear_of_the_new_generation_elect_nobody() {
     let term = survivor.group.term();
 
     // Their calls are answered, but the new leader's calls do not reach them.
-    places[..2].iter().for_each(|place| place.drop_calls_from(&places[2]));
-    let nodes = start_all(&places[..2]).await;
+    places[..lost].iter().for_each(|place| place.drop_calls_from(&places[lost]));
+    let nodes = start_all(&places[..lost]).await;
     let command = crate::config::ConfigCommand::SetBandwidth(77);
     nodes[0].group.propose(command, std::time::Duration::from_secs(2)).await.unwrap_err();
     assert!(nodes.iter().all(|node| node.group.seat().is_outdated()));
+    assert_eq!(nodes[0].group.state().borrow().max_bandwidth, 0);
     heal(&places);
     nodes[0].take_epoch().await;
     assert_eq!(survivor.group.term(), term);

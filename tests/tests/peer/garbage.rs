@@ -1,0 +1,29 @@
+//! Bytes on the peer port that are not those of a node.
+
+use carousel_tests::Raw;
+
+use super::{lines_with, node};
+
+#[tokio::test]
+async fn garbage_is_refused_and_logged_once() {
+    let mut node = node();
+    node.start().await;
+    let port = node.info("carousel_peer_port").await.parse().unwrap();
+    drop(Raw::connect(port).await.unwrap());
+    let garbage: [&[u8]; 4] = [
+        b"GET / HTTP/1.1\r\n\r\n",
+        b"CRSL\x02\x00\xff\xff",
+        b"CRSL\x02\x00\x02\x00\x07\x07",
+        b"CRSL\x01\x00\x00\x00",
+    ];
+    for bytes in garbage.iter().cycle().take(200) {
+        let mut raw = Raw::connect(port).await.unwrap();
+        raw.send(bytes).await;
+        assert_eq!(raw.until_closed().await, b"");
+    }
+    assert_eq!(node.raw().await.call("SET key value").await.as_str(), Some("OK"));
+    node.stop().await;
+    assert_eq!(lines_with(&node, "not those of a Carousel node"), 1);
+    assert_eq!(lines_with(&node, "speaks peer protocol version 1"), 1);
+    assert_eq!(lines_with(&node, "closed a connection to the peer port"), 2);
+}

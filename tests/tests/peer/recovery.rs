@@ -92,6 +92,14 @@ async fn voters_that_return_after_a_recovery_join_the_new_group() {
     })
     .await;
     cluster.nodes[2].kill();
+    for node in &cluster.nodes[..2] {
+        eventually("the new group fails over without the survivor", async || {
+            let status = status_at(node).await;
+            let killed = status.nodes.iter().find(|node| node.address == cluster.nodes[2].address());
+            same(killed.map(|node| node.primaries), Some(0))
+        })
+        .await;
+    }
     cluster.await_service().await;
     keys::assert_right(&cluster, KEYS).await;
 }

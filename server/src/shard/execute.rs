@@ -366,6 +366,7 @@ impl Shard {
         let bytes_before = self.tables.used_bytes();
         // A slot that is changing hands is listed, but must not change: RANDOMKEY only hides the expired keys that it meets.
         let hides_expired = request.spec.id == CommandId::RandomKey
+            && self.cluster().is_some()
             && self.serve.iter().any(|serve| matches!(serve, Serve::Frozen | Serve::Waiting));
         self.tables.set_read_only(hides_expired);
         self.run_command(now, request, out, room);

@@ -47,6 +47,8 @@ async fn keeps_every_value(format: &str, name: &str) {
     }
     nodes.assert_holds(&entries).await;
 
+    nodes.await_one_hash_seed().await;
+
     // The new writes are in the log only.
     nodes.kill();
     nodes.start().await;

@@ -1,6 +1,6 @@
 //! The nodes of a fixture, and a client for them. Stock cluster clients do not reach other databases than the first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_tests::cluster::run_admin;
 use carousel_tests::wait::same;
@@ -53,6 +53,16 @@ impl Nodes {
             })
             .await;
         }
+    }
+
+    /// Waits until all nodes have stored the same hash seed, which older data directories do not have.
+    pub async fn await_one_hash_seed(&self) {
+        eventually("the nodes agree on a hash seed", async || {
+            let seed =
+                |node: &Node| std::fs::read(node.server.data_dir().join("hash-seed")).expect("it is stored");
+            same(self.0.iter().map(seed).collect::<BTreeSet<_>>().len(), 1)
+        })
+        .await;
     }
 
     pub fn kill(&mut self) {

@@ -213,11 +213,13 @@ impl Shard {
 
 /// Whether a failover has taken slots from the node that are to come back to it.
 fn is_displaced(state: &ClusterState, node: NodeId) -> bool {
-    match state.health_of(node).status {
+    let health = state.health_of(node);
+    match health.status {
         // It has handed its slots over, and hand-overs are held.
         MemberStatus::Draining => false,
         // The map does not note who led a slot that a plan moves.
         MemberStatus::Standby if state.plan.is_some() => true,
+        MemberStatus::Active if state.plan.is_some() && health.failures > 0 => true,
         MemberStatus::Standby | MemberStatus::Active => state.preferred.iter().any(|(_, home)| home == node),
     }
 }

@@ -13,6 +13,8 @@ use crate::config::{ClusterState, ConfigCommand, ConfigReply};
 use crate::metrics::CheckpointKind;
 
 pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Part of the error for a proposal that may still be committed.
+pub(super) const OUTCOME_UNKNOWN: &str = "outcome unknown";
 
 impl Control {
     /// Answers a request.
@@ -114,7 +116,7 @@ impl Control {
 
     pub(super) async fn propose(&self, command: ConfigCommand) -> Result<ConfigReply, String> {
         self.group.propose(command, PROPOSE_TIMEOUT).await.map_err(|error| {
-            format!("ERR the config group did not decide, outcome unknown: {error}; see 'status'")
+            format!("ERR the config group did not decide, {OUTCOME_UNKNOWN}: {error}; see 'status'")
         })
     }
 

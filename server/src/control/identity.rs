@@ -3,15 +3,18 @@
 //! A lone node serves every slot. At the address of a cluster's member that would answer nil for keys that exist, and
 //! acknowledge writes that never reach the cluster. So a node refuses data commands once it has a reason to think that its
 //! clients expect a member, and so does a node that has been removed.
+//!
+//! Without a cluster secret anybody who reaches the peer port can pose as a cluster. [`Start::believes`] limits what that can do.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use carousel_protocol::NodeId;
 use futures::channel::oneshot;
 use futures::future::join_all;
 
+use super::node_rpc::stats_here;
 use super::notes::Note;
 use super::run::Control;
 use crate::persist::set_aside;
@@ -20,6 +23,39 @@ use crate::shard::drive::ToShard;
 /// How long a node with a new data directory waits for a cluster's call before it serves. Members dial a missing peer more
 /// often than this.
 const FIRST_CALL_WAIT: Duration = Duration::from_millis(400);
+
+/// For this long after its start a node may believe a caller that has not proved the cluster secret.
+const TRUST_AFTER_START: Duration = Duration::from_secs(60);
+
+/// What decides whether a lone node believes a cluster's call.
+#[derive(Clone, Copy)]
+struct Start {
+    at: Instant,
+    /// The node has a secret, which every caller of a lone node must prove, or the setting `join`.
+    expects_cluster: bool,
+    loaded_keys: bool,
+}
+
+/// Whom a cluster's call names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Named {
+    AnotherNode,
+    ThisNode,
+    /// This node, which a client has asked to join a cluster since it started.
+    ThisNewcomer,
+}
+
+impl Start {
+    fn believes(self, named: Named, now: Instant) -> bool {
+        let is_early = now < self.at + TRUST_AFTER_START;
+        self.expects_cluster
+            || match named {
+                Named::AnotherNode => is_early && !self.loaded_keys,
+                Named::ThisNode => is_early,
+                Named::ThisNewcomer => true,
+            }
+    }
+}
 
 /// Why a node serves no data, from the weakest reason to the strongest.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -78,6 +114,10 @@ pub(super) struct Identity {
     exclusion: Option<Exclusion>,
     /// The keys that it accepted under the wrong identity are saved, so that it may join without them.
     are_keys_set_aside: bool,
+    /// This process has been reserved for a cluster.
+    was_reserved: bool,
+    /// A call that is not believed has been logged.
+    has_logged_doubt: bool,
 }
 
 impl Control {
@@ -89,22 +129,27 @@ impl Control {
         } else if let Some(member) = Note::WrongIdentity.read(&settings.dir).filter(|_| !self.was_member) {
             self.exclude(Exclusion::CalledAs(member.parse().ok()));
         }
+        let start = Start {
+            at: Instant::now(),
+            expects_cluster: !settings.cluster_secret_file.is_empty() || !settings.join.is_empty(),
+            loaded_keys: !self.was_member && stats_here(&self.view, &self.shards).await.keys > 0,
+        };
         let is_local = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
         let is_for_this_machine = settings.port == 0 || settings.listen_on().iter().all(|at| is_local(at.ip));
         if is_directory_new && !is_for_this_machine && settings.join.is_empty() {
             let _ =
                 tokio::time::timeout(FIRST_CALL_WAIT, self.group.called_as().wait_for(Option::is_some)).await;
         }
-        self.check_identity();
-        tokio::spawn(self.clone().watch_identity());
+        self.check_identity(start);
+        tokio::spawn(self.clone().watch_identity(start));
     }
 
-    async fn watch_identity(self: Arc<Self>) {
+    async fn watch_identity(self: Arc<Self>, start: Start) {
         let (mut states, mut called, mut removed) =
             (self.group.state(), self.group.called_as(), self.group.was_removed());
         let mut is_member = false;
         loop {
-            self.check_identity();
+            self.check_identity(start);
             if !is_member && states.borrow().members.contains_key(&self.me) {
                 is_member = true;
                 self.end_exclusion();
@@ -117,14 +162,32 @@ impl Control {
         }
     }
 
-    fn check_identity(&self) {
+    fn check_identity(&self, start: Start) {
         let is_removed = self.group.state().borrow().removed.contains(&self.me);
         let called_as = *self.group.called_as().borrow();
         if is_removed || *self.group.was_removed().borrow() {
             self.exclude(Exclusion::Removed);
-        } else if called_as.is_some() {
-            self.exclude(Exclusion::CalledAs(called_as));
+        } else if let Some(member) = called_as.filter(|_| self.cluster().is_err() && !self.was_member) {
+            let named = match member == self.me {
+                false => Named::AnotherNode,
+                true if self.identity().was_reserved => Named::ThisNewcomer,
+                true => Named::ThisNode,
+            };
+            if start.believes(named, Instant::now()) {
+                self.exclude(Exclusion::CalledAs(called_as));
+            } else if self.exclusion().is_none()
+                && !std::mem::replace(&mut self.identity().has_logged_doubt, true)
+            {
+                tracing::warn!(
+                    "a caller on the peer port expects the cluster member {member} here. It has proved no cluster secret, so this \
+                     node keeps serving on its own. If it should be that member, stop it and check its data directory"
+                );
+            }
         }
+    }
+
+    pub(super) fn note_reserved(&self) {
+        self.identity().was_reserved = true;
     }
 
     /// Stops serving data, unless that has been done for as strong a reason. A member stops only when it is removed.
@@ -218,5 +281,24 @@ impl Control {
 
     fn identity(&self) -> MutexGuard<'_, Identity> {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unproven_call_is_believed_only_soon_after_the_start_and_never_against_loaded_keys() {
+        let at = Instant::now();
+        let believed = |expects_cluster, loaded_keys, now| {
+            let start = Start { at, expects_cluster, loaded_keys };
+            [Named::AnotherNode, Named::ThisNode, Named::ThisNewcomer].map(|named| start.believes(named, now))
+        };
+        let late = at + TRUST_AFTER_START;
+        assert_eq!(believed(false, false, at), [true; 3]);
+        assert_eq!(believed(false, true, at), [false, true, true]);
+        assert_eq!(believed(false, false, late), [false, false, true]);
+        assert_eq!(believed(true, true, late), [true; 3]);
     }
 }

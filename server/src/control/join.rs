@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_protocol::NodeId;
-use carousel_protocol::admin::{Added, MembersChanged};
+use carousel_protocol::admin::{Added, MembersChanged, Plan};
 use carousel_protocol::resp::Reply;
 use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::address::resolve;
-use super::admin::PROPOSE_TIMEOUT;
+use super::admin::{OUTCOME_UNKNOWN, PROPOSE_TIMEOUT};
 use super::moves::member_named;
 use super::node_rpc::stats_here;
 use super::probe::{Probe, call_within, probe, release, reserve};
@@ -231,9 +231,12 @@ impl Control {
     ) -> Result<MembersChanged, String> {
         let _one_at_a_time = self.joining.lock().await;
         let state = self.cluster()?;
-        let old = replace.map(|name| member_named(&state, &name)).transpose()?;
         let newcomers = self.probe_newcomers(&[address]).await?;
         let Newcomer { address, spec, probe } = &newcomers[0];
+        if state.members.contains_key(&spec.id) {
+            return self.resume_joining(&state, &newcomers[0], dry_run).await;
+        }
+        let old = replace.map(|name| member_named(&state, &name)).transpose()?;
         check_address_is_free(&state, spec, old).await?;
         let change = match old {
             Some(old) => MemberChange::Replace { old, new: spec.clone() },
@@ -253,7 +256,8 @@ impl Control {
             }
             self.reserve_newcomers(&newcomers, false).await?;
             let outcome = self.change_members(change, false).await;
-            if outcome.is_err() && !self.cluster()?.members.contains_key(&spec.id) {
+            // An entry that may still be committed needs the node, so it stays reserved until its time is over.
+            if outcome.as_ref().is_err_and(|why| !why.contains(OUTCOME_UNKNOWN)) {
                 self.release_newcomers(&newcomers).await;
             }
             changed = outcome?;
@@ -261,6 +265,36 @@ impl Control {
         }
         changed.notes.extend(stray_keys);
         Ok(changed)
+    }
+
+    /// Repeats the joining of a member that does not know that it is one. The moves that came with it are planned already.
+    async fn resume_joining(
+        self: &Arc<Self>,
+        state: &ClusterState,
+        newcomer: &Newcomer,
+        dry_run: bool,
+    ) -> Result<MembersChanged, String> {
+        if !dry_run {
+            self.reserve_newcomers(std::slice::from_ref(newcomer), false).await?;
+            self.wait_until_joined(&newcomer.address).await?;
+        }
+        let running = state.plan.as_ref();
+        let plan = Plan {
+            id: running.filter(|_| !dry_run).map(|plan| plan.id),
+            slots: running.map_or(0, |plan| plan.slots_total),
+            primaries_moved: 0,
+            copies: 0,
+            keys: 0,
+            bytes: 0,
+            nodes: Vec::new(),
+        };
+        let (id, mut notes) = (newcomer.spec.id, notes(state));
+        let address = state.address_of(id);
+        notes.push(format!(
+            "{address} was a member already and had not heard of it, so no new moves are planned. If it lacks its share \
+             afterwards, run 'rebalance'."
+        ));
+        Ok(MembersChanged { id: id.to_string(), address, plan, notes })
     }
 
     async fn have_keys_set_aside(&self, address: &str) -> Result<(), String> {

@@ -99,6 +99,7 @@ impl Control {
             format!("this node cannot note on disk that it joins a cluster: {error}")
         } else {
             *reserved = Some(Reserved { token, until: Instant::now() + duration.min(RESERVATION) });
+            self.note_reserved();
             tokio::spawn(self.clone().release_in_time(token));
             return Ok(());
         };

@@ -62,7 +62,7 @@ async fn a_member_on_an_empty_directory_serves_nothing_until_it_replaces_itself_
 }
 
 #[tokio::test]
-async fn a_node_that_was_called_by_mistake_gets_its_keys_back_at_another_address() {
+async fn a_node_with_keys_believes_a_call_only_if_it_expects_a_cluster_and_gets_its_keys_back_elsewhere() {
     let mut cluster = Cluster::create_from(vec![node(&[]), node(&[])]).await;
     let mut stranger = Server::start_new(&[]).await;
     call(&stranger, "SET own 1").await;
@@ -70,6 +70,15 @@ async fn a_node_that_was_called_by_mistake_gets_its_keys_back_at_another_address
     cluster.nodes[1].kill();
     stranger.set("peer-port", &(cluster.nodes[1].port() + carousel_protocol::PEER_PORT_OFFSET).to_string());
     stranger.start().await;
+    carousel_tests::eventually("it has been called", async || {
+        carousel_tests::wait::same(stranger.log().matches("keeps serving on its own").count(), 1)
+    })
+    .await;
+    assert_eq!(call(&stranger, "GET own").await.as_str(), Some("1"));
+    assert!(!stranger.data_dir().join("wrong-identity").exists());
+
+    stranger.set("join", &cluster.nodes[0].address());
+    stranger.restart().await;
     let error = await_error(&stranger, "GET own", CALLED).await;
     assert!(error.contains("delete the file 'wrong-identity'"), "{error}");
 
@@ -78,6 +87,29 @@ async fn a_node_that_was_called_by_mistake_gets_its_keys_back_at_another_address
     stranger.set("peer-port", "0");
     stranger.start().await;
     assert_eq!(call(&stranger, "GET own").await.as_str(), Some("1"));
+}
+
+#[tokio::test]
+async fn a_member_on_its_directory_from_before_it_joined_serves_nothing_until_it_is_added_again() {
+    let [member, mut restored] = started([node(&[]), node(&[])]).await;
+    admin(&member, &["create", &member.address()]).await;
+    restored.stop().await;
+    let backup = tempfile::tempdir().unwrap();
+    let copy =
+        std::process::Command::new("cp").arg("-a").arg(restored.data_dir()).arg(backup.path()).status();
+    assert!(copy.unwrap().success());
+    restored.start().await;
+    admin(&member, &["add-node", &restored.address()]).await;
+    restored.kill();
+    std::fs::remove_dir_all(restored.data_dir()).unwrap();
+    std::fs::rename(backup.path().join("data"), restored.data_dir()).unwrap();
+    restored.start().await;
+    await_error(&restored, "GET k", "is from before it joined").await;
+    assert_serves_no_data(&restored, "is from before it joined").await;
+
+    let said = admin(&member, &["add-node", &restored.address(), "--rebalance"]).await;
+    assert!(said.contains("was a member already"), "{said}");
+    await_error(&restored, "GET k", &format!("MOVED 7629 {}", member.address())).await;
 }
 
 #[tokio::test]

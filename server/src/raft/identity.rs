@@ -39,11 +39,13 @@ impl Core {
         if let Some(address) = hello.announce.as_ref().filter(|_| self.invitation.holds()) {
             self.addresses().note_announced(hello.from, address, source);
         }
+        // A node that has a secret believes only callers that proved it, even if it still admits others.
+        let is_believed = hello.has_secret || self.pool.dialer().guard().secret().is_none();
         let (Some(meant), Some(address)) = (hello.to, &hello.member_at) else { return };
         // A node that is called by its own id and knows of no cluster runs on a backup from before it joined.
         if meant == self.me && self.invitation.holds() {
             self.identity.reached_at.send_replace(Some(address.clone()));
-        } else if self.state.borrow().cluster_id.is_none() {
+        } else if is_believed && self.state.borrow().cluster_id.is_none() {
             self.identity.called_as.send_if_modified(|called| called.replace(meant) != Some(meant));
         }
     }

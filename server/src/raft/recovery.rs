@@ -36,6 +36,8 @@ pub(super) struct Holdings {
     standing: Standing,
     /// It leads, or has just heard a leader or a candidate.
     hears_leader: bool,
+    /// It knows that it was removed. It may still vote, but cannot start the new group.
+    is_removed: bool,
 }
 
 /// The outcome of a recovery, or of its dry run.
@@ -65,6 +67,7 @@ impl Core {
             term: seat.gate.sight().accepted.term,
             standing: if seat.is_outdated() { Standing::Lost } else { self.invitation.standing() },
             hears_leader: seat.gate.favourite().is_some(),
+            is_removed: self.identity.is_removed(),
         }
     }
 
@@ -76,13 +79,14 @@ impl Core {
         if self.state.borrow().cluster_id.is_none() {
             return Err("this node has no config log: send this command to another member".into());
         }
-        let mut survey = self.survey().await;
+        let mut survey = self.survey().await?;
         if hears_leader(&survey) && !self.has_majority(&survey) {
             // A leader that has only just lost its majority.
             tokio::time::sleep(3 * QUORUM_LOSS).await;
-            survey = self.survey().await;
+            survey = self.survey().await?;
         }
-        let best = survey.iter().max_by_key(|(node, holdings)| (holdings.last_log_id, **node));
+        let eligible = survey.iter().filter(|(_, holdings)| !holdings.is_removed);
+        let best = eligible.max_by_key(|(node, holdings)| (holdings.last_log_id, **node));
         let source = *best.expect("this node is in the survey").0;
         if source != self.me {
             return match self.call(source, &Request::Recover { dry_run }, RECOVER_TIMEOUT).await {
@@ -110,19 +114,26 @@ impl Core {
         Ok(Recovered { source, missing })
     }
 
-    /// Asks all nodes of the group what they have.
-    async fn survey(&self) -> BTreeMap<NodeId, Holdings> {
+    /// Asks all nodes of the group what they have. Fails on a removed node, which the members would not answer.
+    async fn survey(&self) -> Result<BTreeMap<NodeId, Holdings>, String> {
         let mut others: BTreeSet<NodeId> = all_nodes(&self.seat.membership()).collect();
         others.extend(self.state.borrow().members.keys());
         others.remove(&self.me);
         let asked = others.into_iter().map(|node| async move {
             match self.call(node, &Request::Survey, SURVEY_TIMEOUT).await {
                 Ok(Answer::Holdings(holdings)) => Some((node, holdings)),
+                Ok(Answer::Removed) => {
+                    self.identity.note_removed();
+                    None
+                }
                 _ => None,
             }
         });
         let answers = join_all(asked).await;
-        answers.into_iter().flatten().chain([(self.me, self.holdings())]).collect()
+        if self.identity.is_removed() {
+            return Err("this node was removed from the cluster: send this command to a member".into());
+        }
+        Ok(answers.into_iter().flatten().chain([(self.me, self.holdings())]).collect())
     }
 
     async fn call(&self, node: NodeId, request: &Request, timeout: Duration) -> Result<Answer, String> {

@@ -72,6 +72,8 @@ async fn one_survivor_of_three_serves_again_and_removes_the_others() {
         })
         .await;
     }
+    let refused = call(&lost[0], RECOVER).await.unwrap_err();
+    assert!(refused.contains("removed"), "{refused}");
     keys::write(&cluster, 2 * KEYS).await;
     cluster.nodes[0].crash_and_restart().await;
     cluster.await_whole().await;

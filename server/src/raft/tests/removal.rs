@@ -75,5 +75,7 @@ async fn a_node_that_was_removed_while_it_was_down_is_told_and_refused() {
     until("it is told", returned.group.was_removed(), |removed| *removed).await;
     let refused = returned.group.meet(&places[0].address.to_string()).await.unwrap_err();
     assert!(refused.contains("was removed"), "{refused}");
+    let refused = returned.group.recover(false).await.unwrap_err();
+    assert!(refused.contains("was removed"), "{refused}");
     assert_eq!(nodes[0].group.term(), term);
 }

@@ -129,6 +129,24 @@ def test_quorums_change_and_the_copies_stay_equal(make_cluster):
     assert read(nodes[1:], keys[0]) == b"$1\r\nv\r\n"
 
 
+def test_a_dead_node_is_replaced_although_writes_to_its_slots_cannot_commit(make_cluster):
+    cluster = make_cluster(3, "--replicas", "2", "--write-quorum", "2")
+    dead, *others = cluster.nodes
+    keys = keys_of(dead, 1000)
+    admin(others[0], "failover", dead.address)
+    primary = next(node for node in others if keys[0] in keys_of(node, 1000))
+    with Raw(primary.port) as raw:
+        write(raw, keys[0], "v")
+        dead.child.send_signal(signal.SIGSTOP)
+        assert raw.call("SET", keys[0], "v").startswith(b"-NOQUORUM")
+    dead.end(signal.SIGKILL)
+    eventually("it is down", lambda: "is down" in failure_of(primary, "rebalance", "--dry-run"))
+    new = harness.carousel(dead.directory.parent, harness.free_ports(1)[0], shards=2).start()
+    cluster.nodes.append(new)
+    admin(primary, "add-node", new.address, "--replace", dead.address, "--wait")
+    assert read([new], keys[0]) == b"$1\r\nv\r\n"
+
+
 def test_a_drained_node_gets_its_slots_back_after_a_restart(make_cluster):
     cluster = make_cluster(3)
     node, other, _ = cluster.nodes

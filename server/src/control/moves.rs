@@ -256,7 +256,7 @@ pub(super) fn check_fit(
         let room = stats.bytes_max - headroom(stats.bytes_max as usize) as u64;
         if needed > room {
             return Err(format!(
-                "ERR {} would need about {} MiB, and its maxmemory leaves {} MiB for copies: raise it, or lower the node's weight",
+                "ERR {} would need about {} MiB, and its maxmemory leaves {} MiB for copies: raise it, at least for the time of the move, or give the node fewer slots",
                 state.address_of(node.id),
                 needed.div_ceil(1 << 20),
                 room >> 20

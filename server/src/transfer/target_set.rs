@@ -25,8 +25,14 @@ impl Shard {
         let target = if self.is_draining() {
             with_primary(&lead.set, self.successor(state, slot, lead)?)
         } else if let Some(planned) = planned {
-            // The plan waits for a failed node.
-            (planned[0] == self.options.me || is_available(&planned[0])).then(|| planned.clone())?
+            let reachable = lead.set.iter().filter(|node| !self.unreachable.contains(node)).count();
+            if reachable < self.write_quorum_of(lead.set.len()) {
+                // A hand-over needs everything committed, which this set cannot do. So the replicas change first.
+                with_primary(planned, self.options.me)
+            } else {
+                // The plan waits for a failed node.
+                (planned[0] == self.options.me || is_available(&planned[0])).then(|| planned.clone())?
+            }
         } else {
             let home =
                 state.preferred.get(slot).filter(|home| is_available(home) && lead.set.contains(home))?;

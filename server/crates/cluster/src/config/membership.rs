@@ -144,7 +144,11 @@ pub(super) fn cancel_plan(state: &mut ClusterState, id: u64, reason: &str) -> Ap
         return Err(format!("rebalance {id} is not in progress"));
     }
     state.stopped = Some(StoppedPlan { id, reason: reason.into() });
-    state.leaving.clear();
+    // A node whose replacement has taken its address cannot stay.
+    let address = |node: &NodeId| state.address_of(*node);
+    let is_displaced =
+        |old: &&NodeId| state.members.keys().any(|new| new != *old && address(new) == address(old));
+    state.leaving = state.leaving.iter().filter(is_displaced).copied().collect();
     Ok(ConfigReply::Done)
 }
 

@@ -266,7 +266,8 @@ pub enum ConfigCommand {
         /// Target sets; epochs are ignored.
         targets: Vec<SlotRun>,
     },
-    /// Ends a plan. Slots that have moved stay where they are, and leaving nodes remain members.
+    /// Ends a plan. Slots that have moved stay where they are, and leaving nodes remain members unless their
+    /// replacement has their address.
     CancelPlan {
         /// The plan's id.
         id: u64,

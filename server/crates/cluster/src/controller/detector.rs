@@ -103,9 +103,12 @@ impl Detector {
         last_ns.max(watched.expected_ns).max(self.resumed_ns) + lease_ns(step.state, node)
     }
 
-    /// When the node as a whole counts as down unless it renews first.
-    pub(super) fn node_deadline_ns(&self, node: NodeId, step: &Step<'_>) -> u64 {
-        self.deadline_ns(node, None, step)
+    /// For how long the node has been silent at `time_ns`, if it counts as down as a whole. A short pause of this process
+    /// delays that verdict, but does not restart the count.
+    pub(super) fn down_for_ns(&self, node: NodeId, time_ns: u64, step: &Step<'_>) -> Option<u64> {
+        let watched = &self.nodes[&node];
+        let since_ns = watched.heard_ns.unwrap_or(self.listening_since_ns).max(watched.expected_ns);
+        (time_ns >= self.deadline_ns(node, None, step)).then(|| time_ns.saturating_sub(since_ns))
     }
 
     /// The earliest deadline of any shard of the node.

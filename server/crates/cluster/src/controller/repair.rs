@@ -13,6 +13,8 @@ use crate::moves;
 
 /// Pause between two looks for something to repair.
 const INTERVAL_NS: u64 = 500 * MS;
+/// Least pause after a plan has stopped.
+const STOPPED_PAUSE_NS: u64 = 10_000 * MS;
 
 #[derive(Default)]
 pub(super) struct Repair {
@@ -34,15 +36,14 @@ impl Repair {
         let stopped = state.stopped.as_ref().map(|plan| plan.id);
         if std::mem::replace(&mut self.stopped, stopped) != stopped && stopped.is_some() {
             // Whatever stopped that plan would stop the next one too.
-            self.not_before_ns = confirmed_ns.saturating_add(delay_ns);
+            self.not_before_ns = confirmed_ns.saturating_add(delay_ns.max(STOPPED_PAUSE_NS));
         }
         if confirmed_ns < self.not_before_ns {
             return;
         }
         self.not_before_ns = confirmed_ns + INTERVAL_NS;
         let silent_for = |ns: u64| -> BTreeSet<NodeId> {
-            let is_silent =
-                |node: &NodeId| confirmed_ns >= detector.node_deadline_ns(*node, step).saturating_add(ns);
+            let is_silent = |node: &NodeId| detector.down_for_ns(*node, confirmed_ns, step) >= Some(ns);
             state.members.keys().copied().filter(is_silent).collect()
         };
         let dead = if delay_ms == 0 { BTreeSet::new() } else { silent_for(delay_ns) };
@@ -57,12 +58,23 @@ fn plan_repair(
     dead: BTreeSet<NodeId>,
     down: &BTreeSet<NodeId>,
 ) -> Option<ConfigCommand> {
+    let Some(plan) = &state.plan else { return rebuild(state, dead, down) };
+    // A plan in progress ends only if it waits for a dead node.
+    let awaited =
+        *dead.iter().find(|node| plan.targets.runs().iter().any(|run| waits_for(state, run, **node)))?;
+    let reason = format!("{}, which it waits for, is dead", state.address_of(awaited));
+    rebuild(state, dead, down).or(Some(ConfigCommand::CancelPlan { id: plan.id, reason }))
+}
+
+/// Whether a target needs the node to be up: as its primary, or for a new copy.
+fn waits_for(state: &ClusterState, target: &SlotRun, node: NodeId) -> bool {
+    let lacks_copy = |slot| state.slots.run_of(slot).is_some_and(|run| !run.replicas.contains(&node));
+    target.primary() == node || target.replicas.contains(&node) && target.slots().any(lacks_copy)
+}
+
+fn rebuild(state: &ClusterState, dead: BTreeSet<NodeId>, down: &BTreeSet<NodeId>) -> Option<ConfigCommand> {
     let names =
         |run: &SlotRun, nodes: &BTreeSet<NodeId>| run.replicas.iter().any(|node| nodes.contains(node));
-    // A plan in progress is superseded only if it has a place for a dead node.
-    if state.plan.as_ref().is_some_and(|plan| !plan.targets.runs().iter().any(|run| names(run, &dead))) {
-        return None;
-    }
     let has_primary = |run: &&SlotRun| !run.recovering && !down.contains(&run.primary());
     if !state
         .slots
@@ -88,7 +100,7 @@ fn plan_repair(
 mod tests {
     use super::*;
     use crate::config::apply;
-    use crate::config::testing::{balanced_cluster, finish_plan, node};
+    use crate::config::testing::{balanced_cluster, finish_plan, node, spec};
 
     /// A cluster in which node 1 has died and lost its primary slots.
     fn after_failover(nodes: u8) -> (ClusterState, BTreeSet<NodeId>) {
@@ -123,6 +135,17 @@ mod tests {
         apply(&mut state, &command);
         finish_plan(&mut state);
         assert!(state.removed.contains(&node(4)));
+    }
+
+    #[test]
+    fn a_plan_that_waits_for_a_dead_newcomer_is_stopped() {
+        let (mut state, dead) = (balanced_cluster(3), BTreeSet::from([node(4)]));
+        let change = MemberChange::Add(spec(4, 1));
+        let targets = moves::for_change(&state, &change, &BTreeSet::new()).unwrap().targets;
+        apply(&mut state, &ConfigCommand::ChangeMembers { change, replaces: None, targets });
+        let command = plan_repair(&state, dead.clone(), &dead).unwrap();
+        apply(&mut state, &command);
+        assert!(state.plan.is_none() && state.stopped.unwrap().reason.contains("7004"));
     }
 
     #[test]

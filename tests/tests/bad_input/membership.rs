@@ -315,16 +315,15 @@ async fn one_rebalance_at_a_time() {
     let mut cluster = Cluster::create(3).await;
     keys::write(&cluster, 5_000).await;
     cluster.add().await;
-    // Suspended, the newcomer takes nothing: the first rebalance is still there for certain.
-    cluster.nodes[3].suspend();
-    admin(&cluster.nodes[0], &["rebalance"]).await;
+    // At this rate the first rebalance lasts until the limit is lifted.
+    admin(&cluster.nodes[0], &["rebalance", "--max-bandwidth", "1k"]).await;
     for node in &cluster.nodes[..3] {
         for words in [&["rebalance"][..], &["rebalance", "--wait"], &["rebalance", "--dry-run"]] {
             let said = try_admin(node, words).await;
             assert!(said.fault().contains("a rebalance is in progress: "), "{said:?}");
         }
     }
-    cluster.nodes[3].resume();
+    admin(&cluster.nodes[0], &["rebalance", "--max-bandwidth", "unlimited"]).await;
     cluster.await_rebalanced().await;
     cluster.await_service().await;
     keys::assert_right(&cluster, 5_000).await;

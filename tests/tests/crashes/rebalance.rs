@@ -30,12 +30,12 @@ async fn crash_in_the_middle(victim: Victim) {
         Victim::ConfigLeader => vec![leader],
         Victim::All => vec![0, 1, 2, 3],
     };
-    // One source stands still: what it leads cannot move, so the rebalance comes to its middle and no further.
-    let still = &cluster.nodes[(leader + 2) % 3];
-    still.suspend();
+    // The bandwidth limit keeps the rebalance from ending before the test has seen its middle.
     // The operator's tool watches it through the very node that is to die, and must not mind.
     let watched = cluster.nodes[victims[0]].address();
-    let watching = tokio::spawn(async move { run_admin(&["--node", &watched, "rebalance", "--wait"]).await });
+    let watching = tokio::spawn(async move {
+        run_admin(&["--node", &watched, "rebalance", "--wait", "--max-bandwidth", "5k"]).await
+    });
     let begun =
         eventually("slots have moved", async || match status_at(&cluster.nodes[leader]).await.rebalance {
             Some(progress) if progress.slots_done > 500 => Ok(progress),
@@ -44,7 +44,7 @@ async fn crash_in_the_middle(victim: Victim) {
         .await;
     assert!(begun.slots_done < begun.slots_total, "it is in the middle: {begun:?}");
     // The rest is on its way when they die.
-    still.resume();
+    admin(&cluster.nodes[leader], &["rebalance", "--max-bandwidth", "unlimited"]).await;
     for victim in &victims {
         cluster.nodes[*victim].kill();
     }

@@ -46,7 +46,8 @@ pub fn for_change(
     for run in &planned.targets {
         for slot in run.slots() {
             let set = &mut sets.0[slot.index()];
-            if !is_partial || set.len() < run.replicas.len() || set.iter().any(|node| going.contains(node)) {
+            let can_grow = set.len() < run.replicas.len() && !down.contains(&set[0]);
+            if !is_partial || can_grow || set.iter().any(|node| going.contains(node)) {
                 set.clone_from(&run.replicas);
             }
         }

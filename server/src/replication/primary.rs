@@ -225,7 +225,9 @@ impl Shard {
 
     /// Advances the slot's commit position to what its quorum holds.
     pub(crate) fn recompute_commit(&mut self, index: usize) {
-        let Some(lead) = self.slots[index].lead() else { return };
+        // A superseded process no longer follows the map, so it could commit old records by a W that was lowered after its
+        // slots were recovered.
+        let Some(lead) = self.slots[index].lead().filter(|_| self.active()) else { return };
         let commit = self.joint_quorum_seq(lead);
         let barrier = lead.barrier;
         let slot = &mut self.slots[index];

@@ -124,9 +124,13 @@ impl Detector {
 
     /// Whether the node's shard for this slot has renewed with this leader and is not down.
     pub(super) fn is_up(&self, node: NodeId, slot: SlotId, step: &Step<'_>) -> bool {
-        let watched = &self.nodes[&node];
-        watched.heard_ns.is_some_and(|heard_ns| step.now_ns < heard_ns + lease_ns(step.state, node))
-            && !watched.failed_shards.contains_key(&shard_of(step.state, node, slot))
+        self.is_heard(node, step)
+            && !self.nodes[&node].failed_shards.contains_key(&shard_of(step.state, node, slot))
+    }
+
+    /// Whether the node has renewed with this leader within its lease period.
+    pub(super) fn is_heard(&self, node: NodeId, step: &Step<'_>) -> bool {
+        self.nodes[&node].heard_ns.is_some_and(|heard_ns| step.now_ns < heard_ns + lease_ns(step.state, node))
     }
 
     /// Proposes changes of the members' health, as of `confirmed_ns`, when this node was certainly the leader. An

@@ -42,12 +42,12 @@ impl Repair {
             return;
         }
         self.not_before_ns = confirmed_ns + INTERVAL_NS;
-        let silent_for = |ns: u64| -> BTreeSet<NodeId> {
-            let is_silent = |node: &NodeId| detector.down_for_ns(*node, confirmed_ns, step) >= Some(ns);
-            state.members.keys().copied().filter(is_silent).collect()
-        };
-        let dead = if delay_ms == 0 { BTreeSet::new() } else { silent_for(delay_ns) };
-        if let Some(command) = plan_repair(state, dead, &silent_for(0)) {
+        let members = || state.members.keys().copied();
+        let is_dead =
+            |node: &NodeId| delay_ms > 0 && detector.down_for_ns(*node, confirmed_ns, step) >= Some(delay_ns);
+        // A node that a new leader has not heard from yet may be dead too, so no plan counts on it.
+        let down = members().filter(|node| is_dead(node) || !detector.is_heard(*node, step)).collect();
+        if let Some(command) = plan_repair(state, members().filter(is_dead).collect(), &down) {
             step.propose(Purpose::Membership, command);
         }
     }

@@ -240,7 +240,7 @@ const CLUSTER: &[SubcommandSpec] = &[
         .flags(STALE)
         .docs("7.0.0", "Replies with an empty list, because Carousel has no Redis cluster bus."),
     SubcommandSpec::new("MEET", AtLeast(4), Place::Control)
-        .flags(&[Flags::ADMIN, Flags::STALE])
+        .flags(&[Flags::ADMIN, Flags::STALE, Flags::NO_ASYNC_LOADING])
         .docs("3.0.0", "Connects this node with another one."),
     SubcommandSpec::new("MYID", Exactly(2), Place::Connection)
         .flags(STALE)

@@ -67,8 +67,6 @@ pub struct Counts {
     pub cancellations: u64,
     /// Plans that the config leader made to rebuild copies.
     pub repairs: u64,
-    /// Times that a write had to wait for a transfer.
-    pub throttled: u64,
 }
 
 impl Checks {

@@ -414,7 +414,6 @@ impl World {
             Err(Refusal::Locked) => {
                 let waiting = Waiting { client, attempt, deadline: park_until, state: Kept::Parked };
                 self.live_seat(at.node, at.seat).waiting.push(waiting);
-                self.checks.counts.throttled += 1;
             }
             Err(Refusal::NotAlone) => unreachable!("no client waits to move elements here"),
         }

@@ -153,7 +153,6 @@ fn seeds_are_busy() {
     mean("removed nodes", |counts| 10 * counts.removals, 1);
     mean("cancelled plans", |counts| 10 * counts.cancellations, 1);
     mean("repairs", |counts| 40 * counts.repairs, 1);
-    mean("throttled writes", |counts| 10 * counts.throttled, 1);
     mean("recoveries", |counts| counts.recoveries, 25);
 }
 

@@ -3,9 +3,9 @@
 //! | sender | message | when |
 //! |---|---|---|
 //! | dialler | hello | always |
-//! | listener | [`Reply::Challenge`] | both have a secret |
-//! | dialler | [`Response`] | after a challenge |
-//! | listener | [`Reply::Accepted`] or [`Reply::Refused`] | always |
+//! | listener | `Reply::Challenge` | both have a secret |
+//! | dialler | `Response` | after a challenge |
+//! | listener | `Reply::Accepted` or `Reply::Refused` | always |
 //!
 //! Each message is a `u16` length, little endian, and a body in postcard. A proof covers the sender's role, the hello and a
 //! nonce of each side, so it is valid in no other handshake and not for the other role. The dialler proves first, so a stranger

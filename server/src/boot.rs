@@ -9,6 +9,8 @@ use std::thread::JoinHandle;
 
 use anyhow::{Context, anyhow};
 use carousel_protocol::{NodeId, ShardId};
+use carousel_runtime::epoll::Epoll;
+use carousel_wal::{DataDir, DiskStorage, LogOptions, LogPosition};
 use futures::channel::oneshot;
 use tokio::sync::mpsc;
 
@@ -20,18 +22,17 @@ use crate::control::service_manager::tell_ready;
 use crate::control::{ControlSeat, FoundOnDisk, run_control};
 use crate::descriptors::clients_possible;
 use crate::limits::ShardLimits;
-use crate::metrics::{MapView, NodeView, ProcessIdentity};
+pub use crate::moved::boot::*;
+use crate::node::{MapView, NodeView, ProcessIdentity};
 use crate::peer::secret::Secret;
-use crate::persist::{DataDir, DiskStorage, LogOptions, LogPosition, SyncPolicy};
-use crate::runtime::epoll::Epoll;
+use crate::settings::{LogLevel, Settings, SettingsError, foreign, version};
+use crate::worker::mailbox::{Mailbox, Sender, mailbox};
+use crate::worker::{Cores, ShardContext, ToShard, run_shard};
 #[cfg(feature = "glommio")]
-use crate::runtime::glommio::Glommio;
-use crate::runtime::uring::Uring;
-use crate::runtime::{CpuId, RunOptions, Runtime, RuntimeKind, default_shards};
-use crate::settings::{AppendFsync, LogLevel, Settings, SettingsError, foreign, version};
-use crate::shard::drive::{Cores, ShardSeat, ToShard, run_shard};
-use crate::shard::mailbox::{Mailbox, Sender, mailbox};
-use crate::shard::{Shard, ShardOptions};
+use carousel_runtime::glommio::Glommio;
+use carousel_runtime::uring::Uring;
+use carousel_runtime::{CpuId, RunOptions, Runtime, RuntimeKind, default_shards};
+use carousel_shard::{Shard, ShardOptions};
 
 /// Runs a node until it is told to stop. `set_log_level` is called when the setting `loglevel` changes.
 ///
@@ -99,7 +100,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     // Without keys until what is on disk has been read.
     let cores = Cores::new(options.iter().map(|options| Shard::new(options.clone())));
     for ((options, mailbox), cpu) in options.iter().zip(mailboxes).zip(cpus) {
-        let seat = ShardSeat {
+        let seat = ShardContext {
             id: options.id,
             cores: cores.clone(),
             log: None,
@@ -206,7 +207,7 @@ fn spawn_shard(
     kind: RuntimeKind,
     cpu: Option<CpuId>,
     id: ShardId,
-    seat: ShardSeat,
+    seat: ShardContext,
 ) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name(format!("shard-{id}")).spawn(move || {
         let options = RunOptions { cpu };
@@ -221,15 +222,6 @@ fn spawn_shard(
             std::process::exit(1);
         }
     })
-}
-
-/// What the setting asks of the log.
-pub fn sync_policy(setting: AppendFsync) -> SyncPolicy {
-    match setting {
-        AppendFsync::Always => SyncPolicy::Always,
-        AppendFsync::EverySec => SyncPolicy::EverySecond,
-        AppendFsync::No => SyncPolicy::No,
-    }
 }
 
 /// Where clients find the node.
@@ -272,17 +264,6 @@ fn banner(settings: &Settings, shards: u16, runtime: &str, me: NodeId, admin: &s
         },
         dir = settings.dir.display(),
     )
-}
-
-/// Fresh random bytes from the system.
-///
-/// # Panics
-/// If the system has no randomness to give: nothing would be unique.
-pub fn random_bytes<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    let mut file = std::fs::File::open("/dev/urandom").expect("/dev/urandom exists");
-    std::io::Read::read_exact(&mut file, &mut bytes).expect("/dev/urandom gives bytes");
-    bytes
 }
 
 #[cfg(test)]

@@ -1,48 +1,29 @@
-//! A Carousel node.
+//! A Carousel node: the drivers that own sockets, files, threads and clocks.
 //!
-//! The pure modules (`store`, `command`, `replication`, `transfer`, `placement`, `config`, and `shard` without
-//! its drivers) are state machines that name no runtime, socket, file, clock or source of randomness; the rest
-//! drives them. `docs/architecture.md` shows how a request travels.
+//! The logic that they drive is in the crates under `server/crates`. `docs/architecture.md` shows how a request travels.
 
+mod admin;
 pub mod boot;
-pub mod command;
-pub mod conn;
+mod clients;
+mod connection;
 pub mod control;
+mod control_request;
 pub mod descriptors;
 pub mod limits;
 pub mod load;
 pub mod log_file;
 pub mod log_filter;
 pub mod metrics;
+mod moved;
+mod node;
 pub mod peer;
-pub mod persist;
 pub mod raft;
-pub mod rdb;
+mod random;
 pub mod refusal;
-pub mod replication;
-pub mod runtime;
 pub mod settings;
-pub mod shard;
-pub mod store;
-pub mod transfer;
-pub mod varint;
+mod worker;
 
 pub use carousel_cluster::{config, placement, planted};
+pub use carousel_commands::Now;
 
-/// The time, read once by a driver and handed to pure code.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Now {
-    /// Monotonic nanoseconds since an arbitrary start.
-    pub mono_ns: u64,
-    /// Unix time in milliseconds; what expiry is judged by.
-    pub unix_ms: u64,
-    /// Microseconds since that millisecond began.
-    pub unix_us_part: u16,
-}
-
-impl Now {
-    /// Unix time in microseconds.
-    pub fn unix_us(self) -> u64 {
-        self.unix_ms * 1000 + u64::from(self.unix_us_part)
-    }
-}
+pub use moved::root::*;

@@ -2,7 +2,7 @@
 //!
 //! A thread builds one shard whole, from the log of the same number or, where the number of shards has changed, from all
 //! of them, passing over what is other shards'. So nothing is shared but the files. The shard then goes to the thread
-//! that serves it; see [`ToShard::Loaded`](crate::shard::drive::ToShard::Loaded).
+//! that serves it; see [`ToShard::Loaded`](crate::worker::ToShard::Loaded).
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -10,16 +10,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
 use carousel_protocol::ShardId;
-
-use crate::metrics::{Loading, NodeView};
-use crate::persist::transactions::{Note, Verdict, decide};
-use crate::persist::{
+use carousel_shard::{Shard, ShardOptions};
+use carousel_store as store;
+use carousel_wal::transactions::{Note, Verdict, decide};
+use carousel_wal::{
     DataDir, DataDirError, DiskStorage, Log, LogMarks, LogReport, RecordHeader, RecordKind, append_record,
     hash_seed, record_bytes,
 };
+
+use crate::metrics::Loading;
+use crate::node::NodeView;
 use crate::settings::SettingsError;
-use crate::shard::{Shard, ShardOptions};
-use crate::store;
 
 /// Bytes that a rewritten log gets in one write.
 const REWRITE_BYTES: usize = 1024 * 1024;
@@ -138,7 +139,7 @@ pub fn load(
 /// The seed that the keys are sorted by: that of the last start or of the node's cluster, or else a new one.
 fn stored_hash_seed(dir: &DataDir<DiskStorage>) -> u64 {
     hash_seed::read(dir.path()).unwrap_or_else(|| {
-        let seed = u64::from_le_bytes(crate::boot::random_bytes());
+        let seed = u64::from_le_bytes(crate::random::random_bytes());
         if let Err(error) = hash_seed::write(dir.path(), seed) {
             tracing::warn!(%error, "cannot store the hash seed: scans begin again after a restart");
         }

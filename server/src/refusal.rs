@@ -1,8 +1,9 @@
 //! Starts that are refused for good: tried again without a change, they would end the same.
 
-use crate::persist::{DataDirError, RecoverError};
+use carousel_runtime::SelectError;
+use carousel_wal::{DataDirError, RecoverError};
+
 use crate::raft::OpenError;
-use crate::runtime::SelectError;
 use crate::settings::SettingsError;
 
 /// What the process exits with then, so that a supervisor can tell them from failures that may pass, which are 1. It is

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
@@ -12,10 +11,12 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use super::door::{Door, OpenDoor, Visitor};
 use crate::Now;
-use crate::metrics::NodeView;
+use crate::clients::places::ClientPlaces;
+pub use crate::moved::control_accept::*;
+use crate::node::NodeView;
 use crate::settings::{DENIED, Settings};
-use crate::shard::drive::ToShard;
-use crate::shard::mailbox::Sender;
+use crate::worker::ToShard;
+use crate::worker::mailbox::Sender;
 
 /// After a failed accept (usually: no file descriptor left) others may close theirs before the next.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
@@ -83,51 +84,6 @@ fn open(address: SocketAddr, backlog: u32) -> io::Result<std::net::TcpListener> 
     socket.bind(&address.into())?;
     socket.listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
     Ok(socket.into())
-}
-
-/// How many clients are connected or on their way to a shard; clones count the same ones.
-#[derive(Clone)]
-pub(super) struct ClientPlaces {
-    taken: Arc<Taken>,
-    /// As many as there are descriptors for.
-    possible: usize,
-}
-
-struct Taken {
-    total: AtomicUsize,
-    by_shard: Vec<AtomicUsize>,
-}
-
-/// A client's place among the `maxclients`, and among the clients of its shard; given back when dropped.
-pub struct ClientPlace {
-    taken: Arc<Taken>,
-    shard: usize,
-}
-
-impl ClientPlaces {
-    /// None taken of those `possible`, on so many shards.
-    pub(super) fn new(possible: usize, shards: usize) -> Self {
-        let by_shard = (0..shards).map(|_| AtomicUsize::new(0)).collect();
-        Self { taken: Arc::new(Taken { total: AtomicUsize::new(0), by_shard }), possible }
-    }
-
-    /// A place on the shard that has the fewest clients, unless `most`, or all that are possible, are taken.
-    fn take(&self, most: usize) -> Option<ClientPlace> {
-        let counts = self.taken.by_shard.iter().map(|count| count.load(Ordering::Relaxed)).enumerate();
-        let (shard, _) = counts.min_by_key(|(_, count)| *count).expect("a node has a shard");
-        let total = self.taken.total.fetch_add(1, Ordering::Relaxed);
-        self.taken.by_shard[shard].fetch_add(1, Ordering::Relaxed);
-        // Gives the place back at once where there was none.
-        let place = ClientPlace { taken: self.taken.clone(), shard };
-        (total < most.min(self.possible)).then_some(place)
-    }
-}
-
-impl Drop for ClientPlace {
-    fn drop(&mut self) {
-        self.taken.total.fetch_sub(1, Ordering::Relaxed);
-        self.taken.by_shard[self.shard].fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 /// A descriptor that is kept, so that a client for which there is none can be told so.

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use carousel_protocol::Incarnation;
+use carousel_wal::{DataDir, DiskStorage, LogMarks, wholeness};
 use futures::channel::oneshot;
 
-use crate::persist::{DataDir, DiskStorage, LogMarks, wholeness};
-use crate::shard::drive::ToShard;
-use crate::shard::mailbox::Sender;
+use crate::worker::ToShard;
+use crate::worker::mailbox::Sender;
 
 /// What the start found on disk.
 pub struct FoundOnDisk {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::request::ControlRequest;
 use super::run::Control;
 use super::service_manager::{hold_up_the_stop, tell_status};
 use crate::config::{ClusterState, ConfigCommand, ConfigReply};
+use crate::control_request::ControlRequest;
 use crate::metrics::CheckpointKind;
 
 pub(super) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,6 +14,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use carousel_wal::storage::Storage as _;
+use carousel_wal::transactions::TransactionId;
+use carousel_wal::{DataDir, DiskStorage, Log, LogOptions, Rewrite};
 use futures::channel::oneshot;
 use futures::future::{join, join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -21,13 +24,12 @@ use tokio::sync::mpsc;
 
 use super::accept::now;
 use super::gain::{Growth, Space};
-use super::request::SaveRequest;
-use crate::metrics::{CheckpointKind, HeldWrites, NodeView, Totals};
-use crate::persist::storage::Storage as _;
-use crate::persist::transactions::TransactionId;
-use crate::persist::{DataDir, DiskStorage, Log, LogOptions, Rewrite};
-use crate::shard::drive::{CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage, ToShard, Waiting};
-use crate::shard::mailbox::Sender;
+use crate::clients::HeldWrites;
+use crate::control_request::SaveRequest;
+use crate::metrics::{CheckpointKind, Totals};
+use crate::node::NodeView;
+use crate::worker::mailbox::Sender;
+use crate::worker::{CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage, ToShard, Waiting};
 
 /// How long after a failure none is taken by itself: the first and the longest pause.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));

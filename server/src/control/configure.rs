@@ -1,8 +1,8 @@
 //! `CONFIG SET` of what takes more than new values: ports and addresses, and whether there is a log.
 
 use super::run::Control;
-use crate::command::{NOT_BOUND, SettingsChange};
-use crate::settings::Settings;
+use crate::admin::NOT_BOUND;
+use crate::settings::{Settings, SettingsChange};
 
 // Redis' words: clients know them.
 const PORT_IN_USE: &str = "Unable to listen on this port. Check server logs.";

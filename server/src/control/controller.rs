@@ -9,15 +9,15 @@ use carousel_cluster::controller::{
     Action, Controller, Event, Grant, Leadership, LocalNode, Purpose, Renewal, Ticket,
 };
 use carousel_protocol::ShardId;
+use carousel_runtime::clock;
+use carousel_wal::{DiskStorage, RegistrationNote};
 use tokio::sync::{mpsc, oneshot};
 
 use super::node_rpc::{NodeReply, NodeRequest, ask};
 use super::run::Control;
 use crate::config::ConfigCommand;
 use crate::limits::SHARD_HUNG_AFTER;
-use crate::persist::{DiskStorage, RegistrationNote};
-use crate::runtime::clock;
-use crate::shard::drive::ToShard;
+use crate::worker::ToShard;
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);

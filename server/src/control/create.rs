@@ -20,10 +20,10 @@ use super::join::{DEFAULT_REPLICAS, Newcomer};
 use super::moves::check_fit;
 use super::node_rpc::NodeStats;
 use super::probe::call_within;
-use super::request::QuorumOptions;
 use super::run::Control;
 use super::status::notes;
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, Quorums, apply};
+use crate::control_request::QuorumOptions;
 use crate::placement::{PlacementMember, initial_placement};
 use crate::raft::CreateError;
 
@@ -79,7 +79,7 @@ impl Control {
         Quorums { replicas, write: write_quorum, .. }: Quorums,
         holder: Option<&Newcomer>,
     ) -> Result<Created, String> {
-        let cluster_id = NodeId(crate::boot::random_bytes());
+        let cluster_id = NodeId(crate::random::random_bytes());
         let placed_on = holder.map_or(nodes, std::slice::from_ref);
         let placement: Vec<_> = placed_on.iter().map(placement_member).collect();
         let command = ConfigCommand::CreateSeeded {

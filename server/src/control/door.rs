@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
 
-use crate::metrics::ClientAddr;
+use crate::clients::ClientAddr;
 use crate::settings::Settings;
 
 /// A listening socket.

@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use tokio::task::JoinHandle;
 
-use super::accept::{ClientPlaces, accept_clients, listen_beside};
+use super::accept::{accept_clients, listen_beside};
 use super::door::Door;
-use crate::metrics::NodeView;
+use crate::clients::places::ClientPlaces;
+use crate::node::NodeView;
 use crate::peer::listener::{OnShardLink, PeerListener, PeerListenerHandle};
 use crate::peer::rpc::RpcService;
 use crate::settings::Settings;
-use crate::shard::drive::ToShard;
-use crate::shard::mailbox::Sender;
+use crate::worker::ToShard;
+use crate::worker::mailbox::Sender;
 
 /// See the module.
 pub(super) struct Entrances {

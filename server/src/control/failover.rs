@@ -6,6 +6,7 @@ use std::time::Duration;
 use carousel_cluster::controller::incarnation_of;
 use carousel_protocol::admin::FailedOver;
 use carousel_protocol::{NodeId, SlotRun};
+use carousel_shard::replication::quorum::effective;
 use tokio::time::timeout;
 
 use super::moves::member_named;
@@ -13,7 +14,6 @@ use super::run::Control;
 use super::service_manager::hold_up_the_stop;
 use super::status::{can_fail_over, has_write_quorum, slots_in};
 use crate::config::{ClusterState, ConfigCommand, MemberStatus, SlotRange};
-use crate::replication::quorum::effective;
 
 /// How long `CAROUSEL FAILOVER` waits for the result.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(25);

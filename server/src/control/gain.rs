@@ -8,7 +8,7 @@
 //! A start takes as long for a short record of the log as for four keys of a checkpoint, a microsecond or so, whereas long values
 //! are read at the speed of the disk from either. So records count as well as bytes.
 
-use crate::persist::segment::SEGMENT_BYTES;
+use carousel_wal::segment::SEGMENT_BYTES;
 
 /// The time that a record of the log takes beyond that of its bytes, as so many bytes that are read meanwhile.
 const RECORD_COST_BYTES: u64 = 1024;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use carousel_wal::hash_seed;
+
 use super::run::Control;
 use crate::config::ConfigCommand;
-use crate::persist::hash_seed;
 
 const RETRY: Duration = Duration::from_secs(1);
 

@@ -11,14 +11,14 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use carousel_protocol::NodeId;
+use carousel_wal::set_aside;
 use futures::channel::oneshot;
 use futures::future::join_all;
 
 use super::node_rpc::stats_here;
 use super::notes::Note;
 use super::run::Control;
-use crate::persist::set_aside;
-use crate::shard::drive::ToShard;
+use crate::worker::ToShard;
 
 /// How long a node with a new data directory waits for a cluster's call before it serves. Members dial a missing peer more
 /// often than this.

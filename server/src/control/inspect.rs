@@ -2,13 +2,13 @@
 
 use carousel_protocol::ShardId;
 use carousel_protocol::admin::{Digests, ReplicaMap, ReplicaRange};
+use carousel_shard::replication::digest::DigestJob;
 use futures::channel::oneshot;
 use futures::future::try_join_all;
 
 use super::run::Control;
 use crate::config::SlotRange;
-use crate::replication::digest::DigestJob;
-use crate::shard::drive::ToShard;
+use crate::worker::ToShard;
 
 impl Control {
     pub(super) fn replica_map(&self) -> ReplicaMap {

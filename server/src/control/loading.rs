@@ -6,21 +6,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use carousel_shard::{Shard, ShardOptions};
+use carousel_wal::{DataDir, DiskStorage};
 use futures::channel::oneshot;
 use futures::future::join_all;
 use tokio::sync::mpsc;
 
 use super::activate::FoundOnDisk;
-use super::request::{ControlRequest, ToControl};
 use super::service_manager::{tell_status, tell_stopping};
 use super::stop_signals::StopSignals;
-use crate::conn::LOADING;
+use crate::connection::LOADING;
+use crate::control_request::{ControlRequest, ToControl};
 use crate::load::{Loaded, load};
-use crate::metrics::NodeView;
-use crate::persist::{DataDir, DiskStorage};
-use crate::shard::drive::ToShard;
-use crate::shard::mailbox::Sender;
-use crate::shard::{Shard, ShardOptions};
+use crate::node::NodeView;
+use crate::worker::ToShard;
+use crate::worker::mailbox::Sender;
 
 /// Between two words to the service manager.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);

@@ -28,7 +28,6 @@ mod probe;
 mod publish;
 mod quorum;
 mod recover_config;
-mod request;
 mod reservation;
 mod run;
 mod seeds;
@@ -37,8 +36,8 @@ mod status;
 mod stop_signals;
 
 pub use activate::FoundOnDisk;
-pub use meet::JoinRequest;
 pub use node_rpc::{NodeReply, NodeRequest};
 pub use probe::Probe;
-pub use request::{ControlRequest, SaveRequest, ToControl};
 pub use run::{ControlSeat, run_control};
+
+pub use crate::moved::control::*;

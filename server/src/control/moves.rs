@@ -6,14 +6,14 @@ use std::time::Duration;
 use carousel_cluster::moves;
 use carousel_protocol::NodeId;
 use carousel_protocol::admin::{Bandwidth, Cancelled, MembersChanged, Plan, PlanNode};
+use carousel_shard::transfer::target::headroom;
 
 use super::node_rpc::NodeStats;
-use super::request::RemoveOptions;
 use super::run::Control;
 use super::status::{can_fail_over, notes, slots_in};
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberChange, SlotRange};
+use crate::control_request::RemoveOptions;
 use crate::placement;
-use crate::transfer::target::headroom;
 
 /// Any entry of the config group makes a command with an expected version stale, so it is prepared this many times.
 const ATTEMPTS: u32 = 5;

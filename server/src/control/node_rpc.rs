@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use carousel_cluster::controller::{Grant, Renewal, SealReply};
 use carousel_protocol::{Epoch, NodeId, ShardId, SlotId};
+use carousel_shard::replication::progress::Lag;
 use futures::channel::oneshot;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -15,11 +16,11 @@ use tokio::sync::mpsc;
 use super::controller::Input;
 use crate::config::SlotRange;
 use crate::limits;
-use crate::metrics::{NodeView, ShardMetrics};
+use crate::metrics::ShardMetrics;
+use crate::node::NodeView;
 use crate::raft::{ConfigGroup, NodeHandler, PeerTarget};
-use crate::replication::progress::Lag;
-use crate::shard::drive::ToShard;
-use crate::shard::mailbox::Sender;
+use crate::worker::ToShard;
+use crate::worker::mailbox::Sender;
 
 /// A question to another node's control thread.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

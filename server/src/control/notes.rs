@@ -4,8 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::persist::DiskStorage;
-use crate::persist::storage::replace_file;
+use carousel_wal::DiskStorage;
+use carousel_wal::storage::replace_file;
 
 /// One such file.
 #[derive(Clone, Copy, Debug)]

@@ -12,10 +12,10 @@ use tokio::time::MissedTickBehavior;
 
 use super::activate::FoundOnDisk;
 use crate::config::{ClusterEvent, ClusterState, events_between};
-use crate::metrics::{MapView, NodeView};
+use crate::node::{MapView, NodeView};
 use crate::raft::ConfigGroup;
-use crate::shard::drive::ToShard;
-use crate::shard::mailbox::Sender;
+use crate::worker::ToShard;
+use crate::worker::mailbox::Sender;
 
 /// How often it is looked whether all copies have caught up, after a start that lost some.
 const WHOLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,10 +6,10 @@ use carousel_cluster::moves;
 use carousel_protocol::admin::Quorum;
 
 use super::moves::check_fit;
-use super::request::QuorumOptions;
 use super::run::Control;
 use super::status::notes;
 use crate::config::{ClusterState, ConfigCommand, Quorums};
+use crate::control_request::QuorumOptions;
 
 impl Control {
     pub(super) async fn quorum(&self, options: QuorumOptions) -> Result<Quorum, String> {

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use carousel_shard::{FOR_ANYBODY, Reservation};
 use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::node_rpc::stats_here;
 use super::run::Control;
-use crate::shard::drive::ToShard;
-use crate::shard::{FOR_ANYBODY, Reservation};
+use crate::worker::ToShard;
 
 /// How long a node waits at most.
 pub(super) const RESERVATION: Duration = Duration::from_secs(20);

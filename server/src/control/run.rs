@@ -5,9 +5,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use carousel_protocol::{Incarnation, NodeId};
+use carousel_shard::ShardOptions;
+use carousel_wal::{DataDir, DiskStorage};
 use tokio::sync::{Notify, mpsc};
 
-use super::accept::ClientPlaces;
 use super::activate::FoundOnDisk;
 use super::address::{host_to_register, peer_address_to_offer};
 use super::checkpoint::Checkpoints;
@@ -18,20 +19,19 @@ use super::identity::Identity;
 use super::loading::load_shards;
 use super::node_rpc::node_handler;
 use super::publish::Publisher;
-use super::request::ToControl;
 use super::reservation::Reserved;
 use super::service_manager::{Watchdog, tell_stopping};
 use super::stop_signals::{StopSignals, outlive_others};
+use crate::clients::places::ClientPlaces;
 use crate::config::MemberSpec;
-use crate::metrics::NodeView;
+use crate::control_request::ToControl;
+use crate::node::NodeView;
 use crate::peer::hello::ShardLinkHello;
 use crate::peer::secret::Secret;
-use crate::persist::{DataDir, DiskStorage};
 use crate::raft::{ConfigGroup, GroupOptions};
 use crate::settings::{LogLevel, SettingsError};
-use crate::shard::ShardOptions;
-use crate::shard::drive::ToShard;
-use crate::shard::mailbox::Sender;
+use crate::worker::ToShard;
+use crate::worker::mailbox::Sender;
 
 /// How often rates are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -143,7 +143,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     let options = GroupOptions { announce, secret, ..GroupOptions::new(found.dir().config_dir(), me) };
     let (to_controller, inputs) = mpsc::unbounded_channel();
     let group = ConfigGroup::open(options, node_handler(&view, &shards, &to_controller)).await?;
-    crate::peer::link::give_dialer(&shards, &group.dialer());
+    crate::worker::link::give_dialer(&shards, &group.dialer());
     // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
     let has_begun = group.has_begun().await;
     let was_member = has_begun || found.holds_copies || found.dir().was_members();

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use sd_notify::NotifyState;
 
-use crate::metrics::{NodeView, ShardMetrics};
+use crate::metrics::ShardMetrics;
+use crate::node::NodeView;
 
 /// How much more time a stop asks for at once.
 const EXTENSION: Duration = Duration::from_secs(20);

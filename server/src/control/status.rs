@@ -7,14 +7,14 @@ use carousel_protocol::admin::{
     DownRange, Moves, NodeStatus, Progress, ReplicaLag, Status, StatusReport, Stopped,
 };
 use carousel_protocol::{NodeId, SlotId, SlotRun};
+use carousel_shard::replication::progress::Lag;
+use carousel_shard::replication::quorum::effective;
 use futures::future::join_all;
 
 use super::join::DEFAULT_REPLICAS;
 use super::node_rpc::{NodeReply, NodeRequest, NodeStats, ask, stats_here};
 use super::run::Control;
 use crate::config::{ClusterState, MemberStatus};
-use crate::replication::progress::Lag;
-use crate::replication::quorum::effective;
 
 /// How long the other members may take to say how much they hold.
 const STATS_TIMEOUT: Duration = Duration::from_millis(500);

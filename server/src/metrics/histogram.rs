@@ -1,6 +1,6 @@
 //! How long commands take: counts in buckets that grow with the value.
 
-use super::Counter;
+use super::shard::Counter;
 
 /// Bits of a value that its bucket keeps: each power of two has so many buckets, so that a value is known to within 6 %.
 const SUB_BITS: u32 = 4;

@@ -1,6 +1,6 @@
 //! Rates per second over the last samples.
 
-use super::Totals;
+use super::shard::Totals;
 use crate::Now;
 
 /// Samples kept, as in Redis.
@@ -33,13 +33,13 @@ struct Sample {
 
 /// Keeps the last samples of the totals.
 #[derive(Default)]
-pub(super) struct RateMeter {
+pub(crate) struct RateMeter {
     samples: [Sample; SAMPLES],
     taken: usize,
 }
 
 impl RateMeter {
-    pub(super) fn sample(&mut self, now: Now, totals: &Totals) {
+    pub(crate) fn sample(&mut self, now: Now, totals: &Totals) {
         let values = [
             totals.commands,
             totals.net_in_bytes,
@@ -53,7 +53,7 @@ impl RateMeter {
         self.taken += 1;
     }
 
-    pub(super) fn rates(&self) -> Rates {
+    pub(crate) fn rates(&self) -> Rates {
         if self.taken < 2 {
             return Rates::default();
         }

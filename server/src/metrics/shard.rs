@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use carousel_commands::DatabaseKeys;
 use carousel_protocol::NodeId;
 use carousel_protocol::command_table::{ENTRY_COUNT, EntryId};
+use carousel_shard::replication::progress::Lag;
 
 use super::histogram::{Histogram, Times};
-use crate::command::DatabaseKeys;
-use crate::replication::progress::Lag;
 
 /// Words that errors begin with, of which each shard tells at most so many apart; as in Redis.
 const ERROR_PREFIXES_MAX: usize = 128;
@@ -430,8 +430,9 @@ impl CommandTotals {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use carousel_protocol::command_table::CommandId;
+
+    use super::*;
 
     #[test]
     fn totals_add_up_over_shards_and_start_over_at_a_reset() {

@@ -77,7 +77,7 @@ impl Dialer {
     }
 
     /// Opens a link to a member's shard. May be awaited in any runtime. `None` if it failed.
-    pub(super) async fn for_link(&self, hello: ShardLinkHello) -> Option<Connection<std::net::TcpStream>> {
+    pub(crate) async fn for_link(&self, hello: ShardLinkHello) -> Option<Connection<std::net::TcpStream>> {
         let (dialer, address) = (self.clone(), self.addresses().current(hello.to)?);
         let hello = Hello::ShardLink(ShardLinkHello { has_secret: self.guard().secret().is_some(), ..hello });
         let (done, connected) = futures::channel::oneshot::channel();

@@ -15,7 +15,6 @@ pub mod frame;
 pub mod fuzz;
 pub mod handshake;
 pub mod hello;
-pub mod link;
 pub mod listener;
 mod log_limit;
 mod resolve;
@@ -47,3 +46,5 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// A connection without calls for this long is closed.
 pub const IDLE_MAX: Duration = Duration::from_secs(30);
+
+pub use crate::moved::peer::*;

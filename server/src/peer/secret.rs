@@ -103,7 +103,7 @@ impl Guard {
             required: watch::Sender::new(false),
             is_complete: AtomicBool::new(false),
             shown: watch::Sender::default(),
-            seed: crate::boot::random_bytes(),
+            seed: crate::random::random_bytes(),
             nonces: AtomicU64::new(0),
             log_limit: LogLimit::default(),
         }

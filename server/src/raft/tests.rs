@@ -16,9 +16,9 @@ use std::time::Duration;
 use carousel_protocol::{Epoch, Incarnation, NodeId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use self::harness::*;
 use super::invitation::Invited;
 use super::tally::Standing;
+use super::tests::harness::*;
 use super::*;
 use crate::config::{ConfigCommand, ConfigReply, MemberSpec};
 use crate::peer::rpc::RpcError;

@@ -229,9 +229,10 @@ async fn done_with(
 
 #[cfg(test)]
 mod tests {
+    use carousel_protocol::Incarnation;
+
     use super::*;
     use crate::config::MemberSpec;
-    use carousel_protocol::Incarnation;
 
     fn id(n: u8) -> NodeId {
         NodeId([n; 20])

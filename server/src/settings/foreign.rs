@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use Values::{Integer, Memory, OneOf, Primary, SomeOf, Text, YesNo};
+
 use super::Settings;
 use super::values::{NOT_AN_INTEGER, NOT_MEMORY, parse_integer, parse_memory, within};
-use Values::{Integer, Memory, OneOf, Primary, SomeOf, Text, YesNo};
 
 /// A setting of Redis that Carousel does not have.
 pub struct ForeignSetting {
@@ -350,7 +351,7 @@ mod tests {
     #[test]
     fn foreign_settings_are_sorted_and_none_is_ours() {
         assert!(FOREIGN.windows(2).all(|pair| pair[0].name < pair[1].name));
-        assert!(FOREIGN.iter().all(|setting| super::super::table::find(setting.name).is_none()));
+        assert!(FOREIGN.iter().all(|setting| crate::settings::table::find(setting.name).is_none()));
         for (old, present) in OLD_NAMES {
             assert_eq!(find(old).map(|setting| setting.name), Some(*present));
         }

@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use carousel_commands::{Case, glob_match};
+
 use super::default_user::Login;
 use super::foreign::{self, Verdict};
 use super::values::{NOT_AN_INTEGER, NOT_MEMORY};
 use super::{Kind, Settings, TABLE, split_words, table};
-use crate::command::{Case, glob_match};
 use crate::limits::INCLUDE_DEPTH_MAX;
 
 /// What the arguments ask for.

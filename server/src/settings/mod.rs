@@ -21,10 +21,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
+use carousel_commands::{Order, Scope, Tracking};
 use carousel_protocol::PEER_PORT_OFFSET;
-
-use crate::command::{Order, Scope, Tracking};
-use crate::store::Packing;
+pub use carousel_runtime::{Pinning, RuntimeChoice};
+pub use carousel_shard::EndpointType;
+use carousel_store::Packing;
+use carousel_wal::SyncPolicy;
 
 pub(crate) use host::HostPort;
 pub use load::{Invocation, Loaded, SettingsError, help, invoke, version};
@@ -432,29 +434,16 @@ macro_rules! choice {
     };
 }
 
-choice! {
-    /// Which runtime drives the shards.
-    RuntimeChoice {
-        /// io_uring where the kernel allows it, else epoll.
-        Auto = "auto",
-        /// io_uring; the start fails without it.
-        Uring = "uring",
-        /// epoll.
-        Epoll = "epoll",
-        /// glommio, on io_uring, in a program that was built with it.
-        Glommio = "glommio",
-    }
-}
+/// What a `CONFIG SET` asks for: names, as they were given, and values.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SettingsChange(pub(crate) Vec<(String, String)>);
 
-choice! {
-    /// Whether the threads of shards are bound to processors.
-    Pinning {
-        /// As `Yes`, unless a quota gives the process fewer processors than it may run on.
-        Auto = "auto",
-        /// Shard `i` runs on the `i`-th allowed processor.
-        Yes = "yes",
-        /// The kernel places the threads: for several nodes on one machine, which would otherwise all crowd its first processors.
-        No = "no",
+/// What the setting asks of the log.
+pub fn sync_policy(setting: AppendFsync) -> SyncPolicy {
+    match setting {
+        AppendFsync::Always => SyncPolicy::Always,
+        AppendFsync::EverySec => SyncPolicy::EverySecond,
+        AppendFsync::No => SyncPolicy::No,
     }
 }
 
@@ -477,31 +466,6 @@ choice! {
         Auto = "auto",
         /// They are refused.
         Strict = "strict",
-    }
-}
-
-choice! {
-    /// How redirections and the slot map name a node.
-    EndpointType {
-        /// By the host that other nodes use.
-        Ip = "ip",
-        /// By its `cluster-announce-hostname`.
-        Hostname = "hostname",
-        /// Not at all: the client keeps the host that it is connected to.
-        Unknown = "unknown-endpoint",
-    }
-}
-
-impl EndpointType {
-    /// What clients are told of a node with this host and this host name, which is empty if it has none.
-    pub(crate) fn endpoint<'a>(self, host: &'a str, hostname: &'a str) -> &'a str {
-        match self {
-            Self::Ip => host,
-            Self::Hostname if !hostname.is_empty() => hostname,
-            Self::Hostname if host.parse::<IpAddr>().is_err() => host,
-            Self::Hostname => "?",
-            Self::Unknown => "",
-        }
     }
 }
 

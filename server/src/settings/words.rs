@@ -99,8 +99,9 @@ pub fn quote_word(word: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn words(line: &str) -> Option<Vec<String>> {
         split_words(line)

@@ -1,0 +1,186 @@
+//! Commands that wait for elements, as they are while there are some: their waiting is the connection's.
+//!
+//! Where there are none they answer nil, which inside MULTI is what the client gets, and elsewhere makes it wait.
+
+use std::ops::Range;
+
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::Argv;
+use carousel_protocol::{SlotId, key_slot};
+use carousel_store::{ListRef, SortedSetRef, Type, View};
+
+use super::double::read_c_double;
+use super::exec::{Exec, Outcome};
+use super::list::{self, End};
+use super::sorted_set;
+use crate::error::CommandError;
+use crate::keyspace::tables::{KeyAt, Tables};
+
+/// How long a blocking command may wait, in milliseconds; `None` is for ever.
+///
+/// # Errors
+/// It says no such time, or the arguments before it are wrong.
+pub fn block_timeout_ms(spec: &CommandSpec, argv: Argv<'_>) -> Result<Option<u64>, CommandError> {
+    // Where a request has several faults, the one is named that Redis names.
+    let at = match spec.id {
+        CommandId::BLMPop => list::LmPop::parse(argv, 2).map(|_| 1)?,
+        CommandId::BZMPop => sorted_set::ZmPop::parse(argv, 2).map(|_| 1)?,
+        CommandId::BLMove => list::ends_of_move(argv).map(|_| argv.len() - 1)?,
+        _ => argv.len() - 1,
+    };
+    let text = argv.get(at);
+    // C stops reading at a NUL, and Redis finds that the text is longer.
+    let read = read_c_double(text)
+        .filter(|_| !text.contains(&0) && !text.is_empty() && !text[0].is_ascii_whitespace());
+    let (seconds, is_in_range) = read.ok_or(CommandError::TimeoutNotAFloat)?;
+    if seconds.is_nan() {
+        return Err(CommandError::TimeoutNotAFloat);
+    }
+    if seconds < 0.0 {
+        return Err(CommandError::NegativeTimeout);
+    }
+    // Redis reads a long double: what is too little for ours is still more than nothing, which means for ever.
+    let least = if is_in_range { 0.0 } else { 1.0 };
+    let ms = (seconds * 1000.0).ceil().max(least);
+    if ms > i64::MAX as f64 / 2.0 {
+        return Err(CommandError::TimeoutRange);
+    }
+    Ok((ms > 0.0).then_some(ms as u64))
+}
+
+/// The type of the values that a blocking command waits for, and how many of its first keys it waits on: all of them, but
+/// for the destination of a move.
+fn awaited(spec: &CommandSpec) -> (Type, usize) {
+    match spec.id {
+        CommandId::BLMove | CommandId::BRPopLPush => (Type::List, 1),
+        CommandId::BLPop | CommandId::BRPop | CommandId::BLMPop => (Type::List, usize::MAX),
+        _ => (Type::SortedSet, usize::MAX),
+    }
+}
+
+/// Whether a blocking command has a destination for what it waits for.
+pub fn is_move(spec: &CommandSpec) -> bool {
+    awaited(spec).1 == 1
+}
+
+/// The slots of the keys that may be lists behind a command and were none before: somebody may wait for the elements. What changes all keys
+/// of the node is not among them, and neither is what needs a list that is there.
+pub fn filled_slots(spec: &'static CommandSpec, argv: Argv<'_>) -> impl Iterator<Item = SlotId> {
+    some_keys(spec, argv, lists_filled(spec)).map(move |index| key_slot(argv.get(index)))
+}
+
+/// The indices of the keys that may be lists or sorted sets behind a command and were none before.
+pub fn filled_keys(spec: &'static CommandSpec, argv: Argv<'_>) -> impl Iterator<Item = usize> {
+    let keys = match spec.id {
+        CommandId::ZAdd
+        | CommandId::ZIncrBy
+        | CommandId::ZRangeStore
+        | CommandId::ZUnionStore
+        | CommandId::ZInterStore
+        | CommandId::ZDiffStore => 0..1,
+        _ => lists_filled(spec),
+    };
+    some_keys(spec, argv, keys)
+}
+
+fn some_keys(spec: &'static CommandSpec, argv: Argv<'_>, keys: Range<usize>) -> impl Iterator<Item = usize> {
+    spec.key_indices(argv).skip(keys.start).take(keys.len())
+}
+
+/// Which of the keys that a command names.
+fn lists_filled(spec: &CommandSpec) -> Range<usize> {
+    match spec.id {
+        CommandId::LPush
+        | CommandId::RPush
+        | CommandId::Restore
+        | CommandId::RestoreAsking
+        | CommandId::Move => 0..1,
+        CommandId::LMove
+        | CommandId::RPopLPush
+        | CommandId::BLMove
+        | CommandId::BRPopLPush
+        | CommandId::Rename
+        | CommandId::RenameNx
+        | CommandId::Copy => 1..2,
+        CommandId::Sort => 0..usize::MAX,
+        _ => 0..0,
+    }
+}
+
+/// The indices of the keys that a blocking command waits on.
+pub fn awaited_keys(spec: &'static CommandSpec, argv: Argv<'_>) -> impl Iterator<Item = usize> {
+    spec.key_indices(argv).take(awaited(spec).1)
+}
+
+/// Whether a key, at that place, has what the command waits for.
+pub fn has_awaited(spec: &CommandSpec, tables: &Tables, at: KeyAt, key: &[u8], now_ms: u64) -> bool {
+    let value = tables.peek(at, key, now_ms).map(|entry| entry.value());
+    value.is_some_and(|value| match awaited(spec).0 {
+        Type::List => ListRef::of(value).is_some(),
+        _ => SortedSetRef::of(value).is_some(),
+    })
+}
+
+/// The nil of a blocking command that has found nothing.
+pub fn reply_nothing(spec: &CommandSpec, reply: &mut carousel_protocol::resp::ReplyWriter<'_>) {
+    match spec.id {
+        CommandId::BLMove | CommandId::BRPopLPush => reply.null(),
+        _ => reply.null_array(),
+    }
+}
+
+/// Any of the blocking commands.
+pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    block_timeout_ms(spec, argv)?;
+    match spec.id {
+        CommandId::BLPop => list::pop_first(exec, argv, End::Head),
+        CommandId::BRPop => list::pop_first(exec, argv, End::Tail),
+        CommandId::BLMove => list::lmove(exec, argv),
+        CommandId::BRPopLPush => list::rpoplpush(exec, argv),
+        CommandId::BLMPop => list::lmpop(exec, argv, 2),
+        CommandId::BZPopMin => sorted_set::pop_first_min(exec, argv),
+        CommandId::BZPopMax => sorted_set::pop_first_max(exec, argv),
+        CommandId::BZMPop => sorted_set::zmpop(exec, argv, 2),
+        other => unreachable!("{other:?} does not block"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::command_table::lookup;
+    use carousel_protocol::resp::ArgRange;
+
+    use super::*;
+
+    fn timeout(text: &str) -> Result<Option<u64>, String> {
+        let buffer = format!("k{text}");
+        let range = |start: usize, end: usize| ArgRange { start: start as u32, end: end as u32 };
+        let ranges = [range(0, 1), range(0, 1), range(1, buffer.len())];
+        let argv = Argv::new(buffer.as_bytes(), &ranges);
+        block_timeout_ms(lookup(b"BLPOP").unwrap(), argv).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn timeouts_are_seconds_with_fractions() {
+        let cases = [
+            ("0", None),
+            ("0.0", None),
+            ("1", Some(1000)),
+            ("0.0001", Some(1)),
+            ("1.5", Some(1500)),
+            ("1e-400", Some(1)),
+        ];
+        for (text, expected) in cases {
+            assert_eq!(timeout(text), Ok(expected), "{text}");
+        }
+        for text in ["", " 1", "x", "1x", "nan"] {
+            assert_eq!(timeout(text), Err("ERR timeout is not a float or out of range".into()), "{text}");
+        }
+        for text in ["-1", "-1e400"] {
+            assert_eq!(timeout(text), Err("ERR timeout is negative".into()), "{text}");
+        }
+        for text in ["1e300", "1e400", "inf"] {
+            assert_eq!(timeout(text), Err("ERR timeout is out of range".into()), "{text}");
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! The data commands: each is a function from the keyspace and arguments to a reply and effects.
+
+mod bitfield;
+mod bitmap;
+pub(crate) mod blocking;
+pub(crate) mod cluster_scan;
+pub(crate) mod database;
+mod debug_key;
+mod double;
+pub(crate) mod dump;
+pub mod exec;
+mod expiry;
+mod hash;
+mod key;
+mod lcs;
+mod list;
+mod long_double;
+mod memory_usage;
+pub(crate) mod migrate;
+mod pick;
+pub(crate) mod scan;
+mod set;
+pub(crate) mod sort;
+mod sorted_set;
+mod string;
+#[cfg(test)]
+mod tests;

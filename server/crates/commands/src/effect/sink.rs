@@ -1,0 +1,295 @@
+//! The effects of a command on their way into records.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use carousel_protocol::{Database, SlotId};
+
+use super::codec::put_database;
+use super::{Effect, Interest};
+
+/// Makes one payload of several on the same slot, in their order: each begins with database 0.
+pub fn join_payloads(payloads: &[&[u8]]) -> Vec<u8> {
+    let mut joined = Vec::with_capacity(payloads.iter().map(|payload| payload.len() + 2).sum());
+    for payload in payloads {
+        if !joined.is_empty() {
+            put_database(&mut joined, None, Database::MAIN);
+        }
+        joined.extend_from_slice(payload);
+    }
+    joined
+}
+
+/// Effects on one slot, encoded: a payload, or a part of one that can stand alone.
+#[derive(Default)]
+pub struct EffectsBuf {
+    bytes: Vec<u8>,
+    database: Database,
+}
+
+impl EffectsBuf {
+    /// Adds an effect on `database`.
+    pub fn push(&mut self, database: Database, effect: &Effect<'_>) {
+        put_database(&mut self.bytes, Some(self.database), database);
+        self.database = database;
+        effect.encode(&mut self.bytes);
+    }
+
+    /// Bytes so far.
+    pub fn len_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Takes what was added, and begins anew.
+    pub fn take(&mut self) -> Vec<u8> {
+        std::mem::take(self).bytes
+    }
+}
+
+/// The client tracking of one shard.
+pub trait KeyTracker: Send + Sync {
+    /// The flags through which the tracker says whether any client tracks keys.
+    fn audience(&self) -> Arc<Audience>;
+
+    /// The client `author` changed a key; 0 stands for the server.
+    fn changed(&self, slot: SlotId, key: &[u8], author: u64);
+
+    /// Another node serves the slot from now on.
+    fn slot_gone(&self, slot: SlotId);
+}
+
+/// Who wants to hear of a shard's changes: looked at with each of them, and set by whoever wants to, on any thread.
+#[derive(Default, Debug)]
+pub struct Audience(AtomicU8);
+
+impl Audience {
+    /// A log, a replica or a checkpoint.
+    const RECORDS: u8 = 1;
+    /// Clients that wait for a change, or a transaction that must know of it: [`Interest`].
+    const WAITERS: u8 = 2;
+    /// Clients that keep copies: [`KeyTracker`].
+    pub const CACHES: u8 = 4;
+
+    /// All who do, together.
+    #[inline]
+    pub fn get(&self) -> u8 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// One of them begins or ends.
+    #[inline]
+    pub fn set(&self, who: u8, listens: bool) {
+        if (self.get() & who != 0) != listens {
+            if listens {
+                self.0.fetch_or(who, Ordering::Relaxed)
+            } else {
+                self.0.fetch_and(!who, Ordering::Relaxed)
+            };
+        }
+    }
+}
+
+/// Takes the effects of one command to those who want to hear of them. While nobody does, pushing one costs a branch.
+#[derive(Default)]
+pub struct EffectSink {
+    is_recording: bool,
+    interest: Interest,
+    audience: Arc<Audience>,
+    tracker: Option<Arc<dyn KeyTracker>>,
+    /// The client whose command is executed, if it is of interest; else 0.
+    author: u64,
+    /// Effects pushed since the start, kept or not.
+    pushed: u64,
+    kept: Kept,
+}
+
+/// Effects to be recorded, encoded, grouped by slot in the order they came.
+///
+/// A command that changes keys of several slots alternately (a lone node allows it) makes several groups for a slot.
+#[derive(Default)]
+pub struct Kept {
+    bytes: Vec<u8>,
+    groups: Vec<Group>,
+}
+
+struct Group {
+    slot: SlotId,
+    /// Where it ends in the bytes.
+    end: usize,
+    /// What its last effect is about.
+    database: Database,
+}
+
+impl Kept {
+    /// The groups: a slot and its effects, encoded; read them with [`EffectIter`](super::EffectIter).
+    pub fn groups(&self) -> impl Iterator<Item = (SlotId, &[u8])> + Clone {
+        let mut start = 0;
+        self.groups.iter().map(move |&Group { slot, end, .. }| {
+            let bytes = &self.bytes[start..end];
+            start = end;
+            (slot, bytes)
+        })
+    }
+}
+
+impl EffectSink {
+    /// A sink that does not record.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Whether pushed effects are kept: where a log or a replica wants them.
+    pub fn set_recording(&mut self, is_recording: bool) {
+        self.is_recording = is_recording;
+        self.audience.set(Audience::RECORDS, is_recording);
+    }
+
+    /// Whose changes are waited for.
+    pub fn interest(&self) -> &Interest {
+        &self.interest
+    }
+
+    /// Changes whose changes are waited for.
+    pub fn change_interest<T>(&mut self, change: impl FnOnce(&mut Interest) -> T) -> T {
+        let result = change(&mut self.interest);
+        self.audience.set(Audience::WAITERS, !self.interest.is_empty());
+        result
+    }
+
+    /// Tells `tracker` of changes from now on, while its audience says that clients track keys.
+    pub fn set_tracker(&mut self, tracker: Arc<dyn KeyTracker>) {
+        self.audience = tracker.audience();
+        self.tracker = Some(tracker);
+        self.set_recording(self.is_recording);
+        self.change_interest(|_| ());
+    }
+
+    /// The slot is served elsewhere from now on.
+    pub fn slot_gone(&self, slot: SlotId) {
+        if self.audience.get() & Audience::CACHES != 0
+            && let Some(tracker) = &self.tracker
+        {
+            tracker.slot_gone(slot);
+        }
+    }
+
+    /// What is pushed from now on is done by that client, or by nobody who need know: 0.
+    #[inline]
+    pub fn set_author(&mut self, author: u64) {
+        self.author = author;
+    }
+
+    /// What `change` pushes is not what the client has asked for.
+    pub fn by_nobody<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        let author = std::mem::take(&mut self.author);
+        let result = change(self);
+        self.author = author;
+        result
+    }
+
+    /// How many effects there were since the start, recorded or not.
+    pub fn pushed(&self) -> u64 {
+        self.pushed
+    }
+
+    /// Whether nothing was kept since the last [`Self::clear`].
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.kept.groups.is_empty()
+    }
+
+    /// Whether all that was kept is one group.
+    #[inline]
+    pub fn is_one_group(&self) -> bool {
+        self.kept.groups.len() == 1
+    }
+
+    /// Whether pushed effects are kept for a log or a replica.
+    #[inline]
+    pub fn is_recording(&self) -> bool {
+        self.is_recording
+    }
+
+    /// Bytes of what was kept.
+    pub fn len_bytes(&self) -> usize {
+        self.kept.bytes.len()
+    }
+
+    /// What was kept: a slot and its effects, encoded, in the order they came.
+    pub fn groups(&self) -> impl Iterator<Item = (SlotId, &[u8])> {
+        self.kept.groups()
+    }
+
+    /// Takes out what was kept, until it is [given back](Self::reuse).
+    #[inline]
+    pub fn take(&mut self) -> Kept {
+        std::mem::take(&mut self.kept)
+    }
+
+    /// Effects on so many further slots are about to be kept.
+    pub fn expect(&mut self, slots: usize) {
+        if self.is_recording {
+            self.kept.groups.reserve(slots);
+        }
+    }
+
+    /// Forgets what was kept, and uses its memory for the next command.
+    #[inline]
+    pub fn reuse(&mut self, kept: Kept) {
+        self.kept = kept;
+        self.clear();
+    }
+
+    /// Forgets what was kept; the memory stays for the next command, unless it was a huge one.
+    #[inline]
+    pub fn clear(&mut self) {
+        const KEEP_BYTES: usize = 1 << 20;
+        let Kept { bytes, groups } = &mut self.kept;
+        bytes.clear();
+        groups.clear();
+        if bytes.capacity() > KEEP_BYTES {
+            bytes.shrink_to(KEEP_BYTES);
+        }
+    }
+
+    /// Keeps an effect on keys of `slot` and `database`, if recording, and tells those who wait for it.
+    #[inline]
+    pub fn push(&mut self, slot: SlotId, database: Database, effect: Effect<'_>) {
+        self.pushed += 1;
+        let audience = self.audience.get();
+        if audience == 0 {
+            return;
+        }
+        if audience != Audience::RECORDS {
+            self.tell(audience, slot, database, &effect);
+        }
+        if !self.is_recording {
+            return;
+        }
+        let Kept { bytes, groups } = &mut self.kept;
+        if groups.last().is_none_or(|last| last.slot != slot) {
+            groups.push(Group { slot, end: 0, database: Database::MAIN });
+        }
+        let group = groups.last_mut().expect("there is one");
+        put_database(bytes, Some(group.database), database);
+        effect.encode(bytes);
+        (group.end, group.database) = (bytes.len(), database);
+    }
+
+    #[cold]
+    fn tell(&mut self, audience: u8, slot: SlotId, database: Database, effect: &Effect<'_>) {
+        if audience & Audience::WAITERS != 0 {
+            self.interest.tell(slot, database, effect);
+        }
+        // Whoever flushes databases tells of that when it is done on all shards.
+        if audience & Audience::CACHES != 0
+            && let Some(tracker) = &self.tracker
+            && let Some(key) = effect.key()
+        {
+            tracker.changed(slot, key, self.author);
+            if let Effect::Rename { to, .. } = effect {
+                tracker.changed(slot, to, self.author);
+            }
+        }
+    }
+}

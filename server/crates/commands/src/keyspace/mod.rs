@@ -1,0 +1,10 @@
+//! The keys of a shard: tables by slot and database, expiry and eviction.
+
+pub(crate) mod access;
+pub mod databases;
+pub(crate) mod digest;
+pub(crate) mod effects_of;
+pub(crate) mod evict;
+pub(crate) mod expire;
+mod slot_set;
+pub(crate) mod tables;

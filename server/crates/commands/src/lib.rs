@@ -1,0 +1,40 @@
+//! The commands: each a function from tables and arguments to a reply and effects.
+//!
+//! A handler never sees a connection, a clock or the log. [`execute`] runs the commands whose place is a shard;
+//! facts about a command (arity, keys, flags, place) are rows of `carousel_protocol::command_table`.
+
+pub mod data;
+mod effect;
+pub mod error;
+pub mod glob;
+pub mod keyspace;
+pub mod limits;
+mod now;
+pub mod subcommand;
+
+pub use data::blocking::{
+    awaited_keys, block_timeout_ms, filled_keys, filled_slots, has_awaited, is_move, reply_nothing,
+};
+pub use data::cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
+pub use data::database::is_flush;
+pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};
+pub use data::exec::{Exec, LogRoom, execute};
+pub use data::migrate::Migration;
+pub use data::scan::{has_foreign_cursor, parse_scan_cursor, scan_cursor_shard};
+pub use data::sort::{looked_up_keys, looks_up_keys};
+pub use effect::{
+    Audience, DirtyFlag, Effect, EffectError, EffectIter, EffectSink, EffectsBuf, Interest, Items, ItemsBuf,
+    ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, join_payloads,
+};
+pub use error::{CommandError, OUT_OF_MEMORY};
+pub use glob::{Case, glob_match};
+pub use keyspace::access::{SaidUse, Tracking};
+pub use keyspace::databases::{DatabaseKeys, SlotKeys, WalkPosition};
+pub use keyspace::digest::DataDigest;
+pub use keyspace::effects_of::{
+    ITEM_COST, ItemPosition, ItemsGiven, effects_as, expiry_effect, next_items, whole_effect,
+};
+pub use keyspace::evict::{Evicted, EvictionRules, Evictor, Order, Removal, Scope, StepBounds};
+pub use keyspace::expire::{ExpireCycle, Expired};
+pub use keyspace::tables::{KeyAt, KeyCounters, LocalSlots, Tables, draw};
+pub use now::Now;

@@ -1,0 +1,20 @@
+//! Limits on what one command may read, write or copy.
+
+/// Bytes of one argument unless `proto-max-bulk-len` says otherwise, as in Redis.
+pub const BULK_BYTES_DEFAULT: u64 = 512 * 1024 * 1024;
+
+/// The most that `proto-max-bulk-len` may say: positions in a request, and the length of a record, are 32 bits wide.
+pub const BULK_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+
+/// Bytes that a record needs in the log above the arguments that it comes from.
+pub const RECORD_OVERHEAD_BYTES: usize = 64;
+
+/// Bytes of all arguments of one request that writes: whatever it does with them, one record must hold it. With more than
+/// a million arguments it is less: each takes [`RECORD_OVERHEAD_BYTES`] besides.
+pub const WRITE_ARGUMENTS_BYTES_MAX: usize = (3 << 30) - (1024 * 1024 + 1) * RECORD_OVERHEAD_BYTES;
+
+/// Memory that the commands of one transaction take: what one connection may make the server remember with MULTI.
+pub const TRANSACTION_BYTES_MAX: usize = 1 << 30;
+
+/// Bytes of a collection that is copied in steps, and their like, that one step copies: about half a millisecond.
+pub const COPY_STEP_BYTES: usize = 16 * 1024;

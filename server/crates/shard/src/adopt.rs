@@ -1,0 +1,284 @@
+//! Adopting a slot map: which slots this shard leads, follows, or drops from now on.
+
+use std::sync::Arc;
+
+use carousel_cluster::config::{ClusterState, SlotRange};
+use carousel_cluster::planted::{Bug, is_planted};
+use carousel_commands::SlotKeys;
+use carousel_protocol::{Epoch, Incarnation, NodeId, Seq, SlotId, SlotRun};
+use carousel_wal::record::{RecordHeader, RecordKind};
+
+use crate::replication::EpochHistory;
+use crate::slot::{Change, Follower, FollowerState, Lead, Role, Serve};
+use crate::{Membership, Shard};
+
+impl Shard {
+    /// Takes over the agreed state. `incarnation` is this process' own registration, once the state has it.
+    ///
+    /// Maps may be skipped but never go back.
+    pub fn apply_map(&mut self, state: Arc<ClusterState>, incarnation: Option<Incarnation>) {
+        match &self.standing {
+            Membership::Lone | Membership::Reserved { .. } => self.leave_lone_life(),
+            Membership::Member { state: old, .. } if old.version > state.version => return,
+            Membership::Member { .. } => {}
+        }
+        let moved = self.has_resharded(&state);
+        let has_new_quorum = self.cluster().is_some_and(|old| old.write_quorum != state.write_quorum);
+        // The state in which this process was last active.
+        let old = self.cluster().filter(|_| self.active()).cloned();
+        self.standing = Membership::Member { state: state.clone(), incarnation };
+        self.adopt_hash_seed();
+        self.turn.news = true;
+        let is_removed = state.removed.contains(&self.options.me);
+        if incarnation.is_none() && !(is_removed && old.is_some()) {
+            self.stop_leading();
+            return;
+        }
+        self.activate_lease();
+        let slots = self.slots_to_review(old.as_deref(), &state);
+        let mut taken_over = Vec::new();
+        let mut runs = state.slots.runs().iter().peekable();
+        for &slot in &slots {
+            while runs.next_if(|run| run.last < slot).is_some() {}
+            let Some(run) = runs.peek().filter(|run| run.first <= slot) else { continue };
+            let index = self.index(slot);
+            if self.slots[index].replication_mut().map != (run.epoch, run.recovering) {
+                let was_led = self.slots[index].lead().is_some();
+                self.adopt(slot, run);
+                taken_over.extend((!was_led && self.slots[index].lead().is_some()).then_some(slot));
+            }
+            self.answer_offer(index);
+            if has_new_quorum {
+                self.follower_changed(index);
+            }
+        }
+        self.inherit_tails(&taken_over);
+        if moved {
+            // Copies are on other shards of their nodes now.
+            self.tables.slots().for_each(|slot| self.set_followers(slot));
+        }
+        self.adopt_targets(slots);
+    }
+
+    /// The shard's slots that a new state may concern, in order. During a move, most states only change a few sets.
+    fn slots_to_review(&self, old: Option<&ClusterState>, new: &ClusterState) -> Vec<SlotId> {
+        let plan = |state: &ClusterState| state.plan.as_ref().map(|plan| plan.id);
+        let is_alike = |old: &&ClusterState| {
+            (plan(old), old.write_quorum, &old.members, &old.health)
+                == (plan(new), new.write_quorum, &new.members, &new.health)
+        };
+        let Some(old) = old.filter(is_alike) else { return self.tables.slots().collect() };
+        let local = self.tables.local_slots();
+        let changed = SlotRange::changed_between(&old.slots, &new.slots);
+        changed.into_iter().flat_map(SlotRange::slots).filter(|slot| local.has(*slot)).collect()
+    }
+
+    /// Has a member another number of shards than before?
+    fn has_resharded(&self, state: &ClusterState) -> bool {
+        let Some(before) = self.cluster() else { return false };
+        let shards = |state: &ClusterState, id| state.members.get(id).map(|member| member.spec.shards);
+        before.members.keys().any(|id| shards(state, id) != shards(before, id))
+    }
+
+    /// The agreed state does not name this process (any more): whoever it names may lead before this one hears of it.
+    fn stop_leading(&mut self) {
+        for (slot, serve) in self.slots.iter().zip(&mut self.serve) {
+            if slot.lead().is_some() {
+                *serve = Serve::Deposed;
+            }
+        }
+    }
+
+    fn adopt(&mut self, slot: SlotId, run: &SlotRun) {
+        let index = self.index(slot);
+        let me = self.options.me;
+        let attached = self.slots[index].replication_mut().link;
+        let from = attached.and_then(|attached| self.links.get(&attached.link)).map(|inbound| inbound.from);
+        if from != Some(run.primary()) {
+            // A primary that stays may take a moment longer to adopt this map: its records are as good as ever.
+            if attached.is_some_and(|attached| attached.epoch < run.epoch) {
+                self.detach(index);
+            }
+            let replication = self.slots[index].replication_mut();
+            replication.promised = replication.promised.max(run.epoch);
+        }
+        let replication = self.slots[index].replication_mut();
+        let before = replication.role;
+        replication.map = (run.epoch, run.recovering);
+        let role = match run.replicas.iter().position(|node| *node == me) {
+            Some(0) if !run.recovering => Role::Primary,
+            Some(_) => Role::Replica,
+            None => Role::Outside,
+        };
+        replication.role = role;
+        if before == Role::Primary && role != Role::Primary {
+            self.end_reign(index);
+        }
+        match role {
+            Role::Primary if before == Role::Primary => self.continue_reign(slot, run),
+            Role::Primary => self.begin_reign(slot, run),
+            Role::Replica => self.stop_waiting_for_handover(index),
+            Role::Outside => {
+                self.stop_waiting_for_handover(index);
+                // The entry is committed and the new set's quorum holds the slot: that is when a copy may go. The
+                // newcomer of a later move keeps what it is being filled with, also if its link is down just now:
+                // its primary may have proposed the move already, counting on it.
+                if self.slots[index].replication_mut().followed < run.epoch {
+                    self.detach(index);
+                    self.set_aside(slot, self.loss_epoch(slot));
+                    self.drop_copy(slot);
+                }
+            }
+        }
+    }
+
+    fn begin_reign(&mut self, slot: SlotId, run: &SlotRun) {
+        let index = self.index(slot);
+        // Recovery chose this copy with everything in its log.
+        self.apply_up_to(index, Seq(u64::MAX));
+        let state = &mut self.slots[index];
+        let effect_seq = state.last_seq;
+        state.commit = state.last_seq;
+        self.serve[index] = Serve::Waiting;
+        let barrier = state.last_seq.next();
+        let replication = state.replication_mut();
+        replication.link = None;
+        replication.incoming = None;
+        replication.complete = true;
+        replication.whole = true;
+        replication.is_committed = false;
+        replication.history.begin(run.epoch, barrier);
+        replication.lead = Some(Lead {
+            epoch: run.epoch,
+            barrier,
+            effect_seq,
+            own_seq: Seq(0),
+            set: run.replicas.clone(),
+            followers: Vec::new(),
+            change: Change::None,
+            had_newcomers: false,
+            round: 0,
+            probes: Vec::new(),
+        });
+        self.make_record(slot, RecordKind::Barrier, &[]);
+        if is_planted(Bug::NoBarrier) {
+            self.serve[index] = Serve::Leading;
+            self.slots[index].commit = barrier;
+        }
+        self.set_followers(slot);
+    }
+
+    /// The set changed under a primary that stays: the quorums of both sets acked since the entry was proposed,
+    /// so service goes on; the barrier only tells the copies of the new epoch.
+    fn continue_reign(&mut self, slot: SlotId, run: &SlotRun) {
+        let index = self.index(slot);
+        self.end_change(index);
+        let first = self.slots[index].last_seq.next();
+        let replication = self.slots[index].replication_mut();
+        replication.history.begin(run.epoch, first);
+        let lead = replication.lead.as_mut().expect("a primary leads");
+        lead.epoch = run.epoch;
+        lead.set = run.replicas.clone();
+        lead.had_newcomers = false;
+        // First the followers: a copy that is not followed any more must not hear of the epoch that it is dropped in.
+        self.set_followers(slot);
+        self.make_record(slot, RecordKind::Barrier, &[]);
+        if matches!(self.serve[index], Serve::Frozen | Serve::Deposed) {
+            // One that was deposed before it ever served still has its barrier to commit.
+            let state = &self.slots[index];
+            let begun = state.commit >= state.lead().expect("leads").barrier;
+            self.serve[index] = if begun { Serve::Leading } else { Serve::Waiting };
+            self.turn.news = true;
+        }
+        self.refresh_serve(index);
+        self.recompute_commit(index);
+    }
+
+    pub(crate) fn end_reign(&mut self, index: usize) {
+        self.end_change(index);
+        self.clear_tail(index);
+        self.effects.slot_gone(self.slot_at(index));
+        let slot = &mut self.slots[index];
+        self.serve[index] = Serve::Elsewhere;
+        let committed = slot.commit;
+        // The table has everything that was executed here, committed or not.
+        slot.commit = slot.last_seq;
+        let last_seq = slot.last_seq;
+        let replication = slot.replication_mut();
+        replication.reign_last = last_seq;
+        let lead = replication.lead.take();
+        let acked = |lead: Lead| {
+            lead.followers.iter().filter(|f| f.member).map(|f| f.acked).fold(lead.own_seq, Seq::min)
+        };
+        replication.reign_on_all = lead.map_or(Seq(0), acked).min(committed);
+        replication.reign += 1;
+        replication.reign_committed = committed;
+        self.turn.news = true;
+    }
+
+    /// Makes the followers those of the set and of the change under way, keeping those in step.
+    pub(crate) fn set_followers(&mut self, slot: SlotId) {
+        let index = self.index(slot);
+        let me = self.options.me;
+        let Some(lead) = self.slots[index].lead() else { return };
+        let set = lead.set.clone();
+        let mut nodes: Vec<NodeId> = set.clone();
+        if let Change::Filling { target } | Change::Closing { target } | Change::Proposed { target } =
+            &lead.change
+        {
+            nodes.extend(target.iter().filter(|node| !set.contains(node)));
+        }
+        nodes.retain(|node| *node != me);
+        let with_peers: Vec<_> =
+            nodes.into_iter().filter_map(|node| self.peer(node, slot).map(|peer| (node, peer))).collect();
+        let lead = self.slots[index].lead_mut().expect("leads");
+        lead.followers.retain(|follower| with_peers.contains(&(follower.node, follower.peer)));
+        for (node, peer) in &with_peers {
+            let member = set.contains(node);
+            lead.had_newcomers |= !member;
+            match lead.followers.iter_mut().find(|follower| follower.peer == *peer) {
+                Some(follower) => follower.member = member,
+                None => lead.followers.push(Follower {
+                    peer: *peer,
+                    node: *node,
+                    member,
+                    attach: 0,
+                    incarnation: Incarnation(0),
+                    state: FollowerState::Detached,
+                    acked: Seq(0),
+                    synced: Seq(0),
+                    confirmed: 0,
+                    credit: Default::default(),
+                }),
+            }
+        }
+        for (_, peer) in with_peers {
+            self.offer(slot, peer);
+        }
+        self.follower_changed(index);
+    }
+
+    /// Forgets the slot's keys and records, in memory and in the log.
+    pub(crate) fn drop_copy(&mut self, slot: SlotId) {
+        let index = self.index(slot);
+        self.clear_tail(index);
+        let state = &mut self.slots[index];
+        let had = state.last_seq > Seq(0) || state.replication_mut().complete;
+        state.last_seq = Seq(0);
+        state.commit = Seq(0);
+        let replication = state.replication_mut();
+        replication.history = EpochHistory::default();
+        replication.complete = false;
+        replication.whole = false;
+        replication.is_committed = false;
+        replication.link = None;
+        replication.pending.clear();
+        replication.incoming = None;
+        drop(self.tables.replace(slot, SlotKeys::new()));
+        self.walk_slot_anew(index);
+        if had {
+            let header = RecordHeader { kind: RecordKind::Drop, slot, epoch: Epoch(0), seq: Seq(0) };
+            self.log_note(header, &[]);
+        }
+    }
+}

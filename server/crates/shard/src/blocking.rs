@@ -1,0 +1,603 @@
+//! Clients that wait until a key has elements.
+//!
+//! A client waits in a queue of each key that it named, on the shard of the key. When a command has changed such a key,
+//! those who wait are served before anything else is executed, in the order in which they came: their command is executed
+//! for them, as if it had been sent now. A client that waits on several shards is served by the one that *claims* it first;
+//! so is the end of its patience a claim. What a transaction over several shards has filled is served by that transaction
+//! (`conn/filled.rs`), and a command that may bring what somebody waits to move to another shard becomes one: see `Moves`.
+//! Source: `blocked.c` of Redis 7.2.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use carousel_commands::{KeyPlace, Now, awaited_keys, has_awaited, is_move};
+use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_protocol::{SlotId, key_slot};
+
+use crate::command::OwnedCommand;
+use crate::slot::Serve;
+use crate::{CommitWait, LogReservation, Refusal, Shard};
+
+/// Says who may end a client's waiting: whoever takes it first.
+#[derive(Clone)]
+pub struct Claim(Arc<Claimed<dyn Fn() -> bool + Send + Sync>>);
+
+struct Claimed<F: ?Sized> {
+    is_taken: AtomicBool,
+    is_there: F,
+}
+
+impl Claim {
+    /// That of a client of which `is_there` says whether it can be given something. Its own shard may hear later than another
+    /// one is told of a new element that it has gone.
+    pub fn new(is_there: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(Claimed { is_taken: AtomicBool::new(false), is_there }))
+    }
+
+    /// Takes it; false where somebody has.
+    pub fn take(&self) -> bool {
+        !self.0.is_taken.swap(true, Ordering::AcqRel)
+    }
+
+    /// Takes it to give the client something; false also where that has gone.
+    pub fn take_to_serve(&self) -> bool {
+        (self.0.is_there)() && self.take()
+    }
+
+    /// Whether somebody has taken it.
+    pub fn is_taken(&self) -> bool {
+        self.0.is_taken.load(Ordering::Acquire)
+    }
+}
+
+/// A client that waits.
+pub struct Waiter {
+    /// Its connection, as the process numbers them.
+    pub connection: u64,
+    /// Shared by all shards that it waits on.
+    pub claim: Claim,
+    /// Its command, with those of its keys that this shard has.
+    pub request: OwnedCommand,
+    /// Where it waits on other shards too, the command with all its keys.
+    pub whole: Option<Arc<OwnedCommand>>,
+    /// What it understands.
+    pub version: Version,
+}
+
+/// How a client's waiting has ended.
+pub struct Served {
+    /// The client's connection.
+    pub connection: u64,
+    /// What it gets.
+    pub reply: Vec<u8>,
+    /// What the reply waits for.
+    pub holds: Vec<CommitWait>,
+}
+
+/// From which slots clients wait to move elements to which others (`BLMOVE`, `BRPOPLPUSH`), and how many do.
+///
+/// An element is moved on before anything else is executed, and that needs the slot that it goes to. So what brings elements to a slot
+/// that they leave for another shard, or for a slot that is locked, is not for the shard alone: it [is refused](Refusal::NotAlone), and comes
+/// again as a transaction that has locked both.
+#[derive(Default)]
+struct Moves(BTreeMap<SlotId, BTreeMap<SlotId, usize>>);
+
+impl Moves {
+    fn add(&mut self, request: &OwnedCommand) {
+        let Some((from, to)) = slots_of_move(request) else { return };
+        *self.0.entry(from).or_default().entry(to).or_default() += 1;
+    }
+
+    fn remove(&mut self, request: &OwnedCommand) {
+        let Some((from, to)) = slots_of_move(request) else { return };
+        let Some(all) = self.0.get_mut(&from) else { return };
+        if let Some(count) = all.get_mut(&to) {
+            *count -= 1;
+        }
+        all.retain(|_, count| *count > 0);
+        if all.is_empty() {
+            self.0.remove(&from);
+        }
+    }
+
+    fn from(&self, slot: SlotId) -> impl Iterator<Item = SlotId> {
+        self.0.get(&slot).into_iter().flat_map(|all| all.keys().copied())
+    }
+
+    /// Whether what comes into a slot may be moved, and moved on, until it is in a slot that is not `here`.
+    fn lead_away(&self, slot: SlotId, is_here: impl Fn(SlotId) -> bool) -> bool {
+        let (mut seen, mut next) = (BTreeSet::new(), vec![slot]);
+        while let Some(slot) = next.pop() {
+            if !is_here(slot) {
+                return true;
+            }
+            if seen.insert(slot) {
+                next.extend(self.from(slot));
+            }
+        }
+        false
+    }
+}
+
+/// The clients that wait on a shard's keys.
+#[derive(Default)]
+pub(crate) struct Blocked {
+    waiters: BTreeMap<u64, Waiter>,
+    queues: BTreeMap<KeyPlace, VecDeque<u64>>,
+    /// Keys that have changed while their slot could not be used.
+    postponed: Vec<KeyPlace>,
+    served: Vec<Served>,
+    /// How many of the waiters wait on other shards too.
+    on_several: usize,
+    moves: Moves,
+    is_serving: bool,
+}
+
+/// The slots that a command moves an element from and to, if it does and they are two.
+fn slots_of_move(request: &OwnedCommand) -> Option<(SlotId, SlotId)> {
+    match request.slots().as_slice() {
+        &[from, to] if is_move(request.spec) && from != to => Some((from, to)),
+        _ => None,
+    }
+}
+
+/// What is to be done for those who wait for a key that has changed.
+enum Next {
+    /// Nothing: nobody waits for what it has.
+    Nothing,
+    /// Nothing now: a slot that is needed cannot be used.
+    Later,
+    /// To execute the command of this client, which has been claimed and has something to get.
+    Serve(u64),
+}
+
+impl Blocked {
+    /// A command of one that waits is being executed.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.is_serving
+    }
+}
+
+impl Shard {
+    /// Adds a client to the queues of its keys.
+    pub fn block(&mut self, waiter: Waiter) {
+        let places = self.places_of(&waiter.request);
+        for place in places {
+            self.effects.change_interest(|interest| interest.await_key(place.clone()));
+            let queue = self.blocked.queues.entry(place).or_default();
+            if !queue.contains(&waiter.connection) {
+                queue.push_back(waiter.connection);
+            }
+        }
+        self.blocked.on_several += usize::from(waiter.whole.is_some());
+        self.blocked.moves.add(&waiter.request);
+        self.blocked.waiters.insert(waiter.connection, waiter);
+    }
+
+    /// Removes a client from all queues, if it is in any.
+    pub fn unblock(&mut self, connection: u64) {
+        self.remove_waiter(connection);
+    }
+
+    fn remove_waiter(&mut self, connection: u64) -> Option<Waiter> {
+        let waiter = self.blocked.waiters.remove(&connection)?;
+        self.blocked.on_several -= usize::from(waiter.whole.is_some());
+        self.blocked.moves.remove(&waiter.request);
+        for place in self.places_of(&waiter.request) {
+            let Some(queue) = self.blocked.queues.get_mut(&place) else { continue };
+            queue.retain(|known| *known != connection);
+            if queue.is_empty() {
+                self.blocked.queues.remove(&place);
+                self.effects.change_interest(|interest| interest.forget_key(&place));
+            }
+        }
+        Some(waiter)
+    }
+
+    /// Those who wait for keys of slots that are led elsewhere by now are to be told where.
+    pub fn redirect_blocked(&mut self) {
+        let is_gone = |place: &&KeyPlace| self.serve(place.0) == Serve::Elsewhere;
+        let gone: Vec<_> = self.blocked.queues.keys().filter(is_gone).cloned().collect();
+        self.blocked.postponed.extend(gone);
+    }
+
+    /// Number of keys that clients wait for.
+    pub fn blocking_keys(&self) -> usize {
+        self.blocked.queues.len()
+    }
+
+    /// May a command that brings elements to the slots that `filled` names be executed by this shard alone?
+    ///
+    /// # Errors
+    /// [`Refusal::NotAlone`]; see `Moves`.
+    #[inline]
+    pub fn admit_alone<I: Iterator<Item = SlotId>>(&self, filled: impl FnOnce() -> I) -> Result<(), Refusal> {
+        match self.blocked.moves.0.is_empty() || !self.may_serve_blocked() {
+            true => Ok(()),
+            false => self.admit_alone_slowly(filled()),
+        }
+    }
+
+    #[cold]
+    fn admit_alone_slowly(&self, mut filled: impl Iterator<Item = SlotId>) -> Result<(), Refusal> {
+        if !self.has_locks() && self.tables.local_slots().shard_count() == 1 {
+            return Ok(());
+        }
+        let is_free = |slot| self.is_here(slot) && self.admit(slot, true).is_ok();
+        match filled.any(|slot| self.blocked.moves.lead_away(slot, is_free)) {
+            true => Err(Refusal::NotAlone),
+            false => Ok(()),
+        }
+    }
+
+    fn is_here(&self, slot: SlotId) -> bool {
+        self.tables.local_slots().has(slot)
+    }
+
+    /// The slots to which clients wait to move elements from these.
+    pub fn moved_to(&self, filled: &BTreeSet<SlotId>) -> Vec<SlotId> {
+        filled.iter().flat_map(|slot| self.blocked.moves.from(*slot)).collect()
+    }
+
+    /// Which of these slots, of this shard, cannot be had, also by who waits for them.
+    pub fn refused_among(&self, slots: &BTreeSet<SlotId>) -> Vec<SlotId> {
+        let is_refused = |slot: &SlotId| !matches!(self.admit(*slot, true), Ok(()) | Err(Refusal::Locked));
+        slots.iter().copied().filter(|slot| self.is_here(*slot) && is_refused(slot)).collect()
+    }
+
+    /// Gives this error to those who wait to move elements to one of these slots, which cannot be had.
+    pub fn fail_moves(&mut self, to: &BTreeSet<SlotId>, text: &str) {
+        let moves_there =
+            |waiter: &&Waiter| slots_of_move(&waiter.request).is_some_and(|(_, slot)| to.contains(&slot));
+        let failed = self.blocked.waiters.values().filter(moves_there);
+        for connection in failed.map(|waiter| waiter.connection).collect::<Vec<_>>() {
+            self.fail_waiting(connection, text);
+        }
+        self.turn.news = true;
+    }
+
+    /// Ends a client's waiting with an error.
+    fn fail_waiting(&mut self, connection: u64, text: &str) {
+        let Some(waiter) = self.remove_waiter(connection) else { return };
+        if waiter.claim.take() {
+            let mut reply = Vec::new();
+            ReplyWriter::new(&mut reply, waiter.version).error(text);
+            self.blocked.served.push(Served { connection, reply, holds: Vec::new() });
+        }
+    }
+
+    /// Number of clients that wait.
+    #[cfg(test)]
+    fn blocked_count(&self) -> usize {
+        self.blocked.waiters.len()
+    }
+
+    fn places_of(&self, request: &OwnedCommand) -> Vec<KeyPlace> {
+        request.with_argv(|argv| {
+            let keys = awaited_keys(request.spec, argv).map(|index| argv.get(index));
+            keys.map(|key| (key_slot(key), request.database, key.into())).collect()
+        })
+    }
+
+    /// Whether somebody waits for a key that may have something for him.
+    pub fn has_to_serve(&self) -> bool {
+        self.effects.interest().has_changed() || !self.blocked.postponed.is_empty()
+    }
+
+    /// Serves those who wait for keys that have changed, first come first served.
+    #[cold]
+    pub fn serve_blocked(&mut self, now: Now, room: &impl LogReservation) {
+        // What one gets may be what another waits for (BLMOVE), so there may be several rounds.
+        self.blocked.is_serving = true;
+        // What they take is not taken by the one whose command has served them.
+        self.effects.set_author(0);
+        let mut places = std::mem::take(&mut self.blocked.postponed);
+        let mut postponed = Vec::new();
+        loop {
+            places.extend(self.effects.change_interest(|interest| interest.take_changed()));
+            if places.is_empty() {
+                break;
+            }
+            for place in std::mem::take(&mut places) {
+                if !self.serve_key(now, &place, room) {
+                    postponed.push(place);
+                }
+            }
+        }
+        self.blocked.postponed.append(&mut postponed);
+        self.blocked.is_serving = false;
+        if !self.blocked.served.is_empty() {
+            self.turn.news = true;
+        }
+    }
+
+    /// Serves those who wait for one key; false where a slot that is needed for that cannot be used now.
+    fn serve_key(&mut self, now: Now, place: &KeyPlace, room: &impl LogReservation) -> bool {
+        let mut at = 0;
+        loop {
+            match self.claim_next(now, place, &mut at) {
+                Next::Nothing => return true,
+                Next::Later => return false,
+                Next::Serve(connection) => {
+                    let Some(waiter) = self.remove_waiter(connection) else { continue };
+                    let request = self.now_possible(waiter.request);
+                    let (reply, holds) = request.reply(self, now, waiter.version, &|bytes| room(bytes));
+                    self.blocked.served.push(Served { connection, reply, holds });
+                }
+            }
+        }
+    }
+
+    /// The command of one that waits, without the keys that a transaction has: it has found nothing in those, and what the
+    /// transaction may bring comes later.
+    fn now_possible(&self, request: OwnedCommand) -> OwnedCommand {
+        let is_free = |slot| self.admit(slot, true).is_ok();
+        match is_move(request.spec) || request.slots().into_iter().all(is_free) {
+            true => request,
+            false => request.waiting_on(|key| is_free(key_slot(key))),
+        }
+    }
+
+    /// Claims the first of those who wait for a key that it has something for, from the place `at` in the queue on: for those before
+    /// there is nothing.
+    fn claim_next(&mut self, now: Now, place: &KeyPlace, at: &mut usize) -> Next {
+        loop {
+            let Some(queue) = self.blocked.queues.get(place) else { return Next::Nothing };
+            let Some(&connection) = queue.get(*at) else { return Next::Nothing };
+            let waiter = &self.blocked.waiters[&connection];
+            if waiter.claim.is_taken() {
+                self.unblock(connection);
+                continue;
+            }
+            match self.has_for(waiter, place, now) {
+                Ok(true) => {}
+                Ok(false) => {
+                    // The next may wait for another type.
+                    *at += 1;
+                    continue;
+                }
+                Err(Refusal::Locked | Refusal::Park(_)) => return Next::Later,
+                Err(refusal @ (Refusal::Answer(_) | Refusal::NotAlone)) => {
+                    self.fail_waiting(connection, &refusal.into_text());
+                    continue;
+                }
+            }
+            if waiter.claim.take_to_serve() {
+                return Next::Serve(connection);
+            }
+            self.unblock(connection);
+        }
+    }
+
+    /// Whether a key may have changed for which a client waits that needs other shards too: it waits there, or is to move something
+    /// there.
+    pub fn has_to_serve_with_others(&self) -> bool {
+        (self.blocked.on_several > 0 || !self.blocked.moves.0.is_empty()) && self.has_to_serve()
+    }
+
+    /// The keys that the acting transaction has changed and that somebody waits for, for it to [serve](Self::claim_filled) them.
+    pub fn take_filled(&mut self) -> Vec<KeyPlace> {
+        let mut places = std::mem::take(&mut self.blocked.postponed);
+        places.extend(self.effects.change_interest(|interest| interest.take_changed()));
+        let (filled, others) = places.into_iter().partition(|place| self.is_acting_on(place.0));
+        self.blocked.postponed = others;
+        filled
+    }
+
+    /// The next client to be served by the acting transaction with what is in a key: its command is to be executed. It waits no
+    /// more, and has been claimed.
+    pub fn claim_filled(&mut self, now: Now, place: &KeyPlace) -> Option<Waiter> {
+        let next = self.claim_next(now, place, &mut 0);
+        self.turn.news |= !self.blocked.served.is_empty();
+        match next {
+            Next::Serve(connection) => self.remove_waiter(connection),
+            Next::Nothing | Next::Later => None,
+        }
+    }
+
+    /// Whether a key has something for one who waits for it, and his command can be executed.
+    ///
+    /// # Errors
+    /// The [`Refusal`] of a slot that it needs: that of the key, or of another one of its keys.
+    fn has_for(&self, waiter: &Waiter, place: &KeyPlace, now: Now) -> Result<bool, Refusal> {
+        self.admit(place.0, true)?;
+        let at = self.tables.key_at(place.0, place.1, &place.2);
+        if !has_awaited(waiter.request.spec, &self.tables, at, &place.2, now.unix_ms) {
+            return Ok(false);
+        }
+        if self.is_acting() {
+            // The transaction has locked where its elements may be moved, too.
+            return Ok(true);
+        }
+        if let Some((_, to)) = slots_of_move(&waiter.request) {
+            if !self.is_here(to) {
+                return Ok(false);
+            }
+            self.admit(to, true)?;
+        }
+        Ok(true)
+    }
+
+    /// Those whose waiting has ended.
+    pub fn take_served(&mut self) -> Vec<Served> {
+        std::mem::take(&mut self.blocked.served)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::{NodeId, ShardId};
+
+    use super::*;
+    use crate::LockRequest;
+    use crate::testing::{NOW, lone_shard, one_of_shards, request, room, run, try_run};
+
+    fn waiter(connection: u64, claim: &Claim, request: OwnedCommand) -> Waiter {
+        let (claim, version) = (claim.clone(), Version::Resp2);
+        Waiter { connection, claim, request, whole: None, version }
+    }
+
+    fn block(shard: &mut Shard, connection: u64, line: &str) -> Claim {
+        let claim = Claim::new(|| true);
+        shard.block(waiter(connection, &claim, request(line)));
+        claim
+    }
+
+    /// Who was served, with what.
+    fn served(shard: &mut Shard) -> Vec<(u64, String)> {
+        let text = |reply| String::from_utf8(reply).unwrap().replace("\r\n", "|");
+        shard.take_served().into_iter().map(|served| (served.connection, text(served.reply))).collect()
+    }
+
+    fn nobody_waits(shard: &Shard) -> bool {
+        shard.blocked_count() == 0 && shard.blocked.queues.is_empty() && shard.effects.interest().is_empty()
+    }
+
+    #[test]
+    fn who_came_first_is_served_first() {
+        let mut shard = lone_shard();
+        for connection in 1..=3 {
+            block(&mut shard, connection, "BLPOP a b 0");
+        }
+        run(&mut shard, "RPUSH b 1 2");
+        assert_eq!(served(&mut shard), [(1, "*2|$1|b|$1|1|".into()), (2, "*2|$1|b|$1|2|".into())]);
+        assert_eq!(run(&mut shard, "EXISTS b"), ":0|");
+        run(&mut shard, "RPUSH a 3");
+        assert_eq!(served(&mut shard), [(3, "*2|$1|a|$1|3|".into())]);
+        assert!(nobody_waits(&shard));
+    }
+
+    #[test]
+    fn only_values_of_the_type_that_is_waited_for_serve() {
+        let mut shard = lone_shard();
+        block(&mut shard, 1, "BLPOP k 0");
+        block(&mut shard, 2, "BZPOPMIN k 0");
+        run(&mut shard, "SET k text");
+        run(&mut shard, "DEL k");
+        run(&mut shard, "HSET k f v");
+        run(&mut shard, "DEL k");
+        assert_eq!(served(&mut shard), []);
+        run(&mut shard, "ZADD k 2 b 1 a");
+        assert_eq!(served(&mut shard), [(2, "*3|$1|k|$1|a|$1|1|".into())]);
+        shard.unblock(1);
+        assert!(nobody_waits(&shard));
+    }
+
+    #[test]
+    fn who_has_been_claimed_elsewhere_takes_nothing() {
+        let mut shard = lone_shard();
+        let gone = block(&mut shard, 1, "BLPOP k 0");
+        block(&mut shard, 2, "BLPOP k 0");
+        assert!(gone.take());
+        run(&mut shard, "RPUSH k x");
+        assert_eq!(served(&mut shard), [(2, "*2|$1|k|$1|x|".into())]);
+        assert!(nobody_waits(&shard));
+    }
+
+    #[test]
+    fn who_has_gone_takes_nothing() {
+        let mut shard = lone_shard();
+        let claim = Claim::new(|| false);
+        shard.block(waiter(1, &claim, request("BLPOP k 0")));
+        block(&mut shard, 2, "BLPOP k 0");
+        run(&mut shard, "RPUSH k x");
+        assert_eq!(served(&mut shard), [(2, "*2|$1|k|$1|x|".into())]);
+        assert!(!claim.is_taken() && nobody_waits(&shard));
+    }
+
+    #[test]
+    fn a_move_serves_those_who_wait_for_its_destination() {
+        let mut shard = lone_shard();
+        block(&mut shard, 1, "BLMOVE a b LEFT RIGHT 0");
+        block(&mut shard, 2, "BLPOP b 0");
+        run(&mut shard, "RPUSH a x");
+        assert_eq!(served(&mut shard), [(1, "$1|x|".into()), (2, "*2|$1|b|$1|x|".into())]);
+        assert_eq!(run(&mut shard, "EXISTS a b"), ":0|");
+        assert!(nobody_waits(&shard));
+    }
+
+    #[test]
+    fn a_transaction_serves_when_it_is_over() {
+        let mut shard = lone_shard();
+        block(&mut shard, 1, "BLPOP k 0");
+        let slot = key_slot(b"k");
+        let two = |shard: &mut Shard| (run(shard, "RPUSH k x"), run(shard, "DEL k"));
+        shard.transact(NOW, (&[slot], false), true, room, two).unwrap();
+        assert_eq!(served(&mut shard), [], "it is gone again");
+        let three = |shard: &mut Shard| (two(shard), run(shard, "RPUSH k y"));
+        shard.transact(NOW, (&[slot], false), true, room, three).unwrap();
+        assert_eq!(served(&mut shard), [(1, "*2|$1|k|$1|y|".into())]);
+    }
+
+    #[test]
+    fn a_locked_key_serves_when_it_is_given_back() {
+        let mut shard = lone_shard();
+        block(&mut shard, 1, "BLPOP k 0");
+        let id = shard.new_transaction();
+        let wanted = LockRequest::Slots(vec![key_slot(b"k")]);
+        assert_eq!(shard.try_lock(id, &wanted, true), Ok(true));
+        shard.act(id, |shard| run(shard, "RPUSH k x"));
+        assert!(shard.has_to_serve());
+        shard.serve_blocked(NOW, &room);
+        assert_eq!(served(&mut shard), []);
+        shard.unlock(id);
+        assert!(shard.has_to_serve());
+        shard.serve_blocked(NOW, &room);
+        assert_eq!(served(&mut shard), [(1, "*2|$1|k|$1|x|".into())]);
+    }
+
+    #[test]
+    fn who_waits_for_several_keys_need_not_wait_for_those_that_are_locked() {
+        let mut shard = lone_shard();
+        block(&mut shard, 1, "BLPOP a b 0");
+        block(&mut shard, 2, "BLPOP a 0");
+        let id = shard.new_transaction();
+        let wanted = LockRequest::Slots(vec![key_slot(b"b")]);
+        assert_eq!(shard.try_lock(id, &wanted, true), Ok(true));
+        run(&mut shard, "RPUSH a x y");
+        assert_eq!(served(&mut shard), [(1, "*2|$1|a|$1|x|".into()), (2, "*2|$1|a|$1|y|".into())]);
+        assert!(nobody_waits(&shard));
+    }
+    #[test]
+    fn what_somebody_waits_to_move_to_a_slot_that_is_locked_waits_for_that() {
+        let mut shard = lone_shard();
+        block(&mut shard, 1, "BLMOVE a b LEFT LEFT 0");
+        let id = shard.new_transaction();
+        assert_eq!(shard.try_lock(id, &LockRequest::Slots(vec![key_slot(b"b")]), true), Ok(true));
+        assert_eq!(try_run(&mut shard, "RPUSH a 1"), Err(Refusal::NotAlone));
+        shard.unlock(id);
+        assert_eq!(run(&mut shard, "RPUSH a 1"), ":1|");
+        assert_eq!(served(&mut shard), [(1, "$1|1|".into())]);
+    }
+
+    #[test]
+    fn what_somebody_waits_to_move_to_another_shard_is_not_for_one_shard() {
+        let slot = |key: &str| key_slot(key.as_bytes());
+        let of = |key: &str| ShardId::of_slot(slot(key), 2);
+        let mut elsewhere = (0..).map(|n| format!("far{n}")).filter(|key| of(key) != of("a"));
+        let (far, other) = (elsewhere.next().unwrap(), elsewhere.next().unwrap());
+        let mut shard = one_of_shards(NodeId::default(), of("a"), 2);
+        assert_eq!(run(&mut shard, "RPUSH a 1"), ":1|");
+        assert_eq!(run(&mut shard, "DEL a"), ":1|");
+
+        let wait = format!("BLMOVE a {far} LEFT LEFT 0");
+        [1, 2].into_iter().for_each(|connection| drop(block(&mut shard, connection, &wait)));
+        assert_eq!(try_run(&mut shard, "RPUSH a 1"), Err(Refusal::NotAlone));
+        assert_eq!(try_run(&mut shard, "LLEN a"), Ok(":0|".into()), "it brings nothing");
+        shard.unblock(1);
+        assert_eq!(try_run(&mut shard, "SET a 1"), Ok("+OK|".into()), "and neither does that");
+        assert_eq!(try_run(&mut shard, "DEL a"), Ok(":1|".into()));
+        assert_eq!(try_run(&mut shard, "LPUSH a 1"), Err(Refusal::NotAlone));
+
+        assert_eq!(shard.moved_to(&[slot("a")].into()), [slot(&far)]);
+        assert_eq!(shard.moved_to(&[slot(&far)].into()), []);
+
+        shard.fail_moves(&[slot(&other)].into(), "ERR full");
+        assert_eq!(served(&mut shard), []);
+        shard.fail_moves(&[slot(&far)].into(), "ERR full");
+        assert_eq!(served(&mut shard), [(2, "-ERR full|".into())]);
+        assert_eq!(run(&mut shard, "RPUSH a 1"), ":1|");
+        assert!(nobody_waits(&shard) && shard.blocked.moves.0.is_empty());
+    }
+}

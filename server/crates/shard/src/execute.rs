@@ -1,0 +1,669 @@
+//! Executing requests, and when their replies may leave.
+
+use carousel_commands::{Exec, KeyAt, LogRoom, Now, execute, filled_slots, is_flush};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
+use carousel_protocol::resp::{Argv, ReplyWriter, Version};
+use carousel_protocol::{Database, Seq, SlotId};
+use carousel_store::prefetch;
+use carousel_wal::record::{RECORD_BYTES_MAX, RecordKind};
+
+use crate::replication::flush::FlushScope;
+use crate::route::TRY_AGAIN;
+use crate::slot::{Lead, Replication, Serve, Slot};
+use crate::transaction::IN_DOUBT;
+use crate::{Membership, Refusal, Shard, limits};
+
+/// One request, parsed, checked for arity and routed to this shard.
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    /// Its row of the command table.
+    pub spec: &'static CommandSpec,
+    /// Slot of its first key, or the slot that it names.
+    pub slot: SlotId,
+    /// Its arguments, the name first.
+    pub argv: Argv<'a>,
+    /// The database that its connection has selected.
+    pub database: Database,
+    /// RESP version of its connection.
+    pub version: Version,
+    /// Whether it is a use of its keys, as opposed to a look of a client that has said `CLIENT NO-TOUCH`.
+    pub counts_as_use: bool,
+}
+
+/// Takes room in the log for a turn that writes up to so many bytes; the text of the error reply where there is none.
+pub trait LogReservation: Fn(usize) -> Result<(), &'static str> {}
+
+impl<F: Fn(usize) -> Result<(), &'static str>> LogReservation for F {}
+
+/// What a reply waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CommitWait {
+    /// Nothing.
+    None,
+    /// The log of this turn (a lone node).
+    Turn(u64),
+    /// W copies of everything that the slot had when the request executed: reads wait too, for what they saw
+    /// may still be lost.
+    Commit {
+        /// The slot.
+        slot: SlotId,
+        /// Its last seq at execution.
+        seq: Seq,
+        /// The reign in which it executed.
+        reign: u32,
+    },
+    /// As `Commit`, and a confirmation round: the primary had no lease.
+    Confirm {
+        /// The slot.
+        slot: SlotId,
+        /// Its last seq at execution.
+        seq: Seq,
+        /// The reign in which it executed.
+        reign: u32,
+        /// A round that began after the request arrived.
+        round: u64,
+    },
+    /// As many copies as the connection has asked for, instead of W.
+    Copies {
+        /// The slot.
+        slot: SlotId,
+        /// Its last seq at execution.
+        seq: Seq,
+        /// The reign in which it executed.
+        reign: u32,
+        /// The round to wait for as well; 0 for none.
+        round: u64,
+        /// How many, the primary's included.
+        copies: u8,
+        /// They are fewer than W, so the reply need not wait for the commit.
+        is_early: bool,
+    },
+}
+
+/// What has become of a [`CommitWait`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CommitWaitState {
+    /// Not yet.
+    Held,
+    /// The reply may leave.
+    Released,
+    /// This node stopped leading the slot before the write was committed: nobody knows the outcome.
+    Lost,
+    /// The shard's log failed before it had the write, and no other copies suffice: nobody knows what a restart will find.
+    Unlogged,
+}
+
+impl Shard {
+    /// Starts loading what a request on a key of this slot, of this shard, will look at first.
+    #[inline]
+    pub fn prefetch_slot(&self, slot: SlotId, database: Database) {
+        prefetch(&raw const self.serve[self.index(slot)]);
+        prefetch(self.tables.table(slot, database));
+    }
+
+    /// Loads into the caches what requests on these keys, of slots of this shard, will look at. See [`Tables::prefetch`].
+    ///
+    /// [`Tables::prefetch`]: carousel_commands::Tables::prefetch
+    #[inline]
+    pub fn prefetch(&self, keys: &[KeyAt]) {
+        keys.iter().for_each(|at| prefetch(&raw const self.serve[self.index(at.slot)]));
+        if self.effects.is_recording() {
+            // A record needs its slot's seq.
+            keys.iter().for_each(|at| prefetch(self.slot(at.slot)));
+        }
+        self.tables.prefetch(keys);
+    }
+
+    /// What `run` changes is done by that client, or by nobody who need know: 0.
+    pub fn on_behalf_of<T>(&mut self, client: u64, run: impl FnOnce(&mut Self) -> T) -> T {
+        self.effects.set_author(client);
+        let result = run(self);
+        self.effects.set_author(0);
+        result
+    }
+
+    /// What commands change is recorded: for a log, for other copies or for a checkpoint.
+    pub fn makes_records(&self) -> bool {
+        self.effects.is_recording()
+    }
+
+    /// Executes a request that this shard may answer now, appending the reply to `out`.
+    ///
+    /// # Errors
+    /// A [`Refusal`], with nothing executed and nothing appended.
+    #[inline]
+    pub fn execute(
+        &mut self,
+        now: Now,
+        request: Request<'_>,
+        out: &mut Vec<u8>,
+        room: impl LogReservation,
+    ) -> Result<CommitWait, Refusal> {
+        let write = request.spec.flags.contains(Flags::WRITE);
+        self.check_lease(now);
+        self.admit(request.slot, write)?;
+        if write {
+            self.make_room_for(now, request.spec, &room)?;
+            self.admit_by_replicas(request.spec, request.slot)?;
+            self.admit_alone(|| filled_slots(request.spec, request.argv))?;
+        }
+        let taken = if write { self.take_room(request, 1, &room)? } else { 0 };
+        let hold = self.execute_admitted(now, request, &[request.slot], out, &|bytes| room(taken + bytes));
+        self.after_command(now, &room);
+        Ok(hold)
+    }
+
+    /// What a command has given to clients that wait for it is theirs before anything else is executed.
+    #[inline]
+    pub(crate) fn after_command(&mut self, now: Now, room: &impl LogReservation) {
+        if self.effects.interest().has_changed() && self.may_serve_blocked() {
+            self.serve_blocked(now, room);
+        }
+    }
+
+    /// Executes a request whose keys are of several slots of this shard, which a lone node and a cluster of one allow.
+    ///
+    /// # Errors
+    /// A [`Refusal`] of one of the slots, with nothing executed and nothing appended.
+    pub fn execute_across(
+        &mut self,
+        now: Now,
+        request: Request<'_>,
+        slots: &[SlotId],
+        out: &mut Vec<u8>,
+        room: impl LogReservation,
+    ) -> Result<Vec<CommitWait>, Refusal> {
+        let write = request.spec.flags.contains(Flags::WRITE);
+        self.check_lease(now);
+        slots.iter().try_for_each(|slot| self.admit(*slot, write))?;
+        if write {
+            self.make_room_for(now, request.spec, &room)?;
+            self.admit_by_replicas(request.spec, request.slot)?;
+            self.admit_alone(|| filled_slots(request.spec, request.argv))?;
+        }
+        let taken = if write { self.take_room(request, slots.len(), &room)? } else { 0 };
+        let hold = self.execute_admitted(now, request, slots, out, &|bytes| room(taken + bytes));
+        self.after_command(now, &room);
+        Ok(match self.standing {
+            Membership::Member { .. } => slots.iter().map(|slot| self.hold_of(*slot)).collect(),
+            Membership::Lone | Membership::Reserved { .. } => vec![hold],
+        })
+    }
+
+    /// Executes a request that is about no one slot: on those that are led here, as KEYS, DBSIZE, SCAN and FLUSHALL
+    /// do, or on whatever the shard holds.
+    ///
+    /// # Errors
+    /// A [`Refusal`], with nothing executed and nothing appended.
+    pub fn execute_on_any(
+        &mut self,
+        now: Now,
+        request: Request<'_>,
+        out: &mut Vec<u8>,
+        room: impl LogReservation,
+    ) -> Result<Vec<CommitWait>, Refusal> {
+        // (One in doubt may keep its slots for ever, and is not to be waited for.)
+        if let Err(refusal) = self.admit_to_all() {
+            if refusal == Refusal::Locked {
+                self.note_kept_out();
+            }
+            return Err(refusal);
+        }
+        let mut taken = 0;
+        if request.spec.flags.contains(Flags::WRITE) {
+            self.admit_write_on_all()?;
+            // A transaction has asked before it changed anything.
+            if is_flush(request.spec) && !self.is_acting() {
+                self.admit_flush(now)?;
+            }
+            self.check_lease(now);
+            if !self.is_acting() {
+                self.tables.slots().try_for_each(|slot| self.admit_by_lease(slot))?;
+            }
+            taken = self.take_room(request, self.slots.len(), &room)?;
+        }
+        let (start, sizes) = (out.len(), is_flush(request.spec).then(|| self.slot_sizes()));
+        let hold = self.execute_admitted(now, request, &[], out, &|bytes| room(taken + bytes));
+        if let Some(sizes) = sizes.filter(|_| out.get(start) == Some(&b'+')) {
+            self.note_growth_since(&sizes);
+            let is_all = request.spec.id == CommandId::FlushAll;
+            self.note_flushed(
+                now,
+                if is_all { FlushScope::All } else { FlushScope::Database(request.database) },
+            );
+        }
+        self.after_command(now, &room);
+        Ok(match self.standing {
+            Membership::Member { .. } => self.holds_of_open(),
+            // What is in memory may be in no other place by now: it can at least be listed, and what was on disk be read.
+            Membership::Lone | Membership::Reserved { .. } if self.has_lost_log() && taken == 0 => Vec::new(),
+            Membership::Lone | Membership::Reserved { .. } => vec![hold],
+        })
+    }
+
+    /// What a member's reply waits for that may have seen any slot: for each that is led here and has anything uncommitted.
+    pub(crate) fn holds_of_open(&self) -> Vec<CommitWait> {
+        let open = self.tables.slots().filter(|slot| self.is_listed(*slot) && self.is_open(*slot));
+        open.map(|slot| self.commit_hold_of(slot)).collect()
+    }
+
+    /// May a request execute now that is about all slots, whichever there are here?
+    ///
+    /// # Errors
+    /// A transaction holds one of them, or the node serves no data.
+    pub fn admit_to_all(&self) -> Result<(), Refusal> {
+        self.admit_data()?;
+        match self.has_locks() && !self.is_acting() {
+            true if self.has_doubts() => Err(Refusal::Answer(IN_DOUBT.into())),
+            true => Err(Refusal::Locked),
+            false => Ok(()),
+        }
+    }
+
+    /// Takes room in the log for what a request writes to so many slots, on top of what the turn has written; returns the
+    /// bytes that it takes with the whole turn.
+    #[inline]
+    fn take_room(
+        &self,
+        request: Request<'_>,
+        slots: usize,
+        room: &impl LogReservation,
+    ) -> Result<usize, Refusal> {
+        let arguments: usize = request.argv.iter().map(<[u8]>::len).sum();
+        let in_a_record = arguments + (request.argv.len() + 1) * limits::RECORD_OVERHEAD_BYTES;
+        if arguments > limits::WRITE_ARGUMENTS_BYTES_MAX || in_a_record > RECORD_BYTES_MAX {
+            return Err(too_long_for_a_record());
+        }
+        let records = (request.argv.len() + slots) * limits::RECORD_OVERHEAD_BYTES;
+        let bytes = self.turn_log_bytes() + arguments + records;
+        let left = self.log_bytes_left(request.spec.flags.contains(Flags::DENYOOM));
+        room(bytes + left).map_err(|text| Refusal::Answer(text.into()))?;
+        Ok(bytes)
+    }
+
+    /// Bytes of the log's room that a command leaves, where it may need more memory, to those that free some.
+    #[inline]
+    pub fn log_bytes_left(&self, grows: bool) -> usize {
+        if grows { self.options.limits.log_removals_bytes } else { 0 }
+    }
+
+    /// A command that changes all slots of the node, as FLUSHALL, must not pass over those that are just being handed
+    /// over, and must not be held for want of replicas.
+    fn admit_write_on_all(&self) -> Result<(), Refusal> {
+        for (slot, serve) in self.tables.slots().zip(&self.serve) {
+            // Outside a cluster every slot is the node's, even while it does not serve them.
+            let is_own = self.cluster().is_none() || self.slot(slot).lead().is_some();
+            // Slots that are locked are so for the one who asks.
+            if is_own && !matches!(serve, Serve::Leading | Serve::Locked) {
+                return Err(match self.admit(slot, true) {
+                    // The command has no slot to be redirected by.
+                    _ if *serve == Serve::Frozen => Refusal::Park(TRY_AGAIN.into()),
+                    Err(refusal) => refusal,
+                    Ok(()) => continue,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes a read on a replica's copy, which it does not change: keys whose time has passed are only hidden.
+    pub(crate) fn execute_on_copy(&mut self, now: Now, request: Request<'_>, out: &mut Vec<u8>) {
+        self.tables.set_read_only(true);
+        self.run_command(now, request, out, &|_| Ok(()));
+        self.tables.set_read_only(false);
+        assert!(self.effects.is_empty(), "{} has changed a replica's copy", request.spec.name);
+    }
+
+    #[inline]
+    fn run_command(
+        &mut self,
+        now: Now,
+        request: Request<'_>,
+        out: &mut Vec<u8>,
+        room: &dyn Fn(usize) -> Result<(), &'static str>,
+    ) {
+        // To use keys is all that TOUCH is for, whatever CLIENT NO-TOUCH has said.
+        let counts_as_use = request.counts_as_use || request.spec.id == CommandId::Touch;
+        self.tables.begin_command(now.unix_ms, counts_as_use && is_use(request.spec.id));
+        let (serve, slots, local) = (&self.serve, &self.slots, self.tables.local_slots());
+        let has_lease = !self.lease.has_expired;
+        let owned = |slot: SlotId| {
+            let index = local.index_of(slot);
+            let (serve, slot) = (serve[index], &slots[index]);
+            match request.spec.id {
+                // Its reply waits only for its first slot, so it goes on only into slots that nothing has to wait for.
+                CommandId::ClusterScan => {
+                    matches!(serve, Serve::Leading | Serve::LeadingReadOnly)
+                        && has_lease
+                        && slot.last_seq <= slot.commit
+                }
+                _ => is_listed(serve, slot),
+            }
+        };
+        let is_alone = matches!(self.standing, Membership::Lone | Membership::Reserved { .. });
+        let mut exec = Exec {
+            now,
+            tables: &mut self.tables,
+            effects: &mut self.effects,
+            reply: ReplyWriter::new(out, request.version).up_to(self.reply_bytes_max),
+            slot: request.slot,
+            database: request.database,
+            database_count: self.options.databases,
+            value_bytes_max: self.value_bytes_max,
+            owned: &owned,
+            room: LogRoom::new(room),
+            is_alone,
+            looks_beyond_slot: is_alone && !self.is_cross_slot_strict,
+        };
+        execute(request.spec, &mut exec, request.argv);
+    }
+
+    /// Returns what the reply waits for: `seen` are the slots that the request looks at, or none for all.
+    fn execute_admitted(
+        &mut self,
+        now: Now,
+        request: Request<'_>,
+        seen: &[SlotId],
+        out: &mut Vec<u8>,
+        room: &dyn Fn(usize) -> Result<(), &'static str>,
+    ) -> CommitWait {
+        let bytes_before = self.tables.used_bytes();
+        // A slot that is changing hands is listed, but must not change: RANDOMKEY only hides the expired keys that it meets.
+        let hides_expired = request.spec.id == CommandId::RandomKey
+            && self.cluster().is_some()
+            && self.serve.iter().any(|serve| matches!(serve, Serve::Frozen | Serve::Waiting));
+        self.tables.set_read_only(hides_expired);
+        self.run_command(now, request, out, room);
+        self.tables.set_read_only(false);
+        self.confirm_without_lease(seen);
+        if !self.effects.is_empty() {
+            if self.tracks_growth() && !seen.is_empty() {
+                let (seq, bytes) = (self.slot(request.slot).last_seq.next(), self.tables.used_bytes());
+                self.note_growth(request.slot, seq, bytes as i64 - bytes_before as i64);
+            }
+            self.record_as_one();
+        }
+        self.keep_memory_posted();
+        match self.standing {
+            // What their patterns name may be anywhere.
+            Membership::Lone | Membership::Reserved { .. }
+                if matches!(request.spec.id, CommandId::Sort | CommandId::SortRo) =>
+            {
+                self.hold_of_turn()
+            }
+            Membership::Lone | Membership::Reserved { .. } => self.hold_of_seen(seen),
+            Membership::Member { .. } => self.hold_of(request.slot),
+        }
+    }
+
+    /// Turns effects into records, each of which counts by itself.
+    pub(crate) fn record_effects(&mut self) {
+        let effects = self.effects.take();
+        for (slot, payload) in effects.groups() {
+            self.make_record(slot, RecordKind::Effects, payload);
+        }
+        self.effects.reuse(effects);
+    }
+
+    /// Whether commands see the slot's keys here.
+    pub fn leads(&self, slot: SlotId) -> bool {
+        matches!(self.serve(slot), Serve::Leading | Serve::LeadingReadOnly | Serve::Locked)
+    }
+
+    fn is_listed(&self, slot: SlotId) -> bool {
+        is_listed(self.serve(slot), self.slot(slot))
+    }
+
+    fn is_open(&self, slot: SlotId) -> bool {
+        let slot = self.slot(slot);
+        slot.last_seq > slot.commit
+    }
+
+    /// What the reply to a request waits for that has just been executed on the slot.
+    #[inline]
+    pub(crate) fn hold_of(&self, slot: SlotId) -> CommitWait {
+        let state = self.slot(slot);
+        if self.lease.has_expired
+            && let Some(Replication { lead: Some(lead), reign, .. }) = state.replication.as_deref()
+            && !self.is_confirmed(lead, lead.round, None)
+        {
+            return CommitWait::Confirm { slot, seq: state.last_seq, reign: *reign, round: lead.round };
+        }
+        self.commit_hold_of(slot)
+    }
+
+    fn commit_hold_of(&self, slot: SlotId) -> CommitWait {
+        let state = self.slot(slot);
+        if state.last_seq <= state.commit {
+            return CommitWait::None;
+        }
+        CommitWait::Commit { slot, seq: state.last_seq, reign: state.reign() }
+    }
+
+    /// What has become of a hold.
+    pub fn hold_state(&self, hold: CommitWait) -> CommitWaitState {
+        match hold {
+            CommitWait::None => CommitWaitState::Released,
+            CommitWait::Turn(turn) if turn < self.turn.durable => CommitWaitState::Released,
+            CommitWait::Turn(_) if self.has_lost_log() => CommitWaitState::Unlogged,
+            CommitWait::Turn(_) => CommitWaitState::Held,
+            CommitWait::Confirm { slot, seq, reign, round } => {
+                let replication = self.slot(slot).replication.as_ref().filter(|now| now.reign == reign);
+                match replication.and_then(|replication| replication.lead.as_ref()) {
+                    None => CommitWaitState::Lost,
+                    Some(lead) if !self.is_confirmed(lead, round, None) => CommitWaitState::Held,
+                    Some(_) => self.hold_state(CommitWait::Commit { slot, seq, reign }),
+                }
+            }
+            CommitWait::Copies { slot, seq, reign, round, copies, is_early } => {
+                let committed = self.hold_state(match round {
+                    0 => CommitWait::Commit { slot, seq, reign },
+                    _ => CommitWait::Confirm { slot, seq, reign, round },
+                });
+                self.copies_hold_state((slot, seq, reign), copies, is_early, committed)
+            }
+            CommitWait::Commit { slot, seq, reign } => {
+                let slot = self.slot(slot);
+                if let Some(ended) =
+                    slot.replication.as_ref().filter(|replication| replication.reign != reign)
+                {
+                    // Nobody may have looked since: a reply waits for others of its batch, too.
+                    let is_committed = ended.reign == reign.wrapping_add(1) && ended.reign_committed >= seq;
+                    if is_committed { CommitWaitState::Released } else { CommitWaitState::Lost }
+                } else if slot.commit >= seq {
+                    CommitWaitState::Released
+                } else if self.has_lost_log() && !self.may_commit(slot, seq) {
+                    CommitWaitState::Unlogged
+                } else {
+                    CommitWaitState::Held
+                }
+            }
+        }
+    }
+
+    /// Whether W copies can come to hold what the slot had at `seq`, though this one's log takes nothing more.
+    fn may_commit(&self, slot: &Slot, seq: Seq) -> bool {
+        let enough_others = |lead: &Lead| lead.set.len() > self.write_quorum_of(lead.set.len());
+        slot.lead().is_some_and(|lead| lead.own_seq >= seq || enough_others(lead))
+    }
+
+    /// Copies that hold everything up to `hold`, of how many needed: for NOQUORUM.
+    pub fn copies_of(&self, hold: CommitWait) -> (usize, usize) {
+        let (slot, seq, asked) = match hold {
+            CommitWait::None | CommitWait::Turn(_) => return (0, 1),
+            CommitWait::Commit { slot, seq, .. } | CommitWait::Confirm { slot, seq, .. } => (slot, seq, None),
+            CommitWait::Copies { slot, seq, copies, .. } => (slot, seq, Some(copies.into())),
+        };
+        let Some(lead) = self.slot(slot).lead() else { return (0, 1) };
+        (lead.copies_holding(seq), asked.unwrap_or_else(|| self.write_quorum_of(lead.set.len())))
+    }
+
+    /// The log has no room, or has again. Without, a lone node hides keys whose time has come instead of removing them,
+    /// so that a full disk does not keep it from answering reads. (In a cluster such a reply needs the other copies.)
+    pub fn set_log_full(&mut self, full: bool) {
+        let alone = matches!(self.standing, Membership::Lone | Membership::Reserved { .. });
+        self.tables.keep_due(full && alone);
+    }
+
+    /// Removes keys whose time has come among about `budget` that it looks at; returns whether there are many more.
+    pub fn expire(&mut self, now: Now, budget: usize) -> bool {
+        if self.has_lost_log() {
+            return false;
+        }
+        let (serve, local) = (&self.serve, self.tables.local_slots());
+        let owned = |slot: SlotId| serve[local.index_of(slot)] == Serve::Leading;
+        let expired =
+            self.expire_cycle.step(&mut self.tables, &mut self.effects, &owned, now.unix_ms, budget);
+        if !self.effects.is_empty() {
+            self.record_effects();
+        }
+        expired.is_worth_more()
+    }
+}
+
+/// Whether KEYS, SCAN, DBSIZE and RANDOMKEY see the slot. One that changes hands is its primary's until the map says otherwise, so
+/// that its keys are not missing on both nodes.
+fn is_listed(serve: Serve, slot: &Slot) -> bool {
+    match serve {
+        Serve::Leading | Serve::LeadingReadOnly | Serve::Locked | Serve::Frozen => true,
+        Serve::Waiting => slot.lead().is_some(),
+        Serve::Deposed | Serve::Elsewhere => false,
+    }
+}
+
+/// Whether a command uses the keys that it looks at, rather than asking about them. As in Redis.
+#[inline]
+fn is_use(id: CommandId) -> bool {
+    !matches!(
+        id,
+        CommandId::Object
+            | CommandId::Type
+            | CommandId::Exists
+            | CommandId::Ttl
+            | CommandId::PTtl
+            | CommandId::ExpireTime
+            | CommandId::PExpireTime
+            | CommandId::Memory
+            | CommandId::Debug
+    )
+}
+
+#[cold]
+fn too_long_for_a_record() -> Refusal {
+    Refusal::Answer(format!(
+        "ERR the arguments of this command are too long for one record: at most {} bytes together",
+        limits::WRITE_ARGUMENTS_BYTES_MAX
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::command_table::lookup;
+    use carousel_protocol::resp::ArgRange;
+
+    use super::*;
+    use crate::testing::{NOW, lone_shard, run};
+
+    const NO_ROOM: &str = "MISCONF no room";
+
+    /// What `SET key v` answers where the log has no room, on a slot that is served so.
+    fn set_without_room(serve: Serve) -> Result<CommitWait, Refusal> {
+        let mut shard = lone_shard();
+        let slot = carousel_protocol::key_slot(b"key");
+        let index = shard.index(slot);
+        shard.serve[index] = serve;
+        let ranges = [(0, 3), (3, 6), (6, 7)].map(|(start, end)| ArgRange { start, end });
+        let argv = Argv::new(b"SETkeyv", &ranges);
+        let request = Request {
+            spec: lookup(b"SET").unwrap(),
+            slot,
+            argv,
+            database: Database::MAIN,
+            version: Version::Resp2,
+            counts_as_use: true,
+        };
+        let mut out = Vec::new();
+        let result = shard.execute(NOW, request, &mut out, |bytes| {
+            assert!(bytes > 7, "room for its arguments");
+            Err(NO_ROOM)
+        });
+        assert!(out.is_empty() && shard.tables.keys_of(slot) == 0, "nothing was executed");
+        result
+    }
+
+    #[test]
+    fn a_write_finds_the_log_full_only_where_it_would_be_executed() {
+        assert_eq!(set_without_room(Serve::Leading), Err(Refusal::Answer(NO_ROOM.into())));
+        let redirected = set_without_room(Serve::Elsewhere).unwrap_err().into_text();
+        assert!(redirected.starts_with("CLUSTERDOWN"), "{redirected}");
+        assert!(matches!(set_without_room(Serve::LeadingReadOnly), Err(Refusal::Park(_))));
+    }
+
+    #[test]
+    fn a_reply_that_is_too_long_ends_or_does_not_begin() {
+        let mut shard = lone_shard();
+        shard.reply_bytes_max = 1000;
+        ["SADD s a", "HSET h a b", "ZADD z 1 a"].into_iter().for_each(|line| drop(run(&mut shard, line)));
+        for line in ["SRANDMEMBER s -150", "HRANDFIELD h -150 WITHVALUES", "ZRANDMEMBER z -150 WITHSCORES"] {
+            let reply = run(&mut shard, line);
+            assert!(reply.starts_with('*') && reply.matches('$').count() < 150, "{line}: {reply}");
+            // There is no need to make that.
+            let endless = line.replace("150", "4611686018427387903");
+            assert!(run(&mut shard, &endless).starts_with("-ERR value is out of range"), "{endless}");
+        }
+    }
+
+    #[test]
+    fn keys_expire_as_fast_as_they_are_written() {
+        const PER_TICK: u64 = 500;
+        const LIVE_TICKS: u64 = 20;
+        let mut shard = lone_shard();
+        let mut effects = carousel_commands::EffectSink::new();
+        for tick in 0..4 * LIVE_TICKS {
+            let now = Now { unix_ms: tick, ..NOW };
+            for i in 0..PER_TICK {
+                let key = (tick * PER_TICK + i).to_string();
+                let slot = carousel_protocol::key_slot(key.as_bytes());
+                let at = shard.tables.key_at(slot, Database::MAIN, key.as_bytes());
+                shard.tables.set(at, key.as_bytes(), b"v", Some(tick + LIVE_TICKS), &mut effects);
+            }
+            while shard.expire(now, limits::EXPIRE_KEYS_PER_STEP) {}
+            let keys = shard.tables.keys_total() as u64;
+            assert!(keys <= PER_TICK * LIVE_TICKS * 5 / 4, "{keys} keys at tick {tick}");
+        }
+    }
+
+    /// What an MSET answers of so many pairs with a value of 64 MiB, and so many short ones.
+    fn mset_of(long: usize, short: usize) -> String {
+        let mut shard = lone_shard();
+        // Many times the same 64 MiB: what counts is what a record would have to hold.
+        let buffer = [&b"MSETk"[..], &vec![0; LONG]].concat();
+        let range = |start, end| ArgRange { start, end };
+        let pairs = std::iter::repeat_n([range(4, 5), range(5, 5 + LONG as u32)], long)
+            .chain(std::iter::repeat_n([range(4, 5); 2], short));
+        let ranges: Vec<_> = std::iter::once(range(0, 4)).chain(pairs.flatten()).collect();
+        let (spec, slot) = (lookup(b"MSET").unwrap(), carousel_protocol::key_slot(b"k"));
+        let request = Request {
+            spec,
+            slot,
+            argv: Argv::new(&buffer, &ranges),
+            database: Database::MAIN,
+            version: Version::Resp2,
+            counts_as_use: true,
+        };
+        let mut out = Vec::new();
+        let refused = shard.execute(NOW, request, &mut out, |_| Ok(())).unwrap_err().into_text();
+        assert!(out.is_empty() && shard.tables.keys_of(slot) == 0, "nothing was executed");
+        refused.into()
+    }
+
+    const LONG: usize = 64 << 20;
+
+    #[test]
+    fn arguments_that_no_record_could_hold_are_refused() {
+        let long = limits::WRITE_ARGUMENTS_BYTES_MAX / LONG;
+        for refused in [mset_of(long + 1, 0), mset_of(long, 1 << 20)] {
+            assert!(refused.starts_with("ERR the arguments of this command are too long"), "{refused}");
+        }
+    }
+}

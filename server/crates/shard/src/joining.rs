@@ -1,0 +1,173 @@
+//! A lone shard's way into a cluster: the reservation, and the first map.
+
+use carousel_protocol::{Epoch, Seq};
+
+use crate::lease::Lease;
+use crate::slot::{Role, Serve, Slot};
+use crate::{FOR_ANYBODY, Membership, Reservation, Shard};
+
+/// Keys are saved in pieces of about this size.
+const SAVED_BYTES_PER_WRITE: usize = 8 << 20;
+
+impl Shard {
+    /// Keeps clients out until the node has joined a cluster, or is [released](Self::release). A shard that holds keys cannot be
+    /// reserved, nor one that is reserved by another `token`.
+    pub fn reserve(&mut self, token: u64) -> Reservation {
+        if let Some(obstacle) = self.obstacle_to(token) {
+            return obstacle;
+        }
+        if self.tables.keys_total() > 0 {
+            return Reservation::HoldsKeys;
+        }
+        self.standing = Membership::Reserved { token };
+        self.serve.fill(Serve::Elsewhere);
+        Reservation::Made
+    }
+
+    /// As [`Self::reserve`], but the shard may hold keys and goes on serving them. Only transactions that need locks wait, because
+    /// the first map must not find a slot locked.
+    pub fn reserve_with_keys(&mut self, token: u64) -> Reservation {
+        self.obstacle_to(token).unwrap_or_else(|| {
+            self.standing = Membership::Reserved { token };
+            Reservation::Made
+        })
+    }
+
+    fn obstacle_to(&self, token: u64) -> Option<Reservation> {
+        match self.standing {
+            Membership::Member { .. } => Some(Reservation::Member),
+            Membership::Reserved { token: other } if other != token && other != FOR_ANYBODY => {
+                Some(Reservation::Taken)
+            }
+            Membership::Lone if self.has_locks() => Some(Reservation::Busy),
+            Membership::Lone | Membership::Reserved { .. } => None,
+        }
+    }
+
+    /// Lets clients in again where `token` has reserved the shard; elsewhere it changes nothing.
+    pub fn release(&mut self, token: u64) {
+        if matches!(self.standing, Membership::Reserved { token: own } if own == token) {
+            self.set_lone();
+        }
+    }
+
+    fn set_lone(&mut self) {
+        self.standing = Membership::Lone;
+        let outside = |slot: &Slot| slot.replication.as_ref().is_none_or(|r| r.role == Role::Outside);
+        assert!(self.slots.iter().all(outside), "a lone node is in no set");
+        let serve = self.serve_when_unlocked();
+        self.serve.fill(serve);
+        self.turn.news = true;
+    }
+
+    /// Gives all keys to `write`, as `SELECT` and `RESTORE` commands.
+    pub fn save_lone_keys<E>(&self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        let mut commands = Vec::new();
+        for slot in self.tables.slots() {
+            self.keys_as_commands(slot, &mut commands);
+            if commands.len() >= SAVED_BYTES_PER_WRITE {
+                write(&std::mem::take(&mut commands))?;
+            }
+        }
+        if commands.is_empty() { Ok(()) } else { write(&commands) }
+    }
+
+    /// Prepares for the first map. That decides what becomes of the keys from before: the slots that it gives to this node start
+    /// with them, and the others lose them like any copy that is not needed.
+    pub(super) fn leave_lone_life(&mut self) {
+        self.effects.set_recording(true);
+        self.lease = Lease::NONE;
+        self.refusals.of_data = None;
+        for slot in self.tables.slots() {
+            let index = self.index(slot);
+            // A restarted member's copies, just read from its log, have epochs.
+            let had = self.slots[index].replication.as_ref();
+            if had.is_none_or(|had| had.history.last_epoch() == Epoch(0)) {
+                if self.tables.keys_of(slot) > 0 {
+                    self.make_copy_of_lone_keys(index);
+                    // Slots may move away only after the log says that they were in the cluster.
+                    self.turn.needs_sync = true;
+                } else if self.slots[index].last_seq > Seq(0) {
+                    self.drop_copy(slot);
+                }
+            }
+            self.serve[index] = Serve::Elsewhere;
+        }
+    }
+
+    /// Makes a slot's keys a complete copy at epoch 0, which checkpoints keep and any copy of a cluster supersedes.
+    pub(super) fn make_copy_of_lone_keys(&mut self, index: usize) {
+        let slot = &mut self.slots[index];
+        // Without a log nothing was counted, and seq 0 would pass for an empty copy.
+        slot.last_seq = slot.last_seq.max(Seq(1));
+        slot.commit = slot.last_seq;
+        slot.replication_mut().complete = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use carousel_protocol::key_slot;
+    use carousel_wal::record::{RecordHeader, RecordKind};
+
+    use super::*;
+    use crate::testing::{lone_shard, run, try_run};
+    use crate::{LockRequest, Refusal};
+
+    /// The shard that a start builds from a rewritten log of this one.
+    fn rewritten(shard: &Shard) -> Shard {
+        let mut next = lone_shard();
+        shard.dump(&mut |header, payload| next.replay(header, payload).unwrap());
+        next.replay_done();
+        next
+    }
+
+    #[test]
+    fn lone_keys_outlive_restarts_between_the_first_seal_and_the_first_barrier() {
+        let slot = key_slot(b"k");
+        let mut shard = lone_shard();
+        run(&mut shard, "SET k v");
+
+        let mut restarted = rewritten(&shard);
+        let promise = RecordHeader { kind: RecordKind::Promise, slot, epoch: Epoch(2), seq: Seq(0) };
+        restarted.replay(promise, &slot.get().to_le_bytes()).unwrap();
+        restarted.replay_done();
+        assert_eq!(rewritten(&restarted).tables.keys_of(slot), 1);
+
+        shard.apply_map(Arc::default(), None);
+        shard.begin(true);
+        assert!(shard.seal(Epoch(2), &[slot])[0].copy.is_some());
+        assert_eq!(rewritten(&shard).tables.keys_of(slot), 1);
+    }
+
+    #[test]
+    fn a_shard_that_is_reserved_with_its_keys_serves_them_and_gives_no_lock() {
+        let mut shard = lone_shard();
+        run(&mut shard, "SET k v");
+        assert_eq!(
+            [shard.reserve(1), shard.reserve_with_keys(1)],
+            [Reservation::HoldsKeys, Reservation::Made]
+        );
+        assert_eq!(run(&mut shard, "GET k"), "$1|v|");
+        let id = shard.new_transaction();
+        assert_eq!(shard.try_lock(id, &LockRequest::All, true), Ok(false));
+        shard.release(1);
+        assert_eq!(shard.try_lock(id, &LockRequest::All, true), Ok(true));
+    }
+
+    #[test]
+    fn a_refusal_of_data_outlasts_a_lock_and_a_reservation() {
+        let mut shard = lone_shard();
+        let id = shard.new_transaction();
+        assert_eq!(shard.try_lock(id, &LockRequest::Slots(vec![key_slot(b"k")]), true), Ok(true));
+        shard.refuse_data("CLUSTERDOWN no".into());
+        shard.unlock(id);
+        let refused = Err(Refusal::Answer("CLUSTERDOWN no".into()));
+        assert_eq!(try_run(&mut shard, "GET k"), refused);
+        assert_eq!(shard.reserve(1), Reservation::Made);
+        shard.release(1);
+        assert_eq!(try_run(&mut shard, "GET k"), refused);
+    }
+}

@@ -1,0 +1,439 @@
+//! A shard: one core's slots, with their keys, records, copies and moves, as one state machine.
+//!
+//! Its drivers (`drive`, `conn`) feed it requests, messages and maps, and once per turn of the event loop take
+//! what is to be sent and logged ([`Shard::end_turn`]) and say when that is durable ([`Shard::durable`]). The
+//! parts are beside the ideas they belong to: requests in [`execute`], redirects in [`route`], the slot map in
+//! [`adopt`], streams in `replication`, copies in `transfer`.
+
+pub mod adopt;
+pub mod blocking;
+pub mod checkpoint;
+pub mod command;
+mod consistency;
+mod endpoint;
+pub mod execute;
+pub mod history;
+mod joining;
+mod lease;
+pub mod limits;
+pub mod memory;
+pub mod message;
+pub(crate) mod refusals;
+pub mod replay;
+pub mod replication;
+pub mod route;
+mod share;
+pub mod slot;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+pub mod transaction;
+pub mod transfer;
+pub mod turn;
+pub mod walk;
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use carousel_cluster::config::ClusterState;
+use carousel_commands::{DatabaseKeys, EffectSink, Evictor, ExpireCycle, Tables};
+use carousel_protocol::{Incarnation, NodeId, Seq, ShardId, SlotId};
+use carousel_store::{KeyHasher, Packing};
+
+pub use consistency::{Consistency, too_few_copies};
+pub use endpoint::EndpointType;
+pub use execute::{CommitWait, CommitWaitState, LogReservation, Request};
+pub use memory::MemoryRules;
+pub use route::Refusal;
+pub use share::MemoryBoard;
+pub use transaction::{LockRequest, WantedSlots};
+pub use turn::{ReadyChange, TurnOutput};
+
+use crate::limits::ShardLimits;
+use crate::replication::Frames;
+use crate::replication::recent::RecentRecords;
+use crate::slot::{LinkId, PeerIndex, Serve, Slot};
+use crate::transfer::pacing::Pacing;
+
+/// What a shard is told at its making.
+#[derive(Clone, Debug)]
+pub struct ShardOptions {
+    /// Its number.
+    pub id: ShardId,
+    /// Shards of the node.
+    pub shard_count: u16,
+    /// The node.
+    pub me: NodeId,
+    /// Seed of the key hasher; secret, so that clients cannot make keys collide.
+    pub hash_seed: u64,
+    /// How many databases commands may name.
+    pub databases: u16,
+    /// Up to where collections are packed, until [`Shard::set_memory`] says otherwise.
+    pub packing: Packing,
+    /// Records are written to a log (`appendonly yes`).
+    pub log: bool,
+    /// Bounds of its work.
+    pub limits: ShardLimits,
+}
+
+/// In the place of the number of who reserves a node, where that is not known any more: the next one takes over.
+pub const FOR_ANYBODY: u64 = 0;
+
+/// The node's place in a cluster.
+#[derive(Clone, Debug)]
+pub enum Membership {
+    /// No cluster: every slot is served, alone.
+    Lone,
+    /// Promised to a cluster that is being created or joined: serves nothing until it is in, or is released.
+    Reserved {
+        /// Number of whoever reserved it; only that one can release it, but for [`FOR_ANYBODY`].
+        token: u64,
+    },
+    /// A member, as of this state. `incarnation` is set once this very process is registered: before, it leads
+    /// and acknowledges nothing, and drops nothing either, for its map may be old.
+    Member {
+        /// The agreed state.
+        state: Arc<ClusterState>,
+        /// This process' registration.
+        incarnation: Option<Incarnation>,
+    },
+}
+
+impl Membership {
+    /// The agreed state of the cluster, of a member.
+    fn cluster(&self) -> Option<&Arc<ClusterState>> {
+        match self {
+            Self::Member { state, .. } => Some(state),
+            Self::Lone | Self::Reserved { .. } => None,
+        }
+    }
+}
+
+/// What came of a wish to reserve a shard; see [`Shard::reserve`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reservation {
+    /// No client gets in until it is released or over.
+    Made,
+    /// It holds keys, which a node that joins must not.
+    HoldsKeys,
+    /// A transaction is under way, which may bring some.
+    Busy,
+    /// Somebody else has reserved it.
+    Taken,
+    /// It is a member of a cluster.
+    Member,
+}
+
+/// See the module.
+pub struct Shard {
+    /// What it was created with.
+    pub options: ShardOptions,
+    /// Whether the node is in a cluster.
+    pub standing: Membership,
+    /// What the process may claim of its copies, once that is settled: whether it has everything that its node ever
+    /// acknowledged. See [`Shard::begin`].
+    pub(crate) begun: Option<bool>,
+    /// The keys.
+    pub tables: Tables,
+    pub(crate) slots: Vec<Slot>,
+    /// By slot as well, and asked first by every request: a byte each, close together, so that it is in the cache.
+    pub(crate) serve: Vec<Serve>,
+    /// Collects the changes that commands make.
+    pub effects: EffectSink,
+    pub(crate) locks: transaction::Locks,
+    pub(crate) blocked: blocking::Blocked,
+    pub(crate) turn: turn::Turn,
+    pub(crate) peers: Vec<Peer>,
+    /// Finds an entry of `peers`.
+    pub peer_index: BTreeMap<(NodeId, ShardId), PeerIndex>,
+    pub(crate) links: BTreeMap<LinkId, Inbound>,
+    /// Members that the node does not reach; their slots answer CLUSTERDOWN instead of MOVED.
+    pub(crate) unreachable: Arc<BTreeSet<NodeId>>,
+    /// How requests are refused.
+    pub refusals: refusals::Refusals,
+    pub(crate) last_attach: u64,
+    pub(crate) lease: lease::Lease,
+    /// The number of the latest confirmation round of any slot.
+    pub(crate) last_round: u64,
+    /// For so many more ticks, every acknowledgement wakes waiting requests.
+    pub(crate) acks_watched_ticks: Cell<u8>,
+    /// When a change of W is next confirmed to the config group.
+    pub(crate) next_confirmation_ns: u64,
+    pub(crate) recent: RecentRecords,
+    /// Bounds the memory of all slots' tails: slots in the order of their records.
+    pub(crate) tail_order: VecDeque<(usize, Seq)>,
+    pub(crate) tail_bytes: usize,
+    /// Slots whose change waits for its turn.
+    pub(crate) changes_queued: VecDeque<SlotId>,
+    /// Changes begun and not ended.
+    pub(crate) changes_active: usize,
+    pub(crate) pacing: Pacing,
+    pub(crate) flushes: crate::replication::flush::FlushHolds,
+    pub(crate) expire_cycle: ExpireCycle,
+    pub(crate) memory: MemoryRules,
+    share: share::MemoryShare,
+    /// Bytes of a client's replies after which no more are made for it.
+    pub reply_bytes_max: usize,
+    /// Bytes of the longest string that a command may make.
+    pub value_bytes_max: usize,
+    /// The setting `cross-slot` is `strict`.
+    pub is_cross_slot_strict: bool,
+    pub(crate) evictor: Evictor,
+    /// Version of the settings that `memory` follows.
+    pub settings_version: u64,
+    /// The last step has found nothing that may go.
+    pub(crate) nothing_to_evict: bool,
+    /// The checkpoint under way.
+    pub(crate) checkpoint: Option<Box<checkpoint::CheckpointWalk>>,
+    /// Counted since the start, for progress and INFO.
+    pub counters: Counters,
+}
+
+/// Numbers of keys.
+#[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
+pub struct KeyCounts {
+    /// In slots that are led here.
+    pub led: u64,
+    /// In all slots that have a copy here.
+    pub held: u64,
+}
+
+/// Sums since the start of the process.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Counters {
+    /// Keys sent in transfers.
+    pub keys_sent: u64,
+    /// Bytes of effects sent in transfers.
+    pub bytes_sent: u64,
+    /// Of `keys_sent`, those since the current plan began.
+    pub plan_keys_sent: u64,
+    /// Of `bytes_sent`, those since the current plan began.
+    pub plan_bytes_sent: u64,
+    /// The plan that the last two count for.
+    pub plan: u64,
+}
+
+/// A remote shard that holds, or is to hold, copies of slots led here.
+pub(crate) struct Peer {
+    pub(crate) up: bool,
+    pub(crate) out: Vec<u8>,
+    pub(crate) frames: Frames,
+    /// Acknowledged frames sent on this link.
+    pub(crate) sent: u64,
+    pub(crate) in_flight: VecDeque<InFlight>,
+    /// Bytes of transfers sent and not acknowledged: their window.
+    pub(crate) transfer_bytes: usize,
+    /// Slots that wait to be transferred, or are.
+    pub(crate) transfers: VecDeque<(SlotId, u64)>,
+    /// Values of `sent` at recent ticks, with their times, to tell the age of unacknowledged frames.
+    pub(crate) sent_at: VecDeque<(u64, u64)>,
+}
+
+impl Peer {
+    /// Entries of `sent_at`. Beyond them, later frames count as sent at the time of the last entry.
+    const TICKS_KEPT: usize = 1024;
+
+    /// Notes that all frames so far were sent by this time.
+    pub(crate) fn note_time(&mut self, now_ns: u64) {
+        let oldest = self.in_flight.front().map_or(u64::MAX, |frame| frame.count);
+        while self.sent_at.pop_front_if(|(sent, _)| *sent < oldest).is_some() {}
+        let is_full = self.sent_at.len() == Self::TICKS_KEPT;
+        match self.sent_at.back_mut() {
+            Some((sent, _)) if *sent == self.sent || is_full => *sent = self.sent,
+            _ if self.in_flight.is_empty() => {}
+            _ => self.sent_at.push_back((self.sent, now_ns)),
+        }
+    }
+
+    /// When the oldest unacknowledged frame had been sent, if a tick has passed since.
+    pub(crate) fn oldest_unacked_ns(&self) -> Option<u64> {
+        let oldest = self.in_flight.front()?.count;
+        self.sent_at.iter().find(|(sent, _)| *sent >= oldest).map(|(_, at_ns)| *at_ns)
+    }
+}
+
+/// A frame that awaits its ack.
+pub(crate) struct InFlight {
+    pub(crate) count: u64,
+    pub(crate) slot: SlotId,
+    pub(crate) attach: u64,
+    /// What the ack says about the slot; `None` for the parts of a transfer.
+    pub(crate) seq: Option<Seq>,
+    pub(crate) transfer_bytes: usize,
+}
+
+/// A link from a remote primary.
+pub(crate) struct Inbound {
+    pub(crate) from: NodeId,
+    pub(crate) frames: Frames,
+    /// Acknowledged frames received.
+    pub(crate) received: u64,
+    pub(crate) acked: u64,
+    pub(crate) out: Vec<u8>,
+}
+
+impl Shard {
+    /// A shard without keys, on its own.
+    pub fn new(options: ShardOptions) -> Self {
+        let mut hasher = KeyHasher::new(options.hash_seed);
+        hasher.set_packing(options.packing);
+        let tables = Tables::new(options.id, options.shard_count, hasher);
+        let slots: Vec<_> = tables.slots().map(|_| Slot::lone()).collect();
+        let serve = vec![Serve::Leading; slots.len()];
+        let mut effects = EffectSink::new();
+        effects.set_recording(options.log);
+        Self {
+            tables,
+            slots,
+            serve,
+            effects,
+            locks: transaction::Locks::default(),
+            blocked: blocking::Blocked::default(),
+            options,
+            standing: Membership::Lone,
+            begun: None,
+            turn: turn::Turn::default(),
+            peers: Vec::new(),
+            peer_index: BTreeMap::new(),
+            links: BTreeMap::new(),
+            unreachable: Arc::default(),
+            refusals: refusals::Refusals::default(),
+            last_attach: 0,
+            lease: lease::Lease::LONE,
+            last_round: 0,
+            acks_watched_ticks: Cell::new(0),
+            next_confirmation_ns: 0,
+            recent: RecentRecords::default(),
+            tail_order: VecDeque::new(),
+            tail_bytes: 0,
+            changes_queued: VecDeque::new(),
+            changes_active: 0,
+            pacing: Pacing::default(),
+            flushes: Default::default(),
+            expire_cycle: ExpireCycle::new(),
+            memory: MemoryRules::default(),
+            share: share::MemoryShare::default(),
+            reply_bytes_max: limits::REPLY_BYTES_MAX,
+            value_bytes_max: limits::BULK_BYTES_DEFAULT as usize,
+            is_cross_slot_strict: false,
+            settings_version: 0,
+            evictor: Evictor::default(),
+            nothing_to_evict: false,
+            checkpoint: None,
+            counters: Counters::default(),
+        }
+    }
+
+    /// Its number.
+    pub fn id(&self) -> ShardId {
+        self.options.id
+    }
+
+    /// The agreed state, in a cluster.
+    pub fn cluster(&self) -> Option<&Arc<ClusterState>> {
+        self.standing.cluster()
+    }
+
+    /// This process is a registered member.
+    pub(crate) fn active(&self) -> bool {
+        matches!(self.standing, Membership::Member { incarnation: Some(_), .. })
+    }
+
+    pub(crate) fn index(&self, slot: SlotId) -> usize {
+        self.tables.local_index(slot)
+    }
+
+    /// How many keys there are.
+    pub fn key_counts(&self) -> KeyCounts {
+        let mut counts = KeyCounts::default();
+        for (index, slot) in self.tables.slots().enumerate() {
+            let keys = self.tables.keys_of(slot) as u64;
+            counts.held += keys;
+            if !matches!(self.serve[index], Serve::Elsewhere) {
+                counts.led += keys;
+            }
+        }
+        counts
+    }
+
+    /// The keys that clients see, by database.
+    pub fn keys_by_database(&self) -> Vec<DatabaseKeys> {
+        let mut counted = self.tables.keys_by_database(&|slot| !matches!(self.serve(slot), Serve::Elsewhere));
+        for of in counted.iter_mut().filter(|of| of.volatile > 0) {
+            of.mean_ttl_ms = self.expire_cycle.mean_ttl_ms(of.database);
+        }
+        counted
+    }
+
+    /// The slot of that index; see [`Self::index`].
+    pub fn slot_at(&self, index: usize) -> SlotId {
+        self.tables.local_slots().slot_at(index).expect("indices come from slots")
+    }
+
+    /// Whether commands are executed on the slot here.
+    #[inline]
+    pub fn serve(&self, slot: SlotId) -> Serve {
+        self.serve[self.tables.local_index(slot)]
+    }
+
+    /// The slot's state.
+    pub fn slot(&self, slot: SlotId) -> &Slot {
+        &self.slots[self.tables.local_index(slot)]
+    }
+
+    /// The peer that holds copies of `slot` on `node`, made known and asked to be dialled if it is new.
+    pub(crate) fn peer(&mut self, node: NodeId, slot: SlotId) -> Option<PeerIndex> {
+        let state = self.cluster()?;
+        let spec = &state.members.get(&node)?.spec;
+        let shard = ShardId::of_slot(slot, spec.shards);
+        if let Some(&index) = self.peer_index.get(&(node, shard)) {
+            return Some(index);
+        }
+        let index = self.peers.len();
+        self.peers.push(Peer {
+            up: false,
+            out: Vec::new(),
+            frames: Frames::default(),
+            sent: 0,
+            in_flight: VecDeque::new(),
+            transfer_bytes: 0,
+            transfers: VecDeque::new(),
+            sent_at: VecDeque::new(),
+        });
+        self.peer_index.insert((node, shard), index);
+        self.turn.dial.push((index, node, shard));
+        Some(index)
+    }
+
+    /// Bytes of a record read from the buffer of a link or of a turn.
+    pub(crate) fn keep_tail(&mut self, index: usize, seq: Seq, record: Bytes) {
+        let len = record.len();
+        self.slots[index].replication_mut().tail.push_back(slot::TailRecord { seq, record });
+        self.tail_order.push_back((index, seq));
+        self.tail_bytes += len;
+        self.trim_tails();
+    }
+
+    /// Drops the oldest kept records until they are within their limit.
+    pub(crate) fn trim_tails(&mut self) {
+        while let Some(&(oldest, seq)) = self.tail_order.front() {
+            let tail = &mut self.slots[oldest].replication_mut().tail;
+            // A tail may have been cleared since; then its entries are gone already.
+            let gone = tail.front().is_none_or(|front| front.seq != seq);
+            if !gone {
+                if self.tail_bytes <= self.options.limits.tail_bytes {
+                    break;
+                }
+                self.tail_bytes -= tail.pop_front().expect("has a front").record.len();
+            }
+            self.tail_order.pop_front();
+        }
+    }
+
+    /// Forgets the tail of a slot whose history changed.
+    pub(crate) fn clear_tail(&mut self, index: usize) {
+        let tail = std::mem::take(&mut self.slots[index].replication_mut().tail);
+        self.tail_bytes -= tail.iter().map(|kept| kept.record.len()).sum::<usize>();
+    }
+}

@@ -1,0 +1,93 @@
+//! The memory that replication takes besides the keys: measuring it, and keeping it in proportion to `maxmemory`.
+
+use std::collections::VecDeque;
+
+use carousel_commands::Now;
+use carousel_protocol::Seq;
+
+use crate::slot::{Follower, PeerIndex, Replication};
+use crate::{InFlight, Shard};
+
+/// A replica that has acknowledged nothing for this long is stalled, whether or not writes wait for it.
+const STALLED_NS: u64 = 2_000_000_000;
+/// What the small allocations of a slot take, about: its epoch history, and a primary's set.
+const SLOT_EXTRA_BYTES: usize = 64;
+
+/// Bytes of memory that replication takes on one shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReplicationBytes {
+    /// Records that are kept to bring replicas into sync without a transfer.
+    pub backlog: usize,
+    /// Records that a replica has received and not applied.
+    pub pending: usize,
+    /// Copies under construction.
+    pub incoming: usize,
+    /// The state of the slots.
+    pub slots: usize,
+}
+
+fn queue_bytes<T>(queue: &VecDeque<T>) -> usize {
+    queue.capacity() * size_of::<T>()
+}
+
+/// Gives back the room that a burst has left in a queue.
+fn shrink<T>(queue: &mut VecDeque<T>) {
+    if queue.capacity() > 4 * queue.len() {
+        queue.shrink_to(2 * queue.len());
+    }
+}
+
+impl Shard {
+    /// Sets the bytes of records that are kept for replicas that have fallen behind.
+    pub fn set_tail_bytes(&mut self, bytes: usize) {
+        if std::mem::replace(&mut self.options.limits.tail_bytes, bytes) != bytes {
+            self.trim_tails();
+            self.recent.resize(bytes);
+        }
+    }
+
+    /// Shrinks oversized queues. Looks at every slot.
+    pub(super) fn shrink_queues(&mut self) {
+        for copy in self.slots.iter_mut().filter_map(|slot| slot.replication.as_deref_mut()) {
+            shrink(&mut copy.tail);
+            shrink(&mut copy.pending);
+        }
+        self.peers.iter_mut().for_each(|peer| shrink(&mut peer.in_flight));
+        shrink(&mut self.tail_order);
+    }
+
+    /// What replication takes, except for the buffers of links. Looks at every slot.
+    pub fn replication_bytes(&self) -> ReplicationBytes {
+        let backlog = self.tail_bytes + self.recent.bytes();
+        let slots = queue_bytes::<(usize, Seq)>(&self.tail_order);
+        let mut sum = ReplicationBytes { backlog, slots, ..ReplicationBytes::default() };
+        for copy in self.slots.iter().filter_map(|slot| slot.replication.as_deref()) {
+            sum.pending += copy.pending.iter().map(|(_, record)| record.len()).sum::<usize>();
+            sum.incoming += copy.incoming.as_ref().map_or(0, |incoming| incoming.keys.used_bytes());
+            let followers = copy.lead.as_ref().map_or(0, |lead| lead.followers.capacity());
+            sum.slots += size_of::<Replication>() + SLOT_EXTRA_BYTES + followers * size_of::<Follower>();
+            sum.slots += queue_bytes(&copy.tail) + queue_bytes(&copy.pending);
+        }
+        sum
+    }
+
+    /// Bytes that the shard needs to remember its unacknowledged frames.
+    pub fn in_flight_bytes(&self) -> usize {
+        self.peers.iter().map(|peer| queue_bytes(&peer.in_flight)).sum()
+    }
+
+    /// The part of a link's backlog that exists only because its replica is slow; `queued_bytes` wait to be sent on it.
+    ///
+    /// Transfers have a window of their own, and clients wait for writes that are not committed, so both are bounded anyway.
+    pub fn lag_bytes(&self, now: Now, peer: PeerIndex, queued_bytes: usize) -> usize {
+        let link = &self.peers[peer];
+        let frames = link.in_flight.len();
+        let bytes = queued_bytes.saturating_sub(link.transfer_bytes) + frames * size_of::<InFlight>();
+        if link.oldest_unacked_ns().is_some_and(|since_ns| now.mono_ns > since_ns + STALLED_NS) {
+            return bytes;
+        }
+        // Records are committed roughly in the order in which they are sent.
+        let is_committed = |sent: &InFlight| sent.seq.is_none_or(|seq| seq <= self.slot(sent.slot).commit);
+        (bytes * link.in_flight.partition_point(is_committed)).checked_div(frames).unwrap_or(0)
+    }
+}

@@ -1,0 +1,121 @@
+//! Digests of a shard's copies, to compare them with those on other nodes.
+//!
+//! A digest is a sum of hashes of single items, so it depends neither on the order of a table nor on how a collection
+//! is encoded. A slot is read in the bounded steps of a transfer.
+
+use std::collections::VecDeque;
+
+use carousel_commands::{Effect, EffectIter};
+use carousel_protocol::admin::SlotDigest;
+use carousel_protocol::{Database, Position, SlotId};
+use carousel_store::{KeyHasher, Table, Value};
+use sha1::{Digest as _, Sha1};
+
+use crate::Shard;
+use crate::slot::Role;
+use crate::transfer::Walk;
+
+/// Digests in progress.
+pub struct DigestJob {
+    slots: VecDeque<SlotId>,
+    /// Of the first slot: its position when the walk began, the walk, and the sum so far.
+    current: Option<(Position, Walk, u128)>,
+    /// The slots that are finished.
+    pub digests: Vec<SlotDigest>,
+}
+
+impl DigestJob {
+    /// A job for these slots, all of one shard.
+    pub fn new(slots: impl IntoIterator<Item = SlotId>) -> Self {
+        Self { slots: slots.into_iter().collect(), current: None, digests: Vec::new() }
+    }
+}
+
+impl Shard {
+    /// Does a bounded part of the job. Returns whether it is finished.
+    pub fn step_digests(&self, job: &mut DigestJob) -> bool {
+        let mut cost = 0;
+        while let Some(&slot) = job.slots.front().filter(|_| cost < self.options.limits.chunk_bytes) {
+            if let Some(position) = self.applied_position(slot) {
+                let (began, walk, sum) = job.current.get_or_insert_with(|| (position, Walk::new(), 0));
+                let is_unchanged = *began == position;
+                if is_unchanged && !walk.is_done() {
+                    let chunk = walk.step(&self.tables, slot, self.options.limits);
+                    cost += chunk.cost;
+                    for effect in chunk.parts.iter().flat_map(|part| EffectIter::new(part)) {
+                        let (database, effect) = effect.expect("a walk makes valid effects");
+                        add_effect(sum, database, effect, self.tables.hasher());
+                    }
+                    if !walk.is_done() {
+                        continue;
+                    }
+                }
+                job.digests.push(SlotDigest {
+                    slot: slot.get(),
+                    epoch: position.epoch.0,
+                    seq: position.seq.0,
+                    keys: self.tables.keys_of(slot) as u64,
+                    digest: is_unchanged.then(|| format!("{sum:032x}")),
+                });
+            }
+            job.current = None;
+            job.slots.pop_front();
+        }
+        job.slots.is_empty()
+    }
+
+    /// The last record that the slot's keys reflect, if this node is in the slot's set and has a complete copy.
+    fn applied_position(&self, slot: SlotId) -> Option<Position> {
+        let state = self.slot(slot);
+        let copy = state.replication.as_ref().filter(|copy| copy.complete && copy.role != Role::Outside)?;
+        let seq = if copy.lead.is_some() { state.last_seq } else { state.commit };
+        Some(Position { epoch: copy.history.epoch_at(seq), seq })
+    }
+}
+
+/// Adds the items that one effect of a walk brings.
+fn add_effect(sum: &mut u128, database: Database, effect: Effect<'_>, hasher: &KeyHasher) {
+    let Some(key) = effect.key() else { return };
+    let mut add = |kind: u8, first: &[u8], second: &[u8]| {
+        let mut hash = Sha1::new_with_prefix([kind]).chain_update(database.get().to_le_bytes());
+        for part in [key, first, second] {
+            hash.update((part.len() as u64).to_le_bytes());
+            hash.update(part);
+        }
+        let bytes: [u8; 20] = hash.finalize().into();
+        *sum = sum.wrapping_add(u128::from_le_bytes(*bytes.first_chunk().expect("16 of 20 bytes")));
+    };
+    let (effect, first_index) = match effect {
+        Effect::Splice { key, index, elements, .. } => {
+            (Effect::Splice { key, index: 0, removed: 0, elements }, index)
+        }
+        other => (other, 0),
+    };
+    if let Effect::Set { expire_at_ms: Some(at_ms), .. }
+    | Effect::Store { expire_at_ms: Some(at_ms), .. }
+    | Effect::Expire { expire_at_ms: Some(at_ms), .. } = effect
+    {
+        add(b'e', &at_ms.to_le_bytes(), b"");
+    }
+    // An empty table decodes the effect, whatever its encoding.
+    let mut scratch = Table::new();
+    effect.apply(&mut scratch, hasher);
+    for entry in scratch.iter() {
+        match entry.value() {
+            Value::String(text) => add(b's', text, b""),
+            Value::List(list) => {
+                let elements = (first_index..).zip(list.iter_from(0));
+                elements.for_each(|(index, element)| add(b'l', &index.to_le_bytes(), element.as_bytes()));
+            }
+            Value::Set(set) => set.iter().for_each(|member| add(b'm', member.as_bytes(), b"")),
+            Value::SortedSet(set) => {
+                // Adding zero turns -0 into 0, as a packed set does.
+                set.iter_from(0)
+                    .for_each(|(score, member)| add(b'z', member.as_bytes(), &(score + 0.0).to_le_bytes()));
+            }
+            Value::Hash(hash) => {
+                hash.iter().for_each(|(field, value)| add(b'h', field.as_bytes(), value.as_bytes()))
+            }
+        }
+    }
+}

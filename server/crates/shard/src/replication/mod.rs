@@ -1,0 +1,20 @@
+//! How a slot's copies stay alike: the streams from a primary to its replicas, what a replica accepts,
+//! and reads at replicas. `docs/replication.md` tells the protocol; `shard` drives it.
+
+pub(crate) mod confirm;
+pub mod digest;
+pub mod flush;
+mod hash_seed;
+#[cfg(test)]
+mod pair_tests;
+pub mod primary;
+pub mod progress;
+pub(crate) mod recent;
+pub mod replica;
+pub(crate) mod replica_read;
+mod set_aside;
+
+pub use carousel_cluster::{quorum, successor as recovery};
+
+pub use crate::history::EpochHistory;
+pub use crate::message::{Frames, ToPrimary, ToReplica};

@@ -1,0 +1,231 @@
+//! A primary and its replica with a link between them, whose bytes are delivered step by step.
+
+use std::sync::Arc;
+
+use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
+use carousel_commands::{Evicted, EvictionRules, Now, Order, Scope};
+use carousel_protocol::resp::Version;
+use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRun};
+
+use crate::limits::FLUSH_WINDOW;
+use crate::slot::{LinkId, Serve};
+use crate::testing::{NOW, one_of_shards, request, room, run, try_run};
+use crate::{Consistency, MemoryRules, Refusal, Request, Shard};
+
+const NODES: [NodeId; 2] = [NodeId([1; 20]), NodeId([2; 20])];
+const SHARDS: u16 = 64;
+const LINK: LinkId = LinkId(1);
+/// The keys of these tests have this hash tag, which is of slot 0.
+const TAG: &str = "{06S}";
+
+fn slot(number: u16) -> SlotId {
+    SlotId::new(number).unwrap()
+}
+
+fn run_of(last: u16, replicas: [NodeId; 2]) -> SlotRun {
+    SlotRun {
+        first: slot(0),
+        last: slot(last),
+        replicas: replicas.into(),
+        epoch: Epoch(0),
+        recovering: false,
+    }
+}
+
+struct Pair {
+    state: ClusterState,
+    primary: Shard,
+    replica: Shard,
+    /// Bytes on their way.
+    to_replica: Vec<u8>,
+    to_primary: Vec<u8>,
+    /// Hand-overs that the primary has proposed.
+    proposed: usize,
+}
+
+impl Pair {
+    fn new() -> Self {
+        let member = |n: usize| MemberSpec {
+            id: NODES[n],
+            host: "127.0.0.1".into(),
+            port: 7000 + n as u16,
+            peer_port: 17000 + n as u16,
+            shards: SHARDS,
+            weight: 1,
+            zone: String::new(),
+            process: 1,
+        };
+        let [primary, replica] = NODES.map(|node| one_of_shards(node, ShardId(0), SHARDS));
+        let state = ClusterState::default();
+        let mut pair = Self { state, primary, replica, to_replica: vec![], to_primary: vec![], proposed: 0 };
+        pair.agree(&ConfigCommand::Create {
+            cluster_id: NodeId([9; 20]),
+            members: vec![member(0), member(1)],
+            slots: vec![run_of(SlotId::COUNT - 1, NODES)],
+            replicas: 2,
+            write_quorum: 2,
+        });
+        pair.primary.grant_lease(1, u64::MAX);
+        pair.replica.grant_lease(1, u64::MAX);
+        assert!(pair.replica.inbound_up(LINK, NODES[0]));
+        pair.primary.link_up(0);
+        pair.settle();
+        assert_eq!(pair.primary.serve(slot(0)), Serve::Leading);
+        pair
+    }
+
+    fn agree(&mut self, command: &ConfigCommand) {
+        assert!(!matches!(apply(&mut self.state, command), ConfigReply::Refused(_)));
+        for shard in [&mut self.primary, &mut self.replica] {
+            shard.apply_map(Arc::new(self.state.clone()), Some(Incarnation(1)));
+        }
+    }
+
+    /// Plans to make the replica the primary of slot 0.
+    fn plan_hand_over(&mut self) {
+        let targets = vec![run_of(0, [NODES[1], NODES[0]])];
+        self.agree(&ConfigCommand::SetPlan { expected_version: self.state.version, targets });
+    }
+
+    fn end_turns(&mut self) {
+        let (primary, replica) = (self.primary.end_turn(), self.replica.end_turn());
+        self.primary.durable(primary.turn);
+        self.replica.durable(replica.turn);
+        self.proposed += primary.changes.len();
+        self.to_replica.extend(primary.to_replicas.into_iter().flat_map(|(_, bytes)| bytes));
+        self.to_primary.extend(replica.to_primaries.into_iter().flat_map(|(_, bytes)| bytes));
+    }
+
+    fn deliver_to_replica(&mut self) {
+        self.replica.from_primary(LINK, std::mem::take(&mut self.to_replica).into()).unwrap();
+    }
+
+    fn deliver_to_primary(&mut self) {
+        self.primary.from_replica(NOW, 0, std::mem::take(&mut self.to_primary).into()).unwrap();
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..10 {
+            self.end_turns();
+            self.deliver_to_replica();
+            self.deliver_to_primary();
+        }
+    }
+
+    fn write(&mut self, keys: usize) {
+        for n in 0..keys {
+            assert_eq!(run(&mut self.primary, &format!("SET {TAG}{n} {}", "v".repeat(1000))), "+OK|");
+        }
+        self.settle();
+    }
+
+    /// What the ticks do about memory; only the replica has a limit.
+    fn tick_memory(&mut self, replica_bytes: usize) {
+        let eviction = EvictionRules { scope: Scope::All, order: Order::Random, samples: 5 };
+        let rules = MemoryRules { eviction, ..MemoryRules::default() };
+        self.replica.set_memory(NOW, MemoryRules { limit_bytes: Some(replica_bytes), ..rules });
+        self.primary.set_memory(NOW, rules);
+        while self.primary.evict(NOW) == Evicted::Some {}
+    }
+}
+
+#[test]
+fn a_flush_that_crosses_a_freeze_on_the_link_holds_the_hand_over_until_the_primary_flushes() {
+    let mut pair = Pair::new();
+    pair.write(1);
+    pair.plan_hand_over();
+    pair.end_turns();
+    assert_eq!(pair.primary.serve(slot(0)), Serve::Frozen);
+    assert_eq!(run(&mut pair.replica, "FLUSHALL"), "+OK|");
+    pair.settle();
+    assert_eq!((pair.proposed, pair.primary.serve(slot(0))), (0, Serve::Leading));
+    assert_eq!(run(&mut pair.primary, "FLUSHALL"), "+OK|");
+    pair.settle();
+    assert_eq!((pair.proposed, pair.replica.tables.keys_total()), (1, 0));
+}
+
+#[test]
+fn a_slot_that_is_being_handed_over_is_counted_once_and_keeps_flushes_waiting() {
+    let mut pair = Pair::new();
+    pair.write(3);
+    pair.plan_hand_over();
+    pair.settle();
+    assert_eq!(pair.proposed, 1);
+    assert_eq!([run(&mut pair.primary, "DBSIZE"), run(&mut pair.replica, "DBSIZE")], [":3|", ":0|"]);
+    assert!(run(&mut pair.primary, "RANDOMKEY").contains(TAG));
+    assert!(matches!(try_run(&mut pair.primary, "FLUSHALL"), Err(Refusal::Park(_))));
+    assert!(matches!(try_run(&mut pair.replica, "FLUSHALL"), Err(Refusal::Park(_))));
+    pair.replica.inbound_down(LINK);
+    assert!(try_run(&mut pair.replica, "FLUSHALL").is_err(), "the proposal is still on its way");
+}
+
+#[test]
+fn a_hold_ends_with_its_window() {
+    let mut pair = Pair::new();
+    pair.write(1);
+    run(&mut pair.replica, "FLUSHDB");
+    pair.settle();
+    pair.plan_hand_over();
+    let window_ns = FLUSH_WINDOW.as_nanos() as u64;
+    for (mono_ns, proposed) in [(window_ns - 1, 0), (window_ns, 1)] {
+        pair.primary.tick_flushes(Now { mono_ns, ..NOW });
+        pair.settle();
+        assert_eq!(pair.proposed, proposed);
+    }
+}
+
+#[test]
+fn keys_that_are_newer_than_a_flush_are_not_held() {
+    let mut pair = Pair::new();
+    run(&mut pair.replica, "FLUSHALL");
+    pair.settle();
+    pair.write(1);
+    pair.plan_hand_over();
+    pair.settle();
+    assert_eq!(pair.proposed, 1);
+}
+
+#[test]
+fn an_excess_is_evicted_once_however_long_the_evictions_take_to_reach_the_replica() {
+    let mut pair = Pair::new();
+    pair.write(1000);
+    let limit = pair.replica.tables.used_bytes() * 3 / 4;
+    pair.tick_memory(limit);
+    pair.settle();
+    for _ in 0..20 {
+        pair.tick_memory(limit);
+        pair.end_turns();
+        pair.deliver_to_primary();
+    }
+    assert_eq!(pair.replica.tables.keys_total(), 1000, "nothing has arrived");
+    // The records arrive, and wait for their commits.
+    pair.deliver_to_replica();
+    pair.tick_memory(limit);
+    for _ in 0..5 {
+        pair.settle();
+        pair.tick_memory(limit);
+    }
+    let bytes = pair.replica.tables.used_bytes();
+    assert!((limit * 98 / 100..=limit).contains(&bytes), "{bytes} of {limit} bytes");
+}
+
+#[test]
+fn a_replica_with_another_order_sends_a_scan_to_the_primary() {
+    let mut pair = Pair::new();
+    pair.replica.tables.set_hash_seed(77);
+    let members: Vec<_> = (0..500).map(|n| format!("m{n}")).collect();
+    run(&mut pair.primary, &format!("SADD {TAG} {}", members.join(" ")));
+    pair.settle();
+    let cursor = run(&mut pair.primary, &format!("SSCAN {TAG} 0")).split('|').nth(2).unwrap().to_owned();
+    let mut at_replica = |cursor: &str| {
+        let scan = request(&format!("SSCAN {TAG} {cursor}"));
+        let consistency = Consistency { read_quorum: Some(1), reads_at_replicas: true, write_quorum: None };
+        scan.with_argv(|argv| {
+            let (spec, database, version) = (scan.spec, scan.database, Version::Resp2);
+            let request = Request { spec, slot: slot(0), argv, database, version, counts_as_use: true };
+            pair.replica.execute_with(NOW, request, (consistency, 0), &mut Vec::new(), room)
+        })
+    };
+    assert!(at_replica("0").is_ok());
+    assert!(at_replica(&cursor).unwrap_err().into_text().starts_with("MOVED 0 "));
+}

@@ -1,0 +1,88 @@
+//! The latest records that a shard has received as a replica.
+//!
+//! After a failover, the other replicas usually lack a few records that the new primary has. With these it can send
+//! just those, instead of a copy of the whole slot, which for a large slot would keep it down for seconds.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use carousel_protocol::{Position, Seq, SlotId};
+use carousel_wal::record::decode_record;
+
+use crate::Shard;
+
+const CHUNKS: usize = 16;
+/// The ring takes this fraction of the memory allowed for tails.
+const SHARE_OF_TAILS: usize = 4;
+
+/// A ring of records in arrival order, in chunks so that the oldest can be dropped without parsing.
+#[derive(Default)]
+pub(crate) struct RecentRecords {
+    chunks: VecDeque<Vec<u8>>,
+}
+
+impl RecentRecords {
+    /// Adds a record, unless it is longer than a chunk.
+    pub(super) fn push(&mut self, record: &[u8], tail_bytes: usize) {
+        let chunk_bytes = tail_bytes / SHARE_OF_TAILS / CHUNKS;
+        if record.len() > chunk_bytes {
+            return;
+        }
+        if self.chunks.back().is_none_or(|chunk| chunk.len() + record.len() > chunk_bytes) {
+            let oldest = if self.chunks.len() == CHUNKS { self.chunks.pop_front() } else { None };
+            let mut chunk = oldest.unwrap_or_else(|| Vec::with_capacity(chunk_bytes));
+            chunk.clear();
+            self.chunks.push_back(chunk);
+        }
+        self.chunks.back_mut().expect("just made sure").extend_from_slice(record);
+    }
+
+    /// Drops the chunks that are too large for a new allowance of the tails.
+    pub(crate) fn resize(&mut self, tail_bytes: usize) {
+        self.chunks.retain(|chunk| chunk.capacity() <= tail_bytes / SHARE_OF_TAILS / CHUNKS);
+    }
+
+    /// The memory that it takes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.chunks.iter().map(Vec::capacity).sum()
+    }
+}
+
+impl Shard {
+    /// Fills the tails of slots that this shard has just begun to lead. Must be called before their barriers become
+    /// part of the tails.
+    pub(crate) fn inherit_tails(&mut self, slots: &[SlotId]) {
+        if slots.is_empty() {
+            return;
+        }
+        let mut tails: BTreeMap<usize, Vec<(Seq, Bytes)>> = BTreeMap::new();
+        for mut rest in self.recent.chunks.iter().map(Vec::as_slice) {
+            while let Ok(Some((header, _, bytes))) = decode_record(rest) {
+                let record;
+                (record, rest) = rest.split_at(bytes);
+                if slots.binary_search(&header.slot).is_err() {
+                    continue;
+                }
+                let state = self.slot(header.slot);
+                let position = Position { epoch: header.epoch, seq: header.seq };
+                if state
+                    .replication
+                    .as_ref()
+                    .is_some_and(|copy| copy.history.contains(position, state.last_seq))
+                {
+                    let tail = tails.entry(self.index(header.slot)).or_default();
+                    if tail.last().is_some_and(|(last, _)| last.next() != header.seq) {
+                        tail.clear();
+                    }
+                    tail.push((header.seq, Bytes::copy_from_slice(record)));
+                }
+            }
+        }
+        for (index, tail) in tails {
+            // A tail has no gaps, so it must reach the barrier.
+            if tail.last().map(|(last, _)| last.next()) == self.slots[index].lead().map(|lead| lead.barrier) {
+                tail.into_iter().for_each(|(seq, record)| self.keep_tail(index, seq, record));
+            }
+        }
+    }
+}

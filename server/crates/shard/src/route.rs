@@ -1,0 +1,145 @@
+//! Who answers a request: this shard, later, or another node.
+
+use std::borrow::Cow;
+
+use carousel_cluster::config::ClusterState;
+use carousel_protocol::{NodeId, SlotId};
+
+use crate::slot::Serve;
+use crate::transaction::IN_DOUBT;
+use crate::{Membership, Shard};
+
+/// Why a shard does not execute a request now.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    /// Wait for the slot's state to change, for at most `handover-timeout`; then answer this error.
+    Park(Cow<'static, str>),
+    /// Wait until a transaction has given the slot back: it will, without any help from outside.
+    Locked,
+    /// Execute it as a transaction over several shards: a client waits to move what it may bring to a slot of another one.
+    NotAlone,
+    /// Answer this error: `MOVED ...`, `CLUSTERDOWN ...`.
+    Answer(String),
+}
+
+impl Refusal {
+    /// The error reply.
+    pub fn into_text(self) -> Cow<'static, str> {
+        match self {
+            Self::Park(text) => text,
+            Self::Locked | Self::NotAlone => TRY_AGAIN.into(),
+            Self::Answer(text) => text.into(),
+        }
+    }
+}
+
+/// What a parked request gets when its time is up.
+pub const TRY_AGAIN: &str = "TRYAGAIN The slot is being handed over, try again";
+/// What a write gets while it could not be confirmed.
+pub const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
+const JOINING: &str = "CLUSTERDOWN The node is joining a cluster";
+const FORGOTTEN: &str = "CLUSTERDOWN The slot belongs to a cluster that this node waits to hear from";
+
+impl Shard {
+    /// May a request that writes, or not, execute on the slot now? Hot: two comparisons when it may.
+    #[inline]
+    pub fn admit(&self, slot: SlotId, write: bool) -> Result<(), Refusal> {
+        match self.serve(slot) {
+            Serve::Leading if !self.lease.has_expired => Ok(()),
+            other => self.admit_slowly(slot, write, other),
+        }
+    }
+
+    #[cold]
+    fn admit_slowly(&self, slot: SlotId, write: bool, serve: Serve) -> Result<(), Refusal> {
+        match serve {
+            Serve::Locked if self.is_acting_on(slot) => Ok(()),
+            _ if self.refusals.of_data.is_some() => Err(self.moved(slot)),
+            Serve::Leading => self.admit_by_lease(slot),
+            Serve::LeadingReadOnly if !write => self.admit_by_lease(slot),
+            // The slot is being copied, and its writers have to wait for the copy.
+            Serve::LeadingReadOnly if self.is_throttled(slot) => Err(Refusal::Locked),
+            Serve::LeadingReadOnly => Err(Refusal::Park(NO_REPLICAS.into())),
+            Serve::Waiting | Serve::Deposed => Err(Refusal::Park(TRY_AGAIN.into())),
+            Serve::Locked if self.is_in_doubt(slot) => Err(Refusal::Answer(IN_DOUBT.into())),
+            Serve::Locked => Err(Refusal::Locked),
+            Serve::Frozen => Err(self.ask(slot)),
+            Serve::Elsewhere => Err(self.moved(slot)),
+        }
+    }
+
+    /// The error that sends a client to the node that leads the slot, if the map names another one. Any shard knows.
+    pub fn redirect(&self, slot: SlotId) -> Option<String> {
+        let leads = |run: &carousel_protocol::SlotRun| run.primary() == self.options.me;
+        if self.cluster()?.slots.run_of(slot).is_some_and(leads) {
+            return None;
+        }
+        Some(self.moved(slot).into_text().into_owned())
+    }
+
+    /// A hand-over usually takes some milliseconds and ends with MOVED, which every client understands; so a request
+    /// is parked first. Only if it takes long the client gets ASK, and the newcomer parks it. (Not every client
+    /// follows an ASK to a node that it has never heard of: redis-py does not. So a newcomer that leads nothing yet,
+    /// and can be in no client's map, is not named.)
+    fn ask(&self, slot: SlotId) -> Refusal {
+        let to = self.slot(slot).lead().and_then(|lead| lead.change.target()).map(|target| target[0]);
+        let state = self.cluster().expect("only a member freezes a slot");
+        let known = |node: &NodeId| state.slots.runs().iter().any(|run| run.primary() == *node);
+        Refusal::Park(match to.filter(known).filter(|node| state.members.contains_key(node)) {
+            Some(node) => format!("ASK {slot} {}", self.endpoint_of(state, node)).into(),
+            None => TRY_AGAIN.into(),
+        })
+    }
+
+    /// A member as redirections name it. Clients split at the last colon, so an IPv6 address has no brackets.
+    fn endpoint_of(&self, state: &ClusterState, node: NodeId) -> String {
+        let (spec, hostname) = (&state.members[&node].spec, state.hostnames.get(&node));
+        format!(
+            "{}:{}",
+            self.refusals.endpoint_type.endpoint(&spec.host, hostname.map_or("", String::as_str)),
+            spec.port
+        )
+    }
+
+    /// Where a removed node sends clients. Its last map may still name itself; any member can redirect them further.
+    fn redirect_after_removal(&self, slot: SlotId) -> Option<String> {
+        let state = self.cluster()?;
+        let planned = state.plan.as_ref().and_then(|plan| plan.targets.run_of(slot));
+        let primaries = state.slots.run_of(slot).into_iter().chain(planned).map(|run| run.primary());
+        let node = primaries.chain(state.members.keys().copied()).find(|node| *node != self.options.me)?;
+        Some(format!("MOVED {slot} {}", self.endpoint_of(state, node)))
+    }
+
+    pub(crate) fn moved(&self, slot: SlotId) -> Refusal {
+        if let Some(error) = &self.refusals.of_data {
+            return Refusal::Answer(self.redirect_after_removal(slot).unwrap_or_else(|| error.to_string()));
+        }
+        let Membership::Member { state, incarnation } = &self.standing else {
+            let lone = matches!(self.standing, Membership::Lone);
+            return Refusal::Answer(if lone { FORGOTTEN } else { JOINING }.into());
+        };
+        let Some(run) = state.slots.run_of(slot) else {
+            return Refusal::Answer("CLUSTERDOWN Hash slot not served".into());
+        };
+        let primary = run.primary();
+        if run.recovering {
+            return Refusal::Answer(format!(
+                "CLUSTERDOWN Hash slot {slot} is being recovered after the loss of its primary"
+            ));
+        }
+        if primary == self.options.me {
+            // The map is ahead of this shard, or the process is not registered yet: never send a client to
+            // the address it is on.
+            let reason =
+                if incarnation.is_some() { "is being taken over" } else { "waits for this node to register" };
+            return Refusal::Answer(format!("CLUSTERDOWN Hash slot {slot} {reason}"));
+        }
+        if self.unreachable.contains(&primary) {
+            let address = state.address_of(primary);
+            return Refusal::Answer(format!(
+                "CLUSTERDOWN Hash slot {slot} is led by {address}, which is down"
+            ));
+        }
+        Refusal::Answer(format!("MOVED {slot} {}", self.endpoint_of(state, primary)))
+    }
+}

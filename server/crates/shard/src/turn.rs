@@ -1,0 +1,503 @@
+//! What a turn of the event loop leaves to be sent and logged.
+//!
+//! Order, kept by the driver: records go to the replicas, then one `write()` to the log, then (at once, or after
+//! fdatasync under `appendfsync always`) [`Shard::durable`], then what waits for durability: acks to primaries
+//! and replies to clients.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use bytes::Bytes;
+use carousel_cluster::config::SlotRange;
+pub use carousel_cluster::controller::ReadyChange;
+use carousel_cluster::planted::{Bug, is_planted};
+use carousel_protocol::{Epoch, NodeId, Seq, ShardId, SlotId};
+use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record};
+
+use crate::message::encode_record;
+use crate::replication::{ToPrimary, ToReplica};
+use crate::slot::{FollowerState, LinkId, PeerIndex};
+use crate::{InFlight, Membership, Shard};
+
+/// Records of a turn that are less than this part of its buffer are copied out of it, to be kept.
+const TAIL_COPIED_BELOW: usize = 4;
+/// Memory that a turn leaves to the next one.
+const KEPT_BYTES: usize = 1 << 20;
+
+/// Records made, or received, since the last turn ended.
+#[derive(Default)]
+pub struct Turn {
+    /// Number of the present turn.
+    pub(crate) number: u64,
+    /// The last turn whose records are durable.
+    pub(crate) durable: u64,
+    /// Records of this turn, in order.
+    pub(crate) log: Vec<u8>,
+    /// Where in the shard's log the records of this turn begin.
+    pub(crate) log_begins: LogPosition,
+    /// How many bytes of records the turn may have without the log being asked for room.
+    pub(crate) log_room_bytes: usize,
+    /// Those made here: slot index and seq.
+    pub(crate) made: Vec<(usize, Seq)>,
+    /// Those of them whose slot has followers to think of, with their place in `log`.
+    pub(crate) tails: Vec<(usize, Seq, Range<usize>)>,
+    /// Made in turns that are not durable yet.
+    pub(crate) unsure: VecDeque<(u64, Vec<(usize, Seq)>)>,
+    /// Parts of `log` already frozen.
+    pub(crate) frozen: Vec<Bytes>,
+    /// Remote shards to dial.
+    pub(crate) dial: Vec<(PeerIndex, NodeId, ShardId)>,
+    /// Slots whose change may be proposed.
+    pub(crate) changes: Vec<ReadyChange>,
+    /// Slots that began to be served, or not, or whose commit moved: whoever waits should look again.
+    pub(crate) news: bool,
+    /// Commit positions to tell followers of.
+    pub(crate) commits: Vec<usize>,
+    /// Transfers could go on at once.
+    pub(crate) more: bool,
+    /// The targets of changes are to be looked at again.
+    pub(crate) retargets: bool,
+    /// The log takes no records any more.
+    pub(crate) log_lost: bool,
+    /// See [`TurnOutput::needs_sync`].
+    pub(crate) needs_sync: bool,
+    /// See [`TurnOutput::set_aside`].
+    pub(crate) set_aside: Vec<u8>,
+    /// See [`TurnOutput::no_room`].
+    pub(crate) no_room: Option<u64>,
+    /// See [`TurnOutput::quorum_held`].
+    pub(crate) quorum_held: Option<(u64, Vec<SlotRange>)>,
+}
+
+/// What a turn leaves to its driver, in the order in which it must happen.
+#[derive(Default)]
+pub struct TurnOutput {
+    /// The turn's number, for [`Shard::durable`].
+    pub turn: u64,
+    /// Remote shards to dial from now on.
+    pub dial: Vec<(PeerIndex, NodeId, ShardId)>,
+    /// Bytes for remote shards that follow: first.
+    pub to_replicas: Vec<(PeerIndex, Vec<u8>)>,
+    /// Keys of copies that may hold lost writes, as commands. They must be on disk before `log` is written.
+    pub set_aside: Vec<u8>,
+    /// Bytes for the log: second.
+    pub log: Vec<Bytes>,
+    /// The turn is durable only after an fdatasync, whatever `appendfsync` says.
+    pub needs_sync: bool,
+    /// Bytes for remote primaries: only when the log's are durable.
+    pub to_primaries: Vec<(LinkId, Vec<u8>)>,
+    /// Changes to propose to the config group.
+    pub changes: Vec<ReadyChange>,
+    /// A change of W, and the slots for which it can be confirmed to the config group.
+    pub quorum_held: Option<(u64, Vec<SlotRange>)>,
+    /// The plan for which a copy was refused because it does not fit into memory.
+    pub no_room: Option<u64>,
+    /// There is more to do without any event: call again soon.
+    pub more: bool,
+}
+
+impl Turn {
+    /// Nothing was logged in it.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.log.is_empty() && self.frozen.is_empty() && self.made.is_empty()
+    }
+}
+
+impl Shard {
+    /// Something is to be sent, logged, or told to those who wait: the turn should be ended.
+    pub fn has_output(&self) -> bool {
+        let turn = &self.turn;
+        !turn.log.is_empty()
+            || !turn.frozen.is_empty()
+            || !turn.dial.is_empty()
+            || !turn.changes.is_empty()
+            || !turn.commits.is_empty()
+            || turn.quorum_held.is_some()
+            || turn.more
+            || turn.news
+            || self.peers.iter().any(|peer| !peer.out.is_empty())
+            || self.links.values().any(|link| !link.out.is_empty() || link.acked < link.received)
+    }
+
+    /// Bytes of records that wait for the end of the turn.
+    pub fn turn_log_bytes(&self) -> usize {
+        self.turn.log.len()
+            + self.turn.frozen.iter().map(Bytes::len).sum::<usize>()
+            + self.effects.len_bytes()
+    }
+
+    /// Has anything happened, since the last call, that a waiting request should look at?
+    pub fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.turn.news)
+    }
+
+    /// Makes a record of a slot that is led here, logs it and sends it to the followers in step.
+    pub(crate) fn make_record(&mut self, slot: SlotId, kind: RecordKind, payload: &[u8]) {
+        let index = self.index(slot);
+        let state = &mut self.slots[index];
+        let is_settled = state.last_seq <= state.commit;
+        state.last_seq = state.last_seq.next();
+        let seq = state.last_seq;
+        if !self.options.log && state.replication.is_none() && is_settled && kind == RecordKind::Effects {
+            // Only a checkpoint wants it, and no reply waits for that.
+            state.commit = seq;
+            return self.follow_checkpoint(index, payload);
+        }
+        let epoch = state.lead().map_or(Epoch(0), |lead| lead.epoch);
+        let start = self.turn.log.len();
+        append_record(&mut self.turn.log, &RecordHeader { kind, slot, epoch, seq }, payload);
+        let end = self.turn.log.len();
+        self.turn.made.push((index, seq));
+        if kind == RecordKind::Effects {
+            self.follow_checkpoint(index, payload);
+        }
+        let Some(lead) = self.slots[index].lead_mut() else { return };
+        self.turn.tails.push((index, seq, start..end));
+        if kind == RecordKind::Effects {
+            lead.effect_seq = seq;
+        }
+        let mut parts = Vec::new();
+        for follower in &mut lead.followers {
+            match &mut follower.state {
+                FollowerState::InStep => {
+                    let peer = &mut self.peers[follower.peer];
+                    encode_record(&mut peer.out, &self.turn.log[start..end]);
+                    peer.sent += 1;
+                    peer.in_flight.push_back(InFlight {
+                        count: peer.sent,
+                        slot,
+                        attach: follower.attach,
+                        seq: Some(seq),
+                        transfer_bytes: 0,
+                    });
+                }
+                FollowerState::Filling(walk) => {
+                    let passed = walk.follow(payload, self.tables.hasher());
+                    self.pacing.add_credit(index, &mut follower.credit, -(payload.len() as i64));
+                    if !passed.is_empty() && !is_planted(Bug::DroppedTail) {
+                        parts.push((follower.peer, follower.attach, passed));
+                    }
+                }
+                FollowerState::Detached | FollowerState::Offered | FollowerState::WaitsForTransfer => {}
+            }
+        }
+        for (peer, attach, passed) in parts {
+            self.send_part(slot, peer, attach, passed.into());
+        }
+    }
+
+    /// Logs what is not a record of the slot's history: a promise, a drop, a transfer.
+    pub(crate) fn log_note(&mut self, header: RecordHeader, payload: &[u8]) {
+        append_record(&mut self.turn.log, &header, payload);
+    }
+
+    /// Makes the records of the turn so far available as tails.
+    pub(crate) fn freeze_log(&mut self) {
+        if self.turn.log.is_empty() {
+            return;
+        }
+        let in_cluster = matches!(self.standing, Membership::Member { .. });
+        let buffer_bytes = self.turn.log.capacity();
+        let log = Bytes::from(std::mem::take(&mut self.turn.log));
+        let mut tails = std::mem::take(&mut self.turn.tails);
+        // A slice keeps all of the buffer, where the records of others are too, and only the slices are counted.
+        let tail_bytes: usize = tails.iter().map(|(_, _, place)| place.len()).sum();
+        let copies = tail_bytes < buffer_bytes / TAIL_COPIED_BELOW;
+        for (index, seq, place) in tails.drain(..) {
+            if in_cluster && self.slots[index].lead().is_some() {
+                let record = if copies { Bytes::copy_from_slice(&log[place]) } else { log.slice(place) };
+                self.keep_tail(index, seq, record);
+            }
+        }
+        self.turn.frozen.push(log);
+        self.turn.tails = tails;
+    }
+
+    /// Takes back the memory of a turn's records, when they are written, unless tails keep part of it.
+    pub fn recycle(&mut self, log: Vec<Bytes>) {
+        let Some(Ok(mut buffer)) = log.into_iter().next().map(Bytes::try_into_mut) else { return };
+        if self.turn.log.capacity() == 0 && buffer.capacity() <= KEPT_BYTES {
+            buffer.clear();
+            self.turn.log = buffer.into();
+        }
+    }
+
+    /// Ends the turn: what it leaves to be done.
+    pub fn end_turn(&mut self) -> TurnOutput {
+        self.turn.more = false;
+        self.pump_transfers();
+        self.apply_throttles();
+        self.close_filled();
+        self.begin_changes();
+        self.freeze_log();
+        self.tell_commits();
+        let to_primaries = self
+            .links
+            .iter_mut()
+            .filter_map(|(&id, link)| {
+                if link.acked < link.received {
+                    link.acked = link.received;
+                    ToPrimary::Ack { count: link.acked }.encode(&mut link.out);
+                }
+                (!link.out.is_empty()).then(|| (id, std::mem::take(&mut link.out)))
+            })
+            .collect();
+        let turn = self.turn.number;
+        self.turn.number += 1;
+        let made = std::mem::take(&mut self.turn.made);
+        if !self.turn.log_lost {
+            self.turn.unsure.push_back((turn, made));
+        }
+        let log = std::mem::take(&mut self.turn.frozen);
+        TurnOutput {
+            turn,
+            dial: std::mem::take(&mut self.turn.dial),
+            to_replicas: self.take_sends(),
+            log: if self.options.log { log } else { Vec::new() },
+            set_aside: std::mem::take(&mut self.turn.set_aside),
+            needs_sync: std::mem::take(&mut self.turn.needs_sync),
+            quorum_held: self.turn.quorum_held.take(),
+            no_room: self.turn.no_room.take(),
+            to_primaries,
+            changes: std::mem::take(&mut self.turn.changes),
+            more: self.turn.more,
+        }
+    }
+
+    /// Bytes for remote shards that follow.
+    pub fn take_sends(&mut self) -> Vec<(PeerIndex, Vec<u8>)> {
+        self.tell_commits();
+        self.tell_growth();
+        let peers = self.peers.iter_mut().enumerate();
+        peers
+            .filter(|(_, peer)| !peer.out.is_empty())
+            .map(|(i, peer)| (i, std::mem::take(&mut peer.out)))
+            .collect()
+    }
+
+    /// The log holds everything of the turns up to `turn` as firmly as `appendfsync` says.
+    pub fn durable(&mut self, turn: u64) {
+        while self.turn.unsure.front().is_some_and(|unsure| unsure.0 <= turn) {
+            let (_, mut made) = self.turn.unsure.pop_front().expect("has a front");
+            for (index, seq) in made.drain(..) {
+                if let Some(lead) = self.slots[index].lead_mut() {
+                    lead.own_seq = lead.own_seq.max(seq);
+                    self.recompute_commit(index);
+                    self.advance_change(index);
+                } else if self.slots[index].replication.is_none() {
+                    self.slots[index].commit = self.slots[index].commit.max(seq);
+                }
+            }
+            if self.turn.made.capacity() == 0 && made.capacity() * size_of::<(usize, Seq)>() <= KEPT_BYTES {
+                self.turn.made = made;
+            }
+        }
+        self.turn.durable = self.turn.durable.max(turn + 1);
+        self.turn.news = true;
+    }
+
+    /// The log has failed for good: nothing is acknowledged any more, and nothing expires. Returns false where that was
+    /// known. Slots that are led here serve what other nodes confirm, until they are moved or the process ends.
+    pub fn lose_log(&mut self) -> bool {
+        if std::mem::replace(&mut self.turn.log_lost, true) {
+            return false;
+        }
+        self.turn.unsure.clear();
+        self.turn.log_room_bytes = 0;
+        // Replies that wait for it are to look again.
+        self.turn.news = true;
+        true
+    }
+
+    /// See [`Self::lose_log`].
+    pub fn has_lost_log(&self) -> bool {
+        self.turn.log_lost
+    }
+
+    fn tell_commits(&mut self) {
+        for index in std::mem::take(&mut self.turn.commits) {
+            let slot = self.slot_at(index);
+            let seq = self.slots[index].commit;
+            let Some(lead) = self.slots[index].lead() else { continue };
+            if seq < lead.barrier {
+                continue; // what an earlier primary committed is not known yet
+            }
+            let epoch = lead.epoch;
+            for follower in lead.followers.iter().filter(|f| f.state == FollowerState::InStep) {
+                ToReplica::Commit { slot, epoch, seq }.encode(&mut self.peers[follower.peer].out);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
+    use carousel_protocol::{Incarnation, SlotRun};
+
+    use super::*;
+    use crate::CommitWaitState;
+    use crate::slot::Serve;
+    use crate::testing::shard_of;
+
+    fn state_of_one(me: NodeId) -> Arc<ClusterState> {
+        let all = SlotRun {
+            first: SlotId::new(0).unwrap(),
+            last: SlotId::new(SlotId::COUNT - 1).unwrap(),
+            replicas: vec![me],
+            epoch: Epoch(0),
+            recovering: false,
+        };
+        let spec = MemberSpec {
+            id: me,
+            host: "127.0.0.1".into(),
+            port: 7000,
+            peer_port: 17000,
+            shards: 1,
+            weight: 1,
+            zone: String::new(),
+            process: 1,
+        };
+        let create = ConfigCommand::Create {
+            cluster_id: NodeId([9; 20]),
+            members: vec![spec],
+            slots: vec![all],
+            replicas: 1,
+            write_quorum: 1,
+        };
+        let mut state = ClusterState::default();
+        assert_eq!(apply(&mut state, &create), ConfigReply::Done);
+        Arc::new(state)
+    }
+
+    /// The only shard of the only node of a cluster: it leads every slot.
+    fn leading_shard() -> Shard {
+        let me = NodeId([1; 20]);
+        let mut shard = shard_of(me);
+        shard.apply_map(state_of_one(me), Some(Incarnation(1)));
+        shard.grant_lease(1, u64::MAX);
+        shard.check_lease(crate::testing::NOW);
+        let turn = shard.end_turn().turn;
+        shard.durable(turn);
+        assert!(shard.serve.iter().all(|serve| *serve == Serve::Leading));
+        while shard.has_output() {
+            let turn = shard.end_turn().turn;
+            shard.durable(turn);
+            shard.take_news();
+        }
+        shard
+    }
+
+    #[test]
+    fn a_map_that_changes_who_serves_ends_the_turn_although_nothing_is_logged() {
+        let mut shard = leading_shard();
+        shard.apply_map(state_of_one(NodeId([1; 20])), None);
+        assert!(shard.serve.iter().all(|serve| *serve == Serve::Deposed));
+        assert!(shard.has_output(), "parked requests are to look again");
+        assert!(shard.take_news());
+        assert!(!shard.has_output());
+    }
+
+    #[test]
+    fn of_two_offers_to_a_stale_primary_the_older_is_refused_in_either_order() {
+        let slot = SlotId::new(7).unwrap();
+        for epochs in [[9, 11], [11, 9]] {
+            let mut shard = leading_shard();
+            for epoch in epochs {
+                let mut bytes = Vec::new();
+                ToReplica::Offer { slot, epoch: Epoch(epoch), attach: 1 }.encode(&mut bytes);
+                assert!(shard.inbound_up(LinkId(epoch), NodeId([epoch as u8; 20])));
+                shard.from_primary(LinkId(epoch), bytes.into()).unwrap();
+            }
+            let mut refusal = Vec::new();
+            ToPrimary::Refuse { slot, attach: 1, promised: Epoch(11) }.encode(&mut refusal);
+            assert_eq!(shard.end_turn().to_primaries, [(LinkId(9), refusal)]);
+            assert_eq!(shard.slots[7].replication_mut().offer.map(|offer| offer.epoch), Some(Epoch(11)));
+        }
+    }
+
+    #[test]
+    fn a_transaction_whose_slot_fails_over_while_it_is_locked_has_an_unknown_outcome() {
+        let mut shard = leading_shard();
+        let (slot, id) = (SlotId::new(7).unwrap(), shard.new_transaction());
+        assert_eq!(shard.try_lock(id, &crate::LockRequest::Slots(vec![slot]), true), Ok(true));
+        shard.make_record(slot, RecordKind::Effects, &[]);
+        shard.end_reign(7);
+        let states: Vec<_> = shard.copies_for(id).into_iter().map(|hold| shard.hold_state(hold)).collect();
+        assert_eq!(states, [CommitWaitState::Lost]);
+    }
+
+    #[test]
+    fn a_tail_keeps_no_buffer_that_is_full_of_other_records() {
+        let mut shard = leading_shard();
+        let slot = SlotId::new(7).unwrap();
+        for (other_bytes, is_slice) in [(1 << 20, false), (0, true)] {
+            shard.turn.log = Vec::with_capacity(other_bytes + 1200);
+            shard.turn.log.resize(other_bytes, 0);
+            shard.make_record(slot, RecordKind::Effects, &[0; 1000]);
+            shard.freeze_log();
+            let buffer = shard.turn.frozen.pop().unwrap();
+            let tail = &shard.slots[7].replication.as_ref().unwrap().tail;
+            let record = &tail.back().unwrap().record;
+            assert_eq!(record[..], buffer[other_bytes..]);
+            assert_eq!(buffer.as_ptr_range().contains(&record.as_ptr()), is_slice);
+        }
+    }
+
+    #[test]
+    fn a_shard_that_lost_its_log_counts_its_own_copy_for_nothing_new() {
+        let mut shard = leading_shard();
+        assert!(shard.lose_log());
+        assert!(!shard.lose_log(), "it is known");
+        let slot = SlotId::new(7).unwrap();
+        let commit = shard.slot(slot).commit;
+        for _ in 0..5 {
+            shard.make_record(slot, RecordKind::Effects, &[]);
+            shard.end_turn();
+        }
+        assert!(shard.turn.unsure.is_empty(), "nothing waits for what cannot come");
+        shard.durable(shard.turn.number);
+        assert_eq!(shard.slot(slot).commit, commit);
+        shard.end_log();
+        assert!(!shard.has_lost_log(), "it is without a log now, as others are");
+    }
+
+    #[test]
+    fn what_was_committed_is_confirmed_also_after_the_slot_has_gone() {
+        let mut shard = leading_shard();
+        let slot = SlotId::new(7).unwrap();
+        let hold_of_record = |shard: &mut Shard| {
+            shard.make_record(slot, RecordKind::Effects, &[]);
+            shard.hold_of(slot)
+        };
+        let committed = hold_of_record(&mut shard);
+        let turn = shard.end_turn().turn;
+        shard.durable(turn);
+        let open = hold_of_record(&mut shard);
+        shard.end_reign(7);
+        assert_eq!(
+            [committed, open].map(|hold| shard.hold_state(hold)),
+            [CommitWaitState::Released, CommitWaitState::Lost]
+        );
+    }
+
+    #[test]
+    fn a_reply_waits_for_the_copies_of_others_when_the_log_is_lost_and_for_nothing_that_cannot_come() {
+        let mut shard = leading_shard();
+        let slot = SlotId::new(7).unwrap();
+        shard.make_record(slot, RecordKind::Effects, &[]);
+        let hold = shard.hold_of(slot);
+        assert_eq!(shard.hold_state(hold), CommitWaitState::Held);
+        shard.lose_log();
+        assert_eq!(shard.hold_state(hold), CommitWaitState::Unlogged);
+        let lead = shard.slots[7].lead_mut().unwrap();
+        lead.set.push(NodeId([2; 20]));
+        assert_eq!(
+            shard.hold_state(hold),
+            CommitWaitState::Held,
+            "one copy is enough, and another node has one"
+        );
+    }
+}

@@ -1,0 +1,166 @@
+//! From a value to a payload.
+//!
+//! Collections are written as their items one after the other, which every version of Redis reads, and makes small
+//! collections small again. Nothing is compressed: Redis reads both.
+
+use carousel_protocol::resp::number::parse_i64;
+use crc_fast::{CrcAlgorithm, Digest};
+
+use super::load::Part;
+use super::{FOOTER_BYTES, VERSION, kind};
+use crate::{Item, Value};
+
+/// Appends the payload of a value; returns whether it took no more than `bytes_max`. If it did, `out` is left as it was.
+pub fn save(value: Value<'_>, out: &mut Vec<u8>, bytes_max: usize) -> bool {
+    let start = out.len();
+    let end = start.saturating_add(bytes_max.saturating_sub(FOOTER_BYTES));
+    if put_value(value, out, end).is_none() {
+        out.truncate(start);
+        return false;
+    }
+    let mut seal = Seal::new();
+    seal.add(&out[start..]);
+    out.extend_from_slice(&seal.end());
+    true
+}
+
+/// Appends a payload without its end, which is that of a [`Seal`].
+pub fn save_value(value: Value<'_>, out: &mut Vec<u8>) {
+    put_value(value, out, usize::MAX).expect("it has no end");
+}
+
+/// Appends the beginning of a payload: type and length of the value, whose [parts](save_part) follow.
+pub fn save_head(value: Value<'_>, out: &mut Vec<u8>) {
+    let (kind, len) = match value {
+        Value::String(text) => (kind::STRING, text.len()),
+        Value::List(list) => (kind::LIST, list.len()),
+        Value::Set(set) => (kind::SET, set.len()),
+        Value::Hash(hash) => (kind::HASH, hash.len()),
+        Value::SortedSet(set) => (kind::SORTED_SET, set.len()),
+    };
+    out.push(kind);
+    put_len(out, len);
+}
+
+/// Appends bytes of a string, or an item of a collection.
+pub fn save_part(part: Part<'_>, out: &mut Vec<u8>) {
+    let mut put = |text| put_string(out, text, usize::MAX).expect("it has no end");
+    match part {
+        Part::String(bytes) => out.extend_from_slice(bytes),
+        Part::Element(item) | Part::Member(item) => put(item),
+        Part::Field(field, value) => {
+            put(field);
+            put(value);
+        }
+        Part::Scored(member, score) => {
+            put(member);
+            out.extend_from_slice(&score.to_le_bytes());
+        }
+    }
+}
+
+/// What ends a payload: the version and a checksum, taken as the bytes come.
+pub struct Seal(Digest);
+
+impl Seal {
+    /// That of no bytes yet.
+    #[allow(clippy::new_without_default, reason = "nobody wants a default checksum")]
+    pub fn new() -> Self {
+        Self(Digest::new(CrcAlgorithm::Crc64Redis))
+    }
+
+    /// These bytes follow.
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    /// The bytes that follow the last.
+    pub fn end(mut self) -> [u8; FOOTER_BYTES] {
+        let mut end = [0; FOOTER_BYTES];
+        let (version, sum) = end.split_at_mut(size_of_val(&VERSION));
+        version.copy_from_slice(&VERSION.to_le_bytes());
+        self.add(version);
+        sum.copy_from_slice(&self.0.finalize().to_le_bytes());
+        end
+    }
+}
+
+/// `None` where it would reach beyond `end`.
+fn put_value(value: Value<'_>, out: &mut Vec<u8>, end: usize) -> Option<()> {
+    if let Value::String(text) = value {
+        out.push(kind::STRING);
+        return put_string(out, text, end);
+    }
+    save_head(value, out);
+    match value {
+        Value::String(_) => unreachable!("done above"),
+        Value::List(list) => {
+            for element in list.iter_from(0) {
+                put_item(out, element, end)?;
+            }
+        }
+        Value::Set(set) => {
+            for member in set.iter() {
+                put_item(out, member, end)?;
+            }
+        }
+        Value::Hash(hash) => {
+            for (field, value) in hash.iter() {
+                put_item(out, field, end)?;
+                put_item(out, value, end)?;
+            }
+        }
+        Value::SortedSet(set) => {
+            for (score, member) in set.iter_from(0) {
+                put_item(out, member, end)?;
+                out.extend_from_slice(&score.to_le_bytes());
+            }
+        }
+    }
+    (out.len() <= end).then_some(())
+}
+
+fn put_len(out: &mut Vec<u8>, len: usize) {
+    match len {
+        0..0x40 => out.push(len as u8),
+        0x40..0x4000 => out.extend_from_slice(&(len as u16 | 0x4000).to_be_bytes()),
+        _ => match u32::try_from(len) {
+            Ok(len) => {
+                out.push(0x80);
+                out.extend_from_slice(&len.to_be_bytes());
+            }
+            Err(_) => {
+                out.push(0x81);
+                out.extend_from_slice(&(len as u64).to_be_bytes());
+            }
+        },
+    }
+}
+
+fn put_item(out: &mut Vec<u8>, item: Item<'_>, end: usize) -> Option<()> {
+    put_string(out, item.as_bytes(), end)
+}
+
+/// A string; an integer of up to 4 bytes as one.
+fn put_string(out: &mut Vec<u8>, text: &[u8], end: usize) -> Option<()> {
+    /// No text of more bytes is such an integer.
+    const INTEGER_TEXT_BYTES_MAX: usize = 11;
+    let integer = if text.len() <= INTEGER_TEXT_BYTES_MAX { parse_i64(text) } else { None };
+    match integer.and_then(|value| i32::try_from(value).ok()) {
+        Some(value) if i8::try_from(value).is_ok() => out.extend_from_slice(&[0xc0, value as u8]),
+        Some(value) if i16::try_from(value).is_ok() => {
+            out.push(0xc1);
+            out.extend_from_slice(&(value as i16).to_le_bytes());
+        }
+        Some(value) => {
+            out.push(0xc2);
+            out.extend_from_slice(&value.to_le_bytes());
+        }
+        None if out.len().saturating_add(text.len()) > end => return None,
+        None => {
+            put_len(out, text.len());
+            out.extend_from_slice(text);
+        }
+    }
+    (out.len() <= end).then_some(())
+}

@@ -1,0 +1,13 @@
+//! The hash table and the collections. They are one module because each can contain the other.
+
+pub(crate) mod collection;
+mod directory;
+pub(crate) mod entry;
+pub(crate) mod graveyard;
+pub(crate) mod list;
+pub(crate) mod passing;
+mod score_level;
+mod score_order;
+pub(crate) mod segment;
+pub(crate) mod sorted_set;
+pub(crate) mod table;

@@ -1,0 +1,694 @@
+//! A shard's log: records appended in order, in preallocated segments.
+//!
+//! An append is one write call and leaves the log either with all of it or as it was. Space is [reserved](Log::reserve)
+//! before a command executes, so that a full disk refuses commands instead of losing what they did: segments are
+//! allocated in full when they are made, and the next one is made [ahead](crate::spare), at the latest when the present one may
+//! not suffice.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use carousel_protocol::Incarnation;
+use rustix::io::Errno;
+
+use crate::checkpoint::{CheckpointEnd, CheckpointHeader};
+use crate::extent::CheckpointExtent;
+use crate::index::{IndexJob, IndexNotes, TailReader, remove_index};
+use crate::record::{peek_records, write_end_record};
+use crate::segment::{
+    FIRST_SEGMENT, LogIdentity, LogPosition, SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
+    WRITE_END_BYTES, segment_name,
+};
+use crate::spare::{SpareJob, SpareOrder, allocate, has_plenty};
+use crate::storage::{Storage, StorageFile, is_full};
+use crate::sync::{Progress, SYNC_INTERVAL, SyncError, SyncPolicy, Syncer, Unsynced};
+
+/// The length of a log that nothing is written to.
+const EMPTY_LOG_BYTES: u64 = 4096;
+
+/// Where the disk has little room, a segment may be so many times shorter than usual.
+const TIMES_SHORTER_MAX: u64 = 8;
+
+/// How a log is laid out on disk. The default is what servers use; tests take smaller segments.
+#[derive(Clone, Copy, Debug)]
+pub struct LogOptions {
+    /// The length of a segment.
+    pub segment_bytes: u64,
+}
+
+impl LogOptions {
+    /// Those of a process that keeps a log, or of one that does not: then there are only the beginnings of some, beside
+    /// checkpoints.
+    pub fn of_process(is_logged: bool) -> Self {
+        if is_logged { Self::default() } else { Self { segment_bytes: EMPTY_LOG_BYTES } }
+    }
+}
+
+impl Default for LogOptions {
+    fn default() -> Self {
+        Self { segment_bytes: SEGMENT_BYTES }
+    }
+}
+
+/// Why the log did not take something. In each case it holds what it held before.
+#[derive(Debug, thiserror::Error)]
+pub enum AppendError {
+    /// No room for another segment. Goes away when there is.
+    #[error("no space left for the log in {path}: free some, or move the data directory to a larger disk")]
+    NoSpace {
+        /// The directory of the log.
+        path: PathBuf,
+    },
+    /// Another failure to write or to make a segment. May go away.
+    #[error("cannot write to the log in {path}: {error}")]
+    Write {
+        /// The directory of the log.
+        path: PathBuf,
+        /// What the system said.
+        error: io::Error,
+    },
+    /// A sync failed, or a failed write could not be undone. Final.
+    #[error(
+        "the log in {path} failed and takes nothing more: see the server's log, check the disk and restart"
+    )]
+    Failed {
+        /// The directory of the log.
+        path: PathBuf,
+    },
+}
+
+/// One shard's log, open for appending.
+#[derive(Debug)]
+pub struct Log<S: Storage> {
+    storage: S,
+    dir: PathBuf,
+    identity: LogIdentity,
+    options: LogOptions,
+    salt: u64,
+    current: Segment<S::File>,
+    /// The next segment, allocated and empty.
+    spare: Option<Segment<S::File>>,
+    /// That one, while it is left to another thread. To be [collected](Self::collect_spare) before its file is touched.
+    order: Option<SpareOrder<S::File>>,
+    /// The number of the last segment that was ordered.
+    last_ordered: u64,
+    /// Those before the current one that were not cut, in order.
+    sealed: VecDeque<SealedSegment>,
+    /// Of those, the ones that have no index yet, with what is known for it.
+    unindexed: Vec<(u64, Option<IndexNotes>)>,
+    /// For the index of the current segment; `None` where an earlier process began it.
+    notes: Option<IndexNotes>,
+    /// How many were written, or read at the start.
+    records: u64,
+    /// The number of the last checkpoint that was begun.
+    checkpoint: u64,
+    /// The number of the first segment that a start reads: those before are only kept for others.
+    needed_from: u64,
+    /// Before this there are records that a start has passed over.
+    tails_from: LogPosition,
+    unsynced: Arc<Unsynced<S>>,
+    is_broken: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Segment<F> {
+    pub(super) file: Arc<F>,
+    pub(super) number: u64,
+    pub(super) base: LogPosition,
+    /// Where the next byte goes; 0 in a segment that has no header yet.
+    pub(super) offset: u64,
+    pub(super) capacity: u64,
+}
+
+/// A segment that is full.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct SealedSegment {
+    pub(super) number: u64,
+    pub(super) base: LogPosition,
+}
+
+/// Segments that a published checkpoint, and what is kept beside it, have no use for.
+#[derive(Clone, Debug)]
+pub struct Cut<S: Storage> {
+    pub(super) storage: S,
+    pub(super) dir: PathBuf,
+    /// Ascending.
+    pub(super) segments: Vec<u64>,
+}
+
+impl<S: Storage> Cut<S> {
+    /// Removes them, the oldest first, so that what a crash leaves has no gaps; returns how many. Blocks.
+    pub fn run(self) -> io::Result<usize> {
+        for number in &self.segments {
+            self.storage.remove_file(&self.dir.join(segment_name(*number)))?;
+            // In this order: who writes the index only now sees that its segment is gone.
+            remove_index(&self.storage, &self.dir, *number)?;
+        }
+        Ok(self.segments.len())
+    }
+}
+
+/// Syncs a log from another thread than the one that writes it.
+#[derive(Clone, Debug)]
+pub struct LogSync<S: Storage>(Arc<Unsynced<S>>);
+
+impl<S: Storage> LogSync<S> {
+    /// Syncs everything written before the call; returns how far that is. Blocks.
+    pub fn sync(&self) -> Result<LogPosition, SyncError> {
+        self.0.sync()
+    }
+}
+
+impl<F> Segment<F> {
+    fn end(&self) -> LogPosition {
+        LogPosition(self.base.0 + self.offset - SEGMENT_HEADER_BYTES as u64)
+    }
+}
+
+impl<S: Storage> Log<S> {
+    /// Creates an empty log in `dir`, which is created too. Durable when it returns, but for the name of `dir` itself.
+    pub fn create(storage: S, dir: &Path, identity: LogIdentity, options: LogOptions) -> io::Result<Self> {
+        Self::create_from(storage, dir, identity, options, FIRST_SEGMENT)
+    }
+
+    /// As [`Self::create`], from the segment of that number on.
+    pub(super) fn create_from(
+        storage: S,
+        dir: &Path,
+        identity: LogIdentity,
+        options: LogOptions,
+        number: u64,
+    ) -> io::Result<Self> {
+        storage.create_dir(dir)?;
+        let mut salt = [0; 8];
+        storage.random(&mut salt)?;
+        let salt = u64::from_le_bytes(salt);
+        let file = storage.create_file(&dir.join(segment_name(number)))?;
+        let mut capacity = options.segment_bytes;
+        while let Err(error) = file.preallocate(capacity) {
+            capacity /= 2;
+            if !is_full(&error) || capacity < options.segment_bytes / TIMES_SHORTER_MAX {
+                return Err(error);
+            }
+            // Some file systems keep what there was of it.
+            file.truncate(0)?;
+        }
+        let header = SegmentHeader { identity, number, base: LogPosition(0), salt };
+        crate::storage::write_all_at(&file, &header.encode(), 0)?;
+        file.sync_data()?;
+        storage.sync_dir(dir)?;
+        let segment = Segment {
+            file: Arc::new(file),
+            number,
+            base: LogPosition(0),
+            offset: SEGMENT_HEADER_BYTES as u64,
+            capacity,
+        };
+        let mut log = Self::from_parts(storage, dir, identity, options, salt, segment, VecDeque::new());
+        log.notes = Some(IndexNotes::default());
+        Ok(log)
+    }
+
+    /// A log that is read, repaired and synced already.
+    pub(super) fn from_parts(
+        storage: S,
+        dir: &Path,
+        identity: LogIdentity,
+        options: LogOptions,
+        salt: u64,
+        current: Segment<S::File>,
+        sealed: VecDeque<SealedSegment>,
+    ) -> Self {
+        let unsynced = Arc::new(Unsynced::new(
+            storage.clone(),
+            dir.to_owned(),
+            current.number,
+            current.file.clone(),
+            current.end(),
+        ));
+        let dir = dir.to_owned();
+        Self {
+            storage,
+            dir,
+            identity,
+            options,
+            salt,
+            current,
+            spare: None,
+            order: None,
+            last_ordered: 0,
+            sealed,
+            unindexed: Vec::new(),
+            notes: None,
+            records: 0,
+            checkpoint: 0,
+            needed_from: 1,
+            tails_from: LogPosition(0),
+            unsynced,
+            is_broken: false,
+        }
+    }
+
+    /// Whose log it is.
+    pub fn identity(&self) -> LogIdentity {
+        self.identity
+    }
+
+    /// The end of what was written: also the number of bytes of records in the log.
+    pub fn position(&self) -> LogPosition {
+        self.current.end()
+    }
+
+    /// How far it is written and synced, to be shared with other threads.
+    pub fn progress(&self) -> &Arc<Progress> {
+        &self.unsynced.progress
+    }
+
+    /// Starts the thread that syncs this log from now on: see [`Syncer`]. At most one per log.
+    ///
+    /// `on_sync` is called on that thread with each position reached, and once, as the last call, with an error.
+    pub fn start_syncer(
+        &self,
+        policy: SyncPolicy,
+        on_sync: impl Fn(Result<LogPosition, SyncError>) + Send + 'static,
+    ) -> io::Result<Syncer> {
+        self.start_syncer_every(SYNC_INTERVAL, policy, on_sync)
+    }
+
+    pub(super) fn start_syncer_every(
+        &self,
+        interval: Duration,
+        policy: SyncPolicy,
+        on_sync: impl Fn(Result<LogPosition, SyncError>) + Send + 'static,
+    ) -> io::Result<Syncer> {
+        let name = format!("sync-{}", self.identity.shard);
+        Syncer::start(self.unsynced.clone(), name, policy, interval, on_sync)
+    }
+
+    /// Syncs everything written so far, on this thread. For starts and stops; a serving shard has a [`Syncer`].
+    pub fn sync(&self) -> Result<LogPosition, SyncError> {
+        self.unsynced.sync()
+    }
+
+    /// Makes sure that the next append finds room if it is of at most `bytes` bytes. To be called before the commands
+    /// execute whose records it will hold. One comparison, but for once per segment.
+    pub fn reserve(&mut self, bytes: usize) -> Result<(), AppendError> {
+        self.reserve_beside(bytes, 0)
+    }
+
+    /// As [`Self::reserve`], for what can be refused: so many bytes of the disk are for the next checkpoint, which is what shortens the
+    /// log. It takes no further segment of them.
+    pub fn reserve_beside(&mut self, bytes: usize, leave_free: u64) -> Result<(), AppendError> {
+        self.check()?;
+        if self.has_room(bytes) {
+            return Ok(());
+        }
+        self.prepare_spare((bytes + WRITE_END_BYTES) as u64, leave_free)
+    }
+
+    /// Takes a next segment that has room for `bytes` bytes and no more, for what is not to be refused where others are.
+    pub fn reserve_only(&mut self, bytes: usize) -> Result<(), AppendError> {
+        self.check()?;
+        self.collect_spare();
+        if self.has_room(bytes) {
+            return Ok(());
+        }
+        self.make_spare((SEGMENT_HEADER_BYTES + bytes + WRITE_END_BYTES) as u64, 0)
+    }
+
+    /// Whether an append of at most `bytes` bytes takes nothing more of the disk than the log has already.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        let needed = (bytes + WRITE_END_BYTES) as u64;
+        self.current.offset + needed <= self.current.capacity
+            || self.spare.as_ref().is_some_and(|spare| spare.capacity >= SEGMENT_HEADER_BYTES as u64 + needed)
+    }
+
+    /// Bytes that have been written to the present segment.
+    pub fn segment_bytes(&self) -> u64 {
+        self.current.offset
+    }
+
+    /// Bytes that can be appended without another segment.
+    pub fn room_bytes(&self) -> usize {
+        (self.current.capacity - self.current.offset).saturating_sub(WRITE_END_BYTES as u64) as usize
+    }
+
+    /// Appends `records`, which must be whole records, with one write call; returns the new end of the log.
+    ///
+    /// After an error the log holds what it held before: nothing of `records` will be found in it.
+    pub fn append(&mut self, records: &[u8]) -> Result<LogPosition, AppendError> {
+        self.check()?;
+        let write_end = write_end_record(self.salt, self.unsynced.progress.synced().0);
+        let needed = (records.len() + write_end.len()) as u64;
+        if self.current.offset + needed <= self.current.capacity {
+            let (file, offset) = (self.current.file.clone(), self.current.offset);
+            self.write(&file, offset, &mut [IoSlice::new(records), IoSlice::new(&write_end)])?;
+            self.records += match &mut self.notes {
+                Some(notes) => notes.note_all(records, offset as usize),
+                None => peek_records(records).count() as u64,
+            };
+            self.current.offset += needed;
+            self.unsynced.wrote(offset..self.current.offset, self.current.end());
+            return Ok(self.current.end());
+        }
+        self.prepare_spare(needed, 0)?;
+        let mut next = self.spare.take().expect("just prepared");
+        let header = SegmentHeader {
+            identity: self.identity,
+            number: next.number,
+            base: self.current.end(),
+            salt: self.salt,
+        };
+        let header = header.encode();
+        let parts = &mut [IoSlice::new(&header), IoSlice::new(records), IoSlice::new(&write_end)];
+        if let Err(error) = self.write(&next.file, 0, parts) {
+            self.spare = Some(next);
+            return Err(error);
+        }
+        self.sealed.push_back(SealedSegment { number: self.current.number, base: self.current.base });
+        let mut notes = IndexNotes::default();
+        self.records += notes.note_all(records, SEGMENT_HEADER_BYTES);
+        self.unindexed.push((self.current.number, self.notes.replace(notes)));
+        next.base = self.current.end();
+        next.offset = SEGMENT_HEADER_BYTES as u64 + needed;
+        self.current = next;
+        self.unsynced.begin_file(self.current.number, self.current.file.clone(), self.current.end());
+        Ok(self.current.end())
+    }
+
+    /// Goes on in the next segment, of so many bytes if there is none yet, so that a checkpoint which begins now has no use for the
+    /// present one.
+    pub fn end_segment(&mut self, bytes: usize) -> Result<(), AppendError> {
+        self.collect_spare();
+        if self.spare.is_none() {
+            // (It begins with an empty write.)
+            self.make_spare((SEGMENT_HEADER_BYTES + bytes + 2 * WRITE_END_BYTES) as u64, 0)?;
+        }
+        let capacity = std::mem::replace(&mut self.current.capacity, self.current.offset);
+        let appended = self.append(&[]);
+        if appended.is_err() {
+            self.current.capacity = capacity;
+        }
+        appended.map(drop)
+    }
+
+    /// The last checkpoint that there is, where the next has the next number, and the first segment that a start reads.
+    pub(super) fn set_checkpoint(&mut self, number: u64, needed_from: u64) {
+        (self.checkpoint, self.needed_from) = (number, needed_from);
+    }
+
+    /// Whether it has a segment that no start needs.
+    fn has_unneeded(&self) -> bool {
+        self.sealed.front().is_some_and(|oldest| oldest.number < self.needed_from)
+    }
+
+    /// Gives up the oldest segment, if no start needs it. Its file is there until the cut is run.
+    pub fn give_up_oldest(&mut self) -> Option<Cut<S>> {
+        let oldest = self.has_unneeded().then(|| self.sealed.pop_front())??;
+        Some(Cut { storage: self.storage.clone(), dir: self.dir.clone(), segments: vec![oldest.number] })
+    }
+
+    /// So many records were read in it.
+    pub(super) fn set_records(&mut self, records: u64) {
+        self.records = records;
+    }
+
+    /// Records in it, from where the checkpoint said that this process began with.
+    pub fn records(&self) -> u64 {
+        self.records
+    }
+
+    /// Before this there are records that do not count: no slot's tail goes back so far.
+    pub(super) fn set_tails_from(&mut self, position: LogPosition) {
+        self.tails_from = position;
+    }
+
+    /// The end of a checkpoint with that extent.
+    pub fn end_checkpoint(&self, extent: CheckpointExtent) -> CheckpointEnd {
+        CheckpointEnd { extent, segment: self.segment_of(extent.replay_from), tails_from: self.tails_from }
+    }
+
+    /// The next segment, to be made on another thread: once, when less than half of a segment is left.
+    pub fn spare_job(&mut self) -> Option<SpareJob<S>> {
+        let (number, bytes) = (self.current.number + 1, self.options.segment_bytes);
+        if self.room_bytes() as u64 >= bytes / 2 || self.last_ordered == number || self.spare.is_some() {
+            return None;
+        }
+        let (job, order) = SpareJob::new(self.storage.clone(), self.dir.clone(), number, bytes);
+        (self.order, self.last_ordered) = (Some(order), number);
+        Some(job)
+    }
+
+    /// Removes a segment that was made ahead, and in which nothing is reserved yet, if the disk has little room beyond `leave_free` bytes
+    /// by now.
+    pub fn give_back_spare(&mut self, leave_free: u64) {
+        // Half of what it takes to make one, or making it could be the reason to remove it.
+        let is_short = || !has_plenty(&self.storage, &self.dir, self.options.segment_bytes / 2, leave_free);
+        if self.order.take_if(|_| is_short()).and_then(SpareOrder::collect).is_some() {
+            // If this fails, it is replaced when it is needed.
+            let _ = self.storage.remove_file(&self.dir.join(segment_name(self.current.number + 1)));
+        }
+    }
+
+    /// A full segment that has no index yet; to be given one on another thread.
+    pub fn index_job(&mut self) -> Option<IndexJob<S>> {
+        let (number, notes) = self.unindexed.pop()?;
+        let (storage, dir) = (self.storage.clone(), self.dir.clone());
+        Some(IndexJob { storage, dir, number, salt: self.salt, notes })
+    }
+
+    /// These full segments have no index.
+    pub(super) fn set_unindexed(&mut self, numbers: Vec<u64>) {
+        self.unindexed = numbers.into_iter().map(|number| (number, None)).collect();
+    }
+
+    /// To read the last records of a slot, on any thread, from the segments that are full.
+    pub fn tail_reader(&self) -> TailReader<S> {
+        TailReader {
+            storage: self.storage.clone(),
+            dir: self.dir.clone(),
+            salt: self.salt,
+            from: self.tails_from,
+            segments: self.sealed.iter().map(|segment| segment.number).collect(),
+        }
+    }
+
+    /// To sync it from another thread.
+    pub fn syncer(&self) -> LogSync<S> {
+        LogSync(self.unsynced.clone())
+    }
+
+    /// Its directory.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The files that it is made of.
+    pub fn storage(&self) -> &S {
+        &self.storage
+    }
+
+    /// The header of its next checkpoint. `started` is the incarnation of the last `Start` in the log.
+    pub fn begin_checkpoint(&mut self, started: Option<Incarnation>) -> CheckpointHeader {
+        self.checkpoint += 1;
+        CheckpointHeader { identity: self.identity, number: self.checkpoint, salt: self.salt, started }
+    }
+
+    /// The number of the segment that has the byte at `position`, or will have it.
+    fn segment_of(&self, position: LogPosition) -> u64 {
+        let sealed = self.sealed.iter().rev().find(|segment| segment.base <= position);
+        let is_current = position >= self.current.base;
+        sealed.filter(|_| !is_current).map_or(self.current.number, |segment| segment.number)
+    }
+
+    /// Bytes of records from the oldest that was not cut on.
+    pub fn kept_bytes(&self) -> u64 {
+        let oldest = self.sealed.front().map_or(self.current.base, |segment| segment.base);
+        self.position().0 - oldest.0
+    }
+
+    /// Gives up the segments before the one from which a published checkpoint goes on, but for the last `retention` bytes
+    /// of the log. Their files are there until the cut is run.
+    pub fn cut(&mut self, checkpoint: CheckpointEnd, retention: u64) -> Cut<S> {
+        self.needed_from = checkpoint.segment;
+        let keep_from = LogPosition(self.position().0.saturating_sub(retention));
+        let mut files = Vec::new();
+        while let Some(oldest) = self.sealed.front() {
+            let end = self.sealed.get(1).map_or(self.current.base, |next| next.base);
+            // (The one that is named may end exactly where the checkpoint goes on.)
+            if end > keep_from || oldest.number >= checkpoint.segment {
+                break;
+            }
+            files.push(oldest.number);
+            self.sealed.pop_front();
+        }
+        Cut { storage: self.storage.clone(), dir: self.dir.clone(), segments: files }
+    }
+
+    /// Appends `records`, typically the mark of a clean stop, and returns once the whole log is durable and says so
+    /// itself, so that the next start can tell any damage to it from a torn end. Returns where it ends.
+    pub fn close(mut self, records: &[u8]) -> Result<LogPosition, CloseError> {
+        self.append(records)?;
+        self.sync()?;
+        self.append(&[])?;
+        self.sync()?;
+        self.collect_spare();
+        if let Some(spare) = self.spare.take() {
+            // Worth 64 MiB to whoever looks at a stopped node's disk, but no reason to fail.
+            let _ = self.storage.remove_file(&self.dir.join(segment_name(spare.number)));
+        }
+        Ok(self.position())
+    }
+
+    fn check(&self) -> Result<(), AppendError> {
+        if self.is_broken || self.unsynced.progress.has_failed() {
+            return Err(AppendError::Failed { path: self.dir.clone() });
+        }
+        Ok(())
+    }
+
+    /// What a segment takes of the disk that is made for a write of `bytes` bytes.
+    pub fn next_segment_bytes(&self, bytes: usize) -> u64 {
+        self.options.segment_bytes.max((SEGMENT_HEADER_BYTES + bytes + WRITE_END_BYTES) as u64)
+    }
+
+    /// Makes a next segment with room for `needed` bytes, unless there is one. Where the disk has none for a whole one, it is shorter.
+    fn prepare_spare(&mut self, needed: u64, leave_free: u64) -> Result<(), AppendError> {
+        self.collect_spare();
+        let least = SEGMENT_HEADER_BYTES as u64 + needed;
+        if self.spare.as_ref().is_some_and(|spare| spare.capacity >= least) {
+            return Ok(());
+        }
+        let mut wanted = self.options.segment_bytes.max(least);
+        loop {
+            let made = self.make_spare(wanted, leave_free);
+            wanted /= 2;
+            let is_enough = wanted >= least && wanted >= self.options.segment_bytes / TIMES_SHORTER_MAX;
+            if !matches!(made, Err(AppendError::NoSpace { .. })) || !is_enough {
+                return made;
+            }
+        }
+    }
+
+    /// Makes a next segment of that length, or makes the one that there is as long.
+    fn make_spare(&mut self, wanted: u64, leave_free: u64) -> Result<(), AppendError> {
+        if let Some(spare) = &mut self.spare {
+            // In place, so that what it was reserved for has its room also if this fails.
+            let (file, capacity) = (spare.file.clone(), spare.capacity);
+            let more = wanted.saturating_sub(capacity);
+            if let Err(error) = self.with_room(more, leave_free, || file.preallocate(wanted)) {
+                // Some file systems keep what there was of it.
+                let _ = file.truncate(capacity);
+                return Err(self.explain(error));
+            }
+            self.spare.iter_mut().for_each(|spare| spare.capacity = wanted);
+            return Ok(());
+        }
+        debug_assert!(self.order.is_none(), "nobody else makes this file");
+        let (storage, dir, number) = (self.storage.clone(), self.dir.clone(), self.current.number + 1);
+        let made = self.with_room(wanted, leave_free, || allocate(&storage, &dir, number, wanted));
+        let file = made.map_err(|error| self.explain(error))?;
+        self.set_spare(file, wanted);
+        Ok(())
+    }
+
+    /// Takes over the next segment if another thread has made it; if not, that thread will not any more.
+    fn collect_spare(&mut self) {
+        if let Some(file) = self.order.take().and_then(SpareOrder::collect) {
+            self.set_spare(file, self.options.segment_bytes);
+        }
+    }
+
+    fn set_spare(&mut self, file: S::File, capacity: u64) {
+        let (number, base) = (self.current.number + 1, LogPosition::default());
+        self.spare = Some(Segment { file: Arc::new(file), number, base, offset: 0, capacity });
+    }
+
+    /// Does what takes so many bytes of the disk. Where there are none, segments are given up that no start needs, the oldest first:
+    /// that writes go on is worth more than what is kept beside the checkpoint.
+    fn with_room<T>(
+        &mut self,
+        bytes: u64,
+        leave_free: u64,
+        take: impl Fn() -> io::Result<T>,
+    ) -> io::Result<T> {
+        loop {
+            let taken = if self.leaves_enough(bytes, leave_free) {
+                take()
+            } else {
+                Err(io::ErrorKind::StorageFull.into())
+            };
+            match taken {
+                Err(error) if is_full(&error) => match self.give_up_oldest() {
+                    Some(cut) => cut.run()?,
+                    None => return Err(error),
+                },
+                done => return done,
+            };
+        }
+    }
+
+    /// Whether there is room for the next checkpoint when these bytes are taken, and hold as much that is new to it.
+    fn leaves_enough(&self, bytes: u64, leave_free: u64) -> bool {
+        let has_room = |room| room >= bytes.saturating_mul(2).saturating_add(leave_free);
+        leave_free == 0 || self.storage.room(&self.dir).map_or(true, has_room)
+    }
+
+    /// Writes all parts at `offset`, or leaves zeros there.
+    fn write(&mut self, file: &S::File, offset: u64, parts: &mut [IoSlice<'_>]) -> Result<(), AppendError> {
+        let mut rest = parts;
+        let mut written = 0;
+        // A regular file takes all at once, but beyond 2 GiB, or where it runs full.
+        while rest.iter().any(|part| !part.is_empty()) {
+            let error = match file.write_at(rest, offset + written) {
+                Ok(0) => io::ErrorKind::WriteZero.into(),
+                Ok(count) => {
+                    written += count as u64;
+                    IoSlice::advance_slices(&mut rest, count);
+                    continue;
+                }
+                Err(error) => error,
+            };
+            let error = self.explain(error);
+            // For want of space nothing beyond `written` was written, and writing zeros there may be impossible too.
+            // After another error nobody knows.
+            let unknown = match &error {
+                AppendError::NoSpace { .. } => 0,
+                _ => rest.iter().map(|part| part.len() as u64).sum(),
+            };
+            if let Err(undo_error) = file.zero(offset, written + unknown) {
+                tracing::error!(%error, %undo_error, "cannot undo a failed write to the log");
+                self.is_broken = true;
+            }
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    fn explain(&self, error: io::Error) -> AppendError {
+        let path = self.dir.clone();
+        if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) {
+            // No descriptor for the next segment: nothing was written, and descriptors come back like room does.
+            tracing::error!(%error, path = %path.display(), "cannot open the next segment of the log");
+            return AppendError::NoSpace { path };
+        }
+        if is_full(&error) || error.kind() == io::ErrorKind::WriteZero {
+            return AppendError::NoSpace { path };
+        }
+        AppendError::Write { path, error }
+    }
+}
+
+/// Why a log could not be closed cleanly.
+#[derive(Debug, thiserror::Error)]
+pub enum CloseError {
+    /// The last records were not taken.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    /// Or not made durable.
+    #[error(transparent)]
+    Sync(#[from] SyncError),
+}

@@ -1,0 +1,595 @@
+//! CLUSTER: the map as clients read it.
+//!
+//! Clients compare these replies between nodes and choose by vote: ranges, their order and the nodes' order are the
+//! same on all nodes that have the same map. Primaries are shown under their client port.
+//! `CLUSTER SLOTS` also shows the replicas that have a `replica-port`, under that port and an id of their own, because clients
+//! break on an endpoint that is both primary and replica. A node that belongs to
+//! no cluster shows itself as the owner of all slots, at the address that the client reached it at, or of none
+//! while it refuses data commands.
+
+use std::net::Ipv4Addr;
+
+use carousel_commands::subcommand::{help, subcommand};
+use carousel_protocol::command_table::CommandSpec;
+use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_protocol::{NodeId, SlotId, key_slot};
+
+use crate::clients::session::Session;
+use crate::node::{MapView, NodeView, PrimaryRange};
+use crate::settings::{EndpointType, Settings};
+
+pub(super) fn cluster(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    session: &Session,
+    node: &NodeView,
+    reply: &mut ReplyWriter<'_>,
+) {
+    let Some(sub) = subcommand(spec, argv, reply) else { return };
+    if !node.is_cluster() {
+        return reply.error("ERR This instance has cluster support disabled");
+    }
+    let (map, settings) = (node.map(), node.settings());
+    let preferred = settings.cluster_preferred_endpoint_type;
+    let is_refusing = node.refusal.load().is_some();
+    let has_map = map.joined() && !is_refusing || map.has_left();
+    match sub.name {
+        "KEYSLOT" => reply.integer(key_slot(argv.get(2)).get().into()),
+        // Each node has slots of its own, so it is a shard, as Redis Cluster means that, by itself.
+        "MYID" | "MYSHARDID" => reply.bulk(map.me.to_string().as_bytes()),
+        "INFO" => reply.verbatim("txt", info(&map, &settings, is_refusing).as_bytes()),
+        "SLOTS" if has_map => cached(reply, &map, Cached::Slots, preferred),
+        "SHARDS" if has_map => cached(reply, &map, Cached::Shards, preferred),
+        "NODES" if has_map => {
+            let text =
+                map.rendered().nodes.get_or_init(|| nodes(&map, &endpoints(&map), &map.primary_ranges()));
+            reply.verbatim("txt", text.as_bytes());
+        }
+        "SLOTS" | "SHARDS" | "NODES" => {
+            let lone = [Endpoint::lone(&map, session, &settings)];
+            let ranges = Vec::from_iter((!is_refusing).then(|| all_slots(map.me)));
+            match sub.name {
+                "SLOTS" => {
+                    let ranges: Vec<_> = ranges.iter().map(|range| (*range, vec![&lone[0]])).collect();
+                    slots(reply, &ranges, preferred);
+                }
+                "SHARDS" => shards(reply, &lone, &ranges, preferred),
+                _ => reply.verbatim("txt", nodes(&map, &lone, &ranges).as_bytes()),
+            }
+        }
+        // The links between nodes are not those of Redis' bus.
+        "LINKS" => reply.array(0),
+        "HELP" => help(reply, HELP),
+        other => unreachable!("CLUSTER {other} is in the table and has no handler"),
+    }
+}
+
+/// A node as clients reach it.
+#[derive(PartialEq)]
+struct Endpoint {
+    id: NodeId,
+    host: String,
+    /// Empty for none.
+    hostname: String,
+    port: u16,
+    peer_port: u16,
+    reachable: bool,
+}
+
+impl Endpoint {
+    /// This node, of no cluster: under its announced host, or else the one that the client used.
+    fn lone(map: &MapView, session: &Session, settings: &Settings) -> Self {
+        let host = match settings.cluster_announce_ip.as_str() {
+            // Who comes by a Unix socket is on this machine.
+            "" => session.client.laddr.ip().unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string(),
+            announced => announced.into(),
+        };
+        let (port, peer_port) = (settings.announced_port(), settings.announced_peer_port());
+        let hostname = settings.cluster_announce_hostname.clone();
+        Self { id: map.me, host, hostname, port, peer_port, reachable: true }
+    }
+
+    fn named(&self, preferred: EndpointType) -> &str {
+        preferred.endpoint(&self.host, &self.hostname)
+    }
+}
+
+/// All members, by id.
+fn endpoints(map: &MapView) -> Vec<Endpoint> {
+    let of = |(&id, member): (&NodeId, &crate::config::Member)| Endpoint {
+        id,
+        host: member.spec.host.clone(),
+        hostname: map.state.hostnames.get(&id).cloned().unwrap_or_default(),
+        port: member.spec.port,
+        peer_port: member.spec.peer_port,
+        // The members no longer answer a node that has left.
+        reachable: !map.unreachable.contains(&id) || map.has_left(),
+    };
+    map.state.members.iter().map(of).collect()
+}
+
+fn all_slots(primary: NodeId) -> PrimaryRange {
+    let [first, last] = [0, SlotId::COUNT - 1].map(|slot| SlotId::new(slot).expect("first and last slot"));
+    PrimaryRange { first, last, primary }
+}
+
+#[derive(Clone, Copy)]
+enum Cached {
+    Slots,
+    Shards,
+}
+
+/// Appends a reply that is made once per map and protocol version.
+fn cached(reply: &mut ReplyWriter<'_>, map: &MapView, which: Cached, preferred: EndpointType) {
+    let version = reply.version;
+    let cell = match which {
+        Cached::Slots => map.rendered().slots(version, preferred),
+        Cached::Shards => map.rendered().shards(version, preferred),
+    };
+    let bytes = cell.get_or_init(|| {
+        let mut bytes = Vec::new();
+        let mut writer = ReplyWriter::new(&mut bytes, version);
+        match which {
+            Cached::Slots => slots_of_cluster(&mut writer, map, preferred),
+            Cached::Shards => shards(&mut writer, &endpoints(map), &map.primary_ranges(), preferred),
+        }
+        bytes
+    });
+    reply.out.extend_from_slice(bytes);
+}
+
+/// `CLUSTER SLOTS` of a member: neighbouring runs that look the same to a client are one range.
+fn slots_of_cluster(reply: &mut ReplyWriter<'_>, map: &MapView, preferred: EndpointType) {
+    let primaries = endpoints(map);
+    let replica_endpoint = |endpoint: &Endpoint| {
+        let port = map.state.health_of(endpoint.id).replica_port;
+        let id = NodeId(endpoint.id.0.map(|byte| !byte));
+        // A replica that has failed is left out, so that clients do not send reads there.
+        (port != 0 && map.state.is_active(endpoint.id)).then(|| Endpoint {
+            id,
+            port,
+            host: endpoint.host.clone(),
+            hostname: endpoint.hostname.clone(),
+            ..*endpoint
+        })
+    };
+    let replicas: Vec<_> = primaries.iter().map(replica_endpoint).collect();
+    let index = |node: &NodeId| {
+        primaries.binary_search_by_key(node, |endpoint| endpoint.id).expect("only members hold slots")
+    };
+    let mut ranges: Vec<(PrimaryRange, Vec<&Endpoint>)> = Vec::new();
+    for run in map.state.slots.runs() {
+        let mut nodes = vec![&primaries[index(&run.primary())]];
+        nodes.extend(run.replicas[1..].iter().filter_map(|node| replicas[index(node)].as_ref()));
+        nodes[1..].sort_by_key(|endpoint| endpoint.id);
+        match ranges.last_mut() {
+            Some((range, same)) if range.last.get() + 1 == run.first.get() && *same == nodes => {
+                range.last = run.last
+            }
+            _ => ranges
+                .push((PrimaryRange { first: run.first, last: run.last, primary: run.primary() }, nodes)),
+        }
+    }
+    slots(reply, &ranges, preferred);
+}
+
+/// Per range: first and last slot, then its primary and replicas, each as host, port, id and further names.
+fn slots(reply: &mut ReplyWriter<'_>, ranges: &[(PrimaryRange, Vec<&Endpoint>)], preferred: EndpointType) {
+    reply.array(ranges.len());
+    for (range, nodes) in ranges {
+        reply.array(2 + nodes.len());
+        reply.integer(range.first.get().into());
+        reply.integer(range.last.get().into());
+        for node in nodes {
+            reply.array(4);
+            match preferred {
+                EndpointType::Unknown => reply.null(),
+                EndpointType::Ip | EndpointType::Hostname => reply.bulk(node.named(preferred).as_bytes()),
+            }
+            reply.integer(node.port.into());
+            reply.bulk(node.id.to_string().as_bytes());
+            let ip = (preferred != EndpointType::Ip).then_some(["ip", &node.host]);
+            let has_hostname = preferred != EndpointType::Hostname && !node.hostname.is_empty();
+            let others = [ip, has_hostname.then_some(["hostname", &node.hostname])];
+            reply.map(others.iter().flatten().count());
+            others.iter().flatten().flatten().for_each(|text| reply.bulk(text.as_bytes()));
+        }
+    }
+}
+
+/// Per node: its ranges, and itself as the one node that clients see of them.
+fn shards(
+    reply: &mut ReplyWriter<'_>,
+    endpoints: &[Endpoint],
+    ranges: &[PrimaryRange],
+    preferred: EndpointType,
+) {
+    reply.array(endpoints.len());
+    for endpoint in endpoints {
+        let led: Vec<_> = ranges.iter().filter(|range| range.primary == endpoint.id).collect();
+        reply.map(2);
+        reply.bulk(b"slots");
+        reply.array(2 * led.len());
+        for range in led {
+            reply.integer(range.first.get().into());
+            reply.integer(range.last.get().into());
+        }
+        reply.bulk(b"nodes");
+        reply.array(1);
+        reply.map(7 + usize::from(!endpoint.hostname.is_empty()));
+        let text = |reply: &mut ReplyWriter<'_>, name: &str, value: &str| {
+            reply.bulk(name.as_bytes());
+            reply.bulk(value.as_bytes());
+        };
+        text(reply, "id", &endpoint.id.to_string());
+        reply.bulk(b"port");
+        reply.integer(endpoint.port.into());
+        text(reply, "ip", &endpoint.host);
+        text(reply, "endpoint", endpoint.named(preferred));
+        if !endpoint.hostname.is_empty() {
+            text(reply, "hostname", &endpoint.hostname);
+        }
+        text(reply, "role", "master");
+        reply.bulk(b"replication-offset");
+        reply.integer(0);
+        text(reply, "health", if endpoint.reachable { "online" } else { "fail" });
+    }
+}
+
+/// Per node a line of `id ip:port@peer-port[,hostname] flags primary ping pong epoch link` and its ranges.
+fn nodes(map: &MapView, endpoints: &[Endpoint], ranges: &[PrimaryRange]) -> String {
+    let mut text = String::new();
+    for endpoint in endpoints {
+        let flags = match (endpoint.id == map.me, endpoint.reachable) {
+            (true, _) => "myself,master",
+            (false, true) => "master",
+            (false, false) => "master,fail?",
+        };
+        let link = if endpoint.reachable { "connected" } else { "disconnected" };
+        let Endpoint { id, host, hostname, port, peer_port, .. } = endpoint;
+        let comma = if hostname.is_empty() { "" } else { "," };
+        let epoch = map.epoch_of(*id);
+        text.push_str(&format!(
+            "{id} {host}:{port}@{peer_port}{comma}{hostname} {flags} - 0 0 {epoch} {link}"
+        ));
+        for range in ranges.iter().filter(|range| range.primary == *id) {
+            if range.first == range.last {
+                text.push_str(&format!(" {}", range.first));
+            } else {
+                text.push_str(&format!(" {}-{}", range.first, range.last));
+            }
+        }
+        text.push('\n');
+    }
+    text
+}
+
+fn info(map: &MapView, settings: &Settings, is_refusing: bool) -> String {
+    let runs = if map.joined() && !is_refusing { map.state.slots.runs() } else { &[] };
+    let count = |wanted: &dyn Fn(&carousel_protocol::SlotRun) -> bool| -> usize {
+        runs.iter().filter(|run| wanted(run)).map(|run| run.len()).sum()
+    };
+    let all = usize::from(SlotId::COUNT);
+    let assigned = if map.joined() || is_refusing { count(&|_| true) } else { all };
+    let failed = count(&|run| run.recovering);
+    let suspect = count(&|run| map.is_suspect(run));
+    let ok = assigned - failed - suspect;
+    let is_served = if settings.cluster_require_full_coverage { ok == all } else { ok > 0 };
+    let state = if is_served && map.registered { "ok" } else { "fail" };
+    let (known, size) = if map.joined() {
+        let leads = |id: &&NodeId| runs.iter().any(|run| run.primary() == **id);
+        (map.state.members.len(), map.state.members.keys().filter(leads).count())
+    } else {
+        (1, 1)
+    };
+    let (current_epoch, my_epoch) = (map.state.last_epoch, map.epoch_of(map.me));
+    format!(
+        "cluster_state:{state}\r\ncluster_slots_assigned:{assigned}\r\ncluster_slots_ok:{ok}\r\n\
+         cluster_slots_pfail:{suspect}\r\ncluster_slots_fail:{failed}\r\ncluster_known_nodes:{known}\r\n\
+         cluster_size:{size}\r\ncluster_current_epoch:{current_epoch}\r\ncluster_my_epoch:{my_epoch}\r\n\
+         cluster_stats_messages_sent:0\r\ncluster_stats_messages_received:0\r\n\
+         total_cluster_links_buffer_limit_exceeded:0\r\n"
+    )
+}
+
+const HELP: &str = "\
+CLUSTER <subcommand> [<argument> ...], where <subcommand> is one of:
+COUNTKEYSINSLOT <slot>
+    Count this node's keys in <slot>.
+GETKEYSINSLOT <slot> <count>
+    List up to <count> of this node's keys in <slot>.
+INFO
+    Report the cluster's health, size and epoch as this node sees them.
+KEYSLOT <key>
+    Compute which slot <key> belongs to.
+MEET <host> <port> [<bus-port>]
+    Bring this node and the one at the address into one cluster, or find a member that has moved.
+MYID
+    Report this node's ID.
+MYSHARDID
+    Same as MYID, because clients see each node as one shard.
+NODES
+    Describe each node and the slots that it leads, one node per line.
+SLOTS
+    List slot ranges with the addresses that serve them, the primary first.
+SHARDS
+    List each node as a shard, with the slots that it leads.
+LINKS
+    Reply with an empty list: Carousel has no Redis cluster bus.
+HELP
+    Show this list.";
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+    use std::sync::Arc;
+
+    use carousel_protocol::{Epoch, Incarnation, SlotMap, SlotRun};
+
+    use super::*;
+    use crate::admin::commands::testing::{Tester, check};
+    use crate::config::{ClusterState, Member, MemberSpec};
+
+    fn id(n: u8) -> NodeId {
+        NodeId([n; 20])
+    }
+
+    fn member(n: u8) -> (NodeId, Member) {
+        let spec = MemberSpec {
+            id: id(n),
+            host: format!("10.0.0.{n}"),
+            port: 7000 + u16::from(n),
+            peer_port: 17_000 + u16::from(n),
+            shards: 2,
+            weight: 2,
+            zone: String::new(),
+            process: 1,
+        };
+        (id(n), Member { spec, incarnation: Incarnation(1) })
+    }
+
+    fn run(first: u16, last: u16, replicas: &[u8], epoch: u64) -> SlotRun {
+        let [first, last] = [first, last].map(|slot| SlotId::new(slot).unwrap());
+        SlotRun {
+            first,
+            last,
+            replicas: replicas.iter().map(|&n| id(n)).collect(),
+            epoch: Epoch(epoch),
+            recovering: false,
+        }
+    }
+
+    /// Three nodes that lead slots and a fourth that does not yet. Neighbouring runs of one primary differ in replicas.
+    fn state() -> ClusterState {
+        let runs = vec![
+            run(0, 99, &[1, 2], 1),
+            run(100, 5000, &[1, 3], 4),
+            run(5001, 5001, &[3, 1], 5),
+            run(5002, 12_000, &[2, 3], 1),
+            run(12_001, 16_383, &[3, 1], 1),
+        ];
+        ClusterState {
+            cluster_id: Some(id(99)),
+            version: 9,
+            replicas: 2,
+            write_quorum: 2,
+            members: (1..=4).map(member).collect::<BTreeMap<_, _>>(),
+            slots: SlotMap::new(runs),
+            last_epoch: Epoch(6),
+            ..ClusterState::default()
+        }
+    }
+
+    fn tester(me: u8, state: ClusterState, unreachable: &[u8]) -> Tester {
+        let tester = Tester::new();
+        let unreachable: BTreeSet<_> = unreachable.iter().map(|&n| id(n)).collect();
+        tester.node.map.publish(MapView::new(Arc::new(state), id(me), unreachable));
+        tester
+    }
+
+    #[test]
+    fn a_lone_node_shows_itself_where_the_client_reached_it() {
+        let mut tester = Tester::new();
+        let me = "07".repeat(20);
+        check(
+            &mut tester,
+            &[
+                ("CLUSTER MYID", &format!("$40|{me}|")),
+                ("CLUSTER KEYSLOT foo", ":12182|"),
+                ("CLUSTER LINKS", "*0|"),
+                ("CLUSTER SLOTS", &format!("*1|*3|:0|:16383|*4|$8|10.1.1.1|:6379|$40|{me}|*0|")),
+                (
+                    "CLUSTER NODES",
+                    &format!("$101|{me} 10.1.1.1:6379@16379 myself,master - 0 0 0 connected 0-16383\n|"),
+                ),
+                (
+                    "CLUSTER SHARDS",
+                    &format!(
+                        "*1|*4|$5|slots|*2|:0|:16383|$5|nodes|*1|*14|$2|id|$40|{me}|$4|port|:6379|$2|ip|$8|10.1.1.1|\
+                         $8|endpoint|$8|10.1.1.1|$4|role|$6|master|$18|replication-offset|:0|$6|health|$6|online|"
+                    ),
+                ),
+            ],
+        );
+        let info = tester.run("CLUSTER INFO");
+        for line in
+            ["state:ok", "slots_assigned:16384", "slots_ok:16384", "known_nodes:1", "size:1", "my_epoch:0"]
+        {
+            assert!(info.contains(&format!("cluster_{line}\r\n")), "{line}: {info}");
+        }
+        tester
+            .node
+            .settings
+            .update(|settings| {
+                settings.cluster_announce_ip = "10.9.8.7".into();
+                Ok::<_, ()>(())
+            })
+            .unwrap();
+        assert!(tester.run("CLUSTER SLOTS").contains("$8\r\n10.9.8.7\r\n"));
+    }
+
+    #[test]
+    fn a_node_that_the_state_does_not_know_yet_is_alone() {
+        let mut tester = tester(7, state(), &[]);
+        assert!(tester.run("CLUSTER INFO").contains("cluster_known_nodes:1\r\n"));
+        assert_eq!(
+            tester.run("CLUSTER NODES").lines().filter(|line| line.contains(" connected ")).count(),
+            1
+        );
+    }
+
+    #[test]
+    fn slots_have_one_range_per_run_of_a_primary_and_no_replicas() {
+        let range =
+            |first, last, n: u8| format!("*3|:{first}|:{last}|*4|$8|10.0.0.{n}|:700{n}|$40|{}|*0|", id(n));
+        let all = [range(0, 5000, 1), range(5001, 5001, 3), range(5002, 12_000, 2), range(12_001, 16_383, 3)];
+        let expected = format!("*4|{}", all.concat());
+        for me in 1..=4 {
+            let mut tester = tester(me, state(), &[]);
+            // Twice: the second comes from the cache.
+            check(&mut tester, &[("CLUSTER SLOTS", &expected), ("CLUSTER SLOTS", &expected)]);
+            tester.run("HELLO 3");
+            check(&mut tester, &[("CLUSTER SLOTS", &expected.replace("|*0|", "|%0|"))]);
+        }
+    }
+
+    #[test]
+    fn nodes_differ_between_nodes_in_myself_only() {
+        let lines = |me: u8| {
+            let reply = tester(me, state(), &[]).run("CLUSTER NODES");
+            reply.split("\r\n").nth(1).unwrap().to_string()
+        };
+        let expected = format!(
+            "{} 10.0.0.1:7001@17001 master - 0 0 4 connected 0-5000\n\
+             {} 10.0.0.2:7002@17002 myself,master - 0 0 1 connected 5002-12000\n\
+             {} 10.0.0.3:7003@17003 master - 0 0 5 connected 5001 12001-16383\n\
+             {} 10.0.0.4:7004@17004 master - 0 0 0 connected\n",
+            id(1),
+            id(2),
+            id(3),
+            id(4)
+        );
+        assert_eq!(lines(2), expected);
+        for me in [1, 3, 4] {
+            let theirs = lines(me);
+            assert_eq!(theirs.replace("myself,", ""), expected.replace("myself,", ""));
+            assert_eq!(theirs.matches("myself,").count(), 1);
+        }
+    }
+
+    #[test]
+    fn who_is_not_reached_is_shown_as_failing() {
+        let mut tester = tester(1, state(), &[3]);
+        let nodes = tester.run("CLUSTER NODES");
+        assert!(
+            nodes.contains("10.0.0.3:7003@17003 master,fail? - 0 0 5 disconnected 5001 12001-16383\n"),
+            "{nodes}"
+        );
+        assert!(tester.run("CLUSTER SHARDS").contains("$6\r\nhealth\r\n$4\r\nfail\r\n"));
+        let info = tester.run("CLUSTER INFO");
+        for line in [
+            "state:ok",
+            "slots_ok:12000",
+            "slots_pfail:4384",
+            "known_nodes:4",
+            "size:3",
+            "current_epoch:6",
+            "my_epoch:4",
+        ] {
+            assert!(info.contains(&format!("cluster_{line}\r\n")), "{line}: {info}");
+        }
+    }
+
+    #[test]
+    fn a_process_that_is_not_registered_leads_nothing() {
+        let mut tester = Tester::new();
+        let view = MapView::new(Arc::new(state()), id(2), BTreeSet::new()).with_registered(false);
+        tester.node.map.publish(view);
+        let info = tester.run("CLUSTER INFO");
+        for line in ["state:fail", "slots_fail:0", "slots_pfail:6999", "slots_ok:9385"] {
+            assert!(info.contains(&format!("cluster_{line}\r\n")), "{line}: {info}");
+        }
+    }
+
+    #[test]
+    fn slots_in_recovery_fail_the_state_only_with_full_coverage() {
+        let mut state = state();
+        state.slots.set(SlotRun { recovering: true, ..run(0, 99, &[1, 2], 1) });
+        let mut tester = tester(2, state, &[1]);
+        let info = tester.run("CLUSTER INFO");
+        for line in
+            ["state:ok", "slots_fail:100", "slots_pfail:4901", "slots_ok:11383", "slots_assigned:16384"]
+        {
+            assert!(info.contains(&format!("cluster_{line}\r\n")), "{line}: {info}");
+        }
+        assert!(tester.run("CLUSTER SLOTS").starts_with("*4\r\n"), "clients still see every slot once");
+        assert_eq!(tester.run("CONFIG SET cluster-require-full-coverage yes"), "+OK\r\n");
+        assert!(tester.run("CLUSTER INFO").contains("cluster_state:fail\r\n"));
+    }
+
+    #[test]
+    fn shards_list_every_node_with_its_ranges() {
+        let mut tester = tester(1, state(), &[]);
+        let reply = tester.run("CLUSTER SHARDS");
+        assert!(reply.starts_with("*4\r\n*4\r\n$5\r\nslots\r\n*2\r\n:0\r\n:5000\r\n"));
+        assert!(reply.contains("slots\r\n*4\r\n:5001\r\n:5001\r\n:12001\r\n:16383\r\n"));
+        assert!(reply.contains("slots\r\n*0\r\n"), "a node without slots is listed");
+        assert_eq!(reply.matches("role\r\n$6\r\nmaster\r\n").count(), 4);
+    }
+
+    #[test]
+    fn nodes_are_named_by_the_preferred_endpoint_type() {
+        let mut state = state();
+        state.slots = SlotMap::new(vec![run(0, 9, &[1], 1), run(10, 16_383, &[2], 1)]);
+        state.members.get_mut(&id(2)).unwrap().spec.host = "fd00::2".into();
+        state.hostnames.insert(id(1), "kv-1".into());
+        let mut tester = tester(1, state, &[]);
+        for (preferred, [first, first_more, second, second_more], endpoint) in [
+            ("ip", ["$8|10.0.0.1", "*2|$8|hostname|$4|kv-1", "$7|fd00::2", "*0"], "$8|10.0.0.1"),
+            ("hostname", ["$4|kv-1", "*2|$2|ip|$8|10.0.0.1", "$1|?", "*2|$2|ip|$7|fd00::2"], "$4|kv-1"),
+            (
+                "unknown-endpoint",
+                ["$-1", "*4|$2|ip|$8|10.0.0.1|$8|hostname|$4|kv-1", "$-1", "*2|$2|ip|$7|fd00::2"],
+                "$0|",
+            ),
+        ] {
+            assert_eq!(
+                tester.run(&format!("CONFIG SET cluster-preferred-endpoint-type {preferred}")),
+                "+OK\r\n"
+            );
+            let slots = format!(
+                "*2|*3|:0|:9|*4|{first}|:7001|$40|{}|{first_more}|*3|:10|:16383|*4|{second}|:7002|$40|{}|{second_more}|",
+                id(1),
+                id(2)
+            );
+            check(&mut tester, &[("CLUSTER SLOTS", &slots)]);
+            let shards = tester.run("CLUSTER SHARDS").replace("\r\n", "|");
+            assert!(shards.contains(&format!("|$8|endpoint|{endpoint}|$8|hostname|$4|kv-1|")), "{shards}");
+        }
+        let nodes = tester.run("CLUSTER NODES");
+        assert!(
+            nodes.contains(" 10.0.0.1:7001@17001,kv-1 myself")
+                && nodes.contains(" fd00::2:7002@17002 master")
+        );
+    }
+
+    #[test]
+    fn a_node_that_refuses_data_claims_no_slot() {
+        let mut tester = Tester::new();
+        tester.node.refusal.publish(Some("waiting".to_owned()));
+        check(&mut tester, &[("CLUSTER SLOTS", "*0|")]);
+        assert!(tester.run("CLUSTER NODES").contains(" connected\n"));
+        let info = tester.run("CLUSTER INFO");
+        assert!(info.contains("cluster_state:fail\r\ncluster_slots_assigned:0\r\n"), "{info}");
+    }
+
+    #[test]
+    fn a_new_map_replaces_what_was_rendered() {
+        let mut tester = tester(1, state(), &[]);
+        assert!(tester.run("CLUSTER SLOTS").starts_with("*4\r\n"));
+        let mut later = state();
+        later.slots.set(run(0, 16_383, &[1, 2], 7));
+        tester.node.map.publish(MapView::new(Arc::new(later), id(1), BTreeSet::new()));
+        assert!(tester.run("CLUSTER SLOTS").starts_with("*1\r\n"));
+    }
+}

@@ -1,0 +1,24 @@
+//! Commands about the connection, the node or the cluster. They touch no keys.
+
+mod client;
+mod cluster;
+pub(crate) mod commands;
+mod connection;
+mod debug;
+mod info;
+mod info_commands;
+mod introspect;
+mod latency;
+mod memory;
+mod monitor;
+mod quorum;
+mod server;
+mod slowlog;
+mod standalone;
+mod tracking;
+
+pub use commands::run_connection_command;
+pub use debug::debug_refusal;
+pub use monitor::monitor_line;
+pub use server::NOT_BOUND;
+pub use standalone::{replicas_acknowledging, replicas_wanted, wait_aof_reply};

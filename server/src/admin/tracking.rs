@@ -1,0 +1,314 @@
+//! `CLIENT TRACKING` and what belongs to it: the client keeps copies, and is told when they are void.
+
+use carousel_commands::subcommand::syntax_error;
+use carousel_protocol::resp::number::parse_i64;
+use carousel_protocol::resp::{Argv, ReplyWriter, Version};
+
+use crate::clients::session::Session;
+use crate::clients::{CacheHandle, Choice};
+use crate::node::NodeView;
+
+const NEEDS_RESP3: &str = "ERR CLIENT TRACKING needs RESP3, say HELLO 3 before: this version has no Pub/Sub, by which a client \
+                           with RESP2 would be told";
+const NO_REDIRECT: &str = "ERR CLIENT TRACKING with REDIRECT is not supported: this version has no Pub/Sub, by which the other \
+                           client would be told";
+const OTHER_MODE: &str =
+    "before disabling tracking for this client, and then re-enabling it with a different mode.";
+
+/// What is said with `CLIENT TRACKING on|off`.
+#[derive(Default)]
+struct Options<'a> {
+    redirects: bool,
+    broadcasts: bool,
+    opts_in: bool,
+    opts_out: bool,
+    knows_own: bool,
+    prefixes: Vec<&'a [u8]>,
+}
+
+/// `CLIENT TRACKING on|off [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`
+pub(super) fn tracking(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
+    let options = match options(argv, node) {
+        Ok(options) => options,
+        Err(text) => return reply.error(text),
+    };
+    if argv.get(2).eq_ignore_ascii_case(b"OFF") {
+        session.set_cache(None);
+        return reply.ok();
+    }
+    if !argv.get(2).eq_ignore_ascii_case(b"ON") {
+        return syntax_error(reply);
+    }
+    match begin(&options, session, node) {
+        Ok(()) => reply.ok(),
+        Err(text) => reply.error_bytes(&text),
+    }
+}
+
+fn options<'a>(argv: Argv<'a>, node: &NodeView) -> Result<Options<'a>, &'static str> {
+    let mut options = Options::default();
+    let mut at = 3;
+    while at < argv.len() {
+        let (name, argument) = (argv.get(at).to_ascii_uppercase(), argv.iter().nth(at + 1));
+        match (name.as_slice(), argument) {
+            (b"REDIRECT", Some(_)) if options.redirects => {
+                return Err("ERR A client can only redirect to a single other client");
+            }
+            (b"REDIRECT", Some(id)) => {
+                let id = parse_i64(id).ok_or("ERR value is not an integer or out of range")?;
+                if u64::try_from(id).ok().and_then(|id| node.clients.get(id)).is_none() {
+                    return Err("ERR The client ID you want redirect to does not exist");
+                }
+                options.redirects = true;
+                at += 1;
+            }
+            (b"PREFIX", Some(prefix)) => {
+                options.prefixes.push(prefix);
+                at += 1;
+            }
+            (b"BCAST", _) => options.broadcasts = true,
+            (b"OPTIN", _) => options.opts_in = true,
+            (b"OPTOUT", _) => options.opts_out = true,
+            (b"NOLOOP", _) => options.knows_own = true,
+            _ => return Err("ERR syntax error"),
+        }
+        at += 1;
+    }
+    Ok(options)
+}
+
+/// Checks the options in the order in which Redis does, and puts them in force.
+fn begin(options: &Options<'_>, session: &mut Session, node: &NodeView) -> Result<(), Vec<u8>> {
+    let before = session.cache.as_ref().map(|cache| cache.choice);
+    let wrong = |text: &str| Err(text.into());
+    if !options.broadcasts && !options.prefixes.is_empty() {
+        return wrong("ERR PREFIX option requires BCAST mode to be enabled");
+    }
+    if before.is_some_and(|choice| (choice == Choice::Prefixes) != options.broadcasts) {
+        return wrong(&format!("ERR You can't switch BCAST mode on/off {OTHER_MODE}"));
+    }
+    let choice = match (options.broadcasts, options.opts_in, options.opts_out) {
+        (true, false, false) => Choice::Prefixes,
+        (true, ..) => return wrong("ERR OPTIN and OPTOUT are not compatible with BCAST"),
+        (false, true, true) => return wrong("ERR You can't specify both OPTIN mode and OPTOUT mode"),
+        (false, true, false) => Choice::OptIn,
+        (false, false, true) => Choice::OptOut,
+        (false, false, false) => Choice::All,
+    };
+    if matches!(
+        (before, choice),
+        (Some(Choice::OptIn), Choice::OptOut) | (Some(Choice::OptOut), Choice::OptIn)
+    ) {
+        return wrong(&format!("ERR You can't switch OPTIN/OPTOUT mode {OTHER_MODE}"));
+    }
+    if let Some(text) = overlap(&options.prefixes, session.cache.as_ref()) {
+        return Err(text);
+    }
+    if options.redirects {
+        return wrong(NO_REDIRECT);
+    }
+    if session.version != Version::Resp3 {
+        return wrong(NEEDS_RESP3);
+    }
+    let mut cache = session.cache.take().unwrap_or_else(|| node.caches.join(session.id, choice));
+    cache.choice = choice;
+    cache.set_knows_own(options.knows_own);
+    if options.broadcasts && options.prefixes.is_empty() {
+        cache.add_prefix(b"");
+    }
+    options.prefixes.iter().for_each(|prefix| cache.add_prefix(prefix));
+    session.set_cache(Some(cache));
+    Ok(())
+}
+
+/// The error where one prefix begins with another one, of these or of those that the client has named before.
+fn overlap(prefixes: &[&[u8]], cache: Option<&CacheHandle>) -> Option<Vec<u8>> {
+    let text = |own: &[u8], which: &str, other: &[u8]| {
+        let which = which.as_bytes();
+        [b"ERR Prefix '", own, b"' overlaps with ", which, b" prefix '", other, OVERLAP].concat()
+    };
+    for (at, own) in prefixes.iter().enumerate() {
+        let overlaps = |other: &&[u8]| own.starts_with(other) || other.starts_with(own);
+        let mut named = cache.into_iter().flat_map(|cache| cache.prefixes().iter().map(|named| &**named));
+        if let Some(other) = named.find(overlaps) {
+            return Some(text(own, "an existing", other));
+        }
+        if let Some(other) = prefixes[at + 1..].iter().find(|other| overlaps(other)) {
+            return Some(text(own, "another provided", other));
+        }
+    }
+    None
+}
+
+const OVERLAP: &[u8] = b"'. Prefixes for a single client must not overlap.";
+
+/// `CLIENT CACHING yes|no`
+pub(super) fn caching(argv: Argv<'_>, session: &mut Session, reply: &mut ReplyWriter<'_>) {
+    let Some(cache) = &mut session.cache else {
+        return reply.error(
+            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
+        );
+    };
+    let (wanted, error) = match argv.get(2).to_ascii_uppercase().as_slice() {
+        b"YES" => {
+            (Choice::OptIn, "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")
+        }
+        b"NO" => {
+            (Choice::OptOut, "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.")
+        }
+        _ => return syntax_error(reply),
+    };
+    if cache.choice != wanted {
+        return reply.error(error);
+    }
+    cache.has_said = true;
+    reply.ok();
+}
+
+/// `CLIENT TRACKINGINFO`
+pub(super) fn tracking_info(session: &Session, reply: &mut ReplyWriter<'_>) {
+    let mut flags = vec!["off"];
+    if let Some(cache) = &session.cache {
+        flags = match cache.choice {
+            Choice::All => vec!["on"],
+            Choice::Prefixes => vec!["on", "bcast"],
+            Choice::OptIn => vec!["on", "optin"],
+            Choice::OptOut => vec!["on", "optout"],
+        };
+        if cache.has_said {
+            flags.push(if cache.choice == Choice::OptIn { "caching-yes" } else { "caching-no" });
+        }
+        if cache.knows_own() {
+            flags.push("noloop");
+        }
+    }
+    reply.map(3);
+    reply.bulk(b"flags");
+    reply.set(flags.len());
+    flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
+    reply.bulk(b"redirect");
+    get_redirection(session, reply);
+    reply.bulk(b"prefixes");
+    reply.array(session.cache.as_ref().map_or(0, |cache| cache.prefixes().len()));
+    session.cache.iter().flat_map(|cache| cache.prefixes()).for_each(|prefix| reply.bulk(prefix));
+}
+
+/// `CLIENT GETREDIR`
+pub(super) fn get_redirection(session: &Session, reply: &mut ReplyWriter<'_>) {
+    reply.integer(if session.cache.is_some() { 0 } else { -1 });
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::admin::commands::testing::{Tester, check};
+    use crate::clients::CacheTotals;
+
+    const OTHER_MODE: &str =
+        "before disabling tracking for this client, and then re-enabling it with a different mode.|";
+
+    #[test]
+    fn options_are_checked_as_redis_does() {
+        let mut tester = Tester::new();
+        check(
+            &mut tester,
+            &[
+                ("CLIENT TRACKING off", "+OK|"),
+                ("CLIENT TRACKING off BCAST PREFIX p", "+OK|"),
+                ("CLIENT TRACKING off PREFIX", "-ERR syntax error|"),
+                ("CLIENT TRACKING off WHAT", "-ERR syntax error|"),
+                ("CLIENT TRACKING maybe", "-ERR syntax error|"),
+                (
+                    "CLIENT TRACKING on REDIRECT 999",
+                    "-ERR The client ID you want redirect to does not exist|",
+                ),
+                ("CLIENT TRACKING on REDIRECT x", "-ERR value is not an integer or out of range|"),
+                (
+                    "CLIENT TRACKING on REDIRECT 1 REDIRECT 1",
+                    "-ERR A client can only redirect to a single other client|",
+                ),
+            ],
+        );
+        assert!(tester.run("CLIENT TRACKING on").starts_with("-ERR CLIENT TRACKING needs RESP3"));
+        tester.run("HELLO 3");
+        assert!(tester.run("CLIENT TRACKING on REDIRECT 1").contains("REDIRECT is not supported"));
+        check(
+            &mut tester,
+            &[
+                ("CLIENT TRACKING on PREFIX a", "-ERR PREFIX option requires BCAST mode to be enabled|"),
+                (
+                    "CLIENT TRACKING on OPTIN OPTOUT",
+                    "-ERR You can't specify both OPTIN mode and OPTOUT mode|",
+                ),
+                ("CLIENT TRACKING on BCAST OPTIN", "-ERR OPTIN and OPTOUT are not compatible with BCAST|"),
+                (
+                    "CLIENT TRACKING on BCAST PREFIX a PREFIX ab",
+                    "-ERR Prefix 'a' overlaps with another provided prefix 'ab'. Prefixes for a single client must not overlap.|",
+                ),
+                ("CLIENT GETREDIR", ":-1|"),
+                ("CLIENT TRACKING on BCAST PREFIX b PREFIX a NOLOOP", "+OK|"),
+                (
+                    "CLIENT TRACKING on BCAST PREFIX ac",
+                    "-ERR Prefix 'ac' overlaps with an existing prefix 'a'. Prefixes for a single client must not overlap.|",
+                ),
+                ("CLIENT TRACKING on", &format!("-ERR You can't switch BCAST mode on/off {OTHER_MODE}")),
+                (
+                    "CLIENT TRACKINGINFO",
+                    "%3|$5|flags|~3|$2|on|$5|bcast|$6|noloop|$8|redirect|:0|$8|prefixes|*2|$1|a|$1|b|",
+                ),
+                ("CLIENT GETREDIR", ":0|"),
+                (
+                    "CLIENT CACHING no",
+                    "-ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.|",
+                ),
+            ],
+        );
+        assert!(tester.run("CLIENT INFO").contains(" flags=tB "));
+        assert_eq!(
+            tester.node.caches.totals(),
+            CacheTotals { clients: 1, prefixes: 2, ..CacheTotals::default() }
+        );
+    }
+
+    #[test]
+    fn who_opts_in_says_so_before_a_command() {
+        let mut tester = Tester::new();
+        tester.run("HELLO 3");
+        check(
+            &mut tester,
+            &[
+                (
+                    "CLIENT CACHING yes",
+                    "-ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled|",
+                ),
+                ("CLIENT TRACKING on OPTIN", "+OK|"),
+                (
+                    "CLIENT TRACKING on OPTOUT",
+                    &format!("-ERR You can't switch OPTIN/OPTOUT mode {OTHER_MODE}"),
+                ),
+                (
+                    "CLIENT CACHING no",
+                    "-ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.|",
+                ),
+                ("CLIENT CACHING x", "-ERR syntax error|"),
+                ("CLIENT CACHING yes", "+OK|"),
+                (
+                    "CLIENT TRACKINGINFO",
+                    "%3|$5|flags|~3|$2|on|$5|optin|$11|caching-yes|$8|redirect|:0|$8|prefixes|*0|",
+                ),
+            ],
+        );
+    }
+
+    #[test]
+    fn a_client_that_goes_or_speaks_resp2_again_is_told_nothing_more() {
+        for farewell in ["CLIENT TRACKING off", "RESET", "HELLO 2"] {
+            let mut tester = Tester::new();
+            tester.run("HELLO 3");
+            check(&mut tester, &[("CLIENT TRACKING on BCAST", "+OK|")]);
+            assert!(tester.run("CLIENT INFO").contains(" flags=tB "));
+            tester.run(farewell);
+            assert_eq!(tester.node.caches.totals(), CacheTotals::default(), "{farewell}");
+            assert!(tester.run("CLIENT INFO").contains(" flags=N "), "{farewell}");
+        }
+    }
+}

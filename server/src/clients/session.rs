@@ -1,0 +1,136 @@
+//! The state of one connection.
+
+use carousel_protocol::Database;
+use carousel_protocol::resp::Version;
+use carousel_shard::Consistency;
+
+use super::monitors::MonitorHandle;
+use super::registry::{ClientAddr, ClientHandle};
+use super::tracking::{CacheHandle, Choice};
+use crate::settings::{Settings, SettingsChange};
+
+/// What a connection remembers between requests.
+pub struct Session {
+    /// The client's id, as `CLIENT ID` tells.
+    pub id: u64,
+    /// Its entry in the registry, with its names; it leaves with the session.
+    pub client: ClientHandle,
+    /// What the client understands.
+    pub version: Version,
+    /// The database that it has selected.
+    pub database: Database,
+    /// What it asks is a use of the keys it asks for: it has not said `CLIENT NO-TOUCH ON`.
+    pub counts_as_use: bool,
+    /// It may execute commands without the flag `no_auth`.
+    pub authenticated: bool,
+    /// It is to be closed once the replies so far have left.
+    pub closing: bool,
+    /// Which replies it wants.
+    pub replies: Replies,
+    /// What the connection is to wait for before it answers `WAITAOF`.
+    pub wait_aof: Option<WaitAof>,
+    /// What `CONFIG SET` asks for, where it takes more than new values: the control thread is to do it, and to answer.
+    pub settings_change: Option<SettingsChange>,
+    /// All shards are to stand still for so long before the reply leaves: `DEBUG SLEEP`.
+    pub standstill: Option<std::time::Duration>,
+    /// Its place among those who watch all commands, after `MONITOR`.
+    pub monitor: Option<MonitorHandle>,
+    /// It keeps copies of keys, after `CLIENT TRACKING on`.
+    pub cache: Option<CacheHandle>,
+    /// Its own W, from `CLIENT QUORUM`.
+    pub(crate) write_quorum: Option<u8>,
+    /// Its own R, from `CLIENT QUORUM`.
+    pub(crate) read_quorum: Option<u8>,
+    /// It has said `READONLY`.
+    is_readonly: bool,
+    /// It came by `replica-port`.
+    is_on_replica_port: bool,
+}
+
+/// Which replies a client wants: `CLIENT REPLY`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Replies {
+    /// All.
+    #[default]
+    On,
+    /// None.
+    Off,
+    /// All but that of the next request.
+    SkipNext,
+    /// All but that of this one, which is being executed.
+    SkipThis,
+}
+
+impl Session {
+    /// The session of a client that just connected.
+    pub fn new(client: ClientHandle, settings: &Settings) -> Self {
+        Self {
+            id: client.id,
+            is_on_replica_port: matches!(client.laddr, ClientAddr::Tcp(local) if local.port() == settings.replica_port),
+            write_quorum: None,
+            read_quorum: None,
+            is_readonly: false,
+            client,
+            version: Version::Resp2,
+            database: Database::MAIN,
+            counts_as_use: true,
+            authenticated: settings.password().is_none(),
+            closing: false,
+            replies: Replies::On,
+            monitor: None,
+            cache: None,
+            wait_aof: None,
+            settings_change: None,
+            standstill: None,
+        }
+    }
+
+    /// The quorums of its requests.
+    #[inline]
+    pub(crate) fn consistency(&self) -> Consistency {
+        Consistency {
+            write_quorum: self.write_quorum,
+            read_quorum: self.read_quorum.or(self.is_on_replica_port.then_some(1)),
+            // A replica sends no invalidations, so a client that caches keys reads at the primary.
+            reads_at_replicas: self.is_readonly && self.cache.is_none(),
+        }
+    }
+
+    pub(crate) fn set_readonly(&mut self, on: bool) {
+        self.is_readonly = on;
+        self.client.set_readonly(on);
+    }
+
+    pub(crate) fn set_database(&mut self, database: Database) {
+        self.database = database;
+        self.client.set_database(database);
+    }
+
+    pub(crate) fn set_no_touch(&mut self, on: bool) {
+        self.counts_as_use = !on;
+        self.client.set_no_touch(on);
+    }
+
+    pub(crate) fn set_version(&mut self, version: Version) {
+        self.version = version;
+        self.client.set_resp3(version == Version::Resp3);
+        if version == Version::Resp2 {
+            // It could not be told of changes any more.
+            self.set_cache(None);
+        }
+    }
+
+    pub(crate) fn set_cache(&mut self, cache: Option<CacheHandle>) {
+        self.client.set_caches(cache.as_ref().map(|cache| cache.choice == Choice::Prefixes));
+        self.cache = cache;
+    }
+}
+
+/// What a client waits for by `WAITAOF`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WaitAof {
+    /// Until this node's logs are synced.
+    pub local: bool,
+    /// For so long at most; 0 for as long as it takes.
+    pub timeout_ms: u64,
+}

@@ -1,0 +1,331 @@
+//! A connection that waits for elements.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::ops::ControlFlow;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use carousel_commands::{awaited_keys, block_timeout_ms, reply_nothing};
+use carousel_protocol::command_table::CommandSpec;
+use carousel_protocol::resp::{Argv, Version};
+use carousel_protocol::{ShardId, SlotId, key_slot};
+use carousel_runtime::Runtime;
+use carousel_shard::blocking::{Claim, Waiter};
+use carousel_shard::command::{OwnedCommand, slots_of};
+use carousel_shard::{Refusal, Shard};
+use futures::StreamExt as _;
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::future::LocalBoxFuture;
+
+use super::coordinate::{Coordinator, Failure, failure_reply, reply_of};
+use super::input::Input;
+use super::scatter;
+use super::serve::{Connection, Pause};
+use super::work::Work;
+use crate::Now;
+use crate::clients::{Client, Unblock};
+use crate::worker::{Call, Released, ShardHandle, Stopped};
+
+/// A blocking command that has found nothing, or has not looked yet.
+pub(super) struct Block {
+    pub(super) command: OwnedCommand,
+    /// `None` is for ever.
+    pub(super) timeout_ms: Option<u64>,
+    /// When it was read, monotonic.
+    pub(super) since_ns: u64,
+    /// How long it took to find nothing: what it is said to have taken, as the waiting does not count.
+    pub(super) looked_ns: u64,
+    /// The client is among those who wait, on this shard.
+    pub(super) waits_here: Option<Wait>,
+    /// What it waits for, if not for elements.
+    pub(super) condition: Option<Condition>,
+}
+
+/// Something other than elements that a command waits for.
+pub(super) struct Condition {
+    /// Ends the wait early.
+    pub(super) is_met: LocalBoxFuture<'static, ()>,
+    /// The reply, whenever the wait ends.
+    pub(super) reply: Box<dyn Fn() -> Vec<u8>>,
+}
+
+/// A command that had to wait no longer than this, for its slots or for what came before it, is as good as executed when it came.
+const AT_ONCE_NS: u64 = 10_000_000;
+
+/// Whether a client has gone that waits since then, and takes nothing. (One that has sent its last before gets what there is, if that is at
+/// once.)
+fn has_gone(client: &Client, since_ns: u64, now: Now) -> bool {
+    now.mono_ns > since_ns + AT_ONCE_NS && !client.is_there()
+}
+
+/// How a waiting client hears of what it waits for.
+pub(super) struct Wait {
+    claim: Claim,
+    call: UnboundedSender<Call>,
+    calls: UnboundedReceiver<Call>,
+    shards: Vec<ShardId>,
+}
+
+impl Wait {
+    pub(super) fn new(client: &Arc<Client>) -> Self {
+        let ((call, calls), client) = (unbounded(), client.clone());
+        Self { claim: Claim::new(move || client.is_there()), call, calls, shards: Vec::new() }
+    }
+
+    /// Adds the client to those who wait on this shard, whose part of the command's keys is in `request`.
+    pub(super) fn begin_here(
+        &mut self,
+        handle: &ShardHandle,
+        core: &mut Shard,
+        connection: u64,
+        request: OwnedCommand,
+        version: Version,
+    ) {
+        let claim = self.claim.clone();
+        let waiter = Waiter { connection, claim, request, whole: None, version };
+        handle.block(core, waiter, self.call.clone());
+        self.shards.push(handle.id);
+    }
+}
+
+impl Connection {
+    /// A command that may have to wait.
+    pub(super) fn run_blocking(
+        &mut self,
+        now: Now,
+        spec: &'static CommandSpec,
+        slot: SlotId,
+        argv: Argv<'_>,
+    ) -> ControlFlow<Pause> {
+        let timeout_ms = match block_timeout_ms(spec, argv) {
+            Ok(timeout_ms) => timeout_ms,
+            Err(error) => return self.fail(spec, &error.to_string()),
+        };
+        if !scatter::one_slot(spec, argv, slot) && !self.handle.may_cross_slots() {
+            return self.refused(spec, Refusal::Answer(scatter::CROSS_SLOT.into()), now);
+        }
+        let since_ns = self.input_since_ns.unwrap_or(now.mono_ns);
+        if has_gone(&self.session.client, since_ns, now) {
+            return ControlFlow::Break(Pause::Close);
+        }
+        let command = self.encoded(spec, argv);
+        let mut waits_here = None;
+        if slots_of(spec, argv).iter().all(|slot| self.handle.owner(*slot) == self.handle.id) {
+            let handle = self.handle.clone();
+            let (start, version) = (self.batch.out.len(), self.session.version);
+            let room = |bytes| handle.log_room(bytes);
+            let mut core = handle.core.borrow_mut();
+            let result = command.execute(&mut core, now, version, &mut self.batch.out, &room);
+            let is_done = match result {
+                Ok(_) if is_nothing(&command, &self.batch.out[start..], version) => {
+                    let mut wait = Wait::new(&self.session.client);
+                    wait.begin_here(&handle, &mut core, self.session.id, command.clone(), version);
+                    waits_here = Some(wait);
+                    self.batch.out.truncate(start);
+                    None
+                }
+                Ok(holds) => {
+                    self.hold_reply(holds, true, start);
+                    Some(Ok(()))
+                }
+                Err(Refusal::NotAlone | Refusal::Locked) => None,
+                Err(refusal) => Some(Err(refusal)),
+            };
+            drop(core);
+            if let Some(result) = is_done {
+                return self.answer(spec, result, now, start);
+            }
+            self.parked_since_ns = None;
+        }
+        let looked_ns = self.meter.spent_ns(self.handle.now().mono_ns);
+        let block = Block { command, timeout_ms, since_ns, looked_ns, waits_here, condition: None };
+        ControlFlow::Break(Pause::Work(Work::Block(block)))
+    }
+}
+
+/// How waiting has ended.
+pub(super) enum Waited {
+    /// With this reply.
+    Reply(Vec<u8>),
+    /// The client has gone, or the process is about to end.
+    Over,
+}
+
+impl From<Stopped> for Waited {
+    fn from(_: Stopped) -> Self {
+        Self::Over
+    }
+}
+
+/// Whether a blocking command's reply says that there is nothing.
+pub(super) fn is_nothing(command: &OwnedCommand, reply: &[u8], version: Version) -> bool {
+    reply == nothing(command, version)
+}
+
+fn nothing(command: &OwnedCommand, version: Version) -> Vec<u8> {
+    reply_of(version, |out| reply_nothing(command.spec, out))
+}
+
+/// Executes a blocking command: waits until there is something for it, its time is over, or the client goes.
+pub(super) async fn wait<R: Runtime>(
+    handle: &Rc<ShardHandle>,
+    client: &Arc<Client>,
+    version: Version,
+    block: Block,
+    input: &mut Input<R>,
+) -> Waited {
+    let Block { command, timeout_ms, since_ns, waits_here, condition, .. } = block;
+    let waits = waits_here.is_some();
+    let mut waiting = Waiting {
+        handle: handle.clone(),
+        client,
+        connection: client.id,
+        version,
+        command,
+        condition,
+        timer: timeout_ms
+            .map(|ms| Box::pin(R::sleep(Duration::from_millis(ms))) as LocalBoxFuture<'static, ()>),
+        wait: waits_here.unwrap_or_else(|| Wait::new(client)),
+    };
+    let outcome = if waits { Ok(None) } else { waiting.begin(since_ns).await };
+    let waited = match outcome {
+        Ok(None) => waiting.wait_for_call(input).await,
+        Ok(Some(reply)) => Ok(Waited::Reply(reply)),
+        Err(failure) => Ok(failure_reply(failure, version).map_or(Waited::Over, Waited::Reply)),
+    };
+    waiting.end();
+    waited.unwrap_or_else(Waited::from)
+}
+
+struct Waiting<'a> {
+    handle: Rc<ShardHandle>,
+    client: &'a Client,
+    connection: u64,
+    version: Version,
+    command: OwnedCommand,
+    condition: Option<Condition>,
+    timer: Option<LocalBoxFuture<'static, ()>>,
+    wait: Wait,
+}
+
+/// What ends the waiting of a client.
+enum Event {
+    Served(Call),
+    /// By `CLIENT UNBLOCK`.
+    Unblocked(Unblock),
+    TimeOver,
+    Gone,
+}
+
+impl Waiting<'_> {
+    /// Executes the command if it finds something, and puts the client among those who wait if not: both as one, so that
+    /// nothing slips through in between.
+    async fn begin(&mut self, since_ns: u64) -> Result<Option<Vec<u8>>, Failure> {
+        let (handle, command, version) = (self.handle.clone(), self.command.clone(), self.version);
+        let mut coordinator = Coordinator::lock_for(&handle, version, &command).await?;
+        coordinator.client = self.connection;
+        if has_gone(self.client, since_ns, handle.now()) {
+            let _: Released = coordinator.finish().await?;
+            return Ok(None);
+        }
+        let reply = coordinator.execute(&command).await?;
+        if is_nothing(&command, &reply, version) {
+            let parts = self.parts();
+            let whole = (parts.len() > 1).then(|| Arc::new(command.clone()));
+            for (shard, request) in parts {
+                let whole = whole.clone();
+                let (connection, claim, call) =
+                    (self.connection, self.wait.claim.clone(), self.wait.call.clone());
+                self.wait.shards.push(shard);
+                let began = coordinator.act(shard, move |handle, core| {
+                    handle.block(core, Waiter { connection, claim, request, whole, version }, call);
+                });
+                began.await?;
+            }
+            // Whether what it saw lasts matters only to a reply.
+            let _: Released = coordinator.finish().await?;
+            return Ok(None);
+        }
+        Ok(Some(coordinator.finish().await?.err().unwrap_or(reply)))
+    }
+
+    /// The shards to wait on, and the command with those of the keys to wait for that each of them has.
+    fn parts(&self) -> Vec<(ShardId, OwnedCommand)> {
+        let command = &self.command;
+        let owner = |key: &[u8]| self.handle.owner(key_slot(key));
+        let shards: BTreeSet<ShardId> = command
+            .with_argv(|argv| awaited_keys(command.spec, argv).map(|index| owner(argv.get(index))).collect());
+        let part = |shard| (shard, command.waiting_on(|key| owner(key) == shard));
+        shards.into_iter().map(part).collect()
+    }
+
+    async fn wait_for_call<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Waited, Stopped> {
+        self.handle.metrics.blocked_clients.add(1);
+        let claim = self.wait.claim.clone();
+        self.client.set_waiting(Some(Box::new(move || claim.take())));
+        let waited = self.wait_until_served(input).await;
+        self.client.set_waiting(None);
+        self.handle.metrics.blocked_clients.sub(1);
+        waited
+    }
+
+    async fn wait_until_served<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Waited, Stopped> {
+        let mut event = self.event(input).await?;
+        if matches!(event, Event::TimeOver | Event::Gone) && !self.wait.claim.take() {
+            // Somebody else has ended it in this very moment.
+            event = poll_fn(|context| self.poll_ended(context)).await?;
+        }
+        match event {
+            Event::Served((reply, released)) => {
+                let released = released.await.map_err(Stopped::from)?;
+                Ok(Waited::Reply(released.err().unwrap_or(reply)))
+            }
+            Event::TimeOver | Event::Unblocked(Unblock::Timeout) => {
+                Ok(Waited::Reply(match &self.condition {
+                    Some(condition) => (condition.reply)(),
+                    // Also for a move, which has another nil where it need not wait.
+                    None => reply_of(self.version, |out| out.null_array()),
+                }))
+            }
+            Event::Unblocked(Unblock::Error) => {
+                Ok(Waited::Reply(b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n".to_vec()))
+            }
+            Event::Gone => Ok(Waited::Over),
+        }
+    }
+
+    async fn event<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Event, Stopped> {
+        poll_fn(|context| {
+            if let Poll::Ready(ended) = self.poll_ended(context) {
+                return Poll::Ready(ended);
+            }
+            let is_met = self.condition.as_mut().map(|condition| &mut condition.is_met);
+            if is_met.into_iter().chain(&mut self.timer).any(|end| Pin::new(end).poll(context).is_ready()) {
+                return Poll::Ready(Ok(Event::TimeOver));
+            }
+            input.poll_gone(context, self.handle.input_bytes_max()).map(|()| Ok(Event::Gone))
+        })
+        .await
+    }
+
+    /// Whether somebody has claimed it: to serve it, or to have it stop waiting.
+    fn poll_ended(&mut self, context: &mut Context<'_>) -> Poll<Result<Event, Stopped>> {
+        if let Poll::Ready(call) = self.wait.calls.poll_next_unpin(context) {
+            return Poll::Ready(call.map(Event::Served).ok_or(Stopped));
+        }
+        self.client.wake_when_unblocked(context.waker());
+        self.client.unblocked().map_or(Poll::Pending, |how| Poll::Ready(Ok(Event::Unblocked(how))))
+    }
+
+    /// Leaves all queues.
+    fn end(&mut self) {
+        let connection = self.connection;
+        for shard in self.wait.shards.drain(..) {
+            self.handle.post(shard, move |handle| handle.unblock(connection));
+        }
+    }
+}

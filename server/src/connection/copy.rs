@@ -1,0 +1,200 @@
+//! COPY, RENAME and RENAMENX of big collections, in steps.
+//!
+//! A key gets another name in its slot at once. A copy of a big collection, though, and one that goes to another slot, is
+//! made item by item, which for millions of them takes seconds. So its slots are locked as for any transaction, and the
+//! copy is made a piece per turn, while all other slots are served.
+//!
+//! It grows under a name that nobody has, in the slot that it is for, and gets its own name when it is complete. So where
+//! the disk fills up half way, nothing has happened but that this name came and went.
+
+use std::borrow::Cow;
+
+use carousel_commands::{
+    Effect, EffectIter, EffectsBuf, ItemPosition, KeyPlace, SaidUse, Tracking, next_items,
+};
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::Argv;
+use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_shard::Shard;
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::route::TRY_AGAIN;
+use carousel_store::EntryRef;
+
+use super::coordinate::{Coordinator, Need, reply_of};
+use super::cross;
+use crate::limits;
+use crate::worker::Stopped;
+
+/// Whether a command may copy a big collection.
+pub(super) fn is_copy(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    match spec.id {
+        CommandId::Copy => true,
+        CommandId::Rename | CommandId::RenameNx => key_slot(argv.get(1)) != key_slot(argv.get(2)),
+        _ => false,
+    }
+}
+
+/// Whether copying that key takes so long that it is done in steps.
+pub(super) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool {
+    entry_of(core, key_slot(key), database, key).is_some_and(|entry| {
+        ItemPosition::start_of(entry.value()).is_some() && entry.used_bytes() > limits::COPY_STEP_BYTES
+    })
+}
+
+/// How often the key was used that a command is to rename, where uses are counted. No effect says that, and without it a hot key
+/// would be among the first to be evicted under its new name.
+pub(super) async fn use_of_renamed(
+    c: &mut Coordinator,
+    command: &OwnedCommand,
+) -> Result<Option<SaidUse>, Stopped> {
+    if !matches!(command.spec.id, CommandId::Rename | CommandId::RenameNx)
+        || !matches!(c.handle.node.settings().tracking(), Tracking::Frequency { .. })
+    {
+        return Ok(None);
+    }
+    let (database, key, now_ms) =
+        (command.database, command.with_argv(|argv| argv.get(1).to_vec()), c.unix_ms);
+    let slot = key_slot(&key);
+    c.act(c.handle.owner(slot), move |_, core| {
+        let at = core.tables.key_at(slot, database, &key);
+        core.tables.begin_command(now_ms, false);
+        core.tables.peek(at, &key, now_ms).and(core.tables.use_to_take_along(at, &key))
+    })
+    .await
+}
+
+/// Notes what [`use_of_renamed`] found before the command under the new name, if the key has that now.
+pub(super) async fn pass_use_on(
+    c: &mut Coordinator,
+    command: &OwnedCommand,
+    used: SaidUse,
+) -> Result<(), Stopped> {
+    if use_of_renamed(c, command).await?.is_some() {
+        return Ok(());
+    }
+    let (database, key) = (command.database, command.with_argv(|argv| argv.get(2).to_vec()));
+    let (slot, now_ms) = (key_slot(&key), c.unix_ms);
+    c.act(c.handle.owner(slot), move |_, core| {
+        core.tables.begin_command(now_ms, false);
+        core.tables.note_said(core.tables.key_at(slot, database, &key), &key, used);
+    })
+    .await
+}
+
+/// What is under a name in a slot, whether or not its time has come.
+fn entry_of<'t>(core: &'t Shard, slot: SlotId, database: Database, key: &[u8]) -> Option<EntryRef<'t>> {
+    core.tables.table(slot, database).get(core.tables.hasher().hash(key), key)
+}
+
+/// Executes a command that [`is_copy`] of a key that [`takes_steps`]; returns its reply.
+pub(super) async fn in_steps(
+    c: &mut Coordinator,
+    command: &OwnedCommand,
+    args: &[Vec<u8>],
+) -> Result<Vec<u8>, Stopped> {
+    // What it does is seen from keys that stand in for the real ones.
+    let (reply, groups) = cross::on_stand_ins(c, command, &args[1..3]).await?;
+    let source: KeyPlace = (key_slot(&args[1]), command.database, args[1].clone().into());
+    let (mut changes, mut grown) = (Vec::new(), None);
+    for (slot, payload) in groups {
+        let mut change = EffectsBuf::default();
+        for effect in EffectIter::new(&payload) {
+            let (database, effect) = effect.expect("own effects decode");
+            match effect {
+                // The copy.
+                Effect::Set { key, value, expire_at_ms } if *value == *source.2 => {
+                    let place = unused_place(c, (slot, database, key.into())).await?;
+                    if let Err(text) = grow(c, command.spec, &source, &place).await? {
+                        return fail(c, Some(place), &text).await;
+                    }
+                    change.push(database, &Effect::Rename { key: &place.2, database, to: key });
+                    if expire_at_ms.is_some() {
+                        change.push(database, &Effect::Expire { key, expire_at_ms });
+                    }
+                    grown = Some(place);
+                }
+                other => change.push(database, &other),
+            }
+        }
+        changes.push((slot, change.take()));
+    }
+    match cross::carry_out(c, command.spec, changes).await? {
+        Ok(()) => Ok(reply),
+        Err(text) => fail(c, grown, &text).await,
+    }
+}
+
+/// Takes back what has grown; returns the error reply.
+async fn fail(c: &mut Coordinator, grown: Option<KeyPlace>, text: &str) -> Result<Vec<u8>, Stopped> {
+    if let Some((slot, database, key)) = grown {
+        let mut change = EffectsBuf::default();
+        change.push(database, &Effect::Delete { key: &key });
+        let change = change.take();
+        c.act(c.handle.owner(slot), move |handle, core| core.change(handle.now(), slot, &change)).await?;
+    }
+    Ok(reply_of(c.version, |out| out.error(text)))
+}
+
+/// Makes a copy of a big collection at `place`, without its expiry; or a part of it, where there is no room: then it is the
+/// error reply.
+async fn grow(
+    c: &mut Coordinator,
+    spec: &'static CommandSpec,
+    source: &KeyPlace,
+    place: &KeyPlace,
+) -> Result<Result<(), Cow<'static, str>>, Stopped> {
+    let ([from, to], is_exec) = ([source.0, place.0].map(|slot| c.handle.owner(slot)), c.is_exec);
+    let mut next = None;
+    loop {
+        let (of, at) = (source.clone(), place.clone());
+        let Some((piece, behind)) = c.act(from, move |_, core| piece_of(core, &of, next, &at)).await? else {
+            // The cluster has taken the slot away in the middle of it.
+            return Ok(Err(TRY_AGAIN.into()));
+        };
+        let (slot, names) = (place.0, 4 * (source.2.len() + place.2.len()));
+        let grown = c.act(to, move |handle, core| {
+            // Room is left for what comes behind the last piece.
+            let need = Need::of(spec, piece.len() + names + limits::COPY_STEP_BYTES);
+            need.take(is_exec, handle, core)?;
+            core.change(handle.now(), slot, &piece);
+            Ok(())
+        });
+        if let Err(text) = grown.await? {
+            return Ok(Err(text));
+        }
+        c.handle.yield_now().await;
+        next = behind;
+        if next.is_none() {
+            return Ok(Ok(()));
+        }
+    }
+}
+
+/// The place of a name that nothing has in that slot and database. It need not be one of that slot: by the time
+/// that anybody looks, nothing has it any more.
+async fn unused_place(c: &mut Coordinator, (slot, database, near): KeyPlace) -> Result<KeyPlace, Stopped> {
+    let shard = c.handle.owner(slot);
+    c.act(shard, move |_, core| {
+        let names = (0u32..).map(|number| [&near[..], b"\0copy", &number.to_le_bytes()].concat());
+        let mut unused = names.filter(|name| entry_of(core, slot, database, name).is_none());
+        (slot, database, unused.next().expect("a table has fewer keys than there are names").into())
+    })
+    .await
+}
+
+/// The items of a collection from `from` on, about [`limits::COPY_STEP_BYTES`] of them, as encoded effects on the key of
+/// another place; and where the next ones begin. `None` where the collection is not there any more.
+fn piece_of(
+    core: &Shard,
+    (slot, database, key): &KeyPlace,
+    from: Option<ItemPosition>,
+    (_, into, name): &KeyPlace,
+) -> Option<(Vec<u8>, Option<ItemPosition>)> {
+    let (hasher, value) = (core.tables.hasher(), entry_of(core, *slot, *database, key)?.value());
+    let from = from.or(ItemPosition::start_of(value))?;
+    let mut piece = EffectsBuf::default();
+    let given = next_items(value, name, hasher, from, limits::COPY_STEP_BYTES, &mut |effect| {
+        piece.push(*into, &effect);
+    });
+    Some((piece.take(), given?.next))
+}

@@ -1,0 +1,116 @@
+//! What a client sends, read when there is use for it, or to learn that the client has gone.
+
+use std::collections::VecDeque;
+use std::io;
+use std::task::{Context, Poll, ready};
+
+use carousel_runtime::{Reader, Runtime, Stream};
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
+
+use crate::limits;
+
+type ReaderOf<R> = <<R as Runtime>::Stream as Stream>::Reader;
+/// A read that has its reader and buffer, and gives them back.
+type Reading<R> = LocalBoxFuture<'static, (ReaderOf<R>, io::Result<usize>, Vec<u8>)>;
+
+/// See the module.
+pub(super) struct Input<R: Runtime> {
+    /// `None` while `reading` has it.
+    reader: Option<ReaderOf<R>>,
+    /// A read that was begun while the client or its replies waited: its bytes may be on their way, so it is never dropped.
+    reading: Option<Reading<R>>,
+    /// What arrived meanwhile, in pieces of which each is as much as is read at once.
+    early: VecDeque<Vec<u8>>,
+    /// Their bytes.
+    early_bytes: usize,
+    is_over: bool,
+}
+
+impl<R: Runtime> Input<R> {
+    pub(super) fn new(reader: ReaderOf<R>) -> Self {
+        Self { reader: Some(reader), reading: None, early: VecDeque::new(), early_bytes: 0, is_over: false }
+    }
+
+    /// As [`Reader::read`]; what arrived early may be more than `buf` has room for.
+    pub(super) async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
+        if self.early.is_empty()
+            && let Some(reader) = &mut self.reader
+        {
+            return reader.read(buf).await;
+        }
+        while self.early.is_empty() && !self.is_over {
+            let Some(reading) = self.reading.take() else {
+                let reader = self.reader.as_mut().expect("it is here while nobody reads");
+                return reader.read(buf).await;
+            };
+            let read = reading.await;
+            self.keep(read);
+        }
+        // None is the end.
+        let piece = self.early.pop_front().unwrap_or_default();
+        self.early_bytes -= piece.len();
+        buf.extend_from_slice(&piece);
+        (Ok(piece.len()), buf)
+    }
+
+    /// Bytes that have arrived before there was use for them.
+    pub(super) fn early_bytes(&self) -> usize {
+        self.early_bytes
+    }
+
+    /// Ready when the next read has something, be it the end.
+    pub(super) fn poll_some(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.is_over || !self.early.is_empty() { Poll::Ready(()) } else { self.poll_early(context) }
+    }
+
+    /// Ready when the client has gone, or has sent more than `bytes_max`. What it sends until then is kept for the next
+    /// read; it is read however much that is, as its end comes behind it.
+    pub(super) fn poll_gone(&mut self, context: &mut Context<'_>, bytes_max: usize) -> Poll<()> {
+        while !self.is_over && self.early_bytes <= bytes_max {
+            ready!(self.poll_early(context));
+        }
+        Poll::Ready(())
+    }
+
+    /// Keeps what the client sends for the next read, as long as that is no more than `bytes_max`: the rest stays with the
+    /// kernel, and with the client.
+    pub(super) fn read_ahead(&mut self, context: &mut Context<'_>, bytes_max: usize) {
+        let is_room = |early_bytes| early_bytes + limits::READ_BYTES_MIN <= bytes_max;
+        while !self.is_over && is_room(self.early_bytes) && self.poll_early(context).is_ready() {}
+    }
+
+    /// One read of at most [`limits::READ_BYTES_MIN`].
+    fn poll_early(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let reader = &mut self.reader;
+        let reading = self.reading.get_or_insert_with(|| {
+            let mut reader = reader.take().expect("it is here while nobody reads");
+            let buffer = Vec::with_capacity(limits::READ_BYTES_MIN);
+            async move {
+                let (result, buffer) = reader.read(buffer).await;
+                (reader, result, buffer)
+            }
+            .boxed_local()
+        });
+        let read = ready!(reading.poll_unpin(context));
+        self.reading = None;
+        self.keep(read);
+        Poll::Ready(())
+    }
+
+    fn keep(&mut self, (reader, result, buffer): (ReaderOf<R>, io::Result<usize>, Vec<u8>)) {
+        self.reader = Some(reader);
+        match result {
+            Ok(1..) => {
+                self.early_bytes += buffer.len();
+                match self.early.back_mut() {
+                    Some(piece) if piece.len() + buffer.len() <= limits::READ_BYTES_MAX => {
+                        piece.extend_from_slice(&buffer);
+                    }
+                    _ => self.early.push_back(buffer),
+                }
+            }
+            Ok(0) | Err(_) => self.is_over = true,
+        }
+    }
+}

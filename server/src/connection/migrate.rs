@@ -1,0 +1,252 @@
+//! MIGRATE: keys go to another server, and go from here once that has confirmed them.
+//!
+//! The slots of the keys are locked from when their values are read until the keys are deleted, as for any transaction. So no
+//! write is lost in between, and to whoever asks here a key is either still here or gone; all other slots go on. (To compare
+//! afterwards whether a key has changed, and to send it again, would need no lock over a network. But the other server would
+//! have the key meanwhile, and what its clients write to it would be overwritten.)
+//!
+//! The lock lasts as long as the other server takes, within the timeout that the client has set for each of its answers. It is
+//! taken only when the other server has answered, so that one that is not there is in nobody's way. What is not confirmed
+//! stays here; where the answer is what was lost, it may be there too, as with Redis.
+
+use std::rc::Rc;
+
+use carousel_commands::{CommandError, DumpPosition, Migration, PAYLOAD_BYTES_MAX, dump_piece};
+use carousel_protocol::resp::Version;
+use carousel_protocol::{Database, key_slot};
+use carousel_runtime::Runtime;
+use carousel_shard::Shard;
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::route::TRY_AGAIN;
+use carousel_store::rdb::Seal;
+
+use super::coordinate::{Coordinator, Failure, args_of, reply_of};
+use super::cross;
+use super::input::Input;
+use super::target::{Patience, Target, TargetError};
+use crate::worker::{ShardHandle, Stopped};
+
+/// Keys that are sent before their answers are awaited: so many that the way there and back does not matter, and few enough
+/// that the answers fit the buffers of a connection which nobody reads.
+const TOGETHER_MAX: usize = 256;
+
+/// Bytes after which no more keys are sent together. One key may be longer.
+const TOGETHER_BYTES: usize = 1024 * 1024;
+
+/// Short pieces are sent together up to so many bytes.
+const PIECE_BYTES: usize = 64 * 1024;
+
+/// Executes a MIGRATE that is a command of its own.
+pub(super) async fn execute<R: Runtime>(
+    handle: &Rc<ShardHandle>,
+    (client, version): (u64, Version),
+    command: &OwnedCommand,
+    input: &mut Input<R>,
+) -> Result<Vec<u8>, Failure> {
+    let migration = match command.with_argv(Migration::parse) {
+        Ok(migration) => migration,
+        Err(error) => return Ok(reply_of(version, |out| out.error(&error.to_string()))),
+    };
+    let mut coordinator = Coordinator::lock_for(handle, version, command).await?;
+    let is_there = is_any_there(&mut coordinator, command).await?;
+    if let Err(unknown) = coordinator.finish().await? {
+        return Ok(unknown);
+    }
+    if !is_there {
+        return Ok(no_key(version));
+    }
+    let patience = Patience::new(migration.timeout_ms, handle, input);
+    let mut target = match Target::<R>::open(&migration, &handle.node, patience).await {
+        Ok(target) => target,
+        Err(error) => return Ok(reply_of(version, |out| out.error(&error.to_string()))),
+    };
+    let mut coordinator = Coordinator::lock_for(handle, version, command).await?;
+    coordinator.client = client;
+    let reply = move_keys(&mut coordinator, &migration, command.database, &mut target).await?;
+    Ok(coordinator.finish().await?.err().unwrap_or(reply))
+}
+
+/// Executes a MIGRATE of a transaction that has locked the slots of its keys.
+pub(super) async fn execute_within<R: Runtime>(
+    c: &mut Coordinator,
+    command: &OwnedCommand,
+    input: &mut Input<R>,
+) -> Result<Vec<u8>, Stopped> {
+    let migration = match command.with_argv(Migration::parse) {
+        Ok(migration) => migration,
+        Err(error) => return Ok(reply_of(c.version, |out| out.error(&error.to_string()))),
+    };
+    if !is_any_there(c, command).await? {
+        return Ok(no_key(c.version));
+    }
+    let patience = Patience::new(migration.timeout_ms, &c.handle, input);
+    match Target::<R>::open(&migration, &c.handle.node, patience).await {
+        Ok(mut target) => move_keys(c, &migration, command.database, &mut target).await,
+        Err(error) => Ok(reply_of(c.version, |out| out.error(&error.to_string()))),
+    }
+}
+
+fn no_key(version: Version) -> Vec<u8> {
+    reply_of(version, |out| out.simple("NOKEY"))
+}
+
+async fn is_any_there(c: &mut Coordinator, command: &OwnedCommand) -> Result<bool, Stopped> {
+    let args = args_of(command);
+    let indices = command.with_argv(|argv| command.spec.key_indices(argv).collect());
+    Ok(!cross::keys_there(c, command.database, &args, indices).await?.is_empty())
+}
+
+/// Sends the keys, and deletes those that were confirmed unless they are to stay; returns the reply. As in Redis, where one
+/// is refused the others go all the same, and the first error is the reply.
+async fn move_keys<R: Runtime>(
+    c: &mut Coordinator,
+    migration: &Migration,
+    database: Database,
+    target: &mut Target<'_, R>,
+) -> Result<Vec<u8>, Stopped> {
+    // Where the slot is on its way, the newcomer takes it only so.
+    let restore = if c.handle.core.borrow().cluster().is_some() { "RESTORE-ASKING" } else { "RESTORE" };
+    let (mut keys, mut error, mut count) = (migration.keys.iter(), None, 0);
+    loop {
+        let (mut pieces, mut sent) = (Pieces::default(), Vec::new());
+        while sent.len() < TOGETHER_MAX
+            && pieces.bytes < TOGETHER_BYTES
+            && let Some(key) = keys.next()
+        {
+            match dump(c, database, key).await? {
+                Ok(None) => {}
+                Ok(Some(dumped)) => {
+                    pieces.put_restore(restore, key, dumped, migration.replaces);
+                    sent.push(key.as_slice());
+                }
+                Err(text) => _ = error.get_or_insert(text),
+            }
+        }
+        if sent.is_empty() {
+            break;
+        }
+        count += sent.len();
+        let mut confirmed = vec![&b"DEL"[..]];
+        let outcome = send_together(target, pieces, &sent, &mut confirmed, &mut error).await;
+        if confirmed.len() > 1 && !migration.copies {
+            let deleted = c.execute_parts(&OwnedCommand::command(database, &confirmed)).await?;
+            if deleted.first() == Some(&b'-') {
+                // The cluster has taken the slot away in the middle of it: its new primary is to be asked.
+                return Ok(deleted);
+            }
+        }
+        if let Err(failed) = outcome {
+            error.get_or_insert(failed.to_string());
+            break;
+        }
+    }
+    Ok(match error {
+        Some(text) => reply_of(c.version, |out| out.error(&text)),
+        // Their time has come since somebody looked.
+        None if count == 0 => no_key(c.version),
+        None => reply_of(c.version, |out| out.ok()),
+    })
+}
+
+/// Sends a RESTORE for each of these keys, and adds those that were restored to `confirmed`. If some are refused, `error` says
+/// why the first was.
+async fn send_together<'k, R: Runtime>(
+    target: &mut Target<'_, R>,
+    requests: Pieces,
+    keys: &[&'k [u8]],
+    confirmed: &mut Vec<&'k [u8]>,
+    error: &mut Option<String>,
+) -> Result<(), TargetError> {
+    target.send(requests.pieces).await?;
+    for &key in keys {
+        match target.answer().await? {
+            Ok(()) => confirmed.push(key),
+            Err(text) => _ = error.get_or_insert_with(|| TargetError::Refused(text).to_string()),
+        }
+    }
+    Ok(())
+}
+
+/// A key as RESTORE takes it.
+struct Dumped {
+    /// What is left of its time; 0 where it has no end.
+    ttl_ms: u64,
+    payload: Vec<Vec<u8>>,
+}
+
+/// Reads a key, a step per turn; `None` where it is not there. An error is the text of a reply.
+async fn dump(
+    c: &mut Coordinator,
+    database: Database,
+    key: &[u8],
+) -> Result<Result<Option<Dumped>, String>, Stopped> {
+    let (shard, unix_ms) = (c.handle.owner(key_slot(key)), c.unix_ms);
+    let (mut payload, mut bytes, mut seal, mut ttl_ms) = (Vec::new(), 0, Seal::new(), 0);
+    let mut next: Option<DumpPosition> = None;
+    loop {
+        let (name, from) = (key.to_vec(), next);
+        let read = move |handle: &Rc<ShardHandle>, core: &mut Shard| {
+            let at = core.tables.key_at(key_slot(&name), database, &name);
+            let entry = core.tables.peek(at, &name, unix_ms)?;
+            let piece = dump_piece(entry.value(), core.tables.hasher(), from)?;
+            // Time has gone on since the slots were locked.
+            let left = entry.expire_at_ms().map(|at_ms| at_ms.saturating_sub(handle.now().unix_ms));
+            Some((piece, left))
+        };
+        let Some((piece, left)) = c.act(shard, read).await? else {
+            // In the middle of it only where the cluster has taken the slot away.
+            return Ok(if next.is_none() { Ok(None) } else { Err(TRY_AGAIN.into()) });
+        };
+        if next.is_none() {
+            ttl_ms = match left {
+                Some(0) => return Ok(Ok(None)),
+                left => left.unwrap_or(0),
+            };
+        }
+        seal.add(&piece.bytes);
+        bytes += piece.bytes.len();
+        if bytes > PAYLOAD_BYTES_MAX {
+            return Ok(Err(CommandError::PayloadTooLong { max: PAYLOAD_BYTES_MAX }.to_string()));
+        }
+        payload.push(piece.bytes);
+        c.handle.yield_now().await;
+        next = piece.next;
+        if next.is_none() {
+            payload.push(seal.end().to_vec());
+            return Ok(Ok(Some(Dumped { ttl_ms, payload })));
+        }
+    }
+}
+
+/// Requests on their way out.
+#[derive(Default)]
+struct Pieces {
+    pieces: Vec<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Pieces {
+    /// Adds a request that makes a key.
+    fn put_restore(&mut self, name: &str, key: &[u8], dumped: Dumped, replaces: bool) {
+        let payload_bytes = dumped.payload.iter().map(Vec::len).sum::<usize>();
+        let ttl_ms = dumped.ttl_ms.to_string();
+        let mut head = format!("*{}\r\n", if replaces { 5 } else { 4 }).into_bytes();
+        for argument in [name.as_bytes(), key, ttl_ms.as_bytes()] {
+            head.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
+            head.extend_from_slice(argument);
+            head.extend_from_slice(b"\r\n");
+        }
+        head.extend_from_slice(format!("${payload_bytes}\r\n").as_bytes());
+        self.put(head);
+        dumped.payload.into_iter().for_each(|piece| self.put(piece));
+        self.put(if replaces { b"\r\n$7\r\nREPLACE\r\n".to_vec() } else { b"\r\n".to_vec() });
+    }
+
+    fn put(&mut self, bytes: Vec<u8>) {
+        self.bytes += bytes.len();
+        match self.pieces.last_mut() {
+            Some(last) if last.len() + bytes.len() <= PIECE_BYTES => last.extend_from_slice(&bytes),
+            _ => self.pieces.push(bytes),
+        }
+    }
+}

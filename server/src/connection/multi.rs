@@ -1,0 +1,216 @@
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH: what a connection remembers between them.
+
+use std::collections::HashSet;
+use std::rc::Rc;
+
+use carousel_commands::{DirtyFlag, KeyPlace};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
+use carousel_protocol::resp::Argv;
+use carousel_protocol::{Database, key_slot};
+use carousel_shard::command::OwnedCommand;
+
+use super::coordinate::is_write;
+use super::scatter;
+use crate::limits;
+use crate::worker::ShardHandle;
+
+/// About what a watched key takes beside its name, in each of the two places that know it.
+const WATCHED_KEY_BYTES: usize = 64;
+
+/// A connection's transaction, from the first WATCH to EXEC.
+#[derive(Default)]
+pub(super) struct Multi {
+    queue: Option<Queue>,
+    watches: HashSet<KeyPlace>,
+    /// The memory that they take, here and on their shards.
+    watched_bytes: usize,
+    trip: DirtyFlag,
+}
+
+#[derive(Default)]
+struct Queue {
+    commands: Vec<OwnedCommand>,
+    /// The memory that they take.
+    bytes: usize,
+    /// A command was refused, so EXEC will be too.
+    is_broken: bool,
+}
+
+/// What EXEC finds.
+pub(super) enum Queued {
+    /// No MULTI came before.
+    Nothing,
+    /// A command was refused.
+    Broken,
+    /// These are to be executed.
+    Commands(Vec<OwnedCommand>),
+}
+
+impl Multi {
+    /// Whether commands are queued instead of executed.
+    #[inline]
+    pub(super) fn is_open(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// How many commands are queued, and how many bytes they take; `None` without MULTI.
+    pub(super) fn queued(&self) -> Option<(usize, usize)> {
+        self.queue.as_ref().map(|queue| (queue.commands.len(), queue.bytes))
+    }
+
+    /// Whether EXEC would write.
+    pub(super) fn writes(&self) -> bool {
+        let mut commands = self.queue.iter().flat_map(|queue| &queue.commands);
+        commands.any(|command| is_write(command.spec))
+    }
+
+    /// MULTI. False where it has been said before.
+    pub(super) fn open(&mut self) -> bool {
+        if self.queue.is_some() {
+            return false;
+        }
+        self.queue = Some(Queue::default());
+        true
+    }
+
+    /// A command was refused: EXEC will not execute the others either.
+    #[inline]
+    pub(super) fn refuse(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.is_broken = true;
+        }
+    }
+
+    /// Queues a command.
+    ///
+    /// # Errors
+    /// The text of an error; the transaction is void then.
+    pub(super) fn push(
+        &mut self,
+        spec: &'static CommandSpec,
+        database: Database,
+        argv: Argv<'_>,
+    ) -> Result<(), &'static str> {
+        let queue = self.queue.as_mut().expect("only an open transaction queues");
+        let begins_later = matches!(spec.id, CommandId::BgSave | CommandId::BgRewriteAof);
+        if matches!(spec.place_for(argv), Place::Control) && !begins_later {
+            queue.is_broken = true;
+            return Err("ERR Command not allowed inside a transaction");
+        }
+        let command = OwnedCommand::of(spec, database, argv);
+        queue.bytes += command.memory_bytes();
+        if queue.bytes > limits::TRANSACTION_BYTES_MAX {
+            queue.is_broken = true;
+            queue.commands.clear();
+            return Err(
+                "ERR the commands of this transaction are too long together: nothing of it will be executed",
+            );
+        }
+        if !queue.is_broken {
+            queue.commands.push(command);
+        }
+        Ok(())
+    }
+
+    /// EXEC: takes what is queued.
+    pub(super) fn take(&mut self) -> Queued {
+        match self.queue.take() {
+            None => Queued::Nothing,
+            Some(queue) if queue.is_broken => Queued::Broken,
+            Some(queue) => Queued::Commands(queue.commands),
+        }
+    }
+
+    /// EXEC has to wait: it will take the commands again.
+    pub(super) fn reopen(&mut self, commands: Vec<OwnedCommand>) {
+        let bytes = commands.iter().map(OwnedCommand::memory_bytes).sum();
+        self.queue = Some(Queue { commands, bytes, is_broken: false });
+    }
+
+    /// DISCARD, RESET. False where there is nothing to discard.
+    pub(super) fn discard(&mut self) -> bool {
+        self.queue.take().is_some()
+    }
+
+    /// What is to be watched of the arguments of a WATCH, and the flag that a change will set.
+    ///
+    /// # Errors
+    /// The text of an error: these are too many.
+    pub(super) fn watch(
+        &mut self,
+        database: Database,
+        argv: Argv<'_>,
+    ) -> Result<(Vec<KeyPlace>, DirtyFlag), &'static str> {
+        let bytes = |key: &[u8]| 2 * (key.len() + WATCHED_KEY_BYTES);
+        let all_bytes: usize = argv.skip(1).iter().map(bytes).sum();
+        if self.watched_bytes + all_bytes > limits::TRANSACTION_BYTES_MAX {
+            return Err("ERR the keys that this client watches are too long together: UNWATCH first");
+        }
+        let mut new: Vec<KeyPlace> = Vec::new();
+        for key in argv.iter().skip(1) {
+            let watched: KeyPlace = (key_slot(key), database, key.into());
+            if self.watches.insert(watched.clone()) {
+                self.watched_bytes += bytes(key);
+                new.push(watched);
+            }
+        }
+        Ok((new, self.trip.clone()))
+    }
+
+    /// The keys that are watched.
+    pub(super) fn watches(&self) -> &HashSet<KeyPlace> {
+        &self.watches
+    }
+
+    /// Set once a watched key has changed.
+    pub(super) fn trip(&self) -> &DirtyFlag {
+        &self.trip
+    }
+
+    /// UNWATCH, and the end of a transaction or of the connection.
+    pub(super) fn unwatch(&mut self, handle: &Rc<ShardHandle>) {
+        if self.watches.is_empty() {
+            return;
+        }
+        self.watched_bytes = 0;
+        let trip = std::mem::take(&mut self.trip);
+        for (shard, places) in scatter::by_shard(handle, std::mem::take(&mut self.watches), |place| place.0) {
+            let trip = trip.clone();
+            handle.post(shard, move |handle| {
+                let mut core = handle.core.borrow_mut();
+                core.change_interest(|interest| {
+                    places.iter().for_each(|place| interest.unwatch(place, &trip));
+                });
+            });
+        }
+    }
+}
+
+/// Whether a command is executed although MULTI came before.
+#[inline]
+pub(super) fn is_never_queued(spec: &CommandSpec) -> bool {
+    matches!(spec.place, Place::Transaction) && spec.id != CommandId::Unwatch
+        || matches!(spec.id, CommandId::Quit | CommandId::Reset)
+}
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::command_table::lookup;
+    use carousel_protocol::resp::ArgRange;
+
+    use super::*;
+
+    #[test]
+    fn short_commands_count_with_all_the_memory_that_they_take() {
+        const COUNT: usize = 1000;
+        let mut multi = Multi::default();
+        assert!(multi.open());
+        let args = [ArgRange { start: 0, end: 4 }];
+        for _ in 0..COUNT {
+            multi.push(lookup(b"PING").unwrap(), Database::MAIN, Argv::new(b"PING", &args)).unwrap();
+        }
+        let queue = multi.queue.as_ref().unwrap();
+        let taken = queue.commands.capacity() * size_of::<OwnedCommand>() + COUNT * "*1|$4|PING|".len();
+        assert!(queue.bytes >= taken, "{} of {taken} bytes are counted", queue.bytes);
+    }
+}

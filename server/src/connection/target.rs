@@ -1,0 +1,202 @@
+//! The server that MIGRATE sends keys to, and how long it is waited for.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::os::fd::AsFd;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use carousel_commands::Migration;
+use carousel_protocol::resp::{Reply, encode_request, parse_reply};
+use carousel_runtime::{Reader, Runtime, Stream, Writer};
+use carousel_wal::background;
+use carousel_wal::background::Share;
+use futures::FutureExt as _;
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
+use rustix::net::{getpeername, getsockname};
+
+use super::input::Input;
+use crate::clients::ClientAddr;
+use crate::limits;
+use crate::node::NodeView;
+use crate::worker::ShardHandle;
+
+/// How long what is under way may take once the client has gone, and how often it is looked whether the node waits for it.
+const LAST_WAIT: Duration = Duration::from_secs(1);
+
+/// The longest answer that is read: it is "OK", or an error.
+const ANSWER_BYTES_MAX: usize = 64 * 1024;
+
+/// Why a server has not done what it was asked.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TargetError {
+    /// Nobody answers there.
+    #[error("IOERR error or timeout connecting to the client")]
+    Connect,
+    /// It does not take what it is sent.
+    #[error("IOERR error or timeout writing to target instance")]
+    Write,
+    /// It does not say what has become of it.
+    #[error("IOERR error or timeout reading to target instance")]
+    Read,
+    /// It is this node, where the keys would wait for themselves.
+    #[error("ERR MIGRATE sends keys to other servers, not to this one: use COPY, MOVE or RENAME")]
+    Here,
+    /// It has said no.
+    #[error("ERR Target instance replied with error: {0}")]
+    Refused(String),
+}
+
+/// For how long a server is waited for on behalf of a client: for each step as long as the client has said, and hardly any
+/// more once the client has gone, or the node [waits for the end](crate::clients::Pause::hold_writes) of what is under way.
+pub(super) struct Patience<'c, R: Runtime> {
+    step: Duration,
+    node: Arc<NodeView>,
+    client: &'c mut Input<R>,
+    /// What the client may send meanwhile.
+    client_bytes_max: usize,
+    has_client_gone: bool,
+    /// While it is nearly over.
+    last_wait: Option<LocalBoxFuture<'static, ()>>,
+}
+
+impl<'c, R: Runtime> Patience<'c, R> {
+    pub(super) fn new(step_ms: u64, handle: &ShardHandle, client: &'c mut Input<R>) -> Self {
+        let (step, node) = (Duration::from_millis(step_ms), handle.node.clone());
+        let client_bytes_max = handle.input_bytes_max();
+        Self { step, node, client, client_bytes_max, has_client_gone: false, last_wait: None }
+    }
+
+    /// Awaits a step; `None` where it takes too long. Then nothing more is to be waited for.
+    async fn wait<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
+        let (mut step, mut timer) = (pin!(step), pin!(R::sleep(self.step)));
+        let mut look = pin!(R::sleep(LAST_WAIT));
+        poll_fn(|context| {
+            if let Poll::Ready(done) = step.as_mut().poll(context) {
+                return Poll::Ready(Some(done));
+            }
+            while look.as_mut().poll(context).is_ready() {
+                look.set(R::sleep(LAST_WAIT));
+            }
+            self.has_client_gone =
+                self.has_client_gone || self.client.poll_gone(context, self.client_bytes_max).is_ready();
+            if !self.has_client_gone && !self.node.pause.is_held() {
+                self.last_wait = None;
+            } else if self.last_wait.is_none() {
+                self.last_wait = Some(R::sleep(self.step.min(LAST_WAIT)).boxed_local());
+            }
+            let is_last = self.last_wait.as_mut().is_some_and(|wait| wait.poll_unpin(context).is_ready());
+            if is_last || timer.as_mut().poll(context).is_ready() { Poll::Ready(None) } else { Poll::Pending }
+        })
+        .await
+    }
+}
+
+/// A connection to such a server.
+pub(super) struct Target<'c, R: Runtime> {
+    reader: <R::Stream as Stream>::Reader,
+    writer: <R::Stream as Stream>::Writer,
+    received: Vec<u8>,
+    patience: Patience<'c, R>,
+}
+
+impl<'c, R: Runtime> Target<'c, R> {
+    /// Connects on behalf of a client of `node`, and chooses the database that the keys go to.
+    pub(super) async fn open(
+        migration: &Migration,
+        node: &NodeView,
+        mut patience: Patience<'c, R>,
+    ) -> Result<Self, TargetError> {
+        let connected = patience.wait(connect::<R>(&migration.host, migration.port)).await;
+        let stream = connected.and_then(Result::ok).ok_or(TargetError::Connect)?;
+        let ends = ends(&stream);
+        let (reader, writer) = stream.split();
+        let mut target = Self { reader, writer, received: Vec::new(), patience };
+        let (mut requests, mut count) = (Vec::new(), 1);
+        if !migration.login.is_empty() {
+            let login = migration.login.iter().map(Vec::as_slice);
+            encode_request(&mut requests, &std::iter::once(&b"AUTH"[..]).chain(login).collect::<Vec<_>>());
+            count += 1;
+        }
+        encode_request(&mut requests, &[b"SELECT", migration.database.to_string().as_bytes()]);
+        target.send(vec![requests]).await?;
+        let mut refusal = Ok(());
+        for _ in 0..count {
+            let answer = target.answer().await?;
+            refusal = refusal.and(answer);
+        }
+        refusal.map_err(TargetError::Refused)?;
+        let is_here = ends.is_some_and(|(near, far)| node.clients.has_connection(&near, &far));
+        if is_here { Err(TargetError::Here) } else { Ok(target) }
+    }
+
+    /// Sends requests, in pieces. For a client that has gone nothing more is begun.
+    pub(super) async fn send(&mut self, pieces: Vec<Vec<u8>>) -> Result<(), TargetError> {
+        if self.patience.has_client_gone {
+            return Err(TargetError::Write);
+        }
+        for piece in pieces {
+            let sent = self.patience.wait(self.writer.write_all(piece)).await;
+            sent.and_then(|(result, _)| result.ok()).ok_or(TargetError::Write)?;
+        }
+        Ok(())
+    }
+
+    /// The answer to the next request that was sent: whether it was executed, or the error.
+    pub(super) async fn answer(&mut self) -> Result<Result<(), String>, TargetError> {
+        loop {
+            if let Some((reply, used)) = parse_reply(&self.received).map_err(|_| TargetError::Read)? {
+                self.received.drain(..used);
+                return Ok(match reply {
+                    Reply::Error(text) => Err(text),
+                    _ => Ok(()),
+                });
+            }
+            if self.received.len() > ANSWER_BYTES_MAX {
+                return Err(TargetError::Read);
+            }
+            let mut buffer = std::mem::take(&mut self.received);
+            buffer.reserve(limits::READ_BYTES_MIN);
+            let read = self.patience.wait(self.reader.read(buffer)).await;
+            match read.ok_or(TargetError::Read)? {
+                (Ok(1..), buffer) => self.received = buffer,
+                (Ok(0) | Err(_), _) => return Err(TargetError::Read),
+            }
+        }
+    }
+}
+
+/// Where a connection begins and where it leads to.
+fn ends(stream: &impl AsFd) -> Option<(ClientAddr, ClientAddr)> {
+    let (near, far) = (getsockname(stream).ok()?, getpeername(stream).ok()??);
+    Some((SocketAddr::try_from(near).ok()?.into(), SocketAddr::try_from(far).ok()?.into()))
+}
+
+/// Connects to the first address of that name which answers.
+async fn connect<R: Runtime>(host: &[u8], port: u16) -> io::Result<R::Stream> {
+    let host = std::str::from_utf8(host).map_err(io::Error::other)?;
+    let mut result = Err(io::ErrorKind::NotFound.into());
+    for address in addresses(host, port).await? {
+        result = R::connect(address).await;
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = host.parse::<IpAddr>() {
+        return Ok(vec![(address, port).into()]);
+    }
+    // To ask for a name blocks.
+    let (host, (done, found)) = (host.to_owned(), oneshot::channel());
+    background::spawn("resolve".into(), Share::Equal, move || {
+        let _ = done.send((host, port).to_socket_addrs().map(Iterator::collect));
+    })?;
+    found.await.map_err(io::Error::other)?
+}

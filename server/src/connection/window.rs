@@ -1,0 +1,201 @@
+//! The next few requests of a connection, parsed ahead of their execution.
+//!
+//! A look-up in a big table waits for memory two or three times. Parsing a window of requests first tells which keys
+//! are coming, so that all their memory is fetched at once instead of one after the other: with a pipeline of 16 that
+//! is most of what a request costs.
+
+use carousel_commands::KeyAt;
+use carousel_protocol::command_table::{self, CommandSpec, Place};
+use carousel_protocol::resp::{ArgRange, Argv, Parsed, ProtocolError, RequestParser};
+use carousel_protocol::{Database, SlotId};
+use carousel_shard::Shard;
+
+use super::bounds::reuse;
+use super::scatter::slot_of;
+
+/// Requests parsed ahead.
+const REQUESTS_MAX: usize = 16;
+
+/// See the module. Its memory is used again for each window.
+#[derive(Default)]
+pub(super) struct Window {
+    requests: Vec<Ahead>,
+    args: Vec<Vec<ArgRange>>,
+    keys: Vec<KeyAt>,
+    /// Whose arguments the parser has begun and will go on with.
+    begun: usize,
+}
+
+/// One request of the window.
+#[derive(Clone, Copy)]
+pub(super) struct Ahead {
+    /// Where in the input it starts.
+    start: usize,
+    /// Where the next one starts.
+    pub(super) end: usize,
+    /// Its row of the command table.
+    pub(super) spec: Option<&'static CommandSpec>,
+    /// The slot of its first key.
+    pub(super) slot: Option<SlotId>,
+    inline: bool,
+}
+
+impl Ahead {
+    /// Its length.
+    pub(super) fn bytes(&self) -> usize {
+        self.end - self.start
+    }
+}
+
+/// Why a window ends.
+pub(super) enum WindowEnd {
+    /// It is full: there may be more requests.
+    Full,
+    /// The next request is not all there; at least so many bytes are missing.
+    NeedInput(usize),
+    /// What follows is no request.
+    Malformed(ProtocolError),
+}
+
+impl Window {
+    /// Parses the requests that begin at `start` of `input`: one where `alone`, because it may change how the next is
+    /// parsed.
+    pub(super) fn parse(
+        &mut self,
+        parser: &mut RequestParser,
+        input: &[u8],
+        start: usize,
+        alone: bool,
+    ) -> WindowEnd {
+        self.end();
+        self.args.resize_with(REQUESTS_MAX, Vec::new);
+        self.args.swap(0, std::mem::take(&mut self.begun));
+        let mut at = start;
+        let requests_max = if alone { 1 } else { REQUESTS_MAX };
+        while self.requests.len() < requests_max {
+            let n = self.requests.len();
+            let rest = &input[at..];
+            match parser.parse(rest, &mut self.args[n]) {
+                Ok(Parsed::Complete { consumed }) => {
+                    // The words of an inline request may be in the parser's own memory: it must be the last parsed.
+                    let inline = rest[0] != b'*';
+                    let argv = if inline {
+                        parser.argv(rest, &self.args[n])
+                    } else {
+                        Argv::new(rest, &self.args[n])
+                    };
+                    let spec = if argv.is_empty() { None } else { command_table::lookup(argv.get(0)) };
+                    let slot = spec.and_then(|spec| slot_of(spec, argv));
+                    self.requests.push(Ahead { start: at, end: at + consumed, spec, slot, inline });
+                    at += consumed;
+                    if inline {
+                        return WindowEnd::Full;
+                    }
+                }
+                Ok(Parsed::Incomplete { more }) => {
+                    self.begun = n;
+                    return WindowEnd::NeedInput(more);
+                }
+                Err(error) => return WindowEnd::Malformed(error),
+            }
+        }
+        WindowEnd::Full
+    }
+
+    /// Its requests are done with; what the parser has begun stays.
+    pub(super) fn end(&mut self) {
+        self.args[..self.requests.len()].iter_mut().for_each(reuse);
+        self.requests.clear();
+    }
+
+    /// The arguments of the request that the parser has begun.
+    pub(super) fn begun(&mut self) -> &mut Vec<ArgRange> {
+        &mut self.args[self.begun]
+    }
+
+    /// Bytes that their list takes.
+    #[inline]
+    pub(super) fn begun_bytes(&self) -> usize {
+        self.args.get(self.begun).map_or(0, |args| args.len() * size_of::<ArgRange>())
+    }
+
+    /// Number of requests.
+    pub(super) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Request `n`.
+    #[inline]
+    pub(super) fn ahead(&self, n: usize) -> Ahead {
+        self.requests[n]
+    }
+
+    /// Request `n` and its arguments.
+    pub(super) fn get<'a>(
+        &'a self,
+        parser: &'a RequestParser,
+        input: &'a [u8],
+        n: usize,
+    ) -> (Ahead, Argv<'a>) {
+        let request = self.requests[n];
+        let (bytes, args) = (&input[request.start..request.end], &self.args[n][..]);
+        (request, if request.inline { parser.argv(bytes, args) } else { Argv::new(bytes, args) })
+    }
+
+    /// Fetches the memory that the look-ups of the window's keys will need, of those slots that are `mine`.
+    pub(super) fn prefetch(
+        &mut self,
+        input: &[u8],
+        shard: &Shard,
+        database: Database,
+        mine: impl Fn(SlotId) -> bool,
+    ) {
+        if let [Ahead { slot: Some(slot), .. }] = self.requests[..] {
+            // Whatever comes next would be waited for as long now as later.
+            if mine(slot) {
+                shard.prefetch_slot(slot, database);
+            }
+            return;
+        }
+        self.keys.clear();
+        // A bit for each request. Whose a key is cannot be predicted: a branch on it would be taken wrongly for every other one.
+        let mut own = 0u32;
+        for (n, request) in self.requests.iter().enumerate() {
+            own |= u32::from(request.slot.is_some_and(&mine)) << n;
+        }
+        while own != 0 {
+            let n = own.trailing_zeros() as usize;
+            own &= own - 1;
+            if let Ahead { spec: Some(spec), slot: Some(slot), start, end, .. } = self.requests[n]
+                && spec.place == Place::Key
+            {
+                let argv = Argv::new(&input[start..end], &self.args[n]);
+                self.keys.push(shard.tables.key_at(slot, database, argv.get(spec.keys.first as usize)));
+            }
+        }
+        shard.prefetch(&self.keys);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_long_requests_took_is_given_back_and_what_has_begun_stays() {
+        let long = [b"*50001\r\n$6\r\nEXISTS\r\n".to_vec(), b"$1\r\nk\r\n".repeat(50_000)].concat();
+        let (whole, cut) = (long.repeat(3), long.len() - 10);
+        let input = [&whole[..], &long[..cut]].concat();
+        let (mut parser, mut window) = (RequestParser::new(Default::default()), Window::default());
+        assert!(matches!(window.parse(&mut parser, &input, 0, false), WindowEnd::NeedInput(_)));
+        assert_eq!((window.len(), window.get(&parser, &input, 2).1.len()), (3, 50_001));
+        window.end();
+        let kept = window.args.iter().filter(|args| args.capacity() > 10_000).count();
+        assert_eq!(kept, 1, "of the one that has begun");
+        let rest = window.parse(&mut parser, &long, 0, false);
+        assert!(matches!(rest, WindowEnd::NeedInput(_)) && window.len() == 1);
+        assert_eq!(window.get(&parser, &long, 0).1.len(), 50_001);
+        window.end();
+        assert!(window.args.iter().all(|args| args.capacity() < 10_000));
+    }
+}

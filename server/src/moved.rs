@@ -1,0 +1,102 @@
+//! Public paths of released versions whose items now live elsewhere or under another name.
+//!
+//! Nothing in the server imports through these paths. A module that still exists re-exports its part of this file.
+
+#![allow(missing_docs, reason = "each item is documented where it is defined")]
+
+pub(crate) mod root {
+    pub use carousel_protocol::varint;
+    pub use carousel_store::{self as store, rdb};
+    pub use carousel_wal as persist;
+
+    pub mod command {
+        pub use carousel_commands::{DirtyFlag as Trip, WeakDirtyFlag as WeakTrip, *};
+
+        pub use crate::admin::{
+            NOT_BOUND, debug_refusal, monitor_line, replicas_acknowledging, replicas_wanted, wait_aof_reply,
+        };
+        pub use crate::clients::session::WaitAof;
+        pub use crate::settings::SettingsChange;
+
+        pub mod session {
+            pub use carousel_commands::subcommand::wrong_subcommand;
+
+            pub use crate::admin::run_connection_command;
+            pub use crate::clients::session::{Replies, Session};
+        }
+    }
+
+    pub mod conn {
+        pub use crate::connection::{Rounds, round_loop, serve};
+
+        pub mod errand {
+            pub use crate::connection::forwarded::{ForwardedBatch as Errand, Progress};
+        }
+    }
+
+    pub mod replication {
+        pub use carousel_shard::replication::*;
+        pub use carousel_shard::{history, message};
+    }
+
+    pub mod runtime {
+        pub use carousel_runtime::*;
+        pub use carousel_wal::background;
+    }
+
+    pub mod shard {
+        pub use carousel_shard::{
+            CommitWait as Hold, CommitWaitState as HoldState, LockRequest as Wanted, LogReservation as Room,
+            Membership as Standing, *,
+        };
+
+        pub use crate::worker::{journal, mailbox};
+
+        pub mod drive {
+            pub use crate::worker::{ShardContext as ShardSeat, *};
+        }
+
+        pub mod encoded {
+            pub use carousel_shard::command::{Caller, OwnedCommand as Encoded, ReserveLog as RoomOf};
+        }
+
+        pub mod execute {
+            pub use carousel_shard::execute::{
+                CommitWait as Hold, CommitWaitState as HoldState, LogReservation as Room, *,
+            };
+        }
+
+        pub mod transaction {
+            pub use carousel_shard::transaction::{LockRequest as Wanted, *};
+        }
+    }
+
+    pub mod transfer {
+        pub use carousel_shard::transfer::*;
+        pub use carousel_shard::walk;
+    }
+}
+
+pub(crate) mod boot {
+    pub use crate::random::random_bytes;
+    pub use crate::settings::sync_policy;
+}
+
+pub(crate) mod control {
+    pub use crate::control_request::{ControlRequest, JoinRequest, SaveRequest, ToControl};
+}
+
+pub(crate) mod control_accept {
+    pub use crate::clients::places::ClientPlace;
+}
+
+pub(crate) mod metrics {
+    pub use crate::clients::{registry as clients, *};
+    pub use crate::node::{
+        CAROUSEL_VERSION, MapView, NodeView, PrimaryRange, ProcessIdentity, Published, REDIS_VERSION,
+    };
+}
+
+pub(crate) mod peer {
+    pub use crate::worker::link;
+}

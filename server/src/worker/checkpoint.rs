@@ -1,0 +1,533 @@
+//! A checkpoint of a shard, taken while it serves.
+//!
+//! The shard's thread walks its slots a little at a time, at a pace that leaves it to its clients (`pace.rs`), and hands the
+//! records to a thread that lives as long as the checkpoint: that one writes, syncs, renames and removes. It is handed no more
+//! than it can write: the walk waits for it. When all of the walk is durable, the checkpoint is *prepared*, and whoever asked
+//! for it hears of that. What follows is done in [stages](Stage), each by all shards before any begins the next: so that
+//! whatever any of the checkpoints has of a transaction, each shard's log says that it counts, before any log is cut that says why.
+//!
+//! Where there are no logs, the checkpoints of all shards end at one [moment](Moment) instead, at which no transaction is under way.
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use carousel_runtime::Runtime;
+use carousel_shard::checkpoint::CheckpointStep;
+use carousel_wal::background::Share;
+use carousel_wal::extent::CheckpointExtent;
+use carousel_wal::segment::FIRST_BEHIND_CHECKPOINT;
+use carousel_wal::transactions::TransactionId;
+use carousel_wal::{
+    CheckpointEnd, CheckpointHeader, CheckpointWriter, Cut, DiskStorage, LogPosition, LogSync, background,
+};
+use futures::channel::oneshot;
+use futures::future::{Either, select};
+use tokio::sync::mpsc;
+
+use super::ShardHandle;
+use super::journal::Journal;
+use super::pace::{self, SLICE_NS, Waiting};
+use crate::limits;
+
+/// How long between two looks at what it waits for.
+const LOOK_EVERY: Duration = Duration::from_millis(1);
+/// Buffers on their way to the thread that writes, of some 64 KiB each. Few, because what they take is memory that keys may
+/// have to make room for.
+const BUFFERS_WAITING_MAX: usize = 8;
+/// How long a checkpoint waits for transactions under way that do nothing.
+const TRANSACTIONS_END_NS: u64 = 10_000_000_000;
+/// For how many ticks a checkpoint waits for room that other shards' logs may give up.
+const ROOM_TRIES_MAX: u32 = 10;
+/// Bytes that writers may make wait for a disk that does not take them; above that the checkpoint is given up.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// Where a checkpoint goes.
+#[derive(Debug)]
+pub enum CheckpointPlace {
+    /// Beside the shard's log, which is cut when it counts.
+    Log {
+        /// Bytes of the log to be kept nevertheless.
+        retention: u64,
+    },
+    /// Into another directory: of a log that takes the place of what is on disk.
+    Beside {
+        /// The directory.
+        dir: PathBuf,
+        /// What the checkpoint begins with.
+        header: CheckpointHeader,
+        /// When it ends.
+        moment: Moment,
+    },
+}
+
+/// The moment of which the checkpoints of all shards are.
+#[derive(Debug)]
+pub struct Moment {
+    /// Told when the shard has walked all its slots. What changes from then on is written, too.
+    pub is_ready: oneshot::Sender<()>,
+    /// Says that it is now: all shards are ready, and no write begins. Dropped when there will be none.
+    pub is_now: oneshot::Receiver<()>,
+    /// Told when writes may go on, as far as this shard is concerned.
+    pub is_over: oneshot::Sender<()>,
+}
+
+/// What a shard is asked for.
+#[derive(Debug)]
+pub struct CheckpointRequest {
+    /// Where it goes.
+    pub place: CheckpointPlace,
+    /// Whether anybody does decides how fast it is taken.
+    pub waiting: Waiting,
+    /// Told when all of it is durable and nothing of it counts.
+    pub prepared: oneshot::Sender<Result<Prepared, String>>,
+    /// The stages, each asked for when all shards have done the one before. When no more can come before it is published, it
+    /// comes to nothing.
+    pub stages: mpsc::UnboundedReceiver<(Stage, oneshot::Sender<Result<(), String>>)>,
+}
+
+/// What is done with a prepared checkpoint, in this order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stage {
+    /// Wait until the transactions that have begun here have ended. All of which a checkpoint has something are among them:
+    /// they had their slots on all shards when that checkpoint was not prepared yet.
+    Seal,
+    /// Sync the log. Then each of them is on stable storage wherever it wrote.
+    Sync,
+    /// Note in the log, durably, that they count. Then each log says so by itself.
+    Settle,
+    /// Let the checkpoint count, and cut the log behind it.
+    Publish,
+}
+
+impl Stage {
+    /// All, in order.
+    pub const ALL: [Self; 4] = [Self::Seal, Self::Sync, Self::Settle, Self::Publish];
+}
+
+/// A checkpoint that could count.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Prepared {
+    /// Its length.
+    pub bytes: u64,
+    /// Keys in it.
+    pub keys: u64,
+    /// How many changes there had been on the shard when it began: all those are in it.
+    pub changes: u64,
+}
+
+/// What the writing thread is told.
+enum Order {
+    Reserve { bytes: u64, reply: oneshot::Sender<Result<(), String>> },
+    Write(Vec<u8>),
+    Finish { end: CheckpointEnd, reply: oneshot::Sender<Result<u64, String>> },
+    Sync(oneshot::Sender<Result<LogPosition, String>>),
+    Publish(oneshot::Sender<Result<(), String>>),
+    Cut { cut: Cut<DiskStorage>, reply: oneshot::Sender<()> },
+}
+
+/// The thread that writes, as the shard sees it.
+struct Writing {
+    orders: mpsc::Sender<Order>,
+    has_failed: Arc<AtomicBool>,
+}
+
+/// Takes the checkpoint.
+pub(super) async fn take<R: Runtime>(handle: Rc<ShardHandle>, request: CheckpointRequest) {
+    let CheckpointRequest { place, waiting, prepared, mut stages } = request;
+    let retention = match &place {
+        CheckpointPlace::Log { retention } => Some(*retention),
+        CheckpointPlace::Beside { .. } => None,
+    };
+    let changes = handle.core.borrow().changes();
+    let walked = walk::<R>(&handle, place, &waiting).await;
+    handle.core.borrow_mut().end_checkpoint();
+    if let Some(log) = handle.log.borrow_mut().as_mut() {
+        log.set_checkpoint_room(false);
+    }
+    let (writing, end, bytes) = match walked {
+        Ok(walked) => walked,
+        Err(error) => {
+            // Nobody who asked is no reason to keep it.
+            let _ = prepared.send(Err(error));
+            return;
+        }
+    };
+    let _ = prepared.send(Ok(Prepared { bytes, keys: end.extent.keys, changes }));
+    let mut sealed = Sealed { handle, writing, end, bytes, retention, before: LogPosition(0) };
+    // Where nobody wants it any more, the thread, which gets no more orders, removes it.
+    while let Some((stage, done)) = stages.recv().await {
+        let outcome = match stage {
+            // Without a log there is nothing that could say anything else.
+            Stage::Seal | Stage::Sync | Stage::Settle if sealed.retention.is_none() => Ok(()),
+            Stage::Seal => sealed.seal::<R>().await,
+            Stage::Sync => sealed.sync::<R>().await,
+            Stage::Settle => sealed.settle::<R>().await,
+            Stage::Publish => sealed.publish().await,
+        };
+        let _ = done.send(outcome);
+    }
+}
+
+/// A checkpoint that is prepared, on its way to count.
+struct Sealed {
+    handle: Rc<ShardHandle>,
+    writing: Writing,
+    end: CheckpointEnd,
+    bytes: u64,
+    /// Bytes of the log to be kept; none where there is no log.
+    retention: Option<u64>,
+    /// The transactions that began before this have ended.
+    before: LogPosition,
+}
+
+impl Sealed {
+    async fn seal<R: Runtime>(&mut self) -> Result<(), String> {
+        let (before, holders) = {
+            let core = self.handle.core.borrow();
+            (core.log_position(), core.lock_holders())
+        };
+        await_end::<R>(&self.handle, holders).await?;
+        self.before = before;
+        Ok(())
+    }
+
+    async fn sync<R: Runtime>(&self) -> Result<(), String> {
+        let end = self.handle.core.borrow().log_position();
+        self.handle.await_written::<R>(end).await?;
+        let synced = self.writing.ask(Order::Sync).await??;
+        assert!(synced >= self.end.extent.end, "what is in a checkpoint was written to the log");
+        Ok(())
+    }
+
+    async fn settle<R: Runtime>(&self) -> Result<(), String> {
+        self.handle.core.borrow_mut().settle_before(self.before);
+        self.sync::<R>().await
+    }
+
+    async fn publish(&self) -> Result<(), String> {
+        self.writing.ask(Order::Publish).await??;
+        if let Some(retention) = self.retention {
+            let cut =
+                self.handle.log.borrow_mut().as_mut().map(|log| log.cut(self.end, self.bytes, retention));
+            self.handle.publish_metrics();
+            if let Some(cut) = cut {
+                self.writing.ask(|reply| Order::Cut { cut, reply }).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ShardHandle {
+    /// Waits until the log is written up to there.
+    async fn await_written<R: Runtime>(&self, position: LogPosition) -> Result<(), String> {
+        loop {
+            match self.log.borrow().as_ref() {
+                None => return Err("the shard keeps no log".into()),
+                Some(log) if log.has_written(position)? => return Ok(()),
+                Some(_) => {}
+            }
+            self.touch();
+            R::sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+/// Waits until these transactions have ended.
+async fn await_end<R: Runtime>(handle: &ShardHandle, mut holders: Vec<TransactionId>) -> Result<(), String> {
+    let mut patience = Patience::new(handle);
+    while !holders.is_empty() {
+        patience.look(handle, &holders)?;
+        R::sleep(LOOK_EVERY).await;
+        holders.retain(|transaction| handle.core.borrow().holds_lock(transaction));
+    }
+    Ok(())
+}
+
+/// With transactions that are in the way: each gets as long as it does something.
+struct Patience {
+    acts: u64,
+    since_ns: u64,
+}
+
+impl Patience {
+    fn new(handle: &ShardHandle) -> Self {
+        Self { acts: 0, since_ns: handle.now().mono_ns }
+    }
+
+    /// They are in the way now.
+    ///
+    /// # Errors
+    /// They will not end soon, or never.
+    fn look(&mut self, handle: &ShardHandle, holders: &[TransactionId]) -> Result<(), String> {
+        let (core, now_ns) = (handle.core.borrow(), handle.now().mono_ns);
+        let acts = holders.iter().map(|holder| core.acts_of(holder)).sum();
+        if std::mem::replace(&mut self.acts, acts) != acts {
+            self.since_ns = now_ns;
+        }
+        if core.has_doubts() || now_ns > self.since_ns + TRANSACTIONS_END_NS {
+            return Err("a transaction does not end".into());
+        }
+        Ok(())
+    }
+}
+
+/// Walks all slots and makes what that gives durable.
+async fn walk<R: Runtime>(
+    handle: &Rc<ShardHandle>,
+    place: CheckpointPlace,
+    waiting: &Waiting,
+) -> Result<(Writing, CheckpointEnd, u64), String> {
+    let (header, dir, log, moment) = match place {
+        CheckpointPlace::Beside { dir, header, moment } => (header, dir, None, Some(moment)),
+        CheckpointPlace::Log { .. } => {
+            if !handle.core.borrow().has_begun() {
+                return Err("the node has not begun yet".into());
+            }
+            end_full_segment::<R>(handle).await;
+            let started = Some(handle.incarnation.get());
+            let mut log = handle.log.borrow_mut();
+            let log = log.as_mut().ok_or("the shard keeps no log")?;
+            let (header, dir) =
+                log.begin_checkpoint(started, handle.core.borrow().tables.used_bytes_of_keys() as u64);
+            (header, dir, Some(log.log_sync()), None)
+        }
+    };
+    let writing = Writing::start(dir, header, log).map_err(|error| error.to_string())?;
+    if moment.is_none() {
+        take_room::<R>(handle, &writing).await?;
+    }
+    handle.core.borrow_mut().begin_checkpoint();
+    let (began, mut written_bytes) = (handle.core.borrow().log_position(), 0);
+    let extent = loop {
+        let last = step(handle, &writing, &mut written_bytes).await?;
+        if last.is_some() || handle.core.borrow().checkpoint_is_walked() {
+            break last;
+        }
+        let log_bytes = handle.core.borrow().log_position().0.saturating_sub(began.0);
+        R::sleep(pace::pause(waiting, written_bytes, log_bytes)).await;
+    };
+    let end = match (extent, moment) {
+        (Some(extent), _) => {
+            // What the checkpoint has must be in the log, too, before it can count.
+            handle.await_written::<R>(extent.end).await?;
+            handle.log.borrow().as_ref().ok_or("the shard keeps no log")?.end_checkpoint(extent)
+        }
+        (None, Some(moment)) => {
+            let extent = end_together::<R>(handle, &writing, moment).await?;
+            CheckpointEnd { extent, segment: FIRST_BEHIND_CHECKPOINT, tails_from: LogPosition(0) }
+        }
+        (None, None) => return Err("the log has ended meanwhile".into()),
+    };
+    let bytes = writing.ask(|reply| Order::Finish { end, reply }).await??;
+    Ok((writing, end, bytes))
+}
+
+/// On a full disk the log goes on in another segment, so that the checkpoint gives back the one that is full. Between two turns: their records
+/// know where in the log they are.
+async fn end_full_segment<R: Runtime>(handle: &ShardHandle) {
+    const TURNS_MAX: usize = 100;
+    for _ in 0..TURNS_MAX {
+        if handle.core.borrow().turn_log_bytes() == 0 {
+            if let Some(log) = handle.log.borrow_mut().as_mut() {
+                log.end_full_segment();
+            }
+            return handle.note_log_position();
+        }
+        handle.touch();
+        R::yield_now().await;
+    }
+}
+
+/// Takes the room that a checkpoint beside the log will need, about. Where there is none, the logs give up what no start needs. One without
+/// which writes do not go on is tried in any case: it may need less.
+async fn take_room<R: Runtime>(handle: &ShardHandle, writing: &Writing) -> Result<(), String> {
+    let used_bytes = handle.core.borrow().tables.used_bytes_of_keys() as u64;
+    let bytes = handle.log.borrow().as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
+    let mut tries = 0;
+    let taken = loop {
+        let Err(error) = writing.ask(|reply| Order::Reserve { bytes, reply }).await? else { break Ok(true) };
+        let cut = handle.log.borrow_mut().as_mut().and_then(Journal::give_up_oldest);
+        if let Some(cut) = cut {
+            writing.ask(|reply| Order::Cut { cut, reply }).await?;
+        } else if tries < ROOM_TRIES_MAX {
+            tries += 1;
+            handle.metrics.wants_room.set(1);
+            R::sleep(limits::TICK).await;
+        } else if handle.node.shards.iter().any(|shard| shard.log_full.get() > 0) {
+            break Ok(false);
+        } else {
+            break Err(error);
+        }
+    };
+    handle.metrics.wants_room.set(0);
+    if let Some(log) = handle.log.borrow_mut().as_mut() {
+        log.set_checkpoint_room(taken.as_ref().is_ok_and(|has_room| *has_room));
+    }
+    taken.map(drop)
+}
+
+/// Goes on for a little while; returns what the last records of all say, if those are written.
+async fn step(
+    handle: &ShardHandle,
+    writing: &Writing,
+    written_bytes: &mut u64,
+) -> Result<Option<CheckpointExtent>, String> {
+    if writing.has_failed.load(Ordering::Relaxed) {
+        return Err(writing.failure().await);
+    }
+    let until_ns = handle.now().mono_ns + SLICE_NS;
+    let (mut last, mut chunks) = (None, Vec::new());
+    while last.is_none() && handle.now().mono_ns < until_ns {
+        match handle.core.borrow_mut().step_checkpoint() {
+            CheckpointStep::More(chunk) => chunks.push(chunk),
+            CheckpointStep::Last(chunk, extent) => {
+                chunks.push(chunk);
+                last = Some(extent);
+            }
+        }
+        if handle.core.borrow().checkpoint_is_walked() {
+            break;
+        }
+    }
+    for chunk in chunks.into_iter().filter(|chunk| !chunk.is_empty()) {
+        *written_bytes += chunk.len() as u64;
+        writing.send(Order::Write(chunk)).await?;
+    }
+    if handle.core.borrow().checkpoint_bytes() > WAITING_BYTES_MAX {
+        return Err("the disk takes less than what is written meanwhile".into());
+    }
+    Ok(last)
+}
+
+/// Writes what changes until the moment has come at which all shards' checkpoints end.
+async fn end_together<R: Runtime>(
+    handle: &ShardHandle,
+    writing: &Writing,
+    moment: Moment,
+) -> Result<CheckpointExtent, String> {
+    let Moment { is_ready, mut is_now, is_over } = moment;
+    let _ = is_ready.send(());
+    loop {
+        step(handle, writing, &mut 0).await?;
+        match select(&mut is_now, pin!(R::sleep(LOOK_EVERY))).await {
+            Either::Left((told, _)) => break told.map_err(|_| "another shard has none")?,
+            Either::Right(_) => {}
+        }
+    }
+    // Who gets its locks from now on changes nothing before it is over.
+    let holders = handle.core.borrow().lock_holders();
+    await_end::<R>(handle, holders).await?;
+    let (rest, extent) = handle.core.borrow_mut().cut_checkpoint();
+    let _ = is_over.send(());
+    writing.send(Order::Write(rest)).await?;
+    Ok(extent)
+}
+
+impl Writing {
+    fn start(
+        dir: PathBuf,
+        header: CheckpointHeader,
+        log: Option<LogSync<DiskStorage>>,
+    ) -> std::io::Result<Self> {
+        let (orders, ordered) = mpsc::channel(BUFFERS_WAITING_MAX);
+        let has_failed = Arc::new(AtomicBool::new(false));
+        let failed = has_failed.clone();
+        let name = format!("checkpoint-{}", header.identity.shard);
+        background::spawn(name, Share::GivesWay, move || write(ordered, &dir, header, log, &failed))?;
+        Ok(Self { orders, has_failed })
+    }
+
+    async fn send(&self, order: Order) -> Result<(), String> {
+        self.orders.send(order).await.map_err(|_| "the thread that writes it panicked".to_owned())
+    }
+
+    async fn ask<T>(&self, order: impl FnOnce(oneshot::Sender<T>) -> Order) -> Result<T, String> {
+        let (reply, answer) = oneshot::channel();
+        self.send(order(reply)).await?;
+        answer.await.map_err(|_| "the thread that writes it panicked".to_owned())
+    }
+
+    /// Why it failed.
+    async fn failure(&self) -> String {
+        self.ask(Order::Publish).await.map_or_else(|error| error, |failure| failure.err().unwrap_or_default())
+    }
+}
+
+/// The thread that writes.
+fn write(
+    mut orders: mpsc::Receiver<Order>,
+    dir: &std::path::Path,
+    header: CheckpointHeader,
+    log: Option<LogSync<DiskStorage>>,
+    has_failed: &AtomicBool,
+) {
+    let explain = |error: std::io::Error| format!("cannot write a checkpoint in {}: {error}", dir.display());
+    let mut writer = CheckpointWriter::create(DiskStorage, dir, header).map_err(explain);
+    let mut is_finished = false;
+    while let Some(order) = orders.blocking_recv() {
+        match order {
+            Order::Reserve { bytes, reply } => {
+                let open = writer.as_mut().map_err(|error| error.clone());
+                let _ = reply.send(open.and_then(|open| open.reserve(bytes).map_err(explain)));
+            }
+            Order::Write(records) => {
+                if let Ok(open) = &mut writer
+                    && let Err(error) = open.write(&records)
+                {
+                    writer = fail(writer, explain(error));
+                }
+            }
+            Order::Finish { end, reply } => {
+                let finish = |open: &mut CheckpointWriter<DiskStorage>| {
+                    open.finish(end).map(|()| open.bytes()).map_err(explain)
+                };
+                let outcome = writer.as_mut().map_err(|error| error.clone()).and_then(finish);
+                is_finished = outcome.is_ok();
+                if let Err(error) = &outcome {
+                    writer = fail(writer, error.clone());
+                }
+                let _ = reply.send(outcome);
+            }
+            Order::Sync(reply) => {
+                let synced = log.as_ref().map_or(Ok(LogPosition(0)), LogSync::sync);
+                let _ = reply.send(synced.map_err(|error| error.to_string()));
+            }
+            Order::Publish(reply) => {
+                let gone = Err("it is published already".to_owned());
+                let outcome = match std::mem::replace(&mut writer, gone) {
+                    Ok(finished) if is_finished => finished.publish().map_err(explain),
+                    Ok(unfinished) => {
+                        writer = Ok(unfinished);
+                        Err("it is not finished".into())
+                    }
+                    Err(error) => Err(error),
+                };
+                let _ = reply.send(outcome);
+            }
+            Order::Cut { cut, reply } => {
+                if let Err(error) = cut.run() {
+                    tracing::warn!(%error, dir = %dir.display(), "cannot remove a part of the log; the next start will");
+                }
+                let _ = reply.send(());
+            }
+        }
+        has_failed.store(writer.is_err(), Ordering::Relaxed);
+    }
+    if let Ok(unwanted) = writer {
+        unwanted.abandon();
+    }
+}
+
+/// Gives its space back, and keeps why.
+fn fail(
+    writer: Result<CheckpointWriter<DiskStorage>, String>,
+    error: String,
+) -> Result<CheckpointWriter<DiskStorage>, String> {
+    let before = writer.map(CheckpointWriter::abandon);
+    Err(before.err().unwrap_or(error))
+}

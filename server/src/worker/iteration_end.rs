@@ -1,0 +1,341 @@
+//! The end of a turn: what it made goes to replicas and into the log, and when it is durable, acks and replies go.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use carousel_cluster::controller::{Event, SealReply};
+use carousel_protocol::{Epoch, ShardId, SlotId};
+use carousel_runtime::{LocalNotify, Runtime};
+use carousel_shard::slot::{LinkId, PeerIndex};
+use carousel_wal::{AppendError, CloseError, set_aside};
+use futures::channel::oneshot;
+
+use super::ShardHandle;
+use crate::config::ClusterState;
+use crate::control_request::ToControl;
+use crate::metrics::event;
+use crate::settings::AppendFsync;
+
+/// While so much is queued on a link, the lag of replicas is checked at every turn, and not only at ticks.
+const LAG_CHECKED_BYTES: usize = 256 * 1024;
+
+/// What waits for the end of a turn, or for its durability.
+#[derive(Default)]
+pub(super) struct IterationEnd {
+    /// The turn is to be ended.
+    pub(super) asked: LocalNotify,
+    /// Waits for fdatasync: per turn, what may leave then.
+    unsynced: RefCell<VecDeque<Unsynced>>,
+    /// Promises of this turn.
+    seals: RefCell<Vec<SealAnswer>>,
+    /// Seals asked for before this process may say anything of its copies.
+    early_seals: RefCell<Vec<EarlySeal>>,
+    /// The disk is at the log of some shard for too long.
+    is_any_late: Cell<bool>,
+    put_off: RefCell<PutOff>,
+    /// Copies have been set aside, and the log has said so.
+    has_set_aside: Cell<bool>,
+}
+
+/// Turns that this shard's log has and that wait for the others', because the disk is at one of them for too long.
+#[derive(Default)]
+struct PutOff {
+    /// The last, and the ends of all logs when it was put off: it waits no longer than until those are synced.
+    first: Option<(u64, Vec<u64>)>,
+    /// The last of those that came since.
+    next: Option<u64>,
+}
+
+/// Who asked for a seal, and what it is told when the promise is durable.
+type SealAnswer = (oneshot::Sender<SealReply>, SealReply);
+
+/// A seal that waits for the process to begin: epoch, slots, and who gets the reports.
+type EarlySeal = (Epoch, Arc<Vec<SlotId>>, oneshot::Sender<SealReply>);
+
+struct Unsynced {
+    turn: u64,
+    to_primaries: Vec<(LinkId, Vec<u8>)>,
+    seals: Vec<SealAnswer>,
+    /// Since when on the shard's clock, where the time that it takes is watched.
+    since_ns: Option<u64>,
+}
+
+impl ShardHandle {
+    /// Promises an epoch and reports when that is durable; see [`carousel_shard::Shard::seal`].
+    pub(super) fn seal(&self, epoch: Epoch, slots: Arc<Vec<SlotId>>, reply: oneshot::Sender<SealReply>) {
+        if !self.core.borrow().has_begun() {
+            // The node that restarted is most often the best successor of itself, and moments from being able to
+            // report: answered with nothing, the coordinator would choose among the others.
+            self.turn_end.early_seals.borrow_mut().push((epoch, slots, reply));
+            return;
+        }
+        let reports = self.core.borrow_mut().seal(epoch, &slots);
+        self.turn_end
+            .seals
+            .borrow_mut()
+            .push((reply, SealReply { incarnation: self.incarnation.get(), reports }));
+        self.touch();
+    }
+
+    /// The process has begun: answers those who asked before.
+    pub(super) fn seal_early_ones(&self) {
+        for (epoch, slots, reply) in self.turn_end.early_seals.take() {
+            self.seal(epoch, slots, reply);
+        }
+    }
+
+    /// Ends the turn. Returns whether there is more to do at once.
+    fn end_turn<R: Runtime>(self: &Rc<Self>) -> bool {
+        if !self.is_running.get() {
+            // The log is closed: what came behind that is nowhere, and acknowledged to nobody.
+            return false;
+        }
+        let output = self.core.borrow_mut().end_turn();
+        for (peer, node, shard) in output.dial {
+            R::spawn(super::link::lead::<R>(self.clone(), peer, node, shard));
+        }
+        self.send_to_replicas(output.to_replicas);
+        self.set_aside(&output.set_aside);
+        let seals = self.turn_end.seals.take();
+        let log = match self.log.borrow_mut().as_mut() {
+            None => Ok(false),
+            Some(log) => {
+                self.watch_time(event::AOF_WRITE, || log.append(&output.log, output.turn, output.needs_sync))
+            }
+        };
+        self.note_log_position();
+        self.core.borrow_mut().recycle(output.log);
+        match log {
+            Ok(syncs) => {
+                let since_ns = self.watches_sync(syncs).then(|| self.now().mono_ns);
+                let (turn, to_primaries) = (output.turn, output.to_primaries);
+                let unsynced = Unsynced { turn, to_primaries, seals, since_ns };
+                self.turn_end.unsynced.borrow_mut().push_back(unsynced);
+                if !syncs {
+                    self.synced(output.turn);
+                }
+            }
+            // What could not be written is never acknowledged: neither here nor to a primary.
+            Err(error) => self.log_failed(&error),
+        }
+        self.tell_news();
+        // A change is ready by what earlier turns made durable, so it is proposed whatever became of this one; its slot
+        // waits for the outcome.
+        if !output.changes.is_empty() {
+            self.tell_controller(Event::Changes(output.changes));
+        }
+        if let Some((change, slots)) = output.quorum_held {
+            self.tell_controller(Event::QuorumHeld { change, slots });
+        }
+        if let Some(plan) = output.no_room {
+            self.tell_controller(Event::NoRoom { plan });
+        }
+        output.more
+    }
+
+    /// Saves copies that this turn has replaced. If that fails, the log must not record their replacement.
+    fn set_aside(self: &Rc<Self>, commands: &[u8]) {
+        if commands.is_empty() {
+            return;
+        }
+        match set_aside::append(&self.node.settings().dir, self.id, commands) {
+            Ok(path) if !self.turn_end.has_set_aside.replace(true) => {
+                tracing::warn!("copies that may hold lost writes are being set aside in {}", path.display());
+            }
+            Ok(_) => {}
+            Err(error) => {
+                tracing::error!(%error, "copies that may hold lost writes could not be set aside");
+                self.log_failed(&error);
+            }
+        }
+    }
+
+    /// Whether the time is watched that a turn takes to be synced, if it waits for that.
+    fn watches_sync(&self, waits: bool) -> bool {
+        waits && self.timing().spike_ms.is_some() && self.node.settings().appendfsync == AppendFsync::Always
+    }
+
+    /// Wakes those who wait for something that may have happened.
+    fn tell_news(&self) {
+        if self.core.borrow_mut().take_news() {
+            self.wake_waiting();
+        }
+        self.end_batch();
+    }
+
+    /// Everything of the turns up to `turn` is as durable as `appendfsync` says, as far as this shard's log goes.
+    pub(super) fn synced(&self, turn: u64) {
+        if self.core.borrow().has_lost_log() {
+            // Its own log may be well.
+            return;
+        }
+        if self.waits_for_other_logs() {
+            let mut put_off = self.turn_end.put_off.borrow_mut();
+            put_off.next = put_off.next.max(Some(turn));
+            return;
+        }
+        self.acknowledge(turn);
+    }
+
+    /// What waited for the turns up to `turn` may leave.
+    fn acknowledge(&self, turn: u64) {
+        self.core.borrow_mut().durable(turn);
+        loop {
+            let mut unsynced = self.turn_end.unsynced.borrow_mut();
+            let Some(next) = unsynced.pop_front_if(|next| next.turn <= turn) else { break };
+            drop(unsynced);
+            if let (Some(since_ns), Some(least_ms)) = (next.since_ns, self.timing().spike_ms) {
+                self.node.latency.note_long(event::AOF_FSYNC_ALWAYS, since_ns, self.now(), least_ms);
+            }
+            for (link, bytes) in next.to_primaries {
+                if let Some(inbound) = self.links_in.borrow().get(&link) {
+                    inbound.out.send(bytes);
+                }
+            }
+            for (reply, reports) in next.seals {
+                let _ = reply.send(reports);
+            }
+        }
+        let sends = self.core.borrow_mut().take_sends();
+        self.send_to_replicas(sends);
+        self.tell_news();
+    }
+
+    fn send_to_replicas(&self, sends: Vec<(PeerIndex, Vec<u8>)>) {
+        // Before these bytes count: one large write does not make a replica slow.
+        if self.links_out.borrow().values().any(|out| out.queued_bytes() > LAG_CHECKED_BYTES) {
+            self.drop_slow_replica(self.now());
+        }
+        let links = self.links_out.borrow();
+        for (peer, bytes) in sends {
+            if let Some(out) = links.get(&peer) {
+                out.send(bytes);
+            }
+        }
+    }
+
+    fn tell_controller(&self, event: Event) {
+        let _ = self.control.send(ToControl::Controller(event));
+    }
+
+    /// Ends the last turn. Returns whether the log was closed cleanly.
+    pub(super) fn stop(&self) -> bool {
+        self.is_running.set(false);
+        self.core.close();
+        // The last line of the log says what is not on disk.
+        self.publish_metrics();
+        let Some(log) = self.log.take() else { return true };
+        if !self.core.borrow().has_begun() {
+            // Nothing was written, and the marks of the process before tell the next start what this one found.
+            return true;
+        }
+        let mut rest = self.core.borrow_mut().end_turn();
+        if !rest.set_aside.is_empty() {
+            // Nothing of this turn was acknowledged, and without it the log keeps the old copies.
+            rest.log.clear();
+        }
+        match log.close(&rest.log, self.incarnation.get()) {
+            Ok(end) => {
+                self.metrics.log_written.set(end.0);
+                true
+            }
+            Err(error) => {
+                tracing::error!(%error, "the log was not closed cleanly");
+                if matches!(error, CloseError::Sync(_) | CloseError::Append(AppendError::Failed { .. })) {
+                    self.metrics.log_lost.set(1);
+                }
+                false
+            }
+        }
+    }
+
+    /// Tries again what found no room on the disk. Not within a turn: its records know already where in the log they will be.
+    pub(super) fn retry_log(self: &Rc<Self>) {
+        if self.core.borrow().turn_log_bytes() > 0 {
+            return;
+        }
+        let retried = self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.retry());
+        if let Err(error) = retried {
+            self.log_failed(&error);
+        }
+        self.note_log_position();
+    }
+
+    /// What a command or transaction over several shards wrote counts when all their logs have it, and so does all that came behind
+    /// it in its slots. So while the disk is at one log for too long, no shard acknowledges more than all logs have synced.
+    fn waits_for_other_logs(&self) -> bool {
+        self.turn_end.is_any_late.get() && self.counts_with_others()
+    }
+
+    /// Whether what is in this shard's log may count only with what is in the others', and no other node has it. That is so also
+    /// where commands may not cross slots: a `FLUSHALL` has its part in all logs.
+    fn counts_with_others(&self) -> bool {
+        let has_one_copy = |state: &Arc<ClusterState>| state.members.len() < 2 || state.replicas < 2;
+        self.shard_count > 1 && self.core.borrow().cluster().is_none_or(has_one_copy)
+    }
+
+    /// Looks whether the disk is at any shard's log for too long, and goes on with what had to wait for that.
+    pub(super) fn compare_logs(&self) {
+        if let Some(log) = &*self.log.borrow() {
+            self.metrics.log_synced.set(log.progress().synced().0);
+        }
+        self.turn_end.is_any_late.set(self.node.has_late_log());
+        let (is_over, logs) = (!self.waits_for_other_logs(), &self.node.shards);
+        let are_synced = |ends: &[u64]| logs.iter().zip(ends).all(|(log, end)| log.log_synced.get() >= *end);
+        let mut put_off = self.turn_end.put_off.borrow_mut();
+        let first = put_off.first.take_if(|(_, ends)| is_over || are_synced(ends)).map(|(turn, _)| turn);
+        let next = put_off.next.take_if(|_| is_over);
+        if put_off.first.is_none() {
+            let ends = || logs.iter().map(|log| log.log_written.get()).collect();
+            put_off.first = put_off.next.take().map(|turn| (turn, ends()));
+        }
+        drop(put_off);
+        if let Some(turn) = first.max(next) {
+            self.acknowledge(turn);
+        }
+    }
+
+    /// This shard acknowledges nothing more, so it follows no one. Says so once: to the operator, to the control thread, and to
+    /// the shards that take part in the same transactions, which at the next start would come to nothing with all that came behind
+    /// them.
+    pub(super) fn log_failed(self: &Rc<Self>, error: &dyn std::error::Error) {
+        if !self.lose_log() {
+            return;
+        }
+        tracing::error!(%error, "this shard acknowledges nothing more");
+        let _ = self.control.send(ToControl::LogFailed);
+        if self.counts_with_others() {
+            let others = (0..self.shard_count).map(ShardId).filter(|shard| *shard != self.id);
+            others.for_each(|shard| self.post(shard, |handle| _ = handle.lose_log()));
+        }
+    }
+
+    fn lose_log(&self) -> bool {
+        if let Some(log) = self.log.borrow_mut().as_mut() {
+            log.fail();
+        }
+        // (Where logs are just beginning, this shard may not write to its own yet.)
+        if !self.core.borrow().is_logged() || !self.core.borrow_mut().lose_log() {
+            return false;
+        }
+        self.metrics.log_lost.set(1);
+        self.links_in.borrow().values().for_each(|inbound| inbound.out.close());
+        self.turn_end.unsynced.take();
+        self.turn_end.put_off.take();
+        self.touch();
+        true
+    }
+}
+
+/// Ends a turn whenever one is to be ended.
+pub(super) async fn flush_loop<R: Runtime>(handle: Rc<ShardHandle>) {
+    loop {
+        handle.turn_end.asked.wait().await;
+        if handle.end_turn::<R>() {
+            handle.touch();
+            R::yield_now().await;
+        }
+    }
+}

@@ -1,0 +1,797 @@
+//! A shard's log as its driver uses it: turns go in, and come out when they are durable enough.
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use bytes::Bytes;
+use carousel_protocol::Incarnation;
+use carousel_wal::background::Share;
+use carousel_wal::extent::CheckpointExtent;
+use carousel_wal::segment::SEGMENT_BYTES;
+use carousel_wal::storage::Storage;
+use carousel_wal::{
+    AppendError, CheckpointEnd, CheckpointHeader, CloseError, Cut, DiskStorage, Log, LogPosition, LogReport,
+    LogSync, Progress, SyncError, SyncPolicy, Syncer, append_clean_stop, append_start, background,
+};
+use futures::channel::oneshot;
+
+use crate::limits::{LOG_NOTES_BYTES, LOG_REMOVALS_BYTES, LOG_START_BYTES};
+
+/// Bytes that may wait for room on a full disk; above that the shard gives up its log.
+const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Room for commands that free memory on a full disk, beside that of notes.
+const FOR_REMOVALS_BYTES: usize = LOG_REMOVALS_BYTES + LOG_NOTES_BYTES;
+
+const MISCONF_FULL: &str = "MISCONF Errors writing to the log: no space left on the disk. Writes are refused until there \
+                            is room again; nothing was changed.";
+const MISCONF_FAILED: &str = "MISCONF The log of this shard failed, see the server's log. Writes are refused until the \
+                              node is restarted; nothing was changed.";
+
+/// Bytes that a checkpoint will have, about, and rather fewer than this, after the last one, which had some bytes of keys that had others of the memory,
+/// and a log of so many.
+fn next_checkpoint_bytes((last, used_bytes_before): (u64, u64), log_bytes: u64, used_bytes: u64) -> u64 {
+    const MARGIN_BYTES: u64 = 1 << 20;
+    // What has changed is in the log, or has grown there from less, as `SETBIT` has a string grow.
+    let with_changes = last + log_bytes.max(used_bytes.saturating_sub(used_bytes_before));
+    let in_proportion = match used_bytes_before {
+        // One of much less says little about what there is now.
+        before if before <= used_bytes / 4 => used_bytes,
+        before => (u128::from(last) * u128::from(used_bytes) / u128::from(before)) as u64 / 4 * 5,
+    };
+    with_changes.min(in_proportion).min(used_bytes) + MARGIN_BYTES
+}
+
+/// See the module.
+pub struct Journal<S: Storage = DiskStorage> {
+    log: Log<S>,
+    /// Dropped before the log: it syncs the log's files.
+    _syncer: Syncer,
+    /// Writes the indexes of full segments.
+    indexer: Option<JoinHandle<()>>,
+    /// Turns that are not durable enough yet, each with the position that must be synced first.
+    waiting: VecDeque<(LogPosition, u64)>,
+    /// Who wants to know when a position is synced, whatever `appendfsync` says.
+    askers: Vec<(LogPosition, oneshot::Sender<()>)>,
+    /// What found no room, in order.
+    backlog: Vec<u8>,
+    /// The fewest bytes that found no room, until there is room for as many.
+    refused_bytes: Option<usize>,
+    /// The log's directory, once it has failed: nothing is acknowledged any more, whatever is written later.
+    failed: Option<PathBuf>,
+    /// Where the last checkpoint goes on, and its size.
+    replay_from: LogPosition,
+    checkpoint_bytes: u64,
+    /// How many records there were when that checkpoint was begun, and when the next one was.
+    records_before: u64,
+    records_begun: u64,
+    /// Bytes of memory that the keys had when that checkpoint was begun, and when the next one was; 0 where nobody noted it.
+    used_bytes_before: u64,
+    used_bytes_begun: u64,
+    /// Where the log was when the checkpoint that is being written got its room on the disk.
+    checkpoint_from: Option<LogPosition>,
+    /// Bytes of the disk that are for the next checkpoint.
+    leave_free: u64,
+}
+
+impl<S: Storage> Journal<S> {
+    /// A journal on an open log, in which `read` was found. `on_sync` is called on the sync thread whenever a position is durable, and once if
+    /// syncing fails for good.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn new(
+        log: Log<S>,
+        read: &LogReport,
+        policy: SyncPolicy,
+        on_sync: impl Fn(Result<LogPosition, SyncError>) + Send + 'static,
+    ) -> std::io::Result<Self> {
+        let syncer = log.start_syncer(policy, on_sync)?;
+        let replay_from = LogPosition(log.position().0.saturating_sub(read.log_bytes));
+        Ok(Self {
+            log,
+            _syncer: syncer,
+            indexer: None,
+            waiting: VecDeque::new(),
+            askers: Vec::new(),
+            backlog: Vec::new(),
+            refused_bytes: None,
+            failed: None,
+            replay_from,
+            checkpoint_bytes: read.checkpoint_bytes,
+            records_before: 0,
+            records_begun: 0,
+            used_bytes_before: 0,
+            used_bytes_begun: 0,
+            checkpoint_from: None,
+            leave_free: 0,
+        })
+    }
+
+    /// Where in the log the next record will be, also of those that find no room just now.
+    pub fn next_position(&self) -> LogPosition {
+        LogPosition(self.log.position().0 + self.backlog.len() as u64)
+    }
+
+    /// Where the disk is full and the present segment, too, goes on in another, so that a checkpoint which begins now has no use for this
+    /// one. Not again before there is something in that.
+    pub fn end_full_segment(&mut self) {
+        let has_little = self.log.room_bytes() < 2 * FOR_REMOVALS_BYTES;
+        let is_worth_it = self.log.segment_bytes() >= LOG_REMOVALS_BYTES as u64;
+        if self.is_full()
+            && self.backlog.is_empty()
+            && has_little
+            && is_worth_it
+            && let Err(error) = self.log.end_segment(FOR_REMOVALS_BYTES)
+        {
+            tracing::warn!(%error, "the checkpoint that begins will give back less");
+        }
+    }
+
+    /// Begins a checkpoint of keys that have so many bytes of memory: returns its header, and what it takes to write it.
+    pub fn begin_checkpoint(
+        &mut self,
+        started: Option<Incarnation>,
+        used_bytes: u64,
+    ) -> (CheckpointHeader, PathBuf) {
+        (self.records_begun, self.used_bytes_begun) = (self.log.records(), used_bytes);
+        (self.log.begin_checkpoint(started), self.log.dir().to_owned())
+    }
+
+    /// To sync the log from another thread.
+    pub fn log_sync(&self) -> LogSync<S> {
+        self.log.syncer()
+    }
+
+    /// Bytes that a checkpoint will have, about, of keys that have so many of the memory. While one is written that has its room, it is the one
+    /// behind it: for that there will be what the present one replaces.
+    pub fn checkpoint_needed(&self, used_bytes: u64) -> u64 {
+        let last = (self.checkpoint_bytes, self.used_bytes_before);
+        let replaced = match self.checkpoint_from {
+            Some(from) => {
+                let log = self.log.kept_bytes().saturating_sub(self.log.position().0 - from.0);
+                // The segment in which it begins stays.
+                self.checkpoint_bytes + log.saturating_sub(SEGMENT_BYTES)
+            }
+            None => 0,
+        };
+        next_checkpoint_bytes(last, self.bytes_to_replay(), used_bytes).saturating_sub(replaced)
+    }
+
+    /// The checkpoint that is being written has its room on the disk, or none is written any more.
+    pub fn set_checkpoint_room(&mut self, has_room: bool) {
+        self.checkpoint_from = has_room.then(|| self.log.position());
+    }
+
+    /// So much of the disk is for checkpoints: see [`Log::reserve_beside`].
+    pub fn set_leave_free(&mut self, bytes: u64) {
+        self.leave_free = bytes;
+        self.log.give_back_spare(bytes);
+    }
+
+    /// See [`Log::give_up_oldest`].
+    pub fn give_up_oldest(&mut self) -> Option<Cut<S>> {
+        self.log.give_up_oldest()
+    }
+
+    /// Is everything up to there written? An error says why it will not be.
+    pub fn has_written(&self, position: LogPosition) -> Result<bool, &'static str> {
+        if self.failed.is_some() {
+            return Err("the log has failed");
+        }
+        if !self.backlog.is_empty() {
+            return Err("there is no room for the log");
+        }
+        Ok(self.log.position() >= position)
+    }
+
+    /// The end of a checkpoint with that extent.
+    pub fn end_checkpoint(&self, extent: CheckpointExtent) -> CheckpointEnd {
+        self.log.end_checkpoint(extent)
+    }
+
+    /// A checkpoint counts from now on: what of the log may be removed.
+    pub fn cut(&mut self, checkpoint: CheckpointEnd, bytes: u64, retention: u64) -> Cut<S> {
+        self.replay_from = checkpoint.extent.replay_from;
+        self.checkpoint_bytes = bytes;
+        (self.records_before, self.used_bytes_before) = (self.records_begun, self.used_bytes_begun);
+        self.log.cut(checkpoint, retention)
+    }
+
+    /// Bytes of the log that the last checkpoint does not stand for.
+    pub fn bytes_to_replay(&self) -> u64 {
+        self.log.position().0 - self.replay_from.0
+    }
+
+    /// About how many records those are.
+    pub fn records_to_replay(&self) -> u64 {
+        self.log.records() - self.records_before
+    }
+
+    /// Bytes of the log that were not cut.
+    pub fn kept_bytes(&self) -> u64 {
+        self.log.kept_bytes()
+    }
+
+    /// Bytes of the last checkpoint.
+    pub fn checkpoint_bytes(&self) -> u64 {
+        self.checkpoint_bytes
+    }
+
+    /// Writes a turn's records. Returns whether the turn has to wait for [`Self::synced`]; if not it is durable
+    /// enough now. With `promise` it waits for fdatasync whatever `appendfsync` says.
+    ///
+    /// # Errors
+    /// The log has failed for good, or found no room for too much: this shard must acknowledge nothing more.
+    pub fn append(&mut self, records: &[Bytes], turn: u64, promise: bool) -> Result<bool, AppendError> {
+        self.check()?;
+        if self.backlog.is_empty() {
+            match records {
+                [] => {}
+                [one] => self.write(one)?,
+                several => self.write(&several.concat())?,
+            }
+        } else {
+            records.iter().for_each(|record| self.backlog.extend_from_slice(record));
+            self.limit_backlog()?;
+        }
+        let earlier = self.waiting.back().map(|waiting| waiting.0);
+        let until = if !self.backlog.is_empty() {
+            Some(LogPosition(u64::MAX))
+        } else if self.is_to_be_synced(records, promise) {
+            let end = self.log.position();
+            self.log.progress().request(end);
+            Some(end)
+        } else {
+            earlier // never before the turns before it
+        };
+        match until {
+            Some(position) => self.waiting.push_back((position, turn)),
+            None => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// (A promise may add nothing to a log that is synced to its end already, and then no sync would ever come.)
+    fn is_to_be_synced(&self, records: &[Bytes], promise: bool) -> bool {
+        let progress = self.log.progress();
+        let is_next = || progress.policy() == SyncPolicy::Always || progress.is_behind();
+        let wanted = promise || (!records.is_empty() && is_next());
+        wanted && self.log.position() > progress.synced()
+    }
+
+    fn write(&mut self, records: &[u8]) -> Result<(), AppendError> {
+        let reserved = self.log.reserve(records.len() + LOG_START_BYTES);
+        match reserved.and_then(|()| self.log.append(records)) {
+            Ok(_) => {
+                self.order_spare();
+                self.index_segments();
+                Ok(())
+            }
+            Err(AppendError::NoSpace { path }) => {
+                self.note_full(records.len(), &path);
+                self.backlog.extend_from_slice(records);
+                self.limit_backlog()
+            }
+            Err(error) => {
+                let (AppendError::NoSpace { path }
+                | AppendError::Write { path, .. }
+                | AppendError::Failed { path }) = &error;
+                self.failed = Some(path.clone());
+                Err(error)
+            }
+        }
+    }
+
+    fn limit_backlog(&mut self) -> Result<(), AppendError> {
+        if self.backlog.len() > BACKLOG_BYTES_MAX {
+            self.failed = Some(self.log.dir().to_owned());
+        }
+        self.check()
+    }
+
+    /// Has another thread make the next segment, when that is due.
+    fn order_spare(&mut self) {
+        if let Some(job) = self.log.spare_job() {
+            let leave_free = self.leave_free;
+            // Without a thread the log makes it when it is needed.
+            let _ = background::spawn("log-spare".into(), Share::Equal, move || job.run(leave_free));
+        }
+    }
+
+    /// Has another thread write the indexes of segments that are full, one after the other: a start may find many that have
+    /// none. Until then they are read instead.
+    fn index_segments(&mut self) {
+        if self.indexer.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            return;
+        }
+        let jobs: Vec<_> = std::iter::from_fn(|| self.log.index_job()).collect();
+        if jobs.is_empty() {
+            return;
+        }
+        let warn = |error| tracing::warn!(%error, "the index of a segment of the log cannot be written");
+        // What is noted for a segment stays in memory until it has its index: who falls behind must catch up.
+        let share = if jobs.len() > 1 { Share::Equal } else { Share::GivesWay };
+        let thread = background::spawn("log-index".into(), share, move || {
+            jobs.into_iter().filter_map(|job| job.run().err()).for_each(warn);
+        });
+        self.indexer = thread.map_err(warn).ok();
+    }
+
+    /// Tries again to write what found no room, and looks whether there is room for what was refused. To be called at each
+    /// tick: in between nothing that needs a new segment is tried, which would be made and removed for each write.
+    ///
+    /// # Errors
+    /// As [`Self::append`].
+    pub fn retry(&mut self) -> Result<(), AppendError> {
+        self.check()?;
+        if !self.backlog.is_empty() {
+            self.write_backlog()?;
+        }
+        if self.backlog.is_empty() {
+            self.look_for_room();
+        }
+        Ok(())
+    }
+
+    fn write_backlog(&mut self) -> Result<(), AppendError> {
+        let backlog = std::mem::take(&mut self.backlog);
+        self.write(&backlog)?;
+        if !self.backlog.is_empty() {
+            return Ok(());
+        }
+        let end = self.log.position();
+        self.log.progress().request(end);
+        for waiting in &mut self.waiting {
+            waiting.0 = waiting.0.min(end);
+        }
+        Ok(())
+    }
+
+    /// Something found no room: says so once, until there is room again.
+    #[cold]
+    fn note_full(&mut self, bytes: usize, path: &Path) {
+        let refused = self.refused_bytes.replace(self.refused_bytes.map_or(bytes, |least| least.min(bytes)));
+        if refused.is_none() {
+            tracing::error!(
+                path = %path.display(),
+                "no space left for the log, which takes {} MiB at a time and leaves what the next checkpoint needs: writes are refused until there is. Free some, or \
+                 move the data directory to a larger disk",
+                self.log.next_segment_bytes(bytes).div_ceil(1 << 20)
+            );
+        }
+    }
+
+    /// Ends what [`Self::note_full`] began. What is longer than half a segment, and gets one of its own, is not waited for:
+    /// that one client wants it is no reason to take so much of the disk.
+    fn look_for_room(&mut self) {
+        let Some(bytes) = self.refused_bytes else { return };
+        let bytes = bytes.min(SEGMENT_BYTES as usize / 2) + LOG_NOTES_BYTES;
+        if self.log.reserve_beside(bytes, self.leave_free).is_ok() {
+            self.refused_bytes = None;
+            tracing::info!(path = %self.log.dir().display(), "there is space for the log again: writes are taken");
+        } else {
+            self.reserve_for_removals();
+        }
+    }
+
+    /// Who frees memory goes on where the disk is full for others, and for the next checkpoint: that will need less of it.
+    /// (Nobody else finds room in that: they [leave](carousel_shard::Shard::log_bytes_left) as much.)
+    fn reserve_for_removals(&mut self) {
+        // Without room for that either, the operator knows already.
+        let _ = self.log.reserve_only(FOR_REMOVALS_BYTES);
+    }
+
+    /// At the last try there was no room for so many bytes, or for fewer.
+    #[cold]
+    fn is_known_to_fail(&self, bytes: usize, refused_bytes: usize) -> bool {
+        bytes >= refused_bytes && !self.log.has_room(bytes + LOG_NOTES_BYTES)
+    }
+
+    /// Writes are refused because the disk is full.
+    pub fn is_full(&self) -> bool {
+        self.refused_bytes.is_some()
+    }
+
+    /// The log is durable up to `position`: returns the last turn that may go, if any.
+    pub fn synced(&mut self, position: LogPosition) -> Option<u64> {
+        for (_, asker) in self.askers.extract_if(.., |asker| asker.0 <= position) {
+            let _ = asker.send(());
+        }
+        let mut last = None;
+        while let Some((_, turn)) = self.waiting.pop_front_if(|waiting| waiting.0 <= position) {
+            last = Some(turn);
+        }
+        last
+    }
+
+    /// Syncs what is written, and says so when that is done. Whoever asks while the log has failed is never told.
+    pub fn sync_soon(&mut self, reply: oneshot::Sender<()>) {
+        let (end, progress) = (self.log.position(), self.log.progress());
+        if self.failed.is_some() || !self.backlog.is_empty() {
+            return;
+        }
+        if progress.synced() >= end {
+            let _ = reply.send(());
+            return;
+        }
+        progress.request(end);
+        self.askers.push((end, reply));
+    }
+
+    /// May something be executed that writes up to `bytes` in this turn? Its room is reserved then, beside that of
+    /// [notes](LOG_NOTES_BYTES) which cannot be refused.
+    ///
+    /// # Errors
+    /// The text of an error reply.
+    #[inline]
+    pub fn admit(&mut self, bytes: usize) -> Result<(), &'static str> {
+        if self.failed.is_some() {
+            return Err(MISCONF_FAILED);
+        }
+        if !self.backlog.is_empty()
+            || self.refused_bytes.is_some_and(|least| self.is_known_to_fail(bytes, least))
+        {
+            return Err(MISCONF_FULL);
+        }
+        match self.log.reserve_beside(bytes + LOG_NOTES_BYTES, self.leave_free) {
+            Ok(()) => Ok(()),
+            Err(AppendError::NoSpace { path }) => {
+                self.note_full(bytes, &path);
+                self.reserve_for_removals();
+                if self.log.has_room(bytes + LOG_NOTES_BYTES) { Ok(()) } else { Err(MISCONF_FULL) }
+            }
+            Err(AppendError::Write { .. } | AppendError::Failed { .. }) => Err(MISCONF_FAILED),
+        }
+    }
+
+    /// As [`Self::admit`], for commands of a transaction behind its first, which had room when it began: others may have taken
+    /// that since. What is short is executed nevertheless, and waits for room in memory: half of a transaction would be worse.
+    ///
+    /// # Errors
+    /// As [`Self::admit`].
+    pub fn admit_within(&mut self, bytes: usize) -> Result<(), &'static str> {
+        let is_short = self.backlog.len() + bytes <= BACKLOG_BYTES_MAX / 2;
+        // Of a log that has failed nothing is acknowledged in any case.
+        self.admit(bytes).or_else(|text| if is_short || self.failed.is_some() { Ok(()) } else { Err(text) })
+    }
+
+    /// Bytes that a turn may write without asking for room: what [`Self::admit`] lets in without reserving anything.
+    pub fn room_bytes(&self) -> usize {
+        match self.failed.is_some() || !self.backlog.is_empty() {
+            true => 0,
+            false => self.log.room_bytes().saturating_sub(LOG_NOTES_BYTES),
+        }
+    }
+
+    /// Nothing more is acknowledged by this shard.
+    pub fn fail(&mut self) {
+        self.failed = Some(self.log.dir().to_owned());
+        self.askers.clear();
+    }
+
+    /// How far the log is written and synced.
+    pub fn progress(&self) -> &Arc<Progress> {
+        self.log.progress()
+    }
+
+    fn check(&self) -> Result<(), AppendError> {
+        match &self.failed {
+            Some(path) => Err(AppendError::Failed { path: path.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Changes when the log is synced.
+    pub fn set_policy(&mut self, policy: SyncPolicy) {
+        if self.log.progress().policy() != policy {
+            self.log.progress().set_policy(policy);
+        }
+    }
+
+    /// Notes that this process begins as `incarnation`, durably.
+    ///
+    /// # Errors
+    /// One line for the operator.
+    pub fn begin(&mut self, incarnation: Incarnation) -> Result<(), String> {
+        let mut record = Vec::new();
+        append_start(&mut record, incarnation);
+        self.log.append(&record).map_err(|error| error.to_string())?;
+        self.log.sync().map(|_| ()).map_err(|error| error.to_string())
+    }
+
+    /// Writes the last records and the mark of a clean stop, durably; returns where the log ends.
+    ///
+    /// # Errors
+    /// The log is not clean: the next start finds a torn end. So it is, and nothing is written, where the log had failed:
+    /// what it did not take is missing before what it would take now.
+    pub fn close(self, records: &[Bytes], incarnation: Incarnation) -> Result<LogPosition, CloseError> {
+        self.check()?;
+        let Self { log, _syncer: syncer, backlog, .. } = self;
+        drop(syncer);
+        let mut last = backlog;
+        records.iter().for_each(|record| last.extend_from_slice(record));
+        append_clean_stop(&mut last, incarnation);
+        log.close(&last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::{Epoch, NodeId, Seq, ShardId, SlotId};
+    use carousel_wal::recover::open_log;
+    use carousel_wal::storage::memory::{Faults, MemoryStorage};
+    use carousel_wal::{LastEnd, LogIdentity, LogOptions, RecordHeader, RecordKind, append_record};
+
+    use super::*;
+
+    const DIR: &str = "/log";
+    const IDENTITY: LogIdentity = LogIdentity { node: NodeId([9; 20]), shard: ShardId(0) };
+    const OPTIONS: LogOptions = LogOptions { segment_bytes: 8 << 20 };
+
+    fn journal(log: Log<MemoryStorage>) -> Journal<MemoryStorage> {
+        Journal::new(log, &LogReport::default(), SyncPolicy::No, |_| ()).unwrap()
+    }
+
+    /// On a disk that has room for `space_left` bytes behind the first segment.
+    fn new_journal(storage: &MemoryStorage, space_left: u64) -> Journal<MemoryStorage> {
+        let log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, OPTIONS).unwrap();
+        set_space(storage, Some(space_left));
+        journal(log)
+    }
+
+    fn set_space(storage: &MemoryStorage, space_left: Option<u64>) {
+        storage.set_faults(Faults { space_left, ..Faults::default() });
+    }
+
+    fn record(payload_bytes: usize) -> Bytes {
+        let header = RecordHeader {
+            kind: RecordKind::Effects,
+            slot: SlotId::new(1).unwrap(),
+            epoch: Epoch(0),
+            seq: Seq(1),
+        };
+        let mut record = Vec::new();
+        append_record(&mut record, &header, &vec![1; payload_bytes]);
+        record.into()
+    }
+
+    /// Writes as long as that is admitted.
+    fn fill(journal: &mut Journal<MemoryStorage>, record: &Bytes) {
+        fill_leaving(journal, record, 0);
+    }
+
+    /// The same of somebody who leaves so many bytes to others.
+    fn fill_leaving(journal: &mut Journal<MemoryStorage>, record: &Bytes, left: usize) {
+        while journal.admit(record.len() + left).is_ok() {
+            journal.append(std::slice::from_ref(record), 0, false).unwrap();
+        }
+    }
+
+    #[test]
+    fn everysec_waits_for_a_disk_that_takes_longer_than_a_second() {
+        let storage = MemoryStorage::new(1);
+        let log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, OPTIONS).unwrap();
+        let (told, synced) = std::sync::mpsc::channel();
+        let on_sync = move |position: Result<_, _>| told.send(position.unwrap()).unwrap();
+        let mut journal = Journal::new(log, &LogReport::default(), SyncPolicy::EverySecond, on_sync).unwrap();
+        storage.change_faults(|faults| faults.hold_syncs = true);
+        let mut turn = 0;
+        assert!(!journal.append(&[record(1)], turn, false).unwrap(), "the disk has its second");
+        while !journal.log.progress().is_behind() {
+            std::thread::yield_now();
+        }
+        turn += 1;
+        assert!(journal.append(&[record(1)], turn, false).unwrap(), "it has had it");
+        storage.change_faults(|faults| faults.hold_syncs = false);
+        while journal.synced(synced.recv().unwrap()) != Some(turn) {}
+        assert!(!journal.append(&[record(1)], turn + 1, false).unwrap(), "it has caught up");
+    }
+
+    #[test]
+    fn the_indexes_that_a_start_misses_are_written_one_after_the_other() {
+        const SEGMENTS: usize = 20;
+        let storage = MemoryStorage::new(1);
+        let options = LogOptions { segment_bytes: 1024 };
+        let mut log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, options).unwrap();
+        for _ in 0..=SEGMENTS {
+            log.append(&record(900)).unwrap();
+        }
+        let count = |end: &str| {
+            let names = storage.list(Path::new(DIR)).unwrap();
+            names.iter().filter(|name| name.ends_with(end)).count()
+        };
+        let mut journal = journal(log);
+        // The first is held up at its sync.
+        storage.change_faults(|faults| faults.hold_syncs = true);
+        for _ in 0..SEGMENTS / 2 {
+            journal.append(&[record(1)], 0, false).unwrap();
+        }
+        let is_any_left = journal.log.index_job().is_some();
+        while count(".index.tmp") == 0 {
+            std::thread::yield_now();
+        }
+        let at_once = count(".index.tmp");
+        storage.change_faults(|faults| faults.hold_syncs = false);
+        assert_eq!((is_any_left, at_once), (false, 1), "one thread has them all");
+        while count(".index") < SEGMENTS {
+            std::thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn the_next_segment_is_made_before_it_is_needed() {
+        let storage = MemoryStorage::new(1);
+        let mut journal = new_journal(&storage, 100 * OPTIONS.segment_bytes);
+        journal.append(&[record(OPTIONS.segment_bytes as usize / 2)], 0, false).unwrap();
+        let began = std::time::Instant::now();
+        while storage.files().len() < 2 {
+            assert!(began.elapsed().as_secs() < 30, "nobody makes it");
+            std::thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn the_next_checkpoint_is_about_as_long_as_the_data_say() {
+        const MB: u64 = 1_000_000;
+        let next = |last, log_bytes, used_bytes| next_checkpoint_bytes(last, log_bytes, used_bytes) / MB;
+        let last = (300 * MB, 400 * MB);
+        assert_eq!(next(last, 0, 400 * MB), 301, "nothing has changed");
+        assert_eq!(next(last, 20 * MB, 400 * MB), 321);
+        assert_eq!(next(last, 5000 * MB, 400 * MB), 376, "the same keys, written again and again");
+        assert_eq!(next(last, 5000 * MB, 800 * MB), 751);
+        assert_eq!(next(last, 1, 1000 * MB), 901, "bits far behind the end of a string");
+        assert_eq!(next(last, MB, 0), 1, "all was deleted");
+        assert_eq!(next((217, 300), 500 * MB, 350 * MB), 351, "there was next to nothing");
+        assert_eq!(next((0, 0), 200 * MB, 350 * MB), 351, "there was nothing, or nobody noted it");
+    }
+
+    #[test]
+    fn a_full_disk_has_room_for_the_notes_of_those_who_were_admitted() {
+        let storage = MemoryStorage::new(1);
+        let mut journal = new_journal(&storage, 0);
+        fill(&mut journal, &record(50_000));
+        fill(&mut journal, &record(1));
+        for _ in 0..10_000 {
+            journal.append(&[record(30)], 0, false).unwrap();
+        }
+        assert_eq!(journal.has_written(journal.next_position()), Ok(true));
+    }
+
+    #[test]
+    fn a_disk_that_is_full_does_not_end_a_transaction_in_the_middle() {
+        let storage = MemoryStorage::new(1);
+        let mut journal = new_journal(&storage, 0);
+        fill(&mut journal, &record(100));
+        let record = record(50_000);
+        let mut taken = 0;
+        while journal.admit_within(record.len()).is_ok() {
+            assert!(journal.admit(record.len()).is_err(), "who begins is refused");
+            journal.append(std::slice::from_ref(&record), 0, false).unwrap();
+            taken += record.len();
+        }
+        // Perhaps some of it found room on the disk, but no more than a segment has.
+        let bytes_max = BACKLOG_BYTES_MAX / 2 + OPTIONS.segment_bytes as usize;
+        assert!((BACKLOG_BYTES_MAX / 2 - record.len()..=bytes_max).contains(&taken), "{taken} bytes");
+    }
+
+    #[test]
+    fn on_a_full_disk_who_frees_memory_goes_on_and_others_do_not() {
+        let storage = MemoryStorage::new(1);
+        let mut journal = new_journal(&storage, 12 << 20);
+        journal.set_leave_free(12 << 20);
+        let record = record(1000);
+        fill_leaving(&mut journal, &record, LOG_REMOVALS_BYTES);
+        let mut removals_bytes = 0;
+        while journal.admit(record.len()).is_ok() {
+            journal.append(std::slice::from_ref(&record), 0, false).unwrap();
+            removals_bytes += record.len();
+            journal.retry().unwrap();
+            assert!(journal.admit(record.len() + LOG_REMOVALS_BYTES).is_err(), "at {removals_bytes}");
+        }
+        assert!(removals_bytes > 10 << 20, "{removals_bytes} bytes");
+    }
+
+    #[test]
+    fn a_checkpoint_of_a_full_log_gives_back_the_segment_that_filled_it() {
+        let storage = MemoryStorage::new(1);
+        let mut journal = new_journal(&storage, 6 << 20);
+        journal.set_leave_free(6 << 20);
+        fill_leaving(&mut journal, &record(1000), LOG_REMOVALS_BYTES);
+        journal.end_full_segment();
+        journal.begin_checkpoint(None, 0);
+        let from = journal.next_position();
+        let extent = CheckpointExtent { replay_from: from, ..CheckpointExtent::default() };
+        let cut = journal.cut(journal.end_checkpoint(extent), 0, 0);
+        assert_eq!(cut.run().unwrap(), 1);
+        // A checkpoint that fails is tried again and again, and takes nothing more each time.
+        let left = storage.room(Path::new(DIR)).unwrap();
+        for _ in 0..5 {
+            journal.end_full_segment();
+            journal.retry().unwrap();
+        }
+        assert_eq!(storage.room(Path::new(DIR)).unwrap(), left);
+        set_space(&storage, Some(2 * OPTIONS.segment_bytes + (6 << 20)));
+        journal.retry().unwrap();
+        assert!(!journal.is_full());
+    }
+
+    #[test]
+    fn what_is_left_of_a_disk_is_used_in_shorter_segments() {
+        let storage = MemoryStorage::new(1);
+        let mut journal = new_journal(&storage, 5 << 20);
+        fill(&mut journal, &record(1000));
+        assert!(journal.kept_bytes() > OPTIONS.segment_bytes, "{} bytes", journal.kept_bytes());
+    }
+
+    #[test]
+    fn a_full_disk_is_left_alone_between_two_ticks() {
+        let storage = MemoryStorage::new(1);
+        let mut journal = new_journal(&storage, 0);
+        fill(&mut journal, &record(100));
+        assert!(journal.admit(100).is_err(), "less than was refused: it is tried once");
+        let changes = storage.changes();
+        for _ in 0..100 {
+            assert!(journal.admit(100).is_err());
+        }
+        assert_eq!(storage.changes(), changes);
+        // What cannot be refused waits for the tick as well.
+        while journal.has_written(LogPosition(0)).is_ok() {
+            journal.append(&[record(50_000)], 0, false).unwrap();
+        }
+        let tried = storage.changes();
+        journal.append(&[record(50_000)], 0, false).unwrap();
+        assert_eq!(storage.changes(), tried);
+        set_space(&storage, None);
+        journal.retry().unwrap();
+        assert_eq!(journal.has_written(journal.next_position()), Ok(true));
+    }
+
+    #[test]
+    fn one_write_that_is_too_long_for_the_disk_stops_no_others() {
+        let storage = MemoryStorage::new(1);
+        let mut journal = new_journal(&storage, OPTIONS.segment_bytes + 100);
+        assert!(journal.admit(2 * OPTIONS.segment_bytes as usize).is_err());
+        let record = record(50_000);
+        for _ in 0..OPTIONS.segment_bytes / 50_000 {
+            journal.admit(record.len()).unwrap();
+            journal.append(std::slice::from_ref(&record), 0, false).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_start_has_room_for_its_notes_whatever_filled_the_disk() {
+        let storage = MemoryStorage::new(1);
+        let mut first = new_journal(&storage, 0);
+        fill(&mut first, &record(50_000));
+        // What another node sends is not asked whether there is room.
+        while first.has_written(LogPosition(0)).is_ok() {
+            first.append(&[record(1000)], 0, false).unwrap();
+        }
+        drop(first);
+        storage.restart_process();
+        set_space(&storage, Some(0));
+        let (mut log, _) =
+            open_log(storage, Path::new(DIR), IDENTITY, OPTIONS, LastEnd::SameBoot, &[], &mut |_, _| Ok(()))
+                .unwrap();
+        let settled = vec![record(20); 10_000].concat();
+        log.append(&settled).unwrap();
+        assert_eq!(journal(log).begin(Incarnation(2)), Ok(()));
+    }
+
+    #[test]
+    fn a_log_is_full_from_the_first_refusal_until_there_is_room_for_what_was_refused() {
+        let storage = MemoryStorage::new(1);
+        let mut journal = new_journal(&storage, 0);
+        fill(&mut journal, &record(100));
+        assert!(journal.is_full());
+        journal.retry().unwrap();
+        assert!(journal.is_full(), "nothing has changed");
+        set_space(&storage, None);
+        journal.retry().unwrap();
+        assert!(!journal.is_full());
+        assert_eq!(journal.admit(100), Ok(()));
+    }
+}

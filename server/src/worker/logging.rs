@@ -1,0 +1,73 @@
+//! A log that begins or ends while the shard serves: `CONFIG SET appendonly`.
+
+use std::time::Duration;
+
+use carousel_runtime::Runtime;
+use carousel_wal::{DiskStorage, Log, LogReport};
+
+use super::ShardHandle;
+use super::journal::Journal;
+use crate::load::OpenLog;
+
+/// Between two looks whether the transactions under way have ended.
+const PAUSE: Duration = Duration::from_millis(1);
+/// How long they may take.
+const TRANSACTIONS_END_NS: u64 = 5_000_000_000;
+
+impl ShardHandle {
+    /// The log as this shard uses it.
+    pub(super) fn journal_on(&self, (log, report): OpenLog) -> std::io::Result<Journal> {
+        let to_self = self.mailboxes[self.id.index()].clone();
+        let policy = crate::settings::sync_policy(self.node.settings().appendfsync);
+        Journal::new(log, &report, policy, move |synced| to_self.send(super::ToShard::Synced(synced)))
+    }
+
+    /// Goes on with a log, which is empty: what there is already is to get there by a checkpoint.
+    pub(super) async fn begin_log<R: Runtime>(&self, log: Log<DiskStorage>) -> Result<(), String> {
+        if !self.core.borrow().has_begun() {
+            return Err("the node has not begun yet".into());
+        }
+        let mut journal = self.journal_on((log, LogReport::default())).map_err(|error| error.to_string())?;
+        journal.begin(self.incarnation.get())?;
+        self.replace_log(Some(journal));
+        let until_ns = self.now().mono_ns + TRANSACTIONS_END_NS;
+        loop {
+            self.note_log_position();
+            // Asked and done at once: other threads may visit the shard.
+            if self.core.borrow_mut().begin_log() {
+                self.publish_metrics();
+                return Ok(());
+            }
+            if self.now().mono_ns > until_ns {
+                self.replace_log(None);
+                return Err("a transaction does not end".into());
+            }
+            self.touch();
+            R::sleep(PAUSE).await;
+        }
+    }
+
+    /// Writes what there is to be written, and goes on without a log. What a transaction has done that takes too long may
+    /// be missing there: it does not count at a start then.
+    pub(super) async fn end_log<R: Runtime>(&self) -> Result<(), String> {
+        if self.log.borrow().is_none() {
+            return Ok(());
+        }
+        let until_ns = self.now().mono_ns + TRANSACTIONS_END_NS;
+        while !self.core.borrow().lock_holders().is_empty() && self.now().mono_ns < until_ns {
+            R::sleep(PAUSE).await;
+        }
+        let rest = {
+            let mut core = self.core.borrow_mut();
+            let rest = core.end_turn();
+            core.end_log();
+            rest
+        };
+        let log = self.replace_log(None);
+        let closed = log.map_or(Ok(()), |log| log.close(&rest.log, self.incarnation.get()).map(drop));
+        // Whoever waited for the log waits for nothing any more.
+        self.synced(rest.turn);
+        self.publish_metrics();
+        closed.map_err(|error| error.to_string())
+    }
+}

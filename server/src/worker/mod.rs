@@ -1,0 +1,579 @@
+//! Drives a shard: the tasks of its thread and what they share.
+//!
+//! * one task per client ([`crate::connection`]);
+//! * the *flush* task, which runs behind all tasks that were ready in a turn of the event loop and ends the turn: sends to
+//!   replicas, writes the log, and lets acks and replies go;
+//! * the *mailbox* task, for messages of other threads;
+//! * the *tick* task: expiry, and the deadlines of those who wait;
+//! * two tasks per link to a shard of another node ([`self::link`]).
+
+mod blocking;
+mod checkpoint;
+mod clients;
+mod core_cell;
+mod forwarding;
+mod iteration_end;
+pub mod journal;
+pub mod link;
+mod logging;
+pub mod mailbox;
+mod message;
+mod pace;
+#[cfg(test)]
+mod tests;
+mod tick;
+mod transactions;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use carousel_protocol::{Incarnation, ShardId, SlotId};
+use carousel_runtime::{Runtime, clock, turns};
+use carousel_shard::Shard;
+use carousel_shard::slot::{LinkId, PeerIndex};
+use futures::FutureExt as _;
+use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
+
+use journal::Journal;
+use link::{LinkIn, LinkOut};
+use mailbox::{Mailbox, Sender};
+
+pub(crate) use self::blocking::Call;
+pub use self::checkpoint::{CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage};
+use self::core_cell::CoreCell;
+pub use self::core_cell::Cores;
+use self::forwarding::Forwarding;
+use self::iteration_end::IterationEnd;
+pub use self::message::ToShard;
+pub use self::pace::Waiting;
+pub(crate) use self::transactions::Released;
+pub use self::transactions::Stopped;
+use self::transactions::Transactions;
+use crate::clients::Client;
+use crate::connection::{Rounds, TimingSettings, round_loop};
+use crate::control_request::{ControlRequest, ToControl};
+use crate::load::OpenLog;
+use crate::metrics::ShardMetrics;
+use crate::node::NodeView;
+use crate::settings::CrossSlot;
+use crate::{Now, limits};
+
+/// What the tasks of a shard share.
+pub struct ShardHandle {
+    /// The shard's number.
+    pub id: ShardId,
+    /// Shards of the node.
+    pub shard_count: u16,
+    /// The state machine. Never borrowed across an await.
+    pub core: CoreCell,
+    /// Those of all shards of the node.
+    cores: Cores,
+    /// What the node publishes.
+    pub node: Arc<NodeView>,
+    pub(crate) metrics: Arc<ShardMetrics>,
+    pub(crate) log: RefCell<Option<Journal>>,
+    turn_end: IterationEnd,
+    errands: Forwarding,
+    transactions: Transactions,
+    pub(crate) rounds: Rounds,
+    callers: blocking::Callers,
+    waiting: RefCell<Vec<Waker>>,
+    mailboxes: Vec<Sender<ToShard>>,
+    control: tokio::sync::mpsc::UnboundedSender<ToControl>,
+    pub(crate) links_out: RefCell<BTreeMap<PeerIndex, Rc<LinkOut>>>,
+    pub(crate) links_in: RefCell<BTreeMap<LinkId, Rc<LinkIn>>>,
+    /// Makes the links to other nodes; set once the control thread has one.
+    pub(crate) dialer: std::cell::OnceCell<crate::peer::dial::Dialer>,
+    next_link: Cell<u64>,
+    /// What the wall clock showed when the monotonic clock began, as of the last look at it; Unix time.
+    unix_ns_at_start: Cell<u64>,
+    park_ns: Cell<u64>,
+    hold_ns: Cell<u64>,
+    bulk_bytes_max: Cell<usize>,
+    /// Version of the settings that were read last.
+    settings_version: Cell<u64>,
+    timing: Cell<TimingSettings>,
+    is_cross_slot_strict: Cell<bool>,
+    input_bytes_max: Cell<usize>,
+    output_bytes_max: Cell<usize>,
+    has_hard_output_limit: Cell<bool>,
+    has_soft_output_limit: Cell<bool>,
+    has_password: Cell<bool>,
+    is_running: Cell<bool>,
+    /// What is on disk is being read: only what Redis answers then is answered.
+    is_loading: Cell<bool>,
+    is_member: Cell<bool>,
+    incarnation: Cell<Incarnation>,
+    /// The runtime's own.
+    yield_now: fn() -> LocalBoxFuture<'static, ()>,
+    sleep: fn(Duration) -> LocalBoxFuture<'static, ()>,
+}
+
+/// What a shard's thread is given.
+pub struct ShardContext {
+    /// Its number.
+    pub id: ShardId,
+    /// The state machines of all shards. Where the node is loading, others take their places when that is done.
+    pub cores: Cores,
+    /// The log to append to, under `appendonly yes`, if it has been read.
+    pub log: Option<Journal>,
+    /// Messages to it.
+    pub mailbox: Mailbox<ToShard>,
+    /// Mailboxes of all shards of the node.
+    pub mailboxes: Vec<Sender<ToShard>>,
+    /// To the control thread.
+    pub control: tokio::sync::mpsc::UnboundedSender<ToControl>,
+    /// What the node publishes.
+    pub node: Arc<NodeView>,
+}
+
+/// Runs a shard until it is told to stop.
+pub async fn run_shard<R: Runtime>(seat: ShardContext) {
+    let ShardContext { id, cores, log, mut mailbox, mailboxes, control, node } = seat;
+    let metrics = node.shard_metrics(id);
+    let is_loading = node.loading.is_active();
+    let handle = Rc::new(ShardHandle {
+        id,
+        shard_count: cores.count() as u16,
+        core: cores.cell(id.index()),
+        cores,
+        metrics,
+        node,
+        log: RefCell::default(),
+        turn_end: IterationEnd::default(),
+        errands: Forwarding::default(),
+        transactions: Transactions::default(),
+        rounds: Rounds::default(),
+        callers: blocking::Callers::default(),
+        waiting: RefCell::default(),
+        mailboxes,
+        control,
+        links_out: RefCell::default(),
+        links_in: RefCell::default(),
+        dialer: Default::default(),
+        next_link: Cell::new(0),
+        unix_ns_at_start: Cell::new(0),
+        park_ns: Cell::new(0),
+        hold_ns: Cell::new(0),
+        bulk_bytes_max: Cell::new(0),
+        settings_version: Cell::new(0),
+        timing: Cell::default(),
+        is_cross_slot_strict: Cell::new(false),
+        input_bytes_max: Cell::new(0),
+        output_bytes_max: Cell::new(0),
+        has_hard_output_limit: Cell::new(false),
+        has_soft_output_limit: Cell::new(false),
+        has_password: Cell::new(false),
+        is_running: Cell::new(true),
+        is_loading: Cell::new(is_loading),
+        is_member: Cell::new(false),
+        incarnation: Cell::default(),
+        yield_now: || R::yield_now().boxed_local(),
+        sleep: |duration| R::sleep(duration).boxed_local(),
+    });
+    handle.replace_log(log);
+    handle.set_wall_clock();
+    handle.refresh_settings();
+    if handle.shard_count > 1 {
+        let worker = Rc::downgrade(&handle);
+        turns::at_end(move || worker.upgrade().into_iter().for_each(|handle| handle.core.let_go()));
+    }
+    R::spawn(iteration_end::flush_loop::<R>(handle.clone()));
+    R::spawn(tick::tick_loop::<R>(handle.clone()));
+    R::spawn(tick::free_loop::<R>(handle.clone()));
+    R::spawn(transactions::grant_loop::<R>(handle.clone()));
+    R::spawn(round_loop::<R>(handle.clone()));
+    let mut messages = Vec::new();
+    loop {
+        handle.next_messages::<R>(&mut mailbox, &mut messages).await;
+        handle.now(); // begins a turn, or goes on with one
+        for message in messages.drain(..) {
+            if let ToShard::Stop(done) = message {
+                let _ = done.send(handle.stop());
+                return;
+            }
+            handle.deliver::<R>(message);
+        }
+        handle.advance_errands();
+        handle.end_batch();
+    }
+}
+
+impl ShardHandle {
+    /// The time: one look at a clock. The wall clock's is carried forward from the last tick, so that a step of it is
+    /// seen within that time.
+    #[inline]
+    pub fn now(&self) -> Now {
+        let now = clock::now();
+        turns::work_at(now);
+        let mono_ns = now.as_nanos() as u64;
+        let unix_us = (self.unix_ns_at_start.get() + mono_ns) / 1000;
+        Now { mono_ns, unix_ms: unix_us / 1000, unix_us_part: (unix_us % 1000) as u16 }
+    }
+
+    /// The time, as the wall clock of another shard showed it: to a transaction it is the same on all.
+    pub(crate) fn now_at(&self, unix_ms: u64) -> Now {
+        Now { unix_ms, ..self.now() }
+    }
+
+    /// Looks at the wall clock.
+    fn set_wall_clock(&self) {
+        let unix = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+        let mono_ns = clock::now_ns();
+        self.unix_ns_at_start.set((unix.as_nanos() as u64).saturating_sub(mono_ns));
+    }
+
+    /// What is on disk is being read: commands that need it are refused.
+    #[inline]
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading.get()
+    }
+
+    /// The node is a member of a cluster.
+    #[inline]
+    pub(crate) fn is_member(&self) -> bool {
+        self.is_member.get()
+    }
+
+    /// Goes on as the shard that was built from what is on disk.
+    fn take_over(&self, core: Shard, log: Option<OpenLog>) -> std::io::Result<()> {
+        let journal = log.map(|log| self.journal_on(log));
+        self.replace_log(journal.transpose()?);
+        *self.core.borrow_mut() = core;
+        self.settings_changed();
+        self.note_log_position();
+        self.publish_metrics();
+        Ok(())
+    }
+
+    /// Goes on with this log, or none; returns the one before.
+    fn replace_log(&self, log: Option<Journal>) -> Option<Journal> {
+        self.node.set_log(self.id, log.as_ref().map(|log| log.progress().clone()));
+        self.log.replace(log)
+    }
+
+    /// The shard is to know where in the log its next record will be, and how much has room there.
+    fn note_log_position(&self) {
+        if let Some(log) = self.log.borrow().as_ref() {
+            let mut core = self.core.borrow_mut();
+            core.set_log_position(log.next_position());
+            core.set_log_room(log.room_bytes());
+            self.metrics.log_written.set(log.progress().written().0);
+        }
+    }
+
+    /// Any slot of this shard.
+    pub(crate) fn first_slot(&self) -> SlotId {
+        self.core.borrow().slot_at(0)
+    }
+
+    /// The shard of this node that owns a slot.
+    #[inline]
+    pub(crate) fn owner(&self, slot: SlotId) -> ShardId {
+        if self.shard_count == 1 { self.id } else { ShardId::of_slot(slot, self.shard_count) }
+    }
+
+    /// Several slots in one command: while there is at most one node, and the setting `cross-slot` does not forbid it.
+    pub(crate) fn may_cross_slots(&self) -> bool {
+        !self.is_cross_slot_strict.get()
+            && self.core.borrow().cluster().is_none_or(|state| state.members.len() < 2)
+    }
+
+    /// See [`Runtime::yield_now`].
+    pub(crate) fn yield_now(&self) -> impl Future<Output = ()> {
+        (self.yield_now)()
+    }
+
+    /// See [`Runtime::sleep`].
+    pub(crate) fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
+        (self.sleep)(duration)
+    }
+
+    /// Reserves room in the log for a turn that writes up to `bytes`.
+    ///
+    /// # Errors
+    /// The text of the error reply, where there is none.
+    #[inline]
+    pub(crate) fn log_room(&self, bytes: usize) -> Result<(), &'static str> {
+        self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.admit(bytes))
+    }
+
+    /// As [`Self::log_room`], for commands of a transaction that has begun: see [`Journal::admit_within`].
+    ///
+    /// # Errors
+    /// As [`Self::log_room`].
+    pub(crate) fn log_room_within(&self, bytes: usize) -> Result<(), &'static str> {
+        self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.admit_within(bytes))
+    }
+
+    /// How long a request is parked.
+    pub(crate) fn park_ns(&self) -> u64 {
+        self.park_ns.get()
+    }
+
+    /// How long a reply is held for its quorum.
+    pub(crate) fn hold_ns(&self) -> u64 {
+        self.hold_ns.get()
+    }
+
+    /// Most bytes of an argument.
+    pub(crate) fn bulk_bytes_max(&self) -> usize {
+        self.bulk_bytes_max.get()
+    }
+
+    /// How requests are timed.
+    #[inline]
+    pub(crate) fn timing(&self) -> TimingSettings {
+        self.timing.get()
+    }
+
+    /// Most bytes of a client's requests that are read and not executed.
+    #[inline]
+    pub(crate) fn input_bytes_max(&self) -> usize {
+        self.input_bytes_max.get()
+    }
+
+    /// Whether clients need a password.
+    #[inline]
+    pub(crate) fn has_password(&self) -> bool {
+        self.has_password.get()
+    }
+
+    /// Most bytes of a client's replies that are made and not sent.
+    #[inline]
+    pub(crate) fn output_bytes_max(&self) -> usize {
+        self.output_bytes_max.get()
+    }
+
+    /// Whether a setting says how many bytes of replies may wait for a client at most.
+    #[inline]
+    pub(crate) fn has_hard_output_limit(&self) -> bool {
+        self.has_hard_output_limit.get()
+    }
+
+    /// Bytes of a client's replies that the system keeps, where they count: only for how long some may wait, see
+    /// [`Self::close_slow_readers`].
+    #[inline]
+    pub(crate) fn kept_by_system(&self, client: &Client) -> usize {
+        if self.has_soft_output_limit.get() { client.unsent_bytes() } else { 0 }
+    }
+
+    /// Reads the settings that are used all the time again, if they have changed; says whether they had.
+    #[inline]
+    pub(crate) fn refresh_settings(&self) -> bool {
+        let version = self.node.settings.version();
+        let have_changed = self.settings_version.get() != version;
+        if have_changed {
+            self.settings_version.set(version);
+            self.settings_changed();
+        }
+        have_changed
+    }
+
+    /// Has all shards do so, if a command has just changed them: what it allows, as a transaction over shards that had no memory, is
+    /// to be allowed when its reply is there.
+    pub(crate) fn spread_settings(self: &Rc<Self>) {
+        if self.refresh_settings() {
+            for shard in (0..self.mailboxes.len() as u16).map(ShardId).filter(|shard| *shard != self.id) {
+                self.post(shard, |handle| {
+                    handle.refresh_settings();
+                });
+            }
+        }
+    }
+
+    #[cold]
+    fn settings_changed(&self) {
+        let settings = self.node.settings();
+        self.timing.set(TimingSettings::of(&settings));
+        self.is_cross_slot_strict.set(settings.cross_slot == CrossSlot::Strict);
+        self.input_bytes_max.set(settings.client_query_buffer_limit as usize);
+        self.has_password.set(settings.password().is_some());
+        let output_limit = settings.client_output_buffer_limit.normal;
+        self.output_bytes_max.set(match output_limit.hard_bytes {
+            0 => limits::REPLY_BYTES_MAX,
+            bytes => bytes as usize,
+        });
+        self.has_hard_output_limit.set(output_limit.hard_bytes > 0);
+        self.has_soft_output_limit.set(output_limit.has_soft());
+        self.park_ns.set(settings.handover_timeout_ms * 1_000_000);
+        self.bulk_bytes_max.set(settings.proto_max_bulk_len as usize);
+        self.hold_ns.set(settings.write_timeout_ms * 1_000_000);
+        if let Some(log) = self.log.borrow_mut().as_mut() {
+            log.set_policy(crate::settings::sync_policy(settings.appendfsync));
+        }
+        self.core.borrow_mut().share_memory(self.node.memory_board.clone(), self.id);
+        self.refresh_memory_rules();
+        let caches = self.node.caches.of(self.id);
+        caches.set_keys_max(match settings.tracking_table_max_keys {
+            0 => usize::MAX,
+            keys => keys.div_ceil(u64::from(self.shard_count)) as usize,
+        });
+        let mut core = self.core.borrow_mut();
+        core.effects.set_tracker(caches.clone());
+        core.value_bytes_max = self.bulk_bytes_max.get();
+        core.is_cross_slot_strict = self.is_cross_slot_strict.get();
+        core.refusals.endpoint_type = settings.cluster_preferred_endpoint_type;
+        core.settings_version = self.settings_version.get();
+    }
+
+    /// A task has used the shard: if that left something to send or log, the turn is to be ended.
+    #[inline]
+    pub(crate) fn end_batch(&self) {
+        if self.core.borrow().has_output() {
+            self.touch();
+        }
+    }
+
+    /// The turn is to be ended.
+    pub(crate) fn touch(&self) {
+        self.turn_end.asked.set();
+    }
+
+    /// Completes when something has happened that a waiting request should look at, or time has passed.
+    pub(crate) fn news(&self) -> impl Future<Output = ()> {
+        let mut asked = false;
+        std::future::poll_fn(move |context| {
+            if asked {
+                return Poll::Ready(());
+            }
+            asked = true;
+            self.waiting.borrow_mut().push(context.waker().clone());
+            Poll::Pending
+        })
+    }
+
+    /// Lets all look again that wait for something to happen.
+    pub(crate) fn wake_waiting(&self) {
+        self.advance_errands();
+        for waker in self.waiting.take() {
+            waker.wake();
+        }
+        self.serve_blocked();
+        self.call_served();
+        self.tell_released();
+        self.locks_freed();
+    }
+
+    /// Has all shards of the node sync what they have written.
+    pub(crate) fn sync_all(&self) -> Vec<oneshot::Receiver<()>> {
+        let ask = |mailbox: &Sender<ToShard>| {
+            let (reply, done) = oneshot::channel();
+            mailbox.send(ToShard::Sync(reply));
+            done
+        };
+        self.mailboxes.iter().map(ask).collect()
+    }
+
+    /// Asks the control thread; `None` when it stops before it answers.
+    pub(crate) async fn ask_control(&self, request: ControlRequest) -> Option<Result<String, String>> {
+        let (reply, answer) = oneshot::channel();
+        self.control.send(ToControl::Request { request, reply }).ok()?;
+        answer.await.ok()
+    }
+
+    /// Asks the control thread for what nobody waits for.
+    pub(crate) fn tell_control(&self, request: ControlRequest) {
+        let (reply, _) = oneshot::channel();
+        // A thread that is gone ends the process.
+        let _ = self.control.send(ToControl::Request { request, reply });
+    }
+
+    fn deliver<R: Runtime>(self: &Rc<Self>, message: ToShard) {
+        match message {
+            ToShard::Loaded { core, log, reply } => {
+                let _ = reply.send(self.take_over(*core, log.map(|log| *log)));
+            }
+            ToShard::Checkpoint(request) => {
+                R::spawn(checkpoint::take::<R>(self.clone(), request));
+            }
+            ToShard::BeginLog { log, reply } => {
+                let handle = self.clone();
+                R::spawn(async move {
+                    let _ = reply.send(handle.begin_log::<R>(*log).await);
+                });
+            }
+            ToShard::EndLog(reply) => {
+                let handle = self.clone();
+                R::spawn(async move {
+                    let _ = reply.send(handle.end_log::<R>().await);
+                });
+            }
+            ToShard::Open => {
+                self.is_loading.set(false);
+                self.wake_waiting();
+            }
+            ToShard::Client { stream, addr, laddr, place } => {
+                if let Err(error) = self.welcome::<R>(stream, addr, laddr, place) {
+                    tracing::warn!(%error, "a client's socket could not be used");
+                }
+            }
+            ToShard::Link { hello, stream } => {
+                let link = LinkId(self.next_link.get());
+                self.next_link.set(link.0 + 1);
+                R::spawn(self::link::follow::<R>(self.clone(), link, hello, stream));
+            }
+            ToShard::Lease { version, until_ns } => self.core.borrow_mut().grant_lease(version, until_ns),
+            ToShard::Map { state, incarnation } => {
+                self.is_member.set(true);
+                let incarnation = incarnation.filter(|_| !self.core.borrow().is_removed_since(&state));
+                self.core.borrow_mut().apply_map(state, incarnation);
+                self.core.borrow_mut().redirect_blocked();
+                self.serve_blocked();
+            }
+            ToShard::Unreachable(nodes) => self.core.borrow_mut().set_unreachable(nodes),
+            ToShard::Errand(errand) => self.errands.accept(errand),
+            ToShard::Return { shard, errand } => {
+                if let Some(nobodys) = self.errands.take_back(shard, errand) {
+                    self.keep_errand(nobodys);
+                }
+            }
+            ToShard::Work(work) => work(self),
+            ToShard::Seal { epoch, slots, reply } => self.seal(epoch, slots, reply),
+            ToShard::ChangeRefused { slot, epoch } => self.core.borrow_mut().change_refused(slot, epoch),
+            ToShard::Reserve { token, with_keys, reply } => {
+                let mut core = self.core.borrow_mut();
+                let _ =
+                    reply.send(if with_keys { core.reserve_with_keys(token) } else { core.reserve(token) });
+            }
+            ToShard::Release { token, reply } => {
+                self.core.borrow_mut().release(token);
+                let _ = reply.send(());
+            }
+            ToShard::Synced(Ok(position)) => {
+                let turn = self.log.borrow_mut().as_mut().and_then(|log| log.synced(position));
+                if let Some(turn) = turn {
+                    self.synced(turn);
+                }
+            }
+            ToShard::Synced(Err(error)) => {
+                // One that has ended meanwhile was nobody's hope any more.
+                if self.core.borrow().is_logged() {
+                    self.log_failed(&error);
+                }
+            }
+            ToShard::Begin { incarnation, whole, reply } => {
+                self.incarnation.set(incarnation);
+                self.core.borrow_mut().begin(whole);
+                // Whether it is whole is read from what is published.
+                self.publish_metrics();
+                let noted = self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.begin(incarnation));
+                self.note_log_position();
+                let _ = reply.send(noted);
+                self.seal_early_ones();
+            }
+            ToShard::Sync(reply) => {
+                if let Some(log) = self.log.borrow_mut().as_mut() {
+                    log.sync_soon(reply);
+                }
+            }
+            ToShard::StandStill(duration) => std::thread::sleep(duration),
+            ToShard::Stop(_) => unreachable!("handled by the mailbox loop"),
+        }
+    }
+}

@@ -8,6 +8,7 @@
 //! | `offset:integer` | one of another type |
 //! | `"ip:port"` behind it | what people are shown instead of its name |
 //! | `EX=seconds` | one behind a word |
+//! | `'*'=auto-id` | the same, where the word is one of these marks |
 //! | `NX` | a word alone |
 //! | `condition(NX\|XX)` | one of several |
 //! | `limit{offset count}` | several that belong together |
@@ -101,7 +102,9 @@ impl Reader {
     }
 
     fn argument(&mut self) -> Argument {
-        let mut word = self.until(MARKS);
+        let is_quoted = self.take("'");
+        let mut word = self.until(if is_quoted { &['\''] } else { MARKS });
+        self.take("'");
         let mut token = None;
         let (mut name, mut kind) = (Cow::Borrowed(word), "string");
         if self.take("=") {
@@ -176,10 +179,16 @@ mod tests {
         for (name, text) in [
             (
                 "set",
-                "key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
+                "key value [NX | XX | IFEQ ifeq-value | IFNE ifne-value | IFDEQ ifdeq-digest | IFDNE ifdne-digest] [GET] \
+                 [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
                  PXAT unix-time-milliseconds | KEEPTTL]",
             ),
             ("mset", "key value [key value ...]"),
+            (
+                "xadd",
+                "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> \
+                 field value [field value ...]",
+            ),
             ("del", "key [key ...]"),
             ("lmove", "source destination <LEFT | RIGHT> <LEFT | RIGHT>"),
             (

@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn what_is_deprecated_names_its_successor() {
         assert_eq!(DEPRECATED.len(), include_str!("deprecated.txt").lines().count());
-        let quit = Change { version: "7.2.0", text: "just closing the connection" };
+        let quit = Change { version: "7.2.0", text: "a disconnect by the client" };
         assert_eq!((deprecation_of("quit"), doc_flags_of("quit")), (Some(quit), &["deprecated"][..]));
         assert_eq!((deprecation_of("get"), doc_flags_of("get")), (None, &[][..]));
     }
@@ -122,7 +122,7 @@ mod tests {
             }
         }
         let versions = |name| history_of(name).iter().map(|change| change.version).collect::<Vec<_>>();
-        assert_eq!(versions("set"), ["2.6.12", "6.0.0", "6.2.0", "7.0.0"]);
+        assert_eq!(versions("set"), ["2.6.12", "6.0.0", "6.2.0", "7.0.0", "8.4.0"]);
         assert!(versions("get").is_empty() && versions("nosuch").is_empty());
     }
 }

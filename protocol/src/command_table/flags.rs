@@ -46,12 +46,19 @@ impl Flags {
 
     /// Executed on a slot that is on its way to this node, as behind ASKING.
     pub const ASKING: Self = Self(1 << 16);
+    /// Belongs to publish and subscribe.
+    pub const PUBSUB: Self = Self(1 << 17);
+    /// Reports itself to monitors, before the commands that it runs.
+    pub const SKIP_MONITOR: Self = Self(1 << 18);
+    /// May be called with no keys, although it takes keys.
+    pub const NO_MANDATORY_KEYS: Self = Self(1 << 19);
 
-    const NAMES: [(Self, &'static str); 15] = [
+    const NAMES: [(Self, &'static str); 18] = [
         (Self::WRITE, "write"),
         (Self::READONLY, "readonly"),
         (Self::DENYOOM, "denyoom"),
         (Self::ADMIN, "admin"),
+        (Self::PUBSUB, "pubsub"),
         (Self::NOSCRIPT, "noscript"),
         (Self::BLOCKING, "blocking"),
         (Self::LOADING, "loading"),
@@ -61,6 +68,8 @@ impl Flags {
         (Self::FAST, "fast"),
         (Self::NOAUTH, "no_auth"),
         (Self::NO_MULTI, "no_multi"),
+        (Self::SKIP_MONITOR, "skip_monitor"),
+        (Self::NO_MANDATORY_KEYS, "no_mandatory_keys"),
         (Self::SKIP_SLOWLOG, "skip_slowlog"),
         (Self::ALLOW_BUSY, "allow_busy"),
     ];
@@ -84,6 +93,7 @@ impl Flags {
             (self.contains(Self::READONLY), "@read"),
             (admin, "@admin"),
             (admin || self.contains(Self::DANGEROUS), "@dangerous"),
+            (self.contains(Self::PUBSUB), "@pubsub"),
             (self.contains(Self::FAST), "@fast"),
             (!self.contains(Self::FAST), "@slow"),
             (self.contains(Self::BLOCKING), "@blocking"),

@@ -103,7 +103,9 @@ impl Keys {
 
     const fn places_of(self, group: i8, takes_the_rest: bool) -> KeyPlaces {
         let (first, step) = (self.first + group, self.step);
-        if self.are_all_counted() || group > 0 && self.count_at > 0 {
+        if self.first == 0 || self.count_at > 0 && step > 1 {
+            KeyPlaces::Unknown
+        } else if self.are_all_counted() || group > 0 && self.count_at > 0 {
             KeyPlaces::Counted { count_at: self.count_at }
         } else if group > 0 && matches!(self.option, KeyOption::Keys) {
             KeyPlaces::Behind { word: "KEYS" }
@@ -128,8 +130,9 @@ impl CommandSpec {
     /// What a whole request does to its `nth` key, counted from 0.
     pub fn access_in(&self, request: Argv<'_>, nth: usize) -> KeyAccess {
         let has = |word: &[u8]| request.skip(2).iter().any(|arg| arg.eq_ignore_ascii_case(word));
+        let compares = || has(b"IFEQ") || has(b"IFNE") || has(b"IFDEQ") || has(b"IFDNE");
         match self.id {
-            CommandId::Set if !has(b"GET") => KeyAccess::Overwrite,
+            CommandId::Set if !has(b"GET") && !compares() => KeyAccess::Overwrite,
             CommandId::BitField if !has(b"SET") && !has(b"INCRBY") => KeyAccess::Read,
             CommandId::Set | CommandId::BitField => KeyAccess::Change,
             _ => nth_access(self.key_access(), nth),
@@ -204,13 +207,14 @@ mod tests {
 
     #[test]
     fn who_only_reads_never_writes_to_a_key() {
-        for spec in all() {
+        // Whether a script writes is known only when it runs.
+        for spec in all().iter().filter(|spec| spec.group != "scripting") {
             for key in spec.key_specs().chain(spec.subcommands.iter().flat_map(SubcommandSpec::key_specs)) {
                 let reads = matches!(key.access, Read | Look);
                 assert!(reads || spec.flags.contains(Flags::WRITE), "{} {key:?}", spec.name);
             }
             let writes = spec.key_specs().any(|key| !matches!(key.access, Read | Look));
-            let has_keys = spec.keys != Keys::NONE;
+            let has_keys = spec.keys != Keys::NONE && !spec.is_container();
             assert!(writes || !has_keys || !spec.flags.contains(Flags::WRITE), "{}", spec.name);
         }
     }

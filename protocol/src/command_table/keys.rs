@@ -8,14 +8,14 @@ use crate::resp::number::parse_i64;
 /// Which arguments are keys: every `step`th one from `first` to `last`, and as many as another argument counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Keys {
-    /// Index of the first key in the arguments, the command name being 0; 0 where there are no keys.
+    /// Index of the first key in the arguments, the command name being 0; 0 where no key has a fixed position.
     pub first: i8,
     /// Index of the last one; negative counts from the end, -1 being the last argument.
     pub last: i8,
     /// Distance of two keys.
     pub step: u8,
     /// Index of an argument that says how many keys follow it, as in `ZUNION 2 a b`; 0 where there is none. If the first
-    /// of those is [`Self::first`], there are no others.
+    /// of those is [`Self::first`], there are no others, and they are [`Self::step`] apart.
     pub count_at: u8,
     /// An option that names keys.
     pub option: KeyOption,
@@ -26,9 +26,10 @@ pub struct Keys {
 pub enum KeyOption {
     /// There is none.
     None,
-    /// `STORE`, with one key behind it: `SORT list ALPHA STORE sorted`.
+    /// `STORE`, with one key behind it: `SORT list ALPHA STORE sorted`. GEORADIUS also has `STOREDIST`.
     Store,
     /// `KEYS`, with all keys behind it, instead of the one that has a place: `MIGRATE host port "" 0 1000 KEYS a b`.
+    /// Where no key has a place, the word is `STREAMS` and an id follows for each key: `XREAD STREAMS a b 0 0`.
     Keys,
 }
 
@@ -67,6 +68,12 @@ impl Keys {
     pub const THIRD_OR_LISTED: Self =
         Self { first: 3, last: 3, step: 1, count_at: 0, option: KeyOption::Keys };
 
+    /// The first half of the arguments after `STREAMS`.
+    pub const STREAMS: Self = Self { first: 0, last: 0, step: 0, count_at: 0, option: KeyOption::Keys };
+
+    /// A count, then that many keys with a value each: `MSETEX 2 a 1 b 2`.
+    pub const COUNTED_PAIRS: Self = Self { step: 2, ..Self::counted(1) };
+
     /// As many as the argument of that index says, which stands before them.
     pub const fn counted(count_at: u8) -> Self {
         Self {
@@ -101,11 +108,15 @@ impl Keys {
         argc: usize,
         argument: impl Fn(usize) -> &'a [u8],
     ) -> Chain<StepBy<Range<usize>>, Range<usize>> {
-        let mut of_place = if self.are_all_counted() { Self::NONE } else { self };
+        if self.are_all_counted() {
+            return self.counted_indices(argc, argument).step_by(self.step.max(1).into()).chain(0..0);
+        }
+        let mut of_place = self;
         let others = match self.option {
             _ if self.count_at > 0 => self.counted_indices(argc, argument),
             KeyOption::None => 0..0,
             KeyOption::Store => stored_key(argc, argument).map_or(0..0, |index| index..index + 1),
+            KeyOption::Keys if self.first == 0 => stream_keys(argc, argument),
             KeyOption::Keys => match listed_keys(argc, argument) {
                 Some(listed) => {
                     of_place = Self::NONE;
@@ -124,6 +135,7 @@ impl Keys {
         let count_at = usize::from(self.count_at);
         let count = (count_at < argc).then(|| parse_i64(argument(count_at))).flatten();
         let count = count.and_then(|count| usize::try_from(count).ok());
+        let count = count.and_then(|count| count.checked_mul(self.step.into()));
         let count = count.filter(|count| *count < argc - count_at).unwrap_or(0);
         count_at + 1..count_at + 1 + count
     }
@@ -133,6 +145,7 @@ impl Keys {
         match self.option {
             _ if self.count_at > 0 => !self.counted_indices(argc, argument).is_empty(),
             KeyOption::None | KeyOption::Store => true,
+            KeyOption::Keys if self.first == 0 => !stream_keys(argc, argument).is_empty(),
             KeyOption::Keys => listed_keys(argc, argument).is_none_or(|listed| !listed.is_empty()),
         }
     }
@@ -145,20 +158,39 @@ impl Keys {
     }
 }
 
-/// The index of the key behind the last `STORE` among the options of SORT, some of which have arguments of their own.
+/// The index of the key behind the last `STORE` or `STOREDIST` among the options of SORT or of a GEORADIUS command.
 fn stored_key<'a>(argc: usize, argument: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
-    const ARGUMENTS: [(&[u8], usize); 4] = [(b"LIMIT", 2), (b"GET", 1), (b"BY", 1), (b"STORE", 1)];
+    const SORT: &[(&str, usize)] = &[("LIMIT", 2), ("GET", 1), ("BY", 1), ("STORE", 1)];
+    const GEO: &[(&str, usize)] = &[("COUNT", 1), ("STORE", 1), ("STOREDIST", 1)];
+    let is_geo = argc > 0 && argument(0).get(..3).is_some_and(|start| start.eq_ignore_ascii_case(b"GEO"));
+    // Argument 5 of GEORADIUS is still its unit, which is no option's name.
+    let (mut at, options) = if is_geo { (5, GEO) } else { (2, SORT) };
     let mut found = None;
-    let mut at = 2;
+    while at < argc {
+        let option = options.iter().find(|(name, _)| argument(at).eq_ignore_ascii_case(name.as_bytes()));
+        if option.is_some_and(|(name, _)| name.starts_with("STORE")) && at + 1 < argc {
+            found = Some(at + 1);
+        }
+        at += 1 + option.map_or(0, |(_, arguments)| *arguments);
+    }
+    found
+}
+
+/// The indices of the keys of XREAD and XREADGROUP. Empty where `STREAMS` is missing or a key lacks its id, which the handler
+/// refuses.
+fn stream_keys<'a>(argc: usize, argument: impl Fn(usize) -> &'a [u8]) -> Range<usize> {
+    const ARGUMENTS: [(&[u8], usize); 3] = [(b"GROUP", 2), (b"COUNT", 1), (b"BLOCK", 1)];
+    let mut at = 1;
     while at < argc {
         let option = argument(at);
-        if option.eq_ignore_ascii_case(b"STORE") && at + 1 < argc {
-            found = Some(at + 1);
+        if option.eq_ignore_ascii_case(b"STREAMS") {
+            let rest = argc - at - 1;
+            return if rest.is_multiple_of(2) { at + 1..at + 1 + rest / 2 } else { 0..0 };
         }
         let taken = ARGUMENTS.iter().find(|(name, _)| option.eq_ignore_ascii_case(name));
         at += 1 + taken.map_or(0, |(_, arguments)| *arguments);
     }
-    found
+    0..0
 }
 
 /// The indices behind `KEYS` among the options of MIGRATE; `None` without it. Where a key has been named before, which the

@@ -43,7 +43,7 @@ impl Packed {
         let mixed = self.words[0] ^ self.words[1].rotate_left(23) ^ self.words[2].rotate_left(41) ^ self.len;
         // Multiplicative hashing: the product's top bits depend on all bits. The constant, which has to be odd, is one
         // that leaves every chain short.
-        (mixed.wrapping_mul(0x52E7_1CF8_28A4_FBD7) >> (u64::BITS - PLACES.trailing_zeros())) as usize
+        (mixed.wrapping_mul(0x81F9_C1F6_6C0F_3459) >> (u64::BITS - PLACES.trailing_zeros())) as usize
     }
 
     #[inline(always)]
@@ -172,7 +172,7 @@ mod tests {
     fn chains_of_the_index_are_short() {
         let longest = INDEX.places.split(|&place| place == FREE).map(<[u16]>::len).max();
         assert!(longest <= Some(6), "{longest:?}: choose another constant");
-        for hot in ["GET", "SET", "DEL", "INCR", "MGET", "PING"] {
+        for hot in ["GET", "SET", "DEL", "INCR", "MGET", "PING", "EVALSHA", "XADD", "PUBLISH"] {
             let home = INDEX.places[pack(hot.as_bytes()).unwrap().place()];
             assert_eq!(TABLE[home as usize].name, hot, "a hot command is found at once");
         }

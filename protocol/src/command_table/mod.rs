@@ -2,23 +2,31 @@
 //!
 //! One row per command, in the file of its group. From these rows come the arity check,
 //! the keys and with them the slot and shard, whether a write needs a quorum, and the replies of `COMMAND`.
-//! The facts are those of Redis 7.2 where the command exists there.
+//! The facts are those of Redis 7.2 where the command exists there, and otherwise those of Redis 8 or Valkey.
 
 mod arguments;
 mod bitmaps;
+mod conditional;
 mod docs;
 mod entries;
 mod flags;
 mod generic;
+mod geo;
+mod hash_expiry;
 mod hashes;
+mod hyperloglog;
+mod key_descriptions;
 mod key_specs;
 mod keys;
 mod lists;
 mod lookup;
 mod operators;
+mod pubsub;
+mod scripting;
 mod server;
 mod sets;
 mod sorted_sets;
+mod streams;
 mod strings;
 #[cfg(test)]
 mod tests;
@@ -33,6 +41,7 @@ pub use arguments::{Argument, Times, arguments_of};
 pub use docs::{Change, complexity_of, deprecation_of, doc_flags_of, history_of};
 pub use entries::{ENTRY_COUNT, EntryId};
 pub use flags::Flags;
+pub use key_descriptions::{KeyDescription, SearchStep, SearchValue};
 pub use key_specs::{KeyAccess, KeyPlaces, KeySpec};
 pub use keys::{KeyOption, Keys};
 pub use lookup::lookup;
@@ -138,6 +147,14 @@ command_ids! {
     ReadOnly ReadWrite Asking Cluster Save BgSave BgRewriteAof LastSave Shutdown Carousel
     Monitor SlowLog Latency Debug LolWut Role ReplicaOf SlaveOf Failover Wait WaitAof Acl
     ClusterScan
+    Eval EvalSha EvalRo EvalShaRo FCall FCallRo Script Function
+    Subscribe Unsubscribe PSubscribe PUnsubscribe SSubscribe SUnsubscribe Publish SPublish PubSub
+    XAdd XLen XRange XRevRange XDel XTrim XSetId XRead XReadGroup XAck XPending XClaim XAutoClaim XGroup XInfo XDelEx
+    XAckDel
+    PfAdd PfCount PfMerge
+    GeoAdd GeoPos GeoDist GeoHash GeoSearch GeoSearchStore GeoRadius GeoRadiusRo GeoRadiusByMember GeoRadiusByMemberRo
+    HExpire HPExpire HExpireAt HPExpireAt HTtl HPTtl HExpireTime HPExpireTime HPersist HGetEx HSetEx HGetDel
+    DelEx DelIfEq MSetEx Digest
 }
 
 impl CommandId {
@@ -189,7 +206,8 @@ impl CommandSpec {
     /// Whether a request of `argc` arguments, the name included, has enough, not too many, and a value for each key.
     #[inline]
     pub const fn arity_ok(&self, argc: usize) -> bool {
-        self.arity.fits(argc) && (self.keys.step < 2 || self.keys.groups_are_whole(argc))
+        self.arity.fits(argc)
+            && (self.keys.step < 2 || self.keys.count_at > 0 || self.keys.groups_are_whole(argc))
     }
 
     /// The indices of the keys in a request.
@@ -235,7 +253,24 @@ impl CommandSpec {
         };
         // Containers leave it to their subcommands, as in Redis.
         let subject = self.subject().filter(|_| !self.is_container());
-        self.flags.acl_categories().chain(subject).chain(others.iter().copied())
+        // A read-only script is still a script: permission to read does not cover it.
+        let is_script = self.group == "scripting";
+        let implied =
+            self.shown_flags().acl_categories().filter(move |name| !(is_script && *name == "@read"));
+        implied.chain(subject).chain(others.iter().copied())
+    }
+
+    /// The flags that `COMMAND` shows. For XGROUP and XINFO only the subcommands show any.
+    pub const fn shown_flags(&self) -> Flags {
+        if matches!(self.id, CommandId::XGroup | CommandId::XInfo) { Flags::NONE } else { self.flags }
+    }
+
+    /// Whether what [`Self::keys`] names is only routed like a key: a sharded channel, or the cursor of CLUSTERSCAN.
+    pub const fn routes_by_other_than_keys(&self) -> bool {
+        matches!(
+            self.id,
+            CommandId::ClusterScan | CommandId::SSubscribe | CommandId::SUnsubscribe | CommandId::SPublish
+        )
     }
 
     /// The categories of one of its subcommands.
@@ -257,6 +292,10 @@ impl CommandSpec {
             (_, "set") => Some("@set"),
             (_, "sorted-set") => Some("@sortedset"),
             (_, "bitmap") => Some("@bitmap"),
+            (_, "stream") => Some("@stream"),
+            (_, "hyperloglog") => Some("@hyperloglog"),
+            (_, "geo") => Some("@geo"),
+            (_, "scripting") => Some("@scripting"),
             (_, "generic") => Some("@keyspace"),
             (_, "transactions") => Some("@transaction"),
             (_, "connection") => Some("@connection"),
@@ -339,6 +378,8 @@ pub struct SubcommandSpec {
     pub summary: &'static str,
     /// Hints for clients of several nodes.
     pub tips: &'static [Tip],
+    /// A hint for which [`Tip`] has no variant; see [`Self::tip_names`].
+    response_policy: Option<&'static str>,
 }
 
 impl SubcommandSpec {
@@ -353,7 +394,13 @@ impl SubcommandSpec {
             since: "",
             summary: "",
             tips: &[],
+            response_policy: None,
         }
+    }
+
+    const fn response_policy(mut self, tip: &'static str) -> Self {
+        self.response_policy = Some(tip);
+        self
     }
 
     const fn keys(mut self, keys: Keys, access: &'static [KeyAccess]) -> Self {
@@ -398,6 +445,13 @@ const fn table() -> [CommandSpec; COMMAND_COUNT] {
         server::ROWS,
         operators::ROWS,
         generic::LATER_ROWS,
+        scripting::ROWS,
+        pubsub::ROWS,
+        streams::ROWS,
+        hyperloglog::ROWS,
+        geo::ROWS,
+        hash_expiry::ROWS,
+        conditional::ROWS,
     ];
     let mut table = [strings::ROWS[0]; COMMAND_COUNT];
     let (mut file, mut count) = (0, 0);

@@ -11,7 +11,7 @@ const STALE: &[Flags] = &[Flags::STALE];
 const ALWAYS: &[Flags] = &[Flags::LOADING, Flags::STALE];
 const FAST_ALWAYS: &[Flags] = &[Flags::LOADING, Flags::STALE, Flags::FAST];
 const NOSCRIPT_ALWAYS: &[Flags] = &[Flags::NOSCRIPT, Flags::LOADING, Flags::STALE];
-const ADMIN: &[Flags] = &[Flags::ADMIN];
+const ADMIN: &[Flags] = &[Flags::ADMIN, Flags::NOSCRIPT];
 const ADMIN_ALWAYS: &[Flags] = &[Flags::ADMIN, Flags::NOSCRIPT, Flags::LOADING, Flags::STALE];
 const BEFORE_AUTH: &[Flags] =
     &[Flags::NOSCRIPT, Flags::LOADING, Flags::STALE, Flags::FAST, Flags::NOAUTH, Flags::ALLOW_BUSY];
@@ -157,7 +157,7 @@ const CLIENT: &[SubcommandSpec] = &[
         .docs("2.6.9", "Labels this connection in CLIENT LIST and the slow log."),
     SubcommandSpec::new("TRACKING", AtLeast(3), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Turns invalidation messages for cached keys on or off. Needs RESP3."),
+        .docs("6.0.0", "Turns invalidation messages for cached keys on or off."),
     SubcommandSpec::new("TRACKINGINFO", Exactly(2), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
         .docs("6.2.0", "Shows this connection's tracking mode and prefixes."),

@@ -53,6 +53,11 @@ fn rows_are_complete_and_consistent() {
         "hash",
         "set",
         "sorted-set",
+        "stream",
+        "hyperloglog",
+        "geo",
+        "scripting",
+        "pubsub",
     ];
     for spec in all() {
         let name = spec.name;
@@ -64,9 +69,13 @@ fn rows_are_complete_and_consistent() {
         assert!(!spec.flags.contains(Flags::WRITE | Flags::READONLY), "{name}");
         // Who executes on a key's shard has a key, in the shortest request already or in its subcommand.
         if matches!(spec.place, Place::Key | Place::Blocking | Place::Remote) {
-            let shortest = spec.arity.signed().unsigned_abs() as usize + spec.subcommands.len().min(1);
-            assert!(spec.keys.indices(shortest, |_| b"1").next().is_some(), "{name}");
-        } else if spec.id != CommandId::Watch {
+            let may_lack = spec.is_container() || spec.flags.contains(Flags::NO_MANDATORY_KEYS);
+            let shortest = spec.arity.signed().unsigned_abs() as usize + usize::from(may_lack);
+            let argument = |index| {
+                if spec.keys == Keys::STREAMS && index + 3 == shortest { &b"STREAMS"[..] } else { b"1" }
+            };
+            assert!(spec.keys.indices(shortest, argument).next().is_some(), "{name}");
+        } else if spec.id != CommandId::Watch && !spec.routes_by_other_than_keys() {
             assert_eq!(spec.keys, Keys::NONE, "{name}");
         }
         // Only what can have answers from several shards says how they become one.
@@ -136,6 +145,50 @@ fn keys_are_where_the_command_has_them() {
     assert!(keys("PING", 2).is_empty());
     assert!(keys("DEL", 1).is_empty());
     assert!(keys("GET", 0).is_empty());
+}
+
+#[test]
+fn keys_after_a_count_or_a_word_are_found() {
+    for (line, expected) in [
+        ("EVAL s 0", &[][..]),
+        ("EVAL s 0 arg", &[]),
+        ("FCALL f 2 a b arg", &[3, 4]),
+        ("EVALSHA s 3 a b", &[]),
+        ("MSETEX 2 a 1 b 2 EX 5", &[2, 4]),
+        ("MSETEX 2 a 1 b", &[]),
+        ("MSETEX 9223372036854775807 a 1", &[]),
+        ("XREAD COUNT 1 streams a b 0 0", &[4, 5]),
+        ("XREAD STREAMS streams 0", &[2]),
+        ("XREADGROUP GROUP streams streams NOACK BLOCK 0 STREAMS a >", &[8]),
+        ("XREAD STREAMS a b 0", &[]),
+        ("XREAD COUNT 1 STREAMS", &[]),
+        ("XREAD COUNT 1 a 0", &[]),
+        ("XGROUP CREATE k g $", &[2]),
+        ("GEORADIUS k 0 0 1 km STORE a STOREDIST b", &[1, 9]),
+        ("georadiusbymember k store 1 km", &[1]),
+        ("GEORADIUSBYMEMBER k get 1 km store store ASC", &[1, 6]),
+        ("SORT k STOREDIST a", &[1]),
+        ("SSUBSCRIBE a b", &[1, 2]),
+        ("SUNSUBSCRIBE", &[]),
+    ] {
+        let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+        let spec = lookup(args[0]).unwrap();
+        assert!(spec.arity_ok(args.len()), "{line}");
+        assert_eq!(
+            spec.keys.indices(args.len(), |index| args[index]).collect::<Vec<_>>(),
+            expected,
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn a_container_on_keys_writes_if_a_subcommand_does() {
+    for spec in all().iter().filter(|spec| spec.place == Place::Key && spec.is_container()) {
+        let writes = spec.subcommands.iter().any(|sub| sub.flags.contains(Flags::WRITE));
+        assert_eq!(spec.flags.contains(Flags::WRITE), writes, "{}", spec.name);
+        assert_eq!(spec.shown_flags(), Flags::NONE, "{}", spec.name);
+    }
 }
 
 #[test]

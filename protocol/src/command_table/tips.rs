@@ -1,6 +1,6 @@
 //! Hints for clients and proxies about requests and replies, as `COMMAND` shows them.
 
-use super::{CommandId, CommandSpec, Merge, Place};
+use super::{CommandId, CommandSpec, Merge, Place, SubcommandSpec};
 
 /// One hint. Source: "Command tips" of Redis' documentation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,6 +42,13 @@ impl Tip {
             Self::AllSucceed => "response_policy:all_succeeded",
             Self::OwnAggregate => "response_policy:special",
         }
+    }
+}
+
+impl SubcommandSpec {
+    /// All hints, as `COMMAND` shows them.
+    pub fn tip_names(&self) -> impl Iterator<Item = &'static str> {
+        self.tips.iter().map(|tip| tip.name()).chain(self.response_policy)
     }
 }
 

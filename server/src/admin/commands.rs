@@ -1,12 +1,12 @@
 //! Runs the commands that need only the session and the node's shared state.
 
-use carousel_commands::subcommand::{OBJECT_HELP, help, subcommand};
+use carousel_commands::subcommand::{OBJECT_HELP, XGROUP_HELP, XINFO_HELP, help, subcommand};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 
 use super::{
-    client, cluster, connection, debug, info, introspect, latency, memory, monitor, server, slowlog,
-    standalone,
+    client, cluster, connection, debug, info, introspect, latency, memory, monitor, pubsub, scripting,
+    server, slowlog, standalone,
 };
 use crate::Now;
 use crate::clients::session::Session;
@@ -67,6 +67,22 @@ pub fn run_connection_command(
         CommandId::Object => {
             let _ = subcommand(spec, argv, reply).map(|_| help(reply, OBJECT_HELP));
         }
+        CommandId::XGroup => {
+            let _ = subcommand(spec, argv, reply).map(|_| help(reply, XGROUP_HELP));
+        }
+        CommandId::XInfo => {
+            let _ = subcommand(spec, argv, reply).map(|_| help(reply, XINFO_HELP));
+        }
+        CommandId::Script | CommandId::Function => scripting::execute(spec, argv, session, node, reply),
+        CommandId::Subscribe
+        | CommandId::Unsubscribe
+        | CommandId::PSubscribe
+        | CommandId::PUnsubscribe
+        | CommandId::SSubscribe
+        | CommandId::SUnsubscribe
+        | CommandId::Publish
+        | CommandId::SPublish
+        | CommandId::PubSub => pubsub::execute(spec, argv, session, node, reply),
         other => unreachable!("{other:?} does not execute on the connection"),
     }
 }

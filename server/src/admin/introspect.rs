@@ -3,8 +3,8 @@
 use carousel_commands::glob::{Case, glob_match};
 use carousel_commands::subcommand::{help, subcommand, syntax_error};
 use carousel_protocol::command_table::{
-    self, Argument, CommandId, CommandSpec, Flags, KeyPlaces, KeySpec, Keys, SubcommandSpec, Times, Tip,
-    arguments_of, complexity_of, deprecation_of, doc_flags_of, history_of,
+    self, Argument, CommandId, CommandSpec, Flags, KeyDescription, Keys, SearchStep, SearchValue,
+    SubcommandSpec, Times, Tip, arguments_of, complexity_of, deprecation_of, doc_flags_of, history_of,
 };
 use carousel_protocol::resp::{Argv, ReplyWriter};
 
@@ -47,6 +47,14 @@ enum Entry {
 }
 
 impl Entry {
+    /// Every command, each followed by its subcommands.
+    fn all() -> impl Iterator<Item = Self> {
+        command_table::all().iter().flat_map(|spec| {
+            let subcommands = spec.shown_subcommands().iter().map(move |sub| Self::Subcommand(spec, sub));
+            std::iter::once(Self::Command(spec)).chain(subcommands)
+        })
+    }
+
     /// By its name: `get`, or `config|get`.
     fn find(name: &[u8]) -> Option<Self> {
         let Some(bar) = name.iter().position(|&byte| byte == b'|') else {
@@ -66,7 +74,7 @@ impl Entry {
 
     fn flags(self) -> Flags {
         match self {
-            Self::Command(spec) => spec.flags,
+            Self::Command(spec) => spec.shown_flags(),
             Self::Subcommand(_, sub) => sub.flags,
         }
     }
@@ -78,11 +86,6 @@ impl Entry {
             Self::Command(spec) => spec.keys,
             Self::Subcommand(_, sub) => sub.keys,
         }
-    }
-
-    /// Whether it is routed by an argument that is no key.
-    fn has_cursor_for_key(self) -> bool {
-        matches!(self, Self::Command(spec) if spec.id == CommandId::ClusterScan)
     }
 
     fn subcommands(self) -> &'static [SubcommandSpec] {
@@ -119,7 +122,7 @@ impl Entry {
         simple_set(reply, &self.categories());
         let tips = self.tips();
         reply.set(tips.len());
-        tips.iter().for_each(|tip| reply.bulk(tip.name().as_bytes()));
+        tips.iter().for_each(|tip| reply.bulk(tip.as_bytes()));
         self.write_key_specs(reply);
         reply.set(self.subcommands().len());
         if let Self::Command(spec) = self {
@@ -127,89 +130,27 @@ impl Entry {
         }
     }
 
-    fn tips(self) -> Vec<Tip> {
+    fn tips(self) -> Vec<&'static str> {
         match self {
-            Self::Command(spec) => spec.all_tips().collect(),
-            Self::Subcommand(_, sub) => sub.tips.to_vec(),
+            Self::Command(spec) => spec.all_tips().map(Tip::name).collect(),
+            Self::Subcommand(_, sub) => sub.tip_names().collect(),
         }
     }
 
-    fn key_specs(self) -> Vec<KeySpec> {
-        match self {
-            Self::Command(spec) => spec.key_specs().collect(),
-            Self::Subcommand(_, sub) => sub.key_specs().collect(),
-        }
-    }
-
-    /// In the words `notes` (where there are any), `flags`, `begin_search` and `find_keys`.
     fn write_key_specs(self, reply: &mut ReplyWriter<'_>) {
-        let specs = self.key_specs();
-        reply.set(specs.len());
-        for (n, spec) in specs.into_iter().enumerate() {
-            let note = self.note(n);
-            reply.map(3 + usize::from(note.is_some()));
-            if let Some(note) = note {
-                reply.bulk(b"notes");
-                reply.bulk(note.as_bytes());
-            }
+        let descriptions = match self {
+            Self::Command(spec) => spec.key_descriptions(),
+            Self::Subcommand(_, sub) => sub.key_descriptions(),
+        };
+        reply.set(descriptions.len());
+        for KeyDescription { notes, flags, begin_search, find_keys, .. } in descriptions {
+            begin_map(&[("notes", notes)], &[true; 3], reply);
             reply.bulk(b"flags");
-            let may_lack = matches!(spec.places, KeyPlaces::Behind { .. }).then_some("incomplete");
-            let words = if self.has_cursor_for_key() { &["not_key"] } else { spec.access.words() };
-            simple_set(reply, &words.iter().copied().chain(may_lack).collect::<Vec<_>>());
-            let (begin, find): (i64, _) = match spec.places {
-                KeyPlaces::Range { first, last, step } => {
-                    (first.into(), [("lastkey", last.into()), ("keystep", step.into()), ("limit", 0)])
-                }
-                KeyPlaces::Counted { count_at } => {
-                    (count_at.into(), [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])
-                }
-                KeyPlaces::Behind { word } => {
-                    reply.bulk(b"begin_search");
-                    reply.map(2);
-                    reply.bulk(b"type");
-                    reply.bulk(b"keyword");
-                    reply.bulk(b"spec");
-                    reply.map(2);
-                    reply.bulk(b"keyword");
-                    reply.bulk(word.as_bytes());
-                    reply.bulk(b"startfrom");
-                    reply.integer(-2);
-                    reply.bulk(b"find_keys");
-                    search_step(reply, "range", &[("lastkey", -1), ("keystep", 1), ("limit", 0)]);
-                    continue;
-                }
-                KeyPlaces::Unknown => {
-                    reply.bulk(b"begin_search");
-                    search_step(reply, "unknown", &[]);
-                    reply.bulk(b"find_keys");
-                    search_step(reply, "unknown", &[]);
-                    continue;
-                }
-            };
+            simple_set(reply, &flags);
             reply.bulk(b"begin_search");
-            search_step(reply, "index", &[("index", begin)]);
+            search_step(reply, &begin_search);
             reply.bulk(b"find_keys");
-            let kind = if matches!(spec.places, KeyPlaces::Counted { .. }) { "keynum" } else { "range" };
-            search_step(reply, kind, &find);
-        }
-    }
-
-    /// Why the `nth` specification, counted from 0, says what it says.
-    fn note(self, nth: usize) -> Option<&'static str> {
-        let Self::Command(spec) = self else { return None };
-        match (spec.id, nth) {
-            (CommandId::Set, _) => Some("RW and ACCESS due to the optional `GET` argument"),
-            (CommandId::GetEx, _) => Some("RW and UPDATE because it changes the TTL"),
-            (CommandId::BitField, _) => Some("This command allows both access and modification of the key"),
-            (CommandId::Sort | CommandId::SortRo, 1) => Some(
-                "For the optional BY/GET keyword. It is marked 'unknown' because the key names derive from the \
-                 content of the key we sort",
-            ),
-            (CommandId::Sort, 2) => Some(
-                "For the optional STORE keyword. It is marked 'unknown' because the keyword can appear anywhere \
-                 in the argument array",
-            ),
-            _ => None,
+            search_step(reply, &find_keys);
         }
     }
 
@@ -311,15 +252,18 @@ fn simple_set(reply: &mut ReplyWriter<'_>, words: &[&str]) {
     words.iter().for_each(|word| reply.simple(word));
 }
 
-fn search_step(reply: &mut ReplyWriter<'_>, kind: &str, spec: &[(&str, i64)]) {
+fn search_step(reply: &mut ReplyWriter<'_>, step: &SearchStep) {
     reply.map(2);
     reply.bulk(b"type");
-    reply.bulk(kind.as_bytes());
+    reply.bulk(step.kind.as_bytes());
     reply.bulk(b"spec");
-    reply.map(spec.len());
-    for (name, value) in spec {
+    reply.map(step.parameters.len());
+    for (name, value) in &step.parameters {
         reply.bulk(name.as_bytes());
-        reply.integer(*value);
+        match value {
+            SearchValue::Number(number) => reply.integer(*number),
+            SearchValue::Word(word) => reply.bulk(word.as_bytes()),
+        }
     }
 }
 
@@ -332,12 +276,12 @@ fn docs(argv: Argv<'_>, reply: &mut ReplyWriter<'_>) {
     found.into_iter().for_each(|entry| entry.write_docs(reply));
 }
 
-/// `COMMAND LIST [FILTERBY (MODULE name | ACLCAT category | PATTERN pattern)]`; subcommands are matched too.
+/// `COMMAND LIST [FILTERBY (MODULE name | ACLCAT category | PATTERN pattern)]`, with subcommands.
 fn list(argv: Argv<'_>, reply: &mut ReplyWriter<'_>) {
     let is = |i: usize, word: &str| argv.get(i).eq_ignore_ascii_case(word.as_bytes());
     let mut names: Vec<String> = Vec::new();
     if argv.len() == 2 {
-        names.extend(command_table::all().iter().map(|spec| spec.name.to_ascii_lowercase()));
+        names.extend(Entry::all().map(Entry::name));
     } else if argv.len() == 5 && is(2, "FILTERBY") && (is(3, "MODULE") || is(3, "ACLCAT") || is(3, "PATTERN"))
     {
         let given = argv.get(4).to_ascii_lowercase();
@@ -349,11 +293,7 @@ fn list(argv: Argv<'_>, reply: &mut ReplyWriter<'_>) {
                 is(3, "ACLCAT") && entry.categories().iter().any(|name| name.as_bytes() == category)
             }
         };
-        for spec in command_table::all() {
-            let subcommands = spec.shown_subcommands().iter().map(|sub| Entry::Subcommand(spec, sub));
-            let entries = std::iter::once(Entry::Command(spec)).chain(subcommands);
-            names.extend(entries.filter(|entry| wanted(*entry)).map(Entry::name));
-        }
+        names.extend(Entry::all().filter(|entry| wanted(*entry)).map(Entry::name));
     } else {
         return syntax_error(reply);
     }
@@ -377,7 +317,7 @@ fn get_keys(request: Argv<'_>, reply: &mut ReplyWriter<'_>, shown: Shown) {
         Some(sub) => sub.keys,
         None => Entry::Command(spec).keys(),
     };
-    if keys.first == 0 || Entry::Command(spec).has_cursor_for_key() {
+    if keys == Keys::NONE || spec.routes_by_other_than_keys() {
         return reply.error("ERR The command has no key arguments");
     }
     // A value that lacks at the end changes nothing about the keys.
@@ -386,7 +326,8 @@ fn get_keys(request: Argv<'_>, reply: &mut ReplyWriter<'_>, shown: Shown) {
         return reply.error("ERR Invalid number of arguments specified for command");
     }
     let indices = keys.indices(request.len(), |index| request.get(index));
-    if !keys.are_as_told(request.len(), |index| request.get(index)) {
+    let needs_keys = !spec.flags.contains(Flags::NO_MANDATORY_KEYS);
+    if needs_keys && !keys.are_as_told(request.len(), |index| request.get(index)) {
         return reply.error("ERR Invalid arguments specified for command");
     }
     reply.array(indices.clone().count());
@@ -394,13 +335,13 @@ fn get_keys(request: Argv<'_>, reply: &mut ReplyWriter<'_>, shown: Shown) {
         match shown {
             Shown::Keys => reply.bulk(request.get(i)),
             Shown::KeysAndFlags => {
-                let access = match sub {
-                    Some(sub) => sub.access_in(nth),
-                    None => spec.access_in(request, nth),
+                let flags = match sub {
+                    Some(sub) => sub.access_in(nth).words(),
+                    None => spec.key_flags_in(request, nth),
                 };
                 reply.array(2);
                 reply.bulk(request.get(i));
-                simple_set(reply, access.words());
+                simple_set(reply, flags);
             }
         }
     }
@@ -427,7 +368,7 @@ HELP
 
 #[cfg(test)]
 mod tests {
-    use carousel_protocol::command_table::COMMAND_COUNT;
+    use carousel_protocol::command_table::{COMMAND_COUNT, ENTRY_COUNT};
     use carousel_protocol::resp::{Reply, parse_reply};
 
     use crate::admin::commands::testing::{Tester, check};
@@ -493,7 +434,9 @@ mod tests {
     #[test]
     fn lists_are_filtered() {
         let mut tester = Tester::new();
-        assert_eq!(elements(reply(&mut tester, "COMMAND LIST")).len(), COMMAND_COUNT);
+        let all = elements(reply(&mut tester, "COMMAND LIST"));
+        assert_eq!(all.len(), ENTRY_COUNT);
+        assert!(all.contains(&Reply::Bulk(b"config|get".to_vec())));
         check(
             &mut tester,
             &[
@@ -523,6 +466,9 @@ mod tests {
                 ("COMMAND GETKEYS ZUNIONSTORE d x a b", "-ERR Invalid arguments specified for command|"),
                 ("COMMAND GETKEYS migrate h 1 k 0 1 KEYS a", "-ERR Invalid arguments specified for command|"),
                 ("COMMAND GETKEYS mset a", "-ERR Invalid number of arguments specified for command|"),
+                ("COMMAND GETKEYS XREAD COUNT 1 STREAMS a b 0 0", "*2|$1|a|$1|b|"),
+                ("COMMAND GETKEYS EVAL script 0 arg", "*0|"),
+                ("COMMAND GETKEYS SPUBLISH channel text", "-ERR The command has no key arguments|"),
                 ("COMMAND GETKEYS ping x", "-ERR The command has no key arguments|"),
                 ("COMMAND GETKEYS nope x", "-ERR Invalid command specified|"),
                 ("COMMAND GETKEYS", "-ERR wrong number of arguments for 'command|getkeys' command|"),
@@ -551,7 +497,7 @@ mod tests {
         let exists = "$10|complexity|$35|O(N) where N is the number of keys.|$7|history|\
             *1|*2|$5|3.0.3|$19|Takes several keys.|$9|arguments|";
         assert!(tester.run("COMMAND DOCS exists").replace("\r\n", "|").contains(exists));
-        let getset = "|$16|deprecated_since|$5|6.2.0|$11|replaced_by|$30|`SET` with the `!GET` argument|\
+        let getset = "|$16|deprecated_since|$5|6.2.0|$11|replaced_by|$19|`SET key value GET`|\
             $9|doc_flags|*1|+deprecated|";
         assert!(tester.run("COMMAND DOCS getset").replace("\r\n", "|").contains(getset));
         tester.run("HELLO 3");

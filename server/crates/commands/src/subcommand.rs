@@ -60,3 +60,31 @@ REFCOUNT <key>
     Reply 1 if <key> exists: values are never shared.
 HELP
     Show this list.";
+
+/// The reply to `XGROUP HELP`.
+pub const XGROUP_HELP: &str = "\
+XGROUP <subcommand> [<argument> ...], where <subcommand> is one of:
+CREATE <key> <group> (<id> | $) [MKSTREAM] [ENTRIESREAD <count>]
+    Add a group that reads the entries after <id>; $ is the last id. MKSTREAM creates a missing stream.
+CREATECONSUMER <key> <group> <consumer>
+    Add a consumer to a group.
+DELCONSUMER <key> <group> <consumer>
+    Remove a consumer and its pending entries from a group.
+DESTROY <key> <group>
+    Remove a group.
+SETID <key> <group> (<id> | $) [ENTRIESREAD <count>]
+    Set the id after which a group reads next.
+HELP
+    Show this list.";
+
+/// The reply to `XINFO HELP`.
+pub const XINFO_HELP: &str = "\
+XINFO <subcommand> [<argument> ...], where <subcommand> is one of:
+CONSUMERS <key> <group>
+    Describe each consumer of a group.
+GROUPS <key>
+    Describe each group of a stream.
+STREAM <key> [FULL [COUNT <count>]]
+    Describe a stream. FULL adds its entries, groups and pending entries.
+HELP
+    Show this list.";

@@ -10,8 +10,8 @@ use carousel_store::{EntryRef, View};
 
 use super::list::{self, End, Missing};
 use super::{
-    bitfield, bitmap, blocking, cluster_scan, database, debug_key, dump, hash, key, lcs, memory_usage, scan,
-    set, sort, sorted_set, string,
+    bitfield, bitmap, blocking, cluster_scan, database, debug_key, dump, hash, hash_expiry, key, lcs,
+    memory_usage, scan, set, sort, sorted_set, stream, string,
 };
 use crate::effect::{Effect, EffectSink};
 use crate::error::CommandError;
@@ -374,7 +374,71 @@ fn dispatch_others(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'
         CommandId::ZInterStore => sorted_set::zinterstore(exec, argv),
         CommandId::ZDiffStore => sorted_set::zdiffstore(exec, argv),
         CommandId::ZInterCard => sorted_set::zintercard(exec, argv),
-        CommandId::Multi
+        CommandId::XAdd
+        | CommandId::XLen
+        | CommandId::XRange
+        | CommandId::XRevRange
+        | CommandId::XDel
+        | CommandId::XTrim
+        | CommandId::XSetId
+        | CommandId::XRead
+        | CommandId::XReadGroup
+        | CommandId::XAck
+        | CommandId::XPending
+        | CommandId::XClaim
+        | CommandId::XAutoClaim
+        | CommandId::XGroup
+        | CommandId::XInfo
+        | CommandId::XDelEx
+        | CommandId::XAckDel => stream::execute(spec, exec, argv),
+        CommandId::HExpire
+        | CommandId::HPExpire
+        | CommandId::HExpireAt
+        | CommandId::HPExpireAt
+        | CommandId::HTtl
+        | CommandId::HPTtl
+        | CommandId::HExpireTime
+        | CommandId::HPExpireTime
+        | CommandId::HPersist
+        | CommandId::HGetEx
+        | CommandId::HSetEx
+        | CommandId::HGetDel => hash_expiry::execute(spec, exec, argv),
+        CommandId::PfAdd
+        | CommandId::PfCount
+        | CommandId::PfMerge
+        | CommandId::GeoAdd
+        | CommandId::GeoPos
+        | CommandId::GeoDist
+        | CommandId::GeoHash
+        | CommandId::GeoSearch
+        | CommandId::GeoSearchStore
+        | CommandId::GeoRadius
+        | CommandId::GeoRadiusRo
+        | CommandId::GeoRadiusByMember
+        | CommandId::GeoRadiusByMemberRo
+        | CommandId::DelEx
+        | CommandId::DelIfEq
+        | CommandId::MSetEx
+        | CommandId::Digest => Err(CommandError::Argument("unknown command")),
+        // The caller runs scripts, and sends their commands here one by one.
+        CommandId::Eval
+        | CommandId::EvalSha
+        | CommandId::EvalRo
+        | CommandId::EvalShaRo
+        | CommandId::FCall
+        | CommandId::FCallRo => Err(CommandError::Argument("a script cannot run here")),
+        CommandId::Script
+        | CommandId::Function
+        | CommandId::Subscribe
+        | CommandId::Unsubscribe
+        | CommandId::PSubscribe
+        | CommandId::PUnsubscribe
+        | CommandId::SSubscribe
+        | CommandId::SUnsubscribe
+        | CommandId::Publish
+        | CommandId::SPublish
+        | CommandId::PubSub
+        | CommandId::Multi
         | CommandId::Exec
         | CommandId::Discard
         | CommandId::Watch

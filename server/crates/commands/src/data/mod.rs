@@ -11,6 +11,7 @@ pub(crate) mod dump;
 pub mod exec;
 mod expiry;
 mod hash;
+mod hash_expiry;
 mod key;
 mod lcs;
 mod list;
@@ -22,6 +23,7 @@ pub(crate) mod scan;
 mod set;
 pub(crate) mod sort;
 mod sorted_set;
+mod stream;
 mod string;
 #[cfg(test)]
 mod tests;

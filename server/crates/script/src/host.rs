@@ -1,0 +1,40 @@
+//! What a running script needs from the server.
+
+use std::ops::ControlFlow;
+
+use carousel_protocol::resp::{Argv, Version};
+
+/// The server's side of a running script.
+///
+/// A host may switch stacks inside any method, and another engine may run on the thread meanwhile. It must return
+/// in the end: Lua's frames cannot be unwound.
+pub trait Host {
+    /// Runs one command and appends its reply in `version`. `argv` is never empty.
+    ///
+    /// The host checks the name, arity, flags and keys, and answers a violation with an error reply.
+    fn call(&mut self, argv: Argv<'_>, version: Version, out: &mut Vec<u8>);
+
+    /// Called regularly while the script runs, also inside library functions. `Break` kills the script.
+    fn poll(&mut self) -> ControlFlow<()>;
+
+    /// Handles `redis.log`. The text is a single line.
+    fn log(&mut self, level: LogLevel, text: &str);
+
+    /// Handles `redis.acl_check_cmd`: whether the caller may run this command, which exists and has the right arity.
+    fn permits(&mut self, _argv: Argv<'_>) -> bool {
+        true
+    }
+}
+
+/// The first argument of `redis.log`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogLevel {
+    /// `redis.LOG_DEBUG`.
+    Debug,
+    /// `redis.LOG_VERBOSE`.
+    Verbose,
+    /// `redis.LOG_NOTICE`.
+    Notice,
+    /// `redis.LOG_WARNING`.
+    Warning,
+}

@@ -1,0 +1,154 @@
+//! A script of `EVAL`, and the digest that names it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use sha1::{Digest, Sha1};
+
+use crate::flags::Flags;
+use crate::limits::{MEMORY_BYTES_DEFAULT, SOURCE_BYTES_MAX};
+use crate::lua::State;
+use crate::shebang::{self, Malformed, Shebang};
+
+/// A script that compiles. Clones share the source, and engines compile them only once.
+#[derive(Clone, Debug)]
+pub struct Script(pub(crate) Arc<Parts>);
+
+#[derive(Debug)]
+pub(crate) struct Parts {
+    sha: Sha,
+    /// `None` without a shebang.
+    flags: Option<Flags>,
+    source: Box<[u8]>,
+}
+
+/// Why a script or library was refused. The text is a complete error reply.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("ERR {0}")]
+pub struct SourceError(String);
+
+impl SourceError {
+    pub(crate) fn new(text: impl Into<String>) -> Self {
+        Self(text.into())
+    }
+
+    pub(crate) fn quoting(text: &str, word: &[u8]) -> Self {
+        Self(format!("{text}{}", String::from_utf8_lossy(word)))
+    }
+
+    pub(crate) fn check_length(source: &[u8]) -> Result<(), Self> {
+        if source.len() > SOURCE_BYTES_MAX {
+            return Err(Self(format!("Lua source code is longer than {SOURCE_BYTES_MAX} bytes")));
+        }
+        Ok(())
+    }
+}
+
+impl Script {
+    /// The name of a script in Lua's error messages.
+    pub(crate) const CHUNK_NAME: &std::ffi::CStr = c"@user_script";
+
+    /// Checks the shebang and the syntax of `source`. Nothing runs.
+    ///
+    /// # Errors
+    /// If the source is too long, has a wrong shebang or does not compile.
+    pub fn new(source: &[u8]) -> Result<Self, SourceError> {
+        SourceError::check_length(source)?;
+        let flags = shebang_flags(source)?;
+        State::new(MEMORY_BYTES_DEFAULT).enter(None, |lua| {
+            lua.compile(shebang::body(source), Self::CHUNK_NAME).map_err(|error| {
+                SourceError::quoting("Error compiling script (new function): ", &lua.describe(&error))
+            })
+        })?;
+        Ok(Self(Arc::new(Parts { sha: Sha::of(source), flags, source: source.into() })))
+    }
+
+    /// The digest of the source.
+    pub fn sha(&self) -> Sha {
+        self.0.sha
+    }
+
+    /// The flags of the shebang, if there is one.
+    pub fn flags(&self) -> Flags {
+        self.0.flags.unwrap_or_default()
+    }
+
+    /// Whether the source starts with `#!`. Without that, a script declares nothing, not even that it writes.
+    pub fn has_shebang(&self) -> bool {
+        self.0.flags.is_some()
+    }
+
+    /// The source, with its shebang.
+    pub fn source(&self) -> &[u8] {
+        &self.0.source
+    }
+}
+
+fn shebang_flags(source: &[u8]) -> Result<Option<Flags>, SourceError> {
+    let shebang = match Shebang::parse(source) {
+        Ok(Some(shebang)) => shebang,
+        Ok(None) => return Ok(None),
+        Err(Malformed::NoLineEnd) => return Err(SourceError::new("Invalid script shebang")),
+        Err(Malformed::Quotes) => return Err(SourceError::new("Invalid engine in script shebang")),
+    };
+    if !shebang.is_lua() {
+        return Err(SourceError::quoting("Unexpected engine in script shebang: #!", &shebang.engine));
+    }
+    let mut flags = Flags::NONE;
+    for option in &shebang.options {
+        let names = option
+            .strip_prefix(b"flags=")
+            .ok_or_else(|| SourceError::quoting("Unknown lua shebang option: ", option))?;
+        for name in names.split(|&byte| byte == b',').filter(|_| !names.is_empty()) {
+            let unknown = || SourceError::quoting("Unexpected flag in script shebang: ", name);
+            flags = flags | Flags::named(name).ok_or_else(unknown)?;
+        }
+    }
+    Ok(Some(flags))
+}
+
+/// A SHA-1 digest. It is displayed as 40 lower-case hexadecimal digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Sha([u8; 20]);
+
+impl Sha {
+    /// The digest of `bytes`.
+    pub fn of(bytes: &[u8]) -> Self {
+        Self(Sha1::digest(bytes).into())
+    }
+
+    /// Reads 40 hexadecimal digits in any case.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        const INVALID: u8 = 0xff;
+        // A table, because the branches of a comparison are unpredictable on a digest.
+        const DIGITS: [u8; 256] = {
+            let mut digits = [INVALID; 256];
+            let mut value = 0;
+            while value < 16 {
+                digits[b"0123456789abcdef"[value] as usize] = value as u8;
+                digits[b"0123456789ABCDEF"[value] as usize] = value as u8;
+                value += 1;
+            }
+            digits
+        };
+        let text: &[u8; 40] = text.try_into().ok()?;
+        let mut seen = 0;
+        let bytes = std::array::from_fn(|at| {
+            let (high, low) = (DIGITS[usize::from(text[2 * at])], DIGITS[usize::from(text[2 * at + 1])]);
+            seen |= high | low;
+            high << 4 | low
+        });
+        (seen != INVALID).then_some(Self(bytes))
+    }
+
+    /// The digest's bytes.
+    pub fn bytes(&self) -> &[u8; 20] {
+        &self.0
+    }
+}
+
+impl fmt::Display for Sha {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}

@@ -26,6 +26,20 @@ def redis_server(workspace):
     server.kill()
 
 
+@pytest.fixture(scope="module")
+def redis_8(workspace):
+    server = harness.reference(workspace, harness.REDIS_8).start()
+    yield server
+    server.kill()
+
+
+@pytest.fixture(scope="module")
+def valkey(workspace):
+    server = harness.reference(workspace, harness.VALKEY).start()
+    yield server
+    server.kill()
+
+
 @pytest.fixture
 def pair(node, redis_server):
     """A connection to each, both without keys."""

@@ -14,6 +14,9 @@ from pathlib import Path
 
 HOST = "127.0.0.1"
 BIN_DIR = Path(os.environ["CAROUSEL_BIN_DIR"])
+REFERENCES = Path(__file__).parent / ".references"
+REDIS_8 = os.environ.get("COMPAT_REDIS_8") or REFERENCES / "redis-server/bin/redis-server"
+VALKEY = os.environ.get("COMPAT_VALKEY") or REFERENCES / "valkey-server/bin/valkey-server"
 PEER_PORT_OFFSET = 10_000
 START_SECONDS = 30
 PR_SET_PDEATHSIG = 1
@@ -133,12 +136,14 @@ def carousel(directory, port=None, shards=1, appendonly=True):
     return Process(f"carousel-server :{port}", port, home, argv)
 
 
-def reference(directory):
+def reference(directory, program="redis-server"):
     """A Redis that keeps nothing, to compare replies with; not started yet."""
     port = free_ports(1)[0]
     home = Path(directory) / f"redis-{port}"
-    argv = ["redis-server", "--bind", HOST, "--port", port, "--dir", home, "--save", "", "--appendonly", "no"]
-    return Process(f"redis-server :{port}", port, home, argv)
+    argv = [program, "--bind", HOST, "--port", port, "--dir", home, "--save", "", "--appendonly", "no"]
+    # An idle Redis ends a blocking command only at its next tick, which by default is up to 100 ms away.
+    argv += ["--hz", 200]
+    return Process(f"{program} :{port}", port, home, argv)
 
 
 def admin(node, *arguments, seconds=300):

@@ -166,7 +166,11 @@ impl<'a> ReplyWriter<'a> {
 
     /// A double: its [text](double_text), in RESP2 as a bulk string.
     pub fn double(&mut self, value: f64) {
-        let text = double_text(value);
+        self.double_as(&double_text(value));
+    }
+
+    /// A double that the caller has formatted.
+    pub fn double_as(&mut self, text: &str) {
         match self.version {
             Version::Resp2 => self.bulk(text.as_bytes()),
             Version::Resp3 => self.line(b',', text.as_bytes()),

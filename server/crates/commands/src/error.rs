@@ -275,6 +275,32 @@ pub enum CommandError {
         /// `BY` or `GET`.
         option: &'static str,
     },
+    /// A string without a HyperLogLog's header, or a dense one of the wrong length.
+    #[error("WRONGTYPE Key is not a valid HyperLogLog string value.")]
+    NotAHyperLogLog,
+    /// A HyperLogLog whose registers cannot be decoded.
+    #[error("INVALIDOBJ Corrupted HLL object detected")]
+    DamagedHyperLogLog,
+    /// A position outside the map.
+    #[error("ERR invalid longitude,latitude pair {pair}")]
+    Coordinates {
+        /// Both numbers, with a comma between them.
+        pair: String,
+    },
+    /// GEOSEARCH without a centre or without a shape.
+    #[error("ERR exactly one of {options} can be specified for {command}")]
+    GeoSearchLacks {
+        /// The options that give what is missing.
+        options: &'static str,
+        /// As the client wrote it.
+        command: String,
+    },
+    /// A geospatial search that stores its result and also asks for details in the reply.
+    #[error("ERR {storing} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")]
+    GeoStoreWithDetails {
+        /// The command or option that stores.
+        storing: &'static str,
+    },
 }
 
 impl CommandError {

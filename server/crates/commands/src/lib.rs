@@ -19,6 +19,7 @@ pub use data::cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
 pub use data::database::is_flush;
 pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};
 pub use data::exec::{Exec, LogRoom, execute};
+pub use data::hyperloglog::exercise_hyperloglog;
 pub use data::migrate::Migration;
 pub use data::scan::{has_foreign_cursor, parse_scan_cursor, scan_cursor_shard};
 pub use data::sort::{looked_up_keys, looks_up_keys};

@@ -10,8 +10,8 @@ use carousel_store::{EntryRef, View};
 
 use super::list::{self, End, Missing};
 use super::{
-    bitfield, bitmap, blocking, cluster_scan, database, debug_key, dump, hash, hash_expiry, key, lcs,
-    memory_usage, scan, set, sort, sorted_set, stream, string,
+    bitfield, bitmap, blocking, cluster_scan, compare, database, debug_key, dump, geo, hash, hash_expiry,
+    hyperloglog, key, lcs, memory_usage, scan, set, sort, sorted_set, stream, string,
 };
 use crate::effect::{Effect, EffectSink};
 use crate::error::CommandError;
@@ -403,23 +403,23 @@ fn dispatch_others(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'
         | CommandId::HGetEx
         | CommandId::HSetEx
         | CommandId::HGetDel => hash_expiry::execute(spec, exec, argv),
-        CommandId::PfAdd
-        | CommandId::PfCount
-        | CommandId::PfMerge
-        | CommandId::GeoAdd
-        | CommandId::GeoPos
-        | CommandId::GeoDist
-        | CommandId::GeoHash
-        | CommandId::GeoSearch
+        CommandId::PfAdd => hyperloglog::pfadd(exec, argv),
+        CommandId::PfCount => hyperloglog::pfcount(exec, argv),
+        CommandId::PfMerge => hyperloglog::pfmerge(exec, argv),
+        CommandId::GeoAdd => geo::geoadd(exec, argv),
+        CommandId::GeoPos => geo::geopos(exec, argv),
+        CommandId::GeoDist => geo::geodist(exec, argv),
+        CommandId::GeoHash => geo::geohash(exec, argv),
+        CommandId::GeoSearch
         | CommandId::GeoSearchStore
         | CommandId::GeoRadius
         | CommandId::GeoRadiusRo
         | CommandId::GeoRadiusByMember
-        | CommandId::GeoRadiusByMemberRo
-        | CommandId::DelEx
-        | CommandId::DelIfEq
-        | CommandId::MSetEx
-        | CommandId::Digest => Err(CommandError::Argument("unknown command")),
+        | CommandId::GeoRadiusByMemberRo => geo::search(spec, exec, argv),
+        CommandId::DelEx => compare::delex(exec, argv),
+        CommandId::DelIfEq => compare::delifeq(exec, argv),
+        CommandId::Digest => compare::digest(exec, argv),
+        CommandId::MSetEx => string::msetex(exec, argv),
         // The caller runs scripts, and sends their commands here one by one.
         CommandId::Eval
         | CommandId::EvalSha

@@ -3,6 +3,7 @@
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::{Decimal, parse_i64};
 
+use super::compare::Comparison;
 use super::exec::{Exec, Outcome, integer, view};
 use super::expiry::{Base, ExpiryOption, Unit, positive_time};
 use super::long_double::LongDouble;
@@ -14,7 +15,8 @@ pub(super) fn get(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     Ok(())
 }
 
-/// `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL]`
+/// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
+/// [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL]`
 pub(super) fn set(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let value = argv.get(2);
@@ -23,20 +25,19 @@ pub(super) fn set(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         exec.reply.ok();
         return Ok(());
     }
-    let options = SetOptions::parse(argv)?;
-    let mut expire_at_ms = match options.expiry {
-        ExpiryOption::At(unit, base, text) => Some(positive_time("SET", unit, base, text, exec.now.unix_ms)?),
-        ExpiryOption::Unsaid | ExpiryOption::Keep | ExpiryOption::Persist => None,
-    };
+    let options = SetOptions::parse(argv, 3)?;
+    let mut expire_at_ms = options.expire_at_ms("SET", exec.now.unix_ms)?;
     if options.replies_old_value {
         exec.reply_value(at, key)?;
     }
-    let found = exec.find(at, key).map(|entry| entry.expire_at_ms());
+    let found = exec.find(at, key);
     let refused = match options.condition {
         None => false,
         Some(Condition::Missing) => found.is_some(),
         Some(Condition::Present) => found.is_none(),
+        Some(Condition::Compares(comparison)) => !comparison.holds(view(found)?, options.compared)?,
     };
+    let old_expiry = found.and_then(|entry| entry.expire_at_ms());
     if refused {
         if !options.replies_old_value {
             exec.reply.null();
@@ -44,7 +45,7 @@ pub(super) fn set(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         return Ok(());
     }
     if options.expiry == ExpiryOption::Keep {
-        expire_at_ms = found.flatten();
+        expire_at_ms = old_expiry;
     }
     exec.set(at, key, value, expire_at_ms);
     if !options.replies_old_value {
@@ -59,38 +60,55 @@ enum Condition {
     Missing,
     /// `XX`
     Present,
+    /// `IFEQ` and its like.
+    Compares(Comparison),
 }
 
 #[derive(Default)]
 struct SetOptions<'a> {
     condition: Option<Condition>,
+    /// The argument of a comparison.
+    compared: &'a [u8],
     replies_old_value: bool,
     expiry: ExpiryOption<'a>,
 }
 
 impl<'a> SetOptions<'a> {
-    fn parse(argv: Argv<'a>) -> Result<Self, CommandError> {
+    /// The options from the argument at `at` on.
+    fn parse(argv: Argv<'a>, mut at: usize) -> Result<Self, CommandError> {
         let mut options = Self::default();
-        let mut at = 3;
         while at < argv.len() {
             let option = argv.get(at);
             let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
             at += 1;
             if is("NX") || is("XX") {
-                let condition = if is("NX") { Condition::Missing } else { Condition::Present };
-                if options.condition.is_some_and(|said| said != condition) {
-                    return Err(CommandError::Syntax);
-                }
-                options.condition = Some(condition);
+                options.require(if is("NX") { Condition::Missing } else { Condition::Present })?;
             } else if is("GET") {
                 options.replies_old_value = true;
             } else if is("KEEPTTL") {
                 options.expiry = options.expiry.join(ExpiryOption::Keep)?;
+            } else if let Some(comparison) = Comparison::named(option).filter(|_| at < argv.len()) {
+                options.require(Condition::Compares(comparison))?;
+                options.compared = argv.get(at);
+                at += 1;
             } else {
                 options.expiry = options.expiry.join(timed_option(argv, option, &mut at)?)?;
             }
         }
         Ok(options)
+    }
+
+    /// A condition may be repeated, but not combined with another.
+    fn require(&mut self, condition: Condition) -> Outcome {
+        if *self.condition.get_or_insert(condition) == condition { Ok(()) } else { Err(CommandError::Syntax) }
+    }
+
+    /// The time that the options name, if any.
+    fn expire_at_ms(&self, command: &'static str, now_ms: u64) -> Result<Option<u64>, CommandError> {
+        match self.expiry {
+            ExpiryOption::At(unit, base, text) => positive_time(command, unit, base, text, now_ms).map(Some),
+            ExpiryOption::Unsaid | ExpiryOption::Keep | ExpiryOption::Persist => Ok(None),
+        }
     }
 }
 
@@ -212,6 +230,38 @@ pub(super) fn msetnx(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         set_pairs(exec, argv);
     }
     exec.reply.integer((!any_present).into());
+    Ok(())
+}
+
+/// `MSETEX numkeys key value [key value ...] [NX | XX] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL]`
+pub(super) fn msetex(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    let count = parse_i64(argv.get(1)).filter(|count| (1..=i32::MAX.into()).contains(count));
+    let end = 2 + 2 * count.ok_or(CommandError::Argument("invalid numkeys value"))? as usize;
+    if end > argv.len() {
+        return Err(CommandError::Argument("wrong number of key-value pairs"));
+    }
+    let options = SetOptions::parse(argv, end)?;
+    if options.replies_old_value || matches!(options.condition, Some(Condition::Compares(_))) {
+        return Err(CommandError::Syntax);
+    }
+    let given_expiry = options.expire_at_ms("MSETEX", exec.now.unix_ms)?;
+    let is_allowed = options.condition.is_none_or(|condition| {
+        (2..end).step_by(2).all(|index| {
+            let (at, key) = exec.key_of_any_slot(argv, index);
+            exec.find(at, key).is_some() == (condition == Condition::Present)
+        })
+    });
+    if is_allowed {
+        for index in (2..end).step_by(2) {
+            let (at, key) = exec.key_of_any_slot(argv, index);
+            let expire_at_ms = match options.expiry {
+                ExpiryOption::Keep => exec.find(at, key).and_then(|entry| entry.expire_at_ms()),
+                _ => given_expiry,
+            };
+            exec.set(at, key, argv.get(index + 1), expire_at_ms);
+        }
+    }
+    exec.reply.integer(is_allowed.into());
     Ok(())
 }
 

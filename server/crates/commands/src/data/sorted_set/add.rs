@@ -12,16 +12,16 @@ use crate::error::CommandError;
 
 /// The options of ZADD. `XX` and one of `GT` and `LT` may come together.
 #[derive(Default)]
-struct Options {
-    is_nx: bool,
-    is_xx: bool,
+pub(in crate::data) struct AddOptions {
+    pub(in crate::data) is_nx: bool,
+    pub(in crate::data) is_xx: bool,
     is_gt: bool,
     is_lt: bool,
-    counts_changed: bool,
+    pub(in crate::data) counts_changed: bool,
     increments: bool,
 }
 
-impl Options {
+impl AddOptions {
     /// The options from argument 2 on, and the index of the first score.
     fn parse(argv: Argv<'_>, increments: bool) -> Result<(Self, usize), CommandError> {
         let mut options = Self { increments, ..Self::default() };
@@ -81,10 +81,21 @@ pub(crate) fn zincrby(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 fn add(exec: &mut Exec<'_>, argv: Argv<'_>, increments: bool) -> Outcome {
+    let (options, first) = AddOptions::parse(argv, increments)?;
+    let scored =
+        |at: usize| Ok((parse_score(argv.get(at)).ok_or(CommandError::NotAFloat)?, argv.get(at + 1)));
+    let members = (first..argv.len()).step_by(2).map(scored).collect::<Result<Vec<_>, CommandError>>()?;
+    set_scores(exec, argv, &options, &members)
+}
+
+/// Gives members of the request's first key their scores, and replies as ZADD does.
+pub(in crate::data) fn set_scores(
+    exec: &mut Exec<'_>,
+    argv: Argv<'_>,
+    options: &AddOptions,
+    members: &[(f64, &[u8])],
+) -> Outcome {
     let (at, key) = exec.first_key(argv);
-    let (options, first) = Options::parse(argv, increments)?;
-    let score = |index: usize| parse_score(argv.get(index)).ok_or(CommandError::NotAFloat);
-    let scores = (first..argv.len()).step_by(2).map(score).collect::<Result<Vec<_>, _>>()?;
     let hasher = *exec.tables.hasher();
     let held = exec.find_as::<SortedSetRef<'_>>(at, key)?;
 
@@ -93,8 +104,7 @@ fn add(exec: &mut Exec<'_>, argv: Argv<'_>, increments: bool) -> Outcome {
     // What this command has done to members that it may name again.
     let mut done = BTreeMap::new();
     let mut last = None;
-    for (pair, &given) in scores.iter().enumerate() {
-        let member = argv.get(first + 2 * pair + 1);
+    for &(given, member) in members {
         let old = done.get(member).copied().or_else(|| held?.score(&hasher, member));
         last = options.score(old, given)?;
         let Some(score) = last.filter(|score| old != Some(*score)) else { continue };
@@ -104,7 +114,7 @@ fn add(exec: &mut Exec<'_>, argv: Argv<'_>, increments: bool) -> Outcome {
         }
         pairs.push_score(score);
         pairs.push(member);
-        if scores.len() > 1 {
+        if members.len() > 1 {
             done.insert(member, score);
         }
     }

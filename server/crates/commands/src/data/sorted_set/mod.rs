@@ -9,19 +9,16 @@ mod scores;
 
 use carousel_protocol::resp::{ReplyWriter, Version};
 
-use super::exec::{Exec, Outcome};
-pub(super) use super::sorted_set::add::{zadd, zincrby};
-pub(super) use super::sorted_set::combine::{
-    zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore,
-};
-pub(super) use super::sorted_set::pop::{ZmPop, pop_first_max, pop_first_min, zmpop, zpopmax, zpopmin};
-pub(super) use super::sorted_set::range::{
+pub(super) use self::add::{AddOptions, set_scores, zadd, zincrby};
+pub(super) use self::combine::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
+pub(super) use self::number::parse_score;
+pub(super) use self::pop::{ZmPop, pop_first_max, pop_first_min, zmpop, zpopmax, zpopmin};
+pub(super) use self::range::{
     zcount, zlexcount, zrange, zrangebylex, zrangebyscore, zrangestore, zremrangebylex, zremrangebyrank,
     zremrangebyscore, zrevrange, zrevrangebylex, zrevrangebyscore,
 };
-pub(super) use super::sorted_set::scores::{
-    zcard, zmscore, zrandmember, zrank, zrem, zrevrank, zscan, zscore,
-};
+pub(super) use self::scores::{zcard, zmscore, zrandmember, zrank, zrem, zrevrank, zscan, zscore};
+use super::exec::{Exec, Outcome};
 use crate::effect::{Effect, ItemsBuf};
 use crate::keyspace::tables::KeyAt;
 
@@ -63,7 +60,7 @@ fn remove(exec: &mut Exec<'_>, at: KeyAt, key: &[u8], members: &ItemsBuf, are_al
 }
 
 /// Puts a sorted set of these pairs of score and member, or none, in the place of whatever the key holds.
-fn store(exec: &mut Exec<'_>, at: KeyAt, key: &[u8], pairs: &ItemsBuf) -> Outcome {
+pub(super) fn store(exec: &mut Exec<'_>, at: KeyAt, key: &[u8], pairs: &ItemsBuf) -> Outcome {
     exec.room.reserve(pairs.len_bytes())?;
     if exec.find(at, key).is_some() {
         exec.tables.remove(at, key, exec.effects);

@@ -4,7 +4,7 @@ use crate::data::double::{read_c_double, read_double};
 use crate::error::CommandError;
 
 /// The score that `text` is, as Redis reads it (`string2d`): decimal, hexadecimal or infinite.
-pub(super) fn parse_score(text: &[u8]) -> Option<f64> {
+pub(in crate::data) fn parse_score(text: &[u8]) -> Option<f64> {
     let (value, is_exact) = read_double(text)?;
     // Beyond what a double can be, or so small that nothing is left of it.
     if is_exact { Some(value) } else { None }

@@ -4,10 +4,13 @@
 
 mod bitfield;
 mod bitmap;
+mod compare;
 mod databases;
 mod dump;
 mod encodings;
+mod geo;
 mod hash;
+mod hyperloglog;
 mod key;
 mod keyspace;
 mod lcs;

@@ -1,0 +1,115 @@
+//! Geospatial commands. They work on sorted sets whose scores encode positions; see `grid`.
+
+mod area;
+mod grid;
+mod query;
+mod search;
+
+pub(super) use search::search;
+
+use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_store::SortedSetRef;
+
+use self::grid::Point;
+use super::exec::{Exec, Outcome, view};
+use super::sorted_set::{AddOptions, parse_score, set_scores};
+use crate::error::CommandError;
+
+/// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]`
+pub(super) fn geoadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    let mut options = AddOptions::default();
+    let mut first = 2;
+    while first < argv.len() {
+        let is = |name: &str| argv.get(first).eq_ignore_ascii_case(name.as_bytes());
+        match () {
+            () if is("NX") => options.is_nx = true,
+            () if is("XX") => options.is_xx = true,
+            () if is("CH") => options.counts_changed = true,
+            () => break,
+        }
+        first += 1;
+    }
+    if first == argv.len() || !(argv.len() - first).is_multiple_of(3) || options.is_nx && options.is_xx {
+        return Err(CommandError::Syntax);
+    }
+    let scored = |at: usize| Ok((parse_point(argv.get(at), argv.get(at + 1))?.score(), argv.get(at + 2)));
+    let members = (first..argv.len()).step_by(3).map(scored).collect::<Result<Vec<_>, CommandError>>()?;
+    set_scores(exec, argv, &options, &members)
+}
+
+/// `GEOPOS key [member ...]`
+pub(super) fn geopos(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    each_position(exec, argv, |reply, point| match point {
+        Some(point) => reply_point(reply, point),
+        None => reply.null_array(),
+    })
+}
+
+/// `GEOHASH key [member ...]`
+pub(super) fn geohash(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    each_position(exec, argv, |reply, point| match point {
+        Some(point) => reply.bulk(&point.geohash()),
+        None => reply.null(),
+    })
+}
+
+/// Replies with an array that has an element for each member of the request.
+fn each_position(
+    exec: &mut Exec<'_>,
+    argv: Argv<'_>,
+    write: impl Fn(&mut ReplyWriter<'_>, Option<Point>),
+) -> Outcome {
+    let (at, key) = exec.first_key(argv);
+    let hasher = *exec.tables.hasher();
+    let set = view::<SortedSetRef<'_>>(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
+    exec.reply.array(argv.len() - 2);
+    for member in argv.skip(2) {
+        write(&mut exec.reply, set.and_then(|set| set.score(&hasher, member)).map(Point::of_score));
+    }
+    Ok(())
+}
+
+/// `GEODIST key member member [M | KM | FT | MI]`
+pub(super) fn geodist(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    let unit_m = match argv.len() {
+        4 => 1.0,
+        5 => parse_unit_m(argv.get(4))?,
+        _ => return Err(CommandError::Syntax),
+    };
+    let (at, key) = exec.first_key(argv);
+    let hasher = *exec.tables.hasher();
+    let set = exec.read_as::<SortedSetRef<'_>>(at, key)?;
+    match [2, 3].map(|index| set?.score(&hasher, argv.get(index)).map(Point::of_score)) {
+        [Some(from), Some(to)] => reply_distance(&mut exec.reply, from.distance_m(to) / unit_m),
+        _ => exec.reply.null(),
+    }
+    Ok(())
+}
+
+fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<Point, CommandError> {
+    let degrees = |text| parse_score(text).ok_or(CommandError::NotAFloat);
+    let (longitude, latitude) = (degrees(longitude)?, degrees(latitude)?);
+    Point::new(longitude, latitude)
+        .ok_or_else(|| CommandError::Coordinates { pair: format!("{longitude:.6},{latitude:.6}") })
+}
+
+/// The length of a unit in metres.
+fn parse_unit_m(name: &[u8]) -> Result<f64, CommandError> {
+    const UNITS: [(&[u8], f64); 4] = [(b"M", 1.0), (b"KM", 1000.0), (b"FT", 0.3048), (b"MI", 1609.34)];
+    let unit = UNITS.iter().find(|(unit, _)| name.eq_ignore_ascii_case(unit));
+    unit.map(|(_, metres)| *metres)
+        .ok_or(CommandError::Argument("unsupported unit provided. please use M, KM, FT, MI"))
+}
+
+/// Coordinates have 17 decimals without trailing zeros, as in Redis 7.2.
+fn reply_point(reply: &mut ReplyWriter<'_>, point: Point) {
+    reply.array(2);
+    for degrees in [point.longitude, point.latitude] {
+        reply.double_as(format!("{degrees:.17}").trim_end_matches('0').trim_end_matches('.'));
+    }
+}
+
+/// A distance is a string in RESP3 too.
+fn reply_distance(reply: &mut ReplyWriter<'_>, distance: f64) {
+    reply.bulk(format!("{distance:.4}").as_bytes());
+}

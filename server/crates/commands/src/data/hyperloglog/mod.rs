@@ -1,0 +1,163 @@
+//! PFADD, PFCOUNT and PFMERGE.
+//!
+//! A HyperLogLog is a string with the same bytes as in Redis, so GET, SET, DUMP and MIGRATE carry it between the two.
+//! A command edits a copy of the string and records only the parts that differ.
+
+mod estimate;
+mod sketch;
+mod sparse;
+
+use std::ops::Range;
+
+use carousel_protocol::resp::Argv;
+
+use self::sketch::{Register, Registers, Sketch};
+use super::exec::{Exec, Outcome};
+use crate::error::CommandError;
+use crate::keyspace::tables::KeyAt;
+use crate::limits;
+
+/// `PFADD key [element ...]`
+pub(super) fn pfadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    let (at, key) = exec.first_key(argv);
+    let old = exec.find_as::<&[u8]>(at, key)?;
+    let mut sketch = old.map_or_else(|| Ok(Sketch::empty()), Sketch::parse)?;
+    let mut has_changed = old.is_none();
+    for element in argv.skip(2) {
+        has_changed |= sketch.raise(Register::of(element));
+    }
+    if has_changed {
+        sketch.forget_count();
+        let new = sketch.into_bytes();
+        write(exec, at, key, &new)?;
+    }
+    exec.reply.integer(has_changed.into());
+    Ok(())
+}
+
+/// `PFCOUNT key [key ...]`
+pub(super) fn pfcount(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    let count =
+        if argv.len() == 2 { count_one(exec, argv)? } else { union(exec, argv)?.registers.estimate() };
+    exec.reply.integer(count);
+    Ok(())
+}
+
+fn count_one(exec: &mut Exec<'_>, argv: Argv<'_>) -> Result<i64, CommandError> {
+    let (at, key) = exec.first_key(argv);
+    let Some(value) = exec.read_as::<&[u8]>(at, key)? else { return Ok(0) };
+    let sketch = Sketch::parse(value)?;
+    if let Some(count) = sketch.cached_count() {
+        return Ok(count);
+    }
+    let mut registers = Registers::new();
+    registers.include(&sketch)?;
+    let count = registers.estimate();
+    // Caching is optional. In a cluster it would make this read wait for a write quorum, and a replica cannot do it.
+    if exec.is_alone && exec.room.reserve(key.len() + limits::RECORD_OVERHEAD_BYTES).is_ok() {
+        exec.tables.patch(at, key, sketch::COUNT_OFFSET, &count.to_le_bytes(), exec.effects);
+    }
+    Ok(count)
+}
+
+/// `PFMERGE destination [source ...]`
+pub(super) fn pfmerge(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    let union = union(exec, argv)?;
+    let (at, key) = exec.first_key(argv);
+    let mut sketch = exec.find_as::<&[u8]>(at, key)?.map_or_else(|| Ok(Sketch::empty()), Sketch::parse)?;
+    if union.has_dense_input {
+        sketch.make_dense();
+    }
+    for register in union.registers.used() {
+        sketch.raise(register);
+    }
+    sketch.forget_count();
+    let new = sketch.into_bytes();
+    write(exec, at, key, &new)?;
+    exec.reply.ok();
+    Ok(())
+}
+
+struct Union {
+    registers: Registers,
+    has_dense_input: bool,
+}
+
+/// The union of all keys of a request.
+fn union(exec: &mut Exec<'_>, argv: Argv<'_>) -> Result<Union, CommandError> {
+    let mut union = Union { registers: Registers::new(), has_dense_input: false };
+    for index in 1..argv.len() {
+        let (at, key) = exec.key_of_any_slot(argv, index);
+        if let Some(value) = exec.read_as::<&[u8]>(at, key)? {
+            let sketch = Sketch::parse(value)?;
+            union.has_dense_input |= sketch.is_dense();
+            union.registers.include(&sketch)?;
+        }
+    }
+    Ok(union)
+}
+
+/// Gives the key this value and keeps its expiry. There is always an effect, so that WATCH sees a write.
+fn write(exec: &mut Exec<'_>, at: KeyAt, key: &[u8], new: &[u8]) -> Outcome {
+    let effect_bytes = key.len() + limits::RECORD_OVERHEAD_BYTES;
+    let entry = exec.tables.peek(at, key, exec.now.unix_ms);
+    let expire_at_ms = entry.as_ref().and_then(|entry| entry.expire_at_ms());
+    match entry.and_then(|entry| entry.string()).filter(|old| old.len() <= new.len()) {
+        Some(old) => {
+            let mut patches = differences(old, new, effect_bytes);
+            if patches.is_empty() {
+                patches.push(0..0);
+            }
+            exec.room.reserve(patches.iter().map(|patch| effect_bytes + patch.len()).sum())?;
+            for patch in patches {
+                exec.tables.patch(at, key, patch.start, &new[patch], exec.effects);
+            }
+        }
+        None => {
+            exec.room.reserve(effect_bytes + new.len())?;
+            exec.set(at, key, new, expire_at_ms);
+        }
+    }
+    Ok(())
+}
+
+/// The parts of `new` that differ from `old` or lie beyond it. Parts at most `gap_bytes` apart become one.
+fn differences(old: &[u8], new: &[u8], gap_bytes: usize) -> Vec<Range<usize>> {
+    const BLOCK_BYTES: usize = 16;
+    let (old_blocks, new_blocks) = (old.as_chunks::<BLOCK_BYTES>().0, new.as_chunks::<BLOCK_BYTES>().0);
+    let changed = old_blocks.iter().zip(new_blocks).enumerate().filter(|(_, (old, new))| old != new);
+    let blocks = changed.map(|(block, _)| block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES);
+    let tail_start = old_blocks.len() * BLOCK_BYTES;
+    let tail = (old[tail_start..] != new[tail_start..]).then_some(tail_start..new.len());
+    let mut parts: Vec<Range<usize>> = Vec::new();
+    for part in blocks.chain(tail) {
+        match parts.last_mut() {
+            Some(last) if part.start - last.end <= gap_bytes => last.end = part.end,
+            _ => parts.push(part),
+        }
+    }
+    parts
+}
+
+/// For fuzzing: treats `value` as a HyperLogLog, and if it is one, counts it, adds to it and converts it.
+///
+/// # Panics
+/// Only on a bug: if a step turns a valid value into an invalid one, or changes the wrong register.
+pub fn exercise_hyperloglog(value: &[u8]) {
+    let registers_of = |sketch: &Sketch<'_>| {
+        let mut registers = Registers::new();
+        registers.include(sketch).map(|()| registers)
+    };
+    let Ok(mut sketch) = Sketch::parse(value) else { return };
+    let Ok(mut expected) = registers_of(&sketch) else { return };
+    assert!(expected.estimate() >= 0 && sketch.cached_count().is_none_or(|count| count >= 0));
+    for element in value.chunks(2).take(64) {
+        let register = Register::of(element);
+        assert_eq!(sketch.raise(register), expected.raise(register));
+    }
+    let bytes = sketch.into_bytes();
+    let mut sketch = Sketch::parse(&bytes).expect("adding keeps a value valid");
+    assert!(registers_of(&sketch).is_ok_and(|found| found == expected));
+    sketch.make_dense();
+    assert!(registers_of(&sketch).is_ok_and(|found| found == expected));
+}

@@ -91,7 +91,10 @@ pub(crate) mod control_accept {
 }
 
 pub(crate) mod metrics {
-    pub use crate::clients::{registry as clients, *};
+    pub use crate::clients::{
+        ClientTracking as Caches, Tracker as Cache, TrackingHandle as CacheHandle, TrackingMode as Choice,
+        TrackingTable as CachedKeys, TrackingTotals as CacheTotals, registry as clients, *,
+    };
     pub use crate::node::{
         CAROUSEL_VERSION, MapView, NodeView, PrimaryRange, ProcessIdentity, Published, REDIS_VERSION,
     };

@@ -175,7 +175,7 @@ fn clients(text: &mut Text, facts: &Facts<'_>) {
     text.line("client_recent_max_input_buffer", buffers.input_max);
     text.line("client_recent_max_output_buffer", buffers.output_max);
     text.line("blocked_clients", facts.totals.blocked_clients);
-    text.line("tracking_clients", facts.node.caches.totals().clients);
+    text.line("tracking_clients", facts.node.tracking.totals().clients);
     text.constants(&[("clients_in_timeout_table", "0")]);
     text.line("total_blocking_keys", facts.totals.blocking_keys);
     text.constants(&[("total_blocking_keys_on_nokey", "0")]);
@@ -363,10 +363,10 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
         ("total_active_defrag_time", "0"),
         ("current_active_defrag_time", "0"),
     ]);
-    let caches = facts.node.caches.totals();
-    text.line("tracking_total_keys", caches.keys);
-    text.line("tracking_total_items", caches.copies);
-    text.line("tracking_total_prefixes", caches.prefixes);
+    let tracking = facts.node.tracking.totals();
+    text.line("tracking_total_keys", tracking.keys);
+    text.line("tracking_total_items", tracking.items);
+    text.line("tracking_total_prefixes", tracking.prefixes);
     text.constants(&[("unexpected_error_replies", "0")]);
     text.line("total_error_replies", totals.errors);
     text.constants(&[("dump_payload_sanitizations", "0")]);

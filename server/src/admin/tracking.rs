@@ -1,11 +1,11 @@
-//! `CLIENT TRACKING` and what belongs to it: the client keeps copies, and is told when they are void.
+//! `CLIENT TRACKING`, `CACHING`, `TRACKINGINFO` and `GETREDIR`.
 
 use carousel_commands::subcommand::syntax_error;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 
 use crate::clients::session::Session;
-use crate::clients::{CacheHandle, Choice};
+use crate::clients::{TrackingHandle, TrackingMode};
 use crate::node::NodeView;
 
 const NEEDS_RESP3: &str = "ERR CLIENT TRACKING needs RESP3, say HELLO 3 before: this version has no Pub/Sub, by which a client \
@@ -22,7 +22,7 @@ struct Options<'a> {
     broadcasts: bool,
     opts_in: bool,
     opts_out: bool,
-    knows_own: bool,
+    no_loop: bool,
     prefixes: Vec<&'a [u8]>,
 }
 
@@ -33,7 +33,7 @@ pub(super) fn tracking(argv: Argv<'_>, session: &mut Session, node: &NodeView, r
         Err(text) => return reply.error(text),
     };
     if argv.get(2).eq_ignore_ascii_case(b"OFF") {
-        session.set_cache(None);
+        session.set_tracking(None);
         return reply.ok();
     }
     if !argv.get(2).eq_ignore_ascii_case(b"ON") {
@@ -69,7 +69,7 @@ fn options<'a>(argv: Argv<'a>, node: &NodeView) -> Result<Options<'a>, &'static 
             (b"BCAST", _) => options.broadcasts = true,
             (b"OPTIN", _) => options.opts_in = true,
             (b"OPTOUT", _) => options.opts_out = true,
-            (b"NOLOOP", _) => options.knows_own = true,
+            (b"NOLOOP", _) => options.no_loop = true,
             _ => return Err("ERR syntax error"),
         }
         at += 1;
@@ -79,29 +79,29 @@ fn options<'a>(argv: Argv<'a>, node: &NodeView) -> Result<Options<'a>, &'static 
 
 /// Checks the options in the order in which Redis does, and puts them in force.
 fn begin(options: &Options<'_>, session: &mut Session, node: &NodeView) -> Result<(), Vec<u8>> {
-    let before = session.cache.as_ref().map(|cache| cache.choice);
+    let before = session.tracking.as_ref().map(|tracking| tracking.mode);
     let wrong = |text: &str| Err(text.into());
     if !options.broadcasts && !options.prefixes.is_empty() {
         return wrong("ERR PREFIX option requires BCAST mode to be enabled");
     }
-    if before.is_some_and(|choice| (choice == Choice::Prefixes) != options.broadcasts) {
+    if before.is_some_and(|mode| (mode == TrackingMode::Broadcast) != options.broadcasts) {
         return wrong(&format!("ERR You can't switch BCAST mode on/off {OTHER_MODE}"));
     }
-    let choice = match (options.broadcasts, options.opts_in, options.opts_out) {
-        (true, false, false) => Choice::Prefixes,
+    let mode = match (options.broadcasts, options.opts_in, options.opts_out) {
+        (true, false, false) => TrackingMode::Broadcast,
         (true, ..) => return wrong("ERR OPTIN and OPTOUT are not compatible with BCAST"),
         (false, true, true) => return wrong("ERR You can't specify both OPTIN mode and OPTOUT mode"),
-        (false, true, false) => Choice::OptIn,
-        (false, false, true) => Choice::OptOut,
-        (false, false, false) => Choice::All,
+        (false, true, false) => TrackingMode::OptIn,
+        (false, false, true) => TrackingMode::OptOut,
+        (false, false, false) => TrackingMode::All,
     };
     if matches!(
-        (before, choice),
-        (Some(Choice::OptIn), Choice::OptOut) | (Some(Choice::OptOut), Choice::OptIn)
+        (before, mode),
+        (Some(TrackingMode::OptIn), TrackingMode::OptOut) | (Some(TrackingMode::OptOut), TrackingMode::OptIn)
     ) {
         return wrong(&format!("ERR You can't switch OPTIN/OPTOUT mode {OTHER_MODE}"));
     }
-    if let Some(text) = overlap(&options.prefixes, session.cache.as_ref()) {
+    if let Some(text) = overlap(&options.prefixes, session.tracking.as_ref()) {
         return Err(text);
     }
     if options.redirects {
@@ -110,26 +110,28 @@ fn begin(options: &Options<'_>, session: &mut Session, node: &NodeView) -> Resul
     if session.version != Version::Resp3 {
         return wrong(NEEDS_RESP3);
     }
-    let mut cache = session.cache.take().unwrap_or_else(|| node.caches.join(session.id, choice));
-    cache.choice = choice;
-    cache.set_knows_own(options.knows_own);
+    let mut tracking =
+        session.tracking.take().unwrap_or_else(|| node.tracking.join(session.client.clone(), mode));
+    tracking.mode = mode;
+    tracking.set_no_loop(options.no_loop);
     if options.broadcasts && options.prefixes.is_empty() {
-        cache.add_prefix(b"");
+        tracking.add_prefix(b"");
     }
-    options.prefixes.iter().for_each(|prefix| cache.add_prefix(prefix));
-    session.set_cache(Some(cache));
+    options.prefixes.iter().for_each(|prefix| tracking.add_prefix(prefix));
+    session.set_tracking(Some(tracking));
     Ok(())
 }
 
 /// The error where one prefix begins with another one, of these or of those that the client has named before.
-fn overlap(prefixes: &[&[u8]], cache: Option<&CacheHandle>) -> Option<Vec<u8>> {
+fn overlap(prefixes: &[&[u8]], tracking: Option<&TrackingHandle>) -> Option<Vec<u8>> {
     let text = |own: &[u8], which: &str, other: &[u8]| {
         let which = which.as_bytes();
         [b"ERR Prefix '", own, b"' overlaps with ", which, b" prefix '", other, OVERLAP].concat()
     };
     for (at, own) in prefixes.iter().enumerate() {
         let overlaps = |other: &&[u8]| own.starts_with(other) || other.starts_with(own);
-        let mut named = cache.into_iter().flat_map(|cache| cache.prefixes().iter().map(|named| &**named));
+        let mut named =
+            tracking.into_iter().flat_map(|tracking| tracking.prefixes().iter().map(|named| &**named));
         if let Some(other) = named.find(overlaps) {
             return Some(text(own, "an existing", other));
         }
@@ -144,41 +146,43 @@ const OVERLAP: &[u8] = b"'. Prefixes for a single client must not overlap.";
 
 /// `CLIENT CACHING yes|no`
 pub(super) fn caching(argv: Argv<'_>, session: &mut Session, reply: &mut ReplyWriter<'_>) {
-    let Some(cache) = &mut session.cache else {
+    let Some(tracking) = &mut session.tracking else {
         return reply.error(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         );
     };
     let (wanted, error) = match argv.get(2).to_ascii_uppercase().as_slice() {
-        b"YES" => {
-            (Choice::OptIn, "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")
-        }
-        b"NO" => {
-            (Choice::OptOut, "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.")
-        }
+        b"YES" => (
+            TrackingMode::OptIn,
+            "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
+        ),
+        b"NO" => (
+            TrackingMode::OptOut,
+            "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
+        ),
         _ => return syntax_error(reply),
     };
-    if cache.choice != wanted {
+    if tracking.mode != wanted {
         return reply.error(error);
     }
-    cache.has_said = true;
+    tracking.caching_override = true;
     reply.ok();
 }
 
 /// `CLIENT TRACKINGINFO`
 pub(super) fn tracking_info(session: &Session, reply: &mut ReplyWriter<'_>) {
     let mut flags = vec!["off"];
-    if let Some(cache) = &session.cache {
-        flags = match cache.choice {
-            Choice::All => vec!["on"],
-            Choice::Prefixes => vec!["on", "bcast"],
-            Choice::OptIn => vec!["on", "optin"],
-            Choice::OptOut => vec!["on", "optout"],
+    if let Some(tracking) = &session.tracking {
+        flags = match tracking.mode {
+            TrackingMode::All => vec!["on"],
+            TrackingMode::Broadcast => vec!["on", "bcast"],
+            TrackingMode::OptIn => vec!["on", "optin"],
+            TrackingMode::OptOut => vec!["on", "optout"],
         };
-        if cache.has_said {
-            flags.push(if cache.choice == Choice::OptIn { "caching-yes" } else { "caching-no" });
+        if tracking.caching_override {
+            flags.push(if tracking.mode == TrackingMode::OptIn { "caching-yes" } else { "caching-no" });
         }
-        if cache.knows_own() {
+        if tracking.no_loop() {
             flags.push("noloop");
         }
     }
@@ -189,19 +193,19 @@ pub(super) fn tracking_info(session: &Session, reply: &mut ReplyWriter<'_>) {
     reply.bulk(b"redirect");
     get_redirection(session, reply);
     reply.bulk(b"prefixes");
-    reply.array(session.cache.as_ref().map_or(0, |cache| cache.prefixes().len()));
-    session.cache.iter().flat_map(|cache| cache.prefixes()).for_each(|prefix| reply.bulk(prefix));
+    reply.array(session.tracking.as_ref().map_or(0, |tracking| tracking.prefixes().len()));
+    session.tracking.iter().flat_map(|tracking| tracking.prefixes()).for_each(|prefix| reply.bulk(prefix));
 }
 
 /// `CLIENT GETREDIR`
 pub(super) fn get_redirection(session: &Session, reply: &mut ReplyWriter<'_>) {
-    reply.integer(if session.cache.is_some() { 0 } else { -1 });
+    reply.integer(if session.tracking.is_some() { 0 } else { -1 });
 }
 
 #[cfg(test)]
 mod tests {
     use crate::admin::commands::testing::{Tester, check};
-    use crate::clients::CacheTotals;
+    use crate::clients::TrackingTotals;
 
     const OTHER_MODE: &str =
         "before disabling tracking for this client, and then re-enabling it with a different mode.|";
@@ -264,8 +268,8 @@ mod tests {
         );
         assert!(tester.run("CLIENT INFO").contains(" flags=tB "));
         assert_eq!(
-            tester.node.caches.totals(),
-            CacheTotals { clients: 1, prefixes: 2, ..CacheTotals::default() }
+            tester.node.tracking.totals(),
+            TrackingTotals { clients: 1, prefixes: 2, ..TrackingTotals::default() }
         );
     }
 
@@ -307,7 +311,7 @@ mod tests {
             check(&mut tester, &[("CLIENT TRACKING on BCAST", "+OK|")]);
             assert!(tester.run("CLIENT INFO").contains(" flags=tB "));
             tester.run(farewell);
-            assert_eq!(tester.node.caches.totals(), CacheTotals::default(), "{farewell}");
+            assert_eq!(tester.node.tracking.totals(), TrackingTotals::default(), "{farewell}");
             assert!(tester.run("CLIENT INFO").contains(" flags=N "), "{farewell}");
         }
     }

@@ -1,13 +1,17 @@
-//! The clients of a node: the registry, sessions, tracking, monitors and pauses.
+//! The clients of a node: the registry, sessions, push queues, tracking, monitors and pauses.
 
 mod monitors;
 mod pause;
 pub(crate) mod places;
+mod push;
 pub mod registry;
 pub mod session;
+#[cfg(test)]
+mod testing;
 mod tracking;
 
-pub use monitors::{Feed, MonitorHandle, Monitors};
+pub use monitors::{MonitorHandle, Monitors};
 pub use pause::{HeldWrites, Pause, PauseKind};
+pub(crate) use push::{Activity, start_wakeups};
 pub use registry::{Client, ClientAddr, ClientHandle, ClientNames, ClientRegistry, Unblock};
-pub use tracking::{Cache, CacheHandle, CacheTotals, CachedKeys, Caches, Choice};
+pub use tracking::{ClientTracking, Tracker, TrackingHandle, TrackingMode, TrackingTable, TrackingTotals};

@@ -13,10 +13,13 @@ use std::task::Waker;
 
 use carousel_commands::{DirtyFlag, WeakDirtyFlag};
 use carousel_protocol::command_table::EntryId;
+use carousel_protocol::resp::Version;
 use carousel_protocol::{Database, ShardId};
 use carousel_runtime::hang_up::HangUp;
 use futures::task::AtomicWaker;
 
+use super::push::PushQueue;
+use super::tracking::TrackingMode;
 use crate::Now;
 
 /// One end of a client's connection.
@@ -86,8 +89,8 @@ pub struct Client {
     no_evict: AtomicBool,
     no_touch: AtomicBool,
     monitors: AtomicBool,
-    caches: AtomicBool,
-    caches_by_prefix: AtomicBool,
+    tracks: AtomicBool,
+    tracks_prefixes: AtomicBool,
     /// Bytes read and not executed yet.
     input_bytes: AtomicUsize,
     /// Bytes of replies that are being written.
@@ -111,6 +114,7 @@ pub struct Client {
     names: Mutex<ClientNames>,
     killed: AtomicBool,
     line: OnceLock<Arc<HangUp>>,
+    pub(super) pushes: PushQueue,
 }
 
 /// What a client says of itself.
@@ -231,6 +235,10 @@ impl Client {
         !self.is_killed() && self.line.get().is_none_or(|line| !line.has_ended())
     }
 
+    pub(super) fn version(&self) -> Version {
+        if self.resp3.load(Ordering::Relaxed) { Version::Resp3 } else { Version::Resp2 }
+    }
+
     pub(crate) fn set_resp3(&self, on: bool) {
         self.resp3.store(on, Ordering::Relaxed);
     }
@@ -251,10 +259,9 @@ impl Client {
         self.no_touch.store(on, Ordering::Relaxed);
     }
 
-    /// It keeps copies of keys: of all with certain prefixes, or of those that it reads.
-    pub(crate) fn set_caches(&self, by_prefix: Option<bool>) {
-        self.caches.store(by_prefix.is_some(), Ordering::Relaxed);
-        self.caches_by_prefix.store(by_prefix == Some(true), Ordering::Relaxed);
+    pub(super) fn set_tracking(&self, mode: Option<TrackingMode>) {
+        self.tracks.store(mode.is_some(), Ordering::Relaxed);
+        self.tracks_prefixes.store(mode == Some(TrackingMode::Broadcast), Ordering::Relaxed);
     }
 
     pub(crate) fn set_monitors(&self, on: bool) {
@@ -278,8 +285,12 @@ impl Client {
         self.line.get().map_or(0, |line| line.unsent_bytes())
     }
 
-    /// Bytes of replies that the client has not taken yet.
+    /// Bytes of replies and pushes that the client has not taken yet.
     pub fn output_bytes(&self) -> usize {
+        self.reply_bytes() + self.push_bytes()
+    }
+
+    pub(super) fn reply_bytes(&self) -> usize {
         self.output_bytes.load(Ordering::Relaxed)
     }
 
@@ -348,7 +359,11 @@ impl Client {
 
     /// Bytes of its requests that are not executed, of replies that are not sent, and of what MULTI has queued.
     fn buffered(&self) -> [usize; 3] {
-        [&self.input_bytes, &self.output_bytes, &self.queued_bytes].map(|bytes| bytes.load(Ordering::Relaxed))
+        [
+            self.input_bytes.load(Ordering::Relaxed),
+            self.output_bytes(),
+            self.queued_bytes.load(Ordering::Relaxed),
+        ]
     }
 
     /// Its line in `CLIENT LIST`, as Redis 7.2 writes it, without a newline.
@@ -370,8 +385,8 @@ impl Client {
             self.queued.load(Ordering::Relaxed),
             input + output + queued,
             self.last_command_name(),
-            if self.caches.load(Ordering::Relaxed) { 0 } else { -1 },
-            if self.resp3.load(Ordering::Relaxed) { 3 } else { 2 },
+            if self.tracks.load(Ordering::Relaxed) { 0 } else { -1 },
+            self.version().number(),
             names.lib_name,
             names.lib_version,
         )
@@ -382,8 +397,8 @@ impl Client {
             (self.monitors.load(Ordering::Relaxed), 'O'),
             (self.queued.load(Ordering::Relaxed) >= 0, 'x'),
             (self.waiting.load(Ordering::Relaxed) != WAITS_NOT, 'b'),
-            (self.caches.load(Ordering::Relaxed), 't'),
-            (self.caches_by_prefix.load(Ordering::Relaxed), 'B'),
+            (self.tracks.load(Ordering::Relaxed), 't'),
+            (self.tracks_prefixes.load(Ordering::Relaxed), 'B'),
             (self.watch.lock().unwrap_or_else(PoisonError::into_inner).is_set(), 'd'),
             (self.is_killed(), 'A'),
             (matches!(self.addr, ClientAddr::Unix(_)), 'U'),
@@ -432,8 +447,8 @@ impl ClientRegistry {
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
             monitors: AtomicBool::new(false),
-            caches: AtomicBool::new(false),
-            caches_by_prefix: AtomicBool::new(false),
+            tracks: AtomicBool::new(false),
+            tracks_prefixes: AtomicBool::new(false),
             input_bytes: AtomicUsize::new(0),
             output_bytes: AtomicUsize::new(0),
             output_above_since_unix_ms: AtomicU64::new(0),
@@ -448,6 +463,7 @@ impl ClientRegistry {
             names: Mutex::default(),
             killed: AtomicBool::new(false),
             line: OnceLock::new(),
+            pushes: PushQueue::default(),
         });
         self.count.fetch_add(1, Ordering::Relaxed);
         self.lock().insert(client.id, client.clone());
@@ -527,6 +543,7 @@ impl std::ops::Deref for ClientHandle {
 impl Drop for ClientHandle {
     fn drop(&mut self) {
         self.registry.remove(self.client.id);
+        self.client.pushes.close();
     }
 }
 

@@ -1,12 +1,13 @@
 //! The state of one connection.
 
 use carousel_protocol::Database;
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Version;
 use carousel_shard::Consistency;
 
 use super::monitors::MonitorHandle;
 use super::registry::{ClientAddr, ClientHandle};
-use super::tracking::{CacheHandle, Choice};
+use super::tracking::TrackingHandle;
 use crate::settings::{Settings, SettingsChange};
 
 /// What a connection remembers between requests.
@@ -35,8 +36,8 @@ pub struct Session {
     pub standstill: Option<std::time::Duration>,
     /// Its place among those who watch all commands, after `MONITOR`.
     pub monitor: Option<MonitorHandle>,
-    /// It keeps copies of keys, after `CLIENT TRACKING on`.
-    pub cache: Option<CacheHandle>,
+    /// Its client tracking, after `CLIENT TRACKING on`.
+    pub tracking: Option<TrackingHandle>,
     /// Its own W, from `CLIENT QUORUM`.
     pub(crate) write_quorum: Option<u8>,
     /// Its own R, from `CLIENT QUORUM`.
@@ -78,7 +79,7 @@ impl Session {
             closing: false,
             replies: Replies::On,
             monitor: None,
-            cache: None,
+            tracking: None,
             wait_aof: None,
             settings_change: None,
             standstill: None,
@@ -92,7 +93,20 @@ impl Session {
             write_quorum: self.write_quorum,
             read_quorum: self.read_quorum.or(self.is_on_replica_port.then_some(1)),
             // A replica sends no invalidations, so a client that caches keys reads at the primary.
-            reads_at_replicas: self.is_readonly && self.cache.is_none(),
+            reads_at_replicas: self.is_readonly && self.tracking.is_none(),
+        }
+    }
+
+    /// Moves queued messages in front of the reply that begins at `start`, if the command requires that. No message may
+    /// follow the reply that ends its source, and clients send `PING` to learn that they have all earlier messages.
+    #[inline]
+    pub(crate) fn push_before_reply(&self, spec: &CommandSpec, out: &mut Vec<u8>, start: usize) {
+        use CommandId::{Hello, Ping, Quit, Reset};
+        if self.client.has_pushes()
+            && self.replies == Replies::On
+            && matches!(spec.id, Ping | Hello | Reset | Quit)
+        {
+            out.splice(start..start, self.client.take_messages());
         }
     }
 
@@ -116,13 +130,13 @@ impl Session {
         self.client.set_resp3(version == Version::Resp3);
         if version == Version::Resp2 {
             // It could not be told of changes any more.
-            self.set_cache(None);
+            self.set_tracking(None);
         }
     }
 
-    pub(crate) fn set_cache(&mut self, cache: Option<CacheHandle>) {
-        self.client.set_caches(cache.as_ref().map(|cache| cache.choice == Choice::Prefixes));
-        self.cache = cache;
+    pub(crate) fn set_tracking(&mut self, tracking: Option<TrackingHandle>) {
+        self.client.set_tracking(tracking.as_ref().map(|tracking| tracking.mode));
+        self.tracking = tracking;
     }
 }
 

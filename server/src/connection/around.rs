@@ -86,7 +86,7 @@ impl Connection {
         let node = &self.handle.node;
         self.is_plain = self.session.replies == Replies::On
             && self.session.monitor.is_none()
-            && self.session.cache.is_none()
+            && self.session.tracking.is_none()
             && node.monitors.is_empty()
             && node.pause.kind(now.unix_ms).is_none()
             && node.persistence.is_ok(CheckpointKind::Save);
@@ -135,7 +135,7 @@ impl Connection {
         if wanted == Replies::SkipNext {
             self.session.replies = Replies::SkipThis;
         }
-        let flow = match (refused, &self.session.cache, shown) {
+        let flow = match (refused, &self.session.tracking, shown) {
             (Some((spec, why)), ..) => {
                 self.entry = Some(spec.entry_for(argv));
                 self.reject(spec, why)

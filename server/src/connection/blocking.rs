@@ -266,9 +266,11 @@ impl Waiting<'_> {
     async fn wait_for_call<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Waited, Stopped> {
         self.handle.metrics.blocked_clients.add(1);
         let claim = self.wait.claim.clone();
+        self.client.set_blocked(Some(claim.clone()));
         self.client.set_waiting(Some(Box::new(move || claim.take())));
         let waited = self.wait_until_served(input).await;
         self.client.set_waiting(None);
+        self.client.set_blocked(None);
         self.handle.metrics.blocked_clients.sub(1);
         waited
     }

@@ -18,18 +18,20 @@ use crate::worker::ShardHandle;
 /// Notes the keys of a command that is about to be executed, where the client keeps copies.
 pub(super) fn note_keys(handle: &ShardHandle, session: &Session, spec: &CommandSpec, argv: Argv<'_>) {
     // The cursor of CLUSTERSCAN is no key.
-    let Some(cache) = session.cache.as_ref().filter(|_| spec.id != CommandId::ClusterScan) else { return };
+    let Some(tracking) = session.tracking.as_ref().filter(|_| spec.id != CommandId::ClusterScan) else {
+        return;
+    };
     let is_read = spec.flags_for(argv).contains(Flags::READONLY);
     for index in spec.key_indices(argv) {
         let key = argv.get(index);
         let slot = key_slot(key);
-        cache.ask(handle.owner(slot), slot, key, is_read);
+        tracking.note_request(handle.owner(slot), slot, key, is_read);
     }
 }
 
 /// As [`note_keys`], for a command that was put aside.
 pub(super) fn note_keys_of(handle: &ShardHandle, session: &Session, command: &OwnedCommand) {
-    if session.cache.is_some() {
+    if session.tracking.is_some() {
         command.with_argv(|argv| note_keys(handle, session, command.spec, argv));
     }
 }
@@ -37,7 +39,7 @@ pub(super) fn note_keys_of(handle: &ShardHandle, session: &Session, command: &Ow
 /// A command has been executed on all shards that it is about: if it flushed databases, all copies are void.
 pub(super) fn tell_flushed(handle: &ShardHandle, spec: &CommandSpec) {
     if matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb) {
-        handle.node.caches.flushed();
+        handle.node.tracking.invalidate_all();
     }
 }
 
@@ -64,9 +66,9 @@ impl Connection {
     /// What `CLIENT CACHING` said is about the next command, or the next transaction.
     pub(super) fn forget_said(&mut self) {
         if !self.multi.is_open()
-            && let Some(cache) = &mut self.session.cache
+            && let Some(tracking) = &mut self.session.tracking
         {
-            cache.has_said = false;
+            tracking.caching_override = false;
         }
     }
 
@@ -75,6 +77,7 @@ impl Connection {
         let commands = match work {
             Work::Commands(commands) => commands,
             Work::Look(command) | Work::Migrate(command) => std::slice::from_ref(command),
+            Work::Block(block) => std::slice::from_ref(&block.command),
             _ => return,
         };
         commands.iter().for_each(|command| note_keys_of(&self.handle, &self.session, command));

@@ -59,11 +59,6 @@ impl<R: Runtime> Input<R> {
         self.early_bytes
     }
 
-    /// Ready when the next read has something, be it the end.
-    pub(super) fn poll_some(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if self.is_over || !self.early.is_empty() { Poll::Ready(()) } else { self.poll_early(context) }
-    }
-
     /// Ready when the client has gone, or has sent more than `bytes_max`. What it sends until then is kept for the next
     /// read; it is read however much that is, as its end comes behind it.
     pub(super) fn poll_gone(&mut self, context: &mut Context<'_>, bytes_max: usize) -> Poll<()> {

@@ -1,107 +1,168 @@
-//! What a connection is sent without having asked: the lines of MONITOR, and which of the keys that it has copies of have
-//! changed.
+//! Writes a client's push queue while its connection waits for input or for a command to finish.
 //!
-//! A client may send a whole pipeline before it takes any of it, so it is read from while it is sent something, as with
-//! [replies](super::send).
+//! Between those waits, pushes leave with the replies of a batch.
 
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
 use std::ops::ControlFlow;
-use std::pin::pin;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use carousel_runtime::{Runtime, Writer as _};
+use futures::future::LocalBoxFuture;
 
+use super::bounds::reuse;
 use super::input::Input;
 use super::output::Output;
 use super::serve::Connection;
 use super::work::Work;
+use crate::clients::{Activity, Client, start_wakeups};
+use crate::runtime::{Runtime, Writer as _};
+use crate::worker::ShardHandle;
 
 impl Connection {
-    /// Whether the client may be sent something without having asked.
-    pub(super) fn is_pushed_to(&self) -> bool {
-        self.session.monitor.is_some() || self.session.cache.is_some()
+    /// Makes the push queue wake the current task. Call it once, before the first request.
+    pub(super) async fn attach_pushes<R: Runtime>(&self) {
+        if let Some(wakeups) = start_wakeups() {
+            R::spawn(wakeups);
+        }
+        poll_fn(|context| Poll::Ready(self.session.client.attach_task(context.waker()))).await;
     }
 
-    /// Sends what comes for the client until it has sent something itself, which the next read gets. An error where it cannot
-    /// be sent.
-    pub(super) async fn push_until_input<R: Runtime>(
-        &mut self,
+    /// Reads from the client, and writes its pushes until input arrives.
+    #[inline]
+    pub(super) async fn read<R: Runtime>(
+        &self,
         output: &mut Output<R>,
         input: &mut Input<R>,
-    ) -> io::Result<()> {
-        loop {
-            let mut all_sent = pin!(output.all_sent());
-            let writer = poll_fn(|context| match input.poll_some(context) {
-                Poll::Ready(()) => Poll::Ready(None),
-                Poll::Pending => all_sent.as_mut().poll(context).map(Some),
-            });
-            let Some(writer) = writer.await.transpose()? else { return Ok(()) };
-            let next = poll_fn(|context| match input.poll_some(context) {
-                Poll::Ready(()) => Poll::Ready(None),
-                Poll::Pending => self.poll_pushes(context).map(Some),
-            });
-            let Some(pushes) = next.await else { return Ok(()) };
-            self.write(writer, input, pushes).await.0?;
-            self.session.client.note_active(self.handle.now());
+        buffer: Vec<u8>,
+    ) -> (io::Result<usize>, Vec<u8>) {
+        let state = Cell::new(State::Idle);
+        let mut pusher = Pusher::new(&self.session.client, &self.handle, output, Activity::Reading, &state);
+        let result = pusher.run_beside(pin!(input.read(buffer))).await;
+        if let Some(mut write) = pusher.unfinished_write() {
+            Box::pin(self.read_until_sent(Pin::new(&mut write), input)).await;
         }
+        result
     }
 
-    fn poll_pushes(&self, context: &Context<'_>) -> Poll<Vec<u8>> {
-        if let Some(monitor) = &self.session.monitor
-            && let Poll::Ready(lines) = monitor.feed().poll_lines(context)
-        {
-            return Poll::Ready(lines);
-        }
-        match &self.session.cache {
-            Some(cache) => cache.cache().poll_messages(context),
-            None => Poll::Pending,
-        }
-    }
-
-    /// Does work that the client waits for, and meanwhile tells it which of its copies are void. The work never waits for a
-    /// client that does not read. Breaks where the connection is to end.
+    /// Does work that the client waits for, and writes the pushes that may precede its reply. The work never waits for
+    /// a client that does not read. Breaks if the connection is to end.
     pub(super) async fn work_and_push<R: Runtime>(
         &mut self,
         work: Work,
         output: &mut Output<R>,
         input: &mut Input<R>,
     ) -> ControlFlow<()> {
-        let Some(cache) = self.session.cache.as_ref().map(|cache| cache.cache().clone()) else {
-            return self.do_work(work, input).await;
-        };
-        let (is_writing, is_over) = (Cell::new(false), Cell::new(false));
-        let mut pushes = pin!(async {
-            let Ok(writer) = output.all_sent().await else { return };
-            loop {
-                let messages = poll_fn(|context| cache.poll_messages(context)).await;
-                is_writing.set(true);
-                let sent = writer.write_all(messages).await.0;
-                is_writing.set(false);
-                if is_over.get() || sent.is_err() {
-                    // Whoever sends or reads next finds out about an error too.
-                    return;
-                }
-            }
-        });
-        let result = {
-            let mut work = pin!(self.do_work(work, input));
-            let mut is_told = true;
-            poll_fn(|context| {
-                let done = work.as_mut().poll(context);
-                if done.is_pending() && is_told {
-                    is_told = pushes.as_mut().poll(context).is_pending();
-                }
-                done
-            })
-            .await
-        };
-        is_over.set(true);
-        if is_writing.get() {
-            // What has been begun is sent whole.
-            self.read_until_sent(pushes.as_mut(), input).await;
+        let (client, handle) = (Arc::clone(&self.session.client), self.handle.clone());
+        let state = Cell::new(State::Idle);
+        let mut pusher = Pusher::new(&client, &handle, output, Activity::Executing, &state);
+        let result = pusher.run_beside(pin!(self.do_work(work, input))).await;
+        if let Some(mut write) = pusher.unfinished_write() {
+            self.read_until_sent(Pin::new(&mut write), input).await;
         }
         result
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Idle,
+    /// Part of a message may have been written, so the write must not be dropped.
+    Writing,
+    /// No further write is to begin.
+    Stopped,
+}
+
+/// Writes pushes beside another future. It allocates nothing until there is a push.
+struct Pusher<'a, R: Runtime> {
+    client: &'a Client,
+    handle: &'a ShardHandle,
+    /// Moves into `writes` at the first push.
+    output: Option<&'a mut Output<R>>,
+    activity: Activity,
+    state: &'a Cell<State>,
+    writes: Option<LocalBoxFuture<'a, ()>>,
+}
+
+impl<'a, R: Runtime> Pusher<'a, R> {
+    #[inline]
+    fn new(
+        client: &'a Client,
+        handle: &'a ShardHandle,
+        output: &'a mut Output<R>,
+        activity: Activity,
+        state: &'a Cell<State>,
+    ) -> Self {
+        Self { client, handle, output: Some(output), activity, state, writes: None }
+    }
+
+    #[inline]
+    fn run_beside<F: Future>(&mut self, mut main: Pin<&mut F>) -> impl Future<Output = F::Output> {
+        poll_fn(move |context| {
+            let result = main.as_mut().poll(context);
+            if result.is_pending() && self.client.has_pushes() {
+                self.poll_writes(context);
+            }
+            result
+        })
+    }
+
+    #[cold]
+    fn poll_writes(&mut self, context: &mut Context<'_>) {
+        if let Some(output) = self.output.take() {
+            let writes = write_pushes(self.client, self.handle, output, self.activity, self.state);
+            self.writes = Some(Box::pin(writes));
+        }
+        if self.writes.as_mut().is_some_and(|writes| writes.as_mut().poll(context).is_ready()) {
+            self.writes = None;
+        }
+    }
+
+    /// Stops writing. Returns the write that has begun, if any. A client may send a whole pipeline before it reads, so
+    /// the caller must read ahead while it waits for that write.
+    #[inline]
+    fn unfinished_write(self) -> Option<LocalBoxFuture<'a, ()>> {
+        self.writes.filter(|_| self.state.replace(State::Stopped) == State::Writing)
+    }
+}
+
+/// Writes what is queued until `state` says to stop. After an error the client is disconnected.
+async fn write_pushes<R: Runtime>(
+    client: &Client,
+    handle: &ShardHandle,
+    output: &mut Output<R>,
+    activity: Activity,
+    state: &Cell<State>,
+) {
+    let Ok(writer) = output.all_sent().await else { return client.kill() };
+    let mut buffer = Vec::new();
+    loop {
+        // The queue wakes this task: see `attach_pushes`.
+        poll_fn(|_| {
+            client.take_pushes(activity, &mut buffer);
+            if buffer.is_empty() { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+        handle.metrics.writes.add(1);
+        handle.metrics.net_out_bytes.add(buffer.len() as u64);
+        handle.core.let_go();
+        state.set(State::Writing);
+        let result;
+        (result, buffer) = writer.write_all(buffer).await;
+        if result.is_err() {
+            return client.kill();
+        }
+        if state.replace(State::Idle) == State::Stopped {
+            return;
+        }
+        client.note_active(handle.now());
+        let written_bytes = buffer.len();
+        reuse(&mut buffer);
+        if client.push_bytes() > written_bytes {
+            // Another thread adds messages as fast as they are written. Other clients must be served too.
+            R::yield_now().await;
+        }
     }
 }

@@ -73,6 +73,7 @@ async fn serve_requests<R: Runtime>(connection: &mut Connection, stream: R::Stre
     let _open = unsafe { line.open(socket) };
     // CLIENT KILL: this task wakes by itself when the connection ends.
     connection.session.client.set_line(line.clone());
+    connection.attach_pushes::<R>().await;
     serve_until_end(connection, &mut input, &mut output).await;
     if output.waiting_bytes() > 0 {
         // Nobody knows of the client from here on: what is being written to it ends, too.
@@ -104,9 +105,7 @@ async fn serve_until_end<R: Runtime>(
             }
             connection.fit_asking(asked);
         }
-        if let Some(cache) = &connection.session.cache {
-            cache.cache().add_messages(&mut connection.batch.out);
-        }
+        connection.session.client.drain_pushes(&mut connection.batch.out);
         if !connection.batch.out.is_empty() {
             if !connection.begin_output(output.waiting_bytes()) {
                 return;
@@ -132,15 +131,9 @@ async fn serve_until_end<R: Runtime>(
         }
         match pause {
             Pause::NeedInput(more) => {
-                if !connection.is_plain
-                    && connection.is_pushed_to()
-                    && Box::pin(connection.push_until_input(output, input)).await.is_err()
-                {
-                    return;
-                }
                 let buffer = connection.input_with_room(more);
                 connection.session.client.set_input(buffer.len());
-                let (result, buffer) = input.read(buffer).await;
+                let (result, buffer) = connection.read(output, input, buffer).await;
                 connection.input = buffer;
                 match result {
                     Ok(bytes @ 1..) => {
@@ -797,6 +790,7 @@ impl Connection {
         let mut reply = ReplyWriter::new(&mut self.batch.out, self.session.version);
         run_connection_command(spec, argv, &mut self.session, &self.handle.node, &mut reply, now);
         self.handle.metrics.command_answered(self.entry_of(spec), &self.batch.out[start..]);
+        self.session.push_before_reply(spec, &mut self.batch.out, start);
         self.after_own_command(now);
         if let Some(wait) = self.session.wait_aof.take() {
             return ControlFlow::Break(Pause::Sync(wait));

@@ -19,7 +19,7 @@ pub use map_view::{MapView, PrimaryRange};
 pub use published::Published;
 
 use crate::Now;
-use crate::clients::{Caches, ClientRegistry, Monitors, Pause};
+use crate::clients::{ClientRegistry, ClientTracking, Monitors, Pause};
 use crate::metrics::rates::RateMeter;
 use crate::metrics::{
     CheckpointKind, LatencyMonitor, Loading, Persistence, Rates, ShardMetrics, SlowLog, Times, Totals,
@@ -77,8 +77,8 @@ pub struct NodeView {
     pub pause: Pause,
     /// Who watches what is executed.
     pub monitors: Arc<Monitors>,
-    /// What clients keep copies of.
-    pub caches: Arc<Caches>,
+    /// Which clients track which keys.
+    pub tracking: Arc<ClientTracking>,
     /// What each shard takes of `maxmemory`.
     pub memory_board: MemoryBoard,
     /// Commands that took long.
@@ -152,7 +152,7 @@ impl NodeView {
             process,
             pause: Pause::default(),
             monitors: Arc::default(),
-            caches: Arc::new(Caches::new(shard_count)),
+            tracking: Arc::new(ClientTracking::new(shard_count)),
             memory_board: MemoryBoard::new(shard_count),
             slowlog: SlowLog::default(),
             latency: LatencyMonitor::default(),

@@ -409,13 +409,13 @@ impl ShardHandle {
         }
         self.core.borrow_mut().share_memory(self.node.memory_board.clone(), self.id);
         self.refresh_memory_rules();
-        let caches = self.node.caches.of(self.id);
-        caches.set_keys_max(match settings.tracking_table_max_keys {
+        let tracked = self.node.tracking.table(self.id);
+        tracked.set_keys_max(match settings.tracking_table_max_keys {
             0 => usize::MAX,
             keys => keys.div_ceil(u64::from(self.shard_count)) as usize,
         });
         let mut core = self.core.borrow_mut();
-        core.effects.set_tracker(caches.clone());
+        core.effects.set_tracker(tracked.clone());
         core.value_bytes_max = self.bulk_bytes_max.get();
         core.is_cross_slot_strict = self.is_cross_slot_strict.get();
         core.refusals.endpoint_type = settings.cluster_preferred_endpoint_type;

@@ -263,8 +263,8 @@ pub(super) async fn free_loop<R: Runtime>(handle: Rc<ShardHandle>) {
     while handle.is_running.get() {
         R::sleep(limits::TICK).await;
         handle.now();
-        let caches = handle.node.caches.of(handle.id);
-        let sweep = |pieces| store::sweep(pieces) | caches.sweep(pieces);
+        let tracked = handle.node.tracking.table(handle.id);
+        let sweep = |pieces| store::sweep(pieces) | tracked.sweep(pieces);
         while handle.is_running.get() && sweep(limits::FREED_PIECES_PER_STEP) {
             R::yield_now().await;
             handle.now();

@@ -1,161 +1,160 @@
-//! What clients keep copies of, to tell them when it changes: `CLIENT TRACKING`.
+//! Client tracking: invalidation messages for clients that cache keys (`CLIENT TRACKING`).
 //!
-//! By default the node [notes](CachedKeys::note) which keys a client reads, before it reads them, and tells it once that one
-//! has changed. Or the client names prefixes, and is told of every change of a key that begins so. Whoever changes a key looks
-//! at one word of its shard that says whether anybody wants to know.
-//!
-//! Source: `tracking.c` of Redis 7.2.
+//! By default the node records which keys a client reads, before it reads them, and sends one invalidation when such a
+//! key changes. In broadcast mode the client names prefixes, and every change of a matching key is sent. A write checks
+//! one word of its shard to learn whether anything is tracked.
 
-mod cache;
-mod keys;
+mod table;
+mod tracker;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use carousel_protocol::{ShardId, SlotId};
+use parking_lot::Mutex;
 
-pub use super::tracking::cache::Cache;
-pub use super::tracking::keys::CachedKeys;
+pub use table::TrackingTable;
+pub use tracker::Tracker;
 
-/// The copies that all clients of a node keep.
-pub struct Caches {
+use super::Client;
+use super::push::Grouping;
+
+/// The client tracking of a node.
+pub struct ClientTracking {
     /// One per shard.
-    keys: Box<[Arc<CachedKeys>]>,
-    /// By the numbers of their clients.
-    caches: Mutex<BTreeMap<u64, Arc<Cache>>>,
+    tables: Box<[Arc<TrackingTable>]>,
+    /// By client id.
+    trackers: Mutex<BTreeMap<u64, Arc<Tracker>>>,
 }
 
-/// Of which keys a client is told.
+/// Which keys a client tracks.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum Choice {
+pub enum TrackingMode {
     /// Those that it reads.
     #[default]
     All,
-    /// Those that it reads behind `CLIENT CACHING yes`.
+    /// Those that it reads after `CLIENT CACHING yes`.
     OptIn,
-    /// Those that it reads, but behind `CLIENT CACHING no`.
+    /// Those that it reads, except after `CLIENT CACHING no`.
     OptOut,
-    /// Those with one of its prefixes, whoever reads them.
-    Prefixes,
+    /// Those with one of its prefixes, whether it reads them or not.
+    Broadcast,
 }
 
-/// What `INFO` tells of them.
+/// The figures for `INFO`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct CacheTotals {
-    /// Clients that are told of changes.
+pub struct TrackingTotals {
+    /// Clients that have tracking on.
     pub clients: usize,
-    /// Keys that are noted.
+    /// Tracked keys.
     pub keys: usize,
-    /// The same, each as often as clients have read it.
-    pub copies: usize,
-    /// Prefixes that clients have named.
+    /// Pairs of a tracked key and a client.
+    pub items: usize,
+    /// Distinct prefixes in broadcast mode.
     pub prefixes: usize,
 }
 
-/// A client's cache, held by its connection; when this is dropped, the client is told nothing more.
-pub struct CacheHandle {
-    caches: Arc<Caches>,
-    cache: Arc<Cache>,
-    /// Of what it is told.
-    pub choice: Choice,
-    /// `CLIENT CACHING` was said for the next command.
-    pub has_said: bool,
-    /// With [`Choice::Prefixes`].
+/// A session's tracking state. Tracking ends when it is dropped.
+pub struct TrackingHandle {
+    tracking: Arc<ClientTracking>,
+    tracker: Arc<Tracker>,
+    /// Which keys are tracked.
+    pub mode: TrackingMode,
+    /// `CLIENT CACHING` applies to the next command.
+    pub caching_override: bool,
     prefixes: BTreeSet<Box<[u8]>>,
 }
 
-impl Caches {
-    /// Those of a node that starts.
+impl ClientTracking {
+    /// Empty tables for a node that starts.
     pub fn new(shard_count: u16) -> Self {
-        Self { keys: (0..shard_count).map(|_| Arc::default()).collect(), caches: Mutex::default() }
+        Self { tables: (0..shard_count).map(|_| Arc::default()).collect(), trackers: Mutex::default() }
     }
 
-    /// The keys of a shard that clients have copies of.
-    pub fn of(&self, shard: ShardId) -> &Arc<CachedKeys> {
-        &self.keys[shard.index()]
+    /// The tracked keys of a shard.
+    pub fn table(&self, shard: ShardId) -> &Arc<TrackingTable> {
+        &self.tables[shard.index()]
     }
 
-    /// A client begins to keep copies.
-    pub fn join(self: &Arc<Self>, client: u64, choice: Choice) -> CacheHandle {
-        let cache = Arc::new(Cache::new(client, choice == Choice::Prefixes));
-        self.lock().insert(client, cache.clone());
-        CacheHandle { caches: self.clone(), cache, choice, has_said: false, prefixes: BTreeSet::new() }
-    }
-
-    /// Databases were flushed: no copy is worth anything, and nobody is told of it again.
-    pub fn flushed(&self) {
-        let caches = self.lock();
-        if !caches.is_empty() {
-            self.keys.iter().for_each(|keys| keys.forget_all());
-            caches.values().for_each(|cache| cache.all_changed());
+    /// Turns tracking on for a client.
+    pub fn join(self: &Arc<Self>, client: Arc<Client>, mode: TrackingMode) -> TrackingHandle {
+        let grouping = if mode == TrackingMode::Broadcast { Grouping::Together } else { Grouping::PerKey };
+        let tracker = Arc::new(Tracker::new(client, grouping));
+        self.trackers.lock().insert(tracker.client.id, tracker.clone());
+        TrackingHandle {
+            tracking: self.clone(),
+            tracker,
+            mode,
+            caching_override: false,
+            prefixes: BTreeSet::new(),
         }
     }
 
-    /// What there is.
-    pub fn totals(&self) -> CacheTotals {
-        let mut totals = CacheTotals { clients: self.lock().len(), ..CacheTotals::default() };
-        for (keys, copies) in self.keys.iter().map(|keys| keys.counts()) {
+    /// Invalidates all keys for all clients, after a flush.
+    pub fn invalidate_all(&self) {
+        let trackers = self.trackers.lock();
+        if !trackers.is_empty() {
+            self.tables.iter().for_each(|table| table.forget_all());
+            trackers.values().for_each(|tracker| tracker.invalidate(None));
+        }
+    }
+
+    /// Sums over all shards.
+    pub fn totals(&self) -> TrackingTotals {
+        let mut totals = TrackingTotals { clients: self.trackers.lock().len(), ..TrackingTotals::default() };
+        for (keys, items) in self.tables.iter().map(|table| table.counts()) {
             totals.keys += keys;
-            totals.copies += copies;
+            totals.items += items;
         }
-        // Each shard knows all of them.
-        totals.prefixes = self.keys.first().map_or(0, |keys| keys.prefixes());
+        // Every table has all prefixes.
+        totals.prefixes = self.tables.first().map_or(0, |table| table.prefixes());
         totals
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Cache>>> {
-        self.caches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl CacheHandle {
-    /// What the client is to be told.
-    pub fn cache(&self) -> &Arc<Cache> {
-        &self.cache
-    }
-
-    /// The client is about to ask for a key of that shard and slot; `reads` where it will get to know what is there.
-    pub fn ask(&self, shard: ShardId, slot: SlotId, key: &[u8], reads: bool) {
-        self.cache.ask(key);
-        let is_noted = match self.choice {
-            Choice::All => true,
-            Choice::OptIn => self.has_said,
-            Choice::OptOut => !self.has_said,
-            Choice::Prefixes => false,
+impl TrackingHandle {
+    /// The client is about to execute a command on a key of that shard and slot.
+    pub fn note_request(&self, shard: ShardId, slot: SlotId, key: &[u8], is_read: bool) {
+        self.tracker.client.defer_invalidation(key);
+        let is_tracked = match self.mode {
+            TrackingMode::All => true,
+            TrackingMode::OptIn => self.caching_override,
+            TrackingMode::OptOut => !self.caching_override,
+            TrackingMode::Broadcast => false,
         };
-        if reads && is_noted {
-            self.caches.of(shard).note(slot, key, &self.cache);
+        if is_read && is_tracked {
+            self.tracking.table(shard).track(slot, key, &self.tracker);
         }
     }
 
-    /// The prefixes that it has named.
+    /// The prefixes of broadcast mode.
     pub fn prefixes(&self) -> &BTreeSet<Box<[u8]>> {
         &self.prefixes
     }
 
-    /// From now on the client is told of keys with that prefix too.
+    /// Tracks all keys with that prefix from now on.
     pub fn add_prefix(&mut self, prefix: &[u8]) {
         if self.prefixes.insert(prefix.into()) {
-            self.caches.keys.iter().for_each(|keys| keys.add_prefix(prefix, &self.cache));
+            self.tracking.tables.iter().for_each(|table| table.add_prefix(prefix, &self.tracker));
         }
     }
 
-    /// Whether the client is not told of what it changes itself.
-    pub fn knows_own(&self) -> bool {
-        self.cache.knows_own.load(Ordering::Relaxed)
+    /// Whether the client's own writes invalidate nothing.
+    pub fn no_loop(&self) -> bool {
+        self.tracker.no_loop.load(Ordering::Relaxed)
     }
 
-    /// See [`Self::knows_own`].
-    pub fn set_knows_own(&self, knows_own: bool) {
-        self.cache.knows_own.store(knows_own, Ordering::Relaxed);
+    /// See [`Self::no_loop`].
+    pub fn set_no_loop(&self, no_loop: bool) {
+        self.tracker.no_loop.store(no_loop, Ordering::Relaxed);
     }
 }
 
-impl Drop for CacheHandle {
+impl Drop for TrackingHandle {
     fn drop(&mut self) {
-        self.caches.lock().remove(&self.cache.client);
-        self.cache.end();
-        self.caches.keys.iter().for_each(|keys| keys.client_gone(&self.cache));
+        self.tracking.trackers.lock().remove(&self.tracker.client.id);
+        self.tracker.end();
+        self.tracking.tables.iter().for_each(|table| table.remove_tracker(&self.tracker));
     }
 }

@@ -67,8 +67,8 @@ impl Audience {
     const RECORDS: u8 = 1;
     /// Clients that wait for a change, or a transaction that must know of it: [`Interest`].
     const WAITERS: u8 = 2;
-    /// Clients that keep copies: [`KeyTracker`].
-    pub const CACHES: u8 = 4;
+    /// Clients that track keys: [`KeyTracker`].
+    pub const TRACKING: u8 = 4;
 
     /// All who do, together.
     #[inline]
@@ -166,7 +166,7 @@ impl EffectSink {
 
     /// The slot is served elsewhere from now on.
     pub fn slot_gone(&self, slot: SlotId) {
-        if self.audience.get() & Audience::CACHES != 0
+        if self.audience.get() & Audience::TRACKING != 0
             && let Some(tracker) = &self.tracker
         {
             tracker.slot_gone(slot);
@@ -282,7 +282,7 @@ impl EffectSink {
             self.interest.tell(slot, database, effect);
         }
         // Whoever flushes databases tells of that when it is done on all shards.
-        if audience & Audience::CACHES != 0
+        if audience & Audience::TRACKING != 0
             && let Some(tracker) = &self.tracker
             && let Some(key) = effect.key()
         {

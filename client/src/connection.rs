@@ -4,6 +4,8 @@
 //! task writes what has gathered there, in one piece, and reads replies, which arrive in the order of the
 //! requests. So pipelining needs no effort of the caller: requests made at the same time share writes.
 
+pub(crate) mod session;
+
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -20,7 +22,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use crate::session::{OpenError, Session};
+use self::session::{OpenError, Session};
 use crate::{Address, ClientError, ConnectOptions};
 
 /// Bytes that one read may bring.

@@ -41,7 +41,6 @@ mod pool;
 mod read_policy;
 mod replicas;
 mod router;
-mod session;
 #[cfg(test)]
 mod tests;
 mod topology;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use carousel_protocol::resp::Reply;
 use tokio::time::Instant;
 
+use crate::connection::session::Session;
 use crate::latency::Latency;
 use crate::pool::Pool;
 use crate::read_policy::Candidate;
-use crate::session::Session;
 use crate::{Address, Options};
 
 /// Least time between two probes of a node that is down.

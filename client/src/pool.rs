@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::session::{OpenError, Session};
+use crate::connection::session::{OpenError, Session};
 use crate::{Address, ConnectOptions, Connection};
 
 /// A fixed number of places for connections to one node, all with the same settings.

@@ -6,11 +6,11 @@ use clap::{Args, Parser, Subcommand};
 use crate::bandwidth::Rate;
 use crate::copies::{self, ReadQuorum};
 use crate::load::LoadArgs;
-use crate::moves::MoveOptions;
+use crate::membership::{AddNodeArgs, CreateArgs, RemoveNodeArgs};
 use crate::node_name::NodeName;
 use crate::playground::PlaygroundArgs;
 use crate::prompt::PromptArgs;
-use crate::rebalance;
+use crate::rebalance::{MigrateArgs, RebalanceArgs, SetWeightArgs};
 
 const AFTER_HELP: &str = "\
 Start here:
@@ -216,119 +216,6 @@ Exits with 3 if it finds a problem.")]
     Cli(PromptArgs),
 }
 
-/// `create`.
-#[derive(Debug, Default, Args)]
-pub struct CreateArgs {
-    /// The nodes, by the addresses that clients will use
-    #[arg(required = true, value_name = "HOST:PORT")]
-    pub nodes: Vec<Address>,
-
-    /// Copies of each slot, 1 to 5 [default: 3]
-    #[arg(long, value_name = "N", value_parser = copies::parse, allow_negative_numbers = true)]
-    pub replicas: Option<u8>,
-
-    /// Copies that must hold a write before it is acknowledged, 1 to N [default: a majority of N]
-    #[arg(long, value_name = "W", value_parser = copies::parse, allow_negative_numbers = true)]
-    pub write_quorum: Option<u8>,
-
-    /// If a node holds keys, stay until the rebalance has spread them, showing progress
-    #[arg(long)]
-    pub wait: bool,
-
-    /// Bytes per second that each node may send for moves, such as 50mb; set as soon as the cluster exists, and
-    /// stays until changed
-    #[arg(long, value_name = "RATE", allow_hyphen_values = true)]
-    pub max_bandwidth: Option<Rate>,
-
-    /// One JSON document, for programs
-    #[arg(long)]
-    pub json: bool,
-}
-
-/// `add-node`.
-#[derive(Debug, Args)]
-pub struct AddNodeArgs {
-    /// The new node, by the address that clients will use
-    #[arg(value_name = "HOST:PORT")]
-    pub new: Address,
-
-    /// Also move its share of the slots to it
-    #[arg(long)]
-    pub rebalance: bool,
-
-    /// Give it the slots of this member, which may be down, and remove that member
-    #[arg(long, value_name = "NODE", conflicts_with = "rebalance")]
-    pub replace: Option<NodeName>,
-
-    /// For the move.
-    #[command(flatten)]
-    pub options: MoveOptions,
-}
-
-/// `remove-node`.
-#[derive(Debug, Args)]
-pub struct RemoveNodeArgs {
-    /// The node that leaves: HOST:PORT, or its id as `status` shows it
-    #[arg(value_name = "NODE")]
-    pub member: NodeName,
-
-    /// Remove it although it is down, and rebuild its copies from the others
-    #[arg(long)]
-    pub force: bool,
-
-    /// Remove it although slots are left with fewer copies than the write quorum
-    #[arg(long)]
-    pub allow_fewer_copies: bool,
-
-    /// For the move.
-    #[command(flatten)]
-    pub options: MoveOptions,
-}
-
-/// `set-weight`.
-#[derive(Debug, Args)]
-pub struct SetWeightArgs {
-    /// HOST:PORT, or the node's id as `status` shows it
-    #[arg(value_name = "NODE")]
-    pub member: NodeName,
-
-    /// Its share relative to the other nodes' weights, 0 to 1000000; `default` is the node's own setting
-    #[arg(value_name = "WEIGHT|default", value_parser = rebalance::parse_weight, allow_negative_numbers = true)]
-    pub weight: String,
-
-    /// For the move.
-    #[command(flatten)]
-    pub options: MoveOptions,
-}
-
-/// `rebalance`.
-#[derive(Debug, Args)]
-pub struct RebalanceArgs {
-    /// End the running move; slots that have moved stay where they are
-    #[arg(long, conflicts_with_all = ["dry_run", "wait", "max_bandwidth"])]
-    pub cancel: bool,
-
-    /// For the move.
-    #[command(flatten)]
-    pub options: MoveOptions,
-}
-
-/// `migrate`.
-#[derive(Debug, Args)]
-pub struct MigrateArgs {
-    /// Slots and inclusive ranges, from 0 to 16383, such as 0-99,200
-    #[arg(long, value_name = "A-B,C", allow_hyphen_values = true)]
-    pub slots: String,
-
-    /// Their new primary: HOST:PORT, or its id as `status` shows it
-    #[arg(long, value_name = "NODE")]
-    pub to: NodeName,
-
-    /// For the move.
-    #[command(flatten)]
-    pub options: MoveOptions,
-}
-
 /// `recover-config`.
 #[derive(Debug, Args)]
 pub struct RecoverConfigArgs {
@@ -424,8 +311,9 @@ pub struct StatusArgs {
 
 #[cfg(test)]
 pub mod tests {
-    use super::*;
     use clap::CommandFactory;
+
+    use super::*;
 
     /// Parses a command line.
     pub fn parse(line: &str) -> Result<Cli, String> {

@@ -5,11 +5,82 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use carousel_client::Address;
 use carousel_protocol::admin::{Added, Created, MembersChanged, StatusReport};
+use clap::Args;
 
 use crate::ask::Target;
-use crate::cli::{AddNodeArgs, CreateArgs, RemoveNodeArgs};
+use crate::bandwidth::Rate;
 use crate::moves::{Move, MoveOptions, Wording};
+use crate::node_name::NodeName;
 use crate::{Format, Verdict, bandwidth, copies, human, wait};
+
+/// `create`.
+#[derive(Debug, Default, Args)]
+pub struct CreateArgs {
+    /// The nodes, by the addresses that clients will use
+    #[arg(required = true, value_name = "HOST:PORT")]
+    pub nodes: Vec<Address>,
+
+    /// Copies of each slot, 1 to 5 [default: 3]
+    #[arg(long, value_name = "N", value_parser = copies::parse, allow_negative_numbers = true)]
+    pub replicas: Option<u8>,
+
+    /// Copies that must hold a write before it is acknowledged, 1 to N [default: a majority of N]
+    #[arg(long, value_name = "W", value_parser = copies::parse, allow_negative_numbers = true)]
+    pub write_quorum: Option<u8>,
+
+    /// If a node holds keys, stay until the rebalance has spread them, showing progress
+    #[arg(long)]
+    pub wait: bool,
+
+    /// Bytes per second that each node may send for moves, such as 50mb; set as soon as the cluster exists, and
+    /// stays until changed
+    #[arg(long, value_name = "RATE", allow_hyphen_values = true)]
+    pub max_bandwidth: Option<Rate>,
+
+    /// One JSON document, for programs
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// `add-node`.
+#[derive(Debug, Args)]
+pub struct AddNodeArgs {
+    /// The new node, by the address that clients will use
+    #[arg(value_name = "HOST:PORT")]
+    pub new: Address,
+
+    /// Also move its share of the slots to it
+    #[arg(long)]
+    pub rebalance: bool,
+
+    /// Give it the slots of this member, which may be down, and remove that member
+    #[arg(long, value_name = "NODE", conflicts_with = "rebalance")]
+    pub replace: Option<NodeName>,
+
+    /// For the move.
+    #[command(flatten)]
+    pub options: MoveOptions,
+}
+
+/// `remove-node`.
+#[derive(Debug, Args)]
+pub struct RemoveNodeArgs {
+    /// The node that leaves: HOST:PORT, or its id as `status` shows it
+    #[arg(value_name = "NODE")]
+    pub member: NodeName,
+
+    /// Remove it although it is down, and rebuild its copies from the others
+    #[arg(long)]
+    pub force: bool,
+
+    /// Remove it although slots are left with fewer copies than the write quorum
+    #[arg(long)]
+    pub allow_fewer_copies: bool,
+
+    /// For the move.
+    #[command(flatten)]
+    pub options: MoveOptions,
+}
 
 /// A node may have to start its config group and reach all others.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -161,8 +232,9 @@ fn has_left(address: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use carousel_client::mock::{Act, MockServer, listener};
+
+    use super::*;
 
     const CREATED: &str = r#"{"cluster_id":"c","nodes":[],"replicas":3,"write_quorum":2,"notes":[]}"#;
 

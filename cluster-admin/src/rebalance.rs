@@ -4,12 +4,57 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use carousel_protocol::admin::{Bandwidth, Cancelled, MembersChanged, Plan, StatusReport};
+use clap::Args;
 
 use crate::ask::Target;
 use crate::bandwidth::{self, Rate};
-use crate::cli::{MigrateArgs, RebalanceArgs, SetWeightArgs};
 use crate::moves::{Move, MoveOptions, Wording};
+use crate::node_name::NodeName;
 use crate::{Format, Verdict, human, wait};
+
+/// `set-weight`.
+#[derive(Debug, Args)]
+pub struct SetWeightArgs {
+    /// HOST:PORT, or the node's id as `status` shows it
+    #[arg(value_name = "NODE")]
+    pub member: NodeName,
+
+    /// Its share relative to the other nodes' weights, 0 to 1000000; `default` is the node's own setting
+    #[arg(value_name = "WEIGHT|default", value_parser = parse_weight, allow_negative_numbers = true)]
+    pub weight: String,
+
+    /// For the move.
+    #[command(flatten)]
+    pub options: MoveOptions,
+}
+
+/// `rebalance`.
+#[derive(Debug, Args)]
+pub struct RebalanceArgs {
+    /// End the running move; slots that have moved stay where they are
+    #[arg(long, conflicts_with_all = ["dry_run", "wait", "max_bandwidth"])]
+    pub cancel: bool,
+
+    /// For the move.
+    #[command(flatten)]
+    pub options: MoveOptions,
+}
+
+/// `migrate`.
+#[derive(Debug, Args)]
+pub struct MigrateArgs {
+    /// Slots and inclusive ranges, from 0 to 16383, such as 0-99,200
+    #[arg(long, value_name = "A-B,C", allow_hyphen_values = true)]
+    pub slots: String,
+
+    /// Their new primary: HOST:PORT, or its id as `status` shows it
+    #[arg(long, value_name = "NODE")]
+    pub to: NodeName,
+
+    /// For the move.
+    #[command(flatten)]
+    pub options: MoveOptions,
+}
 
 /// The config group may have to elect a leader first.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -109,8 +154,9 @@ pub async fn set_weight(target: &Target, args: &SetWeightArgs) -> Result<Verdict
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use carousel_client::mock::{Act, MockServer};
+
+    use super::*;
 
     #[tokio::test]
     async fn a_refusal_is_shown_in_every_mode() {

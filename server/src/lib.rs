@@ -9,6 +9,7 @@ mod connection;
 pub mod control;
 mod control_request;
 pub mod descriptors;
+mod dispatch;
 pub mod limits;
 pub mod load;
 pub mod log_file;

@@ -27,10 +27,11 @@ pub(crate) mod root {
     }
 
     pub mod conn {
-        pub use crate::connection::{Rounds, round_loop, serve};
+        pub use crate::connection::serve;
+        pub use crate::dispatch::multi_shard::{Rounds, round_loop};
 
         pub mod errand {
-            pub use crate::connection::forwarded::{ForwardedBatch as Errand, Progress};
+            pub use crate::worker::forwarded::{ForwardedBatch as Errand, Progress};
         }
     }
 
@@ -61,8 +62,8 @@ pub(crate) mod root {
         }
 
         pub mod execute {
-            pub use carousel_shard::execute::{
-                CommitWait as Hold, CommitWaitState as HoldState, LogReservation as Room, *,
+            pub use carousel_shard::{
+                CommitWait as Hold, CommitWaitState as HoldState, LogReservation as Room, Request,
             };
         }
 

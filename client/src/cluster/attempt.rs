@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Call, ClusterClient};
+use crate::connection::session::{OpenError, Session};
 use crate::node::Node;
-use crate::session::{OpenError, Session};
 use crate::{Connection, Outcome, RequestError};
 
 /// A node that owes a reply and sends nothing for this long is suspected of having failed.

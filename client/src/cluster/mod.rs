@@ -17,10 +17,10 @@ use tokio::sync::{Notify, OnceCell};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::connection::session::Session;
 use crate::node::Node;
 use crate::read_policy::suits_replicas;
 use crate::replicas::Replicas;
-use crate::session::Session;
 use crate::{Address, ClientError, Intent, Next, Operation, Options, ReadPolicy, Router};
 
 /// Asks the right node for each key and follows the cluster as it changes. Clones share everything.
@@ -292,7 +292,7 @@ impl ClusterClient {
     #[cfg(test)]
     pub(crate) async fn connection(&self, address: &Address) -> Result<crate::Connection, String> {
         let pool = self.node(address).pool(Session::Plain, &self.shared.options);
-        pool.get(0).await.map_err(crate::session::OpenError::into_text)
+        pool.get(0).await.map_err(crate::connection::session::OpenError::into_text)
     }
 
     /// The slot's primary, if the map names one.

@@ -6,7 +6,7 @@ use carousel_protocol::resp::Reply;
 
 use super::attempt::{SUSPECT_AFTER, Stage};
 use super::{Call, ClusterClient};
-use crate::session::{OpenError, Session};
+use crate::connection::session::{OpenError, Session};
 use crate::{Address, Intent, Operation, Outcome};
 
 /// How often an attempt at a silent node checks whether the slot has a new primary.

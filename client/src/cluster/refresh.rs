@@ -13,9 +13,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{ClusterClient, State};
+use crate::connection::session::Session;
 use crate::node::Node;
 use crate::replicas::Replicas;
-use crate::session::Session;
 use crate::{Address, ClientError, SlotRange, parse_cluster_slots};
 
 /// If a node has not sent the map after this long, the next node is asked too.

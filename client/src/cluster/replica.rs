@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::attempt::SUSPECT_AFTER;
 use super::{Call, ClusterClient};
+use crate::connection::session::{OpenError, Session};
 use crate::node::Node;
-use crate::session::{OpenError, Session};
 use crate::{Address, Outcome, ReadPolicy};
 
 /// Added to the measured latency of a copy that declines a read, which then costs a second request.

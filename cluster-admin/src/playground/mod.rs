@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::ask::Target;
-use crate::cli::CreateArgs;
+use crate::membership::CreateArgs;
 use crate::{Verdict, human, membership, note, say};
 use node::{Death, Launch, Node, Stop};
 use registry::{Answer, Record, Registry, Request};

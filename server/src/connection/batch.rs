@@ -6,24 +6,24 @@ use carousel_protocol::ShardId;
 use carousel_shard::{CommitWait, CommitWaitState, Shard};
 
 use super::bounds::reuse;
-use super::forwarded::ForwardedBatch;
+use crate::worker::forwarded::ForwardedBatch;
 
 /// Replies in request order; some may have to wait, some come from other shards.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(crate) struct Batch {
     /// Reply bytes, without those that come from elsewhere.
-    pub(super) out: Vec<u8>,
+    pub(crate) out: Vec<u8>,
     /// Replies that may not leave yet, by their place in `out`.
     held: Vec<Held>,
     /// Replies that come from elsewhere, by where in `out` they belong.
     holes: Vec<Hole>,
     /// Per shard, what is sent there and comes back.
-    pub(super) errands: Vec<Sent>,
+    pub(crate) errands: Vec<Sent>,
 }
 
 /// A place between two replies.
 #[derive(Clone, Copy)]
-pub(super) struct Mark {
+pub(crate) struct Mark {
     out: usize,
     held: usize,
     holes: usize,
@@ -45,18 +45,18 @@ struct Hole {
 }
 
 /// An errand of this batch to one other shard.
-pub(super) struct Sent {
+pub(crate) struct Sent {
     /// Whose.
-    pub(super) shard: ShardId,
+    pub(crate) shard: ShardId,
     /// How many requests.
     count: usize,
     /// `None` while it is away.
-    pub(super) errand: Option<Box<ForwardedBatch>>,
+    pub(crate) errand: Option<Box<ForwardedBatch>>,
 }
 
 /// What became of waiting for a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Settled {
+pub(crate) enum Settled {
     /// Everything may leave.
     Yes,
     /// Another shard has not answered.
@@ -68,7 +68,7 @@ pub(super) enum Settled {
 impl Batch {
     /// The reply in `out[start..]` waits for `hold`.
     #[inline]
-    pub(super) fn hold(&mut self, hold: CommitWait, start: usize) {
+    pub(crate) fn hold(&mut self, hold: CommitWait, start: usize) {
         if hold == CommitWait::None {
             return;
         }
@@ -77,12 +77,12 @@ impl Batch {
     }
 
     /// Where the next reply begins.
-    pub(super) fn mark(&self) -> Mark {
+    pub(crate) fn mark(&self) -> Mark {
         Mark { out: self.out.len(), held: self.held.len(), holes: self.holes.len() }
     }
 
     /// The replies since `mark` are not wanted. What other shards are asked for is asked all the same.
-    pub(super) fn mute_since(&mut self, mark: Mark) {
+    pub(crate) fn mute_since(&mut self, mark: Mark) {
         self.out.truncate(mark.out);
         self.held.truncate(mark.held);
         self.holes.truncate(mark.holes);
@@ -90,7 +90,7 @@ impl Batch {
 
     /// A request goes with the errand to `shard`, which `begin` makes if there is none yet: its reply belongs at the present
     /// end of `out`.
-    pub(super) fn send_along(
+    pub(crate) fn send_along(
         &mut self,
         shard: ShardId,
         begin: impl FnOnce() -> Box<ForwardedBatch>,
@@ -107,20 +107,20 @@ impl Batch {
     }
 
     /// Requests for other shards.
-    pub(super) fn asked(&self) -> usize {
+    pub(crate) fn asked(&self) -> usize {
         self.errands.iter().map(|sent| sent.count).sum()
     }
 
     /// Nothing is to be waited for.
     #[inline]
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.held.is_empty() && self.errands.is_empty() && self.holes.is_empty()
     }
 
     /// Looks whether everything may leave; once `overdue`, what is still held becomes an error that says so.
     ///
     /// The shard is asked for only where something is held: to get it may mean to wait for a visitor.
-    pub(super) fn settle<S: Deref<Target = Shard>>(
+    pub(crate) fn settle<S: Deref<Target = Shard>>(
         &mut self,
         shard: impl FnOnce() -> S,
         overdue: bool,

@@ -21,36 +21,36 @@ use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::LocalBoxFuture;
 
-use super::coordinate::{Coordinator, Failure, failure_reply, reply_of};
 use super::input::Input;
-use super::scatter;
 use super::serve::{Connection, Pause};
 use super::work::Work;
 use crate::Now;
 use crate::clients::{Client, Unblock};
+use crate::dispatch::coordinator::{Coordinator, Failure, failure_reply, reply_of};
+use crate::dispatch::split;
 use crate::worker::{Call, Released, ShardHandle, Stopped};
 
 /// A blocking command that has found nothing, or has not looked yet.
-pub(super) struct Block {
-    pub(super) command: OwnedCommand,
+pub(crate) struct Block {
+    pub(crate) command: OwnedCommand,
     /// `None` is for ever.
-    pub(super) timeout_ms: Option<u64>,
+    pub(crate) timeout_ms: Option<u64>,
     /// When it was read, monotonic.
-    pub(super) since_ns: u64,
+    pub(crate) since_ns: u64,
     /// How long it took to find nothing: what it is said to have taken, as the waiting does not count.
-    pub(super) looked_ns: u64,
+    pub(crate) looked_ns: u64,
     /// The client is among those who wait, on this shard.
-    pub(super) waits_here: Option<Wait>,
+    pub(crate) waits_here: Option<Wait>,
     /// What it waits for, if not for elements.
-    pub(super) condition: Option<Condition>,
+    pub(crate) condition: Option<Condition>,
 }
 
 /// Something other than elements that a command waits for.
-pub(super) struct Condition {
+pub(crate) struct Condition {
     /// Ends the wait early.
-    pub(super) is_met: LocalBoxFuture<'static, ()>,
+    pub(crate) is_met: LocalBoxFuture<'static, ()>,
     /// The reply, whenever the wait ends.
-    pub(super) reply: Box<dyn Fn() -> Vec<u8>>,
+    pub(crate) reply: Box<dyn Fn() -> Vec<u8>>,
 }
 
 /// A command that had to wait no longer than this, for its slots or for what came before it, is as good as executed when it came.
@@ -63,7 +63,7 @@ fn has_gone(client: &Client, since_ns: u64, now: Now) -> bool {
 }
 
 /// How a waiting client hears of what it waits for.
-pub(super) struct Wait {
+pub(crate) struct Wait {
     claim: Claim,
     call: UnboundedSender<Call>,
     calls: UnboundedReceiver<Call>,
@@ -71,13 +71,13 @@ pub(super) struct Wait {
 }
 
 impl Wait {
-    pub(super) fn new(client: &Arc<Client>) -> Self {
+    pub(crate) fn new(client: &Arc<Client>) -> Self {
         let ((call, calls), client) = (unbounded(), client.clone());
         Self { claim: Claim::new(move || client.is_there()), call, calls, shards: Vec::new() }
     }
 
     /// Adds the client to those who wait on this shard, whose part of the command's keys is in `request`.
-    pub(super) fn begin_here(
+    pub(crate) fn begin_here(
         &mut self,
         handle: &ShardHandle,
         core: &mut Shard,
@@ -94,7 +94,7 @@ impl Wait {
 
 impl Connection {
     /// A command that may have to wait.
-    pub(super) fn run_blocking(
+    pub(crate) fn run_blocking(
         &mut self,
         now: Now,
         spec: &'static CommandSpec,
@@ -105,8 +105,8 @@ impl Connection {
             Ok(timeout_ms) => timeout_ms,
             Err(error) => return self.fail(spec, &error.to_string()),
         };
-        if !scatter::one_slot(spec, argv, slot) && !self.handle.may_cross_slots() {
-            return self.refused(spec, Refusal::Answer(scatter::CROSS_SLOT.into()), now);
+        if !split::one_slot(spec, argv, slot) && !self.handle.may_cross_slots() {
+            return self.refused(spec, Refusal::Answer(split::CROSS_SLOT.into()), now);
         }
         let since_ns = self.input_since_ns.unwrap_or(now.mono_ns);
         if has_gone(&self.session.client, since_ns, now) {
@@ -148,7 +148,7 @@ impl Connection {
 }
 
 /// How waiting has ended.
-pub(super) enum Waited {
+pub(crate) enum Waited {
     /// With this reply.
     Reply(Vec<u8>),
     /// The client has gone, or the process is about to end.
@@ -162,7 +162,7 @@ impl From<Stopped> for Waited {
 }
 
 /// Whether a blocking command's reply says that there is nothing.
-pub(super) fn is_nothing(command: &OwnedCommand, reply: &[u8], version: Version) -> bool {
+pub(crate) fn is_nothing(command: &OwnedCommand, reply: &[u8], version: Version) -> bool {
     reply == nothing(command, version)
 }
 
@@ -171,7 +171,7 @@ fn nothing(command: &OwnedCommand, version: Version) -> Vec<u8> {
 }
 
 /// Executes a blocking command: waits until there is something for it, its time is over, or the client goes.
-pub(super) async fn wait<R: Runtime>(
+pub(crate) async fn wait<R: Runtime>(
     handle: &Rc<ShardHandle>,
     client: &Arc<Client>,
     version: Version,

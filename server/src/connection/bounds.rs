@@ -5,7 +5,7 @@ use crate::limits;
 
 /// Empties a buffer for its next use, and gives its memory back where it has grown.
 #[inline]
-pub(super) fn reuse<T>(buffer: &mut Vec<T>) {
+pub(crate) fn reuse<T>(buffer: &mut Vec<T>) {
     buffer.clear();
     if buffer.capacity() * size_of::<T>() > limits::CONNECTION_BUFFER_BYTES_KEPT {
         *buffer = Vec::new();
@@ -14,7 +14,7 @@ pub(super) fn reuse<T>(buffer: &mut Vec<T>) {
 
 /// Makes room for `more` items. As a vector does by itself it takes twice the memory that there was, so that it seldom has to;
 /// but no more than `bytes_max`, unless they need it.
-pub(super) fn grow<T>(buffer: &mut Vec<T>, more: usize, bytes_max: usize) {
+pub(crate) fn grow<T>(buffer: &mut Vec<T>, more: usize, bytes_max: usize) {
     let least = buffer.len() + more;
     if least > buffer.capacity() {
         let capacity = (2 * buffer.capacity()).min(bytes_max / size_of::<T>()).max(least);
@@ -25,14 +25,14 @@ pub(super) fn grow<T>(buffer: &mut Vec<T>, more: usize, bytes_max: usize) {
 impl Connection {
     /// Is the batch to be sent before more is executed?
     #[inline]
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.batch.out.len() >= limits::BATCH_REPLY_BYTES_MAX
             || !self.batch.errands.is_empty() && self.batch.asked() >= self.asked_max
     }
 
     /// Other shards were asked so many requests, and their replies are there. How long replies will be is not known when they
     /// are asked for; so a connection that gets long ones asks for few at a time, and others for more and more.
-    pub(super) fn fit_asking(&mut self, asked: usize) {
+    pub(crate) fn fit_asking(&mut self, asked: usize) {
         let bytes = self.batch.out.len();
         self.asked_max = if bytes > limits::BATCH_REPLY_BYTES_MAX {
             (asked * limits::BATCH_REPLY_BYTES_MAX / bytes).max(1)
@@ -46,7 +46,7 @@ impl Connection {
     /// For the soft limit what the kernel has of those before waits too: no more are made until the client reads, and short ones
     /// would never reach it.
     #[inline]
-    pub(super) fn begin_output(&self, waiting_bytes: usize) -> bool {
+    pub(crate) fn begin_output(&self, waiting_bytes: usize) -> bool {
         let bytes = self.batch.out.len();
         let before = waiting_bytes + self.handle.kept_by_system(&self.session.client);
         let metrics = &self.handle.metrics;
@@ -58,7 +58,7 @@ impl Connection {
 
     /// Whether so many bytes of replies are more than the client may let wait: then it is to be cut off.
     #[inline]
-    pub(super) fn is_too_slow(&self, bytes: usize) -> bool {
+    pub(crate) fn is_too_slow(&self, bytes: usize) -> bool {
         let is_too_slow = bytes > self.handle.output_bytes_max();
         if is_too_slow {
             self.too_slow(bytes);
@@ -68,7 +68,7 @@ impl Connection {
 
     /// Everything has been sent but for what waits, whose number is kept where it is written.
     #[inline]
-    pub(super) fn end_output(&self, waiting_bytes: usize) {
+    pub(crate) fn end_output(&self, waiting_bytes: usize) {
         if waiting_bytes == 0 {
             self.session.client.set_output(0);
         }
@@ -86,7 +86,7 @@ impl Connection {
 
     /// May so many bytes that have been read and not executed stay? Otherwise the client is to be cut off.
     #[inline]
-    pub(super) fn may_keep_input(&self, bytes: usize) -> bool {
+    pub(crate) fn may_keep_input(&self, bytes: usize) -> bool {
         self.session.client.set_input(bytes);
         if bytes <= self.handle.input_bytes_max() {
             return true;

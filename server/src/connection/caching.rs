@@ -16,7 +16,7 @@ use crate::clients::session::Session;
 use crate::worker::ShardHandle;
 
 /// Notes the keys of a command that is about to be executed, where the client keeps copies.
-pub(super) fn note_keys(handle: &ShardHandle, session: &Session, spec: &CommandSpec, argv: Argv<'_>) {
+pub(crate) fn note_keys(handle: &ShardHandle, session: &Session, spec: &CommandSpec, argv: Argv<'_>) {
     // The cursor of CLUSTERSCAN is no key.
     let Some(tracking) = session.tracking.as_ref().filter(|_| spec.id != CommandId::ClusterScan) else {
         return;
@@ -30,14 +30,14 @@ pub(super) fn note_keys(handle: &ShardHandle, session: &Session, spec: &CommandS
 }
 
 /// As [`note_keys`], for a command that was put aside.
-pub(super) fn note_keys_of(handle: &ShardHandle, session: &Session, command: &OwnedCommand) {
+pub(crate) fn note_keys_of(handle: &ShardHandle, session: &Session, command: &OwnedCommand) {
     if session.tracking.is_some() {
         command.with_argv(|argv| note_keys(handle, session, command.spec, argv));
     }
 }
 
 /// A command has been executed on all shards that it is about: if it flushed databases, all copies are void.
-pub(super) fn tell_flushed(handle: &ShardHandle, spec: &CommandSpec) {
+pub(crate) fn tell_flushed(handle: &ShardHandle, spec: &CommandSpec) {
     if matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb) {
         handle.node.tracking.invalidate_all();
     }
@@ -45,7 +45,7 @@ pub(super) fn tell_flushed(handle: &ShardHandle, spec: &CommandSpec) {
 
 impl Connection {
     /// Executes one request of a client that keeps copies.
-    pub(super) fn run_cached(
+    pub(crate) fn run_cached(
         &mut self,
         now: Now,
         request: Ahead,
@@ -64,7 +64,7 @@ impl Connection {
     }
 
     /// What `CLIENT CACHING` said is about the next command, or the next transaction.
-    pub(super) fn forget_said(&mut self) {
+    pub(crate) fn forget_said(&mut self) {
         if !self.multi.is_open()
             && let Some(tracking) = &mut self.session.tracking
         {
@@ -73,7 +73,7 @@ impl Connection {
     }
 
     /// Notes the keys of a command that is about to be executed between two batches: the replies before it have left.
-    pub(super) fn note_work(&self, work: &Work) {
+    pub(crate) fn note_work(&self, work: &Work) {
         let commands = match work {
             Work::Commands(commands) => commands,
             Work::Look(command) | Work::Migrate(command) => std::slice::from_ref(command),

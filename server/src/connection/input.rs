@@ -15,7 +15,7 @@ type ReaderOf<R> = <<R as Runtime>::Stream as Stream>::Reader;
 type Reading<R> = LocalBoxFuture<'static, (ReaderOf<R>, io::Result<usize>, Vec<u8>)>;
 
 /// See the module.
-pub(super) struct Input<R: Runtime> {
+pub(crate) struct Input<R: Runtime> {
     /// `None` while `reading` has it.
     reader: Option<ReaderOf<R>>,
     /// A read that was begun while the client or its replies waited: its bytes may be on their way, so it is never dropped.
@@ -28,12 +28,12 @@ pub(super) struct Input<R: Runtime> {
 }
 
 impl<R: Runtime> Input<R> {
-    pub(super) fn new(reader: ReaderOf<R>) -> Self {
+    pub(crate) fn new(reader: ReaderOf<R>) -> Self {
         Self { reader: Some(reader), reading: None, early: VecDeque::new(), early_bytes: 0, is_over: false }
     }
 
     /// As [`Reader::read`]; what arrived early may be more than `buf` has room for.
-    pub(super) async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
+    pub(crate) async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         if self.early.is_empty()
             && let Some(reader) = &mut self.reader
         {
@@ -55,13 +55,13 @@ impl<R: Runtime> Input<R> {
     }
 
     /// Bytes that have arrived before there was use for them.
-    pub(super) fn early_bytes(&self) -> usize {
+    pub(crate) fn early_bytes(&self) -> usize {
         self.early_bytes
     }
 
     /// Ready when the client has gone, or has sent more than `bytes_max`. What it sends until then is kept for the next
     /// read; it is read however much that is, as its end comes behind it.
-    pub(super) fn poll_gone(&mut self, context: &mut Context<'_>, bytes_max: usize) -> Poll<()> {
+    pub(crate) fn poll_gone(&mut self, context: &mut Context<'_>, bytes_max: usize) -> Poll<()> {
         while !self.is_over && self.early_bytes <= bytes_max {
             ready!(self.poll_early(context));
         }
@@ -70,7 +70,7 @@ impl<R: Runtime> Input<R> {
 
     /// Keeps what the client sends for the next read, as long as that is no more than `bytes_max`: the rest stays with the
     /// kernel, and with the client.
-    pub(super) fn read_ahead(&mut self, context: &mut Context<'_>, bytes_max: usize) {
+    pub(crate) fn read_ahead(&mut self, context: &mut Context<'_>, bytes_max: usize) {
         let is_room = |early_bytes| early_bytes + limits::READ_BYTES_MIN <= bytes_max;
         while !self.is_over && is_room(self.early_bytes) && self.poll_early(context).is_ready() {}
     }

@@ -41,12 +41,12 @@ impl TimingSettings {
     }
 
     /// May it share its time with others?
-    pub(super) fn is_together(self, spec: &CommandSpec) -> bool {
+    pub(crate) fn is_together(self, spec: &CommandSpec) -> bool {
         is_quick(spec) && self.slow_micros.is_none_or(|micros| micros >= TOGETHER_MICROS_MIN)
     }
 
     /// Did it take so long that it is to be noted?
-    pub(super) fn is_long(self, micros: u64) -> bool {
+    pub(crate) fn is_long(self, micros: u64) -> bool {
         self.slow_micros.is_some_and(|least| micros >= least)
             || self.spike_ms.is_some_and(|least| micros / 1000 >= least)
     }
@@ -67,8 +67,8 @@ struct Run {
 }
 
 /// The requests that are timed next.
-pub(super) struct Meter {
-    pub(super) settings: TimingSettings,
+pub(crate) struct Meter {
+    pub(crate) settings: TimingSettings,
     /// When the last ones ended, on the shard's clock.
     since_ns: u64,
     /// The first of them in the window.
@@ -95,20 +95,20 @@ impl Default for Meter {
 impl Meter {
     /// A batch begins.
     #[inline]
-    pub(super) fn begin(&mut self, now_ns: u64, settings: TimingSettings) {
+    pub(crate) fn begin(&mut self, now_ns: u64, settings: TimingSettings) {
         (self.settings, self.since_ns, self.used, self.joined) = (settings, now_ns, 0, NOTHING);
     }
 
     /// A window begins.
     #[inline]
-    pub(super) fn next_window(&mut self) {
+    pub(crate) fn next_window(&mut self) {
         self.from = 0;
     }
 
     /// The next request is executed; true where it joins those before it. Otherwise these are to be timed, and then
     /// [`Self::start`] called.
     #[inline]
-    pub(super) fn joins(&mut self, spec: Option<&'static CommandSpec>) -> bool {
+    pub(crate) fn joins(&mut self, spec: Option<&'static CommandSpec>) -> bool {
         let id = spec.map_or(UNKNOWN, |spec| spec.id as u16);
         if id == self.joined {
             self.runs[self.used - 1].count += 1;
@@ -129,7 +129,7 @@ impl Meter {
     }
 
     /// A request begins after those before it have been timed; returns whether it is to be timed for itself.
-    pub(super) fn start(&mut self, spec: &'static CommandSpec, entry: EntryId) -> bool {
+    pub(crate) fn start(&mut self, spec: &'static CommandSpec, entry: EntryId) -> bool {
         let is_together = self.settings.is_together(spec);
         self.push(entry);
         self.joined = if is_together { spec.id as u16 } else { NOTHING };
@@ -143,26 +143,26 @@ impl Meter {
 
     /// The last request is executed elsewhere, or not yet.
     #[inline]
-    pub(super) fn is_not_here(&mut self) {
+    pub(crate) fn is_not_here(&mut self) {
         if let Some(last) = self.used.checked_sub(1) {
             self.runs[last].count = self.runs[last].count.saturating_sub(1);
         }
     }
 
     /// Time in ns since the last ones ended.
-    pub(super) fn spent_ns(&self, now_ns: u64) -> u64 {
+    pub(crate) fn spent_ns(&self, now_ns: u64) -> u64 {
         now_ns.saturating_sub(self.since_ns)
     }
 
     /// Is there anything to be timed?
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.used == 0
     }
 
     /// The requests before `end` of the window have been executed by now: notes how long they took. Returns the first
     /// of them that is in the window, and the time in ns, where that is to be noted elsewhere too.
-    pub(super) fn stop(&mut self, end: usize, now_ns: u64, metrics: &ShardMetrics) -> Option<(usize, u64)> {
+    pub(crate) fn stop(&mut self, end: usize, now_ns: u64, metrics: &ShardMetrics) -> Option<(usize, u64)> {
         let spent_ns = now_ns.saturating_sub(std::mem::replace(&mut self.since_ns, now_ns));
         let runs = &self.runs[..std::mem::take(&mut self.used)];
         let from = std::mem::replace(&mut self.from, end);

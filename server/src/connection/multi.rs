@@ -9,8 +9,8 @@ use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, key_slot};
 use carousel_shard::command::OwnedCommand;
 
-use super::coordinate::is_write;
-use super::scatter;
+use crate::dispatch::coordinator::is_write;
+use crate::dispatch::split;
 use crate::limits;
 use crate::worker::ShardHandle;
 
@@ -19,7 +19,7 @@ const WATCHED_KEY_BYTES: usize = 64;
 
 /// A connection's transaction, from the first WATCH to EXEC.
 #[derive(Default)]
-pub(super) struct Multi {
+pub(crate) struct Multi {
     queue: Option<Queue>,
     watches: HashSet<KeyPlace>,
     /// The memory that they take, here and on their shards.
@@ -37,7 +37,7 @@ struct Queue {
 }
 
 /// What EXEC finds.
-pub(super) enum Queued {
+pub(crate) enum Queued {
     /// No MULTI came before.
     Nothing,
     /// A command was refused.
@@ -49,23 +49,23 @@ pub(super) enum Queued {
 impl Multi {
     /// Whether commands are queued instead of executed.
     #[inline]
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.queue.is_some()
     }
 
     /// How many commands are queued, and how many bytes they take; `None` without MULTI.
-    pub(super) fn queued(&self) -> Option<(usize, usize)> {
+    pub(crate) fn queued(&self) -> Option<(usize, usize)> {
         self.queue.as_ref().map(|queue| (queue.commands.len(), queue.bytes))
     }
 
     /// Whether EXEC would write.
-    pub(super) fn writes(&self) -> bool {
+    pub(crate) fn writes(&self) -> bool {
         let mut commands = self.queue.iter().flat_map(|queue| &queue.commands);
         commands.any(|command| is_write(command.spec))
     }
 
     /// MULTI. False where it has been said before.
-    pub(super) fn open(&mut self) -> bool {
+    pub(crate) fn open(&mut self) -> bool {
         if self.queue.is_some() {
             return false;
         }
@@ -75,7 +75,7 @@ impl Multi {
 
     /// A command was refused: EXEC will not execute the others either.
     #[inline]
-    pub(super) fn refuse(&mut self) {
+    pub(crate) fn refuse(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.is_broken = true;
         }
@@ -85,7 +85,7 @@ impl Multi {
     ///
     /// # Errors
     /// The text of an error; the transaction is void then.
-    pub(super) fn push(
+    pub(crate) fn push(
         &mut self,
         spec: &'static CommandSpec,
         database: Database,
@@ -113,7 +113,7 @@ impl Multi {
     }
 
     /// EXEC: takes what is queued.
-    pub(super) fn take(&mut self) -> Queued {
+    pub(crate) fn take(&mut self) -> Queued {
         match self.queue.take() {
             None => Queued::Nothing,
             Some(queue) if queue.is_broken => Queued::Broken,
@@ -122,13 +122,13 @@ impl Multi {
     }
 
     /// EXEC has to wait: it will take the commands again.
-    pub(super) fn reopen(&mut self, commands: Vec<OwnedCommand>) {
+    pub(crate) fn reopen(&mut self, commands: Vec<OwnedCommand>) {
         let bytes = commands.iter().map(OwnedCommand::memory_bytes).sum();
         self.queue = Some(Queue { commands, bytes, is_broken: false });
     }
 
     /// DISCARD, RESET. False where there is nothing to discard.
-    pub(super) fn discard(&mut self) -> bool {
+    pub(crate) fn discard(&mut self) -> bool {
         self.queue.take().is_some()
     }
 
@@ -136,7 +136,7 @@ impl Multi {
     ///
     /// # Errors
     /// The text of an error: these are too many.
-    pub(super) fn watch(
+    pub(crate) fn watch(
         &mut self,
         database: Database,
         argv: Argv<'_>,
@@ -158,23 +158,23 @@ impl Multi {
     }
 
     /// The keys that are watched.
-    pub(super) fn watches(&self) -> &HashSet<KeyPlace> {
+    pub(crate) fn watches(&self) -> &HashSet<KeyPlace> {
         &self.watches
     }
 
     /// Set once a watched key has changed.
-    pub(super) fn trip(&self) -> &DirtyFlag {
+    pub(crate) fn trip(&self) -> &DirtyFlag {
         &self.trip
     }
 
     /// UNWATCH, and the end of a transaction or of the connection.
-    pub(super) fn unwatch(&mut self, handle: &Rc<ShardHandle>) {
+    pub(crate) fn unwatch(&mut self, handle: &Rc<ShardHandle>) {
         if self.watches.is_empty() {
             return;
         }
         self.watched_bytes = 0;
         let trip = std::mem::take(&mut self.trip);
-        for (shard, places) in scatter::by_shard(handle, std::mem::take(&mut self.watches), |place| place.0) {
+        for (shard, places) in split::by_shard(handle, std::mem::take(&mut self.watches), |place| place.0) {
             let trip = trip.clone();
             handle.post(shard, move |handle| {
                 let mut core = handle.core.borrow_mut();
@@ -188,7 +188,7 @@ impl Multi {
 
 /// Whether a command is executed although MULTI came before.
 #[inline]
-pub(super) fn is_never_queued(spec: &CommandSpec) -> bool {
+pub(crate) fn is_never_queued(spec: &CommandSpec) -> bool {
     matches!(spec.place, Place::Transaction) && spec.id != CommandId::Unwatch
         || matches!(spec.id, CommandId::Quit | CommandId::Reset)
 }

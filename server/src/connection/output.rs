@@ -21,12 +21,12 @@ use crate::clients::Client;
 use crate::limits;
 use crate::worker::ShardHandle;
 
-pub(super) type WriterOf<R> = <<R as Runtime>::Stream as Stream>::Writer;
+pub(crate) type WriterOf<R> = <<R as Runtime>::Stream as Stream>::Writer;
 /// A write that has its writer and buffer, and gives them back.
 type Writing<W> = LocalBoxFuture<'static, (W, io::Result<()>, Vec<u8>)>;
 
 /// See the module.
-pub(super) struct Output<R: Runtime> {
+pub(crate) struct Output<R: Runtime> {
     /// `None` while the backlog has it.
     writer: Option<WriterOf<R>>,
     backlog: Option<Rc<Backlog<WriterOf<R>>>>,
@@ -44,24 +44,24 @@ struct Backlog<W> {
 }
 
 impl<R: Runtime> Output<R> {
-    pub(super) fn new(writer: WriterOf<R>) -> Self {
+    pub(crate) fn new(writer: WriterOf<R>) -> Self {
         Self { writer: Some(writer), backlog: None }
     }
 
     /// To write to, unless replies wait.
     #[inline]
-    pub(super) fn writer(&mut self) -> Option<&mut WriterOf<R>> {
+    pub(crate) fn writer(&mut self) -> Option<&mut WriterOf<R>> {
         self.writer.as_mut()
     }
 
     /// Bytes of replies that wait here.
     #[inline]
-    pub(super) fn waiting_bytes(&self) -> usize {
+    pub(crate) fn waiting_bytes(&self) -> usize {
         self.backlog.as_ref().map_or(0, |backlog| backlog.bytes.get())
     }
 
     /// Sends that, or lets it wait if the client does not take it soon. Returns the buffer, if it is done with.
-    pub(super) async fn send_or_keep(
+    pub(crate) async fn send_or_keep(
         &mut self,
         bytes: Vec<u8>,
         client: &Arc<Client>,
@@ -104,7 +104,7 @@ impl<R: Runtime> Output<R> {
     }
 
     /// Waits until nothing waits any more. An error where it could not be sent.
-    pub(super) async fn all_sent(&mut self) -> io::Result<&mut WriterOf<R>> {
+    pub(crate) async fn all_sent(&mut self) -> io::Result<&mut WriterOf<R>> {
         if let Some(backlog) = &self.backlog {
             backlog.has_ended.wait().await;
         }

@@ -20,7 +20,7 @@ use crate::worker::ShardHandle;
 
 /// Whether the command is about what shards publish.
 #[inline]
-pub(super) fn is_report(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+pub(crate) fn is_report(spec: &CommandSpec, argv: Argv<'_>) -> bool {
     match spec.id {
         CommandId::Info => true,
         CommandId::Memory => argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(b"STATS"),
@@ -31,7 +31,7 @@ pub(super) fn is_report(spec: &CommandSpec, argv: Argv<'_>) -> bool {
 
 impl Connection {
     /// Has all shards publish, and answers.
-    pub(super) async fn report<R: Runtime>(&mut self, command: &OwnedCommand) -> Vec<u8> {
+    pub(crate) async fn report<R: Runtime>(&mut self, command: &OwnedCommand) -> Vec<u8> {
         publish_everywhere::<R>(&self.handle).await;
         let (now, mut out) = (self.handle.now(), Vec::new());
         let mut reply = ReplyWriter::new(&mut out, self.session.version);
@@ -44,7 +44,7 @@ impl Connection {
 }
 
 /// Waits until all shards have published, but not for one that does not come to it soon.
-pub(super) async fn publish_everywhere<R: Runtime>(handle: &Rc<ShardHandle>) {
+pub(crate) async fn publish_everywhere<R: Runtime>(handle: &Rc<ShardHandle>) {
     let shards = (0..handle.shard_count).map(ShardId);
     let published = join_all(shards.map(|shard| handle.on_shard(shard, |handle| handle.publish_metrics())));
     select(pin!(published), pin!(R::sleep(limits::PUBLISH_PATIENCE))).await;

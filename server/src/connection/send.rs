@@ -22,7 +22,7 @@ impl Connection {
     /// As [`Writer::write_all`]. Requests that the client sends before it takes the replies are kept, up to
     /// `client-query-buffer-limit`, and executed later.
     #[inline]
-    pub(super) async fn write<R: Runtime>(
+    pub(crate) async fn write<R: Runtime>(
         &self,
         writer: &mut WriterOf<R>,
         input: &mut Input<R>,
@@ -38,7 +38,7 @@ impl Connection {
 
     /// As [`Self::write`], where replies may wait already: with a hard limit, the client's next requests are executed while it does not
     /// take these. An error where they are more than that.
-    pub(super) async fn send_within_limit<R: Runtime>(
+    pub(crate) async fn send_within_limit<R: Runtime>(
         &self,
         output: &mut Output<R>,
         input: &mut Input<R>,
@@ -59,7 +59,7 @@ impl Connection {
     }
 
     /// Waits until all replies have been sent.
-    pub(super) async fn all_sent<'a, R: Runtime>(
+    pub(crate) async fn all_sent<'a, R: Runtime>(
         &self,
         output: &'a mut Output<R>,
         input: &mut Input<R>,
@@ -68,7 +68,7 @@ impl Connection {
     }
 
     /// Waits until that has been sent, and reads ahead from a client that lets it wait for long.
-    pub(super) async fn read_until_sent<T, R: Runtime>(
+    pub(crate) async fn read_until_sent<T, R: Runtime>(
         &self,
         mut sending: Pin<&mut impl Future<Output = T>>,
         input: &mut Input<R>,

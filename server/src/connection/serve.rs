@@ -18,7 +18,6 @@ use carousel_shard::{CommitWait, Consistency, Refusal, Request};
 use super::batch::{Batch, Settled};
 use super::bounds::grow;
 use super::caching::tell_flushed;
-use super::coordinate::{execute_alone, failure_reply, is_write};
 use super::flush::FlushMemory;
 use super::input::Input;
 use super::meter::Meter;
@@ -28,10 +27,11 @@ use super::replicas::WrittenSlots;
 use super::report::is_report;
 use super::window::{Ahead, Window, WindowEnd};
 use super::work::Work;
-use super::{copy, cross, debug, round, scatter};
 use crate::admin::commands::run_connection_command;
 use crate::clients::session::{Session, WaitAof};
 use crate::control_request::ControlRequest;
+use crate::dispatch::coordinator::{execute_alone, failure_reply, is_write};
+use crate::dispatch::{copy, cross, debug, multi_shard, split};
 use crate::worker::ShardHandle;
 use crate::{Now, limits};
 
@@ -39,7 +39,7 @@ use crate::{Now, limits};
 pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 
 /// Why a batch ended before its input did.
-pub(super) enum Pause {
+pub(crate) enum Pause {
     /// The rest of a request is missing; at least so many bytes.
     NeedInput(usize),
     /// The replies are many: the client should read before more are made for it. Or it has taken long.
@@ -201,33 +201,33 @@ fn parser_limits(handle: &ShardHandle) -> Limits {
     Limits { bulk_bytes_max: handle.bulk_bytes_max(), ..Limits::default() }
 }
 
-pub(super) struct Connection {
-    pub(super) handle: Rc<ShardHandle>,
-    pub(super) session: Session,
-    pub(super) multi: Multi,
-    pub(super) input: Vec<u8>,
+pub(crate) struct Connection {
+    pub(crate) handle: Rc<ShardHandle>,
+    pub(crate) session: Session,
+    pub(crate) multi: Multi,
+    pub(crate) input: Vec<u8>,
     /// Bytes of `input` that are done with.
-    pub(super) done: usize,
+    pub(crate) done: usize,
     /// Room to make for the next read: more for a client that fills what it gets, so that it costs fewer rounds.
     room: usize,
     /// Taken out while a batch is run.
     parser: Option<RequestParser>,
     window: Window,
-    pub(super) batch: Batch,
+    pub(crate) batch: Batch,
     /// Requests of a batch that other shards may be asked; see [`Self::fit_asking`].
-    pub(super) asked_max: usize,
-    pub(super) meter: Meter,
+    pub(crate) asked_max: usize,
+    pub(crate) meter: Meter,
     /// Requests are to be executed, their replies sent, and nothing else; see [`Self::look_around`].
-    pub(super) is_plain: bool,
-    pub(super) flush_memory: FlushMemory,
+    pub(crate) is_plain: bool,
+    pub(crate) flush_memory: FlushMemory,
     /// What the last request is counted as.
-    pub(super) entry: Option<EntryId>,
+    pub(crate) entry: Option<EntryId>,
     /// Since when the next request waits, monotonic.
-    pub(super) parked_since_ns: Option<u64>,
+    pub(crate) parked_since_ns: Option<u64>,
     /// Since when there is something to do with the last that was read, monotonic.
-    pub(super) input_since_ns: Option<u64>,
+    pub(crate) input_since_ns: Option<u64>,
     /// For `WAIT`, in a cluster.
-    pub(super) written: WrittenSlots,
+    pub(crate) written: WrittenSlots,
 }
 
 impl Connection {
@@ -415,20 +415,20 @@ impl Connection {
     }
 
     /// The reply from `start` on waits for `holds`; that of a write also for the connection's own W.
-    pub(super) fn hold_reply(&mut self, holds: Vec<CommitWait>, writes: bool, start: usize) {
+    pub(crate) fn hold_reply(&mut self, holds: Vec<CommitWait>, writes: bool, start: usize) {
         let write_quorum = self.session.write_quorum.filter(|_| writes);
         holds.into_iter().for_each(|hold| self.batch.hold(hold.at_least(write_quorum), start));
     }
 
     /// Whether the client has authenticated, or need not: the password may have been taken away since it came.
     #[inline]
-    pub(super) fn is_let_in(&self) -> bool {
+    pub(crate) fn is_let_in(&self) -> bool {
         self.session.authenticated || !self.handle.has_password()
     }
 
     /// Executes one request.
     #[inline]
-    pub(super) fn run(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
+    pub(crate) fn run(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
         let Some(spec) = request.spec else {
             return self.unknown_command(argv);
         };
@@ -477,9 +477,9 @@ impl Connection {
                 self.run_blocking(now, spec, slot.unwrap_or_else(|| self.handle.first_slot()), argv)
             }
             (Place::Remote, Some(slot))
-                if !scatter::one_slot(spec, argv, slot) && !self.handle.may_cross_slots() =>
+                if !split::one_slot(spec, argv, slot) && !self.handle.may_cross_slots() =>
             {
-                self.refused(spec, Refusal::Answer(scatter::CROSS_SLOT.into()), now)
+                self.refused(spec, Refusal::Answer(split::CROSS_SLOT.into()), now)
             }
             (Place::Remote, _) => ControlFlow::Break(Pause::Work(Work::Migrate(self.encoded(spec, argv)))),
             (Place::Transaction, _) => self.run_transaction(now, spec, argv),
@@ -538,7 +538,7 @@ impl Connection {
 
     /// Answers an error for what the command is, whatever its keys: an EXEC ends its transaction by that.
     #[cold]
-    pub(super) fn reject(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
+    pub(crate) fn reject(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
         if spec.id == CommandId::Exec {
             return self.abort(spec, text);
         }
@@ -547,7 +547,7 @@ impl Connection {
 
     /// Answers an error without having executed anything.
     #[cold]
-    pub(super) fn refuse(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
+    pub(crate) fn refuse(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
         self.multi.refuse();
         self.meter.is_not_here();
         self.handle.metrics.command_rejected(self.entry_of(spec), text.as_bytes());
@@ -603,13 +603,13 @@ impl Connection {
         }
     }
 
-    pub(super) fn caller(&self) -> Caller {
+    pub(crate) fn caller(&self) -> Caller {
         let Session { database, version, counts_as_use, id: client, .. } = self.session;
         Caller { database, version, counts_as_use, client }
     }
 
     /// A request for what takes more than a batch.
-    pub(super) fn encoded(&self, spec: &'static CommandSpec, argv: Argv<'_>) -> OwnedCommand {
+    pub(crate) fn encoded(&self, spec: &'static CommandSpec, argv: Argv<'_>) -> OwnedCommand {
         OwnedCommand::of(spec, self.session.database, argv).counting_as_use(self.session.counts_as_use)
     }
 
@@ -632,14 +632,14 @@ impl Connection {
         if copy::is_copy(spec, argv) && self.handle.may_cross_slots() && takes_steps() {
             return command(argv);
         }
-        if scatter::one_slot(spec, argv, slot) {
+        if split::one_slot(spec, argv, slot) {
             if !alone && self.handle.may_cross_slots() && cross::looks_everywhere(spec, argv) {
                 return command(argv);
             }
             return self.run_on_slot(now, spec, slot, argv);
         }
         if !self.handle.may_cross_slots() {
-            return self.refused(spec, Refusal::Answer(scatter::CROSS_SLOT.into()), now);
+            return self.refused(spec, Refusal::Answer(split::CROSS_SLOT.into()), now);
         }
         let slots = slots_of(spec, argv);
         if !alone && cross::looks_everywhere(spec, argv) {
@@ -659,7 +659,7 @@ impl Connection {
     fn run_on_shards(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
         // What the client has asked of other shards before is to be done before.
         let may_begin = self.batch.errands.is_empty();
-        match may_begin.then(|| round::execute_now(&self.handle, self.caller(), spec, argv)).flatten() {
+        match may_begin.then(|| multi_shard::execute_now(&self.handle, self.caller(), spec, argv)).flatten() {
             None => ControlFlow::Break(Pause::Work(Work::Commands(vec![self.encoded(spec, argv)]))),
             Some(reply) => {
                 let start = self.batch.out.len();
@@ -715,7 +715,7 @@ impl Connection {
         if let Some(text) = self.refusal_of(spec) {
             return self.refuse(spec, text);
         }
-        let owner = scatter::shard_of(spec, argv, self.handle.shard_count);
+        let owner = split::shard_of(spec, argv, self.handle.shard_count);
         let slot = self.handle.first_slot();
         if owner != self.handle.id {
             self.send_whole(owner, spec, slot, argv);
@@ -732,7 +732,7 @@ impl Connection {
 
     /// What becomes of a request that was executed, with its reply from `start` on, or refused.
     #[inline]
-    pub(super) fn answer(
+    pub(crate) fn answer(
         &mut self,
         spec: &'static CommandSpec,
         result: Result<(), Refusal>,
@@ -749,7 +749,7 @@ impl Connection {
 
     /// A shard refused a request: it is parked, or gets its error.
     #[cold]
-    pub(super) fn refused(&mut self, spec: &CommandSpec, refusal: Refusal, now: Now) -> ControlFlow<Pause> {
+    pub(crate) fn refused(&mut self, spec: &CommandSpec, refusal: Refusal, now: Now) -> ControlFlow<Pause> {
         let waits = match refusal {
             Refusal::Locked => true,
             Refusal::Park(_) => {

@@ -13,13 +13,13 @@ use crate::clients::session::WaitAof;
 use crate::settings::{AppendFsync, Settings};
 
 /// Whether what has been answered is synced, without anybody's waiting for it.
-pub(super) fn syncs_always(settings: &Settings) -> bool {
+pub(crate) fn syncs_always(settings: &Settings) -> bool {
     settings.appendonly && settings.appendfsync == AppendFsync::Always
 }
 
 impl Connection {
     /// Waits, and answers. What the client has been answered before is written on all shards, and only to be synced.
-    pub(super) async fn wait_for_sync<R: Runtime>(&mut self, wait: WaitAof) {
+    pub(crate) async fn wait_for_sync<R: Runtime>(&mut self, wait: WaitAof) {
         let settings = self.handle.node.settings();
         let is_synced = if wait.local {
             let synced = async { join_all(self.handle.sync_all()).await.iter().all(Result::is_ok) };

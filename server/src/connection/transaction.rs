@@ -12,24 +12,24 @@ use carousel_runtime::Runtime;
 use carousel_shard::command::{OwnedCommand, slots_of};
 use carousel_shard::{Refusal, Shard};
 
-use super::around::{note_time, tell_monitors};
 use super::caching::{note_keys_of, tell_flushed};
-use super::coordinate::{
-    Coordinator, Failure, TOO_LONG_TOGETHER, Wants, filled_by, is_write, needs_of, record_bytes_here,
-    room_of_exec, wants, wants_all,
-};
+use super::hooks::{note_time, tell_monitors};
 use super::input::Input;
 use super::multi::Queued;
-use super::postponed::Postponed;
 use super::report::{is_report, publish_everywhere};
 use super::serve::{Connection, Pause};
 use super::sync::syncs_always;
 use super::work::Work;
-use super::{copy, migrate, scatter};
 use crate::admin::commands::run_connection_command;
 use crate::admin::wait_aof_reply;
 use crate::clients::session::Session;
 use crate::control_request::{ControlRequest, SaveRequest};
+use crate::dispatch::coordinator::{
+    Coordinator, Failure, TOO_LONG_TOGETHER, Wants, filled_by, is_write, needs_of, record_bytes_here,
+    room_of_exec, wants, wants_all,
+};
+use crate::dispatch::squash::Postponed;
+use crate::dispatch::{copy, migrate, split};
 use crate::worker::{ShardHandle, Stopped};
 use crate::{Now, limits};
 
@@ -50,7 +50,7 @@ fn aborted_because(text: &str) -> String {
 impl Connection {
     /// Queues a command behind MULTI.
     #[cold]
-    pub(super) fn queue(
+    pub(crate) fn queue(
         &mut self,
         now: Now,
         spec: &'static CommandSpec,
@@ -58,8 +58,8 @@ impl Connection {
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
         if let Some(slot) = slot {
-            if !self.handle.may_cross_slots() && !scatter::one_slot(spec, argv, slot) {
-                return self.refuse(spec, scatter::CROSS_SLOT);
+            if !self.handle.may_cross_slots() && !split::one_slot(spec, argv, slot) {
+                return self.refuse(spec, split::CROSS_SLOT);
             }
             let redirect = self.handle.core.borrow().redirect(slot);
             if let Some(text) = redirect {
@@ -85,7 +85,7 @@ impl Connection {
 
     /// MULTI, EXEC, DISCARD, WATCH, UNWATCH.
     #[cold]
-    pub(super) fn run_transaction(
+    pub(crate) fn run_transaction(
         &mut self,
         now: Now,
         spec: &'static CommandSpec,
@@ -121,7 +121,7 @@ impl Connection {
     }
 
     /// An EXEC that is refused ends the transaction.
-    pub(super) fn abort(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
+    pub(crate) fn abort(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
         self.multi.discard();
         self.multi.unwatch(&self.handle);
         self.session.client.set_queued(None);
@@ -132,7 +132,7 @@ impl Connection {
     }
 
     /// An error of a command that was executed, as far as it can be.
-    pub(super) fn fail(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
+    pub(crate) fn fail(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
         self.handle.metrics.command_failed(spec.id.into(), format!("-{text}").as_bytes());
         self.reply().error(text);
         ControlFlow::Continue(())
@@ -145,7 +145,7 @@ impl Connection {
     fn watch(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
         let slots = slots_of(spec, argv);
         if !self.handle.may_cross_slots() && slots.iter().any(|slot| *slot != slots[0]) {
-            return self.fail(spec, scatter::CROSS_SLOT);
+            return self.fail(spec, split::CROSS_SLOT);
         }
         for &slot in &slots {
             let redirect = self.handle.core.borrow().redirect(slot);
@@ -191,7 +191,7 @@ impl Connection {
         let slots: BTreeSet<SlotId> = commands.iter().flat_map(OwnedCommand::slots).chain(watched).collect();
         if slots.len() > 1 && !self.handle.may_cross_slots() {
             self.multi.unwatch(&self.handle);
-            return self.fail(spec, scatter::CROSS_SLOT);
+            return self.fail(spec, split::CROSS_SLOT);
         }
         let all = commands.iter().any(wants_all);
         commands.iter().for_each(|command| self.make_way_for_flush(command.spec));
@@ -329,12 +329,12 @@ impl Connection {
         waits
     }
 
-    pub(super) async fn watch_across(
+    pub(crate) async fn watch_across(
         &mut self,
         new: Vec<KeyPlace>,
         trip: DirtyFlag,
     ) -> Result<Vec<u8>, Stopped> {
-        for (shard, watched) in scatter::by_shard(&self.handle, new, |(slot, ..)| *slot) {
+        for (shard, watched) in split::by_shard(&self.handle, new, |(slot, ..)| *slot) {
             let trip = trip.clone();
             let watch = self.handle.on_shard(shard, move |handle| {
                 handle.core.borrow_mut().watch(handle.now(), &watched, &trip);
@@ -345,7 +345,7 @@ impl Connection {
     }
 
     /// EXEC over several shards, on another one, or with another server.
-    pub(super) async fn exec_across<R: Runtime>(
+    pub(crate) async fn exec_across<R: Runtime>(
         &mut self,
         exec: &OwnedCommand,
         commands: Vec<OwnedCommand>,
@@ -366,7 +366,7 @@ impl Connection {
         (coordinator.client, coordinator.is_exec) = (self.session.id, true);
         let unix_ms = coordinator.unix_ms;
         let watches = self.multi.watches().iter().cloned();
-        for (shard, watched) in scatter::by_shard(&handle, watches, |(slot, ..)| *slot) {
+        for (shard, watched) in split::by_shard(&handle, watches, |(slot, ..)| *slot) {
             let look = move |handle: &Rc<ShardHandle>, core: &mut Shard| {
                 core.expire_watched(handle.now_at(unix_ms), &watched);
             };
@@ -446,7 +446,7 @@ impl Connection {
 }
 
 /// The reply to a command of a transaction, which begins at `at`, is complete.
-pub(super) fn end_reply(at: usize, entry: EntryId, out: &mut Vec<u8>, handle: &ShardHandle) {
+pub(crate) fn end_reply(at: usize, entry: EntryId, out: &mut Vec<u8>, handle: &ShardHandle) {
     handle.metrics.command_answered(entry, &out[at..]);
     cut_from(at, out, handle);
 }

@@ -11,14 +11,14 @@ use carousel_protocol::{Database, SlotId};
 use carousel_shard::Shard;
 
 use super::bounds::reuse;
-use super::scatter::slot_of;
+use crate::dispatch::split::slot_of;
 
 /// Requests parsed ahead.
 const REQUESTS_MAX: usize = 16;
 
 /// See the module. Its memory is used again for each window.
 #[derive(Default)]
-pub(super) struct Window {
+pub(crate) struct Window {
     requests: Vec<Ahead>,
     args: Vec<Vec<ArgRange>>,
     keys: Vec<KeyAt>,
@@ -28,27 +28,27 @@ pub(super) struct Window {
 
 /// One request of the window.
 #[derive(Clone, Copy)]
-pub(super) struct Ahead {
+pub(crate) struct Ahead {
     /// Where in the input it starts.
     start: usize,
     /// Where the next one starts.
-    pub(super) end: usize,
+    pub(crate) end: usize,
     /// Its row of the command table.
-    pub(super) spec: Option<&'static CommandSpec>,
+    pub(crate) spec: Option<&'static CommandSpec>,
     /// The slot of its first key.
-    pub(super) slot: Option<SlotId>,
+    pub(crate) slot: Option<SlotId>,
     inline: bool,
 }
 
 impl Ahead {
     /// Its length.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.end - self.start
     }
 }
 
 /// Why a window ends.
-pub(super) enum WindowEnd {
+pub(crate) enum WindowEnd {
     /// It is full: there may be more requests.
     Full,
     /// The next request is not all there; at least so many bytes are missing.
@@ -60,7 +60,7 @@ pub(super) enum WindowEnd {
 impl Window {
     /// Parses the requests that begin at `start` of `input`: one where `alone`, because it may change how the next is
     /// parsed.
-    pub(super) fn parse(
+    pub(crate) fn parse(
         &mut self,
         parser: &mut RequestParser,
         input: &[u8],
@@ -103,35 +103,35 @@ impl Window {
     }
 
     /// Its requests are done with; what the parser has begun stays.
-    pub(super) fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.args[..self.requests.len()].iter_mut().for_each(reuse);
         self.requests.clear();
     }
 
     /// The arguments of the request that the parser has begun.
-    pub(super) fn begun(&mut self) -> &mut Vec<ArgRange> {
+    pub(crate) fn begun(&mut self) -> &mut Vec<ArgRange> {
         &mut self.args[self.begun]
     }
 
     /// Bytes that their list takes.
     #[inline]
-    pub(super) fn begun_bytes(&self) -> usize {
+    pub(crate) fn begun_bytes(&self) -> usize {
         self.args.get(self.begun).map_or(0, |args| args.len() * size_of::<ArgRange>())
     }
 
     /// Number of requests.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.requests.len()
     }
 
     /// Request `n`.
     #[inline]
-    pub(super) fn ahead(&self, n: usize) -> Ahead {
+    pub(crate) fn ahead(&self, n: usize) -> Ahead {
         self.requests[n]
     }
 
     /// Request `n` and its arguments.
-    pub(super) fn get<'a>(
+    pub(crate) fn get<'a>(
         &'a self,
         parser: &'a RequestParser,
         input: &'a [u8],
@@ -143,7 +143,7 @@ impl Window {
     }
 
     /// Fetches the memory that the look-ups of the window's keys will need, of those slots that are `mine`.
-    pub(super) fn prefetch(
+    pub(crate) fn prefetch(
         &mut self,
         input: &[u8],
         shard: &Shard,

@@ -8,14 +8,14 @@ use carousel_runtime::Runtime;
 use carousel_shard::command::OwnedCommand;
 
 use super::blocking::{self, Block, Waited};
-use super::coordinate::{Failure, Wants, is_write, look_everywhere, reply_of};
 use super::input::Input;
 use super::replicas::WrittenSlots;
 use super::serve::Connection;
-use super::{debug, migrate};
+use crate::dispatch::coordinator::{Failure, Wants, is_write, look_everywhere, reply_of};
+use crate::dispatch::{debug, migrate};
 
 /// Work that takes several shards, or time.
-pub(super) enum Work {
+pub(crate) enum Work {
     /// A command on keys of several shards, and those of its kind that follow.
     Commands(Vec<OwnedCommand>),
     /// A command that looks at all shards.
@@ -36,7 +36,7 @@ pub(super) enum Work {
 
 impl Work {
     /// Whether it is timed for itself, and not with its batch.
-    pub(super) fn is_timed(&self) -> bool {
+    pub(crate) fn is_timed(&self) -> bool {
         !matches!(self, Self::Exec(..) | Self::Watch(..))
     }
 
@@ -71,7 +71,7 @@ impl Work {
 
 impl Connection {
     /// Does what takes more than a batch, and appends its reply. Breaks where the process is about to end.
-    pub(super) async fn do_work<R: Runtime>(&mut self, work: Work, input: &mut Input<R>) -> ControlFlow<()> {
+    pub(crate) async fn do_work<R: Runtime>(&mut self, work: Work, input: &mut Input<R>) -> ControlFlow<()> {
         let own_quorum = self.session.write_quorum.and_then(|copies| Some((work.written_slots()?, copies)));
         self.execute_work(work, input).await?;
         if let Some((slots, copies)) = own_quorum {
@@ -147,7 +147,7 @@ impl Connection {
     }
 
     /// What took more than a batch is over: appends its reply. Breaks where the process is about to end.
-    pub(super) fn end_work(&mut self, entry: EntryId, result: Result<Vec<u8>, Failure>) -> ControlFlow<()> {
+    pub(crate) fn end_work(&mut self, entry: EntryId, result: Result<Vec<u8>, Failure>) -> ControlFlow<()> {
         let reply = match result {
             Ok(reply) => {
                 self.handle.metrics.command_answered(entry, &reply);

@@ -13,9 +13,9 @@ use futures::future::{Either, select};
 use hashbrown::HashMap;
 use parking_lot::MutexGuard;
 
+use super::forwarded::{ForwardedBatch, Progress};
 use super::mailbox::Mailbox;
 use super::{ShardHandle, ToShard};
-use crate::connection::forwarded::{ForwardedBatch, Progress};
 use crate::limits;
 
 /// Errands whose memory is kept for the next ones.

@@ -11,10 +11,10 @@ use carousel_wal::{DiskStorage, Log, LogPosition, SyncError};
 use futures::channel::oneshot;
 
 use super::checkpoint::CheckpointRequest;
+use super::forwarded::ForwardedBatch;
 use crate::clients::ClientAddr;
 use crate::clients::places::ClientPlace;
 use crate::config::ClusterState;
-use crate::connection::forwarded::ForwardedBatch;
 use crate::load::OpenLog;
 use crate::peer::hello::ShardLinkHello;
 

@@ -21,8 +21,8 @@ pub mod message;
 pub(crate) mod refusals;
 pub mod replay;
 pub mod replication;
+mod request;
 pub mod route;
-mod share;
 pub mod slot;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -43,10 +43,10 @@ use carousel_store::{KeyHasher, Packing};
 
 pub use consistency::{Consistency, too_few_copies};
 pub use endpoint::EndpointType;
-pub use execute::{CommitWait, CommitWaitState, LogReservation, Request};
 pub use memory::MemoryRules;
+pub use memory::share::MemoryBoard;
+pub use request::{CommitWait, CommitWaitState, LogReservation, Request};
 pub use route::Refusal;
-pub use share::MemoryBoard;
 pub use transaction::{LockRequest, WantedSlots};
 pub use turn::{ReadyChange, TurnOutput};
 
@@ -172,7 +172,7 @@ pub struct Shard {
     pub(crate) flushes: crate::replication::flush::FlushHolds,
     pub(crate) expire_cycle: ExpireCycle,
     pub(crate) memory: MemoryRules,
-    share: share::MemoryShare,
+    share: memory::share::MemoryShare,
     /// Bytes of a client's replies after which no more are made for it.
     pub reply_bytes_max: usize,
     /// Bytes of the longest string that a command may make.
@@ -313,7 +313,7 @@ impl Shard {
             flushes: Default::default(),
             expire_cycle: ExpireCycle::new(),
             memory: MemoryRules::default(),
-            share: share::MemoryShare::default(),
+            share: memory::share::MemoryShare::default(),
             reply_bytes_max: limits::REPLY_BYTES_MAX,
             value_bytes_max: limits::BULK_BYTES_DEFAULT as usize,
             is_cross_slot_strict: false,

@@ -3,6 +3,7 @@
 mod buffers;
 mod fair;
 mod room;
+pub(crate) mod share;
 
 use carousel_commands::{Evicted, EvictionRules, Now, OUT_OF_MEMORY, Removal, Scope, StepBounds, Tracking};
 use carousel_protocol::command_table::{CommandSpec, Flags};
@@ -12,7 +13,7 @@ use carousel_store::Packing;
 pub(super) use room::Rooms;
 use room::replicas_of;
 
-use crate::share::{MemoryBoard, MemoryUse};
+use self::share::{MemoryBoard, MemoryUse};
 use crate::slot::{Lead, PeerIndex, Serve};
 use crate::{Refusal, Shard, limits};
 

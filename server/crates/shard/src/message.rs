@@ -7,15 +7,35 @@
 use bytes::{Buf, Bytes, BytesMut};
 use carousel_protocol::{Database, Epoch, Incarnation, Position, Seq, SlotId};
 
+use crate::history::EpochHistory;
 use crate::limits::PEER_FRAME_BYTES_MAX;
-use crate::replication::EpochHistory;
-pub(crate) use crate::replication::confirm::Probe;
-use crate::replication::flush::FlushScope;
+
+/// What a flush removes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum FlushScope {
+    /// Not known yet: it is about to run.
+    Upcoming,
+    /// The keys of all databases.
+    All,
+    /// The keys of one database.
+    Database(Database),
+}
+
+/// A replica's request for the commit position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Probe {
+    /// The attachment that the replica follows.
+    pub attach: u64,
+    /// When it was made, on the replica's clock. It comes back in the reply.
+    pub stamp_ns: u64,
+    /// R: copies that must confirm, the primary and that replica included.
+    pub copies: u8,
+}
 
 /// From a primary to a shard that holds, or will hold, a copy.
 #[derive(Clone, PartialEq, Debug)]
 pub enum ToReplica {
-    /// I lead `slot` in `epoch`; say where your copy stands. Answered by [`ToPrimary::Membership`] or
+    /// I lead `slot` in `epoch`; say where your copy stands. Answered by [`ToPrimary::Standing`] or
     /// [`ToPrimary::Refuse`].
     Offer {
         /// The slot.
@@ -106,7 +126,7 @@ pub enum ToReplica {
         /// The sender's wall clock when the probe arrived.
         unix_ms: u64,
     },
-    /// To a replica that has reported a limit, behind the commits that it counts. Answered by [`ToPrimary::LogReservation`].
+    /// To a replica that has reported a limit, behind the commits that it counts. Answered by [`ToPrimary::Room`].
     Growth {
         /// Net bytes by which committed writes have grown the copies on this link while they had a limit.
         bytes: i64,
@@ -130,7 +150,7 @@ pub enum Allowance {
 #[derive(Clone, PartialEq, Debug)]
 pub enum ToPrimary {
     /// Answers an offer: where the complete copy stands, or `None` without one.
-    Membership {
+    Standing {
         /// The slot.
         slot: SlotId,
         /// The attachment of the offer.
@@ -313,7 +333,7 @@ impl ToPrimary {
     /// Appends the frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Membership { slot, attach, incarnation, copy } => frame(out, 64, |out| {
+            Self::Standing { slot, attach, incarnation, copy } => frame(out, 64, |out| {
                 put_slot(out, *slot);
                 put_u64s(out, &[*attach, incarnation.0]);
                 if let Some(position) = copy {
@@ -361,7 +381,7 @@ impl ToPrimary {
                 let (slot, attach) = (take_slot(&mut body)?, take_u64(&mut body)?);
                 let incarnation = Incarnation(take_u64(&mut body)?);
                 let copy = if body.is_empty() { None } else { Some(take_position(&mut body)?) };
-                Self::Membership { slot, attach, incarnation, copy }
+                Self::Standing { slot, attach, incarnation, copy }
             }
             65 => Self::Refuse {
                 slot: take_slot(&mut body)?,
@@ -553,8 +573,8 @@ mod tests {
         }
         let position = Position { epoch: Epoch(1), seq: Seq(2) };
         for message in [
-            ToPrimary::Membership { slot, attach: 1, incarnation: Incarnation(3), copy: None },
-            ToPrimary::Membership { slot, attach: 1, incarnation: Incarnation(3), copy: Some(position) },
+            ToPrimary::Standing { slot, attach: 1, incarnation: Incarnation(3), copy: None },
+            ToPrimary::Standing { slot, attach: 1, incarnation: Incarnation(3), copy: Some(position) },
             ToPrimary::Refuse { slot, attach: 0, promised: Epoch(8) },
             ToPrimary::Ack { count: 12 },
             ToPrimary::Confirmed { slot, attach: 1, round: 6, synced: Seq(2) },

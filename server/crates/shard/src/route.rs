@@ -6,7 +6,6 @@ use carousel_cluster::config::ClusterState;
 use carousel_protocol::{NodeId, SlotId};
 
 use crate::slot::Serve;
-use crate::transaction::IN_DOUBT;
 use crate::{Membership, Shard};
 
 /// Why a shard does not execute a request now.
@@ -37,6 +36,9 @@ impl Refusal {
 pub const TRY_AGAIN: &str = "TRYAGAIN The slot is being handed over, try again";
 /// What a write gets while it could not be confirmed.
 pub const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
+/// What requests on the slots of a transaction in doubt are answered.
+pub(crate) const IN_DOUBT: &str = "MISCONF A transaction that holds the slot could not be written to the log of every shard, \
+                                   see the server's log. Nothing was executed.";
 const JOINING: &str = "CLUSTERDOWN The node is joining a cluster";
 const FORGOTTEN: &str = "CLUSTERDOWN The slot belongs to a cluster that this node waits to hear from";
 

@@ -115,10 +115,6 @@ struct HeldLock {
     acts: u64,
 }
 
-/// What requests on the slots of a transaction in doubt are answered.
-pub(crate) const IN_DOUBT: &str = "MISCONF A transaction that holds the slot could not be written to the log of every shard, \
-                                   see the server's log. Nothing was executed.";
-
 impl Shard {
     /// A name for a transaction that nobody has had.
     pub fn new_transaction(&mut self) -> TransactionId {
@@ -593,6 +589,7 @@ mod tests {
     use carousel_wal::record::decode_record;
 
     use super::*;
+    use crate::route::IN_DOUBT;
     use crate::testing::{NOW, lone_shard, request, room, run, run_in, try_run};
 
     fn slots(keys: &[&str]) -> LockRequest {

@@ -27,7 +27,7 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, Seq, ShardId, SlotId};
 
 use crate::extent::{CheckpointExtent, SlotStart};
 use crate::record::{RecordHeader, RecordKind, append_record, decode_record, record_bytes, u32_at, u64_at};
-use crate::recover::{RecordSink, RecoverError};
+use crate::report::{RecordSink, RecoverError};
 use crate::segment::{FIRST_SEGMENT, LogIdentity, LogPosition, ScanStop, scan_records, segment_name};
 use crate::storage::{Storage, is_full};
 use crate::stream::Stream;

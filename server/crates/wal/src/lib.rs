@@ -26,6 +26,7 @@ pub mod index;
 pub mod log;
 pub mod record;
 pub mod recover;
+mod report;
 pub mod run;
 mod scan;
 pub mod segment;

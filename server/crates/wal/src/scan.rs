@@ -12,7 +12,7 @@ use crate::checkpoint::Reach;
 use crate::index::index_number;
 use crate::log::{SealedSegment, Segment};
 use crate::record::{RecordHeader, RecordKind, record_bytes};
-use crate::recover::{LastEnd, LogMarks, LogReport, RecoverError, TornEnd, cut_mark, cut_marks};
+use crate::report::{LastEnd, LogMarks, LogReport, RecoverError, TornEnd, cut_mark, cut_marks};
 use crate::segment::{
     Evidence, FIRST_SEGMENT, LogIdentity, LogPosition, SEGMENT_HEADER_BYTES, ScanStop, SegmentHeader,
     SegmentHeaderError, scan_records, segment_name, segment_number,

@@ -11,21 +11,11 @@ use carousel_protocol::{NodeId, Seq, SlotId};
 
 use super::{ToPrimary, ToReplica};
 use crate::Shard;
+pub use crate::message::Probe;
 use crate::slot::{FollowerState, Lead, PeerIndex, PendingProbe};
 
 /// Probes that wait for a round, per slot. The oldest is dropped first; its replica asks again.
 const PROBES_MAX: usize = 64;
-
-/// A replica's request for the commit position.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Probe {
-    /// The attachment that the replica follows.
-    pub attach: u64,
-    /// When it was made, on the replica's clock. It comes back in the reply.
-    pub stamp_ns: u64,
-    /// R: copies that must confirm, the primary and that replica included.
-    pub copies: u8,
-}
 
 impl Shard {
     /// Handles a replica's message that is not about the stream of records.
@@ -37,7 +27,7 @@ impl Shard {
             ToPrimary::Probe { slot, probe } => self.follower_probes(now, peer, slot, probe),
             ToPrimary::Room(allowance) => self.replica_reported_room(peer, allowance),
             ToPrimary::Flushed { scope, hold_ms } => self.follower_flushed(now, peer, scope, hold_ms),
-            ToPrimary::Membership { .. } | ToPrimary::Refuse { .. } | ToPrimary::Ack { .. } => {
+            ToPrimary::Standing { .. } | ToPrimary::Refuse { .. } | ToPrimary::Ack { .. } => {
                 unreachable!("the primary handles the stream's messages")
             }
         }

@@ -13,7 +13,7 @@ use sha1::{Digest as _, Sha1};
 
 use crate::Shard;
 use crate::slot::Role;
-use crate::transfer::Walk;
+use crate::walk::Walk;
 
 /// Digests in progress.
 pub struct DigestJob {

@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 
 use carousel_cluster::config::{ClusterState, MemberStatus};
 use carousel_commands::Now;
-use carousel_protocol::{Database, NodeId};
+use carousel_protocol::NodeId;
 
 use super::ToPrimary;
 use crate::limits::FLUSH_WINDOW;
+pub use crate::message::FlushScope;
 use crate::route::TRY_AGAIN;
 use crate::slot::{LinkId, PeerIndex, Serve};
 use crate::{Refusal, Shard};
@@ -26,17 +27,6 @@ const NS_PER_MS: u64 = 1_000_000;
 
 const DISPLACED: &str =
     "TRYAGAIN This node's slots have failed over and are not back yet. Flush all nodes again";
-
-/// What a flush removes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum FlushScope {
-    /// Not known yet: it is about to run.
-    Upcoming,
-    /// The keys of all databases.
-    All,
-    /// The keys of one database.
-    Database(Database),
-}
 
 /// What flushes on this and other nodes hold up.
 #[derive(Default)]

@@ -76,7 +76,7 @@ impl Shard {
         self.peers[peer].frames.push(bytes);
         while let Some(message) = self.peers[peer].frames.next_to_primary()? {
             match message {
-                ToPrimary::Membership { slot, attach, incarnation, copy } => {
+                ToPrimary::Standing { slot, attach, incarnation, copy } => {
                     self.follower_stands(peer, slot, attach, incarnation, copy)
                 }
                 ToPrimary::Refuse { slot, attach, promised } => {

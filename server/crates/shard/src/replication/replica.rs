@@ -184,7 +184,7 @@ impl Shard {
         replication.followed = replication.followed.max(offer.epoch);
         replication.incoming = None;
         let copy = replication.standing(last_seq);
-        self.answer(offer.link, &ToPrimary::Membership { slot, attach: offer.attach, incarnation, copy });
+        self.answer(offer.link, &ToPrimary::Standing { slot, attach: offer.attach, incarnation, copy });
     }
 
     /// The slot is not in step on this link; said before any ack of what has arrived for it.

@@ -20,13 +20,13 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::route::TRY_AGAIN;
 use carousel_store::EntryRef;
 
-use super::coordinate::{Coordinator, Need, reply_of};
+use super::coordinator::{Coordinator, Need, reply_of};
 use super::cross;
 use crate::limits;
 use crate::worker::Stopped;
 
 /// Whether a command may copy a big collection.
-pub(super) fn is_copy(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+pub(crate) fn is_copy(spec: &CommandSpec, argv: Argv<'_>) -> bool {
     match spec.id {
         CommandId::Copy => true,
         CommandId::Rename | CommandId::RenameNx => key_slot(argv.get(1)) != key_slot(argv.get(2)),
@@ -35,7 +35,7 @@ pub(super) fn is_copy(spec: &CommandSpec, argv: Argv<'_>) -> bool {
 }
 
 /// Whether copying that key takes so long that it is done in steps.
-pub(super) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool {
+pub(crate) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool {
     entry_of(core, key_slot(key), database, key).is_some_and(|entry| {
         ItemPosition::start_of(entry.value()).is_some() && entry.used_bytes() > limits::COPY_STEP_BYTES
     })
@@ -43,7 +43,7 @@ pub(super) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool 
 
 /// How often the key was used that a command is to rename, where uses are counted. No effect says that, and without it a hot key
 /// would be among the first to be evicted under its new name.
-pub(super) async fn use_of_renamed(
+pub(crate) async fn use_of_renamed(
     c: &mut Coordinator,
     command: &OwnedCommand,
 ) -> Result<Option<SaidUse>, Stopped> {
@@ -64,7 +64,7 @@ pub(super) async fn use_of_renamed(
 }
 
 /// Notes what [`use_of_renamed`] found before the command under the new name, if the key has that now.
-pub(super) async fn pass_use_on(
+pub(crate) async fn pass_use_on(
     c: &mut Coordinator,
     command: &OwnedCommand,
     used: SaidUse,
@@ -87,7 +87,7 @@ fn entry_of<'t>(core: &'t Shard, slot: SlotId, database: Database, key: &[u8]) -
 }
 
 /// Executes a command that [`is_copy`] of a key that [`takes_steps`]; returns its reply.
-pub(super) async fn in_steps(
+pub(crate) async fn in_steps(
     c: &mut Coordinator,
     command: &OwnedCommand,
     args: &[Vec<u8>],

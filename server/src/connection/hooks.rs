@@ -8,7 +8,6 @@ use carousel_protocol::resp::{Argv, RequestParser};
 use carousel_shard::command::OwnedCommand;
 
 use super::batch::Mark;
-use super::coordinate::is_write;
 use super::meter::TimingSettings;
 use super::multi::is_never_queued;
 use super::serve::{Connection, Pause};
@@ -17,6 +16,7 @@ use super::work::Work;
 use crate::admin::{debug_refusal, monitor_line};
 use crate::clients::PauseKind;
 use crate::clients::session::{Replies, Session};
+use crate::dispatch::coordinator::is_write;
 use crate::metrics::{CheckpointKind, SlowEntry, event, shown_args};
 use crate::worker::ShardHandle;
 use crate::{Now, limits};
@@ -27,7 +27,7 @@ until one succeeds. The server's log says why (setting stop-writes-on-bgsave-err
 impl Connection {
     /// The requests of the window before `end` that are not timed yet have been executed.
     #[inline]
-    pub(super) fn time(&mut self, window: &Window, end: usize, parser: &RequestParser, input: &[u8]) {
+    pub(crate) fn time(&mut self, window: &Window, end: usize, parser: &RequestParser, input: &[u8]) {
         if self.meter.is_empty() {
             return;
         }
@@ -39,7 +39,7 @@ impl Connection {
 
     /// The request `n` of the window is about to be executed; returns whether it is to be timed for itself.
     #[inline]
-    pub(super) fn begin_request(
+    pub(crate) fn begin_request(
         &mut self,
         window: &Window,
         n: usize,
@@ -57,7 +57,7 @@ impl Connection {
     }
 
     /// Notes how long a command took that was executed for itself.
-    pub(super) fn took(&self, command: &OwnedCommand, spent_ns: u64) {
+    pub(crate) fn took(&self, command: &OwnedCommand, spent_ns: u64) {
         note_time(&self.handle, &self.session, command, spent_ns);
     }
 
@@ -82,7 +82,7 @@ impl Connection {
     /// Looks whether requests are only to be executed and their replies sent. Once per window, and when the connection
     /// itself has changed what is asked here.
     #[inline]
-    pub(super) fn look_around(&mut self, now: Now) {
+    pub(crate) fn look_around(&mut self, now: Now) {
         let node = &self.handle.node;
         self.is_plain = self.session.replies == Replies::On
             && self.session.monitor.is_none()
@@ -93,7 +93,7 @@ impl Connection {
     }
 
     /// A command has been executed on the connection itself, and may have changed what is to be done around the next ones.
-    pub(super) fn after_own_command(&mut self, now: Now) {
+    pub(crate) fn after_own_command(&mut self, now: Now) {
         self.look_around(now);
         self.handle.spread_settings();
         if let Some(duration) = self.session.standstill.take() {
@@ -102,13 +102,13 @@ impl Connection {
     }
 
     /// Why the client may not have a command executed that no check of its row forbids.
-    pub(super) fn refusal_of(&self, spec: &CommandSpec) -> Option<&'static str> {
+    pub(crate) fn refusal_of(&self, spec: &CommandSpec) -> Option<&'static str> {
         (spec.id == CommandId::Debug).then(|| debug_refusal(&self.session, &self.handle.node)).flatten()
     }
 
     /// Executes one request, with what is to be done around it.
     #[inline]
-    pub(super) fn run_for_client(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
+    pub(crate) fn run_for_client(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
         if self.is_plain { self.run(now, request, argv) } else { self.run_specially(now, request, argv) }
     }
 
@@ -189,7 +189,7 @@ impl Connection {
     }
 
     /// The reply since `mark`, to a request that took more than its batch, is complete: it goes, unless it is not wanted.
-    pub(super) fn end_late_reply(&mut self, mark: Mark) {
+    pub(crate) fn end_late_reply(&mut self, mark: Mark) {
         match self.session.replies {
             Replies::On | Replies::SkipNext => return,
             Replies::Off => {}
@@ -201,7 +201,7 @@ impl Connection {
 
 /// Shows a command to those who have said MONITOR.
 #[inline]
-pub(super) fn tell_monitors(
+pub(crate) fn tell_monitors(
     handle: &ShardHandle,
     session: &Session,
     spec: &CommandSpec,
@@ -218,7 +218,7 @@ pub(super) fn tell_monitors(
 }
 
 /// Notes how long a client's command took that was executed for itself.
-pub(super) fn note_time(handle: &ShardHandle, session: &Session, command: &OwnedCommand, spent_ns: u64) {
+pub(crate) fn note_time(handle: &ShardHandle, session: &Session, command: &OwnedCommand, spent_ns: u64) {
     let (now, timing) = (handle.now(), handle.timing());
     handle.metrics.took(command.entry(), spent_ns, 1, timing.distribution);
     if timing.is_long(spent_ns / 1000) {
@@ -235,7 +235,7 @@ fn named(session: &Session) -> (String, String) {
 
 /// Notes a command in the slow log and as a spike, where it took that long.
 #[cold]
-pub(super) fn note_slow(
+pub(crate) fn note_slow(
     handle: &ShardHandle,
     settings: TimingSettings,
     spec: &'static CommandSpec,

@@ -11,8 +11,8 @@ use carousel_protocol::resp::{Argv, Version};
 use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
 
-use super::coordinate::{Coordinator, Failure, Needs, Part, args_of, needs_of, reply_of, wants};
-use super::scatter::CROSS_SLOT;
+use super::coordinator::{Coordinator, Failure, Needs, Part, args_of, needs_of, reply_of, wants};
+use super::split::CROSS_SLOT;
 use crate::control_request::{ControlRequest, SaveRequest};
 use crate::worker::{ShardHandle, Stopped};
 
@@ -21,7 +21,7 @@ const PIECE_KEYS: usize = 512;
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Whether a command is for [`execute`].
-pub(super) fn is_on_all_keys(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+pub(crate) fn is_on_all_keys(spec: &CommandSpec, argv: Argv<'_>) -> bool {
     let sub = |name: &str| argv.get(1).eq_ignore_ascii_case(name.as_bytes());
     spec.id == CommandId::Debug
         && match argv.len() {
@@ -33,7 +33,7 @@ pub(super) fn is_on_all_keys(spec: &CommandSpec, argv: Argv<'_>) -> bool {
 }
 
 /// Executes it; returns its reply.
-pub(super) async fn execute(
+pub(crate) async fn execute(
     handle: &Rc<ShardHandle>,
     version: Version,
     command: &OwnedCommand,

@@ -3,7 +3,7 @@
 //! While a thread has them all, nobody can see half of a command. So commands that only look, and all on a node without a log,
 //! are executed without any lock on slots and without a message. What is recorded has its slots locked until every
 //! shard has written it, as any transaction over several shards; and all commands of a round are one such transaction.
-//! What cannot be executed so goes the long way, see [`super::coordinate`].
+//! What cannot be executed so goes the long way, see [`super::coordinator`].
 //!
 //! The reasons are in `docs/decisions/0024-commands-of-several-shards-have-rounds.md`.
 
@@ -22,14 +22,14 @@ use carousel_wal::transactions::TransactionId;
 use futures::channel::oneshot;
 use parking_lot::MutexGuard;
 
-use super::coordinate::{Coordinator, Failure, is_write, part_on};
-use super::scatter::{self, Share};
+use super::coordinator::{Coordinator, Failure, is_write, part_on};
+use super::split::{self, Share};
 use crate::worker::{Released, ShardHandle, Stopped};
 use crate::{Now, limits};
 
 /// The most bytes of arguments that a round has, and of replies after which nothing begins that only looks: the shards stand
 /// still meanwhile.
-pub(super) const BYTES_MAX: usize = 64 * 1024;
+pub(crate) const BYTES_MAX: usize = 64 * 1024;
 /// The most arguments that it has.
 const ARGUMENTS_MAX: usize = 1024;
 /// So many arguments of rounds may wait to be written before the next round: more would lock the slots that it wants.
@@ -79,7 +79,7 @@ type PartReply = (Vec<u8>, Vec<usize>);
 
 /// Whether commands of that kind are executed in rounds, if they are not too long: those with keys, and what looks at whole
 /// shards and takes no time, as DBSIZE.
-pub(super) fn is_for_rounds(spec: &CommandSpec) -> bool {
+pub(crate) fn is_for_rounds(spec: &CommandSpec) -> bool {
     let looks_briefly = spec.flags.contains(Flags::FAST) && !is_write(spec);
     spec.merge != Merge::None && (spec.keys.first > 0 || looks_briefly)
 }
@@ -100,7 +100,7 @@ impl Parts {
         if !is_for_rounds(spec) || arguments > ARGUMENTS_MAX || bytes > BYTES_MAX {
             return None;
         }
-        let mut shares = scatter::split(spec, caller.database, argv, shard_count);
+        let mut shares = split::split(spec, caller.database, argv, shard_count);
         shares.iter_mut().for_each(|share| share.request.counts_as_use = caller.counts_as_use);
         Some(Self { spec, caller, shares, arguments, bytes })
     }
@@ -112,7 +112,7 @@ impl Parts {
 }
 
 /// Executes a command at once and returns its reply, if it can be without waiting for anybody or for any log.
-pub(super) fn execute_now(
+pub(crate) fn execute_now(
     handle: &Rc<ShardHandle>,
     caller: Caller,
     spec: &'static CommandSpec,
@@ -128,18 +128,18 @@ pub(super) fn execute_now(
     }
     let replies = states.execute(parts);
     states.let_go(handle);
-    Some(scatter::merge(spec.merge, caller.version, &replies))
+    Some(split::merge(spec.merge, caller.version, &replies))
 }
 
 /// Commands of a client that are executed in the next rounds, one after the other.
-pub(super) struct Entered {
+pub(crate) struct Entered {
     outcomes: VecDeque<oneshot::Receiver<Outcome>>,
     caller: Caller,
 }
 
 impl Entered {
     /// Has commands executed in the next rounds.
-    pub(super) fn new(handle: &ShardHandle, caller: Caller, commands: &[OwnedCommand]) -> Self {
+    pub(crate) fn new(handle: &ShardHandle, caller: Caller, commands: &[OwnedCommand]) -> Self {
         let (rounds, mut outcomes) = (&handle.rounds, VecDeque::with_capacity(commands.len()));
         for command in commands {
             let parts = command.with_argv(|argv| Parts::of(caller, command.spec, argv, handle.shard_count));
@@ -156,10 +156,10 @@ impl Entered {
 
     /// The reply to the next command, and how long it took in ns, without the waiting. `None`: it has to go the long way, and those
     /// behind it have to come again; nothing of them was executed.
-    pub(super) async fn next(&mut self, command: &OwnedCommand) -> Option<Result<(Vec<u8>, u64), Failure>> {
+    pub(crate) async fn next(&mut self, command: &OwnedCommand) -> Option<Result<(Vec<u8>, u64), Failure>> {
         match self.outcomes.pop_front()?.await.unwrap_or(Outcome::Stopped) {
             Outcome::Executed(parts, spent_ns) => {
-                Some(Ok((scatter::merge(command.spec.merge, self.caller.version, &parts), spent_ns)))
+                Some(Ok((split::merge(command.spec.merge, self.caller.version, &parts), spent_ns)))
             }
             Outcome::Unknown(reply, spent_ns) => Some(Ok((reply, spent_ns))),
             Outcome::Refused => None,

@@ -1,6 +1,6 @@
 //! Commands of one kind in a row, each with keys of several shards: what a pipeline of `MSET` is.
 //!
-//! Each of them waits for a [round](super::round). So they go there together: one by one, each would take a round.
+//! Each of them waits for a [round](crate::dispatch::multi_shard). So they go there together: one by one, each would take a round.
 
 use std::ops::ControlFlow;
 
@@ -8,14 +8,14 @@ use carousel_protocol::command_table::Merge;
 use carousel_protocol::resp::RequestParser;
 use carousel_shard::command::OwnedCommand;
 
-use super::coordinate::execute_alone;
-use super::round::{self, Entered};
 use super::serve::Connection;
 use super::window::Window;
+use crate::dispatch::coordinator::execute_alone;
+use crate::dispatch::multi_shard::{self, Entered};
 
 impl Connection {
     /// Joins the requests behind number `n` of the window to what that one is, as far as they are of its kind.
-    pub(super) fn join_row(
+    pub(crate) fn join_row(
         &mut self,
         mut row: Vec<OwnedCommand>,
         window: &Window,
@@ -25,14 +25,14 @@ impl Connection {
     ) -> Vec<OwnedCommand> {
         let (spec, mut bytes) = (row[0].spec, row[0].len_bytes());
         // Replies with values may be long: more would be made than the client reads.
-        if !self.is_plain || !round::is_for_rounds(spec) || spec.merge == Merge::PerKey {
+        if !self.is_plain || !multi_shard::is_for_rounds(spec) || spec.merge == Merge::PerKey {
             return row;
         }
         for n in n + 1..window.len() {
             let (request, argv) = window.get(parser, input, n);
             bytes += request.bytes();
             let is_alike = request.spec.is_some_and(|next| next.id == spec.id) && spec.arity_ok(argv.len());
-            if !is_alike || bytes > round::BYTES_MAX {
+            if !is_alike || bytes > multi_shard::BYTES_MAX {
                 break;
             }
             self.handle.metrics.command(spec.id.into());
@@ -43,7 +43,7 @@ impl Connection {
     }
 
     /// Executes commands in their order, and appends their replies. Breaks where the connection is to end.
-    pub(super) async fn execute_row(&mut self, row: &[OwnedCommand]) -> ControlFlow<()> {
+    pub(crate) async fn execute_row(&mut self, row: &[OwnedCommand]) -> ControlFlow<()> {
         let (handle, caller) = (self.handle.clone(), self.caller());
         let mut rounds = Entered::new(&handle, caller, row);
         for (n, command) in row.iter().enumerate() {

@@ -8,9 +8,9 @@ use carousel_protocol::command_table::EntryId;
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_shard::command::OwnedCommand;
 
-use super::caching::tell_flushed;
-use super::coordinate::{Coordinator, Part, merge};
-use super::transaction::end_reply;
+use super::coordinator::{Coordinator, Part, merge};
+use crate::connection::caching::tell_flushed;
+use crate::connection::transaction::end_reply;
 use crate::worker::Stopped;
 
 const REPLY_DROPPED: &str =
@@ -18,7 +18,7 @@ const REPLY_DROPPED: &str =
 
 /// See the module.
 #[derive(Default)]
-pub(super) struct Postponed {
+pub(crate) struct Postponed {
     /// What the shards are to do, in order.
     parts: Vec<Part>,
     holes: Vec<Hole>,
@@ -36,12 +36,12 @@ struct Hole {
 
 impl Postponed {
     /// Number of commands.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.holes.len()
     }
 
     /// Adds a command of one shard, or without one, of all. Its reply belongs behind those in `out`.
-    pub(super) fn push(
+    pub(crate) fn push(
         &mut self,
         c: &Coordinator,
         shard: Option<ShardId>,
@@ -64,7 +64,7 @@ impl Postponed {
     }
 
     /// Executes all, and puts their replies in their places.
-    pub(super) async fn execute(&mut self, c: &mut Coordinator, out: &mut Vec<u8>) -> Result<(), Stopped> {
+    pub(crate) async fn execute(&mut self, c: &mut Coordinator, out: &mut Vec<u8>) -> Result<(), Stopped> {
         let Self { parts, holes } = std::mem::take(self);
         let Some(first) = holes.first().map(|hole| hole.at) else { return Ok(()) };
         let mut replies = c.execute_each(parts, out.len()).await?.into_iter();

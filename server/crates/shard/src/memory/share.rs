@@ -22,13 +22,13 @@ const MOVE_MARGIN_PART: usize = 32;
 
 /// What a shard takes of the node's memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct MemoryUse {
+pub(crate) struct MemoryUse {
     /// Of keys and tables that count towards the limit.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// Of copies that do not count yet, because the node is not in their set.
-    pub(super) arriving_bytes: usize,
+    pub(crate) arriving_bytes: usize,
     /// It gives back what it has above its limit.
-    pub(super) can_evict: bool,
+    pub(crate) can_evict: bool,
 }
 
 /// A [`MemoryUse`] on cache lines of its own.
@@ -59,31 +59,31 @@ impl MemoryBoard {
 
 /// One shard's part of the node's limit. By default it is the only one.
 #[derive(Default)]
-pub(super) struct MemoryShare {
+pub(crate) struct MemoryShare {
     board: MemoryBoard,
     own: usize,
     posted: MemoryUse,
     /// Its limit when it last posted: below this it does not look at the others'.
     known_limit: usize,
     /// How its part is divided among the primaries of its slots.
-    pub(super) rooms: Rooms,
+    pub(crate) rooms: Rooms,
 }
 
 impl MemoryShare {
-    pub(super) fn set_board(&mut self, board: MemoryBoard, own: ShardId) {
+    pub(crate) fn set_board(&mut self, board: MemoryBoard, own: ShardId) {
         (self.board, self.own) = (board, own.index());
     }
 
     /// Whether the others are to hear of this.
     #[inline]
-    pub(super) fn is_news(&self, now: MemoryUse) -> bool {
+    pub(crate) fn is_news(&self, now: MemoryUse) -> bool {
         let changed =
             now.bytes.abs_diff(self.posted.bytes) + now.arriving_bytes.abs_diff(self.posted.arriving_bytes);
         changed > UNPOSTED_BYTES_MAX || now.can_evict != self.posted.can_evict
     }
 
     /// Tells the others, and looks at what they leave of `node_limit` bytes.
-    pub(super) fn post(&mut self, now: MemoryUse, node_limit: usize) {
+    pub(crate) fn post(&mut self, now: MemoryUse, node_limit: usize) {
         if let Some(posted) = self.board.0.get(self.own) {
             posted.bytes.store(now.bytes, Relaxed);
             posted.arriving_bytes.store(now.arriving_bytes, Relaxed);
@@ -94,12 +94,12 @@ impl MemoryShare {
 
     /// Whether so many bytes are more than it may use of `node_limit`.
     #[inline]
-    pub(super) fn is_exceeded(&self, bytes: usize, node_limit: usize) -> bool {
+    pub(crate) fn is_exceeded(&self, bytes: usize, node_limit: usize) -> bool {
         bytes > self.known_limit && bytes > self.limit(node_limit)
     }
 
     /// Whether the node stays below the point where eviction begins if this shard holds `bytes`.
-    pub(super) fn fits(&self, bytes: usize, node_limit: usize) -> bool {
+    pub(crate) fn fits(&self, bytes: usize, node_limit: usize) -> bool {
         let others = self.board.0.iter().enumerate().filter(|(shard, _)| *shard != self.own);
         let all_bytes = |posted: &Posted| posted.bytes.load(Relaxed) + posted.arriving_bytes.load(Relaxed);
         let others_bytes: usize = others.map(|(_, posted)| all_bytes(posted)).sum();
@@ -107,12 +107,12 @@ impl MemoryShare {
     }
 
     /// As [`Self::limit`], and no less than an equal part however much the others keep.
-    pub(super) fn limit_or_part(&self, node_limit: usize) -> usize {
+    pub(crate) fn limit_or_part(&self, node_limit: usize) -> usize {
         self.limit(node_limit).max(node_limit / self.board.0.len().max(1))
     }
 
     /// The bytes that it may use of `node_limit` just now.
-    pub(super) fn limit(&self, node_limit: usize) -> usize {
+    pub(crate) fn limit(&self, node_limit: usize) -> usize {
         let others = self.board.0.iter().enumerate().filter(|(shard, _)| *shard != self.own);
         let read = |(_, posted): (usize, &Posted)| MemoryUse {
             bytes: posted.bytes.load(Relaxed),

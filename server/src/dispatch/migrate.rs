@@ -20,10 +20,10 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::route::TRY_AGAIN;
 use carousel_store::rdb::Seal;
 
-use super::coordinate::{Coordinator, Failure, args_of, reply_of};
+use super::coordinator::{Coordinator, Failure, args_of, reply_of};
 use super::cross;
-use super::input::Input;
-use super::target::{Patience, Target, TargetError};
+use super::migrate_target::{Patience, Target, TargetError};
+use crate::connection::input::Input;
 use crate::worker::{ShardHandle, Stopped};
 
 /// Keys that are sent before their answers are awaited: so many that the way there and back does not matter, and few enough
@@ -37,7 +37,7 @@ const TOGETHER_BYTES: usize = 1024 * 1024;
 const PIECE_BYTES: usize = 64 * 1024;
 
 /// Executes a MIGRATE that is a command of its own.
-pub(super) async fn execute<R: Runtime>(
+pub(crate) async fn execute<R: Runtime>(
     handle: &Rc<ShardHandle>,
     (client, version): (u64, Version),
     command: &OwnedCommand,
@@ -67,7 +67,7 @@ pub(super) async fn execute<R: Runtime>(
 }
 
 /// Executes a MIGRATE of a transaction that has locked the slots of its keys.
-pub(super) async fn execute_within<R: Runtime>(
+pub(crate) async fn execute_within<R: Runtime>(
     c: &mut Coordinator,
     command: &OwnedCommand,
     input: &mut Input<R>,

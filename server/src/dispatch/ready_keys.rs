@@ -15,21 +15,21 @@ use carousel_protocol::{ShardId, key_slot};
 use carousel_shard::Shard;
 use carousel_shard::command::OwnedCommand;
 
-use super::coordinate::Coordinator;
+use super::coordinator::Coordinator;
 use crate::worker::{Released, ShardHandle, Stopped};
 
 /// What a transaction has changed that clients wait for.
 #[derive(Default)]
-pub(super) struct Changed {
+pub(crate) struct Changed {
     /// Shards where clients may wait for it that wait on other shards too.
-    pub(super) shards: BTreeSet<ShardId>,
+    pub(crate) shards: BTreeSet<ShardId>,
     /// The keys that its commands fill, by which does so first.
     named: BTreeMap<KeyPlace, usize>,
 }
 
 impl Changed {
     /// Notes the keys of the next command.
-    pub(super) fn note_keys_of(&mut self, command: &OwnedCommand) {
+    pub(crate) fn note_keys_of(&mut self, command: &OwnedCommand) {
         for place in places_of(command, |spec, argv| filled_keys(spec, argv).collect()) {
             let next = self.named.len();
             self.named.entry(place).or_insert(next);
@@ -48,7 +48,7 @@ fn places_of(
 }
 
 /// A client that is to hear of what it got.
-pub(super) struct Served {
+pub(crate) struct Served {
     /// A shard that it waits on.
     shard: ShardId,
     connection: u64,
@@ -57,7 +57,7 @@ pub(super) struct Served {
 
 impl Served {
     /// Gives it its reply, or the error of the transaction that it rests on.
-    pub(super) fn answer(self, handle: &Rc<ShardHandle>, outcome: &Released) {
+    pub(crate) fn answer(self, handle: &Rc<ShardHandle>, outcome: &Released) {
         let Self { shard, connection, reply } = self;
         let reply = outcome.clone().err().unwrap_or(reply);
         handle.post(shard, move |handle| handle.answer_waiting(connection, reply));
@@ -67,7 +67,7 @@ impl Served {
 impl Coordinator {
     /// Serves those who wait for what the transaction has changed, if some of them need several shards. Others are served by the
     /// shards when they have their slots back.
-    pub(super) async fn serve_waiting(&mut self) -> Result<Vec<Served>, Stopped> {
+    pub(crate) async fn serve_waiting(&mut self) -> Result<Vec<Served>, Stopped> {
         let mut served = Vec::new();
         if self.filled.shards.is_empty() {
             return Ok(served);

@@ -18,15 +18,15 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::{Refusal, Shard};
 use carousel_store::{KeyHasher, Passing};
 
-use super::coordinate::{Coordinator, Failure, Need, args_of, reply_of};
-use super::scatter;
+use super::coordinator::{Coordinator, Failure, Need, args_of, reply_of};
+use super::split;
 use crate::worker::{ShardHandle, Stopped};
 use crate::{Now, limits};
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 /// Whether a command looks at keys that it does not name.
-pub(super) fn looks_everywhere(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+pub(crate) fn looks_everywhere(spec: &CommandSpec, argv: Argv<'_>) -> bool {
     matches!(spec.id, CommandId::Sort | CommandId::SortRo) && looks_up_keys(spec, argv)
 }
 
@@ -34,7 +34,7 @@ pub(super) fn looks_everywhere(spec: &CommandSpec, argv: Argv<'_>) -> bool {
 ///
 /// # Errors
 /// A shard refused a step.
-pub(super) async fn execute(c: &mut Coordinator, command: &OwnedCommand) -> Result<Vec<u8>, Failure> {
+pub(crate) async fn execute(c: &mut Coordinator, command: &OwnedCommand) -> Result<Vec<u8>, Failure> {
     let args = args_of(command);
     if command.spec.flags.contains(Flags::BLOCKING)
         && let Err(error) = command.with_argv(|argv| block_timeout_ms(command.spec, argv))
@@ -188,7 +188,7 @@ async fn first_of(c: &mut Coordinator, command: &OwnedCommand, args: &[Vec<u8>])
 }
 
 /// Which of the arguments at `indices` are keys that are there, in the same order; each shard is asked once.
-pub(super) async fn keys_there(
+pub(crate) async fn keys_there(
     c: &mut Coordinator,
     database: Database,
     args: &[Vec<u8>],
@@ -196,7 +196,7 @@ pub(super) async fn keys_there(
 ) -> Result<Vec<usize>, Stopped> {
     let (mut there, now_ms) = (Vec::new(), c.unix_ms);
     let keys = indices.into_iter().map(|index| (index, args[index].clone()));
-    for (shard, keys) in scatter::by_shard(&c.handle, keys, |(_, key)| key_slot(key)) {
+    for (shard, keys) in split::by_shard(&c.handle, keys, |(_, key)| key_slot(key)) {
         let found = c.act(shard, move |_, core| {
             let tables = &core.tables;
             let is_there =
@@ -265,12 +265,12 @@ async fn use_keys(c: &mut Coordinator, command: &OwnedCommand, args: &[Vec<u8>])
 
 /// Carries out what a command changes, by slot, where the keys are. Or nothing of it, where a log or the memory has no
 /// room: then it is the error reply.
-pub(super) async fn carry_out(
+pub(crate) async fn carry_out(
     c: &mut Coordinator,
     spec: &'static CommandSpec,
     changes: Vec<(SlotId, Vec<u8>)>,
 ) -> Result<Result<(), Cow<'static, str>>, Stopped> {
-    let by_shard = scatter::by_shard(&c.handle, changes, |(slot, _)| *slot);
+    let by_shard = split::by_shard(&c.handle, changes, |(slot, _)| *slot);
     let bytes = |changes: &[(SlotId, Vec<u8>)]| {
         changes.iter().map(|(_, payload)| payload.len() + limits::RECORD_OVERHEAD_BYTES).sum::<usize>()
     };
@@ -291,7 +291,7 @@ pub(super) async fn carry_out(
 
 /// Executes a command as if each of its keys that is there were a string, which holds the key's name. Returns its reply and
 /// what it would change, by slot.
-pub(super) async fn on_stand_ins(
+pub(crate) async fn on_stand_ins(
     c: &mut Coordinator,
     command: &OwnedCommand,
     keys: &[Vec<u8>],
@@ -350,7 +350,7 @@ async fn copy_keys(
     tables: &mut Tables,
 ) -> Result<(), Stopped> {
     let now_ms = c.unix_ms;
-    for (shard, keys) in scatter::by_shard(&c.handle, keys.iter().cloned(), |key| key_slot(key)) {
+    for (shard, keys) in split::by_shard(&c.handle, keys.iter().cloned(), |key| key_slot(key)) {
         let copied = c.act(shard, move |_, core| {
             let copies = keys.iter().map(|key| {
                 let (slot, mut payload) = (key_slot(key), EffectsBuf::default());

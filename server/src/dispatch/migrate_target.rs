@@ -19,8 +19,8 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 use rustix::net::{getpeername, getsockname};
 
-use super::input::Input;
 use crate::clients::ClientAddr;
+use crate::connection::input::Input;
 use crate::limits;
 use crate::node::NodeView;
 use crate::worker::ShardHandle;
@@ -33,7 +33,7 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a server has not done what it was asked.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum TargetError {
+pub(crate) enum TargetError {
     /// Nobody answers there.
     #[error("IOERR error or timeout connecting to the client")]
     Connect,
@@ -53,7 +53,7 @@ pub(super) enum TargetError {
 
 /// For how long a server is waited for on behalf of a client: for each step as long as the client has said, and hardly any
 /// more once the client has gone, or the node [waits for the end](crate::clients::Pause::hold_writes) of what is under way.
-pub(super) struct Patience<'c, R: Runtime> {
+pub(crate) struct Patience<'c, R: Runtime> {
     step: Duration,
     node: Arc<NodeView>,
     client: &'c mut Input<R>,
@@ -65,7 +65,7 @@ pub(super) struct Patience<'c, R: Runtime> {
 }
 
 impl<'c, R: Runtime> Patience<'c, R> {
-    pub(super) fn new(step_ms: u64, handle: &ShardHandle, client: &'c mut Input<R>) -> Self {
+    pub(crate) fn new(step_ms: u64, handle: &ShardHandle, client: &'c mut Input<R>) -> Self {
         let (step, node) = (Duration::from_millis(step_ms), handle.node.clone());
         let client_bytes_max = handle.input_bytes_max();
         Self { step, node, client, client_bytes_max, has_client_gone: false, last_wait: None }
@@ -97,7 +97,7 @@ impl<'c, R: Runtime> Patience<'c, R> {
 }
 
 /// A connection to such a server.
-pub(super) struct Target<'c, R: Runtime> {
+pub(crate) struct Target<'c, R: Runtime> {
     reader: <R::Stream as Stream>::Reader,
     writer: <R::Stream as Stream>::Writer,
     received: Vec<u8>,
@@ -106,7 +106,7 @@ pub(super) struct Target<'c, R: Runtime> {
 
 impl<'c, R: Runtime> Target<'c, R> {
     /// Connects on behalf of a client of `node`, and chooses the database that the keys go to.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         migration: &Migration,
         node: &NodeView,
         mut patience: Patience<'c, R>,
@@ -135,7 +135,7 @@ impl<'c, R: Runtime> Target<'c, R> {
     }
 
     /// Sends requests, in pieces. For a client that has gone nothing more is begun.
-    pub(super) async fn send(&mut self, pieces: Vec<Vec<u8>>) -> Result<(), TargetError> {
+    pub(crate) async fn send(&mut self, pieces: Vec<Vec<u8>>) -> Result<(), TargetError> {
         if self.patience.has_client_gone {
             return Err(TargetError::Write);
         }
@@ -147,7 +147,7 @@ impl<'c, R: Runtime> Target<'c, R> {
     }
 
     /// The answer to the next request that was sent: whether it was executed, or the error.
-    pub(super) async fn answer(&mut self) -> Result<Result<(), String>, TargetError> {
+    pub(crate) async fn answer(&mut self) -> Result<Result<(), String>, TargetError> {
         loop {
             if let Some((reply, used)) = parse_reply(&self.received).map_err(|_| TargetError::Read)? {
                 self.received.drain(..used);

@@ -9,10 +9,10 @@ use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_shard::command::{Caller, OwnedCommand, ReserveLog, execute_any, slots_of};
 use carousel_shard::{CommitWait, CommitWaitState, Consistency, Refusal, Request, Shard};
 
-use super::around::note_slow;
-use super::batch::write_unknown;
-use super::scatter::one_slot;
 use crate::Now;
+use crate::connection::batch::write_unknown;
+use crate::connection::hooks::note_slow;
+use crate::dispatch::split::one_slot;
 use crate::worker::ShardHandle;
 
 /// What one batch of a connection asks of another shard: it goes there with the requests, which are parsed already, and
@@ -59,7 +59,7 @@ struct Asked {
     bytes_end: usize,
 }
 
-/// Requests of one command that are timed together; see [`super::around`].
+/// Requests of one command that are timed together; see [`crate::connection::hooks`].
 struct Run {
     /// The first one.
     at: usize,
@@ -118,7 +118,7 @@ impl ForwardedBatch {
     }
 
     /// Adds a request whose first key is of `slot`; returns which of the replies will be its own.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         spec: &'static CommandSpec,
         slot: SlotId,
@@ -153,7 +153,7 @@ impl ForwardedBatch {
     }
 
     /// The next request, for the connection to have it executed, where its shard cannot do that alone; `None` where all have been.
-    pub(super) fn next_request(&self) -> Option<(OwnedCommand, Version)> {
+    pub(crate) fn next_request(&self) -> Option<(OwnedCommand, Version)> {
         let next = self.ends.len();
         let Asked { spec, database, version, .. } = self.requests.get(next)?;
         let request = OwnedCommand::of(spec, *database, self.argv(next)).counting_as_use(self.counts_as_use);
@@ -161,23 +161,23 @@ impl ForwardedBatch {
     }
 
     /// The reply to the [next request](Self::next_request).
-    pub(super) fn answer_next(&mut self, reply: &[u8]) {
+    pub(crate) fn answer_next(&mut self, reply: &[u8]) {
         self.replies.extend_from_slice(reply);
         self.ends.push(self.replies.len());
     }
 
     /// The bytes of all replies.
-    pub(super) fn reply_bytes(&self) -> usize {
+    pub(crate) fn reply_bytes(&self) -> usize {
         self.replies.len()
     }
 
     /// Those of its requests that were not executed: their connection has counted them as if they were.
-    pub(super) fn refused(&self) -> &[EntryId] {
+    pub(crate) fn refused(&self) -> &[EntryId] {
         &self.refused
     }
 
     /// Reply `i`.
-    pub(super) fn reply(&self, i: usize) -> &[u8] {
+    pub(crate) fn reply(&self, i: usize) -> &[u8] {
         &self.replies[self.range(i)]
     }
 

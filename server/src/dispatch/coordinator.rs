@@ -19,9 +19,10 @@ use carousel_wal::transactions::TransactionId;
 use futures::channel::oneshot;
 use futures::future::{Either, join_all, select};
 
-use super::filled::Changed;
-use super::scatter::Share;
-use super::{caching, copy, cross, scatter};
+use super::ready_keys::Changed;
+use super::split::Share;
+use super::{copy, cross, split};
+use crate::connection::caching;
 use crate::worker::{Released, ShardHandle, Stopped};
 use crate::{Now, limits};
 
@@ -33,11 +34,11 @@ const LOCK_PATIENCE: Duration = Duration::from_millis(20);
 const LOOKS_MAX: usize = 3;
 
 /// What one transaction wants to itself, by shard.
-pub(super) type Wants = BTreeMap<ShardId, LockRequest>;
+pub(crate) type Wants = BTreeMap<ShardId, LockRequest>;
 
 /// Why a transaction did not run.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// The reply is this error.
     Refused(Refusal),
     /// The process is about to end.
@@ -51,12 +52,12 @@ impl From<Stopped> for Failure {
 }
 
 /// What one command wants.
-pub(super) fn wants_of(command: &OwnedCommand, handle: &ShardHandle) -> Wants {
+pub(crate) fn wants_of(command: &OwnedCommand, handle: &ShardHandle) -> Wants {
     wants(command.slots(), wants_all(command), handle)
 }
 
 /// Whether a command is about more than the slots of its keys.
-pub(super) fn wants_all(command: &OwnedCommand) -> bool {
+pub(crate) fn wants_all(command: &OwnedCommand) -> bool {
     command.with_argv(|argv| {
         matches!(command.spec.place_for(argv), Place::AllShards | Place::Slot)
             || cross::looks_everywhere(command.spec, argv)
@@ -64,18 +65,18 @@ pub(super) fn wants_all(command: &OwnedCommand) -> bool {
 }
 
 /// What a transaction on these slots wants, or on `all`.
-pub(super) fn wants(slots: impl IntoIterator<Item = SlotId>, all: bool, handle: &ShardHandle) -> Wants {
+pub(crate) fn wants(slots: impl IntoIterator<Item = SlotId>, all: bool, handle: &ShardHandle) -> Wants {
     if all {
         return (0..handle.shard_count).map(|shard| (ShardId(shard), LockRequest::All)).collect();
     }
     let slots: BTreeSet<SlotId> = slots.into_iter().collect();
-    let by_shard = scatter::by_shard(handle, slots, |slot| *slot);
+    let by_shard = split::by_shard(handle, slots, |slot| *slot);
     by_shard.into_iter().map(|(shard, slots)| (shard, LockRequest::Slots(slots))).collect()
 }
 
 /// What a shard must have room for before a transaction changes anything there.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Need {
+pub(crate) struct Need {
     /// Bytes of records.
     log_bytes: usize,
     /// It may take more memory than it gives back.
@@ -85,11 +86,11 @@ pub(super) struct Need {
 }
 
 /// By shard, what a transaction needs.
-pub(super) type Needs = BTreeMap<ShardId, Need>;
+pub(crate) type Needs = BTreeMap<ShardId, Need>;
 
 impl Need {
     /// That of a command which makes so many bytes of records.
-    pub(super) fn of(spec: &CommandSpec, log_bytes: usize) -> Self {
+    pub(crate) fn of(spec: &CommandSpec, log_bytes: usize) -> Self {
         Self { log_bytes, grows: spec.flags.contains(Flags::DENYOOM), flushes: is_flush(spec) }
     }
 
@@ -98,7 +99,7 @@ impl Need {
     ///
     /// # Errors
     /// The text of the error reply.
-    pub(super) fn take(
+    pub(crate) fn take(
         self,
         is_exec: bool,
         handle: &ShardHandle,
@@ -121,7 +122,7 @@ impl Need {
 }
 
 /// The slots to which commands may bring elements that somebody waits for.
-pub(super) fn filled_by(commands: &[OwnedCommand]) -> BTreeSet<SlotId> {
+pub(crate) fn filled_by(commands: &[OwnedCommand]) -> BTreeSet<SlotId> {
     let filled = |command: &OwnedCommand| {
         command.with_argv(|argv| filled_slots(command.spec, argv).collect::<Vec<_>>())
     };
@@ -135,7 +136,7 @@ fn with_slots(
     more: &BTreeSet<SlotId>,
 ) -> (Wants, Needs, BTreeSet<SlotId>) {
     filled.extend(more);
-    for (shard, more) in scatter::by_shard(handle, more.iter().copied(), |slot| *slot) {
+    for (shard, more) in split::by_shard(handle, more.iter().copied(), |slot| *slot) {
         needs.entry(shard).or_default();
         if let LockRequest::Slots(slots) =
             wants.entry(shard).or_insert_with(|| LockRequest::Slots(Vec::new()))
@@ -183,7 +184,7 @@ async fn refused_among(
 
 /// What asks for room for commands of an `EXEC` on a shard, whose arguments make so many bytes of records behind those of the turn. A log
 /// that is too full for them stops none in the middle; but the records are made of all that they change, and have an end.
-pub(super) fn room_of_exec(
+pub(crate) fn room_of_exec(
     handle: &ShardHandle,
     turn_bytes: usize,
     bytes: usize,
@@ -196,14 +197,14 @@ pub(super) fn room_of_exec(
     }
 }
 
-pub(super) const TOO_LONG_TOGETHER: &str =
+pub(crate) const TOO_LONG_TOGETHER: &str =
     "ERR the commands of this transaction are too long for the log together";
 
 /// What commands need for their arguments and for a record of each slot.
 ///
 /// # Errors
 /// They are too long together.
-pub(super) fn needs_of(commands: &[OwnedCommand], handle: &ShardHandle) -> Result<Needs, Failure> {
+pub(crate) fn needs_of(commands: &[OwnedCommand], handle: &ShardHandle) -> Result<Needs, Failure> {
     let writes = commands.iter().filter(|command| is_write(command.spec));
     if writes.map(OwnedCommand::len_bytes).sum::<usize>() > limits::WRITE_ARGUMENTS_BYTES_MAX {
         return Err(Failure::Refused(Refusal::Answer(TOO_LONG_TOGETHER.into())));
@@ -233,7 +234,7 @@ fn record_bytes(command: &OwnedCommand, slots: usize) -> usize {
 }
 
 /// The same of all commands of a transaction whose keys are all of this shard.
-pub(super) fn record_bytes_here<'a>(
+pub(crate) fn record_bytes_here<'a>(
     commands: impl IntoIterator<Item = &'a OwnedCommand>,
     handle: &ShardHandle,
 ) -> usize {
@@ -251,33 +252,33 @@ fn slots_per_shard(handle: &ShardHandle) -> usize {
 }
 
 /// A transaction that has its locks.
-pub(super) struct Coordinator {
-    pub(super) handle: Rc<ShardHandle>,
-    pub(super) version: Version,
+pub(crate) struct Coordinator {
+    pub(crate) handle: Rc<ShardHandle>,
+    pub(crate) version: Version,
     /// When it got its locks, in Unix time. To all that it does it is that time: what a command finds in one step is there
     /// in the next.
-    pub(super) unix_ms: u64,
+    pub(crate) unix_ms: u64,
     id: TransactionId,
     /// The client whose it is; 0 where it does not matter who that is.
-    pub(super) client: u64,
+    pub(crate) client: u64,
     /// It is an `EXEC`, of which one command may have changed something before the next.
-    pub(super) is_exec: bool,
+    pub(crate) is_exec: bool,
     /// Some of its commands may change something.
     writes: bool,
     shards: Vec<ShardId>,
     wrote: BTreeSet<ShardId>,
     /// What it has changed that clients wait for.
-    pub(super) filled: Changed,
+    pub(crate) filled: Changed,
 }
 
 /// What one shard does for a command of a transaction.
-pub(super) struct Part {
-    pub(super) shard: ShardId,
-    pub(super) request: OwnedCommand,
+pub(crate) struct Part {
+    pub(crate) shard: ShardId,
+    pub(crate) request: OwnedCommand,
     /// What the client understood when the command's turn came.
-    pub(super) version: Version,
+    pub(crate) version: Version,
     /// No other shard has a part in it.
-    pub(super) is_whole: bool,
+    pub(crate) is_whole: bool,
 }
 
 /// What a transaction has changed on a shard by what it did there.
@@ -291,7 +292,7 @@ struct Changes {
 impl Coordinator {
     /// Locks what is wanted, and the slots to which clients wait to move elements that it may bring to those that are `filled`; and has
     /// every shard make room for what is needed.
-    pub(super) async fn lock(
+    pub(crate) async fn lock(
         handle: &Rc<ShardHandle>,
         version: Version,
         wants: Wants,
@@ -398,7 +399,7 @@ impl Coordinator {
     }
 
     /// As [`Self::lock`], for one command.
-    pub(super) async fn lock_for(
+    pub(crate) async fn lock_for(
         handle: &Rc<ShardHandle>,
         version: Version,
         command: &OwnedCommand,
@@ -408,8 +409,8 @@ impl Coordinator {
         Self::lock(handle, version, wants_of(command, handle), needs, filled).await
     }
 
-    /// That of commands which have been executed in a [round](super::round): to be [finished](Self::finish).
-    pub(super) fn of_executed(
+    /// That of commands which have been executed in a [round](super::multi_shard): to be [finished](Self::finish).
+    pub(crate) fn of_executed(
         handle: &Rc<ShardHandle>,
         now: Now,
         id: TransactionId,
@@ -503,7 +504,7 @@ impl Coordinator {
     }
 
     /// Asks every shard for room before any of them changes anything. Where one has none it is the error reply.
-    pub(super) async fn take_room(&self, needs: Needs) -> Result<Result<(), Cow<'static, str>>, Stopped> {
+    pub(crate) async fn take_room(&self, needs: Needs) -> Result<Result<(), Cow<'static, str>>, Stopped> {
         Ok(self.take_room_and_look(&needs, Arc::default()).await?.map(drop))
     }
 
@@ -532,13 +533,13 @@ impl Coordinator {
     }
 
     /// Executes a request on the shard that has all its keys; returns its reply.
-    pub(super) async fn run(&mut self, shard: ShardId, request: OwnedCommand) -> Result<Vec<u8>, Stopped> {
+    pub(crate) async fn run(&mut self, shard: ShardId, request: OwnedCommand) -> Result<Vec<u8>, Stopped> {
         let (version, unix_ms) = (self.version, self.unix_ms);
         self.act(shard, move |handle, core| whole_on(handle, core, &request, unix_ms, version)).await
     }
 
     /// As [`Self::run`], for a step of a command that writes: what that looks at is neither hit nor miss.
-    pub(super) async fn run_step(
+    pub(crate) async fn run_step(
         &mut self,
         shard: ShardId,
         request: OwnedCommand,
@@ -554,7 +555,7 @@ impl Coordinator {
     }
 
     /// As [`Self::run`], for a part of a command that [has room](Self::take_room) for all its parts.
-    pub(super) async fn run_part(
+    pub(crate) async fn run_part(
         &mut self,
         shard: ShardId,
         request: OwnedCommand,
@@ -564,7 +565,7 @@ impl Coordinator {
     }
 
     /// Does something to the keys of a shard, for this transaction.
-    pub(super) async fn act<T: Send + 'static>(
+    pub(crate) async fn act<T: Send + 'static>(
         &mut self,
         shard: ShardId,
         work: impl FnOnce(&Rc<ShardHandle>, &mut Shard) -> T + Send + 'static,
@@ -584,7 +585,7 @@ impl Coordinator {
     }
 
     /// Executes any command on keys, wherever they are; returns its reply.
-    pub(super) async fn execute(&mut self, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
+    pub(crate) async fn execute(&mut self, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
         let used = copy::use_of_renamed(self, command).await?;
         let reply = self.execute_where_keys_are(command).await?;
         if let Some(used) = used {
@@ -613,7 +614,7 @@ impl Coordinator {
 
     /// Executes the parts of each shard in their order and in one go; returns their replies. Of a client that has `bytes` of replies
     /// already, those that are too many for it are empty.
-    pub(super) async fn execute_each(
+    pub(crate) async fn execute_each(
         &mut self,
         parts: Vec<Part>,
         bytes: usize,
@@ -654,11 +655,11 @@ impl Coordinator {
     }
 
     /// The shard that can execute a command by itself, if one can.
-    pub(super) fn only_shard(&self, command: &OwnedCommand) -> Option<ShardId> {
+    pub(crate) fn only_shard(&self, command: &OwnedCommand) -> Option<ShardId> {
         let (spec, handle) = (command.spec, &self.handle);
         command.with_argv(|argv| match spec.place_for(argv) {
             Place::AllShards => None,
-            Place::Slot => Some(scatter::shard_of(spec, argv, handle.shard_count)),
+            Place::Slot => Some(split::shard_of(spec, argv, handle.shard_count)),
             _ if cross::looks_everywhere(spec, argv) && handle.may_cross_slots() => None,
             _ => {
                 let mut shards = slots_of(spec, argv).into_iter().map(|slot| handle.owner(slot));
@@ -680,9 +681,9 @@ impl Coordinator {
     }
 
     /// Executes a command whose shards each do a part. They have room for it.
-    pub(super) async fn execute_parts(&mut self, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
+    pub(crate) async fn execute_parts(&mut self, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
         let shares = command
-            .with_argv(|argv| scatter::split(command.spec, command.database, argv, self.handle.shard_count));
+            .with_argv(|argv| split::split(command.spec, command.database, argv, self.handle.shard_count));
         let (handle, id, version, unix_ms) =
             (&self.handle, (self.id, self.client), self.version, self.unix_ms);
         let parts = shares.into_iter().map(|Share { shard, request, keys, .. }| async move {
@@ -703,7 +704,7 @@ impl Coordinator {
 
     /// Ends the transaction: once this returns, what it did is as durable as any reply says. An error takes the place of
     /// its reply: the outcome is unknown then.
-    pub(super) async fn finish(mut self) -> Result<Released, Stopped> {
+    pub(crate) async fn finish(mut self) -> Result<Released, Stopped> {
         let served = self.serve_waiting().await?;
         let id = self.id;
         let wrote: Vec<_> = self.wrote.iter().copied().collect();
@@ -768,7 +769,7 @@ async fn acted<T: Send + 'static>(
 
 /// Executes a part of a command on a shard. Other shards do theirs, so it is not refused for want of room: there was some, and
 /// what others have taken of it since is exceeded.
-pub(super) fn part_on(core: &mut Shard, request: &OwnedCommand, now: Now, version: Version) -> Vec<u8> {
+pub(crate) fn part_on(core: &mut Shard, request: &OwnedCommand, now: Now, version: Version) -> Vec<u8> {
     core.beyond_limit(|core| request.reply(core, now, version, &|_| Ok(())).0)
 }
 
@@ -785,7 +786,7 @@ fn whole_on(
 
 /// Executes one command over several shards, as one, with locks on its slots; returns its reply, and how long executing it took
 /// in ns, without waiting for locks and for the logs.
-pub(super) async fn execute_alone(
+pub(crate) async fn execute_alone(
     handle: &Rc<ShardHandle>,
     caller: Caller,
     command: &OwnedCommand,
@@ -799,13 +800,13 @@ pub(super) async fn execute_alone(
 }
 
 /// Executes a command that only looks at all shards, each for itself.
-pub(super) async fn look_everywhere(
+pub(crate) async fn look_everywhere(
     handle: &Rc<ShardHandle>,
     version: Version,
     command: &OwnedCommand,
 ) -> Result<Vec<u8>, Failure> {
     let shares =
-        command.with_argv(|argv| scatter::split(command.spec, command.database, argv, handle.shard_count));
+        command.with_argv(|argv| split::split(command.spec, command.database, argv, handle.shard_count));
     let parts = shares.into_iter().map(|share| async move {
         loop {
             let request = share.request.clone();
@@ -837,8 +838,8 @@ pub(super) async fn look_everywhere(
     Ok(merge(handle, command, version, parts?).await?)
 }
 
-/// As [`scatter::merge`]; where any part will do, one is drawn.
-pub(super) async fn merge(
+/// As [`split::merge`]; where any part will do, one is drawn.
+pub(crate) async fn merge(
     handle: &Rc<ShardHandle>,
     command: &OwnedCommand,
     version: Version,
@@ -847,7 +848,7 @@ pub(super) async fn merge(
     if command.spec.merge == Merge::Any {
         parts.rotate_left(drawn_shard(handle, command.database).await?);
     }
-    Ok(scatter::merge(command.spec.merge, version, &parts))
+    Ok(split::merge(command.spec.merge, version, &parts))
 }
 
 /// The shard of a random key of a database: one with more keys is likelier.
@@ -863,22 +864,22 @@ async fn drawn_shard(handle: &Rc<ShardHandle>, database: Database) -> Result<usi
 }
 
 /// A request's arguments, the name first.
-pub(super) fn args_of(command: &OwnedCommand) -> Vec<Vec<u8>> {
+pub(crate) fn args_of(command: &OwnedCommand) -> Vec<Vec<u8>> {
     command.with_argv(|argv| argv.iter().map(<[u8]>::to_vec).collect())
 }
 
-pub(super) fn is_write(spec: &CommandSpec) -> bool {
+pub(crate) fn is_write(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::WRITE)
 }
 
 /// The reply that a failure is; `None` where there will be none, because the process ends.
-pub(super) fn failure_reply(failure: Failure, version: Version) -> Option<Vec<u8>> {
+pub(crate) fn failure_reply(failure: Failure, version: Version) -> Option<Vec<u8>> {
     let Failure::Refused(refusal) = failure else { return None };
     Some(reply_of(version, |out| out.error(&refusal.into_text())))
 }
 
 /// What `write` writes.
-pub(super) fn reply_of(version: Version, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Vec<u8> {
+pub(crate) fn reply_of(version: Version, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Vec<u8> {
     let mut out = Vec::new();
     write(&mut ReplyWriter::new(&mut out, version));
     out

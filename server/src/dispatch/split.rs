@@ -15,10 +15,10 @@ use carousel_shard::command::OwnedCommand;
 use crate::worker::ShardHandle;
 
 /// Redis' words where slots cannot be crossed.
-pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 /// Things that belong to slots, by the shards of those.
-pub(super) fn by_shard<T>(
+pub(crate) fn by_shard<T>(
     handle: &ShardHandle,
     things: impl IntoIterator<Item = T>,
     slot: impl Fn(&T) -> SlotId,
@@ -32,7 +32,7 @@ pub(super) fn by_shard<T>(
 
 /// The slot of a request's first key; `None` where it has none.
 #[inline]
-pub(super) fn slot_of(spec: &CommandSpec, argv: Argv<'_>) -> Option<SlotId> {
+pub(crate) fn slot_of(spec: &CommandSpec, argv: Argv<'_>) -> Option<SlotId> {
     if spec.keys.option == KeyOption::Keys {
         return spec.key_indices(argv).next().map(|index| key_slot(argv.get(index)));
     }
@@ -44,7 +44,7 @@ pub(super) fn slot_of(spec: &CommandSpec, argv: Argv<'_>) -> Option<SlotId> {
 /// makes no sense goes to the first, which says what is wrong with it.
 ///
 /// [`Place::Slot`]: carousel_protocol::command_table::Place::Slot
-pub(super) fn shard_of(spec: &CommandSpec, argv: Argv<'_>, shard_count: u16) -> ShardId {
+pub(crate) fn shard_of(spec: &CommandSpec, argv: Argv<'_>, shard_count: u16) -> ShardId {
     let shard = match spec.id {
         CommandId::Scan => {
             parse_scan_cursor(argv.get(1)).map(|cursor| scan_cursor_shard(cursor, shard_count))
@@ -60,24 +60,24 @@ pub(super) fn shard_of(spec: &CommandSpec, argv: Argv<'_>, shard_count: u16) -> 
 }
 
 /// Do all keys share one slot?
-pub(super) fn one_slot(spec: &CommandSpec, argv: Argv<'_>, first: SlotId) -> bool {
+pub(crate) fn one_slot(spec: &CommandSpec, argv: Argv<'_>, first: SlotId) -> bool {
     spec.key_indices(argv).all(|i| key_slot(argv.get(i)) == first)
 }
 
 /// The part of a command that one shard executes.
-pub(super) struct Share {
+pub(crate) struct Share {
     /// Which shard.
-    pub(super) shard: ShardId,
+    pub(crate) shard: ShardId,
     /// The request with this shard's keys only.
-    pub(super) request: OwnedCommand,
+    pub(crate) request: OwnedCommand,
     /// Places of those keys among all keys.
-    pub(super) keys: Vec<usize>,
+    pub(crate) keys: Vec<usize>,
     /// The slots of those keys, in their order.
-    pub(super) slots: Vec<SlotId>,
+    pub(crate) slots: Vec<SlotId>,
 }
 
 /// Splits a command by the shards of its keys; or to all shards, where it has none.
-pub(super) fn split(
+pub(crate) fn split(
     spec: &'static CommandSpec,
     database: Database,
     argv: Argv<'_>,
@@ -126,7 +126,7 @@ struct Arguments<'a> {
 
 /// The one reply that the parts' replies make, each with the places of its keys among all keys. The first error among
 /// them is the whole reply.
-pub(super) fn merge(merge: Merge, version: Version, parts: &[(Vec<u8>, Vec<usize>)]) -> Vec<u8> {
+pub(crate) fn merge(merge: Merge, version: Version, parts: &[(Vec<u8>, Vec<usize>)]) -> Vec<u8> {
     if let Some((error, _)) = parts.iter().find(|(bytes, _)| bytes.first() == Some(&b'-')) {
         return error.clone();
     }

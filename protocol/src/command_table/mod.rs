@@ -20,6 +20,8 @@ mod key_specs;
 mod keys;
 mod lists;
 mod lookup;
+#[cfg(test)]
+mod manual_tests;
 mod operators;
 mod pubsub;
 mod scripting;

@@ -160,7 +160,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("bgsave_cpulist", "", Text).fixed(),
     row("bind-source-addr", "", Text),
     row("bio_cpulist", "", Text).fixed(),
-    row("busy-reply-threshold", "5000", Integer(0, LONG)),
     row("cluster-allow-pubsubshard-when-down", "yes", YesNo),
     row("cluster-allow-reads-when-down", "no", YesNo),
     row("cluster-allow-replica-migration", "yes", YesNo),
@@ -276,7 +275,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
 pub const OLD_NAMES: &[(&str, &str)] = &[
     ("cluster-slave-no-failover", "cluster-replica-no-failover"),
     ("cluster-slave-validity-factor", "cluster-replica-validity-factor"),
-    ("lua-time-limit", "busy-reply-threshold"),
     ("min-slaves-max-lag", "min-replicas-max-lag"),
     ("min-slaves-to-write", "min-replicas-to-write"),
     ("repl-ping-slave-period", "repl-ping-replica-period"),

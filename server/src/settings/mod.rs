@@ -155,6 +155,8 @@ pub struct Settings {
     pub latency_percentiles: Percentiles,
     /// Keys of which it is noted that clients keep copies; 0 for any number.
     pub tracking_table_max_keys: u64,
+    /// Milliseconds after which a running script makes other commands fail with `BUSY`; 0 for never.
+    pub busy_reply_threshold_ms: u64,
     /// Bytes of a client's requests that are not executed yet.
     pub client_query_buffer_limit: u64,
     /// Bytes of replies that clients may let wait.
@@ -227,6 +229,7 @@ impl Default for Settings {
             latency_tracking: false,
             latency_percentiles: Percentiles::default(),
             tracking_table_max_keys: 0,
+            busy_reply_threshold_ms: 0,
             client_query_buffer_limit: 0,
             enable_debug_command: DebugCommand::No,
             client_output_buffer_limit: OutputLimits::default(),

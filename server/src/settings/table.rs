@@ -649,6 +649,14 @@ pub const TABLE: &[SettingSpec] = &[
               system keeps for the connection counts too, which is 4 MiB at most unless `tcp_wmem` is changed.",
     },
     SettingSpec {
+        name: "busy-reply-threshold",
+        default: "5000",
+        unit: "ms",
+        kind: integer!(busy_reply_threshold_ms, 0, i64::MAX),
+        mutable: true,
+        doc: "After a script has run for this long, other commands get BUSY and SCRIPT KILL can stop it. 0 is never. Also `lua-time-limit`.",
+    },
+    SettingSpec {
         name: "slowlog-log-slower-than",
         default: "10000",
         unit: "µs",
@@ -724,6 +732,7 @@ pub const OLD_NAMES: &[(&str, &str)] = &[
     ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
     ("hash-max-ziplist-value", "hash-max-listpack-value"),
     ("list-max-ziplist-size", "list-max-listpack-size"),
+    ("lua-time-limit", "busy-reply-threshold"),
     ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];

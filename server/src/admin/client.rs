@@ -109,13 +109,27 @@ fn set_info(argv: Argv<'_>, session: &Session, reply: &mut ReplyWriter<'_>) {
     reply.ok();
 }
 
-/// Kinds of clients that Redis tells apart; all of ours are normal.
-fn is_type(word: &[u8]) -> Option<bool> {
-    let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-    match () {
-        () if is("normal") => Some(true),
-        () if ["master", "replica", "slave", "pubsub"].into_iter().any(is) => Some(false),
-        () => None,
+/// The types by which `CLIENT LIST` and `CLIENT KILL` filter.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClientType {
+    Normal,
+    PubSub,
+    /// Matches no client, because nodes replicate over the peer port.
+    Replication,
+}
+
+impl ClientType {
+    fn parse(word: &[u8]) -> Option<Self> {
+        match word.to_ascii_lowercase().as_slice() {
+            b"normal" => Some(Self::Normal),
+            b"pubsub" => Some(Self::PubSub),
+            b"master" | b"replica" | b"slave" => Some(Self::Replication),
+            _ => None,
+        }
+    }
+
+    fn of(client: &Client) -> Self {
+        if client.is_subscriber() { Self::PubSub } else { Self::Normal }
     }
 }
 
@@ -129,9 +143,8 @@ fn unknown_type(word: &[u8], reply: &mut ReplyWriter<'_>) {
 fn list(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>, now: Now) {
     let mut clients = node.clients.all();
     if argv.len() == 4 && argv.get(2).eq_ignore_ascii_case(b"TYPE") {
-        match is_type(argv.get(3)) {
-            Some(true) => {}
-            Some(false) => clients.clear(),
+        match ClientType::parse(argv.get(3)) {
+            Some(wanted) => clients.retain(|client| ClientType::of(client) == wanted),
             None => return unknown_type(argv.get(3), reply),
         }
     } else if argv.len() >= 4 && argv.get(2).eq_ignore_ascii_case(b"ID") {
@@ -196,7 +209,7 @@ struct Filter<'a> {
     id: Option<u64>,
     addr: Option<&'a [u8]>,
     laddr: Option<&'a [u8]>,
-    normal: Option<bool>,
+    client_type: Option<ClientType>,
     /// Leave the client that asks alone.
     skip_me: bool,
 }
@@ -206,7 +219,7 @@ impl Filter<'_> {
         self.id.is_none_or(|id| client.id == id)
             && self.addr.is_none_or(|addr| client.addr.to_string().as_bytes() == addr)
             && self.laddr.is_none_or(|laddr| client.laddr.to_string().as_bytes() == laddr)
-            && self.normal.unwrap_or(true)
+            && self.client_type.is_none_or(|wanted| ClientType::of(client) == wanted)
             && !(self.skip_me && client.id == me)
     }
 }
@@ -251,8 +264,8 @@ fn kill_filter(argv: Argv<'_>) -> Result<Filter<'_>, Vec<u8>> {
                 Some(id) if id > 0 => filter.id = Some(id as u64),
                 _ => return Err(b"ERR client-id should be greater than 0".to_vec()),
             },
-            b"TYPE" => match is_type(value) {
-                Some(normal) => filter.normal = Some(normal),
+            b"TYPE" => match ClientType::parse(value) {
+                Some(wanted) => filter.client_type = Some(wanted),
                 None => return Err(quoted("ERR Unknown client type", value)),
             },
             b"ADDR" => filter.addr = Some(value),
@@ -288,7 +301,7 @@ KILL <filter> <value> [<filter> <value> ...]
     * LADDR <address>
       The address that it connected to, as `laddr` in CLIENT LIST.
     * TYPE <type>
-      NORMAL matches every client. MASTER, REPLICA and PUBSUB match none.
+      PUBSUB matches subscribers, NORMAL all others. MASTER and REPLICA match none.
     * USER <username>
       The client's user, which is always `default`.
     * SKIPME (YES|NO)

@@ -26,7 +26,7 @@ pub fn run_connection_command(
 ) {
     note(spec, argv, session, now);
     match spec.id {
-        CommandId::Ping => connection::ping(argv, reply),
+        CommandId::Ping => connection::ping(argv, session, reply),
         CommandId::Echo => reply.bulk(argv.get(1)),
         CommandId::Quit => {
             session.closing = true;

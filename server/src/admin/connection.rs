@@ -15,8 +15,13 @@ const DEFAULT_USER: &[u8] = b"default";
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
-pub(super) fn ping(argv: Argv<'_>, reply: &mut ReplyWriter<'_>) {
+pub(super) fn ping(argv: Argv<'_>, session: &Session, reply: &mut ReplyWriter<'_>) {
     match argv.len() {
+        1 | 2 if session.is_resp2_subscriber() => {
+            reply.array(2);
+            reply.bulk(b"pong");
+            reply.bulk(argv.iter().nth(1).unwrap_or_default());
+        }
         1 => reply.simple("PONG"),
         2 => reply.bulk(argv.get(1)),
         _ => reply.error("ERR wrong number of arguments for 'ping' command"),
@@ -40,6 +45,7 @@ pub(super) fn select(
 
 /// As if the client had just connected.
 pub(super) fn reset(session: &mut Session, settings: &Settings, reply: &mut ReplyWriter<'_>) {
+    session.subscriber = None;
     session.set_version(Version::Resp2);
     session.set_database(Database::MAIN);
     session.set_readonly(false);

@@ -2,6 +2,7 @@
 
 use std::cell::OnceCell;
 use std::fmt::{Display, Write};
+use std::sync::atomic::Ordering;
 
 use carousel_commands::keyspace::databases::DatabaseKeys;
 use carousel_protocol::resp::{Argv, ReplyWriter};
@@ -9,6 +10,7 @@ use carousel_shard::replication::progress::Lag;
 
 use super::info_commands::{command_stats, error_stats, latency_stats};
 use crate::Now;
+use crate::clients::pubsub::Kind;
 use crate::clients::registry::ClientBuffers;
 use crate::metrics::{CheckpointKind, ShardMetrics, Totals, process};
 use crate::node::{CAROUSEL_VERSION, NodeView, REDIS_VERSION};
@@ -176,6 +178,7 @@ fn clients(text: &mut Text, facts: &Facts<'_>) {
     text.line("client_recent_max_output_buffer", buffers.output_max);
     text.line("blocked_clients", facts.totals.blocked_clients);
     text.line("tracking_clients", facts.node.tracking.totals().clients);
+    text.line("pubsub_clients", facts.node.pubsub.client_count());
     text.constants(&[("clients_in_timeout_table", "0")]);
     text.line("total_blocking_keys", facts.totals.blocking_keys);
     text.constants(&[("total_blocking_keys_on_nokey", "0")]);
@@ -348,10 +351,12 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     ]);
     text.line("keyspace_hits", totals.keyspace_hits);
     text.line("keyspace_misses", totals.keyspace_misses);
+    let pubsub = &facts.node.pubsub;
+    text.line("pubsub_channels", pubsub.name_count(Kind::Channel));
+    text.line("pubsub_patterns", pubsub.name_count(Kind::Pattern));
+    text.line("pubsubshard_channels", pubsub.name_count(Kind::ShardChannel));
+    text.line("pubsub_forwards_dropped", pubsub.dropped.load(Ordering::Relaxed));
     text.constants(&[
-        ("pubsub_channels", "0"),
-        ("pubsub_patterns", "0"),
-        ("pubsubshard_channels", "0"),
         ("latest_fork_usec", "0"),
         ("total_forks", "0"),
         ("migrate_cached_sockets", "0"),
@@ -374,7 +379,8 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.line("total_writes_processed", totals.writes);
     text.constants(&[("io_threaded_reads_processed", "0"), ("io_threaded_writes_processed", "0")]);
     text.line("client_query_buffer_limit_disconnections", totals.clients_cut_for_input);
-    text.line("client_output_buffer_limit_disconnections", totals.clients_cut_for_output);
+    let cut_for_output = totals.clients_cut_for_output + pubsub.overflows.load(Ordering::Relaxed);
+    text.line("client_output_buffer_limit_disconnections", cut_for_output);
     text.constants(&[("reply_buffer_shrinks", "0"), ("reply_buffer_expands", "0")]);
     // Wrong passwords.
     text.line("acl_access_denied_auth", totals.error_prefixes.get("WRONGPASS").copied().unwrap_or(0));

@@ -11,7 +11,7 @@ mod introspect;
 mod latency;
 mod memory;
 mod monitor;
-mod pubsub;
+pub(crate) mod pubsub;
 mod quorum;
 mod scripting;
 mod server;

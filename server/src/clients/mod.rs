@@ -1,8 +1,9 @@
-//! The clients of a node: the registry, sessions, push queues, tracking, monitors and pauses.
+//! The clients of a node: the registry, sessions, push queues, tracking, pub/sub, monitors and pauses.
 
 mod monitors;
 mod pause;
 pub(crate) mod places;
+pub(crate) mod pubsub;
 mod push;
 pub mod registry;
 pub mod session;

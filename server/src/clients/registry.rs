@@ -18,6 +18,7 @@ use carousel_protocol::{Database, ShardId};
 use carousel_runtime::hang_up::HangUp;
 use futures::task::AtomicWaker;
 
+use super::pubsub::Kind;
 use super::push::PushQueue;
 use super::tracking::TrackingMode;
 use crate::Now;
@@ -91,6 +92,8 @@ pub struct Client {
     monitors: AtomicBool,
     tracks: AtomicBool,
     tracks_prefixes: AtomicBool,
+    /// How many subscriptions of each kind it has.
+    subscriptions: [AtomicUsize; 3],
     /// Bytes read and not executed yet.
     input_bytes: AtomicUsize,
     /// Bytes of replies that are being written.
@@ -198,9 +201,9 @@ impl Client {
         now.unix_ms.saturating_sub(self.last_active_unix_ms.load(Ordering::Relaxed))
     }
 
-    /// Is it silent by right? While something is done for it, or it waits for that, and while it watches.
+    /// Whether `timeout` does not apply: the client waits for a reply, for MONITOR lines or for messages.
     pub fn may_be_idle(&self) -> bool {
-        self.busy.load(Ordering::Relaxed) || self.monitors.load(Ordering::Relaxed)
+        self.busy.load(Ordering::Relaxed) || self.monitors.load(Ordering::Relaxed) || self.is_subscriber()
     }
 
     /// Must its connection end? Its loop looks after each wake-up.
@@ -249,6 +252,23 @@ impl Client {
 
     pub(crate) fn set_readonly(&self, on: bool) {
         self.readonly.store(on, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_readonly(&self) -> bool {
+        self.readonly.load(Ordering::Relaxed)
+    }
+
+    /// Whether it has any subscription. Such a client is of the class `pubsub`.
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.subscriptions.iter().any(|count| count.load(Ordering::Relaxed) > 0)
+    }
+
+    pub(super) fn subscriptions(&self, kind: Kind) -> usize {
+        self.subscriptions[kind as usize].load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_subscriptions(&self, kind: Kind, count: usize) {
+        self.subscriptions[kind as usize].store(count, Ordering::Relaxed);
     }
 
     pub(crate) fn set_no_evict(&self, on: bool) {
@@ -373,7 +393,7 @@ impl Client {
         let idle_s = self.idle_ms(now) / 1000;
         let [input, output, queued] = self.buffered();
         format!(
-            "id={} addr={} laddr={} fd=-1 name={} age={age_s} idle={idle_s} flags={} db={} sub=0 psub=0 ssub=0 multi={} \
+            "id={} addr={} laddr={} fd=-1 name={} age={age_s} idle={idle_s} flags={} db={} sub={} psub={} ssub={} multi={} \
              qbuf={input} qbuf-free=0 argv-mem=0 multi-mem={queued} rbs=0 rbp=0 obl={output} oll=0 omem={output} tot-mem={} events=r cmd={} \
              user=default redir={} resp={} lib-name={} lib-ver={}",
             self.id,
@@ -382,6 +402,9 @@ impl Client {
             names.name,
             self.flags(),
             self.database.load(Ordering::Relaxed),
+            self.subscriptions(Kind::Channel),
+            self.subscriptions(Kind::Pattern),
+            self.subscriptions(Kind::ShardChannel),
             self.queued.load(Ordering::Relaxed),
             input + output + queued,
             self.last_command_name(),
@@ -395,6 +418,7 @@ impl Client {
     fn flags(&self) -> String {
         let all = [
             (self.monitors.load(Ordering::Relaxed), 'O'),
+            (self.is_subscriber(), 'P'),
             (self.queued.load(Ordering::Relaxed) >= 0, 'x'),
             (self.waiting.load(Ordering::Relaxed) != WAITS_NOT, 'b'),
             (self.tracks.load(Ordering::Relaxed), 't'),
@@ -402,7 +426,7 @@ impl Client {
             (self.watch.lock().unwrap_or_else(PoisonError::into_inner).is_set(), 'd'),
             (self.is_killed(), 'A'),
             (matches!(self.addr, ClientAddr::Unix(_)), 'U'),
-            (self.readonly.load(Ordering::Relaxed), 'r'),
+            (self.is_readonly(), 'r'),
             (self.no_evict.load(Ordering::Relaxed), 'e'),
             (self.no_touch.load(Ordering::Relaxed), 'T'),
         ];
@@ -449,6 +473,7 @@ impl ClientRegistry {
             monitors: AtomicBool::new(false),
             tracks: AtomicBool::new(false),
             tracks_prefixes: AtomicBool::new(false),
+            subscriptions: Default::default(),
             input_bytes: AtomicUsize::new(0),
             output_bytes: AtomicUsize::new(0),
             output_above_since_unix_ms: AtomicU64::new(0),

@@ -6,6 +6,7 @@ use carousel_protocol::resp::Version;
 use carousel_shard::Consistency;
 
 use super::monitors::MonitorHandle;
+use super::pubsub::SubscriberHandle;
 use super::registry::{ClientAddr, ClientHandle};
 use super::tracking::TrackingHandle;
 use crate::settings::{Settings, SettingsChange};
@@ -38,6 +39,8 @@ pub struct Session {
     pub monitor: Option<MonitorHandle>,
     /// Its client tracking, after `CLIENT TRACKING on`.
     pub tracking: Option<TrackingHandle>,
+    /// Its subscriptions, once it has had any.
+    pub(crate) subscriber: Option<SubscriberHandle>,
     /// Its own W, from `CLIENT QUORUM`.
     pub(crate) write_quorum: Option<u8>,
     /// Its own R, from `CLIENT QUORUM`.
@@ -80,6 +83,7 @@ impl Session {
             replies: Replies::On,
             monitor: None,
             tracking: None,
+            subscriber: None,
             wait_aof: None,
             settings_change: None,
             standstill: None,
@@ -97,14 +101,20 @@ impl Session {
         }
     }
 
+    /// Whether the connection is in RESP2's subscriber mode, which allows few commands.
+    #[inline]
+    pub(crate) fn is_resp2_subscriber(&self) -> bool {
+        self.subscriber.is_some() && self.version == Version::Resp2 && self.client.is_subscriber()
+    }
+
     /// Moves queued messages in front of the reply that begins at `start`, if the command requires that. No message may
     /// follow the reply that ends its source, and clients send `PING` to learn that they have all earlier messages.
     #[inline]
     pub(crate) fn push_before_reply(&self, spec: &CommandSpec, out: &mut Vec<u8>, start: usize) {
-        use CommandId::{Hello, Ping, Quit, Reset};
+        use CommandId::{Hello, PUnsubscribe, Ping, Quit, Reset, SUnsubscribe, Unsubscribe};
         if self.client.has_pushes()
             && self.replies == Replies::On
-            && matches!(spec.id, Ping | Hello | Reset | Quit)
+            && matches!(spec.id, Unsubscribe | PUnsubscribe | SUnsubscribe | Ping | Hello | Reset | Quit)
         {
             out.splice(start..start, self.client.take_messages());
         }

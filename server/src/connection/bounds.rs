@@ -59,11 +59,17 @@ impl Connection {
     /// Whether so many bytes of replies are more than the client may let wait: then it is to be cut off.
     #[inline]
     pub(crate) fn is_too_slow(&self, bytes: usize) -> bool {
-        let is_too_slow = bytes > self.handle.output_bytes_max();
+        let is_too_slow = bytes > self.handle.output_bytes_max() && !self.is_subscriber_within_limit(bytes);
         if is_too_slow {
             self.too_slow(bytes);
         }
         is_too_slow
+    }
+
+    /// A subscriber's messages leave with its replies, and its class may allow more than `normal` does.
+    #[cold]
+    fn is_subscriber_within_limit(&self, bytes: usize) -> bool {
+        self.session.client.is_subscriber() && bytes <= self.handle.node.subscriber_bytes_max()
     }
 
     /// Everything has been sent but for what waits, whose number is kept where it is written.

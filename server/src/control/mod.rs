@@ -26,6 +26,7 @@ mod node_rpc;
 mod notes;
 mod probe;
 mod publish;
+mod pubsub;
 mod quorum;
 mod recover_config;
 mod reservation;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::controller::Input;
+use super::pubsub::{Chunk, Receiver};
 use crate::config::SlotRange;
 use crate::limits;
 use crate::metrics::ShardMetrics;
@@ -36,6 +37,8 @@ pub enum NodeRequest {
     Stats,
     /// To the config leader: extend my lease.
     Renew(Renewal),
+    /// Deliver these published messages to your subscribers.
+    Publish(Chunk),
 }
 
 /// The answer.
@@ -49,6 +52,8 @@ pub enum NodeReply {
     NotUnderstood(String),
     /// To [`NodeRequest::Renew`]; `None` if the lease is refused.
     Granted(Option<Grant>),
+    /// To [`NodeRequest::Publish`]; false if the chunk is refused.
+    Published(bool),
 }
 
 /// Sums over a node's shards.
@@ -82,11 +87,11 @@ pub(super) fn node_handler(
     shards: &[Sender<ToShard>],
     controller: &mpsc::UnboundedSender<Input>,
 ) -> NodeHandler {
-    let shared = Arc::new((view.clone(), shards.to_vec(), controller.clone()));
-    Arc::new(move |_from, bytes| {
+    let shared = Arc::new((view.clone(), shards.to_vec(), controller.clone(), Receiver::default()));
+    Arc::new(move |from, bytes| {
         let shared = shared.clone();
         Box::pin(async move {
-            let (view, shards, controller) = &*shared;
+            let (view, shards, controller, messages) = &*shared;
             encode(&match postcard::from_bytes(&bytes) {
                 Ok(NodeRequest::Seal { epoch, slots }) => {
                     NodeReply::Sealed(seal_here(view, shards, epoch, &slots).await)
@@ -96,6 +101,9 @@ pub(super) fn node_handler(
                     let (answer, granted) = tokio::sync::oneshot::channel();
                     let _ = controller.send(Input::Renewal(renewal, answer));
                     NodeReply::Granted(granted.await.ok().flatten())
+                }
+                Ok(NodeRequest::Publish(chunk)) => {
+                    NodeReply::Published(messages.receive(view, from, chunk).await)
                 }
                 Err(error) => NodeReply::NotUnderstood(error.to_string()),
             })

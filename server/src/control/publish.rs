@@ -74,7 +74,8 @@ impl Publisher {
                 }
                 let unreachable = std::collections::BTreeSet::clone(&unreachable);
                 let view = MapView::new(state, self.me, unreachable);
-                self.view.map.publish(view.with_registered(incarnation.is_some()));
+                let view = view.with_registered(incarnation.is_some());
+                super::pubsub::publish_map(&self.view, &self.group, self.process, view);
             }
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return Ok(()) },

@@ -5,6 +5,7 @@
 mod budget;
 mod map_view;
 mod published;
+mod pubsub;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,6 +20,7 @@ pub use map_view::{MapView, PrimaryRange};
 pub use published::Published;
 
 use crate::Now;
+use crate::clients::pubsub::PubSub;
 use crate::clients::{ClientRegistry, ClientTracking, Monitors, Pause};
 use crate::metrics::rates::RateMeter;
 use crate::metrics::{
@@ -77,6 +79,8 @@ pub struct NodeView {
     pub pause: Pause,
     /// Who watches what is executed.
     pub monitors: Arc<Monitors>,
+    /// Which clients subscribe to which channels.
+    pub(crate) pubsub: Arc<PubSub>,
     /// Which clients track which keys.
     pub tracking: Arc<ClientTracking>,
     /// What each shard takes of `maxmemory`.
@@ -152,6 +156,7 @@ impl NodeView {
             process,
             pause: Pause::default(),
             monitors: Arc::default(),
+            pubsub: Arc::default(),
             tracking: Arc::new(ClientTracking::new(shard_count)),
             memory_board: MemoryBoard::new(shard_count),
             slowlog: SlowLog::default(),
@@ -257,6 +262,8 @@ impl NodeView {
             shard.longest_turn.reset();
             shard.busiest_turn.reset();
         }
+        self.pubsub.overflows.store(0, Ordering::Relaxed);
+        self.pubsub.dropped.store(0, Ordering::Relaxed);
         *self.baseline() = Baseline {
             totals: Totals::of(&self.shards),
             times: EntryId::all().map(|entry| self.times_ever(entry)).collect(),

@@ -20,14 +20,14 @@ impl OutputLimit {
     }
 }
 
-/// A limit for each class of clients that Redis has. Only `normal` means something here: there are no others.
+/// A limit for each class of clients that Redis has. Replicas are no clients here, so their class has no effect.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct OutputLimits {
     /// Clients, those that watch by `MONITOR` included.
     pub normal: OutputLimit,
     /// Kept for `CONFIG GET`.
     pub replica: OutputLimit,
-    /// Kept for `CONFIG GET`.
+    /// Clients that have a subscription.
     pub pubsub: OutputLimit,
 }
 

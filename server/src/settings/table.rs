@@ -643,7 +643,7 @@ pub const TABLE: &[SettingSpec] = &[
         mutable: true,
         doc: "Replies that a client of a class lets wait: one that has more than the hard limit, or more than the soft limit \
               for so many seconds, is disconnected. 0 is no limit, but replies \
-              of more than about 1 GiB are never made. Only the class `normal` means something here. Without a hard limit \
+              of more than about 1 GiB are never made. The class `pubsub` is for clients with a subscription, and `slave` has no effect. Without a hard limit \
               nothing more is executed for a client that does not read its replies, so that of many about 1 MiB is made at a \
               time; with one its next requests are executed, as in Redis, and their replies wait. For the soft limit what the \
               system keeps for the connection counts too, which is 4 MiB at most unless `tcp_wmem` is changed.",

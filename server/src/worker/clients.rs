@@ -48,13 +48,16 @@ impl ShardHandle {
 
     /// Closes clients that let more replies wait, and for longer, than the setting `client-output-buffer-limit` allows.
     pub(super) fn close_slow_readers(&self, now: Now) {
-        let limit = self.node.settings().client_output_buffer_limit.normal;
-        if !limit.has_soft() {
-            return;
-        }
-        for client in self.node.clients().of_shard(self.id) {
+        let limits = self.node.settings().client_output_buffer_limit;
+        let clients = match limits.normal.has_soft() {
+            true => self.node.clients().of_shard(self.id),
+            false if limits.pubsub.has_soft() => self.node.pubsub.clients_of(self.id),
+            false => return,
+        };
+        for client in clients {
+            let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
             let (soft_bytes, soft_ms) = (limit.soft_bytes as usize, u64::from(limit.soft_s) * 1000);
-            if client.output_above_ms(soft_bytes, now) > soft_ms {
+            if limit.has_soft() && client.output_above_ms(soft_bytes, now) > soft_ms {
                 self.metrics.clients_cut_for_output.add(1);
                 tracing::warn!(
                     client = %client.addr,

@@ -5,7 +5,7 @@
 //!
 //! | data | source | when the bound is exceeded |
 //! |---|---|---|
-//! | encoded messages, in order | MONITOR | the client is disconnected |
+//! | encoded messages, in order | MONITOR, pub/sub | the client is disconnected |
 //! | a set of invalidated keys | client tracking | the set is replaced by one invalidation of all keys |
 //!
 //! While the queue is empty, it costs the connection one atomic load per batch and one per wait for input.

@@ -285,7 +285,7 @@ CLIENT <subcommand> [<argument> ...], where <subcommand> is one of:
 CACHING (YES|NO)
     Track the next command's keys (YES, under OPTIN) or do not (NO, under OPTOUT).
 GETREDIR
-    Reply 0 if tracking is on and -1 if it is off. Redirection is not supported.
+    Reply with the id given to REDIRECT, 0 without one, or -1 if tracking is off.
 GETNAME
     Read the label set by SETNAME.
 ID
@@ -320,9 +320,9 @@ SETNAME <name>
     Label this connection in CLIENT LIST and the slow log.
 SETINFO (LIB-NAME|LIB-VER) <value>
     Record the client library's name or version for CLIENT LIST.
-TRACKING (ON|OFF) [BCAST] [PREFIX <prefix> ...] [OPTIN] [OPTOUT] [NOLOOP]
+TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> ...] [OPTIN] [OPTOUT] [NOLOOP]
     Push a message when a key that this connection has read changes, or with
-    BCAST any key under a prefix. Needs RESP3. REDIRECT is not supported.
+    BCAST any key under a prefix. RESP2 needs REDIRECT to a subscriber.
 TRACKINGINFO
     Show this connection's tracking mode and prefixes.
 UNBLOCK <client-id> [TIMEOUT|ERROR]

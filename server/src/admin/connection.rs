@@ -46,6 +46,7 @@ pub(super) fn select(
 /// As if the client had just connected.
 pub(super) fn reset(session: &mut Session, settings: &Settings, reply: &mut ReplyWriter<'_>) {
     session.subscriber = None;
+    session.set_tracking(None);
     session.set_version(Version::Resp2);
     session.set_database(Database::MAIN);
     session.set_readonly(false);

@@ -1,24 +1,22 @@
 //! `CLIENT TRACKING`, `CACHING`, `TRACKINGINFO` and `GETREDIR`.
 
+use std::sync::Arc;
+
 use carousel_commands::subcommand::syntax_error;
 use carousel_protocol::resp::number::parse_i64;
-use carousel_protocol::resp::{Argv, ReplyWriter, Version};
+use carousel_protocol::resp::{Argv, ReplyWriter};
 
 use crate::clients::session::Session;
-use crate::clients::{TrackingHandle, TrackingMode};
+use crate::clients::{Client, TrackingHandle, TrackingMode};
 use crate::node::NodeView;
 
-const NEEDS_RESP3: &str = "ERR CLIENT TRACKING needs RESP3, say HELLO 3 before: this version has no Pub/Sub, by which a client \
-                           with RESP2 would be told";
-const NO_REDIRECT: &str = "ERR CLIENT TRACKING with REDIRECT is not supported: this version has no Pub/Sub, by which the other \
-                           client would be told";
 const OTHER_MODE: &str =
     "before disabling tracking for this client, and then re-enabling it with a different mode.";
 
 /// What is said with `CLIENT TRACKING on|off`.
 #[derive(Default)]
 struct Options<'a> {
-    redirects: bool,
+    redirect: Option<Arc<Client>>,
     broadcasts: bool,
     opts_in: bool,
     opts_out: bool,
@@ -51,15 +49,14 @@ fn options<'a>(argv: Argv<'a>, node: &NodeView) -> Result<Options<'a>, &'static 
     while at < argv.len() {
         let (name, argument) = (argv.get(at).to_ascii_uppercase(), argv.iter().nth(at + 1));
         match (name.as_slice(), argument) {
-            (b"REDIRECT", Some(_)) if options.redirects => {
+            (b"REDIRECT", Some(_)) if options.redirect.is_some() => {
                 return Err("ERR A client can only redirect to a single other client");
             }
             (b"REDIRECT", Some(id)) => {
                 let id = parse_i64(id).ok_or("ERR value is not an integer or out of range")?;
-                if u64::try_from(id).ok().and_then(|id| node.clients.get(id)).is_none() {
-                    return Err("ERR The client ID you want redirect to does not exist");
-                }
-                options.redirects = true;
+                let target = u64::try_from(id).ok().and_then(|id| node.clients.get(id));
+                options.redirect =
+                    Some(target.ok_or("ERR The client ID you want redirect to does not exist")?);
                 at += 1;
             }
             (b"PREFIX", Some(prefix)) => {
@@ -104,15 +101,10 @@ fn begin(options: &Options<'_>, session: &mut Session, node: &NodeView) -> Resul
     if let Some(text) = overlap(&options.prefixes, session.tracking.as_ref()) {
         return Err(text);
     }
-    if options.redirects {
-        return wrong(NO_REDIRECT);
-    }
-    if session.version != Version::Resp3 {
-        return wrong(NEEDS_RESP3);
-    }
     let mut tracking =
         session.tracking.take().unwrap_or_else(|| node.tracking.join(session.client.clone(), mode));
     tracking.mode = mode;
+    tracking.set_redirect(options.redirect.clone());
     tracking.set_no_loop(options.no_loop);
     if options.broadcasts && options.prefixes.is_empty() {
         tracking.add_prefix(b"");
@@ -185,6 +177,9 @@ pub(super) fn tracking_info(session: &Session, reply: &mut ReplyWriter<'_>) {
         if tracking.no_loop() {
             flags.push("noloop");
         }
+        if session.client.is_redirect_broken() {
+            flags.push("broken_redirect");
+        }
     }
     reply.map(3);
     reply.bulk(b"flags");
@@ -199,13 +194,13 @@ pub(super) fn tracking_info(session: &Session, reply: &mut ReplyWriter<'_>) {
 
 /// `CLIENT GETREDIR`
 pub(super) fn get_redirection(session: &Session, reply: &mut ReplyWriter<'_>) {
-    reply.integer(if session.tracking.is_some() { 0 } else { -1 });
+    reply.integer(session.client.redirect());
 }
 
 #[cfg(test)]
 mod tests {
     use crate::admin::commands::testing::{Tester, check};
-    use crate::clients::TrackingTotals;
+    use crate::clients::{Activity, TrackingTotals};
 
     const OTHER_MODE: &str =
         "before disabling tracking for this client, and then re-enabling it with a different mode.|";
@@ -232,9 +227,7 @@ mod tests {
                 ),
             ],
         );
-        assert!(tester.run("CLIENT TRACKING on").starts_with("-ERR CLIENT TRACKING needs RESP3"));
         tester.run("HELLO 3");
-        assert!(tester.run("CLIENT TRACKING on REDIRECT 1").contains("REDIRECT is not supported"));
         check(
             &mut tester,
             &[
@@ -271,6 +264,27 @@ mod tests {
             tester.node.tracking.totals(),
             TrackingTotals { clients: 1, prefixes: 2, ..TrackingTotals::default() }
         );
+    }
+
+    #[test]
+    fn invalidations_are_redirected_to_a_resp2_subscriber_until_it_disconnects() {
+        let mut receiver = Tester::new();
+        let mut tester = Tester::of(receiver.node.clone());
+        tester.run("HELLO 3");
+        check(&mut tester, &[("CLIENT TRACKING on REDIRECT 1", "+OK|"), ("CLIENT GETREDIR", ":1|")]);
+        let pushed_after_flush = |tester: &Tester| {
+            tester.node.tracking.invalidate_all();
+            tester.session.client.pushed(Activity::Reading)
+        };
+        assert_eq!(pushed_after_flush(&receiver), None, "it would take the message for a reply");
+        receiver.run("SUBSCRIBE __redis__:invalidate");
+        assert_eq!(pushed_after_flush(&receiver).unwrap(), "*3|$7|message|$20|__redis__:invalidate|$-1|");
+        assert_eq!(pushed_after_flush(&tester), None);
+        drop(receiver);
+        assert_eq!(pushed_after_flush(&tester).unwrap(), ">2|$21|tracking-redir-broken|:1|");
+        assert!(tester.run("CLIENT TRACKINGINFO").contains("broken_redirect"));
+        let line = tester.run("CLIENT INFO");
+        assert!(line.contains(" flags=tR ") && line.contains(" redir=1 "), "{line}");
     }
 
     #[test]

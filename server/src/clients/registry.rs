@@ -92,6 +92,9 @@ pub struct Client {
     monitors: AtomicBool,
     tracks: AtomicBool,
     tracks_prefixes: AtomicBool,
+    /// The id of the client that receives its invalidations, or 0.
+    redirect: AtomicU64,
+    is_redirect_broken: AtomicBool,
     /// How many subscriptions of each kind it has.
     subscriptions: [AtomicUsize; 3],
     /// Bytes read and not executed yet.
@@ -279,9 +282,25 @@ impl Client {
         self.no_touch.store(on, Ordering::Relaxed);
     }
 
-    pub(super) fn set_tracking(&self, mode: Option<TrackingMode>) {
+    pub(super) fn set_tracking(&self, mode: Option<TrackingMode>, redirect: Option<u64>) {
+        self.redirect.store(redirect.unwrap_or(0), Ordering::Relaxed);
+        self.is_redirect_broken.store(false, Ordering::Relaxed);
         self.tracks.store(mode.is_some(), Ordering::Relaxed);
         self.tracks_prefixes.store(mode == Some(TrackingMode::Broadcast), Ordering::Relaxed);
+    }
+
+    /// What `CLIENT GETREDIR` replies: -1 without tracking, 0 without a redirection, or else a client id.
+    pub(crate) fn redirect(&self) -> i64 {
+        if self.tracks.load(Ordering::Relaxed) { self.redirect.load(Ordering::Relaxed) as i64 } else { -1 }
+    }
+
+    /// Whether an invalidation was lost because the client that was to receive it had disconnected.
+    pub(crate) fn is_redirect_broken(&self) -> bool {
+        self.is_redirect_broken.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_redirect_broken(&self) {
+        self.is_redirect_broken.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn set_monitors(&self, on: bool) {
@@ -408,7 +427,7 @@ impl Client {
             self.queued.load(Ordering::Relaxed),
             input + output + queued,
             self.last_command_name(),
-            if self.tracks.load(Ordering::Relaxed) { 0 } else { -1 },
+            self.redirect(),
             self.version().number(),
             names.lib_name,
             names.lib_version,
@@ -422,6 +441,7 @@ impl Client {
             (self.queued.load(Ordering::Relaxed) >= 0, 'x'),
             (self.waiting.load(Ordering::Relaxed) != WAITS_NOT, 'b'),
             (self.tracks.load(Ordering::Relaxed), 't'),
+            (self.is_redirect_broken(), 'R'),
             (self.tracks_prefixes.load(Ordering::Relaxed), 'B'),
             (self.watch.lock().unwrap_or_else(PoisonError::into_inner).is_set(), 'd'),
             (self.is_killed(), 'A'),
@@ -473,6 +493,8 @@ impl ClientRegistry {
             monitors: AtomicBool::new(false),
             tracks: AtomicBool::new(false),
             tracks_prefixes: AtomicBool::new(false),
+            redirect: AtomicU64::new(0),
+            is_redirect_broken: AtomicBool::new(false),
             subscriptions: Default::default(),
             input_bytes: AtomicUsize::new(0),
             output_bytes: AtomicUsize::new(0),

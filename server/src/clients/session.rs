@@ -136,16 +136,18 @@ impl Session {
     }
 
     pub(crate) fn set_version(&mut self, version: Version) {
+        let leaves_resp3 = self.version == Version::Resp3 && version == Version::Resp2;
         self.version = version;
         self.client.set_resp3(version == Version::Resp3);
-        if version == Version::Resp2 {
-            // It could not be told of changes any more.
+        if leaves_resp3 && self.client.redirect() == 0 {
+            // The client could not receive invalidations any more.
             self.set_tracking(None);
         }
     }
 
     pub(crate) fn set_tracking(&mut self, tracking: Option<TrackingHandle>) {
-        self.client.set_tracking(tracking.as_ref().map(|tracking| tracking.mode));
+        let handle = tracking.as_ref();
+        self.client.set_tracking(handle.map(|handle| handle.mode), handle.and_then(TrackingHandle::redirect));
         self.tracking = tracking;
     }
 }

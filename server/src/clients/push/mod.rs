@@ -70,6 +70,10 @@ impl PushQueue {
         self.change(|state| *state = State { is_closed: true, ..State::default() });
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
+    }
+
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         self.change_locked(&mut self.state.lock(), change)
     }
@@ -142,8 +146,9 @@ impl Client {
         self.pushes.change(|state| state.invalidations.defer(key));
     }
 
+    /// A RESP2 client can tell a message from a reply only in subscriber mode.
     fn accepts_invalidations(&self) -> bool {
-        self.version() == Version::Resp3
+        self.version() == Version::Resp3 || self.is_subscriber()
     }
 
     fn encode_invalidations(&self, invalidations: &Invalidations, out: &mut Vec<u8>) {

@@ -116,7 +116,10 @@ impl ClientTracking {
 impl TrackingHandle {
     /// The client is about to execute a command on a key of that shard and slot.
     pub fn note_request(&self, shard: ShardId, slot: SlotId, key: &[u8], is_read: bool) {
-        self.tracker.client.defer_invalidation(key);
+        // Nothing orders the messages on another connection with the replies on this one.
+        if self.redirect().is_none_or(|id| id == self.tracker.client.id) {
+            self.tracker.client.defer_invalidation(key);
+        }
         let is_tracked = match self.mode {
             TrackingMode::All => true,
             TrackingMode::OptIn => self.caching_override,
@@ -126,6 +129,16 @@ impl TrackingHandle {
         if is_read && is_tracked {
             self.tracking.table(shard).track(slot, key, &self.tracker);
         }
+    }
+
+    /// The id of the client that receives the invalidations instead, if any.
+    pub(crate) fn redirect(&self) -> Option<u64> {
+        self.tracker.redirect.lock().as_ref().map(|target| target.id)
+    }
+
+    /// See [`Self::redirect`].
+    pub(crate) fn set_redirect(&self, target: Option<Arc<Client>>) {
+        *self.tracker.redirect.lock() = target;
     }
 
     /// The prefixes of broadcast mode.

@@ -3,12 +3,18 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use carousel_protocol::resp::{ReplyWriter, Version};
+use parking_lot::Mutex;
+
 use crate::clients::Client;
 use crate::clients::push::Grouping;
+use crate::limits;
 
 /// Sends the invalidations of one client. It stays in the tracking tables for a while after tracking has ended.
 pub struct Tracker {
     pub(super) client: Arc<Client>,
+    /// `REDIRECT`: the client that receives the invalidations instead.
+    pub(super) redirect: Mutex<Option<Arc<Client>>>,
     grouping: Grouping,
     /// `NOLOOP`: the client's own writes invalidate nothing.
     pub(super) no_loop: AtomicBool,
@@ -17,7 +23,13 @@ pub struct Tracker {
 
 impl Tracker {
     pub(super) fn new(client: Arc<Client>, grouping: Grouping) -> Self {
-        Self { client, grouping, no_loop: AtomicBool::new(false), has_ended: AtomicBool::new(false) }
+        Self {
+            client,
+            redirect: Mutex::default(),
+            grouping,
+            no_loop: AtomicBool::new(false),
+            has_ended: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn end(&self) {
@@ -35,8 +47,30 @@ impl Tracker {
 
     /// Invalidates one key, or all keys.
     pub(super) fn invalidate(&self, key: Option<&[u8]>) {
-        if !self.has_ended() {
-            self.client.push_invalidation(key, self.grouping);
+        if self.has_ended() {
+            return;
+        }
+        match &*self.redirect.lock() {
+            // A subscriber is not to get invalidations that nobody has redirected to it.
+            None if self.client.version() == Version::Resp2 => {}
+            None => self.client.push_invalidation(key, self.grouping),
+            Some(target) if target.is_killed() || target.pushes.is_closed() => self.report_broken(target),
+            Some(target) => target.push_invalidation(key, self.grouping),
+        }
+    }
+
+    /// An invalidation is lost because its receiver has disconnected.
+    #[cold]
+    fn report_broken(&self, target: &Client) {
+        self.client.set_redirect_broken();
+        if self.client.version() == Version::Resp3 {
+            let mut message = Vec::new();
+            let mut out = ReplyWriter::new(&mut message, Version::Resp2);
+            out.array(2);
+            out.bulk(b"tracking-redir-broken");
+            out.integer(target.id as i64);
+            // An overflow is logged, and disconnects the client.
+            let _ = self.client.push(&message, limits::MONITOR_BYTES_MAX);
         }
     }
 }

@@ -478,7 +478,7 @@ fn too_long_for_a_record() -> Refusal {
 #[cfg(test)]
 mod tests {
     use carousel_protocol::command_table::lookup;
-    use carousel_protocol::resp::ArgRange;
+    use carousel_protocol::resp::{ArgRange, Argv, Version};
 
     use super::*;
     use crate::testing::{NOW, lone_shard, run};

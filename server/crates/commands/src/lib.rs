@@ -13,7 +13,8 @@ mod now;
 pub mod subcommand;
 
 pub use data::blocking::{
-    awaited_keys, block_timeout_ms, filled_keys, filled_slots, has_awaited, is_move, reply_nothing,
+    Awaited, awaited_keys, block_timeout_ms, filled_keys, filled_slots, is_move, is_stream_read, may_block,
+    reply_nothing, with_awaited_keys, with_fixed_ids,
 };
 pub use data::cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
 pub use data::database::is_flush;
@@ -23,10 +24,12 @@ pub use data::hyperloglog::exercise_hyperloglog;
 pub use data::migrate::Migration;
 pub use data::scan::{has_foreign_cursor, parse_scan_cursor, scan_cursor_shard};
 pub use data::sort::{looked_up_keys, looks_up_keys};
+pub use data::stream::SplitRead;
 pub use effect::{
     Audience, DirtyFlag, Effect, EffectError, EffectIter, EffectSink, EffectsBuf, Interest, Items, ItemsBuf,
     ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, join_payloads,
 };
+pub use effect::{NewEntry, Row, Rows, RowsBuf, StreamChange};
 pub use error::{CommandError, OUT_OF_MEMORY};
 pub use glob::{Case, glob_match};
 pub use keyspace::access::{SaidUse, Tracking};
@@ -37,5 +40,6 @@ pub use keyspace::effects_of::{
 };
 pub use keyspace::evict::{Evicted, EvictionRules, Evictor, Order, Removal, Scope, StepBounds};
 pub use keyspace::expire::{ExpireCycle, Expired};
+pub use keyspace::stream_pieces::StreamPosition;
 pub use keyspace::tables::{KeyAt, KeyCounters, LocalSlots, Tables, draw};
 pub use now::Now;

@@ -11,7 +11,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use carousel_commands::{KeyPlace, Now, awaited_keys, has_awaited, is_move};
+use carousel_commands::{
+    Awaited, KeyPlace, Now, awaited_keys, is_move, is_stream_read, with_awaited_keys, with_fixed_ids,
+};
+use carousel_protocol::command_table::Flags;
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{SlotId, key_slot};
 
@@ -124,7 +127,8 @@ impl Moves {
 #[derive(Default)]
 pub(crate) struct Blocked {
     waiters: BTreeMap<u64, Waiter>,
-    queues: BTreeMap<KeyPlace, VecDeque<u64>>,
+    /// The connections that wait for a key, each with what it waits for there.
+    queues: BTreeMap<KeyPlace, VecDeque<(u64, Awaited)>>,
     /// Keys that have changed while their slot could not be used.
     postponed: Vec<KeyPlace>,
     served: Vec<Served>,
@@ -140,6 +144,12 @@ fn slots_of_move(request: &OwnedCommand) -> Option<(SlotId, SlotId)> {
         &[from, to] if is_move(request.spec) && from != to => Some((from, to)),
         _ => None,
     }
+}
+
+/// The same command with other arguments.
+fn with_arguments(request: &OwnedCommand, args: &[Vec<u8>]) -> OwnedCommand {
+    let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
+    OwnedCommand::new(request.spec, request.database, &args).counting_as_use(request.counts_as_use)
 }
 
 /// What is to be done for those who wait for a key that has changed.
@@ -160,14 +170,24 @@ impl Blocked {
 }
 
 impl Shard {
-    /// Adds a client to the queues of its keys.
-    pub fn block(&mut self, waiter: Waiter) {
-        let places = self.places_of(&waiter.request);
-        for place in places {
+    /// Adds a client to the queues of its keys. Nothing may have changed them since its command found nothing.
+    pub fn block(&mut self, mut waiter: Waiter) {
+        let request = &waiter.request;
+        if is_stream_read(request.spec) {
+            // Only this shard knows what `$` meant for its keys, so it serves the client from those alone.
+            waiter.whole = None;
+            let fixed =
+                request.with_argv(|argv| with_fixed_ids(request.spec, argv, &self.tables, request.database));
+            if let Some(args) = fixed {
+                waiter.request = with_arguments(request, &args);
+            }
+        }
+        let awaited = waiter.request.with_argv(|argv| Awaited::of(waiter.request.spec, argv));
+        for (place, awaited) in self.places_of(&waiter.request).into_iter().zip(awaited) {
             self.effects.change_interest(|interest| interest.await_key(place.clone()));
             let queue = self.blocked.queues.entry(place).or_default();
-            if !queue.contains(&waiter.connection) {
-                queue.push_back(waiter.connection);
+            if queue.iter().all(|(known, _)| *known != waiter.connection) {
+                queue.push_back((waiter.connection, awaited));
             }
         }
         self.blocked.on_several += usize::from(waiter.whole.is_some());
@@ -186,7 +206,7 @@ impl Shard {
         self.blocked.moves.remove(&waiter.request);
         for place in self.places_of(&waiter.request) {
             let Some(queue) = self.blocked.queues.get_mut(&place) else { continue };
-            queue.retain(|known| *known != connection);
+            queue.retain(|(known, _)| *known != connection);
             if queue.is_empty() {
                 self.blocked.queues.remove(&place);
                 self.effects.change_interest(|interest| interest.forget_key(&place));
@@ -332,10 +352,14 @@ impl Shard {
     /// The command of one that waits, without the keys that a transaction has: it has found nothing in those, and what the
     /// transaction may bring comes later.
     fn now_possible(&self, request: OwnedCommand) -> OwnedCommand {
-        let is_free = |slot| self.admit(slot, true).is_ok();
+        let is_free = |slot| self.admit(slot, request.spec.flags.contains(Flags::WRITE)).is_ok();
         match is_move(request.spec) || request.slots().into_iter().all(is_free) {
             true => request,
-            false => request.waiting_on(|key| is_free(key_slot(key))),
+            false => {
+                let args = request
+                    .with_argv(|argv| with_awaited_keys(request.spec, argv, |key| is_free(key_slot(key))));
+                with_arguments(&request, &args)
+            }
         }
     }
 
@@ -344,13 +368,13 @@ impl Shard {
     fn claim_next(&mut self, now: Now, place: &KeyPlace, at: &mut usize) -> Next {
         loop {
             let Some(queue) = self.blocked.queues.get(place) else { return Next::Nothing };
-            let Some(&connection) = queue.get(*at) else { return Next::Nothing };
+            let Some(&(connection, ref awaited)) = queue.get(*at) else { return Next::Nothing };
             let waiter = &self.blocked.waiters[&connection];
             if waiter.claim.is_taken() {
                 self.unblock(connection);
                 continue;
             }
-            match self.has_for(waiter, place, now) {
+            match self.has_for(waiter, awaited, place, now) {
                 Ok(true) => {}
                 Ok(false) => {
                     // The next may wait for another type.
@@ -400,10 +424,16 @@ impl Shard {
     ///
     /// # Errors
     /// The [`Refusal`] of a slot that it needs: that of the key, or of another one of its keys.
-    fn has_for(&self, waiter: &Waiter, place: &KeyPlace, now: Now) -> Result<bool, Refusal> {
-        self.admit(place.0, true)?;
+    fn has_for(
+        &self,
+        waiter: &Waiter,
+        awaited: &Awaited,
+        place: &KeyPlace,
+        now: Now,
+    ) -> Result<bool, Refusal> {
+        self.admit(place.0, waiter.request.spec.flags.contains(Flags::WRITE))?;
         let at = self.tables.key_at(place.0, place.1, &place.2);
-        if !has_awaited(waiter.request.spec, &self.tables, at, &place.2, now.unix_ms) {
+        if !awaited.is_there(&self.tables, at, &place.2, now.unix_ms) {
             return Ok(false);
         }
         if self.is_acting() {
@@ -482,6 +512,60 @@ mod tests {
         assert_eq!(served(&mut shard), [(2, "*3|$1|k|$1|a|$1|1|".into())]);
         shard.unblock(1);
         assert!(nobody_waits(&shard));
+    }
+
+    /// The reply to a stream read that finds one entry of `XADD key id f v`.
+    fn entry_of(key: &str, id: &str) -> String {
+        format!("*1|*2|$1|{key}|*1|*2|$3|{id}|*2|$1|f|$1|v|")
+    }
+
+    #[test]
+    fn all_readers_get_what_follows_the_id_that_they_began_to_wait_at() {
+        let mut shard = lone_shard();
+        run(&mut shard, "XADD s 1 f v");
+        block(&mut shard, 1, "XREAD BLOCK 0 STREAMS t s + $");
+        block(&mut shard, 2, "XREAD BLOCK 0 STREAMS s 5");
+        block(&mut shard, 3, "XREAD BLOCK 0 STREAMS s $");
+        block(&mut shard, 4, "BLPOP s 0");
+        run(&mut shard, "XADD s 2 f v");
+        assert_eq!(served(&mut shard), [(1, entry_of("s", "2-0")), (3, entry_of("s", "2-0"))]);
+        run(&mut shard, "DEL s");
+        run(&mut shard, "XADD s 6 f v");
+        assert_eq!(served(&mut shard), [(2, entry_of("s", "6-0"))]);
+    }
+
+    #[test]
+    fn a_group_gives_an_entry_to_one_waiting_consumer_and_its_loss_fails_the_others() {
+        for loss in ["XGROUP DESTROY s g", "DEL s", "SET s text"] {
+            let mut shard = lone_shard();
+            run(&mut shard, "XGROUP CREATE s g $ MKSTREAM");
+            for connection in 1..=3 {
+                block(
+                    &mut shard,
+                    connection,
+                    &format!("XREADGROUP GROUP g c{connection} BLOCK 0 STREAMS s >"),
+                );
+            }
+            run(&mut shard, "XADD s 1 f v");
+            assert_eq!(served(&mut shard), [(1, entry_of("s", "1-0"))]);
+            run(&mut shard, "XGROUP SETID s g 0");
+            assert_eq!(served(&mut shard), [(2, entry_of("s", "1-0"))]);
+            run(&mut shard, loss);
+            let failed = served(&mut shard);
+            let error = if loss.starts_with("SET") { "-WRONGTYPE" } else { "-NOGROUP" };
+            assert!(matches!(&failed[..], [(3, reply)] if reply.starts_with(error)), "{failed:?}");
+            assert!(nobody_waits(&shard));
+        }
+    }
+
+    #[test]
+    fn a_reader_of_several_streams_need_not_wait_for_those_that_are_locked() {
+        let mut shard = lone_shard();
+        block(&mut shard, 1, "XREAD BLOCK 0 STREAMS b a 7 $");
+        let id = shard.new_transaction();
+        assert_eq!(shard.try_lock(id, &LockRequest::Slots(vec![key_slot(b"b")]), true), Ok(true));
+        run(&mut shard, "XADD a 1 f v");
+        assert_eq!(served(&mut shard), [(1, entry_of("a", "1-0"))]);
     }
 
     #[test]

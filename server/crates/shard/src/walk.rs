@@ -13,6 +13,8 @@
 //! - A list is walked from its head: the first `given` elements are there already. A splice among those is passed on,
 //!   one behind them is not, and of one that lies across, what concerns the given ones is: the elements that it brings
 //!   are given with it. `given` then counts what is there now.
+//! - A stream is walked entry by entry, then group by group. Every change is passed on but new entries ahead of the walk;
+//!   see `StreamPosition::passed`. Until the walk ends, the other side may have parts of groups that are still ahead.
 //! - The expiry is given at the end, so whatever becomes of it before does not matter.
 //! - A key that gets another name is passed on so if all of it was given and the new name is behind the walk too;
 //!   otherwise neither name is there at the other side, and it will be given under the new one.
@@ -274,6 +276,8 @@ impl Inside {
             | Effect::Swap { .. }
             | Effect::HashSet { .. }
             | Effect::HashRemove { .. }
+            | Effect::HashExpire { .. }
+            | Effect::Stream { .. }
             | Effect::SetAdd { .. }
             | Effect::SetRemove { .. }
             | Effect::Score { .. }
@@ -295,6 +299,17 @@ impl Inside {
                     fields.iter().filter(|field| is_before(before, field, hasher)).collect();
                 if !fields.is_empty() {
                     passed.push(database, &Effect::HashRemove { key, fields: fields.items() });
+                }
+            }
+            (ItemPosition::Hash(before), Effect::HashExpire { pairs, .. }) => {
+                let pairs = of_pairs(pairs.pairs().filter(|(_, field)| is_before(before, field, hasher)));
+                if !pairs.is_empty() {
+                    passed.push(database, &Effect::HashExpire { key, pairs: pairs.items() });
+                }
+            }
+            (ItemPosition::Stream(before), Effect::Stream { change, .. }) => {
+                if let Some(change) = before.passed(change) {
+                    passed.push(database, &Effect::Stream { key, change });
                 }
             }
             (ItemPosition::Set(before), Effect::SetAdd { members, .. }) => {
@@ -346,7 +361,8 @@ impl Inside {
                 ItemPosition::Hash(_)
                 | ItemPosition::Set(_)
                 | ItemPosition::SortedSet(_)
-                | ItemPosition::List(_),
+                | ItemPosition::List(_)
+                | ItemPosition::Stream(_),
                 _,
             ) => {
                 self.begin_anew(|effect| passed.push(database, effect));
@@ -377,7 +393,7 @@ fn of_pairs<'a>(pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> ItemsBuf {
 fn list_len(entry: EntryRef<'_>) -> usize {
     match entry.value() {
         Value::List(list) => list.len(),
-        Value::String(_) | Value::Hash(_) | Value::Set(_) | Value::SortedSet(_) => 0,
+        Value::String(_) | Value::Hash(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => 0,
     }
 }
 

@@ -1,6 +1,6 @@
-use carousel_commands::Items;
+use carousel_commands::{Items, NewEntry, RowsBuf, StreamChange};
 use carousel_protocol::ShardId;
-use carousel_store::Table;
+use carousel_store::{ConsumerTimes, Delivery, GroupCursor, Stream, StreamHeader, StreamId, Table, View};
 use proptest::prelude::*;
 
 use super::*;
@@ -47,6 +47,18 @@ enum Action {
     Trim {
         added: u8,
     },
+    HashExpire {
+        first: u16,
+        count: u8,
+        at: Option<u8>,
+    },
+    /// `kind` chooses the change, `name` the group and the consumer.
+    Stream {
+        kind: u8,
+        name: u8,
+        first: u8,
+        count: u8,
+    },
     SetText,
     Store {
         members: u8,
@@ -88,6 +100,8 @@ fn action() -> impl Strategy<Value = Action> {
             .prop_map(|(part, removed, added)| Action::Splice { part, removed, added }),
         2 => (1..12u8).prop_map(|added| Action::Append { added }),
         1 => (0..3u8).prop_map(|added| Action::Trim { added }),
+        3 => (items(), proptest::option::of(1..9u8)).prop_map(|((first, count), at)| Action::HashExpire { first, count, at }),
+        3 => stream_action(),
         1 => Just(Action::SetText),
         1 => (1..20u8).prop_map(|members| Action::Store { members }),
         1 => Just(Action::Delete),
@@ -95,6 +109,15 @@ fn action() -> impl Strategy<Value = Action> {
         2 => (0..8u8).prop_map(|to| Action::Rename { to }),
         2 => any::<bool>().prop_map(|back| Action::Move { back }),
     ]
+}
+
+fn stream_action() -> impl Strategy<Value = Action> {
+    (0..14u8, 0..6u8, 0..40u8, 1..12u8).prop_map(|(kind, name, first, count)| Action::Stream {
+        kind,
+        name,
+        first,
+        count,
+    })
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -222,6 +245,23 @@ impl Source {
                 let elements = self.some(added.into());
                 self.apply(database, splice(usize::from(added > 1), usize::MAX, elements.items()), record);
             }
+            Action::HashExpire { first, count, at } => {
+                let mut pairs = ItemsBuf::new();
+                names(first, count)
+                    .items()
+                    .iter()
+                    .for_each(|field| pairs.push_expiry(at.map(u64::from), field));
+                self.apply(database, Effect::HashExpire { key, pairs: pairs.items() }, record);
+            }
+            Action::Stream { kind, name, first, count } => {
+                self.change_stream(
+                    (database, key),
+                    kind,
+                    name,
+                    first.into()..u64::from(first + count),
+                    record,
+                );
+            }
             Action::SetText => {
                 let value = self.fresh();
                 self.apply(database, Effect::Set { key, value: &value, expire_at_ms: Some(7) }, record);
@@ -249,6 +289,49 @@ impl Source {
             }
             Action::Clear => self.apply(database, Effect::Clear, record),
             Action::Swap => self.apply(databases()[0], Effect::Swap { with: databases()[1] }, record),
+        }
+    }
+
+    /// One change to a stream, about the entries whose ids have these milliseconds.
+    fn change_stream(
+        &mut self,
+        (database, key): (Database, &[u8]),
+        kind: u8,
+        name: u8,
+        range: std::ops::Range<u64>,
+        record: &mut EffectsBuf,
+    ) {
+        let held = self.tables.table(slot(), database).get(self.tables.hasher().hash(key), key);
+        let stream = held.and_then(|entry| <&Stream>::of(entry.value()));
+        let top_id = stream.and_then(|stream| stream.entries().last()).map_or(StreamId::ZERO, |last| last.id);
+        let header = stream.map_or(StreamHeader::default(), |stream| stream.header);
+        let (id, group, consumer) = (|ms| StreamId { ms, seq: 0 }, &[name % 2][..], &[name / 2][..]);
+        let (value, at_ms) = (self.fresh(), self.written as u64);
+        let mut entries = RowsBuf::<NewEntry>::default();
+        (1..=range.end - range.start)
+            .for_each(|more| entries.push(id(header.last_id.ms + more), [&value, &value].into_iter()));
+        let ids: RowsBuf<StreamId> = range.clone().map(id).collect();
+        let pending: RowsBuf<Delivery> =
+            range.clone().map(|ms| Delivery { id: id(ms), at_ms, count: 1 }).collect();
+        let times = ConsumerTimes { seen_ms: at_ms, active_ms: None };
+        let change = match kind {
+            0 | 1 => StreamChange::Append { entries: entries.rows() },
+            2 => StreamChange::Remove { ids: ids.rows() },
+            3 => StreamChange::Trim { through: id(range.start) },
+            // As XSETID: the last id may become smaller.
+            4 => StreamChange::Header(StreamHeader { last_id: top_id, entries_added: at_ms, ..header }),
+            5 | 6 => {
+                StreamChange::Group { group, cursor: GroupCursor { last_id: id(at_ms), entries_read: None } }
+            }
+            7 => StreamChange::DropGroup { group },
+            8 => StreamChange::DropConsumer { group, consumer },
+            9 => StreamChange::Ack { group, ids: ids.rows() },
+            _ => StreamChange::Consumer { group, consumer, times, is_new: false },
+        };
+        self.apply(database, Effect::Stream { key, change }, record);
+        if kind > 10 {
+            let change = StreamChange::Pending { group, consumer, deliveries: pending.rows() };
+            self.apply(database, Effect::Stream { key, change }, record);
         }
     }
 
@@ -287,6 +370,7 @@ impl Source {
             self.act(number as u8, action, &mut record);
             self.act(number as u8, &Action::Expire { at: (number % 2 == 0).then_some(9) }, &mut record);
         }
+        self.act(0, &Action::HashExpire { first: 50, count: 100, at: Some(3) }, &mut record);
     }
 }
 
@@ -319,8 +403,23 @@ fn small(chunk_bytes: usize) -> ShardLimits {
 }
 
 fn walk_among_writers(events: &[Event], chunk_bytes: usize) -> (Tables, Tables) {
-    let (mut source, mut copy, mut walk) = (Source::new(), tables(12), Walk::new());
+    let mut source = Source::new();
     source.fill();
+    walk_over(source, events, chunk_bytes)
+}
+
+/// Key 0 holds a stream with two groups of three consumers, which have pending entries.
+fn with_a_stream() -> Source {
+    let mut source = Source::new();
+    let groups = [(0, 0, 30), (5, 0, 1), (5, 1, 1)].into_iter();
+    for (kind, name, count) in groups.chain((0..6).map(|name| (11, name, 5))) {
+        source.act(0, &Action::Stream { kind, name, first: 1 + name * 4, count }, &mut EffectsBuf::default());
+    }
+    source
+}
+
+fn walk_over(mut source: Source, events: &[Event], chunk_bytes: usize) -> (Tables, Tables) {
+    let (mut copy, mut walk) = (tables(12), Walk::new());
     let step = |walk: &mut Walk, source: &Source, copy: &mut Tables| {
         let chunk = walk.step(&source.tables, slot(), small(chunk_bytes));
         chunk.parts.iter().for_each(|part| apply(copy, part));
@@ -351,6 +450,18 @@ proptest! {
         chunk_bytes in prop_oneof![Just(1usize), 100..3000usize],
     ) {
         let (source, copy) = walk_among_writers(&events, chunk_bytes);
+        prop_assert_eq!(content(&copy), content(&source));
+    }
+
+    #[test]
+    fn a_stream_arrives_whole_whatever_its_entries_and_groups_do_meanwhile(
+        events in prop::collection::vec(
+            prop_oneof![stream_action().prop_map(|action| Event::Write(vec![(0, action)])), Just(Event::Step)],
+            1..120,
+        ),
+        chunk_bytes in prop_oneof![Just(1usize), 100..1500usize],
+    ) {
+        let (source, copy) = walk_over(with_a_stream(), &events, chunk_bytes);
         prop_assert_eq!(content(&copy), content(&source));
     }
 }

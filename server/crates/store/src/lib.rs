@@ -45,11 +45,16 @@ pub use structures::collection::{
     check_packed,
 };
 pub use structures::entry::{EntryRef, NewValue};
+pub use structures::expiring_hash::ExpiringHash;
 pub use structures::graveyard::{expect_dropped, sweep, waiting};
 pub use structures::list::{List, ListBackIter, ListIter};
 pub use structures::passing::{Passing, passing_bytes};
 pub use structures::segment::SEGMENT_ENTRIES_MAX;
 pub use structures::sorted_set::{SortedSet, SortedSetIter};
+pub use structures::stream::{
+    Block, Consumer, ConsumerTimes, Delivery, Entries, EntryItems, Group, GroupCursor, Named, Stream,
+    StreamEntry, StreamHeader, StreamId,
+};
 pub use structures::table::{PrefetchDepth, Table, TableIter, TakenKey};
 
 /// Most bytes of a string that is read from a dump, and of what is kept to compare two: 512 MiB.

@@ -89,6 +89,13 @@ impl<'a> Item<'a> {
     }
 }
 
+impl AsRef<[u8]> for Item<'_> {
+    #[inline]
+    fn as_ref(&self) -> &[u8] {
+        self.as_bytes()
+    }
+}
+
 impl PartialEq<[u8]> for Item<'_> {
     fn eq(&self, other: &[u8]) -> bool {
         self.as_bytes() == other

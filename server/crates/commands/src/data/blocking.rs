@@ -6,21 +6,39 @@ use std::ops::Range;
 
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
-use carousel_protocol::{SlotId, key_slot};
-use carousel_store::{ListRef, SortedSetRef, Type, View};
+use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_store::{Stream, StreamId, Type, Value, View};
 
 use super::double::read_c_double;
 use super::exec::{Exec, Outcome};
 use super::list::{self, End};
 use super::sorted_set;
+use super::stream::{ReadRequest, Start};
 use crate::error::CommandError;
 use crate::keyspace::tables::{KeyAt, Tables};
+
+/// Whether it is XREAD or XREADGROUP.
+pub fn is_stream_read(spec: &CommandSpec) -> bool {
+    matches!(spec.id, CommandId::XRead | CommandId::XReadGroup)
+}
+
+/// Whether a request of a blocking command waits if it finds nothing. A stream read does so only with `BLOCK`.
+pub fn may_block(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    !is_stream_read(spec) || ReadRequest::parse(spec, argv).is_ok_and(|request| request.block_ms.is_some())
+}
 
 /// How long a blocking command may wait, in milliseconds; `None` is for ever.
 ///
 /// # Errors
 /// It says no such time, or the arguments before it are wrong.
 pub fn block_timeout_ms(spec: &CommandSpec, argv: Argv<'_>) -> Result<Option<u64>, CommandError> {
+    if is_stream_read(spec) {
+        return Ok(match ReadRequest::parse(spec, argv)?.block_ms {
+            None => Some(0),
+            Some(0) => None,
+            Some(ms) => Some(ms),
+        });
+    }
     // Where a request has several faults, the one is named that Redis names.
     let at = match spec.id {
         CommandId::BLMPop => list::LmPop::parse(argv, 2).map(|_| 1)?,
@@ -54,6 +72,7 @@ fn awaited(spec: &CommandSpec) -> (Type, usize) {
     match spec.id {
         CommandId::BLMove | CommandId::BRPopLPush => (Type::List, 1),
         CommandId::BLPop | CommandId::BRPop | CommandId::BLMPop => (Type::List, usize::MAX),
+        CommandId::XRead | CommandId::XReadGroup => (Type::Stream, usize::MAX),
         _ => (Type::SortedSet, usize::MAX),
     }
 }
@@ -112,13 +131,90 @@ pub fn awaited_keys(spec: &'static CommandSpec, argv: Argv<'_>) -> impl Iterator
     spec.key_indices(argv).take(awaited(spec).1)
 }
 
-/// Whether a key, at that place, has what the command waits for.
-pub fn has_awaited(spec: &CommandSpec, tables: &Tables, at: KeyAt, key: &[u8], now_ms: u64) -> bool {
-    let value = tables.peek(at, key, now_ms).map(|entry| entry.value());
-    value.is_some_and(|value| match awaited(spec).0 {
-        Type::List => ListRef::of(value).is_some(),
-        _ => SortedSetRef::of(value).is_some(),
-    })
+/// The arguments of a blocking command without the awaited keys that are not `kept`.
+pub fn with_awaited_keys(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    kept: impl Fn(&[u8]) -> bool,
+) -> Vec<Vec<u8>> {
+    let (kept, mut dropped): (Vec<_>, Vec<_>) =
+        awaited_keys(spec, argv).partition(|index| kept(argv.get(*index)));
+    if is_stream_read(spec) {
+        // The ids follow the keys in the same order.
+        let keys = kept.len() + dropped.len();
+        dropped.extend(dropped.clone().into_iter().map(|index| index + keys));
+    }
+    let count_at = usize::from(spec.keys.count_at);
+    let argument = |index| match index {
+        _ if index == count_at && count_at > 0 && !is_stream_read(spec) => {
+            kept.len().to_string().into_bytes()
+        }
+        _ => argv.get(index).to_vec(),
+    };
+    (0..argv.len()).filter(|index| dropped.binary_search(index).is_err()).map(argument).collect()
+}
+
+/// The arguments of an XREAD that has found nothing, with the present last id of each stream in the place of `$` and `+`.
+/// `None` if the request has neither. All its keys are in these tables.
+pub fn with_fixed_ids(
+    spec: &CommandSpec,
+    argv: Argv<'_>,
+    tables: &Tables,
+    database: Database,
+) -> Option<Vec<Vec<u8>>> {
+    let request = is_stream_read(spec).then(|| ReadRequest::parse(spec, argv))?.ok()?;
+    let mut fixed: Option<Vec<Vec<u8>>> = None;
+    for index in request.keys.clone() {
+        if let Ok(Start::End | Start::LastEntry) = request.start(index) {
+            let key = argv.get(index);
+            let entry = tables.peek(tables.key_at(key_slot(key), database, key), key, 0);
+            let stream = entry.and_then(|entry| <&Stream>::of(entry.value()));
+            let last_id = stream.map_or(StreamId::ZERO, |stream| stream.header.last_id);
+            let args = fixed.get_or_insert_with(|| argv.iter().map(<[u8]>::to_vec).collect());
+            args[request.id_index(index)] = last_id.to_string().into_bytes();
+        }
+    }
+    fixed
+}
+
+/// What a blocked client waits for in one key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Awaited {
+    /// A value of that type.
+    Value(Type),
+    /// A stream with an entry after that id.
+    EntryAfter(StreamId),
+    /// An entry that the group of that name has not read. The loss of the key or the group also ends the wait: the
+    /// command then fails.
+    Group(Box<[u8]>),
+}
+
+impl Awaited {
+    /// For each of the [`awaited_keys`] of a request whose ids are [fixed](with_fixed_ids).
+    pub fn of(spec: &'static CommandSpec, argv: Argv<'_>) -> Vec<Self> {
+        let request = is_stream_read(spec).then(|| ReadRequest::parse(spec, argv).ok()).flatten();
+        let of_key = |index| match request.as_ref().map(|request| (request.reader, request.start(index))) {
+            Some((Some((group, _)), _)) => Self::Group(group.into()),
+            Some((None, Ok(Start::After(id)))) => Self::EntryAfter(id),
+            Some((None, _)) => Self::EntryAfter(StreamId::MAX),
+            None => Self::Value(awaited(spec).0),
+        };
+        awaited_keys(spec, argv).map(of_key).collect()
+    }
+
+    /// Whether the key, at that place, ends the wait.
+    pub fn is_there(&self, tables: &Tables, at: KeyAt, key: &[u8], now_ms: u64) -> bool {
+        let has_after = |stream: &Stream, id| stream.entries().last().is_some_and(|last| last.id > id);
+        match (self, tables.peek(at, key, now_ms).map(|entry| entry.value())) {
+            (Self::Value(kind), value) => value.is_some_and(|value| value.type_of() == *kind),
+            (Self::EntryAfter(id), Some(Value::Stream(stream))) => has_after(stream, *id),
+            (Self::EntryAfter(_), _) => false,
+            (Self::Group(name), Some(Value::Stream(stream))) => {
+                stream.groups().get(name).is_none_or(|group| has_after(stream, group.cursor.last_id))
+            }
+            (Self::Group(_), _) => true,
+        }
+    }
 }
 
 /// The nil of a blocking command that has found nothing.

@@ -1,17 +1,18 @@
 //! `DUMP` and `RESTORE`: values in Redis' own form.
 
 use carousel_protocol::resp::Argv;
-use carousel_store::rdb::{LoadError, Part};
-use carousel_store::{KeyHasher, SortedSet, Value, rdb};
+use carousel_store::rdb::{LoadError, Part, StreamSavePosition};
+use carousel_store::{HashRef, KeyHasher, SortedSet, Value, rdb};
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
 use super::exec::{Exec, Outcome, integer};
 use super::expiry::{Base, Unit, any_time};
+use super::stream::restore::StreamEffects;
 use crate::effect::{Effect, EffectIter, ItemsBuf};
 use crate::error::{CommandError, OUT_OF_MEMORY};
 use crate::keyspace::access::SaidUse;
-use crate::keyspace::effects_of::{ItemPosition, next_items};
+use crate::keyspace::effects_of::{ITEM_COST, ItemPosition, next_items};
 use crate::limits;
 
 /// No request could bring back a longer payload.
@@ -46,6 +47,8 @@ pub enum DumpPosition {
     Text(usize),
     /// In a collection.
     Items(ItemPosition),
+    /// In a stream.
+    Stream(StreamSavePosition),
 }
 
 /// A piece of a payload that is made in steps.
@@ -64,6 +67,7 @@ pub fn dump_piece(value: Value<'_>, hasher: &KeyHasher, from: Option<DumpPositio
     let mut bytes = Vec::new();
     let from = match (from, value, ItemPosition::start_of(value)) {
         (Some(from), ..) => from,
+        (None, Value::Stream(_), _) => DumpPosition::Stream(StreamSavePosition::default()),
         (None, Value::String(text), _) if text.len() > TEXT_BYTES => {
             rdb::save_head(value, &mut bytes);
             DumpPosition::Text(0)
@@ -77,14 +81,27 @@ pub fn dump_piece(value: Value<'_>, hasher: &KeyHasher, from: Option<DumpPositio
             return Some(DumpPiece { bytes, next: None });
         }
     };
-    let next = match from {
-        DumpPosition::Text(from) => {
+    let next = match (from, value) {
+        (DumpPosition::Stream(from), _) => {
+            let Value::Stream(stream) = value else { return None };
+            rdb::save_stream_piece(stream, from, limits::COPY_STEP_BYTES, &mut bytes)
+                .map(DumpPosition::Stream)
+        }
+        (DumpPosition::Items(ItemPosition::Hash(from)), Value::Hash(HashRef::Expiring { hash, .. })) => {
+            let next =
+                hash.fields().scan_while(hasher, from, limits::COPY_STEP_BYTES / ITEM_COST, &mut |field| {
+                    rdb::save_expiring_field(hash, field, &mut bytes);
+                    bytes.len() < limits::COPY_STEP_BYTES
+                });
+            next.map(|next| DumpPosition::Items(ItemPosition::Hash(next)))
+        }
+        (DumpPosition::Text(from), _) => {
             let Value::String(text) = value else { return None };
             let end = text.len().min(from + TEXT_BYTES);
             rdb::save_part(Part::String(text.get(from..end)?), &mut bytes);
             (end < text.len()).then_some(DumpPosition::Text(end))
         }
-        DumpPosition::Items(from) => {
+        (DumpPosition::Items(from), _) => {
             let mut save = |effect: Effect<'_>| save_items(&effect, &mut bytes);
             let given = next_items(value, b"", hasher, from, limits::COPY_STEP_BYTES, &mut save)?;
             given.next.map(DumpPosition::Items)
@@ -215,6 +232,8 @@ impl Restored {
             effects: Vec::new(),
             bytes_max: memory_bytes.min(limits::WRITE_ARGUMENTS_BYTES_MAX),
             items: ItemsBuf::new(),
+            expiries: ItemsBuf::new(),
+            stream: StreamEffects::default(),
             kind: None,
             before: 0,
             count: 0,
@@ -276,7 +295,10 @@ struct Making<'a> {
     bytes_max: usize,
     /// What the next effect will be about.
     items: ItemsBuf,
-    /// Of what kind; `None` where it is a string, or nothing yet.
+    /// Of the fields in `items`.
+    expiries: ItemsBuf,
+    stream: StreamEffects,
+    /// Of what kind; `None` where it is a string or a stream, or nothing yet.
     kind: Option<Kind>,
     /// How many parts there were before those of `items`.
     before: u64,
@@ -290,6 +312,14 @@ impl Making<'_> {
             Part::String(value) => {
                 Effect::Set { key: self.key, value, expire_at_ms: None }.encode(&mut self.effects);
                 return Ok(());
+            }
+            Part::Stream(part) => {
+                self.stream.take(part, self.key, PIECE_BYTES.max(self.key.len()), &mut self.effects);
+                return self.check_length();
+            }
+            Part::ExpiringField(field, value, at_ms) => {
+                self.expiries.push_expiry(Some(at_ms), field);
+                return self.take(Part::Field(field, value));
             }
             Part::Element(element) => {
                 self.items.push(element);
@@ -316,12 +346,20 @@ impl Making<'_> {
         if self.items.len_bytes() >= PIECE_BYTES.max(self.key.len()) {
             self.flush();
         }
-        if self.effects.len() > self.bytes_max { Err(LoadError::TooLong) } else { Ok(()) }
+        self.check_length()
+    }
+
+    fn check_length(&self) -> Result<(), LoadError> {
+        if self.effects.len() + self.stream.len_bytes() > self.bytes_max {
+            Err(LoadError::TooLong)
+        } else {
+            Ok(())
+        }
     }
 
     /// Makes an effect of the items so far.
     fn flush(&mut self) {
-        let Some(kind) = self.kind else { return };
+        let Some(kind) = self.kind else { return self.stream.flush(self.key, &mut self.effects) };
         let (key, items) = (self.key, self.items.items());
         if items.is_empty() {
             return;
@@ -333,6 +371,10 @@ impl Making<'_> {
             Kind::SortedSet => Effect::Score { key, pairs: items },
         };
         effect.encode(&mut self.effects);
+        if !self.expiries.is_empty() {
+            Effect::HashExpire { key, pairs: self.expiries.items() }.encode(&mut self.effects);
+            self.expiries.clear();
+        }
         self.items.clear();
         self.before = self.count;
     }

@@ -1,15 +1,39 @@
 //! Commands on hashes.
 
+use std::collections::BTreeSet;
+
 use carousel_protocol::resp::number::{Decimal, parse_i64};
 use carousel_protocol::resp::{Argv, Version};
-use carousel_store::{HashRef, Item};
+use carousel_store::{EntryRef, HashRef, Item, KeyHasher};
 
 use super::exec::{Exec, Outcome, integer, view};
+use super::hash_expiry::Changes;
 use super::long_double::LongDouble;
 use super::pick::{PickCount, at_indices, pick_indices};
 use super::scan::{self, ScanOptions, parse_scan_cursor};
-use crate::effect::{Effect, ItemsBuf};
+use crate::effect::{Effect, EffectSink, ItemsBuf};
 use crate::error::CommandError;
+use crate::keyspace::tables::{KeyAt, Tables};
+
+/// The hash of an entry, without the fields that are due at `now_ms` (Unix ms).
+#[inline]
+pub(super) fn live_hash(
+    entry: Option<EntryRef<'_>>,
+    now_ms: u64,
+) -> Result<Option<HashRef<'_>>, CommandError> {
+    Ok(view::<HashRef<'_>>(entry)?.map(|hash| hash.at(now_ms)))
+}
+
+/// [`live_hash`] of a key to write.
+#[inline]
+pub(super) fn find_hash<'t>(
+    tables: &'t mut Tables,
+    effects: &mut EffectSink,
+    (at, key): (KeyAt, &[u8]),
+    now_ms: u64,
+) -> Result<Option<HashRef<'t>>, CommandError> {
+    live_hash(tables.find(at, key, now_ms, effects), now_ms)
+}
 
 /// `HSET key field value [field value ...]`
 pub(super) fn hset(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
@@ -31,36 +55,57 @@ fn set_pairs(exec: &mut Exec<'_>, argv: Argv<'_>, command: &str) -> Result<usize
         return Err(CommandError::WrongArity { command: command.into() });
     }
     let (at, key) = exec.first_key(argv);
-    exec.find_as::<HashRef<'_>>(at, key)?;
+    let (hasher, mut revived) = (*exec.tables.hasher(), 0);
+    if let Some(live @ HashRef::Expiring { hash, .. }) =
+        find_hash(exec.tables, exec.effects, (at, key), exec.now.unix_ms)?
+    {
+        // A field that is due but not removed yet counts as new.
+        let is_due = |field: &&[u8]| {
+            hash.fields().get(hasher.hash(field), field).is_some_and(|held| !live.shows(&held))
+        };
+        revived = argv.iter().skip(2).step_by(2).filter(is_due).collect::<BTreeSet<_>>().len();
+    }
     let pairs: ItemsBuf = argv.iter().skip(2).collect();
-    Ok(exec.change(at, Effect::HashSet { key, pairs: pairs.items() }))
+    Ok(revived + exec.change(at, Effect::HashSet { key, pairs: pairs.items() }))
 }
 
 /// `HSETNX key field value`
 pub(super) fn hsetnx(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let (field, hasher) = (argv.get(2), *exec.tables.hasher());
-    let held = exec.find_as::<HashRef<'_>>(at, key)?;
+    let held = find_hash(exec.tables, exec.effects, (at, key), exec.now.unix_ms)?;
     let is_new = held.is_none_or(|hash| hash.get(&hasher, field).is_none());
     if is_new {
-        set_one(exec, argv, field, argv.get(3));
+        set_one(exec, (at, key), (field, argv.get(3)), None)?;
     }
     exec.reply.integer(is_new.into());
     Ok(())
 }
 
-/// Sets one field of the first key.
-fn set_one(exec: &mut Exec<'_>, argv: Argv<'_>, field: &[u8], value: &[u8]) {
-    let (at, key) = exec.first_key(argv);
-    let pairs = ItemsBuf::from_iter([field, value]);
-    exec.change(at, Effect::HashSet { key, pairs: pairs.items() });
+/// Sets one field, with that expiry (Unix ms).
+fn set_one(
+    exec: &mut Exec<'_>,
+    (at, key): (KeyAt, &[u8]),
+    (field, value): (&[u8], &[u8]),
+    expiry: Option<u64>,
+) -> Outcome {
+    let mut changes = Changes { set: ItemsBuf::from_iter([field, value]), ..Changes::default() };
+    if expiry.is_some() {
+        changes.expiries.push_expiry(expiry, field);
+    }
+    changes.apply(exec, at, key)
+}
+
+/// The expiry of a field, without a lookup in a hash that has none.
+fn expiry_of(hash: Option<HashRef<'_>>, hasher: &KeyHasher, field: &[u8]) -> Option<u64> {
+    hash.filter(|hash| matches!(hash, HashRef::Expiring { .. }))?.expiry(hasher, field)?
 }
 
 /// `HGET key field`
 pub(super) fn hget(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
-    let held: Option<HashRef<'_>> = view(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
+    let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
     match held.and_then(|hash| hash.get(&hasher, argv.get(2))) {
         Some(value) => exec.reply.bulk(value.as_bytes()),
         None => exec.reply.null(),
@@ -72,7 +117,7 @@ pub(super) fn hget(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 pub(super) fn hmget(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
-    let held: Option<HashRef<'_>> = view(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
+    let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
     exec.reply.array(argv.len() - 2);
     for field in argv.iter().skip(2) {
         match held.and_then(|hash| hash.get(&hasher, field)) {
@@ -108,7 +153,7 @@ pub(super) fn hvals(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 
 fn all(exec: &mut Exec<'_>, argv: Argv<'_>, part: Part) -> Outcome {
     let (at, key) = exec.first_key(argv);
-    let held: Option<HashRef<'_>> = view(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
+    let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
     let len = held.map_or(0, |hash| hash.len());
     if part == Part::Both {
         exec.reply.map(len)
@@ -130,7 +175,7 @@ fn all(exec: &mut Exec<'_>, argv: Argv<'_>, part: Part) -> Outcome {
 pub(super) fn hdel(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
-    let Some(hash) = exec.find_as::<HashRef<'_>>(at, key)? else {
+    let Some(hash) = find_hash(exec.tables, exec.effects, (at, key), exec.now.unix_ms)? else {
         exec.reply.integer(0);
         return Ok(());
     };
@@ -148,7 +193,8 @@ pub(super) fn hdel(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 /// `HLEN key`
 pub(super) fn hlen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
-    let len = exec.read_as::<HashRef<'_>>(at, key)?.map_or(0, |hash| hash.len());
+    let len = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?
+        .map_or(0, |hash| hash.len());
     exec.reply.integer(len as i64);
     Ok(())
 }
@@ -157,7 +203,7 @@ pub(super) fn hlen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 pub(super) fn hstrlen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
-    let held = exec.read_as::<HashRef<'_>>(at, key)?;
+    let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
     let len = held.and_then(|hash| hash.get(&hasher, argv.get(2))).map_or(0, |value| value.len());
     exec.reply.integer(len as i64);
     Ok(())
@@ -167,7 +213,7 @@ pub(super) fn hstrlen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 pub(super) fn hexists(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
-    let held = exec.read_as::<HashRef<'_>>(at, key)?;
+    let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
     let is_there = held.is_some_and(|hash| hash.get(&hasher, argv.get(2)).is_some());
     exec.reply.integer(is_there.into());
     Ok(())
@@ -178,14 +224,15 @@ pub(super) fn hincrby(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let increment = integer(argv.get(3))?;
     let (at, key) = exec.first_key(argv);
     let (field, hasher) = (argv.get(2), *exec.tables.hasher());
-    let held = exec.find_as::<HashRef<'_>>(at, key)?.and_then(|hash| hash.get(&hasher, field));
+    let hash = find_hash(exec.tables, exec.effects, (at, key), exec.now.unix_ms)?;
+    let (held, expiry) = (hash.and_then(|hash| hash.get(&hasher, field)), expiry_of(hash, &hasher, field));
     let old = match held {
         Some(Item::Integer(value, _)) => value,
         Some(text) => parse_i64(text.as_bytes()).ok_or(CommandError::HashValueNotAnInteger)?,
         None => 0,
     };
     let new = old.checked_add(increment).ok_or(CommandError::Overflow)?;
-    set_one(exec, argv, field, &Decimal::new(new));
+    set_one(exec, (at, key), (field, &Decimal::new(new)), expiry)?;
     exec.reply.integer(new);
     Ok(())
 }
@@ -198,13 +245,14 @@ pub(super) fn hincrbyfloat(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     }
     let (at, key) = exec.first_key(argv);
     let (field, hasher) = (argv.get(2), *exec.tables.hasher());
-    let held = exec.find_as::<HashRef<'_>>(at, key)?.and_then(|hash| hash.get(&hasher, field));
+    let hash = find_hash(exec.tables, exec.effects, (at, key), exec.now.unix_ms)?;
+    let (held, expiry) = (hash.and_then(|hash| hash.get(&hasher, field)), expiry_of(hash, &hasher, field));
     let old = match held {
         Some(text) => LongDouble::parse(text.as_bytes()).ok_or(CommandError::HashValueNotAFloat)?,
         None => LongDouble::ZERO,
     };
     let text = old.add(increment).to_text().ok_or(CommandError::NotFinite)?;
-    set_one(exec, argv, field, text.as_bytes());
+    set_one(exec, (at, key), (field, text.as_bytes()), expiry)?;
     exec.reply.bulk(text.as_bytes());
     Ok(())
 }
@@ -214,7 +262,7 @@ pub(super) fn hrandfield(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     if argv.len() == 2 {
         let dice = exec.tables.roll();
-        let held: Option<HashRef<'_>> = view(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
+        let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
         match held {
             Some(hash) => exec.reply.bulk(hash.random(dice).0.as_bytes()),
             None => exec.reply.null(),
@@ -231,7 +279,7 @@ pub(super) fn hrandfield(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         count.check_pairs()?;
     }
     let mut dice = exec.tables.dice();
-    let held: Option<HashRef<'_>> = view(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
+    let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
     let Some(hash) = held else {
         exec.reply.array(0);
         return Ok(());
@@ -264,28 +312,32 @@ pub(super) fn hrandfield(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     Ok(())
 }
 
-/// `HSCAN key cursor [MATCH pattern] [COUNT count]`
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 pub(super) fn hscan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let cursor = parse_scan_cursor(argv.get(2)).ok_or(CommandError::Cursor)?;
-    let held: Option<HashRef<'_>> = view(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
+    let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
     let Some(hash) = held else {
         scan::reply_items(&mut exec.reply, 0, 0);
         return Ok(());
     };
     let options = ScanOptions::of_items(argv)?;
-    let (next, mut found) = match hash {
-        HashRef::Packed(_) => (0, hash.iter().collect::<Vec<_>>()),
-        HashRef::Big(table) => scan::step(table, &hasher, cursor, &options, |entry| {
-            (Item::Text(entry.key()), Item::Text(entry.bytes()))
-        }),
+    let (next, mut found) = match hash.table() {
+        None => (0, hash.iter().collect::<Vec<_>>()),
+        Some(table) => {
+            let (next, entries) = scan::step(table, &hasher, cursor, &options, |entry| entry);
+            let shown = entries.into_iter().filter(|entry| hash.shows(entry));
+            (next, shown.map(|entry| (Item::Text(entry.key()), Item::Text(entry.bytes()))).collect())
+        }
     };
     found.retain(|(field, _)| options.wants(field.as_bytes()));
-    scan::reply_items(&mut exec.reply, next, 2 * found.len());
+    scan::reply_items(&mut exec.reply, next, (1 + usize::from(options.wants_values)) * found.len());
     for (field, value) in found {
         exec.reply.bulk(field.as_bytes());
-        exec.reply.bulk(value.as_bytes());
+        if options.wants_values {
+            exec.reply.bulk(value.as_bytes());
+        }
     }
     Ok(())
 }

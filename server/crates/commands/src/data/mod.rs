@@ -26,7 +26,7 @@ pub(crate) mod scan;
 mod set;
 pub(crate) mod sort;
 mod sorted_set;
-mod stream;
+pub(crate) mod stream;
 mod string;
 #[cfg(test)]
 mod tests;

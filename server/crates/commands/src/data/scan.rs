@@ -102,6 +102,8 @@ pub(super) struct ScanOptions<'a> {
     pub(super) pattern: Option<&'a [u8]>,
     pub(super) count: usize,
     pub(super) type_name: Option<&'a [u8]>,
+    /// False for HSCAN with `NOVALUES`.
+    pub(super) wants_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
@@ -125,9 +127,15 @@ impl<'a> ScanOptions<'a> {
         first: usize,
         other: &mut OtherOption<'_>,
     ) -> Result<Self, CommandError> {
-        let mut options = Self { pattern: None, count: COUNT_DEFAULT, type_name: None };
-        for at in (first..argv.len()).step_by(2) {
+        let mut options = Self { pattern: None, count: COUNT_DEFAULT, type_name: None, wants_values: true };
+        let mut at = first;
+        while at < argv.len() {
             let is = |name: &str| argv.get(at).eq_ignore_ascii_case(name.as_bytes());
+            if is("NOVALUES") && argv.get(0).eq_ignore_ascii_case(b"HSCAN") {
+                options.wants_values = false;
+                at += 1;
+                continue;
+            }
             if at + 1 == argv.len() {
                 return Err(CommandError::Syntax);
             }
@@ -145,6 +153,7 @@ impl<'a> ScanOptions<'a> {
             } else {
                 other(argv.get(at), argument)?;
             }
+            at += 2;
         }
         Ok(options)
     }

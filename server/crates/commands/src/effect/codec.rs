@@ -22,6 +22,8 @@
 //! 17 database      len number
 //! 18 swap          len number
 //! 19 rename        len key  len number of the database  len new key
+//! 20 hash expire   len key  len items: ms (0 for none), field, ...
+//! 21 stream        len key  change (see `stream`)
 //! ```
 //!
 //! What follows a 17 is about the database of that number; before the first one it is about database 0. Each payload
@@ -34,7 +36,7 @@ use carousel_protocol::Database;
 use carousel_protocol::varint::{VarintError, put_varint, take_varint};
 use carousel_store::check_packed;
 
-use super::{Effect, Items};
+use super::{Effect, Items, StreamChange};
 
 const SET: u8 = 1;
 const SET_EXPIRING: u8 = 2;
@@ -55,6 +57,8 @@ const SPLICE: u8 = 16;
 const DATABASE: u8 = 17;
 const SWAP: u8 = 18;
 const RENAME: u8 = 19;
+const HASH_EXPIRE: u8 = 20;
+const STREAM: u8 = 21;
 
 impl Effect<'_> {
     /// Appends the encoded effect.
@@ -98,6 +102,12 @@ impl Effect<'_> {
             }
             Self::HashSet { key, pairs } => put_items(out, HASH_SET, key, pairs),
             Self::HashRemove { key, fields } => put_items(out, HASH_REMOVE, key, fields),
+            Self::HashExpire { key, pairs } => put_items(out, HASH_EXPIRE, key, pairs),
+            Self::Stream { key, change } => {
+                out.push(STREAM);
+                put_bytes(out, key);
+                change.encode(out);
+            }
             Self::SetAdd { key, members } => put_items(out, SET_ADD, key, members),
             Self::SetRemove { key, members } => put_items(out, SET_REMOVE, key, members),
             Self::Score { key, pairs } => put_items(out, SCORE, key, pairs),
@@ -171,10 +181,10 @@ impl<'a> EffectIter<'a> {
     }
 
     fn decode(&mut self) -> Result<Effect<'a>, EffectError> {
-        let mut kind = self.take(1)?[0];
+        let mut kind = self.byte()?;
         while kind == DATABASE {
             self.database = self.number_of_database()?;
-            kind = self.take(1)?[0];
+            kind = self.byte()?;
         }
         Ok(match kind {
             SET => Effect::Set { key: self.bytes()?, value: self.bytes()?, expire_at_ms: None },
@@ -205,6 +215,14 @@ impl<'a> EffectIter<'a> {
             }
             HASH_SET => Effect::HashSet { key: self.bytes()?, pairs: self.pairs()? },
             HASH_REMOVE => Effect::HashRemove { key: self.bytes()?, fields: self.items()? },
+            HASH_EXPIRE => {
+                let (key, pairs) = (self.bytes()?, self.pairs()?);
+                if pairs.pairs().any(|(ms, _)| ms.len() != size_of::<u64>()) {
+                    return Err(EffectError::Items);
+                }
+                Effect::HashExpire { key, pairs }
+            }
+            STREAM => Effect::Stream { key: self.bytes()?, change: StreamChange::decode(self)? },
             SET_ADD => Effect::SetAdd { key: self.bytes()?, members: self.items()? },
             SET_REMOVE => Effect::SetRemove { key: self.bytes()?, members: self.items()? },
             SCORE => {
@@ -243,17 +261,17 @@ impl<'a> EffectIter<'a> {
 
     /// Items, each of which is whole.
     fn items(&mut self) -> Result<Items<'a>, EffectError> {
-        let bytes = self.bytes()?;
-        let mut within = EffectIter::new(bytes);
-        while !within.rest.is_empty() {
-            within.bytes().map_err(|_| EffectError::Items)?;
-        }
-        Ok(Items(bytes))
+        let items = Items(self.bytes()?);
+        items.checked_count().map(|_| items).ok_or(EffectError::Items)
     }
 
     fn pairs(&mut self) -> Result<Items<'a>, EffectError> {
         let items = self.items()?;
         if items.iter().count().is_multiple_of(2) { Ok(items) } else { Err(EffectError::Items) }
+    }
+
+    pub(super) fn byte(&mut self) -> Result<u8, EffectError> {
+        Ok(self.take(1)?[0])
     }
 
     fn take(&mut self, len: usize) -> Result<&'a [u8], EffectError> {
@@ -272,7 +290,7 @@ impl<'a> EffectIter<'a> {
         self.take(usize::try_from(len).map_err(|_| EffectError::Truncated)?)
     }
 
-    fn varint(&mut self) -> Result<u64, EffectError> {
+    pub(super) fn varint(&mut self) -> Result<u64, EffectError> {
         take_varint(&mut self.rest).map_err(|error| match error {
             VarintError::Truncated => EffectError::Truncated,
             VarintError::TooLong => EffectError::Varint,

@@ -134,6 +134,14 @@ impl Interest {
     /// Tells those who wait for the key that the effect changes. What changes all keys is told by [`Self::tell_where`].
     pub(super) fn tell(&mut self, slot: SlotId, database: Database, effect: &Effect<'_>) {
         let Some(key) = effect.key() else { return };
+        if let Effect::Stream { change, .. } = effect
+            && change.is_of_groups()
+        {
+            if change.may_wake() {
+                self.wake((slot, database, key.into()));
+            }
+            return;
+        }
         self.tell_of((slot, database, key.into()));
         if let Effect::Rename { database, to, .. } = *effect {
             self.tell_of((slot, database, to.into()));
@@ -144,6 +152,10 @@ impl Interest {
         if let Some(trips) = self.watched.get(&place) {
             trips.iter().for_each(DirtyFlag::set);
         }
+        self.wake(place);
+    }
+
+    fn wake(&mut self, place: KeyPlace) {
         if let Some(changed) = self.awaited.get_mut(&place)
             && !std::mem::replace(changed, true)
         {

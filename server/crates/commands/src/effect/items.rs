@@ -22,9 +22,27 @@ impl<'a> Items<'a> {
         std::iter::from_fn(move || Some((items.next()?, items.next()?)))
     }
 
+    /// The pairs that [`ItemsBuf::push_expiry`] made.
+    pub fn expiries(&self) -> impl Iterator<Item = (Option<u64>, &'a [u8])> + use<'a> {
+        self.pairs().map(|(ms, field)| {
+            let at_ms = u64::from_le_bytes(ms.try_into().expect("a time has 8 bytes"));
+            ((at_ms > 0).then_some(at_ms), field)
+        })
+    }
+
     /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// The number of items; `None` if one is not whole.
+    pub(super) fn checked_count(&self) -> Option<usize> {
+        let (mut within, mut count) = (EffectIter::new(self.0), 0);
+        while !within.rest.is_empty() {
+            within.bytes().ok()?;
+            count += 1;
+        }
+        Some(count)
     }
 }
 
@@ -79,6 +97,12 @@ impl ItemsBuf {
     #[inline]
     pub fn push_score(&mut self, score: f64) {
         self.push(&encode_score(score));
+    }
+
+    /// Appends the expiry of a field (Unix ms), and the field.
+    pub fn push_expiry(&mut self, at_ms: Option<u64>, field: &[u8]) {
+        self.push(&at_ms.unwrap_or(0).to_le_bytes());
+        self.push(field);
     }
 
     /// Their bytes.

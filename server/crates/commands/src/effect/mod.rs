@@ -7,7 +7,9 @@
 mod codec;
 mod interest;
 mod items;
+mod rows;
 mod sink;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -17,7 +19,9 @@ use carousel_store::{KeyHasher, NewValue, Table};
 pub use codec::{EffectError, EffectIter};
 pub use interest::{DirtyFlag, Interest, KeyPlace, WeakDirtyFlag};
 pub use items::{Items, ItemsBuf, ItemsIter, encode_score};
+pub use rows::{NewEntry, Row, Rows, RowsBuf};
 pub use sink::{Audience, EffectSink, EffectsBuf, KeyTracker, join_payloads};
+pub use stream::StreamChange;
 
 /// One change to a slot's keys of one database, which is said apart. Borrows from the request, or from the encoded form.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,7 +67,7 @@ pub enum Effect<'a> {
         /// Unix time in milliseconds; `None` is no expiry.
         expire_at_ms: Option<u64>,
     },
-    /// Fields of the key's hash have these values now; the expiry stays.
+    /// Fields of the key's hash have these values now, and no expiry; the key's expiry stays.
     HashSet {
         /// The key; a missing one begins as an empty hash.
         key: &'a [u8],
@@ -76,6 +80,20 @@ pub enum Effect<'a> {
         key: &'a [u8],
         /// The fields.
         fields: Items<'a>,
+    },
+    /// Fields of the key's hash, if they are there, have these expiries now.
+    HashExpire {
+        /// The key.
+        key: &'a [u8],
+        /// Unix time in milliseconds (8 bytes, u64 LE; 0 is no expiry), field, ...
+        pairs: Items<'a>,
+    },
+    /// The key's stream has changed; the expiry stays.
+    Stream {
+        /// The key.
+        key: &'a [u8],
+        /// How.
+        change: StreamChange<'a>,
     },
     /// The key's set has these members now; the expiry stays.
     SetAdd {
@@ -145,6 +163,8 @@ impl<'a> Effect<'a> {
             | Self::Store { key, .. }
             | Self::HashSet { key, .. }
             | Self::HashRemove { key, .. }
+            | Self::HashExpire { key, .. }
+            | Self::Stream { key, .. }
             | Self::SetAdd { key, .. }
             | Self::SetRemove { key, .. }
             | Self::Score { key, .. }
@@ -191,6 +211,11 @@ impl<'a> Effect<'a> {
             }
             Self::HashSet { key, pairs } => table.hash_set(hasher, hash, key, pairs.pairs()),
             Self::HashRemove { key, fields } => table.hash_remove(hasher, hash, key, fields.iter()),
+            Self::HashExpire { key, pairs } => {
+                table.hash_expire(hasher, hash, key, pairs.expiries());
+                0
+            }
+            Self::Stream { key, ref change } => change.apply(table, hasher, hash, key),
             Self::SetAdd { key, members } => table.set_add(hasher, hash, key, members.iter()),
             Self::SetRemove { key, members } => table.set_remove(hasher, hash, key, members.iter()),
             Self::Score { key, pairs } => {

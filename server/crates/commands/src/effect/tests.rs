@@ -1,4 +1,5 @@
 use carousel_protocol::{Database, SlotId};
+use carousel_store::{ConsumerTimes, GroupCursor, StreamHeader, StreamId};
 use proptest::prelude::*;
 
 use super::codec::{CLEAR, DELETE};
@@ -10,8 +11,31 @@ const PACKED: &[u8] = b"\x01\x02\0\x01a\xc5";
 /// `one` and nothing.
 const TWO: Items<'static> = Items(b"\x03one\0");
 
+fn stream_changes() -> [StreamChange<'static>; 11] {
+    let (group, consumer, id) = (&b"group"[..], &b""[..], StreamId { ms: u64::MAX, seq: 300 });
+    let ids = Rows::checked(b"\x01\x02\x80\x01\0").unwrap();
+    [
+        StreamChange::Append { entries: Rows::checked(b"\x01\x02\x05\x03one\0").unwrap() },
+        StreamChange::Remove { ids },
+        StreamChange::Trim { through: id },
+        StreamChange::Header(StreamHeader { last_id: id, max_deleted_id: StreamId::ZERO, entries_added: 7 }),
+        StreamChange::Group { group, cursor: GroupCursor { last_id: id, entries_read: Some(u64::MAX) } },
+        StreamChange::DropGroup { group },
+        StreamChange::Consumer { group, consumer, times: ConsumerTimes::default(), is_new: true },
+        StreamChange::Consumer {
+            group,
+            consumer,
+            times: ConsumerTimes { seen_ms: 9, active_ms: Some(0) },
+            is_new: false,
+        },
+        StreamChange::DropConsumer { group, consumer },
+        StreamChange::Pending { group, consumer, deliveries: Rows::checked(b"\x01\x02\x03\x04").unwrap() },
+        StreamChange::Ack { group, ids },
+    ]
+}
+
 fn examples() -> Vec<Effect<'static>> {
-    vec![
+    let mut all = vec![
         Effect::Set { key: KEY, value: b"value", expire_at_ms: None },
         Effect::Set { key: b"", value: b"", expire_at_ms: Some(u64::MAX) },
         Effect::Set { key: KEY, value: &[7; 300], expire_at_ms: Some(0) },
@@ -31,7 +55,10 @@ fn examples() -> Vec<Effect<'static>> {
         Effect::Splice { key: KEY, index: 300, removed: 1, elements: TWO },
         Effect::Swap { with: Database::new(300).unwrap() },
         Effect::Rename { key: KEY, database: Database::new(300).unwrap(), to: b"" },
-    ]
+        Effect::HashExpire { key: KEY, pairs: Items(b"\x08\x07\0\0\0\0\0\0\0\x01f") },
+    ];
+    all.extend(stream_changes().map(|change| Effect::Stream { key: KEY, change }));
+    all
 }
 
 #[test]

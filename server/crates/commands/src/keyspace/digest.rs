@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use carousel_protocol::resp::shortest_text;
 use carousel_protocol::{Database, SlotId};
-use carousel_store::{ScanPosition, Value};
+use carousel_store::{HashRef, ScanPosition, StreamId, Value};
 use sha1::{Digest as _, Sha1};
 
 use super::tables::{Tables, is_due};
@@ -44,6 +44,23 @@ fn mix_value(digest: &mut Digest, value: Value<'_>, expires: bool) {
             begin(digest, 3);
             for (score, member) in set.iter_from(0) {
                 add(digest, &of_pair(member.as_bytes(), shortest_text(score).as_bytes()));
+            }
+        }
+        Value::Stream(stream) => {
+            begin(digest, 6);
+            for entry in stream.entries().iter_from(StreamId::ZERO) {
+                mix(digest, format!("{}.{}", entry.id.ms, entry.id.seq).as_bytes());
+                entry.items().for_each(|item| mix(digest, item.as_bytes()));
+            }
+        }
+        Value::Hash(HashRef::Expiring { hash, .. }) => {
+            begin(digest, 4);
+            for field in hash.fields().iter() {
+                let mut pair = of_pair(field.key(), field.bytes());
+                if field.is_volatile() {
+                    add(&mut pair, b"!!hexpire!!");
+                }
+                add(digest, &pair);
             }
         }
         Value::Hash(hash) => {

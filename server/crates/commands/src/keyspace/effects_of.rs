@@ -5,7 +5,8 @@ use carousel_store::{
     EntryRef, HashRef, KeyHasher, ListRef, ScanPosition, SetRef, SortedSet, SortedSetRef, Table, Value,
 };
 
-use crate::effect::{Effect, Items, ItemsBuf, encode_score};
+use super::stream_pieces::{StreamPosition, next_changes};
+use crate::effect::{Effect, Items, ItemsBuf, StreamChange, encode_score};
 
 /// Where a walk through the items of a big collection stands. What is before it has been given, and stays before it
 /// whatever becomes of the other items; how a list's position follows its changes is in `transfer::walk`.
@@ -19,13 +20,16 @@ pub enum ItemPosition {
     SortedSet(ScanPosition),
     /// Of a list: so many elements are before it.
     List(usize),
+    /// Of a stream.
+    Stream(StreamPosition),
 }
 
 impl ItemPosition {
     /// Before all items of the value; `None` where that is one effect as a whole: see [`whole_effect`].
     pub fn start_of(value: Value<'_>) -> Option<Self> {
         match value {
-            Value::Hash(HashRef::Big(_)) => Some(Self::Hash(ScanPosition::START)),
+            Value::Stream(_) => Some(Self::Stream(StreamPosition::START)),
+            Value::Hash(HashRef::Big(_) | HashRef::Expiring { .. }) => Some(Self::Hash(ScanPosition::START)),
             Value::Set(SetRef::Big(_)) => Some(Self::Set(ScanPosition::START)),
             Value::SortedSet(SortedSetRef::Big(_)) => Some(Self::SortedSet(ScanPosition::START)),
             Value::List(ListRef::Big(_)) => Some(Self::List(0)),
@@ -106,14 +110,29 @@ pub fn next_items(
     match (from, value) {
         (ItemPosition::Hash(from), Value::Hash(hash)) => {
             let mut pieces = Pieces::new(budget, |pairs, _| write(Effect::HashSet { key, pairs }));
-            let next = if let HashRef::Big(table) = hash {
-                scan(table, hasher, from, budget, |entry| pieces.put(entry.key(), Some(entry.bytes())))
+            let mut expiries = ItemsBuf::new();
+            let next = if let Some(table) = hash.table() {
+                scan(table, hasher, from, budget, |entry| {
+                    if entry.is_volatile() {
+                        expiries.push_expiry(entry.expire_at_ms(), entry.key());
+                    }
+                    pieces.put(entry.key(), Some(entry.bytes())) + expiries.len_bytes()
+                })
             } else {
                 let ahead = hash.iter().filter(|(field, _)| is_ahead(from, field.as_bytes()));
                 ahead.for_each(|(field, value)| _ = pieces.put(field.as_bytes(), Some(value.as_bytes())));
                 None
             };
-            Some(pieces.end(next.map(ItemPosition::Hash)))
+            let given = pieces.end(next.map(ItemPosition::Hash));
+            if !expiries.is_empty() {
+                write(Effect::HashExpire { key, pairs: expiries.items() });
+            }
+            Some(ItemsGiven { cost: given.cost + expiries.len_bytes(), ..given })
+        }
+        (ItemPosition::Stream(from), Value::Stream(stream)) => {
+            let mut write = |change: StreamChange<'_>| write(Effect::Stream { key, change });
+            let (cost, next) = next_changes(stream, from, budget, key.len(), &mut write);
+            Some(ItemsGiven { cost, next: next.map(ItemPosition::Stream) })
         }
         (ItemPosition::Set(from), Value::Set(set)) => {
             let mut pieces = Pieces::new(budget, |members, _| write(Effect::SetAdd { key, members }));
@@ -155,7 +174,11 @@ pub fn next_items(
             Some(pieces.end((end < list.len()).then_some(ItemPosition::List(end))))
         }
         (
-            ItemPosition::Hash(_) | ItemPosition::Set(_) | ItemPosition::SortedSet(_) | ItemPosition::List(_),
+            ItemPosition::Hash(_)
+            | ItemPosition::Set(_)
+            | ItemPosition::SortedSet(_)
+            | ItemPosition::List(_)
+            | ItemPosition::Stream(_),
             _,
         ) => None,
     }

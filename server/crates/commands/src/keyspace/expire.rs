@@ -3,6 +3,8 @@
 //! A step looks at a number of keys that have an expiry. How many of those were due tells how many others are: while it is
 //! more than one in ten, the next step is worth its time at once. So keys that are only waiting to be found stay about a
 //! tenth of those with an expiry, whatever the rate at which they come, and with few such keys each step looks at all.
+//!
+//! A hash with expiring fields counts as such a key. A step that cannot remove all its due fields stays there.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +12,7 @@ use carousel_protocol::{Database, SlotId};
 use carousel_store::{KeyHasher, ScanPosition, Table};
 
 use super::databases::WalkPosition;
+use super::field_expiry::FieldBudget;
 use super::tables::{Tables, is_due};
 use crate::effect::EffectSink;
 
@@ -27,7 +30,7 @@ const KEY_BYTES_PER_STEP: usize = 1024 * 1024;
 pub struct Expired {
     /// Keys with an expiry that it looked at.
     pub looked_at: usize,
-    /// Of those, keys whose time had passed: they are gone.
+    /// Of those, keys whose time had passed, and the due fields of the others: they are gone.
     pub removed: usize,
 }
 
@@ -117,6 +120,7 @@ impl ExpireCycle {
             looks_left: budget,
             passes_left: budget * PASSED_PER_KEY,
             name_bytes_left: KEY_BYTES_PER_STEP,
+            fields_left: FieldBudget { fields: budget, bytes: KEY_BYTES_PER_STEP },
             found: Expired::default(),
         };
         // From where the last step ended to the last slot, and then, if there is time, from the first to the last.
@@ -143,6 +147,13 @@ impl ExpireCycle {
     }
 }
 
+/// The names of keys that are due, and of hashes with fields that are.
+#[derive(Default)]
+struct Due {
+    keys: Vec<Vec<u8>>,
+    hashes: Vec<Vec<u8>>,
+}
+
 /// What is left of a step.
 struct Step<'a> {
     ttls: &'a mut BTreeMap<Database, MeanTtl>,
@@ -153,12 +164,16 @@ struct Step<'a> {
     passes_left: usize,
     /// Bytes of names of keys that it may still remove.
     name_bytes_left: usize,
+    fields_left: FieldBudget,
     found: Expired,
 }
 
 impl Step<'_> {
     fn goes_on(&self) -> bool {
-        self.looks_left > 0 && self.passes_left > 0 && self.name_bytes_left > 0
+        self.looks_left > 0
+            && self.passes_left > 0
+            && self.name_bytes_left > 0
+            && !self.fields_left.is_spent()
     }
 
     /// Walks over the slot's keys of one database; returns where the next walk goes on in the slot.
@@ -172,11 +187,20 @@ impl Step<'_> {
         self.passes_left = self.passes_left.saturating_sub(PASSED_PER_SLOT);
         let mut next = None;
         if let Some((database, table)) = tables.table_from(slot, from.database) {
-            let mut due = Vec::new();
-            let position = self.look(table, tables.hasher(), (database, from.within(database)), &mut due);
-            self.found.removed += due.len();
-            for key in due {
+            let (mut due, start) = (Due::default(), from.within(database));
+            let mut position = self.look(table, tables.hasher(), (database, start), &mut due);
+            self.found.removed += due.keys.len();
+            for key in due.keys {
                 tables.expire(tables.key_at(slot, database, &key), &key, effects);
+            }
+            for key in due.hashes {
+                let at = tables.key_at(slot, database, &key);
+                self.found.removed +=
+                    tables.expire_fields(at, &key, self.now_ms, &mut self.fields_left, effects);
+                if self.fields_left.is_spent() {
+                    position = Some(ScanPosition::of_hash(at.hash));
+                    break;
+                }
             }
             next = match position {
                 Some(position) => Some(WalkPosition { database, position }),
@@ -195,9 +219,9 @@ impl Step<'_> {
         table: &Table,
         hasher: &KeyHasher,
         (database, from): (Database, ScanPosition),
-        due: &mut Vec<Vec<u8>>,
+        due: &mut Due,
     ) -> Option<ScanPosition> {
-        if table.volatile_len() == 0 {
+        if !table.has_expiries() {
             return None;
         }
         let passes = self.passes_left;
@@ -205,12 +229,14 @@ impl Step<'_> {
         let position = table.scan_volatile(hasher, from, passes, &mut |entry| {
             self.looks_left = self.looks_left.saturating_sub(1);
             self.found.looked_at += 1;
-            let expire_at_ms = entry.expire_at_ms().expect("only such keys are visited");
-            if !is_due(&entry, self.now_ms) {
-                ttl.note(expire_at_ms - self.now_ms);
-            } else {
+            let has_due_fields = entry.expiring_hash().is_some_and(|hash| hash.has_due(self.now_ms));
+            let is_gone = is_due(&entry, self.now_ms);
+            if is_gone || has_due_fields {
                 self.name_bytes_left = self.name_bytes_left.saturating_sub(entry.key().len());
-                due.push(entry.key().to_vec());
+                if is_gone { &mut due.keys } else { &mut due.hashes }.push(entry.key().to_vec());
+            }
+            if let Some(at_ms) = entry.expire_at_ms().filter(|_| !is_gone) {
+                ttl.note(at_ms - self.now_ms);
             }
             self.goes_on()
         });

@@ -6,5 +6,7 @@ pub(crate) mod digest;
 pub(crate) mod effects_of;
 pub(crate) mod evict;
 pub(crate) mod expire;
+mod field_expiry;
 mod slot_set;
+pub(crate) mod stream_pieces;
 pub(crate) mod tables;

@@ -6,6 +6,7 @@ use carousel_store::{EntryRef, KeyHasher, Packing, PrefetchDepth, ScanPosition, 
 use super::access::{Access, SaidUse, Tracking};
 use super::databases::{DatabaseKeys, Databases, SlotKeys, WalkPosition};
 use super::evict::Order;
+use super::field_expiry::{self, FieldBudget};
 use super::slot_set::SlotSet;
 use crate::effect::{Effect, EffectSink};
 
@@ -332,7 +333,7 @@ impl Tables {
         let (table, hasher) = self.made_table(slot, database);
         let before = table.used_bytes();
         let result = change(table, hasher);
-        let (after, is_volatile) = (table.used_bytes(), table.volatile_len() > 0);
+        let (after, is_volatile) = (table.used_bytes(), table.has_expiries());
         self.note_change(slot, (before, after), is_volatile);
         result
     }
@@ -343,7 +344,7 @@ impl Tables {
         let table = self.table_mut(at.slot, at.database);
         let before = table.used_bytes();
         let result = change(table);
-        let (after, is_volatile) = (table.used_bytes(), table.volatile_len() > 0);
+        let (after, is_volatile) = (table.used_bytes(), table.has_expiries());
         self.note_change(at.slot, (before, after), is_volatile);
         result
     }
@@ -364,7 +365,7 @@ impl Tables {
 
     /// Looks whether the slot still has keys with an expiry.
     pub(super) fn review_volatile(&mut self, slot: SlotId) {
-        if self.tables_of(slot).all(|(_, table)| table.volatile_len() == 0) {
+        if self.tables_of(slot).all(|(_, table)| !table.has_expiries()) {
             self.volatile.remove(self.slots.index_of(slot));
         }
     }
@@ -476,7 +477,8 @@ impl Tables {
             self.others.table_mut(index, at.database)
         };
         let counters = &mut self.counters;
-        if table.volatile_len() > 0 && table.get(at.hash, key).is_some_and(|entry| is_due(&entry, now_ms)) {
+        let timed = if table.has_expiries() { table.get(at.hash, key) } else { None };
+        if timed.is_some_and(|entry| is_due(&entry, now_ms)) {
             if keeps_due || self.is_read_only {
                 return (None, counters);
             }
@@ -486,6 +488,12 @@ impl Tables {
             effects.by_nobody(|effects| effects.push(at.slot, at.database, Effect::Delete { key }));
             counters.expired += 1;
             return (None, counters);
+        }
+        // Due fields are hidden, so they can stay while the log has no room.
+        if timed.is_some_and(|entry| entry.has_expiring_fields()) && !self.keeps_due && !self.is_read_only {
+            let (before, mut budget) = (table.used_bytes(), FieldBudget::OF_LOOKUP);
+            field_expiry::remove_due(table, &self.hasher, (at, key), now_ms, &mut budget, effects);
+            self.table_bytes = self.table_bytes - before + table.used_bytes();
         }
         if !self.access.is_noting() {
             return (table.get(at.hash, key), counters);
@@ -516,6 +524,23 @@ impl Tables {
             effects.by_nobody(|effects| effects.push(at.slot, at.database, Effect::Delete { key }));
             self.counters.expired += 1;
         }
+    }
+
+    /// Removes due fields of the key's hash, with an effect, as far as the budget goes; returns how many.
+    pub(super) fn expire_fields(
+        &mut self,
+        at: KeyAt,
+        key: &[u8],
+        now_ms: u64,
+        budget: &mut FieldBudget,
+        effects: &mut EffectSink,
+    ) -> usize {
+        if self.keeps_due || self.is_read_only {
+            return 0;
+        }
+        self.change_table(at.slot, at.database, |table, hasher| {
+            field_expiry::remove_due(table, hasher, (at, key), now_ms, budget, effects)
+        })
     }
 
     /// Sets a key, with an effect; returns whether it was there (due or not).
@@ -801,10 +826,11 @@ pub fn draw<W: Iterator<Item = usize>>(roll: u64, weights: impl Fn() -> W) -> Op
 }
 
 /// Whether an entry's time has passed at `now_ms` (Unix ms). It is there until the end of its last
-/// millisecond, as in Redis.
+/// millisecond, as in Redis. The time of a hash has also passed when that of all its fields has.
 #[inline]
 pub(crate) fn is_due(entry: &EntryRef<'_>, now_ms: u64) -> bool {
     entry.expire_at_ms().is_some_and(|at| at < now_ms)
+        || entry.expiring_hash().is_some_and(|hash| hash.is_all_due(now_ms))
 }
 
 #[cfg(test)]

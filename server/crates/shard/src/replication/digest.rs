@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use carousel_commands::{Effect, EffectIter};
+use carousel_commands::{Effect, EffectIter, StreamChange};
 use carousel_protocol::admin::SlotDigest;
 use carousel_protocol::{Database, Position, SlotId};
 use carousel_store::{KeyHasher, Table, Value};
@@ -89,6 +89,10 @@ fn add_effect(sum: &mut u128, database: Database, effect: Effect<'_>, hasher: &K
         Effect::Splice { key, index, elements, .. } => {
             (Effect::Splice { key, index: 0, removed: 0, elements }, index)
         }
+        Effect::HashExpire { pairs, .. } => {
+            return pairs.pairs().for_each(|(at_ms, field)| add(b'f', field, at_ms));
+        }
+        Effect::Stream { change, .. } => return add_stream_change(change, &mut add),
         other => (other, 0),
     };
     if let Effect::Set { expire_at_ms: Some(at_ms), .. }
@@ -103,6 +107,7 @@ fn add_effect(sum: &mut u128, database: Database, effect: Effect<'_>, hasher: &K
     for entry in scratch.iter() {
         match entry.value() {
             Value::String(text) => add(b's', text, b""),
+            Value::Stream(_) => unreachable!("changes to streams are added above"),
             Value::List(list) => {
                 let elements = (first_index..).zip(list.iter_from(0));
                 elements.for_each(|(index, element)| add(b'l', &index.to_le_bytes(), element.as_bytes()));
@@ -117,5 +122,47 @@ fn add_effect(sum: &mut u128, database: Database, effect: Effect<'_>, hasher: &K
                 hash.iter().for_each(|(field, value)| add(b'h', field.as_bytes(), value.as_bytes()))
             }
         }
+    }
+}
+
+/// Adds the entries, the header, a group, a consumer or the pending entries that one change of a walk brings.
+fn add_stream_change(change: StreamChange<'_>, add: &mut dyn FnMut(u8, &[u8], &[u8])) {
+    let numbers =
+        |numbers: &[u64]| numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<_>>();
+    let names = |group: &[u8], consumer: &[u8]| [&numbers(&[group.len() as u64]), group, consumer].concat();
+    match change {
+        StreamChange::Append { entries } => {
+            for (id, items) in entries.iter() {
+                for (index, item) in (0..).zip(items.iter()) {
+                    add(b'x', &numbers(&[id.ms, id.seq, index]), item);
+                }
+            }
+        }
+        StreamChange::Header(header) => {
+            let ids = [header.last_id.to_bytes(), header.max_deleted_id.to_bytes()].concat();
+            add(b'X', &ids, &header.entries_added.to_le_bytes());
+        }
+        StreamChange::Group { group, cursor } => {
+            let read = cursor.entries_read.unwrap_or(u64::MAX);
+            add(b'g', group, &numbers(&[cursor.last_id.ms, cursor.last_id.seq, read]));
+        }
+        StreamChange::Consumer { group, consumer, times, .. } => {
+            add(
+                b'c',
+                &names(group, consumer),
+                &numbers(&[times.seen_ms, times.active_ms.unwrap_or(u64::MAX)]),
+            );
+        }
+        StreamChange::Pending { group, consumer, deliveries } => {
+            let names = names(group, consumer);
+            for pending in deliveries.iter() {
+                add(b'p', &names, &numbers(&[pending.id.ms, pending.id.seq, pending.at_ms, pending.count]));
+            }
+        }
+        StreamChange::Remove { .. }
+        | StreamChange::Trim { .. }
+        | StreamChange::DropGroup { .. }
+        | StreamChange::DropConsumer { .. }
+        | StreamChange::Ack { .. } => unreachable!("a walk removes nothing from a stream"),
     }
 }

@@ -11,6 +11,7 @@ use carousel_protocol::resp::number::Decimal;
 
 use super::LoadError;
 use super::read::{Reader, Text};
+use crate::packed::Item;
 
 const END: u8 = 0xff;
 /// The count of entries where there are too many, or nobody counted.
@@ -21,25 +22,106 @@ pub(super) fn each<'a>(
     bytes: &'a [u8],
     put: &mut dyn FnMut(Text<'a>) -> Result<(), LoadError>,
 ) -> Result<usize, LoadError> {
-    let mut from = Reader::new(bytes);
-    let total = u32::from_le_bytes(from.array()?);
-    let announced = u16::from_le_bytes(from.array()?);
-    if usize::try_from(total) != Ok(bytes.len()) {
-        return Err(LoadError::Format);
-    }
-    let mut count = 0;
-    loop {
-        let head = from.byte()?;
-        if head == END {
-            break;
-        }
-        let (text, len) = entry(head, &mut from)?;
-        check_backwards(len, &mut from)?;
+    let mut entries = Listpack::new(bytes)?;
+    while let Some(text) = entries.next()? {
         put(text)?;
-        count += 1;
     }
-    let is_counted = announced == UNCOUNTED || usize::from(announced) == count;
-    if from.is_at_end() && is_counted { Ok(count) } else { Err(LoadError::Format) }
+    Ok(entries.count)
+}
+
+/// A listpack that is being read.
+#[derive(Clone)]
+pub(super) struct Listpack<'a> {
+    from: Reader<'a>,
+    announced: u16,
+    count: usize,
+}
+
+impl<'a> Listpack<'a> {
+    pub(super) fn new(bytes: &'a [u8]) -> Result<Self, LoadError> {
+        let mut from = Reader::new(bytes);
+        let total = u32::from_le_bytes(from.array()?);
+        let announced = u16::from_le_bytes(from.array()?);
+        if usize::try_from(total) == Ok(bytes.len()) {
+            Ok(Self { from, announced, count: 0 })
+        } else {
+            Err(LoadError::Format)
+        }
+    }
+
+    /// The next entry; `None` at the end, if all is as announced.
+    pub(super) fn next(&mut self) -> Result<Option<Text<'a>>, LoadError> {
+        let head = self.from.byte()?;
+        if head == END {
+            let is_counted = self.announced == UNCOUNTED || usize::from(self.announced) == self.count;
+            return if self.from.is_at_end() && is_counted { Ok(None) } else { Err(LoadError::Format) };
+        }
+        let (text, len) = entry(head, &mut self.from)?;
+        for byte in backwards(len) {
+            if self.from.byte()? != byte {
+                return Err(LoadError::Format);
+            }
+        }
+        self.count += 1;
+        Ok(Some(text))
+    }
+
+    /// The next entry, which must be there.
+    pub(super) fn required(&mut self) -> Result<Text<'a>, LoadError> {
+        self.next()?.ok_or(LoadError::Format)
+    }
+}
+
+/// A listpack that is being written.
+pub(super) struct ListpackWriter {
+    bytes: Vec<u8>,
+    count: usize,
+}
+
+impl ListpackWriter {
+    pub(super) fn new() -> Self {
+        Self { bytes: vec![0; 6], count: 0 }
+    }
+
+    pub(super) fn integer(&mut self, value: i64) {
+        let le = value.to_le_bytes();
+        match value {
+            0..0x80 => self.entry(&[], &le[..1]),
+            -0x1000..0x1000 => self.entry(&[0xc0 | le[1] & 0x1f], &le[..1]),
+            -0x8000..0x8000 => self.entry(&[0xf1], &le[..2]),
+            -0x80_0000..0x80_0000 => self.entry(&[0xf2], &le[..3]),
+            -0x8000_0000..0x8000_0000 => self.entry(&[0xf3], &le[..4]),
+            _ => self.entry(&[0xf4], &le),
+        }
+    }
+
+    pub(super) fn item(&mut self, item: Item<'_>) {
+        if let Item::Integer(value, _) = item {
+            return self.integer(value);
+        }
+        let text = item.as_bytes();
+        let [a, b, c, d] = (text.len() as u32).to_le_bytes();
+        match text.len() {
+            0..0x40 => self.entry(&[0x80 | a], text),
+            0x40..0x1000 => self.entry(&[0xe0 | b, a], text),
+            _ => self.entry(&[0xf0, a, b, c, d], text),
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Vec<u8> {
+        self.bytes.push(END);
+        let total = self.bytes.len() as u32;
+        self.bytes[..4].copy_from_slice(&total.to_le_bytes());
+        self.bytes[4..6].copy_from_slice(&u16::try_from(self.count).unwrap_or(UNCOUNTED).to_le_bytes());
+        self.bytes
+    }
+
+    fn entry(&mut self, head: &[u8], data: &[u8]) {
+        self.bytes.extend_from_slice(head);
+        self.bytes.extend_from_slice(data);
+        self.bytes.extend(backwards(head.len() + data.len()));
+        self.count += 1;
+    }
 }
 
 /// An entry behind its first byte, and the length of both.
@@ -76,16 +158,9 @@ fn entry<'a>(head: u8, from: &mut Reader<'a>) -> Result<(Text<'a>, usize), LoadE
 }
 
 /// The length of an entry as it stands behind it.
-fn check_backwards(len: usize, from: &mut Reader<'_>) -> Result<(), LoadError> {
+fn backwards(len: usize) -> impl Iterator<Item = u8> {
     /// Redis takes one byte more than it must for the last length of each size but the first.
     const BELOW: [usize; 4] = [128, 16_383, 2_097_151, 268_435_455];
     let bytes = 1 + BELOW.iter().take_while(|below| len >= **below).count();
-    for at in 0..bytes {
-        let bits = (len >> (7 * (bytes - 1 - at))) as u8 & 0x7f;
-        let mark = if at == 0 { 0 } else { 0x80 };
-        if from.byte()? != bits | mark {
-            return Err(LoadError::Format);
-        }
-    }
-    Ok(())
+    (0..bytes).map(move |at| (len >> (7 * (bytes - 1 - at))) as u8 & 0x7f | if at == 0 { 0 } else { 0x80 })
 }

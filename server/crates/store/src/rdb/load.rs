@@ -1,9 +1,10 @@
 //! From a payload to the parts of a value.
 
-use carousel_protocol::resp::number::Decimal;
+use carousel_protocol::resp::number::{Decimal, parse_i64};
 
 use super::read::{Reader, Text, score};
-use super::{FOOTER_BYTES, VERSION_MAX, checksum, kind, listpack, ziplist};
+use super::stream::{self, StreamPart};
+use super::{FOOTER_BYTES, VALKEY_VERSION, VERSION_MAX, checksum, kind, listpack, ziplist};
 
 /// Why a payload is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -29,10 +30,14 @@ pub enum Part<'a> {
     Element(&'a [u8]),
     /// A field of a hash and its value.
     Field(&'a [u8], &'a [u8]),
+    /// The same with an expiry, in Unix milliseconds.
+    ExpiringField(&'a [u8], &'a [u8], u64),
     /// A member of a set.
     Member(&'a [u8]),
     /// A member of a sorted set and its score, which is not NaN. They come in any order.
     Scored(&'a [u8], f64),
+    /// A part of a stream.
+    Stream(StreamPart<'a>),
 }
 
 /// Takes the parts of a value, all of the same kind.
@@ -43,8 +48,15 @@ type Put<'p> = dyn FnMut(Part<'_>) -> Result<(), LoadError> + 'p;
 /// # Errors
 /// The payload is no value; `put` may have got parts until that was seen. Or `put` did not take a part.
 pub fn load(payload: &[u8], put: &mut Put<'_>) -> Result<(), LoadError> {
-    let mut from = Reader::new(checked(payload)?);
+    let (version, bytes) = checked(payload)?;
+    let mut from = Reader::new(bytes);
     let kind = from.byte()?;
+    // From this kind on, Redis and Valkey give the same numbers different meanings.
+    if kind >= kind::VALKEY_HASH_EXPIRING
+        && (version == VALKEY_VERSION) != (kind == kind::VALKEY_HASH_EXPIRING)
+    {
+        return Err(LoadError::Format);
+    }
     let mut parts = 0u64;
     let mut counting = |part: Part<'_>| {
         parts += 1;
@@ -54,15 +66,16 @@ pub fn load(payload: &[u8], put: &mut Put<'_>) -> Result<(), LoadError> {
     if parts > 0 && from.is_at_end() { Ok(()) } else { Err(LoadError::Format) }
 }
 
-/// Type and value out of a payload whose version is known and whose checksum is right.
-fn checked(payload: &[u8]) -> Result<&[u8], LoadError> {
+/// The version, and type and value, of a payload whose version is known and whose checksum is right.
+fn checked(payload: &[u8]) -> Result<(u16, &[u8]), LoadError> {
     let wrong = LoadError::VersionOrChecksum;
     let (value, footer) = payload.split_last_chunk::<FOOTER_BYTES>().ok_or(wrong)?;
     let (version, sum) = footer.split_at(2);
     let version = u16::from_le_bytes(version.try_into().expect("split there"));
     let sum = u64::from_le_bytes(sum.try_into().expect("split there"));
-    let is_whole = version <= VERSION_MAX && checksum(&payload[..payload.len() - 8]) == sum;
-    if is_whole { Ok(value) } else { Err(wrong) }
+    let is_whole = (version <= VERSION_MAX || version == VALKEY_VERSION)
+        && checksum(&payload[..payload.len() - 8]) == sum;
+    if is_whole { Ok((version, value)) } else { Err(wrong) }
 }
 
 fn value(kind: u8, from: &mut Reader<'_>, put: &mut Put<'_>) -> Result<(), LoadError> {
@@ -118,8 +131,48 @@ fn value(kind: u8, from: &mut Reader<'_>, put: &mut Put<'_>) -> Result<(), LoadE
                 _ => Err(LoadError::Format),
             }
         }),
-        // Streams, modules, and what there is not.
+        kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
+            stream::load(kind, from, &mut |part| put(Part::Stream(part)))
+        }
+        kind::VALKEY_HASH_EXPIRING => each(from, |from| {
+            let (field, value) = (from.string()?, from.string()?);
+            let at_ms = i64::from_le_bytes(from.array()?);
+            put(expiring(&field, &value, (at_ms != -1).then_some(at_ms.into()))?)
+        }),
+        kind::HASH_EXPIRING => {
+            let earliest_ms = i128::from(u64::from_le_bytes(from.array()?));
+            each(from, |from| {
+                let (later, field, value) = (from.count()?, from.string()?, from.string()?);
+                put(expiring(&field, &value, (later > 0).then(|| earliest_ms + i128::from(later) - 1))?)
+            })
+        }
+        kind::HASH_EXPIRING_LISTPACK => {
+            from.array::<8>()?;
+            let packed = from.string()?;
+            let mut items = listpack::Listpack::new(packed.as_bytes())?;
+            while let Some(field) = items.next()? {
+                let value = items.required()?;
+                let at_ms = parse_i64(items.required()?.as_bytes()).ok_or(LoadError::Format)?;
+                put(expiring(&field, &value, (at_ms != 0).then_some(at_ms.into()))?)?;
+            }
+            Ok(())
+        }
+        // Modules, and what there is not.
         _ => Err(LoadError::Format),
+    }
+}
+
+/// A field that may have an expiry (Unix ms).
+fn expiring<'p>(
+    field: &'p Text<'_>,
+    value: &'p Text<'_>,
+    at_ms: Option<i128>,
+) -> Result<Part<'p>, LoadError> {
+    const MS_MAX: i128 = i64::MAX as i128;
+    match at_ms {
+        None => Ok(Part::Field(field.as_bytes(), value.as_bytes())),
+        Some(at_ms @ 1..=MS_MAX) => Ok(Part::ExpiringField(field.as_bytes(), value.as_bytes(), at_ms as u64)),
+        Some(_) => Err(LoadError::Format),
     }
 }
 

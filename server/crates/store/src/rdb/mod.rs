@@ -4,16 +4,18 @@
 //! kind u8 | value | version u16 LE | CRC-64 of all before (u64 LE)
 //! ```
 //!
-//! [`load`] takes every encoding of a string, list, hash, set or sorted set that Redis has written since version 1 of the
-//! format up to 11 (Redis 7.2), and trusts none of it: lengths are compared with what is there before anything is made of
-//! them, so that a payload takes no more memory than its own bytes can stand for. [`save`] writes version 10, that of
-//! Redis 7.0, in the encodings that every version knows.
+//! [`load`] takes the encodings of strings, lists, hashes, sets, sorted sets and streams from version 1 of the format up to
+//! those of Redis 8.8 and Valkey 9. It trusts none of it: lengths are compared with what is there before anything is made
+//! of them, so that a payload takes no more memory than its own bytes can stand for. [`save`] writes the oldest version
+//! from 10 (Redis 7.0) on that can hold the value.
 
+pub mod functions;
 mod listpack;
 mod load;
 mod lzf;
 mod read;
 mod save;
+mod stream;
 #[cfg(test)]
 mod tests;
 mod ziplist;
@@ -21,12 +23,16 @@ mod ziplist;
 use crc_fast::CrcAlgorithm;
 
 pub use load::{LoadError, Part, load};
-pub use save::{Seal, save, save_head, save_part, save_value};
+pub use save::{Seal, save, save_expiring_field, save_head, save_part, save_value};
+pub use stream::{StreamPart, StreamSavePosition, save_stream_piece};
 
-/// The latest version of the format that [`load`] takes: that of Redis 7.2.
-pub const VERSION_MAX: u16 = 11;
+/// The latest version of the format that [`load`] takes: that of Redis 8.8.
+pub const VERSION_MAX: u16 = 14;
 
-/// The version that [`save`] writes: that of Redis 7.0.
+/// The version of Valkey 9, which [`load`] takes too.
+const VALKEY_VERSION: u16 = 80;
+
+/// The version that [`save`] writes unless the value needs a later one: that of Redis 7.0.
 pub const VERSION: u16 = 10;
 
 /// Version and checksum.
@@ -49,11 +55,26 @@ mod kind {
     pub(super) const HASH_ZIPLIST: u8 = 13;
     /// Ziplists.
     pub(super) const QUICKLIST: u8 = 14;
+    pub(super) const STREAM: u8 = 15;
     pub(super) const HASH_LISTPACK: u8 = 16;
     pub(super) const SORTED_SET_LISTPACK: u8 = 17;
     /// Listpacks and long elements.
     pub(super) const QUICKLIST_2: u8 = 18;
+    /// With counters of entries.
+    pub(super) const STREAM_2: u8 = 19;
     pub(super) const SET_LISTPACK: u8 = 20;
+    /// With the consumers' times of activity.
+    pub(super) const STREAM_3: u8 = 21;
+    /// Valkey's hash with expiring fields: field, value, expiry (i64 LE, -1 for none).
+    pub(super) const VALKEY_HASH_EXPIRING: u8 = 22;
+    /// The earliest expiry (u64 LE), then: expiry - earliest + 1 (0 for none), field, value.
+    pub(super) const HASH_EXPIRING: u8 = 24;
+    /// The earliest expiry (u64 LE), then a listpack: field, value, expiry (0 for none).
+    pub(super) const HASH_EXPIRING_LISTPACK: u8 = 25;
+    /// With idempotent producers.
+    pub(super) const STREAM_4: u8 = 26;
+    /// With entries that were given back.
+    pub(super) const STREAM_5: u8 = 27;
 }
 
 /// The checksum of a payload.

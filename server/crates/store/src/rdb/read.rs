@@ -32,6 +32,7 @@ enum Length {
 }
 
 /// A payload being read.
+#[derive(Clone)]
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
 }

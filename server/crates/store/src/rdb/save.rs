@@ -7,8 +7,9 @@ use carousel_protocol::resp::number::parse_i64;
 use crc_fast::{CrcAlgorithm, Digest};
 
 use super::load::Part;
+use super::stream::{StreamSavePosition, save_stream_piece};
 use super::{FOOTER_BYTES, VERSION, kind};
-use crate::{Item, Value};
+use crate::{EntryRef, ExpiringHash, HashRef, Item, Value};
 
 /// Appends the payload of a value; returns whether it took no more than `bytes_max`. If it did, `out` is left as it was.
 pub fn save(value: Value<'_>, out: &mut Vec<u8>, bytes_max: usize) -> bool {
@@ -30,22 +31,43 @@ pub fn save_value(value: Value<'_>, out: &mut Vec<u8>) {
 }
 
 /// Appends the beginning of a payload: type and length of the value, whose [parts](save_part) follow.
+///
+/// # Panics
+/// For a stream: see [`save_stream_piece`].
 pub fn save_head(value: Value<'_>, out: &mut Vec<u8>) {
     let (kind, len) = match value {
         Value::String(text) => (kind::STRING, text.len()),
         Value::List(list) => (kind::LIST, list.len()),
         Value::Set(set) => (kind::SET, set.len()),
+        Value::Hash(HashRef::Expiring { hash, .. }) => {
+            out.push(kind::HASH_EXPIRING);
+            out.extend_from_slice(&hash.earliest_ms().unwrap_or(0).to_le_bytes());
+            return put_len(out, hash.fields().len() as u64);
+        }
         Value::Hash(hash) => (kind::HASH, hash.len()),
         Value::SortedSet(set) => (kind::SORTED_SET, set.len()),
+        Value::Stream(_) => panic!("a stream is saved in pieces of its own"),
     };
     out.push(kind);
-    put_len(out, len);
+    put_len(out, len as u64);
+}
+
+/// Appends a field of a hash whose [head](save_head) is written, in place of a part.
+pub fn save_expiring_field(hash: &ExpiringHash, field: EntryRef<'_>, out: &mut Vec<u8>) {
+    let earliest_ms = hash.earliest_ms().unwrap_or(0);
+    put_len(out, field.expire_at_ms().map_or(0, |at_ms| (at_ms - earliest_ms).saturating_add(1)));
+    put_text(out, field.key());
+    put_text(out, field.bytes());
 }
 
 /// Appends bytes of a string, or an item of a collection.
+///
+/// # Panics
+/// For a part of a stream or an expiring field, which depend on the rest of the value.
 pub fn save_part(part: Part<'_>, out: &mut Vec<u8>) {
-    let mut put = |text| put_string(out, text, usize::MAX).expect("it has no end");
+    let mut put = |text| put_text(out, text);
     match part {
+        Part::ExpiringField(..) | Part::Stream(_) => panic!("{part:?} is not saved alone"),
         Part::String(bytes) => out.extend_from_slice(bytes),
         Part::Element(item) | Part::Member(item) => put(item),
         Part::Field(field, value) => {
@@ -60,27 +82,37 @@ pub fn save_part(part: Part<'_>, out: &mut Vec<u8>) {
 }
 
 /// What ends a payload: the version and a checksum, taken as the bytes come.
-pub struct Seal(Digest);
+pub struct Seal {
+    sum: Digest,
+    /// The payload's first byte, which decides the version.
+    kind: Option<u8>,
+}
 
 impl Seal {
     /// That of no bytes yet.
     #[allow(clippy::new_without_default, reason = "nobody wants a default checksum")]
     pub fn new() -> Self {
-        Self(Digest::new(CrcAlgorithm::Crc64Redis))
+        Self { sum: Digest::new(CrcAlgorithm::Crc64Redis), kind: None }
     }
 
     /// These bytes follow.
     pub fn add(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
+        self.kind = self.kind.or(bytes.first().copied());
+        self.sum.update(bytes);
     }
 
     /// The bytes that follow the last.
     pub fn end(mut self) -> [u8; FOOTER_BYTES] {
         let mut end = [0; FOOTER_BYTES];
         let (version, sum) = end.split_at_mut(size_of_val(&VERSION));
-        version.copy_from_slice(&VERSION.to_le_bytes());
+        let needed = match self.kind {
+            Some(kind::STREAM_3) => 11,
+            Some(kind::HASH_EXPIRING) => 12,
+            Some(_) | None => VERSION,
+        };
+        version.copy_from_slice(&needed.to_le_bytes());
         self.add(version);
-        sum.copy_from_slice(&self.0.finalize().to_le_bytes());
+        sum.copy_from_slice(&self.sum.finalize().to_le_bytes());
         end
     }
 }
@@ -91,9 +123,20 @@ fn put_value(value: Value<'_>, out: &mut Vec<u8>, end: usize) -> Option<()> {
         out.push(kind::STRING);
         return put_string(out, text, end);
     }
+    if let Value::Stream(stream) = value {
+        let budget = end.saturating_sub(out.len()).saturating_add(1);
+        let rest = save_stream_piece(stream, StreamSavePosition::default(), budget, out);
+        return (rest.is_none() && out.len() <= end).then_some(());
+    }
     save_head(value, out);
     match value {
-        Value::String(_) => unreachable!("done above"),
+        Value::String(_) | Value::Stream(_) => unreachable!("done above"),
+        Value::Hash(HashRef::Expiring { hash, .. }) => {
+            for field in hash.fields().iter() {
+                save_expiring_field(hash, field, out);
+                (out.len() <= end).then_some(())?;
+            }
+        }
         Value::List(list) => {
             for element in list.iter_from(0) {
                 put_item(out, element, end)?;
@@ -120,7 +163,7 @@ fn put_value(value: Value<'_>, out: &mut Vec<u8>, end: usize) -> Option<()> {
     (out.len() <= end).then_some(())
 }
 
-fn put_len(out: &mut Vec<u8>, len: usize) {
+pub(super) fn put_len(out: &mut Vec<u8>, len: u64) {
     match len {
         0..0x40 => out.push(len as u8),
         0x40..0x4000 => out.extend_from_slice(&(len as u16 | 0x4000).to_be_bytes()),
@@ -131,10 +174,14 @@ fn put_len(out: &mut Vec<u8>, len: usize) {
             }
             Err(_) => {
                 out.push(0x81);
-                out.extend_from_slice(&(len as u64).to_be_bytes());
+                out.extend_from_slice(&len.to_be_bytes());
             }
         },
     }
+}
+
+pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
+    put_string(out, text, usize::MAX).expect("it has no end");
 }
 
 fn put_item(out: &mut Vec<u8>, item: Item<'_>, end: usize) -> Option<()> {
@@ -158,7 +205,7 @@ fn put_string(out: &mut Vec<u8>, text: &[u8], end: usize) -> Option<()> {
         }
         None if out.len().saturating_add(text.len()) > end => return None,
         None => {
-            put_len(out, text.len());
+            put_len(out, text.len() as u64);
             out.extend_from_slice(text);
         }
     }

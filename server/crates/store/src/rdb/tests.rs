@@ -30,6 +30,7 @@ fn parts(payload: &[u8]) -> Result<Vec<String>, LoadError> {
             Part::String(text) => format!("{}", text.escape_ascii()),
             Part::Element(text) | Part::Member(text) => format!("{}", text.escape_ascii()),
             Part::Field(field, value) => format!("{} = {}", field.escape_ascii(), value.escape_ascii()),
+            Part::ExpiringField(..) | Part::Stream(_) => format!("{part:?}"),
             Part::Scored(member, score) => format!("{} at {score:?}", member.escape_ascii()),
         });
         Ok(())
@@ -121,10 +122,10 @@ fn a_payload_of_another_version_or_with_another_checksum_is_refused() {
             assert_eq!(parts(&payload[..len]), Err(LoadError::VersionOrChecksum), "{len} bytes");
         }
         let end = payload.len() - 10;
-        payload[end..end + 2].copy_from_slice(&12u16.to_le_bytes());
+        payload[end..end + 2].copy_from_slice(&15u16.to_le_bytes());
         let sum = checksum(&payload[..end + 2]);
         payload[end + 2..].copy_from_slice(&sum.to_le_bytes());
-        assert_eq!(parts(&payload), Err(LoadError::VersionOrChecksum), "version 12");
+        assert_eq!(parts(&payload), Err(LoadError::VersionOrChecksum), "version 15");
     }
 }
 

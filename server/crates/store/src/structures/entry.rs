@@ -25,6 +25,7 @@ use std::ops::Range;
 use std::ptr::{self, NonNull};
 
 use super::collection::{Big, Value};
+use super::expiring_hash::ExpiringHash;
 use crate::prefetch::prefetch;
 use crate::size_class::class_bytes;
 
@@ -52,6 +53,8 @@ pub(super) enum Form {
     Packed = 1,
     /// They are the address of a [`Big`] that the entry owns.
     Big = 2,
+    /// As `Big`, for an [`ExpiringHash`]: so expiry finds those by their words.
+    ExpiringHash = 3,
 }
 
 /// What is where in an allocation.
@@ -189,6 +192,7 @@ impl Entry {
 
     /// Replaces the value by a big one; the expiry stays.
     pub(super) fn set_big(&mut self, value: Box<Big>) {
+        let form = if matches!(*value, Big::ExpiringHash(_)) { Form::ExpiringHash } else { Form::Big };
         let expire_at_ms = self.as_ref().expire_at_ms();
         let old = self.take_big();
         let shape = self.reshape(Form::Packed, size_of::<NonNull<Big>>(), expire_at_ms.is_some(), 0);
@@ -200,7 +204,7 @@ impl Entry {
             base.as_ptr().add(shape.value_at()).cast::<*mut Big>().write_unaligned(Box::into_raw(value));
         }
         // Only now: the address is there, and this entry owns what it points to.
-        self.0 = pack(base, self.tag(), shape.volatile, Form::Big);
+        self.0 = pack(base, self.tag(), shape.volatile, form);
         drop(old);
     }
 
@@ -291,7 +295,7 @@ impl Entry {
     fn resize(&mut self, len: usize, keep: usize, fill: impl FnOnce(&mut [u8])) {
         let expire_at_ms = self.as_ref().expire_at_ms();
         let form = self.as_ref().form();
-        assert!(form != Form::Big, "only bytes are changed in place");
+        assert!(matches!(form, Form::String | Form::Packed), "only bytes are changed in place");
         let shape = self.reshape(form, len, expire_at_ms.is_some(), keep);
         // SAFETY: `reshape` made the room that `shape` asks for, and `&mut self` is the only way to it.
         unsafe {
@@ -381,7 +385,7 @@ impl<'a> EntryRef<'a> {
         match self.form() {
             Form::String => Value::String(self.bytes()),
             Form::Packed => Value::packed(self.bytes()),
-            Form::Big => self.big().expect("of that form").view(),
+            Form::Big | Form::ExpiringHash => self.big().expect("of that form").view(),
         }
     }
 
@@ -416,6 +420,21 @@ impl<'a> EntryRef<'a> {
         self.word.addr().get() & VOLATILE_BIT != 0
     }
 
+    /// Whether the key holds a hash with a field that has an expiry; does not touch the entry's memory.
+    #[inline]
+    pub fn has_expiring_fields(&self) -> bool {
+        self.word.addr().get() & FORM_MASK == (Form::ExpiringHash as usize) << FORM_SHIFT
+    }
+
+    /// The key's hash, if a field of it has an expiry.
+    #[inline]
+    pub fn expiring_hash(&self) -> Option<&'a ExpiringHash> {
+        match self.has_expiring_fields().then(|| self.big()) {
+            Some(Some(Big::ExpiringHash(hash))) => Some(hash),
+            _ => None,
+        }
+    }
+
     /// Bytes that the key takes from the allocator with its value and expiry, and its word in the table.
     pub fn used_bytes(&self) -> usize {
         size_of::<Entry>() + self.shape().class() + self.big().map_or(0, Big::heap_bytes)
@@ -427,7 +446,8 @@ impl<'a> EntryRef<'a> {
         match (self.word.addr().get() & FORM_MASK) >> FORM_SHIFT {
             0 => Form::String,
             1 => Form::Packed,
-            _ => Form::Big,
+            2 => Form::Big,
+            _ => Form::ExpiringHash,
         }
     }
 
@@ -442,7 +462,7 @@ impl<'a> EntryRef<'a> {
     /// Where the address of a big value is.
     fn big_place(&self) -> Option<*mut *mut Big> {
         // SAFETY: the value lies within the allocation.
-        (self.form() == Form::Big)
+        matches!(self.form(), Form::Big | Form::ExpiringHash)
             .then(|| unsafe { self.base().as_ptr().add(self.shape().value_at()) }.cast::<*mut Big>())
     }
 

@@ -42,6 +42,36 @@ pub(super) enum Grave {
     List(List),
     /// The order of a big sorted set.
     Order(ScoreOrder),
+    /// Chunks or names of a stream, or deadlines of a hash.
+    Parts(Box<dyn Parts>),
+}
+
+/// Parts that are freed one by one, each a piece.
+pub(super) trait Parts {
+    /// See [`Grave::take_apart`].
+    fn take_apart(&mut self, budget: &mut usize) -> usize;
+
+    /// The number of parts.
+    fn pieces(&self) -> usize;
+}
+
+/// Parts of which each takes `cost` of a budget.
+struct CostlyParts<T> {
+    parts: VecDeque<T>,
+    cost: usize,
+}
+
+impl<T> Parts for CostlyParts<T> {
+    fn take_apart(&mut self, budget: &mut usize) -> usize {
+        let count = budget.div_ceil(self.cost).max(1).min(self.parts.len());
+        self.parts.truncate(self.parts.len() - count);
+        *budget = budget.saturating_sub(count * self.cost);
+        count
+    }
+
+    fn pieces(&self) -> usize {
+        self.parts.len()
+    }
 }
 
 impl Grave {
@@ -51,6 +81,7 @@ impl Grave {
             Self::Table(table) => table.take_apart(budget),
             Self::List(list) => list.take_apart(budget),
             Self::Order(order) => order.take_apart(budget),
+            Self::Parts(parts) => parts.take_apart(budget),
         }
     }
 
@@ -60,6 +91,7 @@ impl Grave {
             Self::Table(table) => table.len(),
             Self::List(list) => list.pieces(),
             Self::Order(order) => order.pieces(),
+            Self::Parts(parts) => parts.pieces(),
         }
     }
 }
@@ -88,6 +120,14 @@ thread_local! {
 pub(super) fn bury<T: Default>(dropped: &mut T, len: usize, grave: fn(T) -> Grave) {
     if len > FEW_ENTRIES || len > 0 && !goes_at_once(len) {
         bury_whole(grave(std::mem::take(dropped)));
+    }
+}
+
+/// As [`bury`] for parts of which each is as much work to free as `cost` entries.
+pub(super) fn bury_parts<T: 'static>(parts: VecDeque<T>, cost: usize) {
+    let len = parts.len() * cost;
+    if len > FEW_ENTRIES || len > 0 && !goes_at_once(len) {
+        bury_whole(Grave::Parts(Box::new(CostlyParts { parts, cost })));
     }
 }
 

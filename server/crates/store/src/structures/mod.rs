@@ -3,11 +3,14 @@
 pub(crate) mod collection;
 mod directory;
 pub(crate) mod entry;
+pub(crate) mod expiring_hash;
 pub(crate) mod graveyard;
 pub(crate) mod list;
 pub(crate) mod passing;
 mod score_level;
 mod score_order;
 pub(crate) mod segment;
+mod sorted;
 pub(crate) mod sorted_set;
+pub(crate) mod stream;
 pub(crate) mod table;

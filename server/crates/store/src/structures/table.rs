@@ -35,8 +35,29 @@ pub enum PrefetchDepth {
 pub struct Table {
     segments: Segments,
     len: usize,
-    volatile_len: usize,
+    timed: Timed,
     heap_bytes: usize,
+}
+
+/// How many entries have an expiry, and how many hold fields that have one.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Timed {
+    keys: u32,
+    hashes: u32,
+}
+
+impl Timed {
+    #[inline]
+    fn add(&mut self, entry: &Entry) {
+        self.keys += u32::from(entry.as_ref().is_volatile());
+        self.hashes += u32::from(entry.as_ref().has_expiring_fields());
+    }
+
+    #[inline]
+    fn subtract(&mut self, entry: &Entry) {
+        self.keys -= u32::from(entry.as_ref().is_volatile());
+        self.hashes -= u32::from(entry.as_ref().has_expiring_fields());
+    }
 }
 
 /// A key that was taken out of its table: its value and expiry, and what was noted of its use.
@@ -92,7 +113,13 @@ impl Table {
 
     /// Number of keys that have an expiry.
     pub fn volatile_len(&self) -> usize {
-        self.volatile_len
+        self.timed.keys as usize
+    }
+
+    /// Whether a key, or a field of a key's hash, has an expiry.
+    #[inline]
+    pub fn has_expiries(&self) -> bool {
+        self.timed != Timed::default()
     }
 
     /// Bytes that the table takes from the allocator, exactly as size classes have it; without the table's own
@@ -106,6 +133,14 @@ impl Table {
     pub fn get(&self, hash: u64, key: &[u8]) -> Option<EntryRef<'_>> {
         let (segment, depth) = self.segments.of(hash);
         segment.get(tag_of(hash, depth), key)
+    }
+
+    /// The few entries whose keys may have that hash.
+    pub(super) fn candidates(&self, hash: u64) -> impl Iterator<Item = EntryRef<'_>> {
+        let (segment, depth) = self.segments.of(hash);
+        let tag = tag_of(hash, depth);
+        let from = segment.entries()[segment.lower_bound(tag)..].iter();
+        from.take_while(move |entry| entry.tag() == tag).map(Entry::as_ref)
     }
 
     /// The key's entry, and what is noted of its use becomes what `note` makes of it.
@@ -326,7 +361,7 @@ impl Table {
         let bytes = segment.heap_bytes();
         let entry = segment.remove(at);
         self.heap_bytes -= entry.heap_bytes() + bytes - segment.heap_bytes();
-        self.volatile_len -= usize::from(entry.as_ref().is_volatile());
+        self.timed.subtract(&entry);
         self.len -= 1;
         if self.len == 0 {
             *self = Self::new();
@@ -429,7 +464,7 @@ impl Table {
         }
     }
 
-    /// As [`Self::scan_while`], but `visit` gets only the keys that have an expiry.
+    /// As [`Self::scan_while`], but `visit` gets only the keys that have an expiry, or fields with one.
     ///
     /// `budget` bounds the keys gone over, with an expiry or without; the latter cost no look into memory.
     pub fn scan_volatile<'t>(
@@ -439,10 +474,11 @@ impl Table {
         budget: usize,
         visit: &mut dyn FnMut(EntryRef<'t>) -> bool,
     ) -> Option<ScanPosition> {
-        if self.volatile_len == 0 {
+        if !self.has_expiries() {
             return None;
         }
-        self.scan_where(hasher, from, budget, |entry| entry.as_ref().is_volatile(), visit)
+        let is_timed = |entry: &Entry| entry.as_ref().is_volatile() || entry.as_ref().has_expiring_fields();
+        self.scan_where(hasher, from, budget, is_timed, visit)
     }
 
     /// Some key, chosen by the dice; `None` in an empty table.
@@ -484,10 +520,10 @@ impl Table {
         let at = segment.find(tag_of(hash, depth), key).ok()?;
         let entry = segment.entry_mut(at);
         self.heap_bytes -= entry.heap_bytes();
-        self.volatile_len -= usize::from(entry.as_ref().is_volatile());
+        self.timed.subtract(entry);
         let result = change(entry);
         self.heap_bytes += entry.heap_bytes();
-        self.volatile_len += usize::from(entry.as_ref().is_volatile());
+        self.timed.add(entry);
         Some(result)
     }
 
@@ -514,7 +550,7 @@ impl Table {
         let entry = make(tag);
         let bytes = segment.heap_bytes();
         self.heap_bytes += entry.heap_bytes();
-        self.volatile_len += usize::from(entry.as_ref().is_volatile());
+        self.timed.add(&entry);
         segment.insert(segment.lower_bound(tag), entry);
         self.heap_bytes += segment.heap_bytes() - bytes;
         self.len += 1;

@@ -90,7 +90,7 @@ impl<'t> Lookup<'t> {
         let entry = self.tables.peek(self.tables.key_at(slot, self.database, &key), &key, self.now_ms);
         Ok(match (entry.map(|entry| entry.value()), field) {
             (Some(Value::String(text)), None) => Some(Item::Text(text)),
-            (Some(Value::Hash(hash)), Some(field)) => hash.get(self.tables.hasher(), field),
+            (Some(Value::Hash(hash)), Some(field)) => hash.at(self.now_ms).get(self.tables.hasher(), field),
             _ => None,
         })
     }

@@ -8,27 +8,27 @@ use carousel_store::rdb::Seal;
 use super::{START_MS, TestShard, show};
 use crate::{OUT_OF_MEMORY, Tracking, dump_piece};
 
-fn dump(shard: &mut TestShard, key: &str) -> Vec<u8> {
+pub(super) fn dump(shard: &mut TestShard, key: &str) -> Vec<u8> {
     match shard.reply(&[b"DUMP", key.as_bytes()]) {
         Reply::Bulk(payload) => payload.to_vec(),
         other => panic!("DUMP {key}: {other:?}"),
     }
 }
 
-fn restore(shard: &mut TestShard, key: &str, ttl: &str, payload: &[u8], options: &str) -> String {
+pub(super) fn restore(shard: &mut TestShard, key: &str, ttl: &str, payload: &[u8], options: &str) -> String {
     let mut args = vec![&b"RESTORE"[..], key.as_bytes(), ttl.as_bytes(), payload];
     args.extend(options.split_whitespace().map(str::as_bytes));
     show(&shard.reply(&args))
 }
 
-fn entry<'s>(shard: &'s TestShard, key: &str) -> EntryRef<'s> {
+pub(super) fn entry<'s>(shard: &'s TestShard, key: &str) -> EntryRef<'s> {
     let (slot, key) = (key_slot(key.as_bytes()), key.as_bytes());
     let at = shard.tables.key_at(slot, Database::MAIN, key);
     shard.tables.peek(at, key, START_MS).expect("it is there")
 }
 
 /// The payload of a key as MIGRATE makes it, and in how many pieces.
-fn dump_in_pieces(shard: &TestShard, key: &str) -> (Vec<u8>, usize) {
+pub(super) fn dump_in_pieces(shard: &TestShard, key: &str) -> (Vec<u8>, usize) {
     let (mut payload, mut next, mut count) = (Vec::new(), None, 0);
     loop {
         let piece = dump_piece(entry(shard, key).value(), shard.tables.hasher(), next);
@@ -46,7 +46,7 @@ fn dump_in_pieces(shard: &TestShard, key: &str) -> (Vec<u8>, usize) {
 }
 
 /// A payload of that type and value.
-fn sealed(value: &[u8]) -> Vec<u8> {
+pub(super) fn sealed(value: &[u8]) -> Vec<u8> {
     let mut payload = [value, &10u16.to_le_bytes()].concat();
     let sum = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Redis, &payload);
     payload.extend_from_slice(&sum.to_le_bytes());

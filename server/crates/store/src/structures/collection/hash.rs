@@ -2,7 +2,8 @@
 
 use super::{Big, Type, items, splice_items};
 use crate::packed::{Item, Packed, PackedIter, item_bytes_max, put_item};
-use crate::structures::entry::Entry;
+use crate::structures::entry::{Entry, EntryRef};
+use crate::structures::expiring_hash::ExpiringHash;
 use crate::structures::table::{Table, TableIter};
 use crate::{KeyHasher, Value};
 
@@ -13,14 +14,69 @@ pub enum HashRef<'a> {
     Packed(Packed<'a>),
     /// Values by field.
     Big(&'a Table),
+    /// Values by field, some with an expiry.
+    Expiring {
+        /// All fields.
+        hash: &'a ExpiringHash,
+        /// Fields that are due at this time (Unix ms) are hidden. It is 0 until [`HashRef::at`] sets it.
+        now_ms: u64,
+    },
 }
 
 impl<'a> HashRef<'a> {
+    /// The hash without the fields that are due at that time (Unix ms).
+    #[must_use]
+    #[inline]
+    pub fn at(self, now_ms: u64) -> Self {
+        match self {
+            Self::Expiring { hash, .. } => Self::Expiring { hash, now_ms },
+            Self::Packed(_) | Self::Big(_) => self,
+        }
+    }
+
+    /// The table of a hash that is not packed. It has the hidden fields too.
+    pub fn table(&self) -> Option<&'a Table> {
+        match *self {
+            Self::Packed(_) => None,
+            Self::Big(table) => Some(table),
+            Self::Expiring { hash, .. } => Some(hash.fields()),
+        }
+    }
+
+    /// Whether a field of [`Self::table`] is not hidden.
+    #[inline]
+    pub fn shows(&self, field: &EntryRef<'_>) -> bool {
+        match *self {
+            Self::Packed(_) | Self::Big(_) => true,
+            Self::Expiring { now_ms, .. } => is_live(field, now_ms),
+        }
+    }
+
+    /// The expiry of a field (Unix ms), if it has one; `None` if there is no such field.
+    pub fn expiry(&self, hasher: &KeyHasher, field: &[u8]) -> Option<Option<u64>> {
+        match self.table() {
+            Some(table) => table
+                .get(hasher.hash(field), field)
+                .filter(|entry| self.shows(entry))
+                .map(|entry| entry.expire_at_ms()),
+            None => self.get(hasher, field).map(|_| None),
+        }
+    }
+
+    /// The fields that have an expiry, hidden or not, each with it.
+    pub(super) fn expiries(&self) -> impl Iterator<Item = (&'a [u8], u64)> {
+        self.table()
+            .into_iter()
+            .flat_map(Table::iter)
+            .filter_map(|entry| Some((entry.key(), entry.expire_at_ms()?)))
+    }
+
     /// Number of fields.
     pub fn len(&self) -> usize {
         match self {
             Self::Packed(items) => items.len() / 2,
             Self::Big(table) => table.len(),
+            Self::Expiring { hash, now_ms } => hash.len(*now_ms),
         }
     }
 
@@ -37,6 +93,11 @@ impl<'a> HashRef<'a> {
                 items.iter_from(place.index + 1).next()
             }
             Self::Big(table) => table.get(hasher.hash(field), field).map(|entry| Item::Text(entry.bytes())),
+            Self::Expiring { hash, now_ms } => {
+                let found =
+                    hash.fields().get(hasher.hash(field), field).filter(|entry| is_live(entry, *now_ms));
+                found.map(|entry| Item::Text(entry.bytes()))
+            }
         }
     }
 
@@ -45,6 +106,7 @@ impl<'a> HashRef<'a> {
         match self {
             Self::Packed(items) => HashIter::Packed(items.iter()),
             Self::Big(table) => HashIter::Big(table.iter()),
+            Self::Expiring { hash, now_ms } => HashIter::Expiring(hash.fields().iter(), *now_ms),
         }
     }
 
@@ -60,8 +122,25 @@ impl<'a> HashRef<'a> {
                 let entry = table.random(dice).expect("a key's hash has fields");
                 (Item::Text(entry.key()), Item::Text(entry.bytes()))
             }
+            Self::Expiring { hash, now_ms } => {
+                /// Draws after which so many fields seem to be hidden that counting through the others is quicker.
+                const DRAWS: usize = 16;
+                let rolls = std::iter::successors(Some(dice), |roll| {
+                    Some(roll.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29))
+                });
+                let mut drawn = rolls.take(DRAWS).filter_map(|roll| hash.fields().random(roll));
+                match drawn.find(|entry| is_live(entry, *now_ms)) {
+                    Some(entry) => (Item::Text(entry.key()), Item::Text(entry.bytes())),
+                    None => self.iter().nth(dice as usize % self.len()).expect("a key's hash has fields"),
+                }
+            }
         }
     }
+}
+
+#[inline]
+fn is_live(field: &EntryRef<'_>, now_ms: u64) -> bool {
+    field.expire_at_ms().is_none_or(|at_ms| at_ms >= now_ms)
 }
 
 /// See [`HashRef::iter`].
@@ -70,6 +149,8 @@ pub enum HashIter<'a> {
     Packed(PackedIter<'a>),
     /// Of a big one.
     Big(TableIter<'a>),
+    /// Of one with expiring fields, without those that are due at that time.
+    Expiring(TableIter<'a>, u64),
 }
 
 impl<'a> Iterator for HashIter<'a> {
@@ -81,13 +162,17 @@ impl<'a> Iterator for HashIter<'a> {
             Self::Big(entries) => {
                 entries.next().map(|entry| (Item::Text(entry.key()), Item::Text(entry.bytes())))
             }
+            Self::Expiring(entries, now_ms) => {
+                let found = entries.find(|entry| is_live(entry, *now_ms));
+                found.map(|entry| (Item::Text(entry.key()), Item::Text(entry.bytes())))
+            }
         }
     }
 }
 
 impl Table {
-    /// Sets fields of the key's hash; returns how many are new. A missing key, or one of another type, begins as an
-    /// empty hash.
+    /// Sets fields of the key's hash; returns how many are new. They have no expiry afterwards. A missing key, or one
+    /// of another type, begins as an empty hash.
     pub fn hash_set<'v>(
         &mut self,
         hasher: &KeyHasher,
@@ -100,6 +185,7 @@ impl Table {
             for (field, value) in &mut pairs {
                 added += usize::from(set(entry, hasher, field, value));
             }
+            settle(entry);
             added
         };
         self.make_or_change_collection(hasher, (hash, key), Type::Hash, change)
@@ -113,15 +199,44 @@ impl Table {
         key: &[u8],
         fields: impl Iterator<Item = &'v [u8]>,
     ) -> usize {
-        let change = |entry: &mut Entry| fields.filter(|field| remove(entry, hasher, field)).count();
+        let change = |entry: &mut Entry| {
+            let removed = fields.filter(|field| remove(entry, hasher, field)).count();
+            settle(entry);
+            removed
+        };
         self.change_collection(hash, key, change).unwrap_or(0)
+    }
+
+    /// Sets or removes the expiry (Unix ms) of those fields of the key's hash that exist.
+    pub fn hash_expire<'v>(
+        &mut self,
+        hasher: &KeyHasher,
+        hash: u64,
+        key: &[u8],
+        expiries: impl Iterator<Item = (Option<u64>, &'v [u8])>,
+    ) {
+        self.change_collection(hash, key, |entry| {
+            if let Value::Hash(HashRef::Packed(_)) = entry.as_ref().value() {
+                grow(entry, hasher);
+            }
+            if let Some(Big::Hash(table)) = entry.big_mut() {
+                let expiring = Box::new(ExpiringHash::new(std::mem::take(table)));
+                entry.set_big(Box::new(Big::ExpiringHash(expiring)));
+            }
+            if let Some(Big::ExpiringHash(hash)) = entry.big_mut() {
+                expiries.for_each(|(at_ms, field)| hash.set_expire(hasher, field, at_ms));
+            }
+            settle(entry);
+        });
     }
 }
 
 /// Sets a field; returns whether it is new.
 fn set(entry: &mut Entry, hasher: &KeyHasher, field: &[u8], value: &[u8]) -> bool {
-    if let Some(Big::Hash(table)) = entry.big_mut() {
-        return !table.set(hasher, hasher.hash(field), field, value, None);
+    match entry.big_mut() {
+        Some(Big::Hash(table)) => return !table.set(hasher, hasher.hash(field), field, value, None),
+        Some(Big::ExpiringHash(hash)) => return hash.set(hasher, field, value),
+        _ => {}
     }
     let packed = items(entry.as_ref().bytes());
     let found = packed.find_text(field, 2);
@@ -153,11 +268,21 @@ fn remove(entry: &mut Entry, hasher: &KeyHasher, field: &[u8]) -> bool {
             splice_items(entry, range, &[], len);
             true
         }
-        Value::Hash(HashRef::Big(_)) => match entry.big_mut() {
+        Value::Hash(HashRef::Big(_) | HashRef::Expiring { .. }) => match entry.big_mut() {
+            Some(Big::ExpiringHash(hash)) => hash.remove(hasher, field),
             Some(Big::Hash(table)) => table.remove(hasher.hash(field), field),
             _ => unreachable!("seen above"),
         },
         _ => false,
+    }
+}
+
+/// Makes a hash a plain one again once no field has an expiry.
+fn settle(entry: &mut Entry) {
+    if let Some(Big::ExpiringHash(hash)) = entry.big_mut()
+        && let Some(table) = hash.take_if_plain()
+    {
+        entry.set_big(Box::new(Big::Hash(table)));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Values that are not strings: lists, hashes, sets and sorted sets.
+//! Values that are not strings: lists, hashes, sets, sorted sets and streams.
 //!
 //! A small collection lies whole in its key's entry, as a *packed* value:
 //!
@@ -14,7 +14,8 @@
 //! One that outgrows the limits below becomes a [`Big`], to which the entry holds the address: a [`Table`] of fields or
 //! members, a [`List`], a [`SortedSet`]. It stays one until it is deleted, but for a list that
 //! shrinks to half of what is packed. A collection that loses its last item
-//! goes, with its key.
+//! goes, with its key. A [`Stream`] is always big, and stays when it is empty. A hash is an [`ExpiringHash`] for as long as a
+//! field has an expiry.
 
 mod hash;
 mod integers;
@@ -30,8 +31,10 @@ pub use super::collection::list::{ListRef, ListRefBackIter, ListRefIter};
 pub use super::collection::set::SetRef;
 pub use super::collection::sorted_set::SortedSetRef;
 use super::entry::Entry;
+use super::expiring_hash::ExpiringHash;
 use super::list::List;
 use super::sorted_set::SortedSet;
+use super::stream::Stream;
 use super::table::Table;
 use crate::packed::{Item, Packed};
 use crate::size_class::class_bytes;
@@ -57,6 +60,8 @@ pub enum Type {
     Set,
     /// Distinct members in the order of their scores.
     SortedSet,
+    /// Entries in the order of their ids.
+    Stream,
 }
 
 impl Type {
@@ -68,6 +73,7 @@ impl Type {
             Self::Hash => "hash",
             Self::Set => "set",
             Self::SortedSet => "zset",
+            Self::Stream => "stream",
         }
     }
 }
@@ -85,6 +91,8 @@ pub enum Value<'a> {
     Set(SetRef<'a>),
     /// See [`SortedSetRef`].
     SortedSet(SortedSetRef<'a>),
+    /// See [`Stream`].
+    Stream(&'a Stream),
 }
 
 impl<'a> Value<'a> {
@@ -107,7 +115,7 @@ impl<'a> Value<'a> {
     /// Whether it is a collection without items, which no key may hold for long.
     pub(super) fn is_empty_collection(&self) -> bool {
         match self {
-            Self::String(_) => false,
+            Self::String(_) | Self::Stream(_) => false,
             Self::List(list) => list.is_empty(),
             Self::Hash(hash) => hash.is_empty(),
             Self::Set(set) => set.is_empty(),
@@ -127,7 +135,9 @@ impl<'a> Value<'a> {
                     let len = (field.len() as u32).to_be_bytes();
                     [&len[..], field.as_bytes(), value.as_bytes()].concat()
                 };
-                (hash.iter().map(pair).collect(), false)
+                let expiry =
+                    |(field, at_ms): (&[u8], u64)| [&[0xff; 4], &at_ms.to_be_bytes()[..], field].concat();
+                (hash.iter().map(pair).chain(hash.expiries().map(expiry)).collect(), false)
             }
             Self::Set(set) => (set.iter().map(|member| member.as_bytes().to_vec()).collect(), false),
             Self::SortedSet(set) => {
@@ -135,6 +145,7 @@ impl<'a> Value<'a> {
                     |(score, member): (f64, Item<'_>)| [&score.to_be_bytes(), member.as_bytes()].concat();
                 (set.iter_from(0).map(pair).collect(), true)
             }
+            Self::Stream(stream) => (stream.content(), true),
         };
         if !in_order {
             content.sort_unstable();
@@ -150,6 +161,7 @@ impl<'a> Value<'a> {
             Self::Hash(_) => Type::Hash,
             Self::Set(_) => Type::Set,
             Self::SortedSet(_) => Type::SortedSet,
+            Self::Stream(_) => Type::Stream,
         }
     }
 }
@@ -180,6 +192,7 @@ views! {
     Hash HashRef<'a>;
     Set SetRef<'a>;
     SortedSet SortedSetRef<'a>;
+    Stream &'a Stream;
 }
 
 /// A collection that has outgrown its entry.
@@ -192,6 +205,10 @@ pub enum Big {
     Set(Table),
     /// Members and scores.
     SortedSet(SortedSet),
+    /// Values by field, some with an expiry.
+    ExpiringHash(Box<ExpiringHash>),
+    /// Entries and groups.
+    Stream(Box<Stream>),
 }
 
 impl Big {
@@ -202,6 +219,8 @@ impl Big {
                 Self::List(list) => list.used_bytes(),
                 Self::Hash(table) | Self::Set(table) => table.used_bytes(),
                 Self::SortedSet(set) => set.used_bytes(),
+                Self::ExpiringHash(hash) => hash.used_bytes(),
+                Self::Stream(stream) => stream.used_bytes(),
             }
     }
 
@@ -212,6 +231,8 @@ impl Big {
             Self::Hash(table) => Value::Hash(HashRef::Big(table)),
             Self::Set(table) => Value::Set(SetRef::Big(table)),
             Self::SortedSet(set) => Value::SortedSet(SortedSetRef::Big(set)),
+            Self::ExpiringHash(hash) => Value::Hash(HashRef::Expiring { hash, now_ms: 0 }),
+            Self::Stream(stream) => Value::Stream(stream),
         }
     }
 }
@@ -242,14 +263,14 @@ pub fn check_packed(bytes: &[u8]) -> bool {
 /// An empty packed collection of that type, which its first item is put into.
 ///
 /// # Panics
-/// For strings.
+/// For strings and streams.
 pub(super) fn empty_packed(kind: Type) -> [u8; HEADER_BYTES] {
     let kind = match kind {
         Type::List => LIST,
         Type::Hash => HASH,
         Type::Set => SET,
         Type::SortedSet => SORTED_SET,
-        Type::String => panic!("a string is no collection"),
+        Type::String | Type::Stream => panic!("a {} is never packed", kind.name()),
     };
     [kind, 0, 0]
 }

@@ -1,0 +1,99 @@
+//! XREAD and XREADGROUP over keys of several shards, as one command for each key.
+
+use std::collections::VecDeque;
+
+use carousel_protocol::command_table::CommandSpec;
+use carousel_protocol::resp::{Argv, ReplyWriter, Version};
+
+use super::LateCount;
+use super::read::NO_GROUP_CONTEXT;
+use super::read_request::ReadRequest;
+use crate::error::CommandError;
+
+/// The head of the reply to a read that found entries in one stream: `*1` or `%1`, and the line end.
+const HEAD_BYTES: usize = 4;
+
+/// A stream read in steps. The caller holds the slots of all keys, runs each [step](Self::next_step) where its key is,
+/// and passes the reply back.
+pub struct SplitRead {
+    version: Version,
+    /// Each key, with a command on it.
+    steps: VecDeque<(Vec<u8>, Vec<Vec<u8>>)>,
+    /// How many of the next replies only show whether a group exists.
+    checks: usize,
+    streams: usize,
+    body: Vec<u8>,
+    error: Option<Vec<u8>>,
+}
+
+impl SplitRead {
+    /// Plans an XREAD or XREADGROUP.
+    pub fn new(spec: &CommandSpec, argv: Argv<'_>, version: Version) -> Self {
+        let mut split =
+            Self { version, steps: VecDeque::new(), checks: 0, streams: 0, body: Vec::new(), error: None };
+        if let Err(error) = split.plan(spec, argv) {
+            let mut reply = Vec::new();
+            ReplyWriter::new(&mut reply, version).error(&error.to_string());
+            split.error = Some(reply);
+        }
+        split
+    }
+
+    fn plan(&mut self, spec: &CommandSpec, argv: Argv<'_>) -> Result<(), CommandError> {
+        let request = ReadRequest::parse(spec, argv)?;
+        for index in request.keys.clone() {
+            request.start(index)?;
+            let key = argv.get(index);
+            if let Some((group, _)) = request.reader {
+                // Nothing is delivered if any of the streams would fail.
+                let check: [&[u8]; 6] = [b"XPENDING", key, group, b"-", b"+", b"0"];
+                self.steps.push_back((key.to_vec(), check.map(<[u8]>::to_vec).into()));
+                self.checks += 1;
+            }
+        }
+        for index in request.keys.clone() {
+            let indices = (0..request.keys.start).chain([index, request.id_index(index)]);
+            self.steps
+                .push_back((argv.get(index).to_vec(), indices.map(|at| argv.get(at).to_vec()).collect()));
+        }
+        Ok(())
+    }
+
+    /// The next key and the command to run on it, its name first.
+    pub fn next_step(&mut self) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
+        self.steps.pop_front().filter(|_| self.error.is_none())
+    }
+
+    /// Takes the reply to the last step.
+    pub fn take_reply(&mut self, reply: &[u8]) {
+        let is_check = self.checks > 0;
+        self.checks -= usize::from(is_check);
+        if reply.starts_with(b"-NOGROUP") && is_check {
+            self.error = Some([&reply[..reply.len() - 2], NO_GROUP_CONTEXT.as_bytes(), b"\r\n"].concat());
+        } else if reply.starts_with(b"-") && self.streams > 0 && !reply.starts_with(b"-WRONGTYPE") {
+            // A shard has no room. What was delivered from other streams must reach the client.
+            self.steps.clear();
+        } else if reply.starts_with(b"-") {
+            self.error = Some(reply.to_vec());
+        } else if !is_check && reply.get(1) == Some(&b'1') {
+            self.streams += 1;
+            self.body.extend_from_slice(&reply[HEAD_BYTES..]);
+        }
+    }
+
+    /// The reply to the whole request.
+    pub fn finish(self) -> Vec<u8> {
+        if let Some(error) = self.error {
+            return error;
+        }
+        let mut out = Vec::new();
+        let mut reply = ReplyWriter::new(&mut out, self.version);
+        if self.streams == 0 {
+            reply.null_array();
+        } else {
+            LateCount::map_or_array(&mut reply).set(&mut reply, self.streams);
+        }
+        out.extend_from_slice(&self.body);
+        out
+    }
+}

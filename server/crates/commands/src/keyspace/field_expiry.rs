@@ -1,0 +1,51 @@
+//! Removing hash fields whose time has passed. Readers do not see such fields, so any number of them may be left for later.
+
+use carousel_store::{KeyHasher, Table};
+
+use super::tables::KeyAt;
+use crate::effect::{Effect, EffectSink, ItemsBuf};
+
+/// How many more fields may be removed, and how many bytes of names. The last name may exceed the bytes.
+#[derive(Clone, Copy)]
+pub(super) struct FieldBudget {
+    pub(super) fields: usize,
+    pub(super) bytes: usize,
+}
+
+impl FieldBudget {
+    /// What a command removes when it looks a key up.
+    pub(super) const OF_LOOKUP: Self = Self { fields: 32, bytes: 1024 };
+
+    pub(super) fn is_spent(self) -> bool {
+        self.fields == 0 || self.bytes == 0
+    }
+}
+
+/// Removes due fields of the key's hash, with an effect, as far as the budget goes; returns how many.
+#[cold]
+pub(super) fn remove_due(
+    table: &mut Table,
+    hasher: &KeyHasher,
+    (at, key): (KeyAt, &[u8]),
+    now_ms: u64,
+    budget: &mut FieldBudget,
+    effects: &mut EffectSink,
+) -> usize {
+    let Some(hash) = table.get(at.hash, key).and_then(|entry| entry.expiring_hash()) else { return 0 };
+    let mut due = ItemsBuf::new();
+    for field in hash.due_fields(hasher, now_ms) {
+        if budget.is_spent() {
+            break;
+        }
+        *budget = FieldBudget { fields: budget.fields - 1, bytes: budget.bytes.saturating_sub(field.len()) };
+        due.push(field);
+    }
+    if due.is_empty() {
+        return 0;
+    }
+    budget.bytes = budget.bytes.saturating_sub(key.len());
+    effects.by_nobody(|effects| {
+        effects.push(at.slot, at.database, Effect::HashRemove { key, fields: due.items() })
+    });
+    table.hash_remove(hasher, at.hash, key, due.items().iter())
+}

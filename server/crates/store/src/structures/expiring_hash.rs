@@ -1,0 +1,102 @@
+//! Hashes in which at least one field has an expiry.
+//!
+//! A field is due once its last millisecond has passed, like a key. Due fields stay until an effect removes them; readers
+//! pass the time, and do not see them.
+
+use super::entry::EntryRef;
+use super::sorted::{At, Sorted};
+use super::table::Table;
+use crate::hash::KeyHasher;
+use crate::size_class::class_bytes;
+
+/// See the module.
+pub struct ExpiringHash {
+    /// The expiry of a field is that of its entry.
+    fields: Table,
+    /// Expiry (Unix ms) and hash of each field that has an expiry, ascending.
+    deadlines: Sorted<(u64, u64)>,
+}
+
+impl ExpiringHash {
+    /// Takes the fields of a hash, none of which has an expiry yet.
+    pub(super) fn new(fields: Table) -> Self {
+        Self { fields, deadlines: Sorted::default() }
+    }
+
+    /// All fields, the due ones included.
+    pub fn fields(&self) -> &Table {
+        &self.fields
+    }
+
+    /// The earliest expiry of a field, in Unix milliseconds.
+    pub fn earliest_ms(&self) -> Option<u64> {
+        self.deadlines.first().map(|(at_ms, _)| *at_ms)
+    }
+
+    /// Whether some field is due.
+    pub fn has_due(&self, now_ms: u64) -> bool {
+        self.earliest_ms().is_some_and(|at_ms| at_ms < now_ms)
+    }
+
+    /// Whether every field is due, so that the key does not exist any more.
+    pub fn is_all_due(&self, now_ms: u64) -> bool {
+        self.deadlines.len() == self.fields.len() && self.deadlines.last().is_some_and(|last| last.0 < now_ms)
+    }
+
+    /// The names of the due fields, the earliest first.
+    pub fn due_fields<'a>(&'a self, hasher: &'a KeyHasher, now_ms: u64) -> impl Iterator<Item = &'a [u8]> {
+        let due = self.deadlines.iter_from(At::START).take_while(move |(at_ms, _)| *at_ms < now_ms);
+        due.map(|&(at_ms, hash)| {
+            let is_it = |field: &EntryRef<'_>| {
+                field.expire_at_ms() == Some(at_ms) && hasher.hash(field.key()) == hash
+            };
+            self.fields.candidates(hash).find(is_it).expect("a deadline has its field").key()
+        })
+    }
+
+    /// The number of fields that are not due.
+    pub(super) fn len(&self, now_ms: u64) -> usize {
+        self.fields.len() - self.deadlines.rank(self.deadlines.seek(|(at_ms, _)| *at_ms < now_ms))
+    }
+
+    /// Bytes taken from the allocator by a boxed hash.
+    pub(super) fn used_bytes(&self) -> usize {
+        class_bytes(size_of::<Self>()) + self.fields.used_bytes() + self.deadlines.heap_bytes()
+    }
+
+    /// Sets a field, which has no expiry afterwards; returns whether it is new.
+    pub(super) fn set(&mut self, hasher: &KeyHasher, field: &[u8], value: &[u8]) -> bool {
+        let hash = hasher.hash(field);
+        self.forget_deadline(hash, field);
+        !self.fields.set(hasher, hash, field, value, None)
+    }
+
+    /// Removes a field; returns whether it was there.
+    pub(super) fn remove(&mut self, hasher: &KeyHasher, field: &[u8]) -> bool {
+        let hash = hasher.hash(field);
+        self.forget_deadline(hash, field);
+        self.fields.remove(hash, field)
+    }
+
+    /// Sets or removes the expiry of a field, if the field exists.
+    pub(super) fn set_expire(&mut self, hasher: &KeyHasher, field: &[u8], expire_at_ms: Option<u64>) {
+        let hash = hasher.hash(field);
+        self.forget_deadline(hash, field);
+        if self.fields.set_expire(hash, field, expire_at_ms)
+            && let Some(at_ms) = expire_at_ms
+        {
+            self.deadlines.insert(self.deadlines.seek(|held| *held < (at_ms, hash)), (at_ms, hash));
+        }
+    }
+
+    /// Takes the fields out if none has an expiry any more.
+    pub(super) fn take_if_plain(&mut self) -> Option<Table> {
+        (self.deadlines.len() == 0).then(|| std::mem::take(&mut self.fields))
+    }
+
+    fn forget_deadline(&mut self, hash: u64, field: &[u8]) {
+        if let Some(at_ms) = self.fields.get(hash, field).and_then(|entry| entry.expire_at_ms()) {
+            self.deadlines.remove(self.deadlines.seek(|held| *held < (at_ms, hash)));
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Streams: entries in the order of their ids, and the consumer groups that read them.
+//!
+//! A stream is always a [`Big`] value. Unlike other collections it stays when its last entry goes, because it remembers
+//! the last id and its groups.
+
+mod block;
+mod entries;
+mod group;
+mod id;
+mod named;
+#[cfg(test)]
+mod tests;
+
+pub use block::{Block, EntryItems, StreamEntry};
+pub use entries::Entries;
+pub use group::{Consumer, ConsumerTimes, Delivery, Group, GroupCursor};
+pub use id::StreamId;
+pub use named::Named;
+
+use super::collection::Big;
+use super::table::Table;
+use crate::hash::KeyHasher;
+use crate::size_class::class_bytes;
+
+/// What a stream remembers of entries that may be gone.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct StreamHeader {
+    /// New entries must have a greater id.
+    pub last_id: StreamId,
+    /// The greatest id that was deleted other than by trimming.
+    pub max_deleted_id: StreamId,
+    /// How many entries were ever added.
+    pub entries_added: u64,
+}
+
+/// See the module.
+#[derive(Default)]
+pub struct Stream {
+    /// What it remembers.
+    pub header: StreamHeader,
+    entries: Entries,
+    groups: Named<Group>,
+}
+
+impl Stream {
+    /// The entries.
+    pub fn entries(&self) -> &Entries {
+        &self.entries
+    }
+
+    /// The consumer groups.
+    pub fn groups(&self) -> &Named<Group> {
+        &self.groups
+    }
+
+    /// Appends an entry of at least one field. Does nothing if the id is not greater than the last entry's.
+    pub fn append<'v>(&mut self, id: StreamId, pairs: impl Iterator<Item = (&'v [u8], &'v [u8])> + Clone) {
+        if self.entries.append(id, pairs) {
+            self.header.last_id = self.header.last_id.max(id);
+            self.header.entries_added = self.header.entries_added.saturating_add(1);
+        }
+    }
+
+    /// Deletes an entry; returns whether it was there.
+    pub fn remove(&mut self, id: StreamId) -> bool {
+        let was_there = self.entries.remove(id);
+        if was_there {
+            self.header.max_deleted_id = self.header.max_deleted_id.max(id);
+        }
+        was_there
+    }
+
+    /// Removes the entries up to an id; returns how many.
+    pub fn trim(&mut self, through: StreamId) -> usize {
+        self.entries.trim(through)
+    }
+
+    /// Sets the cursor of a group, which is made if it is new.
+    pub fn set_group(&mut self, name: &[u8], cursor: GroupCursor) {
+        let number = self.groups.make(name);
+        self.groups.change(number, |group| group.cursor = cursor);
+    }
+
+    /// Changes a group; `None` if there is none of that name.
+    pub fn change_group<R>(&mut self, name: &[u8], change: impl FnOnce(&mut Group) -> R) -> Option<R> {
+        self.groups.number_of(name).map(|number| self.groups.change(number, change))
+    }
+
+    /// Removes a group.
+    pub fn remove_group(&mut self, name: &[u8]) {
+        self.groups.remove(name);
+    }
+
+    /// Bytes taken from the allocator by a boxed stream.
+    pub(super) fn used_bytes(&self) -> usize {
+        class_bytes(size_of::<Self>()) + self.entries.heap_bytes() + self.groups.heap_bytes()
+    }
+
+    /// One line for each fact; equal for equal streams.
+    pub(super) fn content(&self) -> Vec<Vec<u8>> {
+        let mut lines = vec![format!("{:?}", self.header)];
+        for entry in self.entries.iter_from(StreamId::ZERO) {
+            let items: Vec<_> =
+                entry.items().map(|item| item.as_bytes().escape_ascii().to_string()).collect();
+            lines.push(format!("entry {} {items:?}", entry.id));
+        }
+        for (name, group) in self.groups.iter() {
+            lines.push(format!("group {} {:?}", name.escape_ascii(), group.cursor));
+            for (name, consumer) in group.consumers().iter() {
+                lines.push(format!("consumer {} {:?}", name.escape_ascii(), consumer.times));
+                lines
+                    .extend(group.pending_of(consumer, StreamId::ZERO).map(|pending| format!("{pending:?}")));
+            }
+        }
+        lines.into_iter().map(String::into_bytes).collect()
+    }
+}
+
+impl Table {
+    /// Changes the key's stream; `None` if the key is missing or holds another type.
+    pub fn change_stream<R>(
+        &mut self,
+        hash: u64,
+        key: &[u8],
+        change: impl FnOnce(&mut Stream) -> R,
+    ) -> Option<R> {
+        let changed = self.change_collection(hash, key, |entry| match entry.big_mut() {
+            Some(Big::Stream(stream)) => Some(change(stream)),
+            _ => None,
+        });
+        changed.flatten()
+    }
+
+    /// Makes the key an empty stream. If the key exists, its expiry stays.
+    pub fn make_stream(&mut self, hasher: &KeyHasher, hash: u64, key: &[u8]) {
+        if self.get(hash, key).is_none() {
+            self.set(hasher, hash, key, b"", None);
+        }
+        self.change_collection(hash, key, |entry| entry.set_big(Box::new(Big::Stream(Box::default()))));
+    }
+}

@@ -21,6 +21,8 @@ pub mod peer;
 pub mod raft;
 mod random;
 pub mod refusal;
+#[allow(dead_code)]
+mod scripting;
 pub mod settings;
 mod worker;
 

@@ -75,14 +75,14 @@ const SCRIPT: &[SubcommandSpec] = &[
 ];
 
 const FUNCTION: &[SubcommandSpec] = &[
-    SubcommandSpec::new("DELETE", Exactly(3), Place::Connection)
+    SubcommandSpec::new("DELETE", Exactly(3), Place::Control)
         .tips(&[ToAllShards, AllSucceed])
         .flags(NOSCRIPT_WRITE)
         .docs("7.0.0", "Removes a library and its functions."),
     SubcommandSpec::new("DUMP", Exactly(2), Place::Connection)
         .flags(NOSCRIPT)
         .docs("7.0.0", "Encodes all libraries as a payload for FUNCTION RESTORE."),
-    SubcommandSpec::new("FLUSH", AtLeast(2), Place::Connection)
+    SubcommandSpec::new("FLUSH", AtLeast(2), Place::Control)
         .tips(&[ToAllShards, AllSucceed])
         .flags(NOSCRIPT_WRITE)
         .docs("7.0.0", "Removes all libraries."),
@@ -95,11 +95,11 @@ const FUNCTION: &[SubcommandSpec] = &[
         .tips(&[NondeterministicOrder])
         .flags(NOSCRIPT)
         .docs("7.0.0", "Describes the libraries and their functions."),
-    SubcommandSpec::new("LOAD", AtLeast(3), Place::Connection)
+    SubcommandSpec::new("LOAD", AtLeast(3), Place::Control)
         .tips(&[ToAllShards, AllSucceed])
         .flags(NOSCRIPT_GROWING)
         .docs("7.0.0", "Adds or replaces a library."),
-    SubcommandSpec::new("RESTORE", AtLeast(3), Place::Connection)
+    SubcommandSpec::new("RESTORE", AtLeast(3), Place::Control)
         .tips(&[ToAllShards, AllSucceed])
         .flags(NOSCRIPT_GROWING)
         .docs("7.0.0", "Loads the libraries in a FUNCTION DUMP payload."),

@@ -203,20 +203,21 @@ fn memory(text: &mut Text, facts: &Facts<'_>) {
     text.line("allocator_active", usage.active_bytes);
     text.line("allocator_resident", usage.resident_bytes);
     text.bytes("total_system_memory", process::total_memory_bytes());
+    let (cache, functions) = (&facts.node.scripts.cache, facts.node.scripts.functions());
+    let function_bytes: usize = functions.libraries().map(|library| library.source().len()).sum();
+    text.bytes("used_memory_scripts", (cache.bytes() + function_bytes) as u64);
+    text.line("used_memory_scripts_eval", cache.bytes());
+    text.line("used_memory_functions", function_bytes);
+    text.line("number_of_cached_scripts", cache.len());
+    text.line("number_of_functions", functions.function_count());
+    text.line("number_of_libraries", functions.library_count());
     text.constants(&[
         ("used_memory_lua", "0"),
         ("used_memory_lua_human", "0B"),
-        ("used_memory_scripts", "0"),
-        ("used_memory_scripts_human", "0B"),
         ("used_memory_vm_eval", "0"),
-        ("used_memory_scripts_eval", "0"),
-        ("number_of_cached_scripts", "0"),
-        ("number_of_functions", "0"),
-        ("number_of_libraries", "0"),
         ("used_memory_vm_functions", "0"),
         ("used_memory_vm_total", "0"),
         ("used_memory_vm_total_human", "0B"),
-        ("used_memory_functions", "0"),
     ]);
     let settings = facts.node.settings();
     text.bytes("maxmemory", settings.maxmemory);
@@ -340,6 +341,7 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.constants(&[("sync_full", "0"), ("sync_partial_ok", "0"), ("sync_partial_err", "0")]);
     text.line("expired_keys", totals.expired_keys);
     text.line("evicted_keys", totals.evicted_keys);
+    text.line("evicted_scripts", facts.node.scripts.cache.evicted());
     text.line("slow_replica_disconnections", totals.replicas_dropped);
     text.constants(&[
         ("expired_stale_perc", "0.00"),

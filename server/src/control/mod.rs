@@ -14,6 +14,7 @@ mod create;
 pub mod door;
 mod entrances;
 mod failover;
+mod functions;
 mod gain;
 mod hash_seed;
 mod identity;

@@ -39,6 +39,8 @@ pub enum NodeRequest {
     Renew(Renewal),
     /// Deliver these published messages to your subscribers.
     Publish(Chunk),
+    /// Which version of the cluster's state are your function libraries from?
+    FunctionsVersion,
 }
 
 /// The answer.
@@ -54,6 +56,8 @@ pub enum NodeReply {
     Granted(Option<Grant>),
     /// To [`NodeRequest::Publish`]; false if the chunk is refused.
     Published(bool),
+    /// To [`NodeRequest::FunctionsVersion`].
+    FunctionsVersion(u64),
 }
 
 /// Sums over a node's shards.
@@ -104,6 +108,9 @@ pub(super) fn node_handler(
                 }
                 Ok(NodeRequest::Publish(chunk)) => {
                     NodeReply::Published(messages.receive(view, from, chunk).await)
+                }
+                Ok(NodeRequest::FunctionsVersion) => {
+                    NodeReply::FunctionsVersion(view.scripts.state_version())
                 }
                 Err(error) => NodeReply::NotUnderstood(error.to_string()),
             })

@@ -36,7 +36,7 @@ pub struct Probe {
     pub process: u64,
     /// Cluster that it is a member of.
     pub cluster_id: Option<String>,
-    /// It follows the config group and redirects clients accordingly.
+    /// It follows the config group and redirects clients accordingly. Its function libraries have been merged.
     pub joined: bool,
     /// Keys that it holds.
     pub keys: u64,

@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
 use super::activate::FoundOnDisk;
+use super::functions::FunctionStore;
 use crate::config::{ClusterEvent, ClusterState, events_between};
 use crate::node::{MapView, NodeView};
 use crate::raft::ConfigGroup;
@@ -32,6 +33,7 @@ pub(super) struct Publisher {
     pub(super) view: Arc<NodeView>,
     /// The process started as a member.
     pub(super) was_member: bool,
+    pub(super) functions: Arc<FunctionStore>,
     /// Told when a shard's log has failed for good.
     pub(super) log_failed: Arc<Notify>,
 }
@@ -53,6 +55,8 @@ impl Publisher {
         failure_ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             let state = states.borrow_and_update().clone();
+            // Before the map, so that a node that serves keys has the functions too.
+            self.functions.publish();
             let unreachable = Arc::new(reach.borrow_and_update().clone());
             for shard in &self.shards {
                 shard.send(ToShard::Unreachable(unreachable.clone()));

@@ -15,6 +15,7 @@ use super::checkpoint::Checkpoints;
 use super::controller::{Input, run_controller};
 use super::door::Door;
 use super::entrances::Entrances;
+use super::functions::FunctionStore;
 use super::identity::Identity;
 use super::loading::load_shards;
 use super::node_rpc::node_handler;
@@ -75,6 +76,7 @@ pub(super) struct Control {
     pub(super) group: ConfigGroup,
     pub(super) stop: Arc<Notify>,
     pub(super) checkpoints: Arc<Checkpoints>,
+    pub(super) functions: Arc<FunctionStore>,
     /// Held by whoever makes nodes members: one at a time, as they share the node's reservations.
     pub(super) joining: tokio::sync::Mutex<()>,
     /// Whether the node waits to become a member, as what it is now. Held while its settings change.
@@ -153,6 +155,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
             "this node is a member of a cluster, whose nodes and clients must reach it: set port".into();
         return Err(SettingsError { place: "settings".into(), reason }.into());
     }
+    let functions = FunctionStore::open(me, view.clone(), group.clone(), was_member).await?;
     if was_member {
         if !has_begun {
             group.follow_again().await?;
@@ -180,6 +183,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         Checkpoints::new(view.clone(), shards.clone(), found.dir.clone(), found.is_logged.clone());
     let control = Arc::new(Control {
         checkpoints: checkpoints.clone(),
+        functions: functions.clone(),
         me,
         process,
         view: view.clone(),
@@ -216,6 +220,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         shards,
         view: view.clone(),
         was_member,
+        functions,
         log_failed: log_failed.clone(),
     };
     let publishing = publisher.run(&mut found);

@@ -1,5 +1,6 @@
 //! What connections and shards ask of the control thread.
 
+pub(crate) mod function;
 pub(crate) mod meet;
 
 use carousel_cluster::controller::Event;
@@ -9,6 +10,7 @@ use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use futures::channel::oneshot;
 
+pub use function::FunctionRequest;
 pub use meet::JoinRequest;
 
 use crate::config::SlotRange;
@@ -109,6 +111,8 @@ pub enum ControlRequest {
     Save(SaveRequest),
     /// `CONFIG SET` of what takes more than new values
     Configure(SettingsChange),
+    /// `FUNCTION LOAD | DELETE | FLUSH | RESTORE`
+    Function(FunctionRequest),
     /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE]`
     Shutdown {
         /// Take a checkpoint first; `None`: if the settings ask for any and there is no log.
@@ -187,7 +191,10 @@ pub enum SaveRequest {
 impl ControlRequest {
     /// The answer is a status, not a bulk string.
     pub fn answers_status(&self) -> bool {
-        matches!(self, Self::Save(_) | Self::Configure(_) | Self::Join(_))
+        match self {
+            Self::Function(request) => !matches!(request, FunctionRequest::Load { .. }),
+            _ => matches!(self, Self::Save(_) | Self::Configure(_) | Self::Join(_)),
+        }
     }
 
     /// What a request of a client means.
@@ -199,6 +206,7 @@ impl ControlRequest {
             return Ok(Self::Join(request));
         }
         match spec.id {
+            CommandId::Function => return FunctionRequest::parse(argv).map(Self::Function),
             CommandId::Shutdown => return parse_shutdown(argv),
             CommandId::Save => return Ok(Self::Save(SaveRequest::Save)),
             CommandId::BgRewriteAof => return Ok(Self::Save(SaveRequest::BgRewriteAof)),

@@ -27,6 +27,7 @@ use crate::metrics::{
     CheckpointKind, LatencyMonitor, Loading, Persistence, Rates, ShardMetrics, SlowLog, Times, Totals,
     process,
 };
+use crate::scripting::Scripts;
 use crate::settings::Settings;
 
 /// The version of Redis whose behaviour clients may count on.
@@ -83,6 +84,8 @@ pub struct NodeView {
     pub(crate) pubsub: Arc<PubSub>,
     /// Which clients track which keys.
     pub tracking: Arc<ClientTracking>,
+    /// Cached scripts, function libraries and running scripts.
+    pub(crate) scripts: Scripts,
     /// What each shard takes of `maxmemory`.
     pub memory_board: MemoryBoard,
     /// Commands that took long.
@@ -158,6 +161,7 @@ impl NodeView {
             monitors: Arc::default(),
             pubsub: Arc::default(),
             tracking: Arc::new(ClientTracking::new(shard_count)),
+            scripts: Scripts::default(),
             memory_board: MemoryBoard::new(shard_count),
             slowlog: SlowLog::default(),
             latency: LatencyMonitor::default(),

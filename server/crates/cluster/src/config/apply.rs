@@ -76,6 +76,9 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
             state.hash_seed.get_or_insert(seed);
             ConfigReply::Done
         }),
+        ConfigCommand::ChangeLibraries(change) => check_created(state)
+            .and_then(|()| state.libraries.apply(change))
+            .map(|()| ConfigReply::Applied { version: state.version }),
         ConfigCommand::CancelPlan { id, reason } => membership::cancel_plan(state, *id, reason),
         &ConfigCommand::SetBandwidth(bytes_per_second) => check_created(state).map(|()| {
             state.max_bandwidth = bytes_per_second;

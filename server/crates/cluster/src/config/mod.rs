@@ -6,6 +6,7 @@
 mod apply;
 mod events;
 mod failover;
+mod libraries;
 mod membership;
 mod old_formats;
 mod quorums;
@@ -17,6 +18,7 @@ pub(crate) mod testing;
 pub use apply::apply;
 pub use events::{ClusterEvent, events_between};
 pub use failover::{Health, LEASE_MS_DEFAULT, MemberStatus, host_port};
+pub use libraries::{IfExists, Libraries, LibraryChange, StoredFunction, StoredLibrary};
 pub use membership::{MemberChange, StoppedPlan};
 pub use quorums::{QuorumChange, Quorums};
 pub use slot_table::{SlotRange, SlotTable};

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use serde::{Deserialize, Serialize};
 
-use super::{Health, MemberChange, QuorumChange, Quorums, SlotRange, SlotTable, StoppedPlan};
+use super::{
+    Health, Libraries, LibraryChange, MemberChange, QuorumChange, Quorums, SlotRange, SlotTable, StoppedPlan,
+};
 
 /// What the config group agrees on. Equal on every node that applied the same commands.
 ///
@@ -57,6 +59,8 @@ pub struct ClusterState {
     pub repairing: BTreeSet<NodeId>,
     /// The latest plan, if it was cancelled or had to stop.
     pub stopped: Option<StoppedPlan>,
+    /// The libraries of `FUNCTION LOAD`.
+    pub libraries: Libraries,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -293,6 +297,8 @@ pub enum ConfigCommand {
     },
     /// Sets [`ClusterState::hash_seed`], unless it is set.
     SetHashSeed(u64),
+    /// Changes the function libraries. Replies [`ConfigReply::Applied`].
+    ChangeLibraries(LibraryChange),
 }
 
 /// What applying a command answers to its proposer.
@@ -310,6 +316,11 @@ pub enum ConfigReply {
     Planned(Option<u64>),
     /// Not done, and why: one line for an operator.
     Refused(String),
+    /// Done, and visible in every state from this version on.
+    Applied {
+        /// See [`ClusterState::version`].
+        version: u64,
+    },
 }
 
 /// What became of one [`SlotChange`].

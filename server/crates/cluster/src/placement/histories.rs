@@ -3,7 +3,13 @@
 //!
 //! `CAROUSEL_PLAN_SEEDS=n` runs seeds 0 to n - 1 at every size, and `CAROUSEL_PLAN_SEED=n` runs one seed.
 
-use std::collections::{BTreeMap, HashMap};
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "the tests read seeds and time the planner"
+)]
+
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -258,8 +264,8 @@ struct Count {
     holds: u32,
 }
 
-fn counts(map: &SlotMap) -> HashMap<NodeId, Count> {
-    let mut counts: HashMap<NodeId, Count> = HashMap::new();
+fn counts(map: &SlotMap) -> BTreeMap<NodeId, Count> {
+    let mut counts: BTreeMap<NodeId, Count> = BTreeMap::new();
     for run in map.runs() {
         counts.entry(run.primary()).or_default().leads += run.len() as u32;
         run.replicas.iter().for_each(|&node| counts.entry(node).or_default().holds += run.len() as u32);
@@ -297,7 +303,7 @@ struct Share {
 
 /// The unrounded shares of the members that have a weight.
 struct Shares {
-    nodes: HashMap<NodeId, Share>,
+    nodes: BTreeMap<NodeId, Share>,
     set_size: usize,
     zone_limit: usize,
 }
@@ -321,7 +327,7 @@ impl Shares {
         let total = |level| zones.values().map(|zone| held_in(zone, level).min(zone_max)).sum();
         let level = lowest_level(set_size as f64 * SLOTS, total);
         let weight: f64 = members.iter().map(|member| f64::from(member.weight)).sum();
-        let mut nodes = HashMap::new();
+        let mut nodes = BTreeMap::new();
         for (zone, members) in zones.values().enumerate() {
             let is_full = held_in(members, level) > zone_max;
             let level = if is_full { lowest_level(zone_max, |level| held_in(members, level)) } else { level };

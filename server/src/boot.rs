@@ -26,8 +26,9 @@ pub use crate::moved::boot::*;
 use crate::node::{MapView, NodeView, ProcessIdentity};
 use crate::peer::secret::Secret;
 use crate::settings::{LogLevel, Settings, SettingsError, foreign, version};
+use crate::shard_thread::run_shard;
 use crate::worker::mailbox::{Mailbox, Sender, mailbox};
-use crate::worker::{Cores, ShardContext, ToShard, run_shard};
+use crate::worker::{Cores, ShardContext, ToShard};
 #[cfg(feature = "glommio")]
 use carousel_runtime::glommio::Glommio;
 use carousel_runtime::uring::Uring;

@@ -21,9 +21,9 @@ pub mod peer;
 pub mod raft;
 mod random;
 pub mod refusal;
-#[allow(dead_code)]
 mod scripting;
 pub mod settings;
+mod shard_thread;
 mod worker;
 
 pub use carousel_cluster::{config, placement, planted};

@@ -28,7 +28,7 @@ pub(crate) mod root {
 
     pub mod conn {
         pub use crate::connection::serve;
-        pub use crate::dispatch::multi_shard::{Rounds, round_loop};
+        pub use crate::dispatch::multi_shard::{Batches as Rounds, batch_loop as round_loop};
 
         pub mod errand {
             pub use crate::worker::forwarded::{ForwardedBatch as Errand, Progress};
@@ -54,6 +54,7 @@ pub(crate) mod root {
         pub use crate::worker::{journal, mailbox};
 
         pub mod drive {
+            pub use crate::shard_thread::run_shard;
             pub use crate::worker::{ShardContext as ShardSeat, *};
         }
 

@@ -7,23 +7,24 @@ use carousel_shard::{CommitWait, CommitWaitState, Shard};
 
 use super::bounds::reuse;
 use crate::worker::forwarded::ForwardedBatch;
+use crate::worker::forwarded::write_unknown;
 
 /// Replies in request order; some may have to wait, some come from other shards.
 #[derive(Default)]
-pub(crate) struct Batch {
+pub(super) struct Batch {
     /// Reply bytes, without those that come from elsewhere.
-    pub(crate) out: Vec<u8>,
+    pub(super) out: Vec<u8>,
     /// Replies that may not leave yet, by their place in `out`.
     held: Vec<Held>,
     /// Replies that come from elsewhere, by where in `out` they belong.
     holes: Vec<Hole>,
     /// Per shard, what is sent there and comes back.
-    pub(crate) errands: Vec<Sent>,
+    pub(super) errands: Vec<Sent>,
 }
 
 /// A place between two replies.
 #[derive(Clone, Copy)]
-pub(crate) struct Mark {
+pub(super) struct Mark {
     out: usize,
     held: usize,
     holes: usize,
@@ -45,18 +46,18 @@ struct Hole {
 }
 
 /// An errand of this batch to one other shard.
-pub(crate) struct Sent {
+pub(super) struct Sent {
     /// Whose.
-    pub(crate) shard: ShardId,
+    pub(super) shard: ShardId,
     /// How many requests.
     count: usize,
     /// `None` while it is away.
-    pub(crate) errand: Option<Box<ForwardedBatch>>,
+    pub(super) errand: Option<Box<ForwardedBatch>>,
 }
 
 /// What became of waiting for a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Settled {
+pub(super) enum Settled {
     /// Everything may leave.
     Yes,
     /// Another shard has not answered.
@@ -68,7 +69,7 @@ pub(crate) enum Settled {
 impl Batch {
     /// The reply in `out[start..]` waits for `hold`.
     #[inline]
-    pub(crate) fn hold(&mut self, hold: CommitWait, start: usize) {
+    pub(super) fn hold(&mut self, hold: CommitWait, start: usize) {
         if hold == CommitWait::None {
             return;
         }
@@ -77,12 +78,12 @@ impl Batch {
     }
 
     /// Where the next reply begins.
-    pub(crate) fn mark(&self) -> Mark {
+    pub(super) fn mark(&self) -> Mark {
         Mark { out: self.out.len(), held: self.held.len(), holes: self.holes.len() }
     }
 
     /// The replies since `mark` are not wanted. What other shards are asked for is asked all the same.
-    pub(crate) fn mute_since(&mut self, mark: Mark) {
+    pub(super) fn mute_since(&mut self, mark: Mark) {
         self.out.truncate(mark.out);
         self.held.truncate(mark.held);
         self.holes.truncate(mark.holes);
@@ -90,7 +91,7 @@ impl Batch {
 
     /// A request goes with the errand to `shard`, which `begin` makes if there is none yet: its reply belongs at the present
     /// end of `out`.
-    pub(crate) fn send_along(
+    pub(super) fn send_along(
         &mut self,
         shard: ShardId,
         begin: impl FnOnce() -> Box<ForwardedBatch>,
@@ -107,20 +108,20 @@ impl Batch {
     }
 
     /// Requests for other shards.
-    pub(crate) fn asked(&self) -> usize {
+    pub(super) fn asked(&self) -> usize {
         self.errands.iter().map(|sent| sent.count).sum()
     }
 
     /// Nothing is to be waited for.
     #[inline]
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         self.held.is_empty() && self.errands.is_empty() && self.holes.is_empty()
     }
 
     /// Looks whether everything may leave; once `overdue`, what is still held becomes an error that says so.
     ///
     /// The shard is asked for only where something is held: to get it may mean to wait for a visitor.
-    pub(crate) fn settle<S: Deref<Target = Shard>>(
+    pub(super) fn settle<S: Deref<Target = Shard>>(
         &mut self,
         shard: impl FnOnce() -> S,
         overdue: bool,
@@ -204,29 +205,6 @@ impl Batch {
 
 fn reply_of<'a>(errands: &'a [Sent], hole: &Hole) -> &'a [u8] {
     errands[hole.errand].errand.as_ref().expect("settled").reply(hole.reply)
-}
-
-/// A reply that could not be confirmed: the outcome is unknown, never "failed".
-pub(crate) fn write_unknown(shard: &Shard, hold: CommitWait, out: &mut Vec<u8>) {
-    let (copies, needed) = shard.copies_of(hold);
-    let text = match shard.hold_state(hold) {
-        CommitWaitState::Lost => {
-            "-NOQUORUM The slot's primary changed before the write was confirmed, outcome unknown\r\n"
-                .to_string()
-        }
-        CommitWaitState::Unlogged => {
-            "-NOQUORUM The log of this shard has failed, see the server's log: what the command wrote or saw may not be on \
-             the disk, outcome unknown\r\n"
-                .to_string()
-        }
-        CommitWaitState::Held if matches!(hold, CommitWait::Confirm { .. }) && copies >= needed => {
-            "-NOQUORUM Too few replicas confirm that this node is still the slot's primary, outcome unknown\r\n".to_string()
-        }
-        CommitWaitState::Held | CommitWaitState::Released => {
-            format!("-NOQUORUM {copies} of {needed} replicas hold the write, outcome unknown\r\n")
-        }
-    };
-    out.extend_from_slice(text.as_bytes());
 }
 
 #[cfg(test)]

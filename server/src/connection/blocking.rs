@@ -12,10 +12,10 @@ use std::time::Duration;
 use carousel_commands::{awaited_keys, block_timeout_ms, reply_nothing};
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::{Argv, Version};
-use carousel_protocol::{ShardId, SlotId, key_slot};
+use carousel_protocol::{ShardId, key_slot};
 use carousel_runtime::Runtime;
 use carousel_shard::blocking::{Claim, Waiter};
-use carousel_shard::command::{OwnedCommand, slots_of};
+use carousel_shard::command::OwnedCommand;
 use carousel_shard::{Refusal, Shard};
 use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
@@ -26,31 +26,32 @@ use super::serve::{Connection, Pause};
 use super::work::Work;
 use crate::Now;
 use crate::clients::{Client, Unblock};
-use crate::dispatch::coordinator::{Coordinator, Failure, failure_reply, reply_of};
-use crate::dispatch::split;
+use crate::dispatch::plan::Target;
+use crate::dispatch::{Coordinator, Failure, reply_of};
 use crate::worker::{Call, Released, ShardHandle, Stopped};
+use carousel_shard::command::Caller;
 
 /// A blocking command that has found nothing, or has not looked yet.
-pub(crate) struct Block {
-    pub(crate) command: OwnedCommand,
+pub(super) struct Block {
+    pub(super) command: OwnedCommand,
     /// `None` is for ever.
-    pub(crate) timeout_ms: Option<u64>,
+    pub(super) timeout_ms: Option<u64>,
     /// When it was read, monotonic.
-    pub(crate) since_ns: u64,
+    pub(super) since_ns: u64,
     /// How long it took to find nothing: what it is said to have taken, as the waiting does not count.
-    pub(crate) looked_ns: u64,
+    pub(super) looked_ns: u64,
     /// The client is among those who wait, on this shard.
-    pub(crate) waits_here: Option<Wait>,
+    pub(super) waits_here: Option<Wait>,
     /// What it waits for, if not for elements.
-    pub(crate) condition: Option<Condition>,
+    pub(super) condition: Option<Condition>,
 }
 
 /// Something other than elements that a command waits for.
-pub(crate) struct Condition {
+pub(super) struct Condition {
     /// Ends the wait early.
-    pub(crate) is_met: LocalBoxFuture<'static, ()>,
+    pub(super) is_met: LocalBoxFuture<'static, ()>,
     /// The reply, whenever the wait ends.
-    pub(crate) reply: Box<dyn Fn() -> Vec<u8>>,
+    pub(super) reply: Box<dyn Fn() -> Vec<u8>>,
 }
 
 /// A command that had to wait no longer than this, for its slots or for what came before it, is as good as executed when it came.
@@ -63,7 +64,7 @@ fn has_gone(client: &Client, since_ns: u64, now: Now) -> bool {
 }
 
 /// How a waiting client hears of what it waits for.
-pub(crate) struct Wait {
+pub(super) struct Wait {
     claim: Claim,
     call: UnboundedSender<Call>,
     calls: UnboundedReceiver<Call>,
@@ -71,13 +72,13 @@ pub(crate) struct Wait {
 }
 
 impl Wait {
-    pub(crate) fn new(client: &Arc<Client>) -> Self {
+    pub(super) fn new(client: &Arc<Client>) -> Self {
         let ((call, calls), client) = (unbounded(), client.clone());
         Self { claim: Claim::new(move || client.is_there()), call, calls, shards: Vec::new() }
     }
 
     /// Adds the client to those who wait on this shard, whose part of the command's keys is in `request`.
-    pub(crate) fn begin_here(
+    pub(super) fn begin_here(
         &mut self,
         handle: &ShardHandle,
         core: &mut Shard,
@@ -94,27 +95,24 @@ impl Wait {
 
 impl Connection {
     /// A command that may have to wait.
-    pub(crate) fn run_blocking(
+    pub(super) fn run_blocking(
         &mut self,
         now: Now,
         spec: &'static CommandSpec,
-        slot: SlotId,
+        target: Target,
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
         let timeout_ms = match block_timeout_ms(spec, argv) {
             Ok(timeout_ms) => timeout_ms,
             Err(error) => return self.fail(spec, &error.to_string()),
         };
-        if !split::one_slot(spec, argv, slot) && !self.handle.may_cross_slots() {
-            return self.refused(spec, Refusal::Answer(split::CROSS_SLOT.into()), now);
-        }
         let since_ns = self.input_since_ns.unwrap_or(now.mono_ns);
         if has_gone(&self.session.client, since_ns, now) {
             return ControlFlow::Break(Pause::Close);
         }
-        let command = self.encoded(spec, argv);
+        let command = self.owned(spec, argv);
         let mut waits_here = None;
-        if slots_of(spec, argv).iter().all(|slot| self.handle.owner(*slot) == self.handle.id) {
+        if matches!(target, Target::One(shard, ..) if shard == self.handle.id) {
             let handle = self.handle.clone();
             let (start, version) = (self.batch.out.len(), self.session.version);
             let room = |bytes| handle.log_room(bytes);
@@ -148,7 +146,7 @@ impl Connection {
 }
 
 /// How waiting has ended.
-pub(crate) enum Waited {
+pub(super) enum Waited {
     /// With this reply.
     Reply(Vec<u8>),
     /// The client has gone, or the process is about to end.
@@ -162,7 +160,7 @@ impl From<Stopped> for Waited {
 }
 
 /// Whether a blocking command's reply says that there is nothing.
-pub(crate) fn is_nothing(command: &OwnedCommand, reply: &[u8], version: Version) -> bool {
+pub(super) fn is_nothing(command: &OwnedCommand, reply: &[u8], version: Version) -> bool {
     reply == nothing(command, version)
 }
 
@@ -171,15 +169,15 @@ fn nothing(command: &OwnedCommand, version: Version) -> Vec<u8> {
 }
 
 /// Executes a blocking command: waits until there is something for it, its time is over, or the client goes.
-pub(crate) async fn wait<R: Runtime>(
+pub(super) async fn wait<R: Runtime>(
     handle: &Rc<ShardHandle>,
     client: &Arc<Client>,
-    version: Version,
+    caller: Caller,
     block: Block,
     input: &mut Input<R>,
 ) -> Waited {
     let Block { command, timeout_ms, since_ns, waits_here, condition, .. } = block;
-    let waits = waits_here.is_some();
+    let (waits, version) = (waits_here.is_some(), caller.version);
     let mut waiting = Waiting {
         handle: handle.clone(),
         client,
@@ -191,11 +189,11 @@ pub(crate) async fn wait<R: Runtime>(
             .map(|ms| Box::pin(R::sleep(Duration::from_millis(ms))) as LocalBoxFuture<'static, ()>),
         wait: waits_here.unwrap_or_else(|| Wait::new(client)),
     };
-    let outcome = if waits { Ok(None) } else { waiting.begin(since_ns).await };
+    let outcome = if waits { Ok(None) } else { waiting.begin(caller, since_ns).await };
     let waited = match outcome {
         Ok(None) => waiting.wait_for_call(input).await,
         Ok(Some(reply)) => Ok(Waited::Reply(reply)),
-        Err(failure) => Ok(failure_reply(failure, version).map_or(Waited::Over, Waited::Reply)),
+        Err(failure) => Ok(failure.into_reply(version).map_or(Waited::Over, Waited::Reply)),
     };
     waiting.end();
     waited.unwrap_or_else(Waited::from)
@@ -224,10 +222,9 @@ enum Event {
 impl Waiting<'_> {
     /// Executes the command if it finds something, and puts the client among those who wait if not: both as one, so that
     /// nothing slips through in between.
-    async fn begin(&mut self, since_ns: u64) -> Result<Option<Vec<u8>>, Failure> {
+    async fn begin(&mut self, caller: Caller, since_ns: u64) -> Result<Option<Vec<u8>>, Failure> {
         let (handle, command, version) = (self.handle.clone(), self.command.clone(), self.version);
-        let mut coordinator = Coordinator::lock_for(&handle, version, &command).await?;
-        coordinator.client = self.connection;
+        let mut coordinator = Coordinator::lock_for(&handle, caller, &command).await?;
         if has_gone(self.client, since_ns, handle.now()) {
             let _: Released = coordinator.finish().await?;
             return Ok(None);

@@ -2,62 +2,15 @@
 //!
 //! Two looks at a clock would cost more than a GET. So requests that are over at once are timed together: those of a
 //! window, or those between two that are timed for themselves, share the time evenly. While somebody asks for less than
-//! [`TOGETHER_MICROS_MIN`] with `slowlog-log-slower-than`, each is timed for itself.
+//! a millisecond with `slowlog-log-slower-than`, each is timed for itself.
 
-use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Flags};
+use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId};
 
 use crate::metrics::ShardMetrics;
-use crate::settings::Settings;
-
-/// A threshold below this has every request timed for itself.
-const TOGETHER_MICROS_MIN: u64 = 1000;
+use crate::worker::timing::TimingSettings;
 
 /// Kinds of commands that are timed together at most.
 const RUNS_MAX: usize = 8;
-
-/// What of a shard's settings says how requests are timed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct TimingSettings {
-    /// `slowlog-log-slower-than`, in µs; `None` for never.
-    pub(crate) slow_micros: Option<u64>,
-    /// `slowlog-max-len`.
-    pub(crate) slow_entries: usize,
-    /// `latency-monitor-threshold`, in ms; `None` for never.
-    pub(crate) spike_ms: Option<u64>,
-    /// `latency-tracking`.
-    pub(crate) distribution: bool,
-}
-
-impl TimingSettings {
-    /// As the settings have it.
-    pub(crate) fn of(settings: &Settings) -> Self {
-        let threshold_ms = settings.latency_monitor_threshold_ms;
-        Self {
-            slow_micros: u64::try_from(settings.slowlog_log_slower_than).ok(),
-            slow_entries: settings.slowlog_max_len as usize,
-            spike_ms: (threshold_ms > 0).then_some(threshold_ms),
-            distribution: settings.latency_tracking,
-        }
-    }
-
-    /// May it share its time with others?
-    pub(crate) fn is_together(self, spec: &CommandSpec) -> bool {
-        is_quick(spec) && self.slow_micros.is_none_or(|micros| micros >= TOGETHER_MICROS_MIN)
-    }
-
-    /// Did it take so long that it is to be noted?
-    pub(crate) fn is_long(self, micros: u64) -> bool {
-        self.slow_micros.is_some_and(|least| micros >= least)
-            || self.spike_ms.is_some_and(|least| micros / 1000 >= least)
-    }
-}
-
-/// Commands that are over at once, whatever they are asked.
-fn is_quick(spec: &CommandSpec) -> bool {
-    spec.keys.is_one()
-        && (spec.flags.contains(Flags::FAST)
-            || matches!(spec.id, CommandId::Set | CommandId::SetEx | CommandId::PSetEx))
-}
 
 /// Requests of one command that are timed together.
 #[derive(Clone, Copy)]
@@ -67,8 +20,8 @@ struct Run {
 }
 
 /// The requests that are timed next.
-pub(crate) struct Meter {
-    pub(crate) settings: TimingSettings,
+pub(super) struct Meter {
+    pub(super) settings: TimingSettings,
     /// When the last ones ended, on the shard's clock.
     since_ns: u64,
     /// The first of them in the window.
@@ -95,20 +48,20 @@ impl Default for Meter {
 impl Meter {
     /// A batch begins.
     #[inline]
-    pub(crate) fn begin(&mut self, now_ns: u64, settings: TimingSettings) {
+    pub(super) fn begin(&mut self, now_ns: u64, settings: TimingSettings) {
         (self.settings, self.since_ns, self.used, self.joined) = (settings, now_ns, 0, NOTHING);
     }
 
     /// A window begins.
     #[inline]
-    pub(crate) fn next_window(&mut self) {
+    pub(super) fn next_window(&mut self) {
         self.from = 0;
     }
 
     /// The next request is executed; true where it joins those before it. Otherwise these are to be timed, and then
     /// [`Self::start`] called.
     #[inline]
-    pub(crate) fn joins(&mut self, spec: Option<&'static CommandSpec>) -> bool {
+    pub(super) fn joins(&mut self, spec: Option<&'static CommandSpec>) -> bool {
         let id = spec.map_or(UNKNOWN, |spec| spec.id as u16);
         if id == self.joined {
             self.runs[self.used - 1].count += 1;
@@ -129,7 +82,7 @@ impl Meter {
     }
 
     /// A request begins after those before it have been timed; returns whether it is to be timed for itself.
-    pub(crate) fn start(&mut self, spec: &'static CommandSpec, entry: EntryId) -> bool {
+    pub(super) fn start(&mut self, spec: &'static CommandSpec, entry: EntryId) -> bool {
         let is_together = self.settings.is_together(spec);
         self.push(entry);
         self.joined = if is_together { spec.id as u16 } else { NOTHING };
@@ -143,26 +96,26 @@ impl Meter {
 
     /// The last request is executed elsewhere, or not yet.
     #[inline]
-    pub(crate) fn is_not_here(&mut self) {
+    pub(super) fn is_not_here(&mut self) {
         if let Some(last) = self.used.checked_sub(1) {
             self.runs[last].count = self.runs[last].count.saturating_sub(1);
         }
     }
 
     /// Time in ns since the last ones ended.
-    pub(crate) fn spent_ns(&self, now_ns: u64) -> u64 {
+    pub(super) fn spent_ns(&self, now_ns: u64) -> u64 {
         now_ns.saturating_sub(self.since_ns)
     }
 
     /// Is there anything to be timed?
     #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.used == 0
     }
 
     /// The requests before `end` of the window have been executed by now: notes how long they took. Returns the first
     /// of them that is in the window, and the time in ns, where that is to be noted elsewhere too.
-    pub(crate) fn stop(&mut self, end: usize, now_ns: u64, metrics: &ShardMetrics) -> Option<(usize, u64)> {
+    pub(super) fn stop(&mut self, end: usize, now_ns: u64, metrics: &ShardMetrics) -> Option<(usize, u64)> {
         let spent_ns = now_ns.saturating_sub(std::mem::replace(&mut self.since_ns, now_ns));
         let runs = &self.runs[..std::mem::take(&mut self.used)];
         let from = std::mem::replace(&mut self.from, end);

@@ -5,28 +5,26 @@
 //! next batch begins, so for a client that does not read its replies nothing more is executed either, unless a setting says
 //! how much may wait.
 
-pub(crate) mod batch;
-pub(crate) mod blocking;
-pub(crate) mod bounds;
-pub(crate) mod caching;
-pub(crate) mod flush;
-pub(crate) mod hooks;
-pub(crate) mod input;
-pub(crate) mod meter;
-pub(crate) mod multi;
-pub(crate) mod output;
-pub(crate) mod pipeline;
-pub(crate) mod push;
-pub(crate) mod replicas;
-pub(crate) mod report;
-pub(crate) mod send;
-pub(crate) mod serve;
-pub(crate) mod sync;
-pub(crate) mod transaction;
-pub(crate) mod window;
-pub(crate) mod work;
+mod batch;
+mod blocking;
+mod bounds;
+mod caching;
+mod execute;
+mod flush;
+mod hooks;
+mod input;
+mod meter;
+mod multi;
+mod output;
+mod pipeline;
+mod push;
+mod replicas;
+mod send;
+mod serve;
+mod sync;
+mod transaction;
+mod window;
+mod work;
 
-pub(crate) use batch::write_unknown;
-pub(crate) use meter::TimingSettings;
-pub(crate) use serve::LOADING;
+pub(crate) use execute::LOADING;
 pub use serve::serve;

@@ -9,8 +9,8 @@ use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, key_slot};
 use carousel_shard::command::OwnedCommand;
 
-use crate::dispatch::coordinator::is_write;
-use crate::dispatch::split;
+use crate::dispatch::plan::may_write;
+use crate::dispatch::split::by_shard;
 use crate::limits;
 use crate::worker::ShardHandle;
 
@@ -19,7 +19,7 @@ const WATCHED_KEY_BYTES: usize = 64;
 
 /// A connection's transaction, from the first WATCH to EXEC.
 #[derive(Default)]
-pub(crate) struct Multi {
+pub(super) struct Multi {
     queue: Option<Queue>,
     watches: HashSet<KeyPlace>,
     /// The memory that they take, here and on their shards.
@@ -37,7 +37,7 @@ struct Queue {
 }
 
 /// What EXEC finds.
-pub(crate) enum Queued {
+pub(super) enum Queued {
     /// No MULTI came before.
     Nothing,
     /// A command was refused.
@@ -49,23 +49,23 @@ pub(crate) enum Queued {
 impl Multi {
     /// Whether commands are queued instead of executed.
     #[inline]
-    pub(crate) fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.queue.is_some()
     }
 
     /// How many commands are queued, and how many bytes they take; `None` without MULTI.
-    pub(crate) fn queued(&self) -> Option<(usize, usize)> {
+    pub(super) fn queued(&self) -> Option<(usize, usize)> {
         self.queue.as_ref().map(|queue| (queue.commands.len(), queue.bytes))
     }
 
     /// Whether EXEC would write.
-    pub(crate) fn writes(&self) -> bool {
+    pub(super) fn writes(&self) -> bool {
         let mut commands = self.queue.iter().flat_map(|queue| &queue.commands);
-        commands.any(|command| is_write(command.spec))
+        commands.any(|command| may_write(command.spec))
     }
 
     /// MULTI. False where it has been said before.
-    pub(crate) fn open(&mut self) -> bool {
+    pub(super) fn open(&mut self) -> bool {
         if self.queue.is_some() {
             return false;
         }
@@ -75,7 +75,7 @@ impl Multi {
 
     /// A command was refused: EXEC will not execute the others either.
     #[inline]
-    pub(crate) fn refuse(&mut self) {
+    pub(super) fn refuse(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.is_broken = true;
         }
@@ -85,7 +85,7 @@ impl Multi {
     ///
     /// # Errors
     /// The text of an error; the transaction is void then.
-    pub(crate) fn push(
+    pub(super) fn push(
         &mut self,
         spec: &'static CommandSpec,
         database: Database,
@@ -113,7 +113,7 @@ impl Multi {
     }
 
     /// EXEC: takes what is queued.
-    pub(crate) fn take(&mut self) -> Queued {
+    pub(super) fn take(&mut self) -> Queued {
         match self.queue.take() {
             None => Queued::Nothing,
             Some(queue) if queue.is_broken => Queued::Broken,
@@ -122,13 +122,13 @@ impl Multi {
     }
 
     /// EXEC has to wait: it will take the commands again.
-    pub(crate) fn reopen(&mut self, commands: Vec<OwnedCommand>) {
+    pub(super) fn reopen(&mut self, commands: Vec<OwnedCommand>) {
         let bytes = commands.iter().map(OwnedCommand::memory_bytes).sum();
         self.queue = Some(Queue { commands, bytes, is_broken: false });
     }
 
     /// DISCARD, RESET. False where there is nothing to discard.
-    pub(crate) fn discard(&mut self) -> bool {
+    pub(super) fn discard(&mut self) -> bool {
         self.queue.take().is_some()
     }
 
@@ -136,7 +136,7 @@ impl Multi {
     ///
     /// # Errors
     /// The text of an error: these are too many.
-    pub(crate) fn watch(
+    pub(super) fn watch(
         &mut self,
         database: Database,
         argv: Argv<'_>,
@@ -158,23 +158,28 @@ impl Multi {
     }
 
     /// The keys that are watched.
-    pub(crate) fn watches(&self) -> &HashSet<KeyPlace> {
+    pub(super) fn watches(&self) -> &HashSet<KeyPlace> {
         &self.watches
     }
 
+    /// The watched keys and their flag.
+    pub(super) fn watched(&self) -> crate::dispatch::exec::Watches<'_> {
+        (&self.watches, &self.trip)
+    }
+
     /// Set once a watched key has changed.
-    pub(crate) fn trip(&self) -> &DirtyFlag {
+    pub(super) fn trip(&self) -> &DirtyFlag {
         &self.trip
     }
 
     /// UNWATCH, and the end of a transaction or of the connection.
-    pub(crate) fn unwatch(&mut self, handle: &Rc<ShardHandle>) {
+    pub(super) fn unwatch(&mut self, handle: &Rc<ShardHandle>) {
         if self.watches.is_empty() {
             return;
         }
         self.watched_bytes = 0;
         let trip = std::mem::take(&mut self.trip);
-        for (shard, places) in split::by_shard(handle, std::mem::take(&mut self.watches), |place| place.0) {
+        for (shard, places) in by_shard(handle, std::mem::take(&mut self.watches), |place| place.0) {
             let trip = trip.clone();
             handle.post(shard, move |handle| {
                 let mut core = handle.core.borrow_mut();
@@ -188,7 +193,7 @@ impl Multi {
 
 /// Whether a command is executed although MULTI came before.
 #[inline]
-pub(crate) fn is_never_queued(spec: &CommandSpec) -> bool {
+pub(super) fn is_never_queued(spec: &CommandSpec) -> bool {
     matches!(spec.place, Place::Transaction) && spec.id != CommandId::Unwatch
         || matches!(spec.id, CommandId::Quit | CommandId::Reset)
 }

@@ -10,12 +10,12 @@ use carousel_shard::command::OwnedCommand;
 
 use super::serve::Connection;
 use super::window::Window;
-use crate::dispatch::coordinator::execute_alone;
+use crate::dispatch::execute_locked;
 use crate::dispatch::multi_shard::{self, Entered};
 
 impl Connection {
     /// Joins the requests behind number `n` of the window to what that one is, as far as they are of its kind.
-    pub(crate) fn join_row(
+    pub(super) fn join_row(
         &mut self,
         mut row: Vec<OwnedCommand>,
         window: &Window,
@@ -25,7 +25,7 @@ impl Connection {
     ) -> Vec<OwnedCommand> {
         let (spec, mut bytes) = (row[0].spec, row[0].len_bytes());
         // Replies with values may be long: more would be made than the client reads.
-        if !self.is_plain || !multi_shard::is_for_rounds(spec) || spec.merge == Merge::PerKey {
+        if !self.is_plain || !multi_shard::is_batchable(spec) || spec.merge == Merge::PerKey {
             return row;
         }
         for n in n + 1..window.len() {
@@ -36,22 +36,22 @@ impl Connection {
                 break;
             }
             self.handle.metrics.command(spec.id.into());
-            row.push(self.encoded(spec, argv));
+            row.push(self.owned(spec, argv));
             self.done = request.end;
         }
         row
     }
 
     /// Executes commands in their order, and appends their replies. Breaks where the connection is to end.
-    pub(crate) async fn execute_row(&mut self, row: &[OwnedCommand]) -> ControlFlow<()> {
+    pub(super) async fn execute_row(&mut self, row: &[OwnedCommand]) -> ControlFlow<()> {
         let (handle, caller) = (self.handle.clone(), self.caller());
-        let mut rounds = Entered::new(&handle, caller, row);
+        let mut rounds = Entered::new(&handle, &self.batches, caller, row);
         for (n, command) in row.iter().enumerate() {
             let done = match rounds.next(command).await {
                 Some(done) => done,
                 None => {
-                    let done = execute_alone(&handle, caller, command).await;
-                    rounds = Entered::new(&handle, caller, &row[n + 1..]);
+                    let done = execute_locked(&handle, caller, command).await;
+                    rounds = Entered::new(&handle, &self.batches, caller, &row[n + 1..]);
                     done
                 }
             };

@@ -18,11 +18,11 @@ use futures::future::{join, join_all, select};
 
 use super::blocking::{Block, Condition, Wait};
 use super::serve::{Connection, Pause};
-use super::sync::syncs_always;
 use super::work::Work;
 use crate::Now;
 use crate::admin::{replicas_acknowledging, replicas_wanted};
-use crate::dispatch::coordinator::reply_of;
+use crate::dispatch::exec::syncs_always;
+use crate::dispatch::reply_of;
 use crate::worker::ShardHandle;
 
 /// Pause between two looks at the replicas, at first and at most.
@@ -32,7 +32,7 @@ const POLLS_PER_SYNC: u64 = 50;
 
 /// The slots that a connection has written to since its last `WAIT`. Without any, all slots led here count.
 #[derive(Clone, Default)]
-pub(crate) struct WrittenSlots {
+pub(super) struct WrittenSlots {
     slots: Option<Box<[u64; SlotId::COUNT as usize / 64]>>,
     /// A write may have touched any slot.
     is_all: bool,
@@ -41,7 +41,7 @@ pub(crate) struct WrittenSlots {
 impl WrittenSlots {
     /// Notes a write to one slot, or with `None` to all.
     #[inline]
-    pub(crate) fn note(&mut self, slot: Option<SlotId>) {
+    pub(super) fn note(&mut self, slot: Option<SlotId>) {
         match slot {
             Some(slot) => {
                 self.slots.get_or_insert_with(|| Box::new([0; _]))[slot.index() / 64] |=
@@ -108,7 +108,7 @@ async fn count_replicas(
 
 impl Connection {
     /// Starts a `WAIT` or `WAITAOF` that has replicas to count. `None` if the command is to be answered at once.
-    pub(crate) fn wait_for_replicas(
+    pub(super) fn wait_for_replicas(
         &mut self,
         now: Now,
         spec: &'static CommandSpec,
@@ -147,7 +147,7 @@ impl Connection {
             })
         };
         Some(ControlFlow::Break(Pause::Work(Work::Block(Block {
-            command: self.encoded(spec, argv),
+            command: self.owned(spec, argv),
             timeout_ms: (timeout_ms > 0).then_some(timeout_ms),
             since_ns: now.mono_ns,
             looked_ns: 0,
@@ -159,7 +159,7 @@ impl Connection {
 
     /// The one reply in the batch is that of a committed write to `slots`. Holds it until the connection's own W is
     /// reached too, and replaces it if that takes too long.
-    pub(crate) async fn hold_for_write_quorum(&mut self, slots: WrittenSlots, copies: u8) {
+    pub(super) async fn hold_for_write_quorum(&mut self, slots: WrittenSlots, copies: u8) {
         if self.batch.out.first().is_none_or(|first| *first == b'-') {
             return;
         }

@@ -45,7 +45,7 @@ impl Connection {
         bytes: Vec<u8>,
     ) -> Sent {
         // Who has not said the password gets no memory for that; nor does anybody once the limit is gone.
-        if !self.is_let_in() || !self.handle.has_hard_output_limit() {
+        if self.caller().user.is_none() || !self.handle.has_hard_output_limit() {
             return match self.all_sent(output, input).await {
                 Ok(writer) => self.write(writer, input, bytes).await,
                 Err(error) => (Err(error), bytes),
@@ -77,8 +77,11 @@ impl Connection {
         let (mut patience, mut is_patient) = (pin!(R::sleep(limits::SEND_PATIENCE)), true);
         let read_before = self.input.len();
         // Who has not said the password gets no memory for that.
-        let ahead_bytes_max =
-            if self.is_let_in() { self.handle.input_bytes_max().saturating_sub(read_before) } else { 0 };
+        let ahead_bytes_max = if self.caller().user.is_some() {
+            self.handle.input_bytes_max().saturating_sub(read_before)
+        } else {
+            0
+        };
         poll_fn(|context| {
             if let Poll::Ready(sent) = sending.as_mut().poll(context) {
                 return Poll::Ready(sent);

@@ -5,41 +5,32 @@ use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use carousel_commands::subcommand::wrong_subcommand;
-use carousel_commands::{cluster_scan_has_slot, cluster_scan_without_slot};
-use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Flags, Merge, Place};
-use carousel_protocol::resp::{ARG_BYTES_MIN, Argv, Limits, ReplyWriter, RequestParser, Version};
-use carousel_protocol::{ShardId, SlotId};
+use carousel_protocol::command_table::EntryId;
+use carousel_protocol::resp::{ARG_BYTES_MIN, Limits, ReplyWriter, RequestParser, Version};
 use carousel_runtime::hang_up::HangUp;
 use carousel_runtime::{Runtime, Stream, Writer as _, turns};
-use carousel_shard::command::{Caller, OwnedCommand, ReserveLog, slots_of};
-use carousel_shard::{CommitWait, Consistency, Refusal, Request};
+use carousel_shard::command::{Caller, OwnedCommand};
 
 use super::batch::{Batch, Settled};
 use super::bounds::grow;
-use super::caching::tell_flushed;
 use super::flush::FlushMemory;
 use super::input::Input;
 use super::meter::Meter;
-use super::multi::{Multi, is_never_queued};
+use super::multi::Multi;
 use super::output::Output;
 use super::replicas::WrittenSlots;
-use super::report::is_report;
-use super::window::{Ahead, Window, WindowEnd};
+use super::window::{Window, WindowEnd};
 use super::work::Work;
-use crate::admin::commands::run_connection_command;
 use crate::clients::session::{Session, WaitAof};
 use crate::control_request::ControlRequest;
-use crate::dispatch::coordinator::{execute_alone, failure_reply, is_write};
-use crate::dispatch::{copy, cross, debug, multi_shard, split};
+use crate::dispatch::multi_shard::Batches;
+use crate::dispatch::plan::View;
+use crate::dispatch::{self, execute_locked};
 use crate::worker::ShardHandle;
 use crate::{Now, limits};
 
-/// Redis' words: clients know them.
-pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
-
 /// Why a batch ended before its input did.
-pub(crate) enum Pause {
+pub(super) enum Pause {
     /// The rest of a request is missing; at least so many bytes.
     NeedInput(usize),
     /// The replies are many: the client should read before more are made for it. Or it has taken long.
@@ -57,8 +48,13 @@ pub(crate) enum Pause {
 }
 
 /// Serves a client until it goes, is told to go, or breaks the protocol.
-pub async fn serve<R: Runtime>(handle: Rc<ShardHandle>, stream: R::Stream, session: Session) {
-    let mut connection = Connection::new(handle.clone(), session);
+pub async fn serve<R: Runtime>(
+    handle: Rc<ShardHandle>,
+    batches: Rc<Batches>,
+    stream: R::Stream,
+    session: Session,
+) {
+    let mut connection = Connection::new(handle.clone(), batches, session);
     serve_requests::<R>(&mut connection, stream).await;
     // It may have begun to wait for elements and ended before it came to that.
     handle.unblock(connection.session.id);
@@ -201,40 +197,45 @@ fn parser_limits(handle: &ShardHandle) -> Limits {
     Limits { bulk_bytes_max: handle.bulk_bytes_max(), ..Limits::default() }
 }
 
-pub(crate) struct Connection {
-    pub(crate) handle: Rc<ShardHandle>,
-    pub(crate) session: Session,
-    pub(crate) multi: Multi,
-    pub(crate) input: Vec<u8>,
+pub(super) struct Connection {
+    pub(super) handle: Rc<ShardHandle>,
+    pub(super) batches: Rc<Batches>,
+    /// The node as of the current window of requests.
+    pub(super) view: View,
+    pub(super) session: Session,
+    pub(super) multi: Multi,
+    pub(super) input: Vec<u8>,
     /// Bytes of `input` that are done with.
-    pub(crate) done: usize,
+    pub(super) done: usize,
     /// Room to make for the next read: more for a client that fills what it gets, so that it costs fewer rounds.
     room: usize,
     /// Taken out while a batch is run.
     parser: Option<RequestParser>,
     window: Window,
-    pub(crate) batch: Batch,
+    pub(super) batch: Batch,
     /// Requests of a batch that other shards may be asked; see [`Self::fit_asking`].
-    pub(crate) asked_max: usize,
-    pub(crate) meter: Meter,
+    pub(super) asked_max: usize,
+    pub(super) meter: Meter,
     /// Requests are to be executed, their replies sent, and nothing else; see [`Self::look_around`].
-    pub(crate) is_plain: bool,
-    pub(crate) flush_memory: FlushMemory,
+    pub(super) is_plain: bool,
+    pub(super) flush_memory: FlushMemory,
     /// What the last request is counted as.
-    pub(crate) entry: Option<EntryId>,
+    pub(super) entry: Option<EntryId>,
     /// Since when the next request waits, monotonic.
-    pub(crate) parked_since_ns: Option<u64>,
+    pub(super) parked_since_ns: Option<u64>,
     /// Since when there is something to do with the last that was read, monotonic.
-    pub(crate) input_since_ns: Option<u64>,
+    pub(super) input_since_ns: Option<u64>,
     /// For `WAIT`, in a cluster.
-    pub(crate) written: WrittenSlots,
+    pub(super) written: WrittenSlots,
 }
 
 impl Connection {
-    fn new(handle: Rc<ShardHandle>, session: Session) -> Self {
+    fn new(handle: Rc<ShardHandle>, batches: Rc<Batches>, session: Session) -> Self {
         let parser = RequestParser::new(parser_limits(&handle));
         Self {
+            view: dispatch::view(&handle),
             handle,
+            batches,
             session,
             multi: Multi::default(),
             input: Vec::new(),
@@ -338,10 +339,10 @@ impl Connection {
     ) -> Pause {
         self.meter.begin(now.mono_ns, self.handle.timing());
         loop {
-            parser.set_authenticated(self.is_let_in());
+            parser.set_authenticated(self.caller().user.is_some());
             self.look_around(now);
             self.meter.next_window();
-            let end = window.parse(parser, input, self.done, !self.is_let_in());
+            let end = window.parse(parser, input, self.done, self.caller().user.is_none());
             {
                 let core = self.handle.core.borrow();
                 window.prefetch(input, &core, self.session.database, |slot| {
@@ -395,439 +396,6 @@ impl Connection {
                 WindowEnd::Full => {}
             }
         }
-    }
-
-    /// The connection's quorums, and a time by which all its buffered requests had arrived.
-    fn consistency(&self, now: Now) -> (Consistency, u64) {
-        (self.session.consistency(), self.input_since_ns.unwrap_or(now.mono_ns))
-    }
-
-    /// A request waits: starts the probes that the reads behind it will need at a replica.
-    #[cold]
-    fn probe_ahead(&self, now: Now, window: &Window, from: usize) {
-        let consistency = self.consistency(now);
-        if !consistency.0.reads_at_replicas {
-            return;
-        }
-        for slot in (from..window.len()).filter_map(|n| window.ahead(n).slot) {
-            self.handle.core.borrow_mut().probe_ahead(now, slot, consistency);
-        }
-    }
-
-    /// The reply from `start` on waits for `holds`; that of a write also for the connection's own W.
-    pub(crate) fn hold_reply(&mut self, holds: Vec<CommitWait>, writes: bool, start: usize) {
-        let write_quorum = self.session.write_quorum.filter(|_| writes);
-        holds.into_iter().for_each(|hold| self.batch.hold(hold.at_least(write_quorum), start));
-    }
-
-    /// Whether the client has authenticated, or need not: the password may have been taken away since it came.
-    #[inline]
-    pub(crate) fn is_let_in(&self) -> bool {
-        self.session.authenticated || !self.handle.has_password()
-    }
-
-    /// Executes one request.
-    #[inline]
-    pub(crate) fn run(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
-        let Some(spec) = request.spec else {
-            return self.unknown_command(argv);
-        };
-        let entry = spec.entry_for(argv);
-        self.entry = Some(entry);
-        if !spec.arity_ok(argv.len()) {
-            let name = spec.name.to_ascii_lowercase();
-            return self.reject(spec, &format!("ERR wrong number of arguments for '{name}' command"));
-        }
-        if !spec.subcommands.is_empty()
-            && let Some(error) = wrong_subcommand(spec, argv)
-        {
-            return self.refuse_subcommand(spec, argv, &error);
-        }
-        if !self.is_let_in() && !spec.flags.contains(Flags::NOAUTH) {
-            return self.reject(spec, "NOAUTH Authentication required.");
-        }
-        if self.handle.is_loading() && !spec.flags_for(argv).contains(Flags::LOADING) {
-            return self.reject(spec, LOADING);
-        }
-        if self.handle.is_member() && is_write(spec) {
-            self.written.note(request.slot);
-        }
-        if self.multi.is_open() && !is_never_queued(spec) {
-            return self.queue(now, spec, request.slot, argv);
-        }
-        self.handle.metrics.command(entry);
-        match (spec.place_for(argv), request.slot) {
-            (Place::Key, _) if spec.id == CommandId::ClusterScan && !cluster_scan_has_slot(argv) => {
-                self.begin_cluster_scan(now, spec, argv)
-            }
-            // SORT_RO has one key, and looks at others by its patterns.
-            (Place::Key, Some(slot)) if spec.keys.is_one() && spec.id != CommandId::SortRo => {
-                self.run_on_slot(now, spec, slot, argv)
-            }
-            (Place::Key, Some(slot)) => self.run_on_keys(now, spec, slot, argv),
-            // Without a key, as a malformed OBJECT, nothing routes it: any shard knows the answer.
-            (Place::Key, None) => self.run_on_slot(now, spec, self.handle.first_slot(), argv),
-            (Place::Slot, _) => self.run_on_shard(now, spec, argv),
-            (Place::AllShards, _) if self.needs_memory(spec) => {
-                self.handle.metrics.command_not_executed(entry);
-                ControlFlow::Break(Pause::Parked)
-            }
-            (Place::AllShards, _) => self.run_on_all_shards(now, spec, argv),
-            (Place::Blocking, slot) => {
-                self.run_blocking(now, spec, slot.unwrap_or_else(|| self.handle.first_slot()), argv)
-            }
-            (Place::Remote, Some(slot))
-                if !split::one_slot(spec, argv, slot) && !self.handle.may_cross_slots() =>
-            {
-                self.refused(spec, Refusal::Answer(split::CROSS_SLOT.into()), now)
-            }
-            (Place::Remote, _) => ControlFlow::Break(Pause::Work(Work::Migrate(self.encoded(spec, argv)))),
-            (Place::Transaction, _) => self.run_transaction(now, spec, argv),
-            (Place::Connection, _) if debug::is_on_all_keys(spec, argv) => {
-                ControlFlow::Break(Pause::Work(Work::Debug(self.encoded(spec, argv))))
-            }
-            (Place::Connection, _) if is_report(spec, argv) => {
-                ControlFlow::Break(Pause::Work(Work::Report(self.encoded(spec, argv))))
-            }
-            (Place::Connection, _) => self.run_here(now, spec, argv),
-            (Place::Control, _) => match ControlRequest::parse(spec, argv) {
-                Ok(request) => ControlFlow::Break(Pause::Control(request)),
-                Err(text) => self.refuse(spec, &text),
-            },
-        }
-    }
-
-    /// A command about all keys of the node.
-    fn run_on_all_shards(
-        &mut self,
-        now: Now,
-        spec: &'static CommandSpec,
-        argv: Argv<'_>,
-    ) -> ControlFlow<Pause> {
-        if self.parked_since_ns.is_none() {
-            self.make_way_for_flush(spec);
-        }
-        if self.is_saved_after(spec) {
-            return ControlFlow::Break(Pause::Work(Work::Commands(vec![self.encoded(spec, argv)])));
-        }
-        if self.handle.shard_count == 1 {
-            return self.run_on_shard(now, spec, argv);
-        }
-        // Where commands may have keys of several shards, nobody is to see half of one.
-        if is_write(spec) || self.handle.may_cross_slots() && spec.merge != Merge::Any {
-            return self.run_on_shards(now, spec, argv);
-        }
-        ControlFlow::Break(Pause::Work(Work::Look(self.encoded(spec, argv))))
-    }
-
-    /// A CLUSTERSCAN whose cursor names no slot.
-    #[cold]
-    fn begin_cluster_scan(
-        &mut self,
-        now: Now,
-        spec: &'static CommandSpec,
-        argv: Argv<'_>,
-    ) -> ControlFlow<Pause> {
-        if let Some(text) = &*self.handle.node.refusal.load() {
-            return self.refuse(spec, text);
-        }
-        let start = self.batch.out.len();
-        cluster_scan_without_slot(argv, &mut ReplyWriter::new(&mut self.batch.out, self.session.version));
-        self.answer(spec, Ok(()), now, start)
-    }
-
-    /// Answers an error for what the command is, whatever its keys: an EXEC ends its transaction by that.
-    #[cold]
-    pub(crate) fn reject(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
-        if spec.id == CommandId::Exec {
-            return self.abort(spec, text);
-        }
-        self.refuse(spec, text)
-    }
-
-    /// Answers an error without having executed anything.
-    #[cold]
-    pub(crate) fn refuse(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
-        self.multi.refuse();
-        self.meter.is_not_here();
-        self.handle.metrics.command_rejected(self.entry_of(spec), text.as_bytes());
-        ReplyWriter::new(&mut self.batch.out, self.session.version).error(text);
-        ControlFlow::Continue(())
-    }
-
-    /// What the request that is run is counted as, which is one of that command.
-    #[inline]
-    fn entry_of(&self, spec: &CommandSpec) -> EntryId {
-        self.entry.unwrap_or(spec.id.into())
-    }
-
-    /// As [`Self::refuse`] with a whole reply; what nobody knows is counted as an error only.
-    #[cold]
-    fn refuse_subcommand(&mut self, spec: &CommandSpec, argv: Argv<'_>, error: &[u8]) -> ControlFlow<Pause> {
-        self.multi.refuse();
-        self.meter.is_not_here();
-        match spec.subcommand(argv.get(1)) {
-            Some(_) => self.handle.metrics.command_rejected(self.entry_of(spec), error.trim_ascii_end()),
-            None => self.handle.metrics.error(error.trim_ascii_end()),
-        }
-        self.batch.out.extend_from_slice(error);
-        ControlFlow::Continue(())
-    }
-
-    /// A command with one key.
-    #[inline]
-    fn run_on_slot(
-        &mut self,
-        now: Now,
-        spec: &'static CommandSpec,
-        slot: SlotId,
-        argv: Argv<'_>,
-    ) -> ControlFlow<Pause> {
-        let owner = self.handle.owner(slot);
-        if owner != self.handle.id {
-            self.send_whole(owner, spec, slot, argv);
-            return ControlFlow::Continue(());
-        }
-        self.run_request(now, self.request(spec, slot, argv))
-    }
-
-    #[inline]
-    fn request<'a>(&self, spec: &'static CommandSpec, slot: SlotId, argv: Argv<'a>) -> Request<'a> {
-        Request {
-            spec,
-            slot,
-            argv,
-            database: self.session.database,
-            version: self.session.version,
-            counts_as_use: self.session.counts_as_use,
-        }
-    }
-
-    pub(crate) fn caller(&self) -> Caller {
-        let Session { database, version, counts_as_use, id: client, .. } = self.session;
-        Caller { database, version, counts_as_use, client }
-    }
-
-    /// A request for what takes more than a batch.
-    pub(crate) fn encoded(&self, spec: &'static CommandSpec, argv: Argv<'_>) -> OwnedCommand {
-        OwnedCommand::of(spec, self.session.database, argv).counting_as_use(self.session.counts_as_use)
-    }
-
-    /// A command with several keys: of one slot, or on a lone node of any.
-    fn run_on_keys(
-        &mut self,
-        now: Now,
-        spec: &'static CommandSpec,
-        slot: SlotId,
-        argv: Argv<'_>,
-    ) -> ControlFlow<Pause> {
-        let alone = self.handle.shard_count == 1;
-        let owner = self.handle.owner(slot);
-        let command = |argv| ControlFlow::Break(Pause::Work(Work::Commands(vec![self.encoded(spec, argv)])));
-        // Whether one on another shard does is known there.
-        let takes_steps = || {
-            let (here, database) = (owner == self.handle.id, self.session.database);
-            !here || copy::takes_steps(&self.handle.core.borrow(), database, argv.get(1))
-        };
-        if copy::is_copy(spec, argv) && self.handle.may_cross_slots() && takes_steps() {
-            return command(argv);
-        }
-        if split::one_slot(spec, argv, slot) {
-            if !alone && self.handle.may_cross_slots() && cross::looks_everywhere(spec, argv) {
-                return command(argv);
-            }
-            return self.run_on_slot(now, spec, slot, argv);
-        }
-        if !self.handle.may_cross_slots() {
-            return self.refused(spec, Refusal::Answer(split::CROSS_SLOT.into()), now);
-        }
-        let slots = slots_of(spec, argv);
-        if !alone && cross::looks_everywhere(spec, argv) {
-            return command(argv);
-        }
-        if slots.iter().any(|slot| self.handle.owner(*slot) != owner) {
-            return self.run_on_shards(now, spec, argv);
-        }
-        if owner != self.handle.id {
-            self.send_whole(owner, spec, slot, argv);
-            return ControlFlow::Continue(());
-        }
-        self.run_across(now, self.request(spec, slot, argv), &slots)
-    }
-
-    /// A command with keys of several shards.
-    fn run_on_shards(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
-        // What the client has asked of other shards before is to be done before.
-        let may_begin = self.batch.errands.is_empty();
-        match may_begin.then(|| multi_shard::execute_now(&self.handle, self.caller(), spec, argv)).flatten() {
-            None => ControlFlow::Break(Pause::Work(Work::Commands(vec![self.encoded(spec, argv)]))),
-            Some(reply) => {
-                let start = self.batch.out.len();
-                self.batch.out.extend_from_slice(&reply);
-                self.answer(spec, Ok(()), now, start)
-            }
-        }
-    }
-
-    #[inline]
-    fn run_request(&mut self, now: Now, request: Request<'_>) -> ControlFlow<Pause> {
-        let consistency = self.consistency(now);
-        let (start, out) = (self.batch.out.len(), &mut self.batch.out);
-        let room = |bytes| self.handle.log_room(bytes);
-        let result = match consistency.0.is_plain() {
-            true => self.handle.core.borrow_mut().execute(now, request, out, room),
-            false => self.handle.core.borrow_mut().execute_with(
-                now,
-                request,
-                consistency,
-                out,
-                &room as &ReserveLog<'_>,
-            ),
-        };
-        if let Err(Refusal::NotAlone) = result {
-            return self.run_with_others(request);
-        }
-        let held = result.map(|hold| self.batch.hold(hold, start));
-        self.answer(request.spec, held, now, start)
-    }
-
-    /// A command with keys of several slots, all of this shard.
-    fn run_across(&mut self, now: Now, request: Request<'_>, slots: &[SlotId]) -> ControlFlow<Pause> {
-        let (start, out) = (self.batch.out.len(), &mut self.batch.out);
-        let room = |bytes| self.handle.log_room(bytes);
-        let result = self.handle.core.borrow_mut().execute_across(now, request, slots, out, room);
-        // One that waits for several slots needs a place in the queues of all of them, or others are always before it.
-        if let Err(Refusal::NotAlone | Refusal::Locked) = result {
-            return self.run_with_others(request);
-        }
-        let held = result.map(|holds| holds.into_iter().for_each(|hold| self.batch.hold(hold, start)));
-        self.answer(request.spec, held, now, start)
-    }
-
-    /// A command on keys of this shard that locks are needed for.
-    #[cold]
-    fn run_with_others(&self, request: Request<'_>) -> ControlFlow<Pause> {
-        ControlFlow::Break(Pause::Work(Work::Commands(vec![self.encoded(request.spec, request.argv)])))
-    }
-
-    /// A command on a shard's own state, whoever leads its slots: SCAN, COUNTKEYSINSLOT.
-    fn run_on_shard(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
-        if let Some(text) = self.refusal_of(spec) {
-            return self.refuse(spec, text);
-        }
-        let owner = split::shard_of(spec, argv, self.handle.shard_count);
-        let slot = self.handle.first_slot();
-        if owner != self.handle.id {
-            self.send_whole(owner, spec, slot, argv);
-            return ControlFlow::Continue(());
-        }
-        let request = self.request(spec, slot, argv);
-        let (start, out) = (self.batch.out.len(), &mut self.batch.out);
-        let room = |bytes| self.handle.log_room(bytes);
-        let result = self.handle.core.borrow_mut().execute_on_any(now, request, out, room);
-        let held = result.map(|holds| self.hold_reply(holds, is_write(spec), start));
-        tell_flushed(&self.handle, spec);
-        self.answer(spec, held, now, start)
-    }
-
-    /// What becomes of a request that was executed, with its reply from `start` on, or refused.
-    #[inline]
-    pub(crate) fn answer(
-        &mut self,
-        spec: &'static CommandSpec,
-        result: Result<(), Refusal>,
-        now: Now,
-        start: usize,
-    ) -> ControlFlow<Pause> {
-        match result {
-            Ok(()) => self.handle.metrics.command_answered(self.entry_of(spec), &self.batch.out[start..]),
-            Err(refusal) => return self.refused(spec, refusal, now),
-        }
-        self.parked_since_ns = None;
-        ControlFlow::Continue(())
-    }
-
-    /// A shard refused a request: it is parked, or gets its error.
-    #[cold]
-    pub(crate) fn refused(&mut self, spec: &CommandSpec, refusal: Refusal, now: Now) -> ControlFlow<Pause> {
-        let waits = match refusal {
-            Refusal::Locked => true,
-            Refusal::Park(_) => {
-                let since = *self.parked_since_ns.get_or_insert(now.mono_ns);
-                now.mono_ns < since + self.handle.park_ns()
-            }
-            _ => false,
-        };
-        self.handle.metrics.command_not_executed(self.entry_of(spec));
-        if waits {
-            return ControlFlow::Break(Pause::Parked);
-        }
-        self.parked_since_ns = None;
-        self.refuse(spec, &refusal.into_text())
-    }
-
-    /// A command of one other shard, whose first key is of `slot` if it has any.
-    fn send_whole(&mut self, owner: ShardId, spec: &'static CommandSpec, slot: SlotId, argv: Argv<'_>) {
-        let Self { handle, session, .. } = self;
-        let context = (session.database, session.version, session.consistency());
-        self.batch.send_along(
-            owner,
-            || handle.new_errand(session.id, session.counts_as_use),
-            |errand| errand.add(spec, slot, context, argv),
-        );
-        // It is timed there.
-        self.meter.is_not_here();
-    }
-
-    /// A command that needs only the connection and what the node publishes.
-    fn run_here(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
-        if matches!(spec.id, CommandId::Wait | CommandId::WaitAof)
-            && let Some(flow) = self.wait_for_replicas(now, spec, argv)
-        {
-            return flow;
-        }
-        let start = self.batch.out.len();
-        let mut reply = ReplyWriter::new(&mut self.batch.out, self.session.version);
-        run_connection_command(spec, argv, &mut self.session, &self.handle.node, &mut reply, now);
-        self.handle.metrics.command_answered(self.entry_of(spec), &self.batch.out[start..]);
-        self.session.push_before_reply(spec, &mut self.batch.out, start);
-        self.after_own_command(now);
-        if let Some(wait) = self.session.wait_aof.take() {
-            return ControlFlow::Break(Pause::Sync(wait));
-        }
-        if let Some(change) = self.session.settings_change.take() {
-            return ControlFlow::Break(Pause::Control(ControlRequest::Configure(change)));
-        }
-        if spec.id == CommandId::Reset {
-            self.multi.discard();
-            self.session.client.set_queued(None);
-            self.multi.unwatch(&self.handle);
-        }
-        if self.session.closing { ControlFlow::Break(Pause::Close) } else { ControlFlow::Continue(()) }
-    }
-
-    fn unknown_command(&mut self, argv: Argv<'_>) -> ControlFlow<Pause> {
-        // A browser made to talk to this port begins so: nothing that follows is meant for us. As Redis does.
-        if argv.get(0).eq_ignore_ascii_case(b"POST") || argv.get(0).eq_ignore_ascii_case(b"Host:") {
-            return ControlFlow::Break(Pause::Close);
-        }
-        // As Redis: at most 128 bytes of the name and of all arguments together.
-        let text =
-            |bytes: &[u8], room: usize| String::from_utf8_lossy(&bytes[..bytes.len().min(room)]).into_owned();
-        let name = text(argv.get(0), 128);
-        let mut rest = String::new();
-        for arg in argv.iter().skip(1) {
-            if rest.len() >= 128 {
-                break;
-            }
-            let room = 128 - rest.len();
-            rest.push_str(&format!("'{}' ", text(arg, room)));
-        }
-        self.multi.refuse();
-        let text = format!("ERR unknown command '{name}', with args beginning with: {rest}");
-        self.handle.metrics.error(text.as_bytes());
-        ReplyWriter::new(&mut self.batch.out, self.session.version).error(&text);
-        ControlFlow::Continue(())
     }
 
     fn send_errands(&mut self) {
@@ -886,15 +454,15 @@ impl Connection {
     #[cold]
     async fn execute_asked(&self, request: &OwnedCommand, version: Version) -> Vec<u8> {
         let caller = Caller { version, ..self.caller() };
-        let reply = match execute_alone(&self.handle, caller, request).await {
+        let reply = match execute_locked(&self.handle, caller, request).await {
             Ok((reply, spent_ns)) => {
                 self.took(request, spent_ns);
                 reply
             }
-            Err(failure) => match failure_reply(failure, version) {
-                Some(reply) => reply,
-                // The process ends, and nobody answers any more.
-                None => std::future::pending().await,
+            Err(failure) => match failure.into_reply(version) {
+                Ok(reply) => reply,
+                // The process is ending.
+                Err(_) => std::future::pending().await,
             },
         };
         self.handle.metrics.command_answered(request.entry(), &reply);

@@ -10,16 +10,11 @@ use futures::future::{Either, join_all, select};
 use super::serve::Connection;
 use crate::admin::wait_aof_reply;
 use crate::clients::session::WaitAof;
-use crate::settings::{AppendFsync, Settings};
-
-/// Whether what has been answered is synced, without anybody's waiting for it.
-pub(crate) fn syncs_always(settings: &Settings) -> bool {
-    settings.appendonly && settings.appendfsync == AppendFsync::Always
-}
+use crate::dispatch::exec::syncs_always;
 
 impl Connection {
     /// Waits, and answers. What the client has been answered before is written on all shards, and only to be synced.
-    pub(crate) async fn wait_for_sync<R: Runtime>(&mut self, wait: WaitAof) {
+    pub(super) async fn wait_for_sync<R: Runtime>(&mut self, wait: WaitAof) {
         let settings = self.handle.node.settings();
         let is_synced = if wait.local {
             let synced = async { join_all(self.handle.sync_all()).await.iter().all(Result::is_ok) };

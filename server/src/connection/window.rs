@@ -11,14 +11,14 @@ use carousel_protocol::{Database, SlotId};
 use carousel_shard::Shard;
 
 use super::bounds::reuse;
-use crate::dispatch::split::slot_of;
+use crate::dispatch::plan::first_slot;
 
 /// Requests parsed ahead.
 const REQUESTS_MAX: usize = 16;
 
 /// See the module. Its memory is used again for each window.
 #[derive(Default)]
-pub(crate) struct Window {
+pub(super) struct Window {
     requests: Vec<Ahead>,
     args: Vec<Vec<ArgRange>>,
     keys: Vec<KeyAt>,
@@ -28,27 +28,27 @@ pub(crate) struct Window {
 
 /// One request of the window.
 #[derive(Clone, Copy)]
-pub(crate) struct Ahead {
+pub(super) struct Ahead {
     /// Where in the input it starts.
     start: usize,
     /// Where the next one starts.
-    pub(crate) end: usize,
+    pub(super) end: usize,
     /// Its row of the command table.
-    pub(crate) spec: Option<&'static CommandSpec>,
+    pub(super) spec: Option<&'static CommandSpec>,
     /// The slot of its first key.
-    pub(crate) slot: Option<SlotId>,
+    pub(super) slot: Option<SlotId>,
     inline: bool,
 }
 
 impl Ahead {
     /// Its length.
-    pub(crate) fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.end - self.start
     }
 }
 
 /// Why a window ends.
-pub(crate) enum WindowEnd {
+pub(super) enum WindowEnd {
     /// It is full: there may be more requests.
     Full,
     /// The next request is not all there; at least so many bytes are missing.
@@ -60,7 +60,7 @@ pub(crate) enum WindowEnd {
 impl Window {
     /// Parses the requests that begin at `start` of `input`: one where `alone`, because it may change how the next is
     /// parsed.
-    pub(crate) fn parse(
+    pub(super) fn parse(
         &mut self,
         parser: &mut RequestParser,
         input: &[u8],
@@ -85,7 +85,7 @@ impl Window {
                         Argv::new(rest, &self.args[n])
                     };
                     let spec = if argv.is_empty() { None } else { command_table::lookup(argv.get(0)) };
-                    let slot = spec.and_then(|spec| slot_of(spec, argv));
+                    let slot = spec.and_then(|spec| first_slot(spec, argv));
                     self.requests.push(Ahead { start: at, end: at + consumed, spec, slot, inline });
                     at += consumed;
                     if inline {
@@ -103,35 +103,35 @@ impl Window {
     }
 
     /// Its requests are done with; what the parser has begun stays.
-    pub(crate) fn end(&mut self) {
+    pub(super) fn end(&mut self) {
         self.args[..self.requests.len()].iter_mut().for_each(reuse);
         self.requests.clear();
     }
 
     /// The arguments of the request that the parser has begun.
-    pub(crate) fn begun(&mut self) -> &mut Vec<ArgRange> {
+    pub(super) fn begun(&mut self) -> &mut Vec<ArgRange> {
         &mut self.args[self.begun]
     }
 
     /// Bytes that their list takes.
     #[inline]
-    pub(crate) fn begun_bytes(&self) -> usize {
+    pub(super) fn begun_bytes(&self) -> usize {
         self.args.get(self.begun).map_or(0, |args| args.len() * size_of::<ArgRange>())
     }
 
     /// Number of requests.
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.requests.len()
     }
 
     /// Request `n`.
     #[inline]
-    pub(crate) fn ahead(&self, n: usize) -> Ahead {
+    pub(super) fn ahead(&self, n: usize) -> Ahead {
         self.requests[n]
     }
 
     /// Request `n` and its arguments.
-    pub(crate) fn get<'a>(
+    pub(super) fn get<'a>(
         &'a self,
         parser: &'a RequestParser,
         input: &'a [u8],
@@ -143,7 +143,7 @@ impl Window {
     }
 
     /// Fetches the memory that the look-ups of the window's keys will need, of those slots that are `mine`.
-    pub(crate) fn prefetch(
+    pub(super) fn prefetch(
         &mut self,
         input: &[u8],
         shard: &Shard,

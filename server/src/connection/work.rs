@@ -1,77 +1,80 @@
-//! What a connection does between two batches.
+//! Requests that a connection awaits between two batches, because they need other shards or time.
 
 use std::ops::ControlFlow;
+use std::task::Context;
 
 use carousel_commands::{DirtyFlag, KeyPlace};
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, EntryId};
 use carousel_runtime::Runtime;
 use carousel_shard::command::OwnedCommand;
+use futures::channel::oneshot;
 
 use super::blocking::{self, Block, Waited};
 use super::input::Input;
 use super::replicas::WrittenSlots;
 use super::serve::Connection;
-use crate::dispatch::coordinator::{Failure, Wants, is_write, look_everywhere, reply_of};
-use crate::dispatch::{debug, migrate};
+use crate::dispatch::exec::{Exec, execute_in_session};
+use crate::dispatch::plan::{Target, may_write};
+use crate::dispatch::{Failure, debug, each_shard, migrate, reply_of, script};
 
-/// Work that takes several shards, or time.
-pub(crate) enum Work {
-    /// A command on keys of several shards, and those of its kind that follow.
+pub(super) enum Work {
+    /// A command that needs a multi-shard batch or locks, and the pipelined ones of its kind behind it.
     Commands(Vec<OwnedCommand>),
-    /// A command that looks at all shards.
-    Look(OwnedCommand),
-    /// A command that tells what all shards have counted.
+    EachShard(OwnedCommand, Target),
+    Session(OwnedCommand),
     Report(OwnedCommand),
-    /// DEBUG on all keys.
     Debug(OwnedCommand),
-    /// MIGRATE.
     Migrate(OwnedCommand),
-    /// EXEC, as it was sent, of commands on keys of another shard, or of several, or with another server.
-    Exec(OwnedCommand, Vec<OwnedCommand>, Wants),
-    /// WATCH of keys, some of which are on other shards.
+    /// A script, the slot of its first key, and its result if it has started.
+    Script(OwnedCommand, Option<SlotId>, Option<oneshot::Receiver<script::Executed>>),
+    /// The `EXEC` as it was sent, and its commands.
+    Exec(OwnedCommand, Exec),
+    /// `WATCH` of keys, some of which are on other shards.
     Watch(Vec<KeyPlace>, DirtyFlag),
-    /// A command that may wait.
     Block(Block),
 }
 
 impl Work {
-    /// Whether it is timed for itself, and not with its batch.
-    pub(crate) fn is_timed(&self) -> bool {
+    /// Whether it is timed by itself, and not with its batch.
+    pub(super) fn is_timed(&self) -> bool {
         !matches!(self, Self::Exec(..) | Self::Watch(..))
+    }
+
+    /// Its first command.
+    fn command(&self) -> Option<&OwnedCommand> {
+        match self {
+            Self::Commands(commands) => commands.first(),
+            Self::EachShard(command, _)
+            | Self::Session(command)
+            | Self::Report(command)
+            | Self::Debug(command)
+            | Self::Migrate(command)
+            | Self::Script(command, ..)
+            | Self::Exec(command, _)
+            | Self::Block(Block { command, .. }) => Some(command),
+            Self::Watch(..) => None,
+        }
     }
 
     /// The slots that it writes to, if it has one reply.
     fn written_slots(&self) -> Option<WrittenSlots> {
-        let commands = match self {
-            Self::Commands(commands) if commands.len() == 1 => &commands[..],
-            Self::Exec(_, commands, _) => commands,
-            Self::Migrate(command) | Self::Block(Block { command, .. }) => std::slice::from_ref(command),
-            Self::Commands(_) | Self::Look(_) | Self::Report(_) | Self::Debug(_) | Self::Watch(..) => &[],
+        let commands: Vec<_> = match self {
+            Self::Commands(commands) if commands.len() > 1 => return None,
+            Self::Exec(_, exec) => exec.commands().collect(),
+            _ => self.command().into_iter().collect(),
         };
         let mut written = None;
-        for command in commands.iter().filter(|command| is_write(command.spec)) {
+        for command in commands.into_iter().filter(|command| may_write(command.spec)) {
             written.get_or_insert_with(WrittenSlots::default).note(command.slots().first().copied());
         }
         written
     }
-
-    /// What it is counted as.
-    fn entry(&self) -> EntryId {
-        match self {
-            Self::Commands(commands) => commands[0].entry(),
-            Self::Look(command) | Self::Report(command) | Self::Debug(command) | Self::Migrate(command) => {
-                command.entry()
-            }
-            Self::Exec(..) => CommandId::Exec.into(),
-            Self::Watch(..) => CommandId::Watch.into(),
-            Self::Block(block) => block.command.entry(),
-        }
-    }
 }
 
 impl Connection {
-    /// Does what takes more than a batch, and appends its reply. Breaks where the process is about to end.
-    pub(crate) async fn do_work<R: Runtime>(&mut self, work: Work, input: &mut Input<R>) -> ControlFlow<()> {
+    /// Does the work and appends its reply. Breaks if the connection is to end.
+    pub(super) async fn do_work<R: Runtime>(&mut self, work: Work, input: &mut Input<R>) -> ControlFlow<()> {
         let own_quorum = self.session.write_quorum.and_then(|copies| Some((work.written_slots()?, copies)));
         self.execute_work(work, input).await?;
         if let Some((slots, copies)) = own_quorum {
@@ -81,46 +84,53 @@ impl Connection {
     }
 
     async fn execute_work<R: Runtime>(&mut self, work: Work, input: &mut Input<R>) -> ControlFlow<()> {
-        let (handle, version, entry) = (self.handle.clone(), self.session.version, work.entry());
+        let (handle, caller) = (self.handle.clone(), self.caller());
+        let (entry, begun) =
+            (work.command().map_or(CommandId::Watch.into(), OwnedCommand::entry), handle.now());
+        let mut poll_gone = |context: &mut Context<'_>| input.poll_gone(context, handle.input_bytes_max());
         self.note_work(&work);
-        let result = match work {
+        let is_report = matches!(work, Work::Report(_));
+        let (result, command) = match work {
+            Work::EachShard(command, target) => {
+                (each_shard::execute(&handle, caller.version, &command, target).await, command)
+            }
+            Work::Debug(command) => (debug::execute(&handle, caller, &command).await, command),
+            Work::Migrate(command) => {
+                (migrate::execute::<R>(&handle, caller, &command, &mut poll_gone).await, command)
+            }
+            Work::Script(command, slot, None) => {
+                (script::execute_and_wait(handle.clone(), caller, command.clone(), slot).await, command)
+            }
+            Work::Script(command, _, Some(running)) => (
+                script::wait_for_commit(&handle, running.await.unwrap_or(Err(Failure::Stopped))).await,
+                command,
+            ),
+            Work::Session(command) | Work::Report(command) => {
+                if is_report {
+                    each_shard::publish_metrics(&handle).await;
+                }
+                let mut reply = Vec::new();
+                execute_in_session(&command, &mut self.session, &handle, &mut reply, handle.now());
+                (Ok(reply), command)
+            }
             Work::Commands(commands) => {
                 let flow = self.execute_row(&commands).await;
                 self.save_after(commands.iter().any(|command| self.is_saved_after(command.spec))).await;
                 return flow;
             }
-            Work::Look(command) => {
-                let begun_ns = handle.now().mono_ns;
-                let result = look_everywhere(&handle, version, &command).await;
-                self.took(&command, handle.now().mono_ns - begun_ns);
-                result
+            Work::Watch(new, dirty) => {
+                let result = self.watch_across(new, dirty).await;
+                return self.end_work(entry, result.map_err(Failure::from));
             }
-            Work::Report(command) => {
-                let begun_ns = handle.now().mono_ns;
-                let reply = self.report::<R>(&command).await;
-                self.took(&command, handle.now().mono_ns - begun_ns);
-                Ok(reply)
-            }
-            Work::Debug(command) => {
-                let begun_ns = handle.now().mono_ns;
-                let result = debug::execute(&handle, version, &command).await;
-                self.took(&command, handle.now().mono_ns - begun_ns);
-                result
-            }
-            Work::Migrate(command) => {
-                let begun_ns = handle.now().mono_ns;
-                let result = migrate::execute(&handle, (self.session.id, version), &command, input).await;
-                self.took(&command, handle.now().mono_ns - begun_ns);
-                result
-            }
-            Work::Watch(new, trip) => self.watch_across(new, trip).await.map_err(Failure::from),
-            Work::Exec(exec, commands, wants) => {
+            Work::Exec(command, exec) => {
                 let wanted = self.session.replies;
-                let is_saved = commands.iter().any(|command| self.is_saved_after(command.spec));
-                let result = self.exec_across(&exec, commands, wants, input).await;
+                let is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
+                let (client, mut migrator) =
+                    ((&mut self.session, self.multi.watched()), migrate::migrator::<R>(&mut poll_gone));
+                let result = exec.execute_locked(&handle, client, &command, &mut migrator).await;
                 self.save_after(is_saved).await;
                 self.multi.unwatch(&handle);
-                // A CLIENT REPLY among its commands is about what follows it.
+                // A `CLIENT REPLY` among its commands applies to what follows it.
                 let wanted_next = std::mem::replace(&mut self.session.replies, wanted);
                 let flow = self.end_work(entry, result);
                 if wanted_next != wanted {
@@ -130,24 +140,23 @@ impl Connection {
             }
             Work::Block(block) => {
                 let (command, looked_ns) = (block.command.clone(), block.looked_ns);
-                match blocking::wait::<R>(&handle, &self.session.client, version, block, input).await {
-                    Waited::Reply(reply) => {
-                        self.took(&command, looked_ns);
-                        Ok(reply)
-                    }
-                    Waited::Over => {
-                        // Where it has sent too much meanwhile, the log says so.
-                        let _ = self.may_keep_input(input.early_bytes());
-                        return ControlFlow::Break(());
-                    }
-                }
+                let Waited::Reply(reply) =
+                    blocking::wait::<R>(&handle, &self.session.client, caller, block, input).await
+                else {
+                    // Logs it if the client has sent too much meanwhile.
+                    let _ = self.may_keep_input(input.early_bytes());
+                    return ControlFlow::Break(());
+                };
+                self.took(&command, looked_ns);
+                return self.end_work(entry, Ok(reply));
             }
         };
+        self.took(&command, handle.now().mono_ns - begun.mono_ns);
         self.end_work(entry, result)
     }
 
     /// What took more than a batch is over: appends its reply. Breaks where the process is about to end.
-    pub(crate) fn end_work(&mut self, entry: EntryId, result: Result<Vec<u8>, Failure>) -> ControlFlow<()> {
+    pub(super) fn end_work(&mut self, entry: EntryId, result: Result<Vec<u8>, Failure>) -> ControlFlow<()> {
         let reply = match result {
             Ok(reply) => {
                 self.handle.metrics.command_answered(entry, &reply);

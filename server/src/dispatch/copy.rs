@@ -13,26 +13,20 @@ use carousel_commands::{
     Effect, EffectIter, EffectsBuf, ItemPosition, KeyPlace, SaidUse, Tracking, next_items,
 };
 use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId, key_slot};
 use carousel_shard::Shard;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::route::TRY_AGAIN;
 use carousel_store::EntryRef;
 
-use super::coordinator::{Coordinator, Need, reply_of};
+use super::coordinator::Coordinator;
+use super::locks::Need;
+use super::reply_of;
+
+use super::coordinator::args_of;
 use super::cross;
 use crate::limits;
 use crate::worker::Stopped;
-
-/// Whether a command may copy a big collection.
-pub(crate) fn is_copy(spec: &CommandSpec, argv: Argv<'_>) -> bool {
-    match spec.id {
-        CommandId::Copy => true,
-        CommandId::Rename | CommandId::RenameNx => key_slot(argv.get(1)) != key_slot(argv.get(2)),
-        _ => false,
-    }
-}
 
 /// Whether copying that key takes so long that it is done in steps.
 pub(crate) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool {
@@ -86,12 +80,9 @@ fn entry_of<'t>(core: &'t Shard, slot: SlotId, database: Database, key: &[u8]) -
     core.tables.table(slot, database).get(core.tables.hasher().hash(key), key)
 }
 
-/// Executes a command that [`is_copy`] of a key that [`takes_steps`]; returns its reply.
-pub(crate) async fn in_steps(
-    c: &mut Coordinator,
-    command: &OwnedCommand,
-    args: &[Vec<u8>],
-) -> Result<Vec<u8>, Stopped> {
+/// Executes a command that copies a key that [`takes_steps`]; returns its reply.
+pub(crate) async fn in_steps(c: &mut Coordinator, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
+    let args = args_of(command);
     // What it does is seen from keys that stand in for the real ones.
     let (reply, groups) = cross::on_stand_ins(c, command, &args[1..3]).await?;
     let source: KeyPlace = (key_slot(&args[1]), command.database, args[1].clone().into());
@@ -132,7 +123,7 @@ async fn fail(c: &mut Coordinator, grown: Option<KeyPlace>, text: &str) -> Resul
         let change = change.take();
         c.act(c.handle.owner(slot), move |handle, core| core.change(handle.now(), slot, &change)).await?;
     }
-    Ok(reply_of(c.version, |out| out.error(text)))
+    Ok(reply_of(c.caller.version, |out| out.error(text)))
 }
 
 /// Makes a copy of a big collection at `place`, without its expiry; or a part of it, where there is no room: then it is the

@@ -9,26 +9,28 @@ use std::rc::Rc;
 
 use carousel_commands::{
     Effect, EffectIter, EffectSink, EffectsBuf, Exec, LogRoom, Tables, block_timeout_ms, effects_as,
-    execute as execute_command, looked_up_keys, looks_up_keys,
+    execute as execute_command, looked_up_keys,
 };
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, KeyAccess};
-use carousel_protocol::resp::{Argv, Reply, ReplyWriter, parse_reply};
+use carousel_protocol::resp::{Reply, ReplyWriter, parse_reply};
 use carousel_protocol::{Database, SlotId, key_slot};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::{Refusal, Shard};
 use carousel_store::{KeyHasher, Passing};
 
-use super::coordinator::{Coordinator, Failure, Need, args_of, reply_of};
+use super::Failure;
+use super::coordinator::Coordinator;
+use super::coordinator::args_of;
+use super::locks::Need;
+use super::reply_of;
+
+use super::plan::reads_unnamed_keys;
 use super::split;
 use crate::worker::{ShardHandle, Stopped};
 use crate::{Now, limits};
+use carousel_commands::SplitRead;
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
-
-/// Whether a command looks at keys that it does not name.
-pub(crate) fn looks_everywhere(spec: &CommandSpec, argv: Argv<'_>) -> bool {
-    matches!(spec.id, CommandId::Sort | CommandId::SortRo) && looks_up_keys(spec, argv)
-}
 
 /// Executes a command whose keys are on several shards, which have room for its arguments; returns its reply.
 ///
@@ -39,7 +41,7 @@ pub(crate) async fn execute(c: &mut Coordinator, command: &OwnedCommand) -> Resu
     if command.spec.flags.contains(Flags::BLOCKING)
         && let Err(error) = command.with_argv(|argv| block_timeout_ms(command.spec, argv))
     {
-        return Ok(reply_of(c.version, |out| out.error(&error.to_string())));
+        return Ok(reply_of(c.caller.version, |out| out.error(&error.to_string())));
     }
     match command.spec.id {
         CommandId::SMove => move_member(c, command.database, &args).await,
@@ -49,6 +51,7 @@ pub(crate) async fn execute(c: &mut Coordinator, command: &OwnedCommand) -> Resu
         CommandId::LMove | CommandId::BLMove if is_end(&args[3]) && is_end(&args[4]) => {
             move_element(c, command.database, &args, &args[3], &args[4]).await
         }
+        CommandId::XRead | CommandId::XReadGroup => Ok(read_streams(c, command).await?),
         CommandId::MSetNx => set_if_none_exists(c, command).await,
         CommandId::BLPop
         | CommandId::BRPop
@@ -100,7 +103,7 @@ fn read(reply: &[u8]) -> Result<Reply, Failure> {
 
 /// `SMOVE source destination member`
 async fn move_member(c: &mut Coordinator, db: Database, args: &[Vec<u8>]) -> Result<Vec<u8>, Failure> {
-    let (version, source, target, member) = (c.version, &args[1], &args[2], &args[3]);
+    let (version, source, target, member) = (c.caller.version, &args[1], &args[2], &args[3]);
     let (source_type, target_type) = (c.type_of(db, source).await?, c.type_of(db, target).await?);
     if source_type == b"none" {
         return Ok(reply_of(version, |out| out.integer(0)));
@@ -125,7 +128,7 @@ async fn move_element(
     from: &[u8],
     to: &[u8],
 ) -> Result<Vec<u8>, Failure> {
-    let (version, source, target) = (c.version, &args[1], &args[2]);
+    let (version, source, target) = (c.caller.version, &args[1], &args[2]);
     let (source_type, target_type) = (c.type_of(db, source).await?, c.type_of(db, target).await?);
     match (source_type.as_slice(), target_type.as_slice()) {
         (b"none", _) => return Ok(reply_of(version, |out| out.null())),
@@ -146,9 +149,22 @@ async fn move_element(
     Ok(reply_of(version, |out| out.bulk(&element)))
 }
 
+/// `XREAD` and `XREADGROUP`, one stream at a time.
+async fn read_streams(c: &mut Coordinator, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
+    let mut split = SplitRead::new(command.spec, command.argv(), c.caller.version);
+    while let Some((key, args)) = split.next_step() {
+        let step =
+            OwnedCommand::command(command.database, &args.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        split.take_reply(
+            &c.run(c.handle.owner(key_slot(&key)), step.counting_as_use(command.counts_as_use)).await?,
+        );
+    }
+    Ok(split.finish())
+}
+
 /// `MSETNX key value [key value ...]`
 async fn set_if_none_exists(c: &mut Coordinator, command: &OwnedCommand) -> Result<Vec<u8>, Failure> {
-    let (version, db) = (c.version, command.database);
+    let (version, db) = (c.caller.version, command.database);
     let args = args_of(command);
     for key in args[1..].iter().step_by(2) {
         if c.ask(db, key, &[b"EXISTS", key]).await? != Reply::Integer(0) {
@@ -175,7 +191,7 @@ async fn first_of(c: &mut Coordinator, command: &OwnedCommand, args: &[Vec<u8>])
         // The command itself says that there is nothing, or what is wrong with it.
         there.push(first);
     }
-    let nothing = reply_of(c.version, |out| out.null_array());
+    let nothing = reply_of(c.caller.version, |out| out.null_array());
     for index in there {
         with_one[first] = &args[index];
         let shard = c.handle.owner(key_slot(&args[index]));
@@ -224,12 +240,12 @@ async fn on_copies(
     use_keys(c, command, args).await?;
     copy_keys(c, &keys, CopyOf::Value, &mut tables).await?;
     passing.set(tables.used_bytes_of_keys());
-    if command.with_argv(|argv| looks_everywhere(spec, argv)) {
+    if reads_unnamed_keys(spec, command.argv()) {
         let more =
             command.with_argv(|argv| looked_up_keys(spec, command.database, argv, &tables, now.unix_ms));
         let Some(more) = more else {
             let text = "ERR this SORT looks up more keys than memory may hold the names of";
-            return Ok(reply_of(c.version, |out| out.error(text)));
+            return Ok(reply_of(c.caller.version, |out| out.error(text)));
         };
         let more: Vec<_> = more.into_iter().filter(|key| !keys.contains(key)).collect();
         copy_keys(c, &more, CopyOf::Value, &mut tables).await?;
@@ -238,12 +254,12 @@ async fn on_copies(
     let (out, effects) = run_on(&mut tables, c, command, now);
     if effects.len_bytes() > limits::WRITE_ARGUMENTS_BYTES_MAX {
         let text = "ERR what this command would write is too long for the log";
-        return Ok(reply_of(c.version, |out| out.error(text)));
+        return Ok(reply_of(c.caller.version, |out| out.error(text)));
     }
     let groups = effects.groups().map(|(slot, payload)| (slot, payload.to_vec()));
     match carry_out(c, spec, groups.collect()).await? {
         Ok(()) => Ok(out),
-        Err(text) => Ok(reply_of(c.version, |out| out.error(&text))),
+        Err(text) => Ok(reply_of(c.caller.version, |out| out.error(&text))),
     }
 }
 
@@ -317,7 +333,7 @@ fn run_on(tables: &mut Tables, c: &Coordinator, command: &OwnedCommand, now: Now
             now,
             tables,
             effects: &mut effects,
-            reply: ReplyWriter::new(&mut out, c.version).up_to(c.handle.output_bytes_max()),
+            reply: ReplyWriter::new(&mut out, c.caller.version).up_to(c.handle.output_bytes_max()),
             slot: key_slot(argv.get(first)),
             database: command.database,
             database_count: c.handle.core.borrow().options.databases,

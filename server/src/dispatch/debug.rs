@@ -1,75 +1,64 @@
 //! DEBUG on all keys of the node. Each piece is a transaction, or a part of one, that is short for every shard.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use carousel_commands::DataDigest;
 use carousel_protocol::ShardId;
-use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::number::parse_i64;
-use carousel_protocol::resp::{Argv, Version};
 use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
 
-use super::coordinator::{Coordinator, Failure, Needs, Part, args_of, needs_of, reply_of, wants};
-use super::split::CROSS_SLOT;
+use super::Failure;
+use super::coordinator::Coordinator;
+use super::coordinator::args_of;
+use super::reply_of;
+
+use super::locks::Locks;
+use super::plan::{CROSS_SLOT, first_slot, route};
+use super::squash::{Part, execute_parts};
+use super::view;
 use crate::control_request::{ControlRequest, SaveRequest};
 use crate::worker::{ShardHandle, Stopped};
+use carousel_shard::command::Caller;
 
 /// Most keys that POPULATE makes in one transaction, and about how many bytes of them.
 const PIECE_KEYS: usize = 512;
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Whether a command is for [`execute`].
-pub(crate) fn is_on_all_keys(spec: &CommandSpec, argv: Argv<'_>) -> bool {
-    let sub = |name: &str| argv.get(1).eq_ignore_ascii_case(name.as_bytes());
-    spec.id == CommandId::Debug
-        && match argv.len() {
-            2 => sub("DIGEST") || sub("LOADAOF") || sub("RELOAD"),
-            3.. if sub("RELOAD") => true,
-            3..=5 => sub("POPULATE"),
-            _ => false,
-        }
-}
-
 /// Executes it; returns its reply.
 pub(crate) async fn execute(
     handle: &Rc<ShardHandle>,
-    version: Version,
+    caller: Caller,
     command: &OwnedCommand,
 ) -> Result<Vec<u8>, Failure> {
     let args = args_of(command);
     match args[1].to_ascii_uppercase().as_slice() {
-        b"POPULATE" => populate(handle, version, command, &args[2..]).await,
-        b"DIGEST" => digest(handle, version).await,
-        b"LOADAOF" => load_log(handle, version).await,
-        _ => reload(handle, version, &args[2..]).await,
+        b"POPULATE" => populate(handle, caller, command, &args[2..]).await,
+        b"DIGEST" => digest(handle, caller).await,
+        b"LOADAOF" => load_log(handle, caller).await,
+        _ => reload(handle, caller, &args[2..]).await,
     }
-}
-
-fn refused(text: &'static str) -> Failure {
-    Failure::Refused(Refusal::Answer(text.into()))
 }
 
 /// `DEBUG POPULATE count [prefix] [size]`: keys `prefix:0`, `prefix:1`, ..., as far as they are not there.
 async fn populate(
     handle: &Rc<ShardHandle>,
-    version: Version,
+    caller: Caller,
     command: &OwnedCommand,
     args: &[Vec<u8>],
 ) -> Result<Vec<u8>, Failure> {
     let number = |text: &Vec<u8>| {
         let number = parse_i64(text).and_then(|number| usize::try_from(number).ok());
-        number.ok_or_else(|| refused("ERR value is out of range, must be positive"))
+        number.ok_or_else(|| Failure::error("ERR value is out of range, must be positive"))
     };
     let count = number(&args[0])?;
     let prefix = args.get(1).map_or(&b"key"[..], Vec::as_slice);
     let size = args.get(2).map(number).transpose()?.unwrap_or(0);
     if size > handle.core.borrow().value_bytes_max {
-        return Err(refused("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
+        return Err(Failure::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
     if !handle.may_cross_slots() {
-        return Err(refused(CROSS_SLOT));
+        return Err(Failure::error(CROSS_SLOT));
     }
     let piece_keys = (PIECE_BYTES / (prefix.len() + size).max(1)).clamp(1, PIECE_KEYS);
     let set = |n: usize| {
@@ -82,32 +71,32 @@ async fn populate(
     };
     for from in (0..count).step_by(piece_keys) {
         let commands: Vec<_> = (from..count.min(from + piece_keys)).map(set).collect();
-        let wants = wants(commands.iter().flat_map(OwnedCommand::slots), false, handle);
         let mut coordinator =
-            Coordinator::lock(handle, version, wants, needs_of(&commands, handle)?, BTreeSet::new()).await?;
-        let placed = commands.into_iter().map(|command| {
-            let shard = coordinator.only_shard(&command).expect("it has one key");
-            Part { shard, request: command, version: coordinator.version, is_whole: true }
-        });
-        let placed = placed.collect();
-        let replies = coordinator.execute_each(placed, 0).await?;
+            Coordinator::lock(handle, caller, Locks::of(handle, commands.iter(), [])?).await?;
+        let view = view(handle);
+        let part = |command: OwnedCommand| {
+            let slot = first_slot(command.spec, command.argv());
+            let plan = route(command.spec, command.argv(), slot, &view);
+            (handle.owner(slot.expect("it has a key")), Part { command, plan, caller })
+        };
+        let replies = execute_parts(&mut coordinator, commands.into_iter().map(part).collect(), 0).await?;
         let error = replies.into_iter().find(|reply| reply.starts_with(b"-"));
         if let Some(error) = coordinator.finish().await?.err().or(error) {
             return Ok(error);
         }
         handle.yield_now().await;
     }
-    Ok(reply_of(version, |out| out.ok()))
+    Ok(reply_of(caller.version, |out| out.ok()))
 }
 
 /// Everything locked, so that nothing changes between two pieces. Commands without keys are executed meanwhile.
-async fn lock_all(handle: &Rc<ShardHandle>, version: Version) -> Result<Coordinator, Failure> {
-    Coordinator::lock(handle, version, wants([], true, handle), Needs::new(), BTreeSet::new()).await
+async fn lock_all(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Coordinator, Failure> {
+    Coordinator::lock(handle, caller, Locks::all(handle)).await
 }
 
 /// `DEBUG DIGEST`: one fingerprint of all keys in all databases.
-async fn digest(handle: &Rc<ShardHandle>, version: Version) -> Result<Vec<u8>, Failure> {
-    let mut coordinator = lock_all(handle, version).await?;
+async fn digest(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Vec<u8>, Failure> {
+    let mut coordinator = lock_all(handle, caller).await?;
     let (unix_ms, mut digest) = (coordinator.unix_ms, DataDigest::default());
     for shard in (0..handle.shard_count).map(ShardId) {
         let mut next = Some(0);
@@ -121,39 +110,39 @@ async fn digest(handle: &Rc<ShardHandle>, version: Version) -> Result<Vec<u8>, F
             handle.yield_now().await;
         }
     }
-    let reply = reply_of(version, |out| out.simple(&digest.into_text()));
+    let reply = reply_of(caller.version, |out| out.simple(&digest.into_text()));
     Ok(coordinator.finish().await?.err().unwrap_or(reply))
 }
 
 /// `DEBUG RELOAD [MERGE] [NOFLUSH] [NOSAVE]`: takes a checkpoint, and then puts what a checkpoint of each slot reads as in the
 /// place of its keys. That is also what is to be read over the keys that are there: with `NOFLUSH` and `MERGE`.
-async fn reload(handle: &Rc<ShardHandle>, version: Version, options: &[Vec<u8>]) -> Result<Vec<u8>, Failure> {
+async fn reload(handle: &Rc<ShardHandle>, caller: Caller, options: &[Vec<u8>]) -> Result<Vec<u8>, Failure> {
     let is = |option: &[u8], name: &str| option.eq_ignore_ascii_case(name.as_bytes());
     if !options.iter().all(|option| ["MERGE", "NOFLUSH", "NOSAVE"].iter().any(|name| is(option, name))) {
-        return Err(refused("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."));
+        return Err(Failure::error("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."));
     }
     let saves = !options.iter().any(|option| is(option, "NOSAVE"));
     if saves {
         let saved = handle.ask_control(ControlRequest::Save(SaveRequest::BegunSince)).await.ok_or(Stopped)?;
         saved.map_err(|text| Failure::Refused(Refusal::Answer(text)))?;
     }
-    let coordinator = lock_all(handle, version).await?;
+    let coordinator = lock_all(handle, caller).await?;
     if !saves && has_unsaved_changes(handle).await? {
         coordinator.finish().await?.ok();
-        return Err(refused(
+        return Err(Failure::error(
             "ERR not supported: NOSAVE would take back what has changed since the last checkpoint",
         ));
     }
-    read_again(handle, version, coordinator).await
+    read_again(handle, caller, coordinator).await
 }
 
 /// `DEBUG LOADAOF`: the log has all changes, so what it reads as is what is there.
-async fn load_log(handle: &Rc<ShardHandle>, version: Version) -> Result<Vec<u8>, Failure> {
+async fn load_log(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Vec<u8>, Failure> {
     if !handle.node.settings().appendonly {
-        return Err(refused("ERR there is no log to load: appendonly is no"));
+        return Err(Failure::error("ERR there is no log to load: appendonly is no"));
     }
-    let coordinator = lock_all(handle, version).await?;
-    read_again(handle, version, coordinator).await
+    let coordinator = lock_all(handle, caller).await?;
+    read_again(handle, caller, coordinator).await
 }
 
 /// Whether there is something that the last checkpoint may lack.
@@ -167,7 +156,7 @@ async fn has_unsaved_changes(handle: &Rc<ShardHandle>) -> Result<bool, Failure> 
 
 async fn read_again(
     handle: &Rc<ShardHandle>,
-    version: Version,
+    caller: Caller,
     mut coordinator: Coordinator,
 ) -> Result<Vec<u8>, Failure> {
     for shard in (0..handle.shard_count).map(ShardId) {
@@ -177,5 +166,5 @@ async fn read_again(
             handle.yield_now().await;
         }
     }
-    Ok(coordinator.finish().await?.err().unwrap_or_else(|| reply_of(version, |out| out.ok())))
+    Ok(coordinator.finish().await?.err().unwrap_or_else(|| reply_of(caller.version, |out| out.ok())))
 }

@@ -20,11 +20,18 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::route::TRY_AGAIN;
 use carousel_store::rdb::Seal;
 
-use super::coordinator::{Coordinator, Failure, args_of, reply_of};
+use super::Failure;
+use super::coordinator::Coordinator;
+use super::coordinator::args_of;
+use super::reply_of;
+
 use super::cross;
+use super::migrate_target::PollGone;
 use super::migrate_target::{Patience, Target, TargetError};
-use crate::connection::input::Input;
 use crate::worker::{ShardHandle, Stopped};
+use carousel_shard::command::Caller;
+use futures::future::LocalBoxFuture;
+use std::marker::PhantomData;
 
 /// Keys that are sent before their answers are awaited: so many that the way there and back does not matter, and few enough
 /// that the answers fit the buffers of a connection which nobody reads.
@@ -39,15 +46,16 @@ const PIECE_BYTES: usize = 64 * 1024;
 /// Executes a MIGRATE that is a command of its own.
 pub(crate) async fn execute<R: Runtime>(
     handle: &Rc<ShardHandle>,
-    (client, version): (u64, Version),
+    caller: Caller,
     command: &OwnedCommand,
-    input: &mut Input<R>,
+    client: &mut PollGone<'_>,
 ) -> Result<Vec<u8>, Failure> {
+    let version = caller.version;
     let migration = match command.with_argv(Migration::parse) {
         Ok(migration) => migration,
         Err(error) => return Ok(reply_of(version, |out| out.error(&error.to_string()))),
     };
-    let mut coordinator = Coordinator::lock_for(handle, version, command).await?;
+    let mut coordinator = Coordinator::lock_for(handle, caller, command).await?;
     let is_there = is_any_there(&mut coordinator, command).await?;
     if let Err(unknown) = coordinator.finish().await? {
         return Ok(unknown);
@@ -55,34 +63,57 @@ pub(crate) async fn execute<R: Runtime>(
     if !is_there {
         return Ok(no_key(version));
     }
-    let patience = Patience::new(migration.timeout_ms, handle, input);
+    let patience = Patience::<R>::new(migration.timeout_ms, handle, client);
     let mut target = match Target::<R>::open(&migration, &handle.node, patience).await {
         Ok(target) => target,
         Err(error) => return Ok(reply_of(version, |out| out.error(&error.to_string()))),
     };
-    let mut coordinator = Coordinator::lock_for(handle, version, command).await?;
-    coordinator.client = client;
+    let mut coordinator = Coordinator::lock_for(handle, caller, command).await?;
     let reply = move_keys(&mut coordinator, &migration, command.database, &mut target).await?;
     Ok(coordinator.finish().await?.err().unwrap_or(reply))
 }
 
+/// Executes the `MIGRATE`s of an `EXEC`, which does not know the runtime that their sockets need.
+pub(crate) trait Migrator {
+    fn migrate<'a>(
+        &'a mut self,
+        c: &'a mut Coordinator,
+        command: &'a OwnedCommand,
+    ) -> LocalBoxFuture<'a, Result<Vec<u8>, Stopped>>;
+}
+
+/// A [`Migrator`] on runtime `R`, for this client.
+pub(crate) fn migrator<'c, R: Runtime>(client: &'c mut PollGone<'c>) -> impl Migrator + 'c {
+    struct On<'c, R>(&'c mut PollGone<'c>, PhantomData<R>);
+    impl<R: Runtime> Migrator for On<'_, R> {
+        fn migrate<'a>(
+            &'a mut self,
+            c: &'a mut Coordinator,
+            command: &'a OwnedCommand,
+        ) -> LocalBoxFuture<'a, Result<Vec<u8>, Stopped>> {
+            Box::pin(execute_within::<R>(c, command, self.0))
+        }
+    }
+    On::<R>(client, PhantomData)
+}
+
 /// Executes a MIGRATE of a transaction that has locked the slots of its keys.
-pub(crate) async fn execute_within<R: Runtime>(
+async fn execute_within<R: Runtime>(
     c: &mut Coordinator,
     command: &OwnedCommand,
-    input: &mut Input<R>,
+    client: &mut PollGone<'_>,
 ) -> Result<Vec<u8>, Stopped> {
     let migration = match command.with_argv(Migration::parse) {
         Ok(migration) => migration,
-        Err(error) => return Ok(reply_of(c.version, |out| out.error(&error.to_string()))),
+        Err(error) => return Ok(reply_of(c.caller.version, |out| out.error(&error.to_string()))),
     };
     if !is_any_there(c, command).await? {
-        return Ok(no_key(c.version));
+        return Ok(no_key(c.caller.version));
     }
-    let patience = Patience::new(migration.timeout_ms, &c.handle, input);
+    let patience = Patience::<R>::new(migration.timeout_ms, &c.handle, client);
     match Target::<R>::open(&migration, &c.handle.node, patience).await {
         Ok(mut target) => move_keys(c, &migration, command.database, &mut target).await,
-        Err(error) => Ok(reply_of(c.version, |out| out.error(&error.to_string()))),
+        Err(error) => Ok(reply_of(c.caller.version, |out| out.error(&error.to_string()))),
     }
 }
 
@@ -141,10 +172,10 @@ async fn move_keys<R: Runtime>(
         }
     }
     Ok(match error {
-        Some(text) => reply_of(c.version, |out| out.error(&text)),
+        Some(text) => reply_of(c.caller.version, |out| out.error(&text)),
         // Their time has come since somebody looked.
-        None if count == 0 => no_key(c.version),
-        None => reply_of(c.version, |out| out.ok()),
+        None if count == 0 => no_key(c.caller.version),
+        None => reply_of(c.caller.version, |out| out.ok()),
     })
 }
 

@@ -20,16 +20,20 @@ use futures::future::LocalBoxFuture;
 use rustix::net::{getpeername, getsockname};
 
 use crate::clients::ClientAddr;
-use crate::connection::input::Input;
 use crate::limits;
 use crate::node::NodeView;
 use crate::worker::ShardHandle;
+use std::marker::PhantomData;
+use std::task::Context;
 
 /// How long what is under way may take once the client has gone, and how often it is looked whether the node waits for it.
 const LAST_WAIT: Duration = Duration::from_secs(1);
 
 /// The longest answer that is read: it is "OK", or an error.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
+
+/// Polls whether the client that asked for the migration has disconnected.
+pub(crate) type PollGone<'a> = dyn FnMut(&mut Context<'_>) -> Poll<()> + 'a;
 
 /// Why a server has not done what it was asked.
 #[derive(Debug, thiserror::Error)]
@@ -56,19 +60,17 @@ pub(crate) enum TargetError {
 pub(crate) struct Patience<'c, R: Runtime> {
     step: Duration,
     node: Arc<NodeView>,
-    client: &'c mut Input<R>,
-    /// What the client may send meanwhile.
-    client_bytes_max: usize,
+    client: &'c mut PollGone<'c>,
+    runtime: PhantomData<R>,
     has_client_gone: bool,
     /// While it is nearly over.
     last_wait: Option<LocalBoxFuture<'static, ()>>,
 }
 
 impl<'c, R: Runtime> Patience<'c, R> {
-    pub(crate) fn new(step_ms: u64, handle: &ShardHandle, client: &'c mut Input<R>) -> Self {
+    pub(crate) fn new(step_ms: u64, handle: &ShardHandle, client: &'c mut PollGone<'c>) -> Self {
         let (step, node) = (Duration::from_millis(step_ms), handle.node.clone());
-        let client_bytes_max = handle.input_bytes_max();
-        Self { step, node, client, client_bytes_max, has_client_gone: false, last_wait: None }
+        Self { step, node, client, runtime: PhantomData, has_client_gone: false, last_wait: None }
     }
 
     /// Awaits a step; `None` where it takes too long. Then nothing more is to be waited for.
@@ -82,8 +84,7 @@ impl<'c, R: Runtime> Patience<'c, R> {
             while look.as_mut().poll(context).is_ready() {
                 look.set(R::sleep(LAST_WAIT));
             }
-            self.has_client_gone =
-                self.has_client_gone || self.client.poll_gone(context, self.client_bytes_max).is_ready();
+            self.has_client_gone = self.has_client_gone || (self.client)(context).is_ready();
             if !self.has_client_gone && !self.node.pause.is_held() {
                 self.last_wait = None;
             } else if self.last_wait.is_none() {

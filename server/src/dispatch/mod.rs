@@ -1,12 +1,96 @@
-//! Executes requests.
+//! Plans a request and executes it. Nothing here needs a socket.
+//!
+//! [`plan`] decides where a command runs. What runs it depends on where its keys are:
+//!
+//! | keys | mechanism | module |
+//! |---|---|---|
+//! | one shard | executed there, directly or in a forwarded batch | `carousel_shard::command` |
+//! | several shards, short | a multi-shard batch, with the shards' states in hand | [`multi_shard`] |
+//! | several shards otherwise | lock the slots, execute, commit | [`locks`], [`coordinator`] |
+//!
+//! `EXEC` ([`exec`]) and scripts ([`script`]) run their commands in a [`transaction::Transaction`]. It takes no locks while
+//! it stays on one shard and does not wait.
 
-pub(crate) mod coordinator;
-pub(crate) mod copy;
-pub(crate) mod cross;
+mod coordinator;
+mod copy;
+mod coroutine;
+mod cross;
 pub(crate) mod debug;
+pub(crate) mod each_shard;
+pub(crate) mod exec;
+pub(crate) mod hooks;
+mod locks;
 pub(crate) mod migrate;
-pub(crate) mod migrate_target;
+mod migrate_target;
 pub(crate) mod multi_shard;
-pub(crate) mod ready_keys;
+pub(crate) mod plan;
+mod ready_keys;
+pub(crate) mod script;
 pub(crate) mod split;
-pub(crate) mod squash;
+mod squash;
+mod transaction;
+
+use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_shard::Refusal;
+use carousel_shard::command::{Caller, User};
+
+pub(crate) use self::coordinator::{Coordinator, execute_locked};
+pub(crate) use self::copy::takes_steps;
+use self::plan::View;
+use crate::clients::session::Session;
+use crate::worker::{ShardHandle, Stopped};
+
+/// Why a command did not run.
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// The reply is this error.
+    Refused(Refusal),
+    /// The process is about to end.
+    Stopped,
+}
+
+impl From<Stopped> for Failure {
+    fn from(_: Stopped) -> Self {
+        Self::Stopped
+    }
+}
+
+impl Failure {
+    pub(crate) fn error(text: impl Into<String>) -> Self {
+        Self::Refused(Refusal::Answer(text.into()))
+    }
+
+    /// The error reply.
+    pub(crate) fn into_reply(self, version: Version) -> Result<Vec<u8>, Stopped> {
+        let Self::Refused(refusal) = self else { return Err(Stopped) };
+        Ok(reply_of(version, |out| out.error(&refusal.into_text())))
+    }
+}
+
+/// The bytes that `write` writes.
+pub(crate) fn reply_of(version: Version, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Vec<u8> {
+    let mut out = Vec::new();
+    write(&mut ReplyWriter::new(&mut out, version));
+    out
+}
+
+/// The node as the planner on this shard sees it now.
+#[inline]
+pub(crate) fn view(handle: &ShardHandle) -> View {
+    View {
+        own_slot: handle.first_slot(),
+        shard_count: handle.shard_count,
+        may_cross_slots: handle.may_cross_slots(),
+        is_loading: handle.is_loading(),
+        is_busy: handle.node.scripts.running.is_busy(),
+    }
+}
+
+/// The caller of a session's next command.
+#[inline]
+pub(crate) fn caller(handle: &ShardHandle, session: &Session) -> Caller {
+    let Session { database, version, counts_as_use, id: client, .. } = *session;
+    // The password may have been removed since the client connected.
+    let user = (session.authenticated || !handle.has_password()).then_some(User::Default);
+    Caller { user, database, version, counts_as_use, client }
+}

@@ -1,11 +1,11 @@
-//! Rounds: commands with keys of several shards, executed with the states of all of these in hand.
+//! Batches: commands with keys of several shards, executed with the states of all of these in hand.
 //!
 //! While a thread has them all, nobody can see half of a command. So commands that only look, and all on a node without a log,
 //! are executed without any lock on slots and without a message. What is recorded has its slots locked until every
 //! shard has written it, as any transaction over several shards; and all commands of a round are one such transaction.
 //! What cannot be executed so goes the long way, see [`super::coordinator`].
 //!
-//! The reasons are in `docs/decisions/0024-commands-of-several-shards-have-rounds.md`.
+//! The reasons are in `docs/decisions/0024-commands-of-several-shards-have-batches.md`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,7 +22,11 @@ use carousel_wal::transactions::TransactionId;
 use futures::channel::oneshot;
 use parking_lot::MutexGuard;
 
-use super::coordinator::{Coordinator, Failure, is_write, part_on};
+use super::Failure;
+use super::coordinator::Coordinator;
+use super::coordinator::part_on;
+use super::plan::is_write;
+
 use super::split::{self, Share};
 use crate::worker::{Released, ShardHandle, Stopped};
 use crate::{Now, limits};
@@ -35,7 +39,7 @@ const ARGUMENTS_MAX: usize = 1024;
 /// So many arguments of rounds may wait to be written before the next round: more would lock the slots that it wants.
 const UNFINISHED_ARGUMENTS_MAX: usize = 2 * ARGUMENTS_MAX;
 /// How often a command waits for the next round because a transaction holds one of its slots.
-const ROUNDS_MAX: u8 = 8;
+const MISSED_MAX: u8 = 8;
 /// How often the states are looked for before what waits for them goes the long way.
 const TRIES_MAX: u8 = 8;
 /// How long each of the states is waited for in the second half of these tries.
@@ -43,7 +47,7 @@ const STATE_WAIT: Duration = Duration::from_micros(200);
 
 /// What waits on a shard for the next round.
 #[derive(Default)]
-pub struct Rounds {
+pub struct Batches {
     waiting: RefCell<Vec<Waiting>>,
     /// Somebody has come, or a round has ended.
     come: LocalNotify,
@@ -57,7 +61,7 @@ struct Waiting {
     parts: Parts,
     /// Those of a client are executed in the order in which they have come.
     number: u64,
-    /// Rounds that it was not in.
+    /// Batches that it was not in.
     missed: u8,
     done: oneshot::Sender<Outcome>,
 }
@@ -79,7 +83,7 @@ type PartReply = (Vec<u8>, Vec<usize>);
 
 /// Whether commands of that kind are executed in rounds, if they are not too long: those with keys, and what looks at whole
 /// shards and takes no time, as DBSIZE.
-pub(crate) fn is_for_rounds(spec: &CommandSpec) -> bool {
+pub(crate) fn is_batchable(spec: &CommandSpec) -> bool {
     let looks_briefly = spec.flags.contains(Flags::FAST) && !is_write(spec);
     spec.merge != Merge::None && (spec.keys.first > 0 || looks_briefly)
 }
@@ -97,7 +101,7 @@ impl Parts {
     /// `None` for a command that is not executed in rounds.
     fn of(caller: Caller, spec: &'static CommandSpec, argv: Argv<'_>, shard_count: u16) -> Option<Self> {
         let (arguments, bytes) = (argv.len(), argv.iter().map(<[u8]>::len).sum());
-        if !is_for_rounds(spec) || arguments > ARGUMENTS_MAX || bytes > BYTES_MAX {
+        if !is_batchable(spec) || arguments > ARGUMENTS_MAX || bytes > BYTES_MAX {
             return None;
         }
         let mut shares = split::split(spec, caller.database, argv, shard_count);
@@ -114,11 +118,12 @@ impl Parts {
 /// Executes a command at once and returns its reply, if it can be without waiting for anybody or for any log.
 pub(crate) fn execute_now(
     handle: &Rc<ShardHandle>,
+    batches: &Batches,
     caller: Caller,
     spec: &'static CommandSpec,
     argv: Argv<'_>,
 ) -> Option<Vec<u8>> {
-    if !handle.rounds.waiting.borrow().is_empty() || is_write(spec) && handle.core.borrow().makes_records() {
+    if !batches.waiting.borrow().is_empty() || is_write(spec) && handle.core.borrow().makes_records() {
         return None;
     }
     let parts = Parts::of(caller, spec, argv, handle.shard_count)?;
@@ -139,18 +144,23 @@ pub(crate) struct Entered {
 
 impl Entered {
     /// Has commands executed in the next rounds.
-    pub(crate) fn new(handle: &ShardHandle, caller: Caller, commands: &[OwnedCommand]) -> Self {
-        let (rounds, mut outcomes) = (&handle.rounds, VecDeque::with_capacity(commands.len()));
+    pub(crate) fn new(
+        handle: &ShardHandle,
+        batches: &Batches,
+        caller: Caller,
+        commands: &[OwnedCommand],
+    ) -> Self {
+        let mut outcomes = VecDeque::with_capacity(commands.len());
         for command in commands {
             let parts = command.with_argv(|argv| Parts::of(caller, command.spec, argv, handle.shard_count));
             // Those behind it come when it has gone the long way.
             let Some(parts) = parts else { break };
             let (done, outcome) = oneshot::channel();
-            let number = rounds.count.replace(rounds.count.get() + 1);
-            rounds.waiting.borrow_mut().push(Waiting { parts, number, missed: 0, done });
+            let number = batches.count.replace(batches.count.get() + 1);
+            batches.waiting.borrow_mut().push(Waiting { parts, number, missed: 0, done });
             outcomes.push_back(outcome);
         }
-        rounds.come.set();
+        batches.come.set();
         Self { outcomes, caller }
     }
 
@@ -263,10 +273,14 @@ impl<'a> States<'a> {
     }
 
     /// What it takes to end the transaction that the commands were.
-    fn coordinator(&mut self, handle: &Rc<ShardHandle>) -> Coordinator {
+    fn coordinator(&mut self, handle: &Rc<ShardHandle>, caller: Caller) -> Coordinator {
         let id = self.transaction.unwrap_or_else(|| self.cores[0].1.new_transaction());
         let shards = self.cores.iter().map(|core| core.0).collect();
-        Coordinator::of_executed(handle, self.now, id, shards, std::mem::take(&mut self.wrote))
+        Coordinator {
+            unix_ms: self.now.unix_ms,
+            wrote: std::mem::take(&mut self.wrote),
+            ..Coordinator::new(handle, caller, id, shards)
+        }
     }
 
     /// Gives the states back. What was left to be done on other shards, as for a client that waited for a key, their own threads do.
@@ -279,27 +293,25 @@ impl<'a> States<'a> {
 }
 
 /// Has rounds for as long as the shard runs.
-pub async fn round_loop<R: Runtime>(handle: Rc<ShardHandle>) {
+pub async fn batch_loop<R: Runtime>(handle: Rc<ShardHandle>, batches: Rc<Batches>) {
     let mut tries = 0;
     loop {
         // Whoever is ready when the first one comes, comes too: this task is behind them.
-        handle.rounds.come.wait().await;
-        while !handle.rounds.waiting.borrow().is_empty()
-            && handle.rounds.unfinished.get() < UNFINISHED_ARGUMENTS_MAX
-        {
+        batches.come.wait().await;
+        while !batches.waiting.borrow().is_empty() && batches.unfinished.get() < UNFINISHED_ARGUMENTS_MAX {
             let wait = if tries < TRIES_MAX / 2 { Duration::ZERO } else { STATE_WAIT };
-            match run_round::<R>(&handle, wait) {
-                Round::Ran => tries = 0,
+            match run_batch::<R>(&handle, &batches, wait) {
+                Attempt::Ran => tries = 0,
                 // The end of an earlier round is heard of.
-                Round::Locked => break,
-                Round::Busy if tries < TRIES_MAX => {
+                Attempt::Locked => break,
+                Attempt::Busy if tries < TRIES_MAX => {
                     tries += 1;
                     // For whoever has the states.
                     std::thread::yield_now();
                 }
-                Round::Busy => {
+                Attempt::Busy => {
                     tries = 0;
-                    handle.rounds.waiting.take().into_iter().for_each(Waiting::go_the_long_way);
+                    batches.waiting.take().into_iter().for_each(Waiting::go_the_long_way);
                 }
             }
             R::yield_now().await;
@@ -308,7 +320,7 @@ pub async fn round_loop<R: Runtime>(handle: Rc<ShardHandle>) {
 }
 
 /// What became of a round.
-enum Round {
+enum Attempt {
     /// Commands were executed, or sent the long way.
     Ran,
     /// All wait for slots that an earlier round has.
@@ -318,9 +330,8 @@ enum Round {
 }
 
 /// Executes what waits, as far as a round takes it.
-fn run_round<R: Runtime>(handle: &Rc<ShardHandle>, wait: Duration) -> Round {
-    let rounds = &handle.rounds;
-    let mut waiting = rounds.waiting.take();
+fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: Duration) -> Attempt {
+    let mut waiting = batches.waiting.take();
     let (mut arguments, mut bytes) = (0, 0);
     let fits = waiting.iter().take_while(|waiting| {
         arguments += waiting.parts.arguments;
@@ -330,10 +341,12 @@ fn run_round<R: Runtime>(handle: &Rc<ShardHandle>, wait: Duration) -> Round {
     let later = waiting.split_off(fits.count().max(1));
     let Some(mut states) = States::take(handle, waiting.iter().map(|waiting| &waiting.parts), wait) else {
         waiting.extend(later);
-        rounds.wait_again(waiting);
-        return Round::Busy;
+        batches.wait_again(waiting);
+        return Attempt::Busy;
     };
 
+    // Committing executes nothing, so it does not matter for whom.
+    let any_caller = waiting[0].parts.caller;
     let (mut taken, mut missed, mut behind) = (Vec::new(), Vec::<Waiting>::new(), Vec::new());
     for waiting in waiting {
         if missed.iter().any(|missed| missed.client() == waiting.client()) {
@@ -365,25 +378,24 @@ fn run_round<R: Runtime>(handle: &Rc<ShardHandle>, wait: Duration) -> Round {
         begun_ns = now_ns;
     }
     put_off.extend(later);
-    let coordinator = waits.then(|| states.coordinator(handle));
+    let coordinator = waits.then(|| states.coordinator(handle, any_caller));
     states.let_go(handle);
 
     // Who waits for slots of an earlier round will soon have them. Others need locks of their own, or an error.
     let has_run = !executed.is_empty();
     if let Some(coordinator) = coordinator.filter(|_| has_run) {
-        rounds.unfinished.set(rounds.unfinished.get() + run_arguments);
-        let handle = handle.clone();
+        batches.unfinished.set(batches.unfinished.get() + run_arguments);
+        let batches = batches.clone();
         R::spawn(async move {
             let finished = coordinator.finish().await;
-            let rounds = &handle.rounds;
-            rounds.unfinished.set(rounds.unfinished.get() - run_arguments);
-            rounds.come.set();
+            batches.unfinished.set(batches.unfinished.get() - run_arguments);
+            batches.come.set();
             executed.into_iter().for_each(|executed| executed.answer(&finished));
         });
     } else {
         executed.into_iter().for_each(|executed| executed.answer(&Ok(Ok(()))));
     }
-    let may_wait = |waiting: &Waiting| rounds.unfinished.get() > 0 && waiting.missed < ROUNDS_MAX;
+    let may_wait = |waiting: &Waiting| batches.unfinished.get() > 0 && waiting.missed < MISSED_MAX;
     let (again, long): (Vec<_>, Vec<_>) = missed.into_iter().partition(may_wait);
     let is_stuck = !has_run && long.is_empty() && put_off.is_empty();
     let again = again.into_iter().map(|waiting| Waiting { missed: waiting.missed + 1, ..waiting });
@@ -391,8 +403,8 @@ fn run_round<R: Runtime>(handle: &Rc<ShardHandle>, wait: Duration) -> Round {
     let (with_it, rest): (Vec<_>, Vec<_>) =
         rest.partition(|waiting| long.iter().any(|long| long.client() == waiting.client()));
     long.into_iter().chain(with_it).for_each(Waiting::go_the_long_way);
-    rounds.wait_again(rest);
-    if is_stuck { Round::Locked } else { Round::Ran }
+    batches.wait_again(rest);
+    if is_stuck { Attempt::Locked } else { Attempt::Ran }
 }
 
 /// A command of a round.
@@ -413,7 +425,7 @@ impl Executed {
     }
 }
 
-impl Rounds {
+impl Batches {
     /// In the order in which they have come.
     fn wait_again(&self, waiting: Vec<Waiting>) {
         let mut all = self.waiting.borrow_mut();

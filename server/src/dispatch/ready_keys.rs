@@ -20,14 +20,14 @@ use crate::worker::{Released, ShardHandle, Stopped};
 
 /// What a transaction has changed that clients wait for.
 #[derive(Default)]
-pub(crate) struct Changed {
+pub(crate) struct ReadyKeys {
     /// Shards where clients may wait for it that wait on other shards too.
     pub(crate) shards: BTreeSet<ShardId>,
     /// The keys that its commands fill, by which does so first.
     named: BTreeMap<KeyPlace, usize>,
 }
 
-impl Changed {
+impl ReadyKeys {
     /// Notes the keys of the next command.
     pub(crate) fn note_keys_of(&mut self, command: &OwnedCommand) {
         for place in places_of(command, |spec, argv| filled_keys(spec, argv).collect()) {
@@ -69,23 +69,23 @@ impl Coordinator {
     /// shards when they have their slots back.
     pub(crate) async fn serve_waiting(&mut self) -> Result<Vec<Served>, Stopped> {
         let mut served = Vec::new();
-        if self.filled.shards.is_empty() {
+        if self.ready.shards.is_empty() {
             return Ok(served);
         }
-        let (caller_version, unix_ms) = (self.version, self.unix_ms);
+        let (caller_version, unix_ms) = (self.caller.version, self.unix_ms);
         // What they take is not taken by the one whose transaction it is.
-        self.client = 0;
+        self.caller.client = 0;
         // Those of the keys that clients may get something of by now.
         let mut open = BTreeSet::new();
         loop {
             let mut places: Vec<KeyPlace> = Vec::new();
-            for shard in self.filled.shards.clone() {
+            for shard in self.ready.shards.clone() {
                 places.extend(self.act(shard, |_, core| core.take_filled()).await?);
             }
             if places.is_empty() {
                 break;
             }
-            places.sort_by_key(|place| self.filled.named.get(place).copied().unwrap_or(usize::MAX));
+            places.sort_by_key(|place| self.ready.named.get(place).copied().unwrap_or(usize::MAX));
             open.extend(places.iter().cloned());
             for place in places {
                 let shard = self.handle.owner(place.0);
@@ -100,16 +100,16 @@ impl Coordinator {
                     let database = command.database;
                     let is_open = |key: &[u8]| open.contains(&(key_slot(key), database, key.into()));
                     let command = command.waiting_on(is_open);
-                    self.version = waiter.version;
+                    self.caller.version = waiter.version;
                     let reply = self.execute(&command).await?;
-                    self.filled.note_keys_of(&command);
+                    self.ready.note_keys_of(&command);
                     // What was moved is there for those who come next.
                     open.extend(places_of(&command, |spec, argv| spec.key_indices(argv).collect()));
                     served.push(Served { shard, connection: waiter.connection, reply });
                 }
             }
         }
-        self.version = caller_version;
+        self.caller.version = caller_version;
         Ok(served)
     }
 }

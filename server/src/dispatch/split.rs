@@ -5,17 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use carousel_commands::{parse_scan_cursor, scan_cursor_shard};
-use carousel_protocol::command_table::{CommandId, CommandSpec, KeyOption, Merge};
-use carousel_protocol::resp::number::parse_i64;
+use carousel_protocol::command_table::{CommandSpec, Merge};
 use carousel_protocol::resp::{Argv, Reply, ReplyWriter, Version, parse_reply};
 use carousel_protocol::{Database, ShardId, SlotId, key_slot};
 use carousel_shard::command::OwnedCommand;
 
 use crate::worker::ShardHandle;
-
-/// Redis' words where slots cannot be crossed.
-pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 /// Things that belong to slots, by the shards of those.
 pub(crate) fn by_shard<T>(
@@ -28,40 +23,6 @@ pub(crate) fn by_shard<T>(
         by_shard.entry(handle.owner(slot(&thing))).or_default().push(thing);
     }
     by_shard
-}
-
-/// The slot of a request's first key; `None` where it has none.
-#[inline]
-pub(crate) fn slot_of(spec: &CommandSpec, argv: Argv<'_>) -> Option<SlotId> {
-    if spec.keys.option == KeyOption::Keys {
-        return spec.key_indices(argv).next().map(|index| key_slot(argv.get(index)));
-    }
-    let first = spec.keys.first;
-    (first > 0 && (first as usize) < argv.len()).then(|| key_slot(argv.get(first as usize)))
-}
-
-/// The shard that a request of [`Place::Slot`] goes to: that of its cursor, or of the slot that it names. One that
-/// makes no sense goes to the first, which says what is wrong with it.
-///
-/// [`Place::Slot`]: carousel_protocol::command_table::Place::Slot
-pub(crate) fn shard_of(spec: &CommandSpec, argv: Argv<'_>, shard_count: u16) -> ShardId {
-    let shard = match spec.id {
-        CommandId::Scan => {
-            parse_scan_cursor(argv.get(1)).map(|cursor| scan_cursor_shard(cursor, shard_count))
-        }
-        CommandId::Debug if argv.len() > 2 => Some(ShardId::of_slot(key_slot(argv.get(2)), shard_count)),
-        _ => (argv.len() > 2)
-            .then(|| parse_i64(argv.get(2)))
-            .flatten()
-            .and_then(|slot| SlotId::new(u16::try_from(slot).ok()?))
-            .map(|slot| ShardId::of_slot(slot, shard_count)),
-    };
-    shard.unwrap_or(ShardId(0))
-}
-
-/// Do all keys share one slot?
-pub(crate) fn one_slot(spec: &CommandSpec, argv: Argv<'_>, first: SlotId) -> bool {
-    spec.key_indices(argv).all(|i| key_slot(argv.get(i)) == first)
 }
 
 /// The part of a command that one shard executes.

@@ -15,9 +15,7 @@ use parking_lot::Mutex;
 
 pub(crate) use cache::ScriptCache;
 pub(crate) use functions::{Functions, stored};
-#[allow(unused_imports)]
 pub(crate) use local::LocalScripts;
-#[allow(unused_imports)]
 pub(crate) use running::{Kind, RunGuard, Running};
 
 /// The reply to `EVALSHA` with an unknown digest.

@@ -419,6 +419,8 @@ async fn end_together<R: Runtime>(
             Either::Right(_) => {}
         }
     }
+    // A script that is running may still lock slots of this shard.
+    drop(handle.lock_scripts().await);
     // Who gets its locks from now on changes nothing before it is over.
     let holders = handle.core.borrow().lock_holders();
     await_end::<R>(handle, holders).await?;

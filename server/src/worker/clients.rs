@@ -1,41 +1,11 @@
 //! The clients of a shard: how they come, and how silent ones go.
 
-use std::rc::Rc;
 use std::time::Duration;
-
-use carousel_runtime::Runtime;
 
 use super::{ShardHandle, ToShard};
 use crate::Now;
-use crate::clients::ClientAddr;
-use crate::clients::places::ClientPlace;
-use crate::clients::session::Session;
 
 impl ShardHandle {
-    /// Starts to serve a client.
-    pub(super) fn welcome<R: Runtime>(
-        self: &Rc<Self>,
-        stream: std::net::TcpStream,
-        addr: ClientAddr,
-        laddr: ClientAddr,
-        place: ClientPlace,
-    ) -> std::io::Result<()> {
-        let client = self.node.clients().register(addr, laddr, self.id, self.now());
-        let session = Session::new(client, &self.node.settings());
-        let stream = R::adopt(stream)?;
-        self.metrics.connections.add(1);
-        self.metrics.connections_accepted.add(1);
-        let handle = self.clone();
-        R::spawn(async move {
-            let id = session.id;
-            crate::connection::serve::<R>(handle.clone(), stream, session).await;
-            handle.errands.forget(id);
-            handle.metrics.connections.sub(1);
-            drop(place);
-        });
-        Ok(())
-    }
-
     /// No shard of the node does anything for so long, as for `DEBUG SLEEP`.
     pub(crate) fn stand_still(&self, duration: Duration) {
         for (i, mailbox) in self.mailboxes.iter().enumerate() {

@@ -15,14 +15,14 @@ use parking_lot::{ArcMutexGuard, Mutex, MutexGuard, RawMutex};
 /// small requests takes.
 const VISITOR_LOOKS: usize = 200;
 
-/// The state machines of a node's shards, by their numbers.
+/// The state machines of a node's shards, by their numbers, and the node's script lock.
 #[derive(Clone)]
-pub struct Cores(Arc<[Arc<Mutex<Shard>>]>);
+pub struct Cores(Arc<[Arc<Mutex<Shard>>]>, pub(super) Arc<futures::lock::Mutex<()>>);
 
 impl Cores {
     /// Those of a node that starts.
     pub fn new(shards: impl IntoIterator<Item = Shard>) -> Self {
-        Self(shards.into_iter().map(|shard| Arc::new(Mutex::new(shard))).collect())
+        Self(shards.into_iter().map(|shard| Arc::new(Mutex::new(shard))).collect(), Arc::default())
     }
 
     /// How many there are.

@@ -6,13 +6,10 @@ use carousel_commands::KeyAt;
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Flags, Place};
 use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, ShardId, SlotId};
-use carousel_shard::command::{Caller, OwnedCommand, ReserveLog, execute_any, slots_of};
+use carousel_shard::command::{OwnedCommand, ReserveLog, Scope};
 use carousel_shard::{CommitWait, CommitWaitState, Consistency, Refusal, Request, Shard};
 
 use crate::Now;
-use crate::connection::batch::write_unknown;
-use crate::connection::hooks::note_slow;
-use crate::dispatch::split::one_slot;
 use crate::worker::ShardHandle;
 
 /// What one batch of a connection asks of another shard: it goes there with the requests, which are parsed already, and
@@ -23,7 +20,7 @@ pub struct ForwardedBatch {
     from: ShardId,
     /// The connection, as its shard numbers it.
     connection: u64,
-    /// See [`Caller::counts_as_use`].
+    /// See [`Request::counts_as_use`].
     counts_as_use: bool,
     requests: Vec<Asked>,
     /// Where in its request's bytes each argument is.
@@ -51,6 +48,7 @@ struct Asked {
     spec: &'static CommandSpec,
     /// The slot of its first key; any, where it has none.
     slot: SlotId,
+    scope: Scope,
     database: Database,
     version: Version,
     consistency: Consistency,
@@ -59,7 +57,7 @@ struct Asked {
     bytes_end: usize,
 }
 
-/// Requests of one command that are timed together; see [`crate::connection::hooks`].
+/// Requests of one command that are timed together.
 struct Run {
     /// The first one.
     at: usize,
@@ -121,7 +119,7 @@ impl ForwardedBatch {
     pub(crate) fn add(
         &mut self,
         spec: &'static CommandSpec,
-        slot: SlotId,
+        (scope, slot): (Scope, SlotId),
         (database, version, consistency): (Database, Version, Consistency),
         argv: Argv<'_>,
     ) -> usize {
@@ -133,7 +131,7 @@ impl ForwardedBatch {
         self.bytes.extend_from_slice(bytes);
         self.args.extend_from_slice(args);
         let (args_end, bytes_end) = (self.args.len(), self.bytes.len());
-        self.requests.push(Asked { spec, slot, database, version, consistency, args_end, bytes_end });
+        self.requests.push(Asked { spec, slot, scope, database, version, consistency, args_end, bytes_end });
         self.requests.len() - 1
     }
 
@@ -271,12 +269,7 @@ impl ForwardedBatch {
             timing.distribution,
         );
         if timing.is_long(spent_ns / 1000) {
-            note_slow(handle, timing, spec, self.argv(run.at), (now, spent_ns), || {
-                let client = handle.node.clients.get(self.connection);
-                client
-                    .map(|client| (client.addr.to_string(), client.names().name.clone()))
-                    .unwrap_or_default()
-            });
+            handle.note_slow(timing, self.connection, (spec, self.argv(run.at)), (now, spent_ns));
         }
         now.mono_ns
     }
@@ -292,7 +285,7 @@ impl ForwardedBatch {
         room: &ReserveLog<'_>,
     ) -> Option<Progress> {
         let reply = self.ends.len();
-        let &Asked { spec, slot, database, version, consistency, .. } = &self.requests[reply];
+        let &Asked { spec, slot, scope, database, version, consistency, .. } = &self.requests[reply];
         if !run.takes(spec, handle) {
             *run = Run { at: reply, spec: None, count: 0, since_ns: self.note_time(run, handle) };
         }
@@ -302,23 +295,11 @@ impl ForwardedBatch {
         let counts_as_use = self.counts_as_use;
         let arrived_ns = *self.arrived_ns.get_or_insert(now.mono_ns);
         let request = Request { spec, slot, argv, database, version, counts_as_use };
-        let mut note = |hold| self.held.extend((hold != CommitWait::None).then_some((hold, reply)));
-        let executed = if !consistency.is_plain() && spec.place == Place::Key && one_slot(spec, argv, slot) {
-            shard.execute_with(now, request, (consistency, arrived_ns), out, room).map(note)
-        } else if spec.keys.is_one() && spec.place == Place::Key {
-            shard.execute(now, request, out, room).map(note)
-        } else {
-            let caller = Caller { database, version, counts_as_use, client: self.connection };
-            execute_any(spec, argv, shard, now, caller, out, room)
-                .map(|holds| holds.into_iter().for_each(&mut note))
-        };
+        let note = |wait| self.held.extend((wait != CommitWait::None).then_some((wait, reply)));
+        let executed = shard.execute_in(now, (scope, request), (consistency, arrived_ns), out, room, note);
         match executed {
             Ok(()) => metrics.command_answered(spec.entry_for(argv), &out[start..]),
             Err(Refusal::NotAlone) => return Some(Progress::NotAlone),
-            // One that waits for several slots needs a place in their queues, or others are always before it.
-            Err(Refusal::Locked) if slots_of(spec, argv).iter().any(|other| *other != slot) => {
-                return Some(Progress::NotAlone);
-            }
             Err(Refusal::Locked) => return Some(Progress::Waiting),
             Err(refusal) => {
                 if let Refusal::Park(_) = refusal {
@@ -353,4 +334,27 @@ fn argv_of<'a>(requests: &[Asked], args: &'a [ArgRange], bytes: &'a [u8], i: usi
         i.checked_sub(1).map_or((0, 0), |before| (requests[before].args_end, requests[before].bytes_end));
     let Asked { args_end, bytes_end, .. } = requests[i];
     Argv::new(&bytes[bytes_start..bytes_end], &args[args_start..args_end])
+}
+
+/// A reply that could not be confirmed: the outcome is unknown, never "failed".
+pub(crate) fn write_unknown(shard: &Shard, hold: CommitWait, out: &mut Vec<u8>) {
+    let (copies, needed) = shard.copies_of(hold);
+    let text = match shard.hold_state(hold) {
+        CommitWaitState::Lost => {
+            "-NOQUORUM The slot's primary changed before the write was confirmed, outcome unknown\r\n"
+                .to_string()
+        }
+        CommitWaitState::Unlogged => {
+            "-NOQUORUM The log of this shard has failed, see the server's log: what the command wrote or saw may not be on \
+             the disk, outcome unknown\r\n"
+                .to_string()
+        }
+        CommitWaitState::Held if matches!(hold, CommitWait::Confirm { .. }) && copies >= needed => {
+            "-NOQUORUM Too few replicas confirm that this node is still the slot's primary, outcome unknown\r\n".to_string()
+        }
+        CommitWaitState::Held | CommitWaitState::Released => {
+            format!("-NOQUORUM {copies} of {needed} replicas hold the write, outcome unknown\r\n")
+        }
+    };
+    out.extend_from_slice(text.as_bytes());
 }

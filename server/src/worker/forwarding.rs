@@ -26,6 +26,9 @@ const SPARE_MAX: usize = 64;
 /// within a few. So at worst the wait costs twice what it would, and mostly a part of it.
 const LOOKS_FOR: Duration = Duration::from_micros(20);
 
+/// How long [`ShardHandle::with_state`] waits for another thread.
+const STATE_WAIT: Duration = Duration::from_micros(100);
+
 /// What this shard does for others, and others for it.
 #[derive(Default)]
 #[expect(clippy::vec_box, reason = "errands travel in their boxes")]
@@ -82,6 +85,19 @@ impl Forwarding {
 }
 
 impl ShardHandle {
+    /// A connection of this shard has ended: its forwarded batches are dropped when they come back.
+    pub(crate) fn forget_forwarded(&self, connection: u64) {
+        self.errands.forget(connection);
+    }
+
+    /// Runs `work` on a shard's state in this thread. `None` if another thread keeps that state for too long.
+    pub(crate) fn with_state<T>(&self, shard: ShardId, work: impl FnOnce(&mut Shard) -> T) -> Option<T> {
+        if shard == self.id {
+            return Some(work(&mut self.core.borrow_mut()));
+        }
+        Some(work(&mut self.gather(std::iter::once(shard), STATE_WAIT)?[0]))
+    }
+
     /// An errand for a connection of this shard, without requests yet.
     pub(crate) fn new_errand(&self, connection: u64, counts_as_use: bool) -> Box<ForwardedBatch> {
         let mut errand = self.errands.spare.borrow_mut().pop().unwrap_or_default();

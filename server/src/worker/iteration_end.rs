@@ -94,7 +94,7 @@ impl ShardHandle {
         }
         let output = self.core.borrow_mut().end_turn();
         for (peer, node, shard) in output.dial {
-            R::spawn(super::link::lead::<R>(self.clone(), peer, node, shard));
+            self.spawn_freezable(super::link::lead::<R>(self.clone(), peer, node, shard));
         }
         self.send_to_replicas(output.to_replicas);
         self.set_aside(&output.set_aside);

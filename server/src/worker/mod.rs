@@ -1,6 +1,6 @@
 //! Drives a shard: the tasks of its thread and what they share.
 //!
-//! * one task per client ([`crate::connection`]);
+//! * one task per client;
 //! * the *flush* task, which runs behind all tasks that were ready in a turn of the event loop and ends the turn: sends to
 //!   replicas, writes the log, and lets acks and replies go;
 //! * the *mailbox* task, for messages of other threads;
@@ -20,9 +20,11 @@ mod logging;
 pub mod mailbox;
 mod message;
 mod pace;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod tick;
+pub(crate) mod timing;
 mod transactions;
 
 use std::cell::{Cell, RefCell};
@@ -52,13 +54,16 @@ use self::forwarding::Forwarding;
 use self::iteration_end::IterationEnd;
 pub use self::message::ToShard;
 pub use self::pace::Waiting;
+use self::tasks::Freeze;
+pub(crate) use self::tasks::ScriptLock;
+use self::timing::TimingSettings;
 pub(crate) use self::transactions::Released;
 pub use self::transactions::Stopped;
 use self::transactions::Transactions;
 use crate::clients::Client;
-use crate::connection::TimingSettings;
+use crate::clients::ClientAddr;
+use crate::clients::places::ClientPlace;
 use crate::control_request::{ControlRequest, ToControl};
-use crate::dispatch::multi_shard::{Rounds, round_loop};
 use crate::load::OpenLog;
 use crate::metrics::ShardMetrics;
 use crate::node::NodeView;
@@ -82,7 +87,7 @@ pub struct ShardHandle {
     turn_end: IterationEnd,
     errands: Forwarding,
     transactions: Transactions,
-    pub(crate) rounds: Rounds,
+    freeze: Freeze,
     callers: blocking::Callers,
     waiting: RefCell<Vec<Waker>>,
     mailboxes: Vec<Sender<ToShard>>,
@@ -114,6 +119,7 @@ pub struct ShardHandle {
     /// The runtime's own.
     yield_now: fn() -> LocalBoxFuture<'static, ()>,
     sleep: fn(Duration) -> LocalBoxFuture<'static, ()>,
+    spawn: fn(LocalBoxFuture<'static, ()>),
 }
 
 /// What a shard's thread is given.
@@ -134,9 +140,17 @@ pub struct ShardContext {
     pub node: Arc<NodeView>,
 }
 
-/// Runs a shard until it is told to stop.
-pub async fn run_shard<R: Runtime>(seat: ShardContext) {
-    let ShardContext { id, cores, log, mut mailbox, mailboxes, control, node } = seat;
+/// A client's socket, on its way to the shard that serves it.
+pub(crate) struct Accepted {
+    pub(crate) stream: std::net::TcpStream,
+    pub(crate) addr: ClientAddr,
+    pub(crate) laddr: ClientAddr,
+    pub(crate) place: ClientPlace,
+}
+
+/// Starts a shard's background tasks. [`run`] must follow.
+pub(crate) fn start<R: Runtime>(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<ToShard>) {
+    let ShardContext { id, cores, log, mailbox, mailboxes, control, node } = context;
     let metrics = node.shard_metrics(id);
     let is_loading = node.loading.is_active();
     let handle = Rc::new(ShardHandle {
@@ -150,7 +164,7 @@ pub async fn run_shard<R: Runtime>(seat: ShardContext) {
         turn_end: IterationEnd::default(),
         errands: Forwarding::default(),
         transactions: Transactions::default(),
-        rounds: Rounds::default(),
+        freeze: Freeze::default(),
         callers: blocking::Callers::default(),
         waiting: RefCell::default(),
         mailboxes,
@@ -177,6 +191,7 @@ pub async fn run_shard<R: Runtime>(seat: ShardContext) {
         incarnation: Cell::default(),
         yield_now: || R::yield_now().boxed_local(),
         sleep: |duration| R::sleep(duration).boxed_local(),
+        spawn: |task| R::spawn(task),
     });
     handle.replace_log(log);
     handle.set_wall_clock();
@@ -185,21 +200,41 @@ pub async fn run_shard<R: Runtime>(seat: ShardContext) {
         let worker = Rc::downgrade(&handle);
         turns::at_end(move || worker.upgrade().into_iter().for_each(|handle| handle.core.let_go()));
     }
-    R::spawn(iteration_end::flush_loop::<R>(handle.clone()));
-    R::spawn(tick::tick_loop::<R>(handle.clone()));
+    handle.spawn_freezable(iteration_end::flush_loop::<R>(handle.clone()));
+    handle.spawn_freezable(tick::tick_loop::<R>(handle.clone()));
     R::spawn(tick::free_loop::<R>(handle.clone()));
     R::spawn(transactions::grant_loop::<R>(handle.clone()));
-    R::spawn(round_loop::<R>(handle.clone()));
-    let mut messages = Vec::new();
+    (handle, mailbox)
+}
+
+/// Handles a shard's messages until it is told to stop. New clients go to `serve`.
+pub(crate) async fn run<R: Runtime>(
+    handle: Rc<ShardHandle>,
+    mut mailbox: Mailbox<ToShard>,
+    serve: impl Fn(Accepted),
+) {
+    let (mut messages, mut deferred) = (Vec::new(), Vec::new());
     loop {
         handle.next_messages::<R>(&mut mailbox, &mut messages).await;
-        handle.now(); // begins a turn, or goes on with one
+        handle.now(); // Starts the clock of this event-loop iteration.
+        if !deferred.is_empty() && !handle.is_frozen() {
+            messages.splice(..0, std::mem::take(&mut deferred));
+        }
         for message in messages.drain(..) {
-            if let ToShard::Stop(done) = message {
-                let _ = done.send(handle.stop());
-                return;
+            match message {
+                ToShard::Stop(done) => {
+                    let _ = done.send(handle.stop());
+                    return;
+                }
+                ToShard::Client { stream, addr, laddr, place } => {
+                    serve(Accepted { stream, addr, laddr, place })
+                }
+                ToShard::Work(_) | ToShard::Errand(_) | ToShard::Return { .. } => {
+                    handle.deliver::<R>(message)
+                }
+                _ if handle.is_frozen() || !deferred.is_empty() => deferred.push(message),
+                _ => handle.deliver::<R>(message),
             }
-            handle.deliver::<R>(message);
         }
         handle.advance_errands();
         handle.end_batch();
@@ -282,8 +317,17 @@ impl ShardHandle {
 
     /// Several slots in one command: while there is at most one node, and the setting `cross-slot` does not forbid it.
     pub(crate) fn may_cross_slots(&self) -> bool {
-        !self.is_cross_slot_strict.get()
-            && self.core.borrow().cluster().is_none_or(|state| state.members.len() < 2)
+        !self.is_cross_slot_strict.get() && !self.has_other_members()
+    }
+
+    /// Whether writes, or all commands, are paused.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.node.pause.kind(self.now().unix_ms).is_some()
+    }
+
+    /// Whether the node is in a cluster with other nodes.
+    pub(crate) fn has_other_members(&self) -> bool {
+        self.core.borrow().cluster().is_some_and(|state| state.members.len() > 1)
     }
 
     /// See [`Runtime::yield_now`].
@@ -492,7 +536,7 @@ impl ShardHandle {
                 let _ = reply.send(self.take_over(*core, log.map(|log| *log)));
             }
             ToShard::Checkpoint(request) => {
-                R::spawn(checkpoint::take::<R>(self.clone(), request));
+                self.spawn_freezable(checkpoint::take::<R>(self.clone(), request));
             }
             ToShard::BeginLog { log, reply } => {
                 let handle = self.clone();
@@ -510,15 +554,10 @@ impl ShardHandle {
                 self.is_loading.set(false);
                 self.wake_waiting();
             }
-            ToShard::Client { stream, addr, laddr, place } => {
-                if let Err(error) = self.welcome::<R>(stream, addr, laddr, place) {
-                    tracing::warn!(%error, "a client's socket could not be used");
-                }
-            }
             ToShard::Link { hello, stream } => {
                 let link = LinkId(self.next_link.get());
                 self.next_link.set(link.0 + 1);
-                R::spawn(self::link::follow::<R>(self.clone(), link, hello, stream));
+                self.spawn_freezable(link::follow::<R>(self.clone(), link, hello, stream));
             }
             ToShard::Lease { version, until_ns } => self.core.borrow_mut().grant_lease(version, until_ns),
             ToShard::Map { state, incarnation } => {
@@ -575,7 +614,7 @@ impl ShardHandle {
                 }
             }
             ToShard::StandStill(duration) => std::thread::sleep(duration),
-            ToShard::Stop(_) => unreachable!("handled by the mailbox loop"),
+            ToShard::Stop(_) | ToShard::Client { .. } => unreachable!("handled by the mailbox loop"),
         }
     }
 }

@@ -16,6 +16,7 @@ use futures::executor::block_on;
 use super::mailbox::{Sender, mailbox};
 use super::*;
 use crate::settings::Settings;
+use crate::shard_thread::run_shard;
 
 const COUNT: u16 = 2;
 

@@ -138,11 +138,13 @@ impl ShardHandle {
         outcome
     }
 
-    /// Whether a transaction that wants a lock still waits for one that had its own before.
+    /// Whether a transaction that wants a lock still waits for one that had its own before, or for a script.
     pub(crate) fn is_held_up(&self, transaction: TransactionId) -> bool {
         let (wishes, core) = (self.transactions.wishes.borrow(), self.core.borrow());
         let mut own = wishes.iter().filter(|wish| wish.transaction == transaction);
-        own.any(|wish| core.is_held_by_first(wish.locks_given, &wish.wanted))
+        own.any(|wish| {
+            core.is_held_by_first(wish.locks_given, &wish.wanted) || core.is_held_by_script(&wish.wanted)
+        })
     }
 
     fn wish(&self, transaction: TransactionId, wanted: LockRequest, writes: bool, granted: Grant) {
@@ -249,7 +251,7 @@ impl ShardHandle {
             let failed = states.into_iter().find(|(_, state)| *state != CommitWaitState::Released);
             let outcome = failed.map_or(Ok(()), |(hold, _)| {
                 let mut text = Vec::new();
-                crate::connection::write_unknown(&core, hold, &mut text);
+                super::forwarded::write_unknown(&core, hold, &mut text);
                 Err(text)
             });
             let _ = all.swap_remove(i).released.send(outcome);

@@ -32,7 +32,9 @@ fn content(entry: EntryRef<'_>) -> String {
         Value::List(list) => {
             format!("{:?}", list.iter_from(0).map(|item| text(item.as_bytes())).collect::<Vec<_>>())
         }
-        Value::Stream(_) => format!("{:?}", entry.value().content().iter().map(|line| text(line)).collect::<Vec<_>>()),
+        Value::Stream(_) => {
+            format!("{:?}", entry.value().content().iter().map(|line| text(line)).collect::<Vec<_>>())
+        }
         Value::Hash(hash) => {
             let fields = hash.iter().map(|(field, value)| (text(field.as_bytes()), text(value.as_bytes())));
             format!("{:?}", fields.collect::<BTreeMap<_, _>>())

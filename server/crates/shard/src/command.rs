@@ -1,16 +1,16 @@
-//! Requests that travel between shards as RESP.
+//! A command that owns its arguments, and who it runs for.
 
-use carousel_commands::{Now, awaited_keys};
-use carousel_protocol::command_table::{self, CommandSpec, EntryId, Place};
-use carousel_protocol::resp::{ArgRange, Argv, Parsed, ReplyWriter, RequestParser, Version, encode_request};
+use carousel_commands::{Now, with_awaited_keys};
+use carousel_protocol::command_table::{self, CommandSpec, EntryId, Flags, Place};
+use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, SlotId, key_slot};
 
-use crate::{CommitWait, Refusal, Request, Shard, limits};
+use crate::{CommitWait, Consistency, Refusal, Request, Shard};
 
-/// Room in the log; see [`crate::LogReservation`].
+/// See [`crate::LogReservation`].
 pub type ReserveLog<'a> = dyn Fn(usize) -> Result<(), &'static str> + 'a;
 
-/// A request as one shard sends it to another.
+/// A parsed command that outlives the buffer it was read from.
 #[derive(Clone)]
 pub struct OwnedCommand {
     /// Its row of the command table.
@@ -19,33 +19,112 @@ pub struct OwnedCommand {
     pub database: Database,
     /// See [`Request::counts_as_use`].
     pub counts_as_use: bool,
-    bytes: Vec<u8>,
+    bytes: Box<[u8]>,
+    args: Box<[ArgRange]>,
 }
 
-/// What a request has from its connection.
+/// A user that a client can authenticate as.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum User {
+    /// The user `default`, who may run every command.
+    Default,
+}
+
+/// Who a command runs for: all that planning and execution need to know of a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    /// The database that its keys are in.
+    /// `None` until the client has authenticated.
+    pub user: Option<User>,
+    /// The selected database.
     pub database: Database,
-    /// What the client understands.
+    /// The protocol version of replies.
     pub version: Version,
     /// See [`Request::counts_as_use`].
     pub counts_as_use: bool,
-    /// Its number; 0 where it does not matter who it is.
+    /// The client's id, or 0 for the server itself.
     pub client: u64,
 }
 
+impl Caller {
+    /// A request of this caller whose first key is in `slot`.
+    #[inline]
+    pub fn request<'a>(self, spec: &'static CommandSpec, slot: SlotId, argv: Argv<'a>) -> Request<'a> {
+        let Self { database, version, counts_as_use, .. } = self;
+        Request { spec, slot, argv, database, version, counts_as_use }
+    }
+}
+
+/// How much of one shard a request uses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    /// The request's slot.
+    Slot,
+    /// The slots of its keys, which are several.
+    Slots,
+    /// Any slot, as `SCAN` does.
+    Shard,
+}
+
+impl Shard {
+    /// Executes a request, appends its reply to `out`, and gives `wait` everything that the reply must wait for.
+    /// `consistency` comes with the time by which the request had arrived.
+    ///
+    /// # Errors
+    /// A [`Refusal`], with nothing executed and nothing appended.
+    #[inline]
+    pub fn execute_in(
+        &mut self,
+        now: Now,
+        (scope, request): (Scope, Request<'_>),
+        consistency: (Consistency, u64),
+        out: &mut Vec<u8>,
+        room: impl crate::LogReservation,
+        mut wait: impl FnMut(CommitWait),
+    ) -> Result<(), Refusal> {
+        if scope == Scope::Slot && consistency.0.is_plain() {
+            return self.execute(now, request, out, room).map(wait);
+        }
+        let room: &ReserveLog<'_> = &room;
+        let waits = match scope {
+            Scope::Slot => return self.execute_with(now, request, consistency, out, room).map(wait),
+            Scope::Slots => {
+                match self.execute_across(now, request, &slots_of(request.spec, request.argv), out, room) {
+                    // Waiting for several slots takes a place in each lock queue, or the request could starve.
+                    Err(Refusal::Locked) => Err(Refusal::NotAlone),
+                    other => other,
+                }
+            }
+            Scope::Shard => self.execute_on_any(now, request, out, room),
+        };
+        let write_quorum = consistency.0.write_quorum.filter(|_| request.spec.flags.contains(Flags::WRITE));
+        waits?.into_iter().for_each(|one| wait(one.at_least(write_quorum)));
+        Ok(())
+    }
+}
+
 impl OwnedCommand {
-    /// A request of these arguments, the name first.
+    /// A command with these arguments, the name first.
     pub fn new(spec: &'static CommandSpec, database: Database, args: &[&[u8]]) -> Self {
-        let mut bytes = Vec::new();
-        encode_request(&mut bytes, args);
-        Self { spec, database, counts_as_use: true, bytes }
+        let mut end = 0;
+        let range = |arg: &&[u8]| {
+            let start = end;
+            end += arg.len();
+            let offset = |at| u32::try_from(at).expect("a request is shorter than 4 GiB");
+            ArgRange { start: offset(start), end: offset(end) }
+        };
+        let ranges = args.iter().map(range).collect();
+        Self { spec, database, counts_as_use: true, bytes: args.concat().into(), args: ranges }
     }
 
-    /// A request as it came.
+    /// A copy of a parsed request.
     pub fn of(spec: &'static CommandSpec, database: Database, argv: Argv<'_>) -> Self {
-        Self::new(spec, database, &argv.iter().collect::<Vec<_>>())
+        let (bytes, args) = argv.parts();
+        Self { spec, database, counts_as_use: true, bytes: bytes.into(), args: args.into() }
+    }
+
+    /// A copy of a caller's request.
+    pub fn of_caller(caller: Caller, spec: &'static CommandSpec, argv: Argv<'_>) -> Self {
+        Self::of(spec, caller.database, argv).counting_as_use(caller.counts_as_use)
     }
 
     /// The same, which counts as a use of its keys or does not.
@@ -55,25 +134,9 @@ impl OwnedCommand {
 
     /// A blocking command without those of the keys that it waits on which are not `kept`.
     pub fn waiting_on(&self, kept: impl Fn(&[u8]) -> bool) -> Self {
-        self.with_argv(|argv| {
-            let (spec, mut count) = (self.spec, 0);
-            let dropped: Vec<usize> = awaited_keys(spec, argv)
-                .filter(|index| {
-                    let is_kept = kept(argv.get(*index));
-                    count += usize::from(is_kept);
-                    !is_kept
-                })
-                .collect();
-            let count = count.to_string();
-            let args: Vec<&[u8]> = (0..argv.len())
-                .filter(|index| dropped.binary_search(index).is_err())
-                .map(|index| match spec.keys.count_at {
-                    at if at > 0 && usize::from(at) == index => count.as_bytes(),
-                    _ => argv.get(index),
-                })
-                .collect();
-            Self::new(spec, self.database, &args).counting_as_use(self.counts_as_use)
-        })
+        let args = with_awaited_keys(self.spec, self.argv(), kept);
+        let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
+        Self::new(self.spec, self.database, &args).counting_as_use(self.counts_as_use)
     }
 
     /// Of a command named by `args`.
@@ -86,31 +149,31 @@ impl OwnedCommand {
         self.bytes.len()
     }
 
-    /// The memory that it takes in a queue: its place, of which a queue that grows has twice as many, and its bytes with what
-    /// their allocation costs.
+    /// The memory that it takes in a queue, which may have twice as many places as it uses.
     pub fn memory_bytes(&self) -> usize {
         const ALLOCATION_BYTES: usize = 16;
-        2 * size_of::<Self>() + self.bytes.capacity() + ALLOCATION_BYTES
+        2 * size_of::<Self>() + self.bytes.len() + size_of_val(&*self.args) + 2 * ALLOCATION_BYTES
+    }
+
+    /// Its arguments, the name first.
+    #[inline]
+    pub fn argv(&self) -> Argv<'_> {
+        Argv::new(&self.bytes, &self.args)
     }
 
     /// Gives its arguments to `run`.
     pub fn with_argv<T>(&self, run: impl FnOnce(Argv<'_>) -> T) -> T {
-        let (args, _) = parse(&self.bytes);
-        run(Argv::new(&self.bytes, &args))
+        run(self.argv())
     }
 
-    /// What it is counted as.
+    /// What it is counted as in the statistics.
     pub fn entry(&self) -> EntryId {
-        if self.spec.subcommands.is_empty() {
-            // It need not be parsed for that.
-            return self.spec.id.into();
-        }
-        self.with_argv(|argv| self.spec.entry_for(argv))
+        self.spec.entry_for(self.argv())
     }
 
     /// The slots of its keys, in the order of the keys.
     pub fn slots(&self) -> Vec<SlotId> {
-        self.with_argv(|argv| slots_of(self.spec, argv))
+        slots_of(self.spec, self.argv())
     }
 
     /// Executes it on a shard that owns all its keys, appending the reply.
@@ -125,9 +188,15 @@ impl OwnedCommand {
         out: &mut Vec<u8>,
         room: &ReserveLog<'_>,
     ) -> Result<Vec<CommitWait>, Refusal> {
-        let caller =
-            Caller { database: self.database, version, counts_as_use: self.counts_as_use, client: 0 };
-        self.with_argv(|argv| execute_any(self.spec, argv, shard, now, caller, out, room))
+        let Self { spec, database, counts_as_use, .. } = *self;
+        let (argv, slots) = (self.argv(), self.slots());
+        let slot = slots.first().copied().unwrap_or_else(|| shard.slot_at(0));
+        let request = Request { spec, slot, argv, database, version, counts_as_use };
+        match (spec.place_for(argv), slots.as_slice()) {
+            (Place::AllShards | Place::Slot, _) => shard.execute_on_any(now, request, out, room),
+            (_, [] | [_]) => shard.execute(now, request, out, room).map(|wait| vec![wait]),
+            (_, several) => shard.execute_across(now, request, several, out, room),
+        }
     }
 
     /// As [`Self::execute`], where a refusal is the reply.
@@ -147,45 +216,7 @@ impl OwnedCommand {
     }
 }
 
-/// The first request in `bytes`: its arguments, and how long it is.
-///
-/// # Panics
-/// There is none: what shards send each other is whole.
-pub(crate) fn parse(bytes: &[u8]) -> (Vec<ArgRange>, usize) {
-    let (mut parser, mut args) = (RequestParser::new(limits::BETWEEN_SHARDS), Vec::new());
-    let Ok(Parsed::Complete { consumed }) = parser.parse(bytes, &mut args) else {
-        unreachable!("the sending shard encodes whole requests");
-    };
-    (args, consumed)
-}
-
 /// The slots of a request's keys, in the order of the keys.
 pub fn slots_of(spec: &CommandSpec, argv: Argv<'_>) -> Vec<SlotId> {
     spec.key_indices(argv).map(|index| key_slot(argv.get(index))).collect()
-}
-
-/// Executes a request on a shard that owns all its keys, or on all that the shard has where it has no keys.
-///
-/// # Errors
-/// As [`Shard::execute`].
-pub fn execute_any(
-    spec: &'static CommandSpec,
-    argv: Argv<'_>,
-    shard: &mut Shard,
-    now: Now,
-    caller: Caller,
-    out: &mut Vec<u8>,
-    room: &ReserveLog<'_>,
-) -> Result<Vec<CommitWait>, Refusal> {
-    let slots = slots_of(spec, argv);
-    let slot = slots.first().copied().unwrap_or_else(|| shard.slot_at(0));
-    let Caller { database, version, counts_as_use, .. } = caller;
-    let request = Request { spec, slot, argv, database, version, counts_as_use };
-    if matches!(spec.place_for(argv), Place::AllShards | Place::Slot) {
-        return shard.execute_on_any(now, request, out, room);
-    }
-    match slots.as_slice() {
-        [] | [_] => shard.execute(now, request, out, room).map(|hold| vec![hold]),
-        several => shard.execute_across(now, request, several, out, room),
-    }
 }

@@ -100,6 +100,7 @@ pub(crate) struct Locks {
     unsettled: Option<LogPosition>,
 }
 
+#[derive(Default)]
 struct HeldLock {
     indices: Vec<usize>,
     /// The reign of each of those slots when it was locked.
@@ -109,6 +110,12 @@ struct HeldLock {
     is_all: bool,
     /// The transaction has changed something here, and the log says that it began.
     has_begun: bool,
+    /// How many of `indices` the log's `Begin` notes name.
+    noted: usize,
+    /// It is a script's, which locks slots as it comes to them.
+    grows: bool,
+    /// See [`Shard::set_collected_aside`].
+    unrecorded: BTreeMap<SlotId, Vec<Vec<u8>>>,
     /// It has run, and a shard could not write that.
     is_in_doubt: bool,
     /// How often it has done something here.
@@ -153,20 +160,73 @@ impl Shard {
         if matches!(self.standing, Membership::Reserved { .. }) && !indices.is_empty() {
             return Ok(false);
         }
+        assert!(!self.holds_lock(&transaction), "a transaction locks a shard once");
+        self.add_to_lock(transaction, &indices, wanted).is_all = *wanted == LockRequest::All;
+        Ok(true)
+    }
+
+    /// Adds the free ones of the requested slots to what a script holds here. Returns whether it now has all of them.
+    ///
+    /// # Errors
+    /// As [`Self::try_lock`].
+    pub fn extend_lock(
+        &mut self,
+        transaction: TransactionId,
+        wanted: &LockRequest,
+        writes: bool,
+    ) -> Result<bool, Refusal> {
+        let mut indices: Vec<usize> = match wanted {
+            _ if self.locks.held.get(&transaction).is_some_and(|held| held.is_all) => return Ok(true),
+            LockRequest::Slots(slots) => slots.iter().map(|slot| self.index(*slot)).collect(),
+            LockRequest::All => {
+                self.admit_data()?;
+                (0..self.slots.len()).filter(|i| self.serve[*i] != Serve::Elsewhere).collect()
+            }
+        };
+        indices.retain(|index| self.locks.holders.get(index) != Some(&transaction));
+        indices.sort_unstable();
+        indices.dedup();
+        let mut free = Vec::with_capacity(indices.len());
         for &index in &indices {
+            match self.admit(self.slot_at(index), writes) {
+                Ok(()) => free.push(index),
+                Err(Refusal::Locked) => {}
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        let has_all = free.len() == indices.len();
+        let held = self.add_to_lock(transaction, &free, wanted);
+        (held.grows, held.is_all) = (true, has_all && *wanted == LockRequest::All);
+        Ok(has_all)
+    }
+
+    fn add_to_lock(
+        &mut self,
+        transaction: TransactionId,
+        indices: &[usize],
+        wanted: &LockRequest,
+    ) -> &mut HeldLock {
+        for &index in indices {
             self.serve[index] = Serve::Locked;
             self.locks.holders.insert(index, transaction);
         }
-        let is_all = *wanted == LockRequest::All;
-        let order = self.locks.given;
         if let LockRequest::Slots(slots) = wanted {
             self.confirm_without_lease(slots);
         }
-        let reigns = indices.iter().map(|index| self.slots[*index].reign()).collect();
-        let held = HeldLock { indices, reigns, order, is_all, has_begun: false, is_in_doubt: false, acts: 0 };
-        self.locks.given += 1;
-        assert!(self.locks.held.insert(transaction, held).is_none(), "a transaction locks a shard once");
-        Ok(true)
+        let Locks { held, given, .. } = &mut self.locks;
+        let held = held.entry(transaction).or_insert_with(|| {
+            *given += 1;
+            HeldLock { order: *given - 1, ..HeldLock::default() }
+        });
+        held.indices.extend(indices);
+        held.reigns.extend(indices.iter().map(|index| self.slots[*index].reign()));
+        held
+    }
+
+    /// Whether a script holds any of the requested slots. It may be waiting for more, so others must not wait for it
+    /// while they hold slots themselves.
+    pub fn is_held_by_script(&self, wanted: &LockRequest) -> bool {
+        self.is_held_by(wanted, |held| held.grows)
     }
 
     /// How many locks were given so far.
@@ -176,12 +236,15 @@ impl Shard {
 
     /// Whether any of what is wanted is held by a transaction that got it among the first `given`.
     pub fn is_held_by_first(&self, given: u64, wanted: &LockRequest) -> bool {
-        let is_first = |held: &HeldLock| held.order < given;
+        self.is_held_by(wanted, |held| held.order < given)
+    }
+
+    fn is_held_by(&self, wanted: &LockRequest, is_match: impl Fn(&HeldLock) -> bool) -> bool {
         let holder = |slot: &SlotId| self.locks.held.get(self.locks.holders.get(&self.index(*slot))?);
-        // Mostly there is none, and then no slot is looked at.
-        self.locks.held.values().any(is_first)
+        // Usually no lock matches, and then no slot is looked at.
+        self.locks.held.values().any(&is_match)
             && match wanted {
-                LockRequest::Slots(slots) => slots.iter().filter_map(holder).any(is_first),
+                LockRequest::Slots(slots) => slots.iter().filter_map(holder).any(is_match),
                 LockRequest::All => true,
             }
     }
@@ -199,7 +262,7 @@ impl Shard {
     }
 
     /// Bytes that the turn may have of records without the log being asked for room.
-    fn record_bytes_max(&self) -> usize {
+    pub fn record_bytes_max(&self) -> usize {
         if self.options.log { self.turn.log_room_bytes } else { usize::MAX }
     }
 
@@ -330,34 +393,94 @@ impl Shard {
         room: impl LogReservation,
         run: impl FnOnce(&mut Self) -> T,
     ) -> Result<(T, Vec<CommitWait>), Refusal> {
+        self.begin_inline(now, slots, write)?;
+        let result = run(self);
+        Ok((result, self.end_inline(now, (slots, is_all), room)))
+    }
+
+    /// Begins a transaction that takes no locks. The caller must keep the shard to itself until [`Self::end_inline`].
+    ///
+    /// # Errors
+    /// A [`Refusal`] of one of the slots.
+    pub fn begin_inline(&mut self, now: Now, slots: &[SlotId], write: bool) -> Result<(), Refusal> {
         self.check_lease(now);
         slots.iter().try_for_each(|slot| self.admit(*slot, write))?;
         if write {
-            // Not within, where it would be a part of the transaction.
+            // Evictions must not become part of the transaction.
             self.evict(now);
         }
-        // Also for slots that are only watched.
+        // Slots that are only watched need this too.
         self.confirm_without_lease(slots);
-        let result = self.record_together(run);
-        let holds = match self.standing {
-            Membership::Member { .. } => {
-                let others = if is_all { self.holds_of_open() } else { Vec::new() };
-                slots.iter().map(|slot| self.hold_of(*slot)).chain(others).collect()
-            }
-            Membership::Lone | Membership::Reserved { .. } if is_all => vec![self.hold_of_turn()],
-            Membership::Lone | Membership::Reserved { .. } => vec![self.hold_of_seen(slots)],
-        };
-        self.after_command(now, &room);
-        Ok((result, holds))
+        self.locks.collecting = true;
+        Ok(())
     }
 
-    /// Runs requests whose changes become records only when all have run: one record, if they are all of one slot.
-    pub fn record_together<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
-        self.locks.collecting = true;
-        let result = run(self);
+    /// Records the changes of a transaction on these slots, or with `is_all` on any. Returns what its reply waits for.
+    pub fn end_inline(
+        &mut self,
+        now: Now,
+        (slots, is_all): (&[SlotId], bool),
+        room: impl LogReservation,
+    ) -> Vec<CommitWait> {
         self.locks.collecting = false;
         self.record_as_one();
-        result
+        let mut waits = Vec::new();
+        let mut add = |wait| waits.extend((wait != CommitWait::None).then_some(wait));
+        match self.standing {
+            Membership::Member { .. } => {
+                let others = if is_all { self.holds_of_open() } else { Vec::new() };
+                slots.iter().map(|slot| self.hold_of(*slot)).chain(others).for_each(add);
+            }
+            Membership::Lone | Membership::Reserved { .. } if is_all => add(self.hold_of_turn()),
+            Membership::Lone | Membership::Reserved { .. } => add(self.hold_of_seen(slots)),
+        }
+        self.after_command(now, &room);
+        waits
+    }
+
+    /// Keeps changes back from now on, until [`Self::record_collected`] or [`Self::set_collected_aside`].
+    pub fn collect(&mut self) {
+        self.locks.collecting = true;
+    }
+
+    /// Stores the changes that were kept back with the transaction's lock, so that others can use the shard meanwhile.
+    ///
+    /// The keys then hold changes that no record has. Until those are recorded, the driver must not copy the locked slots
+    /// or let them change their primary.
+    pub fn set_collected_aside(&mut self, transaction: TransactionId) {
+        self.locks.collecting = false;
+        let effects = self.effects.take();
+        if let Some(held) = self.locks.held.get_mut(&transaction) {
+            for (slot, payload) in effects.groups() {
+                held.unrecorded.entry(slot).or_default().push(payload.to_vec());
+            }
+        }
+        self.effects.reuse(effects);
+    }
+
+    /// Records the changes that were kept back or set aside, one record per slot. Returns whether the transaction has
+    /// changed anything here.
+    pub fn record_collected(&mut self, transaction: TransactionId) -> bool {
+        self.locks.collecting = false;
+        if self.locks.held.get(&transaction).is_none_or(|held| held.unrecorded.is_empty()) {
+            return self.act(transaction, Self::record_as_one).1;
+        }
+        self.set_collected_aside(transaction);
+        let held = self.locks.held.get_mut(&transaction).expect("seen above");
+        let join = |(slot, payloads): (SlotId, Vec<Vec<u8>>)| {
+            (slot, join_payloads(&payloads.iter().map(Vec::as_slice).collect::<Vec<_>>()))
+        };
+        let joined: Vec<_> = std::mem::take(&mut held.unrecorded).into_iter().map(join).collect();
+        self.note_begin(transaction);
+        self.act(transaction, |shard| {
+            shard.record_groups(joined.iter().map(|(slot, payload)| (*slot, &payload[..])))
+        })
+        .1
+    }
+
+    /// Whether keys hold changes that were [set aside](Self::set_collected_aside).
+    pub fn has_unrecorded_changes(&self) -> bool {
+        self.locks.held.values().any(|held| !held.unrecorded.is_empty())
     }
 
     /// Whether this is a moment between two commands.
@@ -424,13 +547,15 @@ impl Shard {
         }
     }
 
-    /// Before a transaction's first record here: what follows counts only if the transaction is committed.
+    /// Logs that what follows in the transaction's slots counts only if it is committed: before its first record here, and
+    /// again when it has locked more slots.
     fn note_begin(&mut self, transaction: TransactionId) {
         let Some(held) = self.locks.held.get_mut(&transaction) else { return };
-        if std::mem::replace(&mut held.has_begun, true) {
+        let noted = std::mem::replace(&mut held.noted, held.indices.len());
+        if std::mem::replace(&mut held.has_begun, true) && noted == held.noted {
             return;
         }
-        let slots = if held.is_all { Vec::new() } else { held.indices.clone() };
+        let slots = if held.is_all { Vec::new() } else { held.indices[noted..].to_vec() };
         let slots = slots.into_iter().map(|index| self.slot_at(index)).collect();
         self.locks.unsettled = Some(self.log_position());
         self.log_transaction(&Note::Begin { transaction, slots });
@@ -482,6 +607,7 @@ impl Shard {
     /// durable before it counts.
     pub fn commit(&mut self, transaction: TransactionId, shards: &[ShardId]) -> CommitWait {
         if self.locks.held.get(&transaction).is_some_and(|held| held.has_begun) {
+            self.note_begin(transaction);
             let note = Note::Commit { transaction, shards: shards.to_vec() };
             self.log_transaction(&note);
             // A note is no record of a slot, so nothing else says that this turn has something to wait for.
@@ -622,6 +748,45 @@ mod tests {
         assert!(!all.overlaps(&other));
         all.add(&LockRequest::All);
         assert!(all.overlaps(&other));
+    }
+
+    #[test]
+    fn a_script_takes_the_free_slots_and_the_log_names_each_before_its_record() {
+        let mut shard = lone_shard();
+        shard.options.log = true;
+        shard.effects.set_recording(true);
+        let (script, other) = (shard.new_transaction(), shard.new_transaction());
+        assert_eq!(shard.try_lock(other, &slots(&["b"]), true), Ok(true));
+        assert_eq!(shard.extend_lock(script, &slots(&["a", "b"]), true), Ok(false));
+        assert!(shard.is_held_by_script(&slots(&["a"])) && !shard.is_held_by_script(&slots(&["b"])));
+        shard.act(script, |shard| [run(shard, "SET a 1"), run(shard, "SET a 2")]);
+        shard.unlock(other);
+        assert_eq!(shard.extend_lock(script, &slots(&["a", "b"]), true), Ok(true));
+        shard.act(script, |shard| run(shard, "SET b 1"));
+        shard.commit(script, &[ShardId(0)]);
+        use RecordKind::{Begin, Commit, Effects};
+        assert_eq!(logged(&mut shard), [Begin, Effects, Effects, Begin, Effects, Commit]);
+        shard.unlock(script);
+        assert_eq!(run(&mut shard, "MGET a b"), "*2|$1|2|$1|1|");
+    }
+
+    #[test]
+    fn changes_that_were_set_aside_become_one_record_with_the_later_ones() {
+        let mut shard = lone_shard();
+        shard.options.log = true;
+        shard.effects.set_recording(true);
+        let script = shard.new_transaction();
+        shard.collect();
+        run(&mut shard, "RPUSH a 1");
+        assert_eq!(shard.extend_lock(script, &slots(&["a"]), true), Ok(true));
+        shard.set_collected_aside(script);
+        run(&mut shard, "SET other 1");
+        assert_eq!(logged(&mut shard), [RecordKind::Effects], "only the other client's");
+        assert!(shard.has_unrecorded_changes());
+        shard.collect();
+        shard.act(script, |shard| run(shard, "RPUSH a 2"));
+        assert!(shard.record_collected(script) && !shard.has_unrecorded_changes());
+        assert_eq!(logged(&mut shard), [RecordKind::Begin, RecordKind::Effects]);
     }
 
     #[test]

@@ -170,6 +170,8 @@ pub fn open_log<S: Storage>(
 
 #[cfg(test)]
 mod tests {
+    use carousel_protocol::Incarnation;
+
     use super::*;
 
     #[test]

@@ -163,6 +163,9 @@ pub struct LogNotes {
     settled: BTreeMap<TransactionId, (u64, bool)>,
     /// All that began before this position count, but those of which a log says that they don't.
     settled_before: u64,
+    /// How many entries of `begun` a transaction has: one for each time that a script locked more slots. A count of one is
+    /// dropped at the `Commit`.
+    begins: BTreeMap<TransactionId, usize>,
     /// How many of `begun` are open.
     open: usize,
     /// See [`Self::beside`].
@@ -198,11 +201,15 @@ impl LogNotes {
                 let slots_end = self.slots.len();
                 self.begun.push(Begun { transaction, at, slots_end, is_open: true });
                 self.open += 1;
+                *self.begins.entry(transaction).or_default() += 1;
             }
             Note::Commit { transaction, shards } => {
                 if shards != [shard] || !self.forget(transaction) {
                     let whole = shards.iter().filter(|shard| !self.cut.contains(shard)).count();
                     self.committed.push((transaction, whole as u16));
+                }
+                if self.begins.get(&transaction) == Some(&1) {
+                    self.begins.remove(&transaction);
                 }
             }
             Note::Settled { transaction, counts } => {
@@ -224,9 +231,11 @@ impl LogNotes {
     /// one that is open. Returns whether it is forgotten.
     fn forget(&mut self, transaction: TransactionId) -> bool {
         self.close(transaction);
-        let is_forgotten =
-            self.open == 0 && self.begun.pop_if(|last| last.transaction == transaction).is_some();
+        let count = self.begins.remove(&transaction).unwrap_or(1);
+        let last = self.begun.iter().rev().take_while(|begun| begun.transaction == transaction).count();
+        let is_forgotten = self.open == 0 && last >= count;
         if is_forgotten {
+            self.begun.truncate(self.begun.len() - count);
             self.slots.truncate(self.begun.last().map_or(0, |last| last.slots_end));
         }
         is_forgotten
@@ -234,7 +243,9 @@ impl LogNotes {
 
     /// The log says what has become of a transaction. (Which is among the last, or began before what there is of the log.)
     fn close(&mut self, transaction: TransactionId) {
-        if let Some(begun) = self.begun.iter_mut().rev().find(|begun| begun.transaction == transaction) {
+        let count = self.begins.get(&transaction).copied().unwrap_or(1);
+        for begun in self.begun.iter_mut().rev().filter(|begun| begun.transaction == transaction).take(count)
+        {
             self.open -= usize::from(std::mem::take(&mut begun.is_open));
         }
     }
@@ -497,6 +508,16 @@ mod tests {
         assert_eq!(verdict.voids, BTreeMap::from(expected));
         let void = Note::Settled { transaction: id(1), counts: false };
         assert_eq!(verdict.settle[&ShardId(1)], [void]);
+    }
+
+    #[test]
+    fn a_transaction_that_locked_more_slots_later_counts_or_is_void_as_a_whole() {
+        let begins = [begin(0, 10, 1, &[1]), begin(0, 20, 1, &[2])];
+        assert_eq!(
+            decide(begins.clone()).voids[&ShardId(0)],
+            [void(&[1], 10, u64::MAX), void(&[2], 20, u64::MAX)]
+        );
+        assert_eq!(decide(begins.into_iter().chain([commit(0, 30, 1, &[0])])), Verdict::default());
     }
 
     #[test]

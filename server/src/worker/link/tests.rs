@@ -14,8 +14,9 @@ use carousel_wal::SyncError;
 use super::*;
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
 use crate::control_request::ToControl;
+use crate::shard_thread::run_shard;
 use crate::worker::mailbox::mailbox;
-use crate::worker::{Cores, ShardContext, run_shard};
+use crate::worker::{Cores, ShardContext};
 
 #[test]
 fn nothing_is_sent_after_a_loss() {

@@ -1,0 +1,432 @@
+//! Carries out the plan of one request: at once if it can, else by ending the batch with a [`Pause`].
+
+use std::ops::ControlFlow;
+
+use carousel_commands::subcommand::wrong_subcommand;
+use carousel_commands::{cluster_scan_without_slot, is_flush};
+use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId};
+use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_protocol::{ShardId, SlotId};
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::{CommitWait, Consistency, Refusal};
+use futures::future::Either;
+
+use super::multi::is_never_queued;
+use super::serve::{Connection, Pause};
+use super::window::{Ahead, Window};
+use super::work::Work;
+use crate::Now;
+use crate::admin::{debug_refusal, run_connection_command};
+use crate::control_request::ControlRequest;
+use crate::dispatch::plan::{CROSS_SLOT, Plan, Rejection, Target, may_write, plan};
+use crate::dispatch::{self, Failure, hooks, multi_shard, script};
+
+/// Clients match on this text.
+pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
+
+impl Connection {
+    /// Plans one request and executes it.
+    #[inline]
+    pub(super) fn run(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
+        let Some(spec) = request.spec else {
+            return self.unknown_command(argv);
+        };
+        let entry = spec.entry_for(argv);
+        self.entry = Some(entry);
+        let plan = plan(spec, argv, request.slot, self.caller(), &self.view);
+        if let Plan::Reject(rejection) = plan {
+            return self.reject_for(rejection, spec, argv);
+        }
+        if self.session.is_resp2_subscriber()
+            && let Some(text) = crate::admin::pubsub::refusal(spec, argv)
+        {
+            return self.reject(spec, &text);
+        }
+        if self.handle.is_member() && may_write(spec) {
+            self.written.note(request.slot);
+        }
+        if self.multi.is_open() && !is_never_queued(spec) {
+            return self.queue(now, spec, request.slot, argv);
+        }
+        self.handle.metrics.command(entry);
+        match plan {
+            Plan::Data(Target::One(shard, Scope::Slot, slot)) => {
+                self.run_on(now, (shard, Scope::Slot, slot), spec, argv)
+            }
+            _ => self.run_plan(now, plan, spec, argv),
+        }
+    }
+
+    fn run_plan(
+        &mut self,
+        now: Now,
+        plan: Plan,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> ControlFlow<Pause> {
+        let work = match plan {
+            Plan::Copy(Target::One(shard, ..)) if self.copy_takes_steps(shard, argv) => {
+                return self.run_locked(spec, argv);
+            }
+            Plan::Data(Target::One(shard, scope, slot)) | Plan::Copy(Target::One(shard, scope, slot)) => {
+                if spec.id == CommandId::Debug
+                    && let Some(text) = debug_refusal(&self.session, &self.handle.node)
+                {
+                    return self.refuse(spec, text);
+                }
+                return self.run_on(now, (shard, scope, slot), spec, argv);
+            }
+            Plan::Data(Target::Several) | Plan::Copy(_) => return self.run_on_several(now, spec, argv),
+            Plan::Data(Target::All) => return self.run_on_all(now, spec, argv),
+            Plan::Blocking(target) => return self.run_blocking(now, spec, target, argv),
+            Plan::Script(slot) => return self.run_script(now, spec, slot, argv),
+            Plan::Transaction => return self.run_transaction(now, spec, argv),
+            Plan::ClusterScanStart => return self.begin_cluster_scan(now, spec, argv),
+            // A subscriber that reacts to the message must see the writes that were forwarded before it.
+            Plan::Session
+                if matches!(spec.id, CommandId::Publish | CommandId::SPublish)
+                    && !self.batch.errands.is_empty() =>
+            {
+                Work::Session(self.owned(spec, argv))
+            }
+            Plan::Session => return self.run_in_session(now, spec, argv),
+            Plan::Control => {
+                return match ControlRequest::parse(spec, argv) {
+                    Ok(request) => ControlFlow::Break(Pause::Control(request)),
+                    Err(text) => self.refuse(spec, &text),
+                };
+            }
+            Plan::Reject(rejection) => return self.reject_for(rejection, spec, argv),
+            Plan::EachShard(target) => Work::EachShard(self.owned(spec, argv), target),
+            Plan::Migrate => Work::Migrate(self.owned(spec, argv)),
+            Plan::Report => Work::Report(self.owned(spec, argv)),
+            Plan::Debug => Work::Debug(self.owned(spec, argv)),
+        };
+        ControlFlow::Break(Pause::Work(work))
+    }
+
+    /// Executes a command of one shard here, or adds it to the batch that is forwarded there.
+    #[inline]
+    fn run_on(
+        &mut self,
+        now: Now,
+        (shard, scope, slot): (ShardId, Scope, SlotId),
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> ControlFlow<Pause> {
+        if shard != self.handle.id {
+            self.forward((shard, scope, slot), spec, argv);
+            return ControlFlow::Continue(());
+        }
+        let (request, consistency) =
+            ((scope, self.caller().request(spec, slot, argv)), self.consistency(now));
+        let (start, mut waits) = (self.batch.out.len(), (CommitWait::None, Vec::new()));
+        // Nearly every reply waits for one thing at most, and that needs no allocation.
+        let wait = |wait| if waits.0 == CommitWait::None { waits.0 = wait } else { waits.1.push(wait) };
+        let room = |bytes| self.handle.log_room(bytes);
+        let result = self.handle.core.borrow_mut().execute_in(
+            now,
+            request,
+            consistency,
+            &mut self.batch.out,
+            room,
+            wait,
+        );
+        if let Err(Refusal::NotAlone) = result {
+            return self.run_locked(spec, argv);
+        }
+        self.batch.hold(waits.0, start);
+        waits.1.into_iter().for_each(|wait| self.batch.hold(wait, start));
+        self.answer(spec, result, now, start)
+    }
+
+    fn forward(
+        &mut self,
+        (shard, scope, slot): (ShardId, Scope, SlotId),
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) {
+        let Self { handle, session, .. } = self;
+        let context = (session.database, session.version, session.consistency());
+        self.batch.send_along(
+            shard,
+            || handle.new_errand(session.id, session.counts_as_use),
+            |forwarded| forwarded.add(spec, (scope, slot), context, argv),
+        );
+        // The other shard times it.
+        self.meter.is_not_here();
+    }
+
+    fn run_on_several(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
+        // Forwarded commands of this client come first.
+        let now_or_later = self
+            .batch
+            .errands
+            .is_empty()
+            .then(|| multi_shard::execute_now(&self.handle, &self.batches, self.caller(), spec, argv));
+        let Some(reply) = now_or_later.flatten() else { return self.run_locked(spec, argv) };
+        let start = self.batch.out.len();
+        self.batch.out.extend_from_slice(&reply);
+        self.answer(spec, Ok(()), now, start)
+    }
+
+    fn run_on_all(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
+        if is_flush(spec) {
+            if self.needs_memory() {
+                self.handle.metrics.command_not_executed(self.entry_of(spec));
+                return ControlFlow::Break(Pause::Parked);
+            }
+            if self.parked_since_ns.is_none() {
+                self.make_way_for_flush(spec);
+            }
+            if self.is_saved_after(spec) {
+                return self.run_locked(spec, argv);
+            }
+        }
+        if self.view.shard_count > 1 {
+            return self.run_on_several(now, spec, argv);
+        }
+        let flow = self.run_on(now, (self.handle.id, Scope::Shard, self.view.own_slot), spec, argv);
+        hooks::note_flush(&self.handle, spec);
+        flow
+    }
+
+    /// Ends the batch for a command that needs a multi-shard batch or locks.
+    #[cold]
+    fn run_locked(&self, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
+        ControlFlow::Break(Pause::Work(Work::Commands(vec![self.owned(spec, argv)])))
+    }
+
+    /// Only the key's own shard can tell that it does not.
+    fn copy_takes_steps(&self, shard: ShardId, argv: Argv<'_>) -> bool {
+        shard != self.handle.id
+            || dispatch::takes_steps(&self.handle.core.borrow(), self.session.database, argv.get(1))
+    }
+
+    fn run_script(
+        &mut self,
+        now: Now,
+        spec: &'static CommandSpec,
+        slot: Option<SlotId>,
+        argv: Argv<'_>,
+    ) -> ControlFlow<Pause> {
+        // Forwarded commands of this client come first. `MONITOR` shows a script before its commands.
+        if !self.batch.errands.is_empty() || !self.handle.node.monitors.is_empty() {
+            return ControlFlow::Break(Pause::Work(Work::Script(self.owned(spec, argv), slot, None)));
+        }
+        match self.handle.start(script::execute(
+            self.handle.clone(),
+            self.caller(),
+            self.owned(spec, argv),
+            slot,
+        )) {
+            Either::Left(Ok((reply, waits))) => {
+                let start = self.batch.out.len();
+                self.batch.out.extend_from_slice(&reply);
+                self.hold_reply(waits, may_write(spec), start);
+                self.answer(spec, Ok(()), now, start)
+            }
+            Either::Left(Err(Failure::Refused(refusal))) => self.refused(spec, refusal, now),
+            Either::Left(Err(Failure::Stopped)) => ControlFlow::Break(Pause::Close),
+            Either::Right(running) => {
+                ControlFlow::Break(Pause::Work(Work::Script(self.owned(spec, argv), slot, Some(running))))
+            }
+        }
+    }
+
+    /// A CLUSTERSCAN whose cursor names no slot.
+    #[cold]
+    fn begin_cluster_scan(
+        &mut self,
+        now: Now,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> ControlFlow<Pause> {
+        if let Some(text) = &*self.handle.node.refusal.load() {
+            return self.refuse(spec, text);
+        }
+        let start = self.batch.out.len();
+        cluster_scan_without_slot(argv, &mut ReplyWriter::new(&mut self.batch.out, self.session.version));
+        self.answer(spec, Ok(()), now, start)
+    }
+
+    /// A command that needs only the connection and what the node publishes.
+    fn run_in_session(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
+        if matches!(spec.id, CommandId::Wait | CommandId::WaitAof)
+            && let Some(flow) = self.wait_for_replicas(now, spec, argv)
+        {
+            return flow;
+        }
+        let start = self.batch.out.len();
+        let mut reply = ReplyWriter::new(&mut self.batch.out, self.session.version);
+        run_connection_command(spec, argv, &mut self.session, &self.handle.node, &mut reply, now);
+        self.handle.metrics.command_answered(self.entry_of(spec), &self.batch.out[start..]);
+        self.session.push_before_reply(spec, &mut self.batch.out, start);
+        self.after_own_command(now);
+        if let Some(wait) = self.session.wait_aof.take() {
+            return ControlFlow::Break(Pause::Sync(wait));
+        }
+        if let Some(change) = self.session.settings_change.take() {
+            return ControlFlow::Break(Pause::Control(ControlRequest::Configure(change)));
+        }
+        if spec.id == CommandId::Reset {
+            self.multi.discard();
+            self.session.client.set_queued(None);
+            self.multi.unwatch(&self.handle);
+        }
+        if self.session.closing { ControlFlow::Break(Pause::Close) } else { ControlFlow::Continue(()) }
+    }
+
+    /// The connection's quorums, and a time by which all its buffered requests had arrived.
+    fn consistency(&self, now: Now) -> (Consistency, u64) {
+        (self.session.consistency(), self.input_since_ns.unwrap_or(now.mono_ns))
+    }
+
+    /// A request waits: starts the probes that the reads behind it will need at a replica.
+    #[cold]
+    pub(super) fn probe_ahead(&self, now: Now, window: &Window, from: usize) {
+        let consistency = self.consistency(now);
+        if !consistency.0.reads_at_replicas {
+            return;
+        }
+        for slot in (from..window.len()).filter_map(|n| window.ahead(n).slot) {
+            self.handle.core.borrow_mut().probe_ahead(now, slot, consistency);
+        }
+    }
+
+    /// The reply from `start` on waits for `holds`; that of a write also for the connection's own W.
+    pub(super) fn hold_reply(&mut self, holds: Vec<CommitWait>, writes: bool, start: usize) {
+        let write_quorum = self.session.write_quorum.filter(|_| writes);
+        holds.into_iter().for_each(|hold| self.batch.hold(hold.at_least(write_quorum), start));
+    }
+
+    #[inline]
+    pub(super) fn caller(&self) -> Caller {
+        dispatch::caller(&self.handle, &self.session)
+    }
+
+    /// A copy of a request that outlives the batch.
+    pub(super) fn owned(&self, spec: &'static CommandSpec, argv: Argv<'_>) -> OwnedCommand {
+        OwnedCommand::of_caller(self.caller(), spec, argv)
+    }
+
+    /// What becomes of a request that was executed, with its reply from `start` on, or refused.
+    #[inline]
+    pub(super) fn answer(
+        &mut self,
+        spec: &'static CommandSpec,
+        result: Result<(), Refusal>,
+        now: Now,
+        start: usize,
+    ) -> ControlFlow<Pause> {
+        match result {
+            Ok(()) => self.handle.metrics.command_answered(self.entry_of(spec), &self.batch.out[start..]),
+            Err(refusal) => return self.refused(spec, refusal, now),
+        }
+        self.parked_since_ns = None;
+        ControlFlow::Continue(())
+    }
+
+    /// A shard refused a request: it is parked, or gets its error.
+    #[cold]
+    pub(super) fn refused(&mut self, spec: &CommandSpec, refusal: Refusal, now: Now) -> ControlFlow<Pause> {
+        let waits = match refusal {
+            Refusal::Locked => true,
+            Refusal::Park(_) => {
+                let since = *self.parked_since_ns.get_or_insert(now.mono_ns);
+                now.mono_ns < since + self.handle.park_ns()
+            }
+            _ => false,
+        };
+        self.handle.metrics.command_not_executed(self.entry_of(spec));
+        if waits {
+            return ControlFlow::Break(Pause::Parked);
+        }
+        self.parked_since_ns = None;
+        self.refuse(spec, &refusal.into_text())
+    }
+
+    #[cold]
+    fn reject_for(
+        &mut self,
+        rejection: Rejection,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> ControlFlow<Pause> {
+        match rejection {
+            Rejection::Arity => {
+                let name = spec.name.to_ascii_lowercase();
+                self.reject(spec, &format!("ERR wrong number of arguments for '{name}' command"))
+            }
+            Rejection::Subcommand => {
+                self.refuse_subcommand(spec, argv, &wrong_subcommand(spec, argv).unwrap_or_default())
+            }
+            Rejection::NoAuth => self.reject(spec, "NOAUTH Authentication required."),
+            Rejection::Loading => self.reject(spec, LOADING),
+            Rejection::Busy => self.reject(spec, &self.handle.node.scripts.running.busy_error()),
+            Rejection::CrossSlot => self.reject(spec, CROSS_SLOT),
+        }
+    }
+
+    /// Answers an error for what the command is, whatever its keys: an EXEC ends its transaction by that.
+    #[cold]
+    pub(super) fn reject(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
+        if spec.id == CommandId::Exec {
+            return self.abort(spec, text);
+        }
+        self.refuse(spec, text)
+    }
+
+    /// Answers an error without having executed anything.
+    #[cold]
+    pub(super) fn refuse(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
+        self.multi.refuse();
+        self.meter.is_not_here();
+        self.handle.metrics.command_rejected(self.entry_of(spec), text.as_bytes());
+        ReplyWriter::new(&mut self.batch.out, self.session.version).error(text);
+        ControlFlow::Continue(())
+    }
+
+    /// What the request that is run is counted as, which is one of that command.
+    #[inline]
+    fn entry_of(&self, spec: &CommandSpec) -> EntryId {
+        self.entry.unwrap_or(spec.id.into())
+    }
+
+    /// As [`Self::refuse`] with a whole reply; what nobody knows is counted as an error only.
+    #[cold]
+    fn refuse_subcommand(&mut self, spec: &CommandSpec, argv: Argv<'_>, error: &[u8]) -> ControlFlow<Pause> {
+        self.multi.refuse();
+        self.meter.is_not_here();
+        match spec.subcommand(argv.get(1)) {
+            Some(_) => self.handle.metrics.command_rejected(self.entry_of(spec), error.trim_ascii_end()),
+            None => self.handle.metrics.error(error.trim_ascii_end()),
+        }
+        self.batch.out.extend_from_slice(error);
+        ControlFlow::Continue(())
+    }
+
+    fn unknown_command(&mut self, argv: Argv<'_>) -> ControlFlow<Pause> {
+        // A browser made to talk to this port begins so: nothing that follows is meant for us. As Redis does.
+        if argv.get(0).eq_ignore_ascii_case(b"POST") || argv.get(0).eq_ignore_ascii_case(b"Host:") {
+            return ControlFlow::Break(Pause::Close);
+        }
+        // As Redis: at most 128 bytes of the name and of all arguments together.
+        let text =
+            |bytes: &[u8], room: usize| String::from_utf8_lossy(&bytes[..bytes.len().min(room)]).into_owned();
+        let name = text(argv.get(0), 128);
+        let mut rest = String::new();
+        for arg in argv.iter().skip(1) {
+            if rest.len() >= 128 {
+                break;
+            }
+            let room = 128 - rest.len();
+            rest.push_str(&format!("'{}' ", text(arg, room)));
+        }
+        self.multi.refuse();
+        let text = format!("ERR unknown command '{name}', with args beginning with: {rest}");
+        self.handle.metrics.error(text.as_bytes());
+        ReplyWriter::new(&mut self.batch.out, self.session.version).error(&text);
+        ControlFlow::Continue(())
+    }
+}

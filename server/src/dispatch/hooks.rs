@@ -1,0 +1,50 @@
+//! What surrounds every command, wherever it runs: `MONITOR` and client tracking.
+
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
+use carousel_protocol::key_slot;
+use carousel_protocol::resp::Argv;
+
+use super::plan::is_script;
+use crate::admin::monitor_line;
+use crate::clients::session::Session;
+use crate::worker::ShardHandle;
+use crate::{Now, limits};
+
+/// Shows a command to those who have said MONITOR.
+#[inline]
+pub(crate) fn tell_monitors(
+    handle: &ShardHandle,
+    session: &Session,
+    spec: &CommandSpec,
+    argv: Argv<'_>,
+    now: Now,
+) {
+    let monitors = &handle.node.monitors;
+    if !monitors.is_empty()
+        && let Some(line) = monitor_line(spec, argv, session, now)
+    {
+        let cut = monitors.feed(&line, handle.output_bytes_max().min(limits::MONITOR_BYTES_MAX));
+        handle.metrics.clients_cut_for_output.add(cut as u64);
+    }
+}
+
+/// Notes the keys of a command that is about to be executed, where the client keeps copies.
+pub(crate) fn note_keys(handle: &ShardHandle, session: &Session, spec: &CommandSpec, argv: Argv<'_>) {
+    // The cursor of CLUSTERSCAN is no key.
+    let Some(tracking) = session.tracking.as_ref().filter(|_| spec.id != CommandId::ClusterScan) else {
+        return;
+    };
+    let is_read = spec.flags_for(argv).contains(Flags::READONLY) || is_script(spec);
+    for index in spec.key_indices(argv) {
+        let key = argv.get(index);
+        let slot = key_slot(key);
+        tracking.note_request(handle.owner(slot), slot, key, is_read);
+    }
+}
+
+/// A command has been executed on all shards that it is about: if it flushed databases, all copies are void.
+pub(crate) fn note_flush(handle: &ShardHandle, spec: &CommandSpec) {
+    if matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb) {
+        handle.node.tracking.invalidate_all();
+    }
+}

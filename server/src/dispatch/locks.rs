@@ -1,0 +1,475 @@
+//! Locks slots for a transaction, and reserves room in the logs and in memory.
+//!
+//! A command or `EXEC` locks everything before it runs. A script locks slots as it comes to them. See
+//! [`carousel_shard::transaction`] for what a lock is.
+//!
+//! There is no deadlock: commands lock shards in ascending order and give way to a script, and a node runs one such script at a time.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use carousel_commands::{OUT_OF_MEMORY, filled_slots, is_flush};
+use carousel_protocol::command_table::{CommandSpec, Flags, Place};
+use carousel_protocol::{ShardId, SlotId};
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::{LockRequest, Refusal, Shard};
+use futures::future::{Either, join_all, select};
+
+use super::coordinator::Coordinator;
+use super::plan::{is_script, is_write, may_write, uses_all_slots};
+use super::{Failure, split};
+use crate::limits;
+use crate::worker::{ShardHandle, Stopped};
+
+/// How long a transaction that holds locks waits for a slow one, at first, before it gives its own back.
+const LOCK_PATIENCE: Duration = Duration::from_millis(20);
+
+/// If the destinations of blocked moves change this many times, lock all slots.
+const ATTEMPTS_MAX: usize = 3;
+
+pub(super) const TOO_LONG_TOGETHER: &str =
+    "ERR the commands of this transaction are too long for the log together";
+
+/// What a transaction locks, by shard.
+type Requests = BTreeMap<ShardId, LockRequest>;
+
+/// Everything that a transaction needs before its first command runs.
+#[derive(Clone, Default)]
+pub(super) struct Locks {
+    requests: Requests,
+    needs: Needs,
+    /// Slots where its commands may make keys ready for blocked clients.
+    filled: BTreeSet<SlotId>,
+    /// It runs scripts that may lock more slots.
+    has_scripts: bool,
+}
+
+impl Locks {
+    /// For these commands and the slots of watched keys.
+    ///
+    /// # Errors
+    /// The commands are too long together.
+    pub(super) fn of<'a>(
+        handle: &ShardHandle,
+        commands: impl Iterator<Item = &'a OwnedCommand> + Clone,
+        watched: impl IntoIterator<Item = SlotId>,
+    ) -> Result<Self, Failure> {
+        let writes = commands.clone().filter(|command| may_write(command.spec));
+        if writes.clone().map(OwnedCommand::len_bytes).sum::<usize>() > limits::WRITE_ARGUMENTS_BYTES_MAX {
+            return Err(Failure::error(TOO_LONG_TOGETHER));
+        }
+        let mut needs = Needs::new();
+        for command in writes {
+            if is_script(command.spec) {
+                // It asks for room when it writes.
+                needs.entry(handle.id).or_default();
+            } else {
+                needs_of(handle, command, &mut needs);
+            }
+        }
+        let is_all = commands.clone().any(|command| uses_all_slots(command.spec, command.argv()));
+        Ok(Self {
+            requests: requests(handle, commands.clone().flat_map(OwnedCommand::slots).chain(watched), is_all),
+            needs,
+            has_scripts: commands.clone().any(|command| is_script(command.spec))
+                && !handle.has_other_members(),
+            filled: commands.flat_map(|command| filled_slots(command.spec, command.argv())).collect(),
+        })
+    }
+
+    /// For reading all slots.
+    pub(super) fn all(handle: &ShardHandle) -> Self {
+        Self { requests: requests(handle, [], true), ..Self::default() }
+    }
+
+    /// The same with these destinations of blocked moves, or with `is_all` with all slots.
+    fn with_destinations(&self, handle: &ShardHandle, slots: &BTreeSet<SlotId>, is_all: bool) -> Self {
+        let mut locks = self.clone();
+        locks.filled.extend(slots);
+        for (shard, more) in requests(handle, slots.iter().copied(), is_all) {
+            locks.needs.entry(shard).or_default();
+            match (locks.requests.entry(shard).or_insert(LockRequest::Slots(Vec::new())), more) {
+                (LockRequest::Slots(slots), LockRequest::Slots(more)) => {
+                    slots.extend(more);
+                    slots.sort_unstable();
+                    slots.dedup();
+                }
+                (request, _) => *request = LockRequest::All,
+            }
+        }
+        locks
+    }
+}
+
+fn requests(handle: &ShardHandle, slots: impl IntoIterator<Item = SlotId>, is_all: bool) -> Requests {
+    if is_all {
+        return (0..handle.shard_count).map(|shard| (ShardId(shard), LockRequest::All)).collect();
+    }
+    let by_shard = split::by_shard(handle, slots.into_iter().collect::<BTreeSet<_>>(), |slot| *slot);
+    by_shard.into_iter().map(|(shard, slots)| (shard, LockRequest::Slots(slots))).collect()
+}
+
+/// What a shard must have room for before a transaction changes anything there.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Need {
+    /// Bytes of records.
+    log_bytes: usize,
+    /// It may take more memory than it gives back.
+    grows: bool,
+    /// It has a FLUSHALL or FLUSHDB.
+    flushes: bool,
+}
+
+/// By shard, what a transaction needs.
+pub(crate) type Needs = BTreeMap<ShardId, Need>;
+
+impl Need {
+    /// That of a command which makes so many bytes of records.
+    pub(crate) fn of(spec: &CommandSpec, log_bytes: usize) -> Self {
+        Self { log_bytes, grows: spec.flags.contains(Flags::DENYOOM), flushes: is_flush(spec) }
+    }
+
+    pub(super) fn ignore_memory(&mut self) {
+        self.grows = false;
+    }
+
+    /// Takes it, on the shard that acts. Within an `EXEC` other commands may have changed something: a half would be worse than too
+    /// much.
+    ///
+    /// # Errors
+    /// The text of the error reply.
+    pub(crate) fn take(
+        self,
+        is_exec: bool,
+        handle: &ShardHandle,
+        core: &mut Shard,
+    ) -> Result<(), Cow<'static, str>> {
+        let log_bytes = core.turn_log_bytes() + self.log_bytes;
+        if self.flushes {
+            core.admit_flush(handle.now()).map_err(Refusal::into_text)?;
+            core.pause_hand_overs(handle.now());
+        }
+        if is_exec {
+            return Ok(handle.log_room_within(log_bytes)?);
+        }
+        if self.grows && (core.is_out_of_memory() || core.acts_on_full_replica()) {
+            // Nothing is evicted within a transaction, but soon.
+            return Err(OUT_OF_MEMORY.into());
+        }
+        Ok(handle.log_room(log_bytes + core.log_bytes_left(self.grows))?)
+    }
+}
+
+/// Adds what a write needs for its arguments and for a record of each slot.
+pub(super) fn needs_of(handle: &ShardHandle, command: &OwnedCommand, needs: &mut Needs) {
+    for (shard, request) in requests(handle, command.slots(), uses_all_slots(command.spec, command.argv())) {
+        let slots = match request {
+            LockRequest::Slots(slots) => slots.len(),
+            LockRequest::All => slots_per_shard(handle),
+        };
+        let (own, need) =
+            (Need::of(command.spec, record_bytes(command, slots)), needs.entry(shard).or_default());
+        need.log_bytes += own.log_bytes;
+        need.grows |= own.grows;
+        need.flushes |= own.flushes;
+    }
+}
+
+/// Bytes of the records that a command makes on a shard where it changes so many slots, at most.
+pub(super) fn record_bytes(command: &OwnedCommand, slots: usize) -> usize {
+    command.len_bytes() + (command.with_argv(|argv| argv.len()) + slots) * limits::RECORD_OVERHEAD_BYTES
+}
+
+/// The same of all commands of a transaction whose keys are all of this shard.
+pub(crate) fn record_bytes_here<'a>(
+    commands: impl IntoIterator<Item = &'a OwnedCommand>,
+    handle: &ShardHandle,
+) -> usize {
+    let writes = commands.into_iter().filter(|command| is_write(command.spec));
+    let slots = |command: &OwnedCommand| match command.spec.place {
+        Place::AllShards => slots_per_shard(handle),
+        // No more than it has keys.
+        _ => command.with_argv(|argv| argv.len()),
+    };
+    writes.map(|command| record_bytes(command, slots(command))).sum()
+}
+
+fn slots_per_shard(handle: &ShardHandle) -> usize {
+    usize::from(SlotId::COUNT.div_ceil(handle.shard_count))
+}
+
+/// These slots, and those to which clients wait to move on what comes to `more` of them.
+async fn moved_on_from(
+    handle: &Rc<ShardHandle>,
+    mut slots: BTreeSet<SlotId>,
+    mut more: BTreeSet<SlotId>,
+) -> Result<BTreeSet<SlotId>, Stopped> {
+    loop {
+        more.retain(|slot| slots.insert(*slot));
+        if more.is_empty() {
+            return Ok(slots);
+        }
+        let filled = Arc::new(std::mem::take(&mut more));
+        for shard in (0..handle.shard_count).map(ShardId) {
+            let filled = filled.clone();
+            more.extend(handle.on_shard(shard, move |handle| handle.core.borrow().moved_to(&filled)).await?);
+        }
+    }
+}
+
+/// Which of these slots cannot be had, wherever they are.
+async fn refused_among(
+    handle: &Rc<ShardHandle>,
+    slots: BTreeSet<SlotId>,
+) -> Result<BTreeSet<SlotId>, Stopped> {
+    let (slots, mut refused) = (Arc::new(slots), BTreeSet::new());
+    for shard in (0..handle.shard_count).map(ShardId) {
+        let slots = slots.clone();
+        refused
+            .extend(handle.on_shard(shard, move |handle| handle.core.borrow().refused_among(&slots)).await?);
+    }
+    Ok(refused)
+}
+
+impl Coordinator {
+    /// Takes the locks of one command.
+    pub(crate) async fn lock_for(
+        handle: &Rc<ShardHandle>,
+        caller: Caller,
+        command: &OwnedCommand,
+    ) -> Result<Self, Failure> {
+        Self::lock(handle, caller, Locks::of(handle, std::iter::once(command), [])?).await
+    }
+
+    /// Takes the locks and reserves room. It also locks the slots to which blocked clients will move the elements that the
+    /// transaction adds.
+    pub(super) async fn lock(
+        handle: &Rc<ShardHandle>,
+        caller: Caller,
+        locks: Locks,
+    ) -> Result<Self, Failure> {
+        let (mut moved_to, mut looks) = (BTreeSet::new(), 0);
+        loop {
+            let locks_all = looks == ATTEMPTS_MAX;
+            let with_moves =
+                (!moved_to.is_empty()).then(|| locks.with_destinations(handle, &moved_to, locks_all));
+            match Self::lock_all(handle, caller, with_moves.as_ref().unwrap_or(&locks)).await {
+                Ok((coordinator, more)) if more.is_subset(&moved_to) => return Ok(coordinator),
+                Ok((coordinator, more)) if locks_all => {
+                    // Nobody comes to wait meanwhile.
+                    moved_to = moved_on_from(handle, moved_to, more).await?;
+                    if refused_among(handle, moved_to.clone()).await?.is_empty() {
+                        return Ok(coordinator);
+                    }
+                    coordinator.unlock();
+                    looks = 0;
+                }
+                Ok((coordinator, more)) => {
+                    coordinator.unlock();
+                    drop(coordinator);
+                    moved_to = moved_on_from(handle, moved_to, more).await?;
+                    looks += 1;
+                }
+                Err(Failure::Refused(refusal)) if !moved_to.is_empty() => {
+                    looks = 0;
+                    let to = refused_among(handle, std::mem::take(&mut moved_to)).await?;
+                    if to.is_empty() {
+                        // It is for the one who asks.
+                        return Err(Failure::Refused(refusal));
+                    }
+                    // That an element cannot be moved on is for those who wait for that.
+                    let text = refusal.into_text();
+                    for shard in (0..handle.shard_count).map(ShardId) {
+                        let (to, text) = (to.clone(), text.clone());
+                        let fail = move |handle: &Rc<ShardHandle>| {
+                            handle.core.borrow_mut().fail_moves(&to, &text);
+                        };
+                        handle.on_shard(shard, fail).await?;
+                    }
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+
+    /// Takes exactly these locks. Also returns the slots to which blocked clients wait to move elements from the filled ones.
+    async fn lock_all(
+        handle: &Rc<ShardHandle>,
+        caller: Caller,
+        locks: &Locks,
+    ) -> Result<(Self, BTreeSet<SlotId>), Failure> {
+        let id = handle.core.borrow_mut().new_transaction();
+        let mut coordinator = Self::new(handle, caller, id, locks.requests.keys().copied().collect());
+        coordinator.writes = !locks.needs.is_empty();
+        loop {
+            if locks.has_scripts {
+                coordinator.script_lock = Some(handle.lock_scripts().await);
+            }
+            coordinator.lock_wanted(&locks.requests).await?;
+            // A pause that began meanwhile waits only for transactions that already had their locks.
+            if !coordinator.writes || !handle.is_paused() {
+                break;
+            }
+            coordinator.unlock();
+            coordinator.script_lock = None;
+            while handle.is_paused() {
+                handle.news().await;
+            }
+        }
+        match coordinator.take_room_and_look(&locks.needs, Arc::new(locks.filled.clone())).await? {
+            Ok(moved_to) => {
+                coordinator.unix_ms = handle.now().unix_ms;
+                Ok((coordinator, moved_to))
+            }
+            Err(text) => {
+                coordinator.unlock();
+                Err(Failure::error(text))
+            }
+        }
+    }
+
+    /// All shards at once. False where not every one gave its lock at once; then none is held.
+    async fn try_lock(&self, wants: &Requests) -> Result<bool, Failure> {
+        let (id, writes) = (self.id, self.writes);
+        let tries = wants.iter().map(|(shard, wanted)| {
+            let wanted = wanted.clone();
+            self.handle.on_shard(*shard, move |handle| handle.try_lock(id, &wanted, writes))
+        });
+        let mut refusal = None;
+        let mut all = true;
+        for tried in join_all(tries).await {
+            match tried? {
+                Ok(got) => all &= got,
+                Err(refused) => refusal = Some(refused),
+            }
+        }
+        if refusal.is_some() || !all {
+            self.unlock();
+        }
+        refusal.map_or(Ok(all), |refusal| Err(Failure::Refused(refusal)))
+    }
+
+    /// Gets all locks. Whoever has slots of a shard may keep them for seconds: then it waits for that shard alone, so that nobody else has
+    /// to wait for what it has of the others.
+    async fn lock_wanted(&self, wants: &Requests) -> Result<(), Failure> {
+        let mut patience = LOCK_PATIENCE;
+        while !self.try_lock(wants).await? {
+            let Some(slow) = self.lock_in_order(wants, patience).await? else { break };
+            let all = wants.iter().map(|(shard, wanted)| (*shard, wanted.clone()));
+            let (slow, others): (Requests, Requests) = all.partition(|(shard, _)| *shard == slow);
+            self.lock_in_order(&slow, patience).await?;
+            if self.try_lock(&others).await? {
+                break;
+            }
+            // Where all take that long, one after the other, it would never have them together.
+            patience *= 4;
+        }
+        Ok(())
+    }
+
+    /// One shard after the other, in the order that everybody keeps. Where it has locks of some and the next is held up by a slow
+    /// transaction for longer than `patience`, it gives them back and returns that one.
+    async fn lock_in_order(&self, wants: &Requests, patience: Duration) -> Result<Option<ShardId>, Failure> {
+        let (id, writes) = (self.id, self.writes);
+        for (n, (&shard, wanted)) in wants.iter().enumerate() {
+            let wanted = wanted.clone();
+            let mut outcome =
+                self.handle.on_shard(shard, move |handle| handle.lock(id, wanted, writes)).await?;
+            let granted = loop {
+                if n == 0 {
+                    break outcome.await;
+                }
+                if let Either::Left((granted, _)) = select(&mut outcome, self.handle.sleep(patience)).await {
+                    break granted;
+                }
+                if self.handle.on_shard(shard, move |handle| handle.is_held_up(id)).await? {
+                    // It is wanted no more.
+                    drop(outcome);
+                    self.unlock();
+                    return Ok(Some(shard));
+                }
+            };
+            if let Err(refusal) = granted.map_err(Stopped::from)? {
+                self.unlock();
+                return Err(Failure::Refused(refusal));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Asks every shard for room before any of them changes anything. Where one has none it is the error reply.
+    pub(crate) async fn take_room(&self, needs: Needs) -> Result<Result<(), Cow<'static, str>>, Stopped> {
+        Ok(self.take_room_and_look(&needs, Arc::default()).await?.map(drop))
+    }
+
+    /// As [`Self::take_room`]; returns the slots to which clients wait to move elements from those that are `filled`.
+    async fn take_room_and_look(
+        &self,
+        needs: &Needs,
+        filled: Arc<BTreeSet<SlotId>>,
+    ) -> Result<Result<BTreeSet<SlotId>, Cow<'static, str>>, Stopped> {
+        let is_exec = self.is_exec;
+        let asked = needs.iter().map(|(&shard, &need)| {
+            let filled = filled.clone();
+            let take = move |handle: &Rc<ShardHandle>, core: &mut Shard| {
+                need.take(is_exec, handle, core).map(|()| core.moved_to(&filled))
+            };
+            self.on(shard, take)
+        });
+        let mut moved_to = BTreeSet::new();
+        for taken in join_all(asked).await {
+            match taken?.0 {
+                Ok(slots) => moved_to.extend(slots),
+                Err(text) => return Ok(Err(text)),
+            }
+        }
+        Ok(Ok(moved_to))
+    }
+
+    /// Locks more slots for a script, or with `is_all` all of them. The transaction must have the script lock.
+    pub(super) async fn extend(
+        &mut self,
+        slots: impl IntoIterator<Item = SlotId>,
+        is_all: bool,
+    ) -> Result<(), Failure> {
+        for (shard, request) in requests(&self.handle, slots, is_all) {
+            // Its first lock waits for earlier requests, so that scripts cannot starve them.
+            let (id, writes, queues) = (self.id, self.writes, self.shards.is_empty());
+            self.shards.insert(shard);
+            let extend = move |core: &mut Shard, request: &LockRequest| {
+                let must_queue = queues && !core.holds_lock(&id) && core.is_awaited(request);
+                if must_queue { Ok(false) } else { core.extend_lock(id, request, writes) }
+            };
+            if self.handle.with_state(shard, |core| extend(core, &request)) == Some(Ok(true)) {
+                continue;
+            }
+            let wait = async move |handle: Rc<ShardHandle>| {
+                let deadline_ns = handle.now().mono_ns + handle.park_ns();
+                loop {
+                    let extended = extend(&mut handle.core.borrow_mut(), &request);
+                    match extended {
+                        Ok(true) => return Ok(()),
+                        Ok(false) => {}
+                        Err(Refusal::Park(_)) if handle.now().mono_ns < deadline_ns => {}
+                        Err(refusal) => return Err(refusal),
+                    }
+                    handle.news().await;
+                }
+            };
+            self.handle.run_on(shard, wait).await?.map_err(Failure::Refused)?;
+        }
+        Ok(())
+    }
+
+    /// After a script: locks the slots to which blocked clients will move the elements that it has added to these.
+    pub(super) async fn extend_to_destinations(&mut self, filled: BTreeSet<SlotId>) -> Result<(), Failure> {
+        if self.ready.shards.is_empty() {
+            return Ok(());
+        }
+        let slots = moved_on_from(&self.handle, BTreeSet::new(), filled).await?;
+        self.extend(slots, false).await
+    }
+}

@@ -1,0 +1,178 @@
+//! Runs scripts and functions atomically: `EVAL`, `FCALL` and their other forms.
+//!
+//! A script starts as an inline transaction, and `redis.call` is then a plain function call.
+//!
+//! * On a node without other members it may use any key. It takes the node's script lock, and goes on under slot locks as soon
+//!   as it needs another shard, meets a locked slot or runs for long.
+//! * In a cluster it may use one slot. It runs on that slot's thread and stays inline, so its effects are one record.
+
+mod host;
+mod program;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use carousel_commands::OUT_OF_MEMORY;
+use carousel_protocol::SlotId;
+use carousel_script::{Engine, Options};
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::{CommitWait, Refusal};
+
+use self::host::{Host, Run};
+use self::program::Program;
+use super::coroutine::Stack;
+use super::transaction::{Inline, Transaction};
+use super::{Failure, reply_of};
+use crate::clients::ClientRegistry;
+use crate::clients::session::Session;
+use crate::limits;
+use crate::random::random_bytes;
+use crate::worker::{ScriptLock, ShardHandle, Stopped};
+
+thread_local! {
+    /// The interpreters of this thread that run no script. There is a second only while a script is suspended.
+    static IDLE: RefCell<Vec<(Box<Interpreter>, Stack)>> = RefCell::default();
+}
+
+struct Interpreter {
+    engine: Engine,
+    /// For commands such as `PING` and `PUBLISH`. It is in no client list.
+    session: Session,
+}
+
+/// A script's reply, and what it waits for on this shard.
+pub(crate) type Executed = Result<(Vec<u8>, Vec<CommitWait>), Failure>;
+
+/// Executes a script that is a command of its own. `slot` is that of its first key.
+pub(crate) async fn execute(
+    handle: Rc<ShardHandle>,
+    caller: Caller,
+    command: OwnedCommand,
+    mut slot: Option<SlotId>,
+) -> Executed {
+    let is_replicated = handle.has_other_members();
+    if let Some(owner) =
+        slot.filter(|_| is_replicated).map(|slot| handle.owner(slot)).filter(|owner| *owner != handle.id)
+    {
+        let there = move |handle| Box::pin(execute_and_wait(handle, caller, command, slot));
+        return Ok((Box::pin(handle.run_on(owner, there)).await??, Vec::new()));
+    }
+    let program = match Program::find(&handle, &command) {
+        Ok(program) => program,
+        Err(text) => return Ok((reply_of(caller.version, |out| out.error(&text)), Vec::new())),
+    };
+    let (inline, script_lock) = begin(&handle, slot.filter(|_| is_replicated), !program.is_read_only).await?;
+    let mut run = Run::new(Transaction::Inline(inline), caller, program, command, slot);
+    run.may_restart = is_replicated;
+    let Run { transaction, reply, restarts_on, command, .. } = *interpret(&handle, run).await;
+    let waits = match transaction {
+        Transaction::Inline(inline) if inline.lock.is_none() => inline.end(),
+        mut other => {
+            let mut coordinator = match other {
+                Transaction::Inline(ref mut inline) => inline.to_coordinator(caller),
+                Transaction::Locked(coordinator) => coordinator,
+            };
+            coordinator.script_lock = script_lock;
+            if let Err(unknown) = Box::pin(coordinator.finish()).await? {
+                return Ok((unknown, Vec::new()));
+            }
+            Vec::new()
+        }
+    };
+    handle.end_batch();
+    if restarts_on.is_some() {
+        slot = restarts_on;
+        return Box::pin(execute(handle, caller, command, slot)).await;
+    }
+    Ok((reply, waits))
+}
+
+/// As [`execute`], but returns the reply only when it may be sent.
+pub(crate) async fn execute_and_wait(
+    handle: Rc<ShardHandle>,
+    caller: Caller,
+    command: OwnedCommand,
+    slot: Option<SlotId>,
+) -> Result<Vec<u8>, Failure> {
+    let executed = Box::pin(execute(handle.clone(), caller, command, slot)).await;
+    wait_for_commit(&handle, executed).await
+}
+
+pub(crate) async fn wait_for_commit(handle: &ShardHandle, executed: Executed) -> Result<Vec<u8>, Failure> {
+    let (reply, waits) = executed?;
+    Ok(handle.released(waits).await.map_err(Stopped::from)?.err().unwrap_or(reply))
+}
+
+/// Executes a script of an `EXEC`, and returns its reply.
+pub(super) async fn execute_within(
+    transaction: Transaction,
+    caller: Caller,
+    command: OwnedCommand,
+    slot: Option<SlotId>,
+) -> (Transaction, Vec<u8>) {
+    let handle = transaction.handle().clone();
+    match Program::find(&handle, &command) {
+        Ok(program) => {
+            let mut run = Run::new(transaction, caller, program, command, slot);
+            // Earlier commands may have written, and the transaction has been admitted as a whole.
+            run.has_written = true;
+            let run = interpret(&handle, run).await;
+            (run.transaction, run.reply)
+        }
+        Err(text) => (transaction, reply_of(caller.version, |out| out.error(&text))),
+    }
+}
+
+/// Waits until a script may start: in a cluster for its slot, otherwise for the script lock.
+async fn begin(
+    handle: &Rc<ShardHandle>,
+    slot: Option<SlotId>,
+    writes: bool,
+) -> Result<(Inline, Option<ScriptLock>), Failure> {
+    let mut deadline_ns = None;
+    loop {
+        let script_lock = if handle.has_other_members() { None } else { Some(handle.lock_scripts().await) };
+        let now = handle.now();
+        if !writes || handle.node.pause.kind(now.unix_ms).is_none() {
+            match Inline::begin(handle, now, Vec::from_iter(slot), writes, limits::WRITE_ARGUMENTS_BYTES_MAX)
+            {
+                Ok(inline) => return Ok((inline, script_lock)),
+                Err(Refusal::Locked) => {}
+                Err(Refusal::Park(_))
+                    if now.mono_ns < *deadline_ns.get_or_insert(now.mono_ns + handle.park_ns()) => {}
+                Err(refusal) => return Err(Failure::Refused(refusal)),
+            }
+        }
+        drop(script_lock);
+        handle.news().await;
+    }
+}
+
+/// Runs the program to its end.
+async fn interpret(handle: &ShardHandle, mut run: Box<Run>) -> Box<Run> {
+    let idle = IDLE.with_borrow_mut(Vec::pop);
+    let Some((mut interpreter, stack)) = idle.or_else(|| Some((new_interpreter(handle), Stack::new().ok()?)))
+    else {
+        run.reply = reply_of(run.caller.version, |out| out.error(OUT_OF_MEMORY));
+        return run;
+    };
+    let ((run, interpreter), stack) = stack
+        .run(move |suspender| {
+            let Interpreter { engine, session } = &mut *interpreter;
+            (Host::run(run, engine, session, suspender), interpreter)
+        })
+        .await;
+    IDLE.with_borrow_mut(|idle| idle.push((interpreter, stack)));
+    run
+}
+
+#[cold]
+fn new_interpreter(handle: &ShardHandle) -> Box<Interpreter> {
+    let engine = Engine::new(Options { seed: u64::from_le_bytes(random_bytes()), ..Options::default() });
+    let nowhere = std::net::SocketAddr::from(([0, 0, 0, 0], 0));
+    let client =
+        std::sync::Arc::new(ClientRegistry::default()).register(nowhere, nowhere, handle.id, handle.now());
+    let mut session = Session::new(client, &handle.node.settings());
+    (session.id, session.authenticated) = (0, true);
+    Box::new(Interpreter { engine, session })
+}

@@ -1,0 +1,80 @@
+//! Finds the script or function that a command names, and checks its flags.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::resp::number::parse_i64;
+use carousel_script::{Flags, Function, Script};
+use carousel_shard::command::OwnedCommand;
+
+use crate::dispatch::plan::may_write;
+use crate::scripting::{LocalScripts, NO_FUNCTION, NOSCRIPT};
+use crate::worker::ShardHandle;
+
+thread_local! {
+    static SCRIPTS: std::cell::RefCell<LocalScripts> = Default::default();
+}
+
+#[derive(Clone)]
+pub(super) enum Code {
+    Script(Rc<Script>),
+    Function(Rc<Function>),
+}
+
+/// What a command runs.
+pub(super) struct Program {
+    pub(super) code: Code,
+    /// How many of the arguments are keys.
+    pub(super) key_count: usize,
+    pub(super) is_read_only: bool,
+    /// It may write when memory is full.
+    pub(super) allows_oom: bool,
+    /// It has declared its flags, so it is refused before it starts if it may write and memory is full.
+    pub(super) has_flags: bool,
+}
+
+impl Program {
+    /// # Errors
+    /// The text of the error reply.
+    pub(super) fn find(handle: &ShardHandle, command: &OwnedCommand) -> Result<Self, Cow<'static, str>> {
+        let (argv, shared) = (command.argv(), &handle.node.scripts);
+        let is_function = matches!(command.spec.id, CommandId::FCall | CommandId::FCallRo);
+        let key_count = match parse_i64(argv.get(2)) {
+            None if is_function => Err("ERR Bad number of keys provided"),
+            None => Err("ERR value is not an integer or out of range"),
+            Some(..0) => Err("ERR Number of keys can't be negative"),
+            Some(count) if count as usize > argv.len() - 3 => {
+                Err("ERR Number of keys can't be greater than number of args")
+            }
+            Some(count) => Ok(count as usize),
+        };
+        if !is_function {
+            key_count?;
+        }
+        let code = SCRIPTS.with_borrow_mut(|scripts| match command.spec.id {
+            CommandId::Eval | CommandId::EvalRo => scripts
+                .by_source(shared, argv.get(1))
+                .map(Code::Script)
+                .map_err(|error| Cow::Owned(error.to_string())),
+            _ if is_function => {
+                scripts.function(shared, argv.get(1)).map(Code::Function).ok_or(NO_FUNCTION.into())
+            }
+            _ => scripts.by_sha(shared, argv.get(1)).map(Code::Script).ok_or(NOSCRIPT.into()),
+        })?;
+        let key_count = key_count?;
+        let (flags, has_flags) = match &code {
+            Code::Script(script) => (script.flags(), script.has_shebang()),
+            Code::Function(function) => (function.flags(), true),
+        };
+        let (no_writes, is_ro_command) = (flags.contains(Flags::NO_WRITES), !may_write(command.spec));
+        if flags.contains(Flags::NO_CLUSTER) && handle.node.is_cluster() {
+            return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
+        }
+        if has_flags && is_ro_command && !no_writes {
+            return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+        }
+        let is_read_only = no_writes || is_ro_command;
+        Ok(Self { code, key_count, is_read_only, allows_oom: flags.contains(Flags::ALLOW_OOM), has_flags })
+    }
+}

@@ -1,0 +1,45 @@
+//! What a shard's thread runs: the worker, multi-shard batches, and a task for each client.
+
+use std::rc::Rc;
+
+use carousel_runtime::Runtime;
+
+use crate::clients::session::Session;
+use crate::connection::serve;
+use crate::dispatch::multi_shard::{Batches, batch_loop};
+use crate::worker::{self, Accepted, ShardContext, ShardHandle};
+
+/// Runs a shard until it is told to stop.
+pub async fn run_shard<R: Runtime>(context: ShardContext) {
+    let (handle, mailbox) = worker::start::<R>(context);
+    let batches = Rc::new(Batches::default());
+    R::spawn(batch_loop::<R>(handle.clone(), batches.clone()));
+    let on_client = |accepted| {
+        if let Err(error) = start_client::<R>(&handle, &batches, accepted) {
+            tracing::warn!(%error, "a client's socket could not be used");
+        }
+    };
+    worker::run::<R>(handle.clone(), mailbox, on_client).await;
+}
+
+fn start_client<R: Runtime>(
+    handle: &Rc<ShardHandle>,
+    batches: &Rc<Batches>,
+    accepted: Accepted,
+) -> std::io::Result<()> {
+    let Accepted { stream, addr, laddr, place } = accepted;
+    let client = handle.node.clients().register(addr, laddr, handle.id, handle.now());
+    let session = Session::new(client, &handle.node.settings());
+    let stream = R::adopt(stream)?;
+    handle.metrics.connections.add(1);
+    handle.metrics.connections_accepted.add(1);
+    let (handle, batches) = (handle.clone(), batches.clone());
+    R::spawn(async move {
+        let id = session.id;
+        serve::<R>(handle.clone(), batches, stream, session).await;
+        handle.forget_forwarded(id);
+        handle.metrics.connections.sub(1);
+        drop(place);
+    });
+    Ok(())
+}

@@ -1,0 +1,116 @@
+//! Starting tasks on a shard's thread, and freezing the shard while a busy script is suspended.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+use carousel_protocol::ShardId;
+use futures::FutureExt as _;
+use futures::channel::oneshot;
+use futures::future::Either;
+use futures::lock::OwnedMutexGuard;
+
+use super::{ShardHandle, Stopped, ToShard};
+
+/// How often a thread tries the script lock before its task sleeps: for about as long as a short script runs.
+const SCRIPT_LOCK_SPINS: usize = 100;
+
+/// The right to run a script that locks slots as it goes. Two such scripts could deadlock, so a node has one.
+pub(crate) type ScriptLock = OwnedMutexGuard<()>;
+
+/// While a shard is frozen it answers clients, but it does not replicate, log, take checkpoints or follow the slot map.
+/// To other nodes it looks like a paused process.
+#[derive(Default)]
+pub(super) struct Freeze {
+    depth: Cell<usize>,
+    waiting: RefCell<Vec<Waker>>,
+}
+
+impl ShardHandle {
+    /// Spawns a task that does not run while the shard is frozen.
+    pub(super) fn spawn_freezable(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+        let (handle, mut task) = (self.clone(), Box::pin(task));
+        (self.spawn)(Box::pin(poll_fn(move |context| {
+            if !handle.is_frozen() {
+                return task.as_mut().poll(context);
+            }
+            let mut waiting = handle.freeze.waiting.borrow_mut();
+            if !waiting.iter().any(|known| known.will_wake(context.waker())) {
+                waiting.push(context.waker().clone());
+            }
+            Poll::Pending
+        })));
+    }
+
+    #[inline]
+    pub(super) fn is_frozen(&self) -> bool {
+        self.freeze.depth.get() > 0
+    }
+
+    /// Freezes the shard until the matching [`Self::thaw`].
+    pub(crate) fn freeze(&self) {
+        self.freeze.depth.update(|depth| depth + 1);
+    }
+
+    pub(crate) fn thaw(&self) {
+        self.freeze.depth.update(|depth| depth - 1);
+        self.freeze.waiting.take().into_iter().for_each(Waker::wake);
+        // Wakes the mailbox loop for the messages that it has deferred.
+        self.mailboxes[self.id.index()].send(ToShard::Work(Box::new(|_| {})));
+    }
+
+    /// Runs a future until it first waits. Returns its result, or else a receiver for it: the future then goes on as a task
+    /// of its own, so that it never waits for its caller while it holds locks.
+    #[inline]
+    pub(crate) fn start<T: 'static>(
+        &self,
+        future: impl Future<Output = T> + 'static,
+    ) -> Either<T, oneshot::Receiver<T>> {
+        let mut future = future.boxed_local();
+        if let Poll::Ready(result) = future.poll_unpin(&mut Context::from_waker(Waker::noop())) {
+            return Either::Left(result);
+        }
+        let (done, result) = oneshot::channel();
+        (self.spawn)(Box::pin(async move { drop(done.send(future.await)) }));
+        Either::Right(result)
+    }
+
+    /// Runs a future on a shard's thread, and returns its result.
+    ///
+    /// # Errors
+    /// The shard has stopped.
+    pub(crate) async fn run_on<T: Send + 'static, F: Future<Output = T> + 'static>(
+        self: &Rc<Self>,
+        shard: ShardId,
+        make: impl FnOnce(Rc<Self>) -> F + Send + 'static,
+    ) -> Result<T, Stopped> {
+        if shard == self.id {
+            let result = make(self.clone()).await;
+            self.end_batch();
+            return Ok(result);
+        }
+        let (done, result) = oneshot::channel();
+        self.post(shard, move |handle| {
+            let (future, after) = (make(handle.clone()), handle.clone());
+            handle.start(async move {
+                let _ = done.send(future.await);
+                after.end_batch();
+            });
+        });
+        Ok(result.await?)
+    }
+
+    /// Takes the node's script lock.
+    pub(crate) async fn lock_scripts(&self) -> ScriptLock {
+        for _ in 0..SCRIPT_LOCK_SPINS {
+            if let Some(lock) = self.cores.1.try_lock_owned() {
+                return lock;
+            }
+            // The script that has the lock may need this shard's state.
+            self.core.let_go();
+            std::hint::spin_loop();
+        }
+        self.cores.1.clone().lock_owned().await
+    }
+}

@@ -41,9 +41,10 @@ pub(super) fn install(lua: &mut Lua<'_>, globals: Index, proxies: Index) -> Resu
     lua.push_native(pairs, 3)?;
     lua.set_field(globals, "pairs")?;
 
-    lua.push_field(globals, "pcall")?;
-    lua.push_filtered_pcall(error_table_to_string)?;
+    lua.push_pcall(pcall_failed)?;
     lua.set_field(globals, "pcall")?;
+    lua.push_xpcall(false_and_error)?;
+    lua.set_field(globals, "xpcall")?;
     lua.set_natives(globals, &[("loadstring", load_string), ("load", load)])?;
 
     let table = lua.push_field(globals, "table")?;
@@ -158,16 +159,21 @@ fn collect_garbage(lua: &mut Lua<'_>) -> Result<Return> {
 }
 
 /// `redis.call` raises a table. Scripts expect its message from `pcall`.
-fn error_table_to_string(lua: &mut Lua<'_>) -> Result<Return> {
-    if lua.argument(1) == Value::Boolean(false) && lua.argument(2) == Value::Table {
+fn pcall_failed(lua: &mut Lua<'_>) -> Result<Return> {
+    if lua.argument(1) == Value::Table {
         lua.push(Value::Boolean(false))?;
-        let message = lua.push_field(2, "err")?;
+        let message = lua.push_field(1, "err")?;
         if let Value::String(_) = lua.get(message) {
             return Ok(Return::Values(2));
         }
-        lua.truncate(lua.argument_count());
     }
-    Ok(Return::Values(lua.top()))
+    false_and_error(lua)
+}
+
+fn false_and_error(lua: &mut Lua<'_>) -> Result<Return> {
+    lua.push(Value::Boolean(false))?;
+    lua.push_copy(1)?;
+    Ok(Return::Values(2))
 }
 
 fn load_string(lua: &mut Lua<'_>) -> Result<Return> {

@@ -41,9 +41,14 @@ impl Lua<'_> {
         self.push_closure(trampoline, function, captured)
     }
 
-    /// Replaces Lua's `pcall`, on top of the stack, with one that passes its results through `filter`.
-    pub(crate) fn push_filtered_pcall(&mut self, filter: Native) -> Result<Index> {
-        self.push_closure(filtered_pcall, filter, 1)
+    /// Pushes a `pcall`. After an error it returns what `failed` makes of that error.
+    pub(crate) fn push_pcall(&mut self, failed: Native) -> Result<Index> {
+        self.push_closure(pcall, failed, 0)
+    }
+
+    /// As [`Self::push_pcall`], for `xpcall`.
+    pub(crate) fn push_xpcall(&mut self, failed: Native) -> Result<Index> {
+        self.push_closure(xpcall, failed, 0)
     }
 
     fn push_closure(
@@ -111,10 +116,34 @@ unsafe extern "C-unwind" fn trampoline(raw: *mut ffi::lua_State) -> c_int {
     unsafe { enter(raw, ffi::LUA_MINSTACK) }
 }
 
-unsafe extern "C-unwind" fn filtered_pcall(raw: *mut ffi::lua_State) -> c_int {
-    // SAFETY: as in `trampoline`. `pcall` leaves exactly its results on the stack, which may fill it.
+/// Lua's own `pcall` and `xpcall` push their status after the results, where the stack may have no room. These push it
+/// first.
+unsafe extern "C-unwind" fn pcall(raw: *mut ffi::lua_State) -> c_int {
+    // SAFETY: as in `trampoline`. After an error the stack holds two values. This frame owns nothing.
     unsafe {
-        original(raw);
+        ffi::luaL_checkany(raw, 1);
+        ffi::lua_pushboolean(raw, 1);
+        ffi::lua_insert(raw, 1);
+        if ffi::lua_pcall(raw, ffi::lua_gettop(raw) - 2, ffi::LUA_MULTRET, 0) == ffi::LUA_OK {
+            return ffi::lua_gettop(raw);
+        }
+        ffi::lua_remove(raw, 1);
+        enter(raw, 0)
+    }
+}
+
+unsafe extern "C-unwind" fn xpcall(raw: *mut ffi::lua_State) -> c_int {
+    // SAFETY: as in `pcall`.
+    unsafe {
+        ffi::luaL_checkany(raw, 2);
+        ffi::lua_settop(raw, 2);
+        ffi::lua_pushboolean(raw, 1);
+        ffi::lua_pushvalue(raw, 1);
+        if ffi::lua_pcall(raw, 0, ffi::LUA_MULTRET, 2) == ffi::LUA_OK {
+            return ffi::lua_gettop(raw) - 2;
+        }
+        ffi::lua_replace(raw, 1);
+        ffi::lua_settop(raw, 1);
         enter(raw, 0)
     }
 }
@@ -131,19 +160,14 @@ unsafe fn enter(raw: *mut ffi::lua_State, free: Index) -> c_int {
         shared.in_lua.set(true);
         match exit {
             Exit::Return(count) => count,
-            Exit::Original => original(raw),
+            Exit::Original => {
+                ffi::lua_tocfunction(raw, ffi::lua_upvalueindex(2)).expect("a C function was captured")(raw)
+            }
             Exit::Raise => ffi::lua_error(raw),
             Exit::RaiseArgument(index) => ffi::luaL_argerror(raw, index, ffi::lua_tostring(raw, -1)),
             Exit::RaiseWithoutHandler => shared.raise_without_handler(raw),
         }
     }
-}
-
-/// # Safety
-/// As for [`enter`]. The caller owns nothing, because the function may raise.
-unsafe fn original(raw: *mut ffi::lua_State) -> c_int {
-    // SAFETY: the caller's promise.
-    unsafe { ffi::lua_tocfunction(raw, ffi::lua_upvalueindex(2)).expect("a C function was captured")(raw) }
 }
 
 /// Runs the Rust function. Never raises.

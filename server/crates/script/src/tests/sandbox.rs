@@ -181,3 +181,26 @@ fn compiled_code_is_freed_with_its_script() {
     }
     assert!(tester.engine.memory_bytes() < idle + 500_000);
 }
+
+/// Test builds of Lua assert that every push has room.
+#[test]
+fn any_number_of_values_passes_through_the_library() {
+    let source = "
+        local function many(n) return unpack({}, 1, n) end
+        local function count(...) return select('#', ...) end
+        for _, n in ipairs{0, 1, 17, 18, 19, 20, 21, 22, 40, 300, 7900} do
+            assert(count(pcall(many, n)) == n + 1)
+            assert(count(xpcall(function() return many(n) end, error)) == n + 1)
+            assert(count(coroutine.resume(coroutine.create(many), n)) == n + 1)
+            assert(count(coroutine.wrap(function(...) coroutine.yield(...) end)(many(n))) == n)
+            for _, library in ipairs{_G, string, table, math, coroutine, cjson, cmsgpack, struct, bit, redis} do
+                for _, value in pairs(library) do
+                    pcall(value, many(n))
+                    pcall(value, 'b', many(n))
+                    pcall(value, {}, many(n))
+                end
+            end
+        end
+        return 1";
+    assert_eq!(Tester::new().eval(source), ":1\r\n");
+}

@@ -27,6 +27,9 @@ use crate::worker::{ShardHandle, Stopped};
 /// How long a transaction that holds locks waits for a slow one, at first, before it gives its own back.
 const LOCK_PATIENCE: Duration = Duration::from_millis(20);
 
+/// How often a transaction that holds some of its locks checks whether a script waits for them.
+const SCRIPT_CHECK: Duration = Duration::from_millis(1);
+
 /// If the destinations of blocked moves change this many times, lock all slots.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -365,7 +368,7 @@ impl Coordinator {
                 break;
             }
             // Where all take that long, one after the other, it would never have them together.
-            patience *= 4;
+            patience = patience.saturating_mul(4);
         }
         Ok(())
     }
@@ -378,18 +381,28 @@ impl Coordinator {
             let wanted = wanted.clone();
             let mut outcome =
                 self.handle.on_shard(shard, move |handle| handle.lock(id, wanted, writes)).await?;
+            let mut waited = Duration::ZERO;
             let granted = loop {
                 if n == 0 {
                     break outcome.await;
                 }
-                if let Either::Left((granted, _)) = select(&mut outcome, self.handle.sleep(patience)).await {
+                if let Either::Left((granted, _)) =
+                    select(&mut outcome, self.handle.sleep(SCRIPT_CHECK)).await
+                {
                     break granted;
                 }
-                if self.handle.on_shard(shard, move |handle| handle.is_held_up(id)).await? {
-                    // It is wanted no more.
+                waited += SCRIPT_CHECK;
+                let is_overdue = waited >= patience;
+                if self.handle.is_script_waiting()
+                    || is_overdue && self.handle.on_shard(shard, move |handle| handle.is_held_up(id)).await?
+                {
+                    // Dropping the receiver withdraws the request.
                     drop(outcome);
                     self.unlock();
                     return Ok(Some(shard));
+                }
+                if is_overdue {
+                    waited = Duration::ZERO;
                 }
             };
             if let Err(refusal) = granted.map_err(Stopped::from)? {
@@ -459,7 +472,10 @@ impl Coordinator {
                     handle.news().await;
                 }
             };
-            self.handle.run_on(shard, wait).await?.map_err(Failure::Refused)?;
+            self.handle.set_script_waiting(true);
+            let extended = self.handle.run_on(shard, wait).await;
+            self.handle.set_script_waiting(false);
+            extended?.map_err(Failure::Refused)?;
         }
         Ok(())
     }

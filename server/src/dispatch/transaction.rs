@@ -43,6 +43,8 @@ pub(super) struct Inline {
     pub(super) lock: Option<TransactionId>,
     /// Bound on the records of the event-loop iteration, its own included.
     log_bytes_max: usize,
+    /// Bytes of the changes that it set aside when it was suspended.
+    aside_bytes: usize,
 }
 
 impl Inline {
@@ -66,6 +68,7 @@ impl Inline {
             slots,
             is_all: false,
             lock: None,
+            aside_bytes: 0,
             log_bytes_max: core.turn_log_bytes() + bytes,
         })
     }
@@ -96,9 +99,9 @@ impl Inline {
         };
         // The other shards do their parts, so this one must not fail.
         let is_part = target == Target::All && self.handle.shard_count > 1;
-        let room = |bytes| match bytes <= self.log_bytes_max {
+        let room = |bytes| match bytes + self.aside_bytes <= self.log_bytes_max {
             _ if is_part => Ok(()),
-            true => self.handle.log_room_within(bytes),
+            true => self.handle.log_room_within(bytes + self.aside_bytes),
             false => Err("ERR what this transaction has changed is too long for the log together with this"),
         };
         let (request, consistency) = ((scope, caller.request(spec, slot, argv)), (Consistency::default(), 0));
@@ -155,11 +158,13 @@ impl Inline {
     /// Goes on under locks, so that it can wait and use other shards.
     pub(super) fn to_coordinator(&mut self, caller: Caller) -> Box<Coordinator> {
         let (here, is_unused) = (self.handle.id, self.slots.is_empty() && !self.is_all);
-        let (changes, id) = (self.record(), self.lock());
-        if is_unused {
-            self.handle.core.borrow_mut().unlock(id);
+        if is_unused && self.lock.is_none() {
+            // There is nothing to lock yet.
+            self.lock = Some(self.handle.core.borrow_mut().new_transaction());
         }
-        let shards = BTreeSet::from_iter((!is_unused).then_some(here));
+        let (changes, id) = (self.record(), self.lock());
+        let has_locks = self.handle.core.borrow().holds_lock(&id);
+        let shards = BTreeSet::from_iter(has_locks.then_some(here));
         let mut coordinator = Box::new(Coordinator::new(&self.handle, caller, id, shards));
         coordinator.unix_ms = self.now.unix_ms;
         coordinator.note(here, &changes);
@@ -171,6 +176,7 @@ impl Inline {
     /// is frozen meanwhile.
     pub(super) async fn yield_frozen(&mut self) {
         let id = self.lock();
+        self.aside_bytes += self.handle.core.borrow().effects.len_bytes();
         self.handle.core.borrow_mut().set_collected_aside(id);
         self.handle.freeze();
         self.handle.yield_now().await;

@@ -17,7 +17,7 @@ const VISITOR_LOOKS: usize = 200;
 
 /// The state machines of a node's shards, by their numbers, and the node's script lock.
 #[derive(Clone)]
-pub struct Cores(Arc<[Arc<Mutex<Shard>>]>, pub(super) Arc<futures::lock::Mutex<()>>);
+pub struct Cores(Arc<[Arc<Mutex<Shard>>]>, pub(super) Arc<super::tasks::Scripts>);
 
 impl Cores {
     /// Those of a node that starts.

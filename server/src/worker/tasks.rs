@@ -3,13 +3,15 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use carousel_protocol::ShardId;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::Either;
-use futures::lock::OwnedMutexGuard;
+use futures::lock::{Mutex, OwnedMutexGuard};
 
 use super::{ShardHandle, Stopped, ToShard};
 
@@ -18,6 +20,13 @@ const SCRIPT_LOCK_SPINS: usize = 100;
 
 /// The right to run a script that locks slots as it goes. Two such scripts could deadlock, so a node has one.
 pub(crate) type ScriptLock = OwnedMutexGuard<()>;
+
+/// What the shards of a node share about the script that locks slots as it goes.
+#[derive(Default)]
+pub(super) struct Scripts {
+    lock: Arc<Mutex<()>>,
+    is_waiting: AtomicBool,
+}
 
 /// While a shard is frozen it answers clients, but it does not replicate, log, take checkpoints or follow the slot map.
 /// To other nodes it looks like a paused process.
@@ -101,16 +110,26 @@ impl ShardHandle {
         Ok(result.await?)
     }
 
+    /// Says whether the script that has the script lock waits for a slot.
+    pub(crate) fn set_script_waiting(&self, is_waiting: bool) {
+        self.cores.1.is_waiting.store(is_waiting, Ordering::Relaxed);
+    }
+
+    /// If so, a transaction that has only some of its locks must give them back.
+    pub(crate) fn is_script_waiting(&self) -> bool {
+        self.cores.1.is_waiting.load(Ordering::Relaxed)
+    }
+
     /// Takes the node's script lock.
     pub(crate) async fn lock_scripts(&self) -> ScriptLock {
         for _ in 0..SCRIPT_LOCK_SPINS {
-            if let Some(lock) = self.cores.1.try_lock_owned() {
+            if let Some(lock) = self.cores.1.lock.try_lock_owned() {
                 return lock;
             }
             // The script that has the lock may need this shard's state.
             self.core.let_go();
             std::hint::spin_loop();
         }
-        self.cores.1.clone().lock_owned().await
+        self.cores.1.lock.clone().lock_owned().await
     }
 }

@@ -138,13 +138,11 @@ impl ShardHandle {
         outcome
     }
 
-    /// Whether a transaction that wants a lock still waits for one that had its own before, or for a script.
+    /// Whether a transaction that wants a lock still waits for one that had its own before.
     pub(crate) fn is_held_up(&self, transaction: TransactionId) -> bool {
         let (wishes, core) = (self.transactions.wishes.borrow(), self.core.borrow());
         let mut own = wishes.iter().filter(|wish| wish.transaction == transaction);
-        own.any(|wish| {
-            core.is_held_by_first(wish.locks_given, &wish.wanted) || core.is_held_by_script(&wish.wanted)
-        })
+        own.any(|wish| core.is_held_by_first(wish.locks_given, &wish.wanted))
     }
 
     fn wish(&self, transaction: TransactionId, wanted: LockRequest, writes: bool, granted: Grant) {

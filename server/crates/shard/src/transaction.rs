@@ -112,8 +112,6 @@ struct HeldLock {
     has_begun: bool,
     /// How many of `indices` the log's `Begin` notes name.
     noted: usize,
-    /// It is a script's, which locks slots as it comes to them.
-    grows: bool,
     /// See [`Shard::set_collected_aside`].
     unrecorded: BTreeMap<SlotId, Vec<Vec<u8>>>,
     /// It has run, and a shard could not write that.
@@ -196,7 +194,7 @@ impl Shard {
         }
         let has_all = free.len() == indices.len();
         let held = self.add_to_lock(transaction, &free, wanted);
-        (held.grows, held.is_all) = (true, has_all && *wanted == LockRequest::All);
+        held.is_all = has_all && *wanted == LockRequest::All;
         Ok(has_all)
     }
 
@@ -223,12 +221,6 @@ impl Shard {
         held
     }
 
-    /// Whether a script holds any of the requested slots. It may be waiting for more, so others must not wait for it
-    /// while they hold slots themselves.
-    pub fn is_held_by_script(&self, wanted: &LockRequest) -> bool {
-        self.is_held_by(wanted, |held| held.grows)
-    }
-
     /// How many locks were given so far.
     pub fn locks_given(&self) -> u64 {
         self.locks.given
@@ -236,15 +228,12 @@ impl Shard {
 
     /// Whether any of what is wanted is held by a transaction that got it among the first `given`.
     pub fn is_held_by_first(&self, given: u64, wanted: &LockRequest) -> bool {
-        self.is_held_by(wanted, |held| held.order < given)
-    }
-
-    fn is_held_by(&self, wanted: &LockRequest, is_match: impl Fn(&HeldLock) -> bool) -> bool {
+        let is_first = |held: &HeldLock| held.order < given;
         let holder = |slot: &SlotId| self.locks.held.get(self.locks.holders.get(&self.index(*slot))?);
         // Usually no lock matches, and then no slot is looked at.
-        self.locks.held.values().any(&is_match)
+        self.locks.held.values().any(is_first)
             && match wanted {
-                LockRequest::Slots(slots) => slots.iter().filter_map(holder).any(is_match),
+                LockRequest::Slots(slots) => slots.iter().filter_map(holder).any(is_first),
                 LockRequest::All => true,
             }
     }
@@ -758,7 +747,7 @@ mod tests {
         let (script, other) = (shard.new_transaction(), shard.new_transaction());
         assert_eq!(shard.try_lock(other, &slots(&["b"]), true), Ok(true));
         assert_eq!(shard.extend_lock(script, &slots(&["a", "b"]), true), Ok(false));
-        assert!(shard.is_held_by_script(&slots(&["a"])) && !shard.is_held_by_script(&slots(&["b"])));
+        assert_eq!(try_run(&mut shard, "GET a"), Err(Refusal::Locked));
         shard.act(script, |shard| [run(shard, "SET a 1"), run(shard, "SET a 2")]);
         shard.unlock(other);
         assert_eq!(shard.extend_lock(script, &slots(&["a", "b"]), true), Ok(true));

@@ -116,7 +116,7 @@ impl Host<'_> {
             &mut *run;
         let mut host = Host {
             view: View { is_busy: false, ..view(&handle) },
-            is_replicated: handle.has_other_members() && matches!(transaction, Transaction::Inline(_)),
+            is_replicated: matches!(transaction, Transaction::Inline(inline) if inline.lock.is_some() || handle.has_other_members()),
             handle,
             transaction,
             caller: *caller,

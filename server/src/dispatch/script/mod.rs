@@ -1,10 +1,10 @@
 //! Runs scripts and functions atomically: `EVAL`, `FCALL` and their other forms.
 //!
-//! A script starts as an inline transaction, and `redis.call` is then a plain function call.
+//! A script starts on the thread of its first key as an inline transaction, and `redis.call` is then a plain function call.
 //!
 //! * On a node without other members it may use any key. It takes the node's script lock, and goes on under slot locks as soon
 //!   as it needs another shard, meets a locked slot or runs for long.
-//! * In a cluster it may use one slot. It runs on that slot's thread and stays inline, so its effects are one record.
+//! * In a cluster it may use one slot. It stays inline, so its effects are one record.
 
 mod host;
 mod program;
@@ -51,9 +51,7 @@ pub(crate) async fn execute(
     mut slot: Option<SlotId>,
 ) -> Executed {
     let is_replicated = handle.has_other_members();
-    if let Some(owner) =
-        slot.filter(|_| is_replicated).map(|slot| handle.owner(slot)).filter(|owner| *owner != handle.id)
-    {
+    if let Some(owner) = slot.map(|slot| handle.owner(slot)).filter(|owner| *owner != handle.id) {
         let there = move |handle| Box::pin(execute_and_wait(handle, caller, command, slot));
         return Ok((Box::pin(handle.run_on(owner, there)).await??, Vec::new()));
     }

@@ -17,7 +17,7 @@ use carousel_server::shard::mailbox::mailbox;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Room for a batch of requests; as `conn` has it.
+/// Room for a batch of requests; as in `connection`.
 const READ_BYTES: usize = 16 * 1024;
 
 fn main() {

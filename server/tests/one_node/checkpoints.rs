@@ -1,4 +1,4 @@
-//! Checkpoints of all shards, as `shard::drive::checkpoint` and the thread that it writes with take them, and
+//! Checkpoints of all shards, as `worker::checkpoint` and the thread that it writes with take them, and
 //! `control::checkpoint` asks for them: one operation at a time, each shard when it likes.
 
 use carousel_protocol::Incarnation;

@@ -1,4 +1,4 @@
-//! A shard with its log, as `shard::drive` and `shard::journal` drive it.
+//! A shard with its log, as `worker` and `worker::journal` drive it.
 
 use carousel_server::persist::storage::memory::MemoryStorage;
 use carousel_server::persist::{AppendError, Log, LogPosition};

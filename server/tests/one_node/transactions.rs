@@ -1,4 +1,4 @@
-//! Transactions over several shards, as `conn::coordinate` runs them: lock, run, commit, and give back what was locked. Every
+//! Transactions over several shards, as `dispatch::coordinator` runs them: lock, run, commit, and give back what was locked. Every
 //! shard does its part when it likes.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The only place that knows an asynchronous runtime.
+//! The event loops that run the shards. (The control thread uses tokio directly.)
 //!
 //! A shard is one thread, one event loop and futures that are `!Send`. Three libraries can drive it: compio on
 //! io_uring ([`uring::Uring`]), tokio on epoll ([`epoll::Epoll`], where io_uring is blocked, as container

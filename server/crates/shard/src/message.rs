@@ -2,7 +2,7 @@
 //!
 //! A link is a TCP connection dialled by the shard that leads slots to the shard that holds copies of them; both
 //! name their node, shard and incarnation in its hello. A frame is
-//! `[body length: u32 LE][tag: u8][body]`. Records travel with the bytes that the log has (`persist::record`).
+//! `[body length: u32 LE][tag: u8][body]`. Records travel with the bytes that the log has (`carousel_wal::record`).
 
 use bytes::{Buf, Bytes, BytesMut};
 use carousel_protocol::{Database, Epoch, Incarnation, Position, Seq, SlotId};
@@ -78,7 +78,7 @@ pub enum ToReplica {
         slot: SlotId,
         /// The attachment that the transfer belongs to.
         attach: u64,
-        /// Encoded effects (`command::effect`).
+        /// Encoded effects (`carousel_commands::Effect`).
         effects: Bytes,
     },
     /// The fresh copy is complete and replaces the old one. Brings the slot into step. Acknowledged.

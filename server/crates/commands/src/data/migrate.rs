@@ -1,4 +1,4 @@
-//! `MIGRATE`: what is asked. It is done by the connection that is asked, see `conn::migrate`.
+//! Parses the arguments of `MIGRATE`. The server executes it, in `dispatch::migrate`.
 
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::Argv;

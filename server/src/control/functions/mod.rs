@@ -96,6 +96,7 @@ impl FunctionStore {
             (false, true) => IfExists::RefuseIfDifferent,
             (false, false) => IfExists::Refuse,
         };
+        let is_restore = matches!(request, FunctionRequest::Restore(..));
         let mut answer = "OK".to_owned();
         let change = match request {
             FunctionRequest::Load { source, replace } => {
@@ -118,7 +119,10 @@ impl FunctionStore {
         } else {
             self.change_own(&change).await
         };
-        changed.map(|()| answer).map_err(|why| format!("ERR {why}"))
+        // Redis quotes a library's name for LOAD only.
+        changed
+            .map(|()| answer)
+            .map_err(|why| format!("ERR {}", if is_restore { why.replace('\'', "") } else { why }))
     }
 
     fn is_member(&self) -> bool {

@@ -43,9 +43,9 @@ pub(crate) struct Coordinator {
 
 /// What a transaction has changed on a shard.
 pub(super) struct Changes {
-    /// Anything that is recorded, now or before.
+    /// It has made a record on this shard, now or earlier.
     pub(super) any: bool,
-    /// Perhaps a key for which a client waits whose command needs other shards too.
+    /// It may have made a key ready for a blocked client whose command also needs other shards.
     pub(super) awaited: bool,
 }
 
@@ -62,7 +62,7 @@ impl Changes {
 }
 
 impl Coordinator {
-    /// For a transaction with locks on these shards.
+    /// Creates the coordinator of a transaction that has locks on these shards.
     pub(super) fn new(
         handle: &Rc<ShardHandle>,
         caller: Caller,
@@ -89,7 +89,7 @@ impl Coordinator {
         self.act(shard, move |handle, core| whole_on(handle, core, &request, unix_ms, version)).await
     }
 
-    /// As [`Self::run`], for a step of a command that writes: what that looks at is neither hit nor miss.
+    /// As [`Self::run`], for one step of a write. Its lookups do not count as keyspace hits or misses.
     pub(crate) async fn run_step(
         &mut self,
         shard: ShardId,
@@ -105,7 +105,7 @@ impl Coordinator {
         .await
     }
 
-    /// As [`Self::run`], for a part of a command that [has room](Self::take_room) for all its parts.
+    /// As [`Self::run`], for one part of a command that has [reserved](Self::take_room) space for all its parts.
     pub(crate) async fn run_part(
         &mut self,
         shard: ShardId,
@@ -187,7 +187,7 @@ impl Coordinator {
             .await
     }
 
-    /// Executes a command whose shards each do a part. They have room for it.
+    /// Splits a command by shard and executes the parts. Space for them must be reserved.
     pub(super) async fn execute_parts(&mut self, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
         let shares = split::split(command.spec, command.database, command.argv(), self.handle.shard_count);
         let (this, version, unix_ms) = (&*self, self.caller.version, self.unix_ms);
@@ -207,8 +207,8 @@ impl Coordinator {
         merge(&self.handle, command, version, replies).await
     }
 
-    /// Ends the transaction: once this returns, what it did is as durable as any reply says. An error takes the place of
-    /// its reply: the outcome is unknown then.
+    /// Commits the transaction and waits until it is durable. An inner error means that the outcome is unknown, and
+    /// replaces the reply.
     pub(crate) async fn finish(mut self) -> Result<Released, Stopped> {
         let served = self.serve_waiting().await?;
         self.script_lock = None;
@@ -226,7 +226,7 @@ impl Coordinator {
                 let copied = (!copies.is_empty()).then(|| handle.released(copies));
                 let wait = handle.released(vec![hold]);
                 if wrote.is_empty() {
-                    // It only read: what it saw is what counts, and nothing of it can be taken back.
+                    // The transaction only read, so no crash can undo it and it can unlock at once.
                     handle.unlock(id);
                 }
                 (wait, copied)
@@ -244,7 +244,7 @@ impl Coordinator {
             Ok(()) => self.unlock(),
             Err(_) => self.handle.leave_in_doubt(id, &Vec::from_iter(self.shards.clone())).await?,
         }
-        // Whoever comes next waits for them too, and needs no lock for that.
+        // Later commands on these slots wait for the same replicas, so this wait needs no lock.
         for copied in copies {
             outcome = outcome.and(copied.await.map_err(Stopped::from)?);
         }
@@ -258,13 +258,13 @@ impl Coordinator {
     }
 }
 
-/// Executes a part of a command on a shard. Other shards do theirs, so it is not refused for want of room: there was some, and
-/// what others have taken of it since is exceeded.
+/// Executes one shard's part of a command. The other shards execute theirs, so this part must not fail. If other
+/// clients have used up the reserved space, it exceeds the limit.
 pub(crate) fn part_on(core: &mut Shard, request: &OwnedCommand, now: Now, version: Version) -> Vec<u8> {
     core.beyond_limit(|core| request.reply(core, now, version, &|_| Ok(())).0)
 }
 
-/// Executes a command of a transaction that is all of one shard; returns its reply.
+/// Executes a transaction's command whose keys are all on this shard, and returns its reply.
 fn whole_on(
     handle: &ShardHandle,
     core: &mut Shard,

@@ -1,4 +1,4 @@
-//! DEBUG on all keys of the node. Each piece is a transaction, or a part of one, that is short for every shard.
+//! The `DEBUG` subcommands that use all keys of the node. They work in short steps, each in a transaction.
 
 use std::rc::Rc;
 
@@ -21,11 +21,11 @@ use crate::control_request::{ControlRequest, SaveRequest};
 use crate::worker::{ShardHandle, Stopped};
 use carousel_shard::command::Caller;
 
-/// Most keys that POPULATE makes in one transaction, and about how many bytes of them.
+/// Most keys, and roughly the most bytes, that `POPULATE` creates in one transaction.
 const PIECE_KEYS: usize = 512;
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Executes it; returns its reply.
+/// Executes the subcommand and returns its reply.
 pub(crate) async fn execute(
     handle: &Rc<ShardHandle>,
     caller: Caller,
@@ -40,7 +40,7 @@ pub(crate) async fn execute(
     }
 }
 
-/// `DEBUG POPULATE count [prefix] [size]`: keys `prefix:0`, `prefix:1`, ..., as far as they are not there.
+/// `DEBUG POPULATE count [prefix] [size]`: creates the keys `prefix:0`, `prefix:1`, ... that do not exist.
 async fn populate(
     handle: &Rc<ShardHandle>,
     caller: Caller,
@@ -89,7 +89,7 @@ async fn populate(
     Ok(reply_of(caller.version, |out| out.ok()))
 }
 
-/// Everything locked, so that nothing changes between two pieces. Commands without keys are executed meanwhile.
+/// Locks all slots, so that nothing changes between two steps. Commands without keys still run.
 async fn lock_all(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Coordinator, Failure> {
     Coordinator::lock(handle, caller, Locks::all(handle)).await
 }
@@ -114,8 +114,8 @@ async fn digest(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Vec<u8>, Fai
     Ok(coordinator.finish().await?.err().unwrap_or(reply))
 }
 
-/// `DEBUG RELOAD [MERGE] [NOFLUSH] [NOSAVE]`: takes a checkpoint, and then puts what a checkpoint of each slot reads as in the
-/// place of its keys. That is also what is to be read over the keys that are there: with `NOFLUSH` and `MERGE`.
+/// `DEBUG RELOAD [MERGE] [NOFLUSH] [NOSAVE]`: takes a checkpoint, then encodes each slot as a checkpoint does and loads
+/// it back. `NOFLUSH` and `MERGE` would load the same data over the existing keys, so they change nothing.
 async fn reload(handle: &Rc<ShardHandle>, caller: Caller, options: &[Vec<u8>]) -> Result<Vec<u8>, Failure> {
     let is = |option: &[u8], name: &str| option.eq_ignore_ascii_case(name.as_bytes());
     if !options.iter().all(|option| ["MERGE", "NOFLUSH", "NOSAVE"].iter().any(|name| is(option, name))) {
@@ -136,7 +136,7 @@ async fn reload(handle: &Rc<ShardHandle>, caller: Caller, options: &[Vec<u8>]) -
     read_again(handle, caller, coordinator).await
 }
 
-/// `DEBUG LOADAOF`: the log has all changes, so what it reads as is what is there.
+/// `DEBUG LOADAOF`: the log has all changes, so loading it gives the current data.
 async fn load_log(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Vec<u8>, Failure> {
     if !handle.node.settings().appendonly {
         return Err(Failure::error("ERR there is no log to load: appendonly is no"));
@@ -145,7 +145,7 @@ async fn load_log(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Vec<u8>, F
     read_again(handle, caller, coordinator).await
 }
 
-/// Whether there is something that the last checkpoint may lack.
+/// Whether the last checkpoint may lack a change.
 async fn has_unsaved_changes(handle: &Rc<ShardHandle>) -> Result<bool, Failure> {
     for shard in (0..handle.shard_count).map(ShardId) {
         handle.on_shard(shard, |handle| handle.publish_metrics()).await?;

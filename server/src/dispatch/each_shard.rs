@@ -1,4 +1,4 @@
-//! Reads that visit the shards one by one, without locks.
+//! Reads that each shard answers separately, without slot locks.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -99,14 +99,15 @@ async fn read(
     }
 }
 
-/// Has all shards publish their counters, so that `INFO` includes what was done before it. Gives up on a slow shard.
+/// Makes all shards publish their counters, so that `INFO` includes earlier commands. Does not wait long for a slow
+/// shard.
 pub(crate) async fn publish_metrics(handle: &Rc<ShardHandle>) {
     let shards = (0..handle.shard_count).map(ShardId);
     let published = join_all(shards.map(|shard| handle.on_shard(shard, |handle| handle.publish_metrics())));
     select(pin!(published), handle.sleep(limits::PUBLISH_PATIENCE)).await;
 }
 
-/// As [`split::merge`]; where any part will do, one is drawn.
+/// As [`split::merge`]. If any part's reply is acceptable, picks one at random.
 pub(crate) async fn merge(
     handle: &Rc<ShardHandle>,
     command: &OwnedCommand,
@@ -119,7 +120,7 @@ pub(crate) async fn merge(
     Ok(split::merge(command.spec.merge, version, &parts))
 }
 
-/// The shard of a random key of a database: one with more keys is likelier.
+/// Picks a random shard, weighted by its number of keys in the database.
 async fn drawn_shard(handle: &Rc<ShardHandle>, database: Database) -> Result<usize, Stopped> {
     let count = move |handle: &Rc<ShardHandle>| {
         let counted = handle.core.borrow().keys_by_database();

@@ -41,7 +41,7 @@ pub(crate) struct Exec {
     steps: Vec<(OwnedCommand, Plan)>,
     /// The slots of their keys and of the watched keys.
     slots: Vec<SlotId>,
-    /// A command uses more than those.
+    /// A command also uses slots that its keys do not name.
     is_all: bool,
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Exec {
 pub(crate) enum NotInline {
     /// It must wait, or use other shards: see [`Exec::execute_locked`].
     NeedsLocks,
-    /// The log has no room for it. This is the reply.
+    /// The log has no space for it. This is the reply.
     Aborted(String),
     Refused(Refusal),
 }
@@ -329,7 +329,7 @@ pub(crate) fn execute_in_session(
     }
 }
 
-/// A checkpoint that a transaction asks for: it begins behind it, and nobody waits to hear of it.
+/// Schedules a checkpoint that a transaction asks for. It starts after the transaction, and no client waits for it.
 fn save_later(command: &OwnedCommand, handle: &ShardHandle, reply: &mut ReplyWriter<'_>) {
     match command.with_argv(|argv| ControlRequest::parse(command.spec, argv)) {
         Ok(ControlRequest::Save(SaveRequest::BgRewriteAof)) => {
@@ -344,7 +344,7 @@ fn save_later(command: &OwnedCommand, handle: &ShardHandle, reply: &mut ReplyWri
     }
 }
 
-/// Whether what has been answered is synced, without anybody's waiting for it.
+/// Whether every acknowledged write is already synced.
 pub(crate) fn syncs_always(settings: &Settings) -> bool {
     settings.appendonly && settings.appendfsync == AppendFsync::Always
 }

@@ -1,4 +1,4 @@
-//! What surrounds every command, wherever it runs: `MONITOR` and client tracking.
+//! Hooks that run for every command, wherever it executes: `MONITOR` and client tracking.
 
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::key_slot;
@@ -10,7 +10,7 @@ use crate::clients::session::Session;
 use crate::worker::ShardHandle;
 use crate::{Now, limits};
 
-/// Shows a command to those who have said MONITOR.
+/// Sends a command to the clients that run `MONITOR`.
 #[inline]
 pub(crate) fn tell_monitors(
     handle: &ShardHandle,
@@ -28,7 +28,7 @@ pub(crate) fn tell_monitors(
     }
 }
 
-/// Notes the keys of a command that is about to be executed, where the client keeps copies.
+/// If the client has tracking on, records the keys of a command that is about to execute.
 pub(crate) fn note_keys(handle: &ShardHandle, session: &Session, spec: &CommandSpec, argv: Argv<'_>) {
     // The cursor of CLUSTERSCAN is no key.
     let Some(tracking) = session.tracking.as_ref().filter(|_| spec.id != CommandId::ClusterScan) else {
@@ -42,7 +42,7 @@ pub(crate) fn note_keys(handle: &ShardHandle, session: &Session, spec: &CommandS
     }
 }
 
-/// A command has been executed on all shards that it is about: if it flushed databases, all copies are void.
+/// Invalidates all tracked keys after a flush or `SWAPDB`. Call it once the command has run on all its shards.
 pub(crate) fn note_flush(handle: &ShardHandle, spec: &CommandSpec) {
     if matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb) {
         handle.node.tracking.invalidate_all();

@@ -1,9 +1,10 @@
-//! Locks slots for a transaction, and reserves room in the logs and in memory.
+//! Locks slots for a transaction, and reserves space in the logs and in memory.
 //!
-//! A command or `EXEC` locks everything before it runs. A script locks slots as it comes to them. See
+//! A command or `EXEC` locks everything before it runs. A script locks each slot when it first uses it. See
 //! [`carousel_shard::transaction`] for what a lock is.
 //!
-//! There is no deadlock: commands lock shards in ascending order and give way to a script, and a node runs one such script at a time.
+//! There is no deadlock: commands lock shards in ascending order and give way to a script, and a node runs one such
+//! script at a time.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ use super::{Failure, split};
 use crate::limits;
 use crate::worker::{ShardHandle, Stopped};
 
-/// How long a transaction that holds locks waits for a slow one, at first, before it gives its own back.
+/// How long a transaction that holds locks first waits for a slow transaction before it releases its own locks.
 const LOCK_PATIENCE: Duration = Duration::from_millis(20);
 
 /// How often a transaction that holds some of its locks checks whether a script waits for them.
@@ -51,7 +52,7 @@ pub(super) struct Locks {
 }
 
 impl Locks {
-    /// For these commands and the slots of watched keys.
+    /// The locks for these commands and for the slots of watched keys.
     ///
     /// # Errors
     /// The commands are too long together.
@@ -67,7 +68,7 @@ impl Locks {
         let mut needs = Needs::new();
         for command in writes {
             if is_script(command.spec) {
-                // It asks for room when it writes.
+                // A script reserves space when it writes.
                 needs.entry(handle.id).or_default();
             } else {
                 needs_of(handle, command, &mut needs);
@@ -83,12 +84,12 @@ impl Locks {
         })
     }
 
-    /// For reading all slots.
+    /// The locks for reading all slots.
     pub(super) fn all(handle: &ShardHandle) -> Self {
         Self { requests: requests(handle, [], true), ..Self::default() }
     }
 
-    /// The same with these destinations of blocked moves, or with `is_all` with all slots.
+    /// These locks plus the destinations of blocked moves, or with `is_all` plus all slots.
     fn with_destinations(&self, handle: &ShardHandle, slots: &BTreeSet<SlotId>, is_all: bool) -> Self {
         let mut locks = self.clone();
         locks.filled.extend(slots);
@@ -115,14 +116,14 @@ fn requests(handle: &ShardHandle, slots: impl IntoIterator<Item = SlotId>, is_al
     by_shard.into_iter().map(|(shard, slots)| (shard, LockRequest::Slots(slots))).collect()
 }
 
-/// What a shard must have room for before a transaction changes anything there.
+/// The space that a transaction must reserve on a shard before it changes anything there.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Need {
     /// Bytes of records.
     log_bytes: usize,
-    /// It may take more memory than it gives back.
+    /// The transaction may increase memory use.
     grows: bool,
-    /// It has a FLUSHALL or FLUSHDB.
+    /// It contains a `FLUSHALL` or `FLUSHDB`.
     flushes: bool,
 }
 
@@ -130,7 +131,7 @@ pub(crate) struct Need {
 pub(crate) type Needs = BTreeMap<ShardId, Need>;
 
 impl Need {
-    /// That of a command which makes so many bytes of records.
+    /// The need of a command that makes `log_bytes` of records.
     pub(crate) fn of(spec: &CommandSpec, log_bytes: usize) -> Self {
         Self { log_bytes, grows: spec.flags.contains(Flags::DENYOOM), flushes: is_flush(spec) }
     }
@@ -139,8 +140,8 @@ impl Need {
         self.grows = false;
     }
 
-    /// Takes it, on the shard that acts. Within an `EXEC` other commands may have changed something: a half would be worse than too
-    /// much.
+    /// Reserves the space on this shard. Inside an `EXEC` it may exceed the limits: earlier commands may have written,
+    /// and a partial transaction would be worse.
     ///
     /// # Errors
     /// The text of the error reply.
@@ -159,7 +160,7 @@ impl Need {
             return Ok(handle.log_room_within(log_bytes)?);
         }
         if self.grows && (core.is_out_of_memory() || core.acts_on_full_replica()) {
-            // Nothing is evicted within a transaction, but soon.
+            // Eviction does not run inside a transaction. It will free memory soon after.
             return Err(OUT_OF_MEMORY.into());
         }
         Ok(handle.log_room(log_bytes + core.log_bytes_left(self.grows))?)
@@ -181,12 +182,12 @@ pub(super) fn needs_of(handle: &ShardHandle, command: &OwnedCommand, needs: &mut
     }
 }
 
-/// Bytes of the records that a command makes on a shard where it changes so many slots, at most.
+/// Upper bound on the record bytes of a command that changes `slots` slots of a shard.
 pub(super) fn record_bytes(command: &OwnedCommand, slots: usize) -> usize {
     command.len_bytes() + (command.with_argv(|argv| argv.len()) + slots) * limits::RECORD_OVERHEAD_BYTES
 }
 
-/// The same of all commands of a transaction whose keys are all of this shard.
+/// The same bound for all commands of a transaction whose keys are on this shard.
 pub(crate) fn record_bytes_here<'a>(
     commands: impl IntoIterator<Item = &'a OwnedCommand>,
     handle: &ShardHandle,
@@ -194,7 +195,7 @@ pub(crate) fn record_bytes_here<'a>(
     let writes = commands.into_iter().filter(|command| is_write(command.spec));
     let slots = |command: &OwnedCommand| match command.spec.place {
         Place::AllShards => slots_per_shard(handle),
-        // No more than it has keys.
+        // A command changes at most one slot per key.
         _ => command.with_argv(|argv| argv.len()),
     };
     writes.map(|command| record_bytes(command, slots(command))).sum()
@@ -204,7 +205,7 @@ fn slots_per_shard(handle: &ShardHandle) -> usize {
     usize::from(SlotId::COUNT.div_ceil(handle.shard_count))
 }
 
-/// These slots, and those to which clients wait to move on what comes to `more` of them.
+/// Adds `more` to `slots`, together with all slots that blocked moves can reach from `more`.
 async fn moved_on_from(
     handle: &Rc<ShardHandle>,
     mut slots: BTreeSet<SlotId>,
@@ -223,7 +224,7 @@ async fn moved_on_from(
     }
 }
 
-/// Which of these slots cannot be had, wherever they are.
+/// Those of these slots that their shards refuse to lock.
 async fn refused_among(
     handle: &Rc<ShardHandle>,
     slots: BTreeSet<SlotId>,
@@ -247,8 +248,8 @@ impl Coordinator {
         Self::lock(handle, caller, Locks::of(handle, std::iter::once(command), [])?).await
     }
 
-    /// Takes the locks and reserves room. It also locks the slots to which blocked clients will move the elements that the
-    /// transaction adds.
+    /// Takes the locks and reserves space. It also locks the slots to which blocked clients will move the elements that
+    /// the transaction adds.
     pub(super) async fn lock(
         handle: &Rc<ShardHandle>,
         caller: Caller,
@@ -262,7 +263,7 @@ impl Coordinator {
             match Self::lock_all(handle, caller, with_moves.as_ref().unwrap_or(&locks)).await {
                 Ok((coordinator, more)) if more.is_subset(&moved_to) => return Ok(coordinator),
                 Ok((coordinator, more)) if locks_all => {
-                    // Nobody comes to wait meanwhile.
+                    // All slots are locked, so no further client can block.
                     moved_to = moved_on_from(handle, moved_to, more).await?;
                     if refused_among(handle, moved_to.clone()).await?.is_empty() {
                         return Ok(coordinator);
@@ -280,10 +281,10 @@ impl Coordinator {
                     looks = 0;
                     let to = refused_among(handle, std::mem::take(&mut moved_to)).await?;
                     if to.is_empty() {
-                        // It is for the one who asks.
+                        // No destination was refused, so the error is the caller's.
                         return Err(Failure::Refused(refusal));
                     }
-                    // That an element cannot be moved on is for those who wait for that.
+                    // The error for a refused destination goes to the blocked clients, not to the caller.
                     let text = refusal.into_text();
                     for shard in (0..handle.shard_count).map(ShardId) {
                         let (to, text) = (to.clone(), text.clone());
@@ -298,7 +299,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes exactly these locks. Also returns the slots to which blocked clients wait to move elements from the filled ones.
+    /// Takes exactly these locks. Also returns the destination slots of moves that are blocked on the ready slots.
     async fn lock_all(
         handle: &Rc<ShardHandle>,
         caller: Caller,
@@ -334,7 +335,7 @@ impl Coordinator {
         }
     }
 
-    /// All shards at once. False where not every one gave its lock at once; then none is held.
+    /// Tries to lock all shards at once. Returns false, and holds no lock, unless all of them succeed.
     async fn try_lock(&self, wants: &Requests) -> Result<bool, Failure> {
         let (id, writes) = (self.id, self.writes);
         let tries = wants.iter().map(|(shard, wanted)| {
@@ -355,8 +356,8 @@ impl Coordinator {
         refusal.map_or(Ok(all), |refusal| Err(Failure::Refused(refusal)))
     }
 
-    /// Gets all locks. Whoever has slots of a shard may keep them for seconds: then it waits for that shard alone, so that nobody else has
-    /// to wait for what it has of the others.
+    /// Takes all requested locks. Another transaction may hold slots for seconds. This one then waits for that shard
+    /// alone, so that its locks on other shards do not delay other clients.
     async fn lock_wanted(&self, wants: &Requests) -> Result<(), Failure> {
         let mut patience = LOCK_PATIENCE;
         while !self.try_lock(wants).await? {
@@ -367,14 +368,14 @@ impl Coordinator {
             if self.try_lock(&others).await? {
                 break;
             }
-            // Where all take that long, one after the other, it would never have them together.
+            // Back off, or slow transactions that alternate between the shards would starve this one.
             patience = patience.saturating_mul(4);
         }
         Ok(())
     }
 
-    /// One shard after the other, in the order that everybody keeps. Where it has locks of some and the next is held up by a slow
-    /// transaction for longer than `patience`, it gives them back and returns that one.
+    /// Locks the shards in ascending order. It gives up if it holds locks and a script is waiting, or if a slow
+    /// transaction blocks the next shard for longer than `timeout`. It then releases its locks and returns that shard.
     async fn lock_in_order(&self, wants: &Requests, patience: Duration) -> Result<Option<ShardId>, Failure> {
         let (id, writes) = (self.id, self.writes);
         for (n, (&shard, wanted)) in wants.iter().enumerate() {
@@ -413,12 +414,12 @@ impl Coordinator {
         Ok(None)
     }
 
-    /// Asks every shard for room before any of them changes anything. Where one has none it is the error reply.
+    /// Reserves space on every shard before any of them changes anything. The inner error is the reply if one has none.
     pub(crate) async fn take_room(&self, needs: Needs) -> Result<Result<(), Cow<'static, str>>, Stopped> {
         Ok(self.take_room_and_look(&needs, Arc::default()).await?.map(drop))
     }
 
-    /// As [`Self::take_room`]; returns the slots to which clients wait to move elements from those that are `filled`.
+    /// As [`Self::take_room`]. Also returns the destination slots of moves that are blocked on `ready_slots`.
     async fn take_room_and_look(
         &self,
         needs: &Needs,

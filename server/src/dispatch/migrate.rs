@@ -1,13 +1,12 @@
-//! MIGRATE: keys go to another server, and go from here once that has confirmed them.
+//! `MIGRATE`: sends keys to another server, and deletes them here once it has confirmed them.
 //!
-//! The slots of the keys are locked from when their values are read until the keys are deleted, as for any transaction. So no
-//! write is lost in between, and to whoever asks here a key is either still here or gone; all other slots go on. (To compare
-//! afterwards whether a key has changed, and to send it again, would need no lock over a network. But the other server would
-//! have the key meanwhile, and what its clients write to it would be overwritten.)
+//! The keys' slots are locked from the first read until the deletion. So no write is lost, and a client sees each key
+//! either here or gone. Other slots stay available. Checking for changes afterwards and sending a key again would avoid
+//! the lock, but could overwrite what the target's clients have written meanwhile.
 //!
-//! The lock lasts as long as the other server takes, within the timeout that the client has set for each of its answers. It is
-//! taken only when the other server has answered, so that one that is not there is in nobody's way. What is not confirmed
-//! stays here; where the answer is what was lost, it may be there too, as with Redis.
+//! The client's timeout bounds the wait for each of the target's replies. The locks are taken only after the target has
+//! answered once, so an unreachable target blocks nobody. An unconfirmed key stays here. If only the confirmation was
+//! lost, the key is on both servers, as in Redis.
 
 use std::rc::Rc;
 
@@ -33,17 +32,17 @@ use carousel_shard::command::Caller;
 use futures::future::LocalBoxFuture;
 use std::marker::PhantomData;
 
-/// Keys that are sent before their answers are awaited: so many that the way there and back does not matter, and few enough
-/// that the answers fit the buffers of a connection which nobody reads.
+/// Most keys that are sent before their replies are read. Enough to hide the round trip, and few enough that the unread
+/// replies fit the socket's buffers.
 const TOGETHER_MAX: usize = 256;
 
-/// Bytes after which no more keys are sent together. One key may be longer.
+/// No further key joins a group of this many bytes. A single key may be longer.
 const TOGETHER_BYTES: usize = 1024 * 1024;
 
-/// Short pieces are sent together up to so many bytes.
+/// Short pieces are joined up to this size.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// Executes a MIGRATE that is a command of its own.
+/// Executes a `MIGRATE` outside a transaction.
 pub(crate) async fn execute<R: Runtime>(
     handle: &Rc<ShardHandle>,
     caller: Caller,
@@ -127,15 +126,15 @@ async fn is_any_there(c: &mut Coordinator, command: &OwnedCommand) -> Result<boo
     Ok(!cross::keys_there(c, command.database, &args, indices).await?.is_empty())
 }
 
-/// Sends the keys, and deletes those that were confirmed unless they are to stay; returns the reply. As in Redis, where one
-/// is refused the others go all the same, and the first error is the reply.
+/// Sends the keys, deletes the confirmed ones unless `COPY` was given, and returns the reply. As in Redis, a refused
+/// key does not stop the others, and the first error is the reply.
 async fn move_keys<R: Runtime>(
     c: &mut Coordinator,
     migration: &Migration,
     database: Database,
     target: &mut Target<'_, R>,
 ) -> Result<Vec<u8>, Stopped> {
-    // Where the slot is on its way, the newcomer takes it only so.
+    // A target that is importing the slot accepts only `RESTORE-ASKING`.
     let restore = if c.handle.core.borrow().cluster().is_some() { "RESTORE-ASKING" } else { "RESTORE" };
     let (mut keys, mut error, mut count) = (migration.keys.iter(), None, 0);
     loop {
@@ -162,7 +161,7 @@ async fn move_keys<R: Runtime>(
         if confirmed.len() > 1 && !migration.copies {
             let deleted = c.execute_parts(&OwnedCommand::command(database, &confirmed)).await?;
             if deleted.first() == Some(&b'-') {
-                // The cluster has taken the slot away in the middle of it: its new primary is to be asked.
+                // The slot has changed its primary meanwhile. The client must ask the new one.
                 return Ok(deleted);
             }
         }
@@ -173,14 +172,13 @@ async fn move_keys<R: Runtime>(
     }
     Ok(match error {
         Some(text) => reply_of(c.caller.version, |out| out.error(&text)),
-        // Their time has come since somebody looked.
+        // The keys have expired since the first check.
         None if count == 0 => no_key(c.caller.version),
         None => reply_of(c.caller.version, |out| out.ok()),
     })
 }
 
-/// Sends a RESTORE for each of these keys, and adds those that were restored to `confirmed`. If some are refused, `error` says
-/// why the first was.
+/// Sends a `RESTORE` for each key, and adds the restored keys to `confirmed`. `error` gets the first refusal.
 async fn send_together<'k, R: Runtime>(
     target: &mut Target<'_, R>,
     requests: Pieces,
@@ -198,14 +196,15 @@ async fn send_together<'k, R: Runtime>(
     Ok(())
 }
 
-/// A key as RESTORE takes it.
+/// The arguments of a key's `RESTORE`.
 struct Dumped {
-    /// What is left of its time; 0 where it has no end.
+    /// Remaining time to live, or 0 for no expiry.
     ttl_ms: u64,
     payload: Vec<Vec<u8>>,
 }
 
-/// Reads a key, a step per turn; `None` where it is not there. An error is the text of a reply.
+/// Serializes a key, one piece per event-loop iteration. `None` if it does not exist. The inner error is the reply's
+/// text.
 async fn dump(
     c: &mut Coordinator,
     database: Database,
@@ -220,12 +219,12 @@ async fn dump(
             let at = core.tables.key_at(key_slot(&name), database, &name);
             let entry = core.tables.peek(at, &name, unix_ms)?;
             let piece = dump_piece(entry.value(), core.tables.hasher(), from)?;
-            // Time has gone on since the slots were locked.
+            // Use the current time, not the time at which the slots were locked.
             let left = entry.expire_at_ms().map(|at_ms| at_ms.saturating_sub(handle.now().unix_ms));
             Some((piece, left))
         };
         let Some((piece, left)) = c.act(shard, read).await? else {
-            // In the middle of it only where the cluster has taken the slot away.
+            // A key vanishes between two pieces only if its slot has changed its primary.
             return Ok(if next.is_none() { Ok(None) } else { Err(TRY_AGAIN.into()) });
         };
         if next.is_none() {
@@ -249,7 +248,7 @@ async fn dump(
     }
 }
 
-/// Requests on their way out.
+/// Encoded requests that wait to be sent.
 #[derive(Default)]
 struct Pieces {
     pieces: Vec<Vec<u8>>,
@@ -257,7 +256,7 @@ struct Pieces {
 }
 
 impl Pieces {
-    /// Adds a request that makes a key.
+    /// Adds a `RESTORE` request.
     fn put_restore(&mut self, name: &str, key: &[u8], dumped: Dumped, replaces: bool) {
         let payload_bytes = dumped.payload.iter().map(Vec::len).sum::<usize>();
         let ttl_ms = dumped.ttl_ms.to_string();

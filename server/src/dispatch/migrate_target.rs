@@ -1,4 +1,4 @@
-//! The server that MIGRATE sends keys to, and how long it is waited for.
+//! The connection to the target of a `MIGRATE`, and its timeouts.
 
 use std::future::poll_fn;
 use std::io;
@@ -26,44 +26,44 @@ use crate::worker::ShardHandle;
 use std::marker::PhantomData;
 use std::task::Context;
 
-/// How long what is under way may take once the client has gone, and how often it is looked whether the node waits for it.
+/// How long a step may still take once the client has disconnected. Also the interval of checks for a write pause.
 const LAST_WAIT: Duration = Duration::from_secs(1);
 
-/// The longest answer that is read: it is "OK", or an error.
+/// Longest reply that is read. The target answers `OK` or an error.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
 /// Polls whether the client that asked for the migration has disconnected.
 pub(crate) type PollGone<'a> = dyn FnMut(&mut Context<'_>) -> Poll<()> + 'a;
 
-/// Why a server has not done what it was asked.
+/// Why a request to the target failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TargetError {
-    /// Nobody answers there.
+    /// The connection failed or timed out.
     #[error("IOERR error or timeout connecting to the client")]
     Connect,
-    /// It does not take what it is sent.
+    /// Sending failed or timed out.
     #[error("IOERR error or timeout writing to target instance")]
     Write,
-    /// It does not say what has become of it.
+    /// No valid reply arrived in time.
     #[error("IOERR error or timeout reading to target instance")]
     Read,
-    /// It is this node, where the keys would wait for themselves.
+    /// The target is this node. The `RESTORE` would wait for the locks of its own `MIGRATE`.
     #[error("ERR MIGRATE sends keys to other servers, not to this one: use COPY, MOVE or RENAME")]
     Here,
-    /// It has said no.
+    /// The target replied with an error.
     #[error("ERR Target instance replied with error: {0}")]
     Refused(String),
 }
 
-/// For how long a server is waited for on behalf of a client: for each step as long as the client has said, and hardly any
-/// more once the client has gone, or the node [waits for the end](crate::clients::Pause::hold_writes) of what is under way.
+/// Bounds the waits for the target. Each step gets the client's timeout. It gets at most [`LAST_WAIT`] more once the
+/// client has disconnected, or once the node [waits for transactions to end](crate::clients::Pause::hold_writes).
 pub(crate) struct Patience<'c, R: Runtime> {
     step: Duration,
     node: Arc<NodeView>,
     client: &'c mut PollGone<'c>,
     runtime: PhantomData<R>,
     has_client_gone: bool,
-    /// While it is nearly over.
+    /// The timer of that shorter wait, while it applies.
     last_wait: Option<LocalBoxFuture<'static, ()>>,
 }
 
@@ -73,7 +73,7 @@ impl<'c, R: Runtime> Patience<'c, R> {
         Self { step, node, client, runtime: PhantomData, has_client_gone: false, last_wait: None }
     }
 
-    /// Awaits a step; `None` where it takes too long. Then nothing more is to be waited for.
+    /// Awaits a step. `None` on a timeout, after which the caller must not wait again.
     async fn wait<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
         let (mut step, mut timer) = (pin!(step), pin!(R::sleep(self.step)));
         let mut look = pin!(R::sleep(LAST_WAIT));
@@ -97,7 +97,7 @@ impl<'c, R: Runtime> Patience<'c, R> {
     }
 }
 
-/// A connection to such a server.
+/// A connection to the target.
 pub(crate) struct Target<'c, R: Runtime> {
     reader: <R::Stream as Stream>::Reader,
     writer: <R::Stream as Stream>::Writer,
@@ -106,7 +106,7 @@ pub(crate) struct Target<'c, R: Runtime> {
 }
 
 impl<'c, R: Runtime> Target<'c, R> {
-    /// Connects on behalf of a client of `node`, and chooses the database that the keys go to.
+    /// Connects, authenticates and selects the target database.
     pub(crate) async fn open(
         migration: &Migration,
         node: &NodeView,
@@ -135,7 +135,7 @@ impl<'c, R: Runtime> Target<'c, R> {
         if is_here { Err(TargetError::Here) } else { Ok(target) }
     }
 
-    /// Sends requests, in pieces. For a client that has gone nothing more is begun.
+    /// Sends encoded requests. Starts no new send once the client has disconnected.
     pub(crate) async fn send(&mut self, pieces: Vec<Vec<u8>>) -> Result<(), TargetError> {
         if self.patience.has_client_gone {
             return Err(TargetError::Write);
@@ -147,7 +147,7 @@ impl<'c, R: Runtime> Target<'c, R> {
         Ok(())
     }
 
-    /// The answer to the next request that was sent: whether it was executed, or the error.
+    /// Reads the next reply. The inner error is the target's error text.
     pub(crate) async fn answer(&mut self) -> Result<Result<(), String>, TargetError> {
         loop {
             if let Some((reply, used)) = parse_reply(&self.received).map_err(|_| TargetError::Read)? {
@@ -171,13 +171,13 @@ impl<'c, R: Runtime> Target<'c, R> {
     }
 }
 
-/// Where a connection begins and where it leads to.
+/// The local and the remote address of a connection.
 fn ends(stream: &impl AsFd) -> Option<(ClientAddr, ClientAddr)> {
     let (near, far) = (getsockname(stream).ok()?, getpeername(stream).ok()??);
     Some((SocketAddr::try_from(near).ok()?.into(), SocketAddr::try_from(far).ok()?.into()))
 }
 
-/// Connects to the first address of that name which answers.
+/// Connects to the first address of the host that accepts.
 async fn connect<R: Runtime>(host: &[u8], port: u16) -> io::Result<R::Stream> {
     let host = std::str::from_utf8(host).map_err(io::Error::other)?;
     let mut result = Err(io::ErrorKind::NotFound.into());
@@ -194,7 +194,7 @@ async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![(address, port).into()]);
     }
-    // To ask for a name blocks.
+    // Name resolution blocks, so it needs a thread.
     let (host, (done, found)) = (host.to_owned(), oneshot::channel());
     background::spawn("resolve".into(), Share::Equal, move || {
         let _ = done.send((host, port).to_socket_addrs().map(Iterator::collect));

@@ -74,7 +74,7 @@ pub(crate) fn reply_of(version: Version, write: impl FnOnce(&mut ReplyWriter<'_>
     out
 }
 
-/// The node as the planner on this shard sees it now.
+/// The planner's current view of the node from this shard.
 #[inline]
 pub(crate) fn view(handle: &ShardHandle) -> View {
     View {

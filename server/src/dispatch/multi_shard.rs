@@ -1,11 +1,11 @@
-//! Batches: commands with keys of several shards, executed with the states of all of these in hand.
+//! Multi-shard batches: one thread takes the states of several shards, and executes commands that span them.
 //!
-//! While a thread has them all, nobody can see half of a command. So commands that only look, and all on a node without a log,
-//! are executed without any lock on slots and without a message. What is recorded has its slots locked until every
-//! shard has written it, as any transaction over several shards; and all commands of a round are one such transaction.
-//! What cannot be executed so goes the long way, see [`super::coordinator`].
+//! While it holds the states, no other thread can see half of a command. So reads, and writes that make no records,
+//! need no slot locks and no messages. Recorded writes keep their slots locked until every shard has logged them, and
+//! all commands of a batch form one transaction. A command that does not fit a batch falls back to
+//! [`super::coordinator`].
 //!
-//! The reasons are in `docs/decisions/0024-commands-of-several-shards-have-batches.md`.
+//! See `docs/decisions/0024-multi-shard-batches.md`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,64 +31,65 @@ use super::split::{self, Share};
 use crate::worker::{Released, ShardHandle, Stopped};
 use crate::{Now, limits};
 
-/// The most bytes of arguments that a round has, and of replies after which nothing begins that only looks: the shards stand
-/// still meanwhile.
+/// Most argument bytes in a batch. No further read starts once the replies reach this size either. The shards do
+/// nothing else while a batch runs.
 pub(crate) const BYTES_MAX: usize = 64 * 1024;
-/// The most arguments that it has.
+/// Most arguments in a batch.
 const ARGUMENTS_MAX: usize = 1024;
-/// So many arguments of rounds may wait to be written before the next round: more would lock the slots that it wants.
+/// No batch starts while this many arguments of earlier ones await their commit. Those would lock most of its slots.
 const UNFINISHED_ARGUMENTS_MAX: usize = 2 * ARGUMENTS_MAX;
-/// How often a command waits for the next round because a transaction holds one of its slots.
+/// Most batches that a command may miss because a transaction holds one of its slots.
 const MISSED_MAX: u8 = 8;
-/// How often the states are looked for before what waits for them goes the long way.
+/// Attempts to take the states before the queued commands fall back to slot locks.
 const TRIES_MAX: u8 = 8;
-/// How long each of the states is waited for in the second half of these tries.
+/// How long the second half of those attempts waits for each state.
 const STATE_WAIT: Duration = Duration::from_micros(200);
 
-/// What waits on a shard for the next round.
+/// A shard's queue of commands for the next multi-shard batch.
 #[derive(Default)]
 pub struct Batches {
     waiting: RefCell<Vec<Waiting>>,
-    /// Somebody has come, or a round has ended.
+    /// Set when a command is queued or a batch has committed.
     come: LocalNotify,
-    /// Arguments of the commands of rounds that are not written everywhere.
+    /// Number of arguments in batches that have not committed on every shard.
     unfinished: Cell<usize>,
-    /// How many have come.
+    /// Number of commands queued so far.
     count: Cell<u64>,
 }
 
 struct Waiting {
     parts: Parts,
-    /// Those of a client are executed in the order in which they have come.
+    /// Arrival order. A client's commands execute in this order.
     number: u64,
-    /// Batches that it was not in.
+    /// Number of batches that it has missed.
     missed: u8,
     done: oneshot::Sender<Outcome>,
 }
 
-/// What becomes of a command in the rounds.
+/// The outcome of a queued command.
 enum Outcome {
-    /// It was executed in that time. (Its reply is made of those of the parts by its own task, so that no turn has them all to do.)
+    /// The parts' replies and the execution time in ns. The connection's task merges the replies, so that no event-loop
+    /// iteration has to merge those of a whole batch.
     Executed(Vec<PartReply>, u64),
-    /// It was executed, and whether that lasts is not known: this is the reply.
+    /// It was executed, but its commit is not confirmed. This is the reply.
     Unknown(Vec<u8>, u64),
-    /// It has to go the long way.
+    /// It must fall back to slot locks.
     Refused,
     /// The process is about to end.
     Stopped,
 }
 
-/// The reply of a shard to its part of a command, with the places of its keys among all keys.
+/// A shard's reply to its part of a command, with the positions of its keys among all keys.
 type PartReply = (Vec<u8>, Vec<usize>);
 
-/// Whether commands of that kind are executed in rounds, if they are not too long: those with keys, and what looks at whole
-/// shards and takes no time, as DBSIZE.
+/// Whether this command can join a batch, if it is short enough. Commands that split by key can, and so can fast reads
+/// of whole shards such as `DBSIZE`.
 pub(crate) fn is_batchable(spec: &CommandSpec) -> bool {
     let looks_briefly = spec.flags.contains(Flags::FAST) && !is_write(spec);
     spec.merge != Merge::None && (spec.keys.first > 0 || looks_briefly)
 }
 
-/// A command by its shards.
+/// A command, split by shard.
 struct Parts {
     spec: &'static CommandSpec,
     caller: Caller,
@@ -98,7 +99,7 @@ struct Parts {
 }
 
 impl Parts {
-    /// `None` for a command that is not executed in rounds.
+    /// `None` if the command cannot join a batch.
     fn of(caller: Caller, spec: &'static CommandSpec, argv: Argv<'_>, shard_count: u16) -> Option<Self> {
         let (arguments, bytes) = (argv.len(), argv.iter().map(<[u8]>::len).sum());
         if !is_batchable(spec) || arguments > ARGUMENTS_MAX || bytes > BYTES_MAX {
@@ -109,13 +110,13 @@ impl Parts {
         Some(Self { spec, caller, shares, arguments, bytes })
     }
 
-    /// More than what it writes to the log, if it writes.
+    /// Upper bound on its log bytes. `None` for a read.
     fn log_bytes(&self) -> Option<usize> {
         is_write(self.spec).then(|| self.bytes + 2 * (self.arguments + 1) * limits::RECORD_OVERHEAD_BYTES)
     }
 }
 
-/// Executes a command at once and returns its reply, if it can be without waiting for anybody or for any log.
+/// Executes a command at once and returns its reply. `None` if it would have to wait for a shard, a lock or a log.
 pub(crate) fn execute_now(
     handle: &Rc<ShardHandle>,
     batches: &Batches,
@@ -136,14 +137,14 @@ pub(crate) fn execute_now(
     Some(split::merge(spec.merge, caller.version, &replies))
 }
 
-/// Commands of a client that are executed in the next rounds, one after the other.
+/// A client's queued commands. They execute in order in the next batches.
 pub(crate) struct Entered {
     outcomes: VecDeque<oneshot::Receiver<Outcome>>,
     caller: Caller,
 }
 
 impl Entered {
-    /// Has commands executed in the next rounds.
+    /// Queues commands for the next batches.
     pub(crate) fn new(
         handle: &ShardHandle,
         batches: &Batches,
@@ -153,7 +154,7 @@ impl Entered {
         let mut outcomes = VecDeque::with_capacity(commands.len());
         for command in commands {
             let parts = command.with_argv(|argv| Parts::of(caller, command.spec, argv, handle.shard_count));
-            // Those behind it come when it has gone the long way.
+            // The later commands are queued after this one has run under slot locks.
             let Some(parts) = parts else { break };
             let (done, outcome) = oneshot::channel();
             let number = batches.count.replace(batches.count.get() + 1);
@@ -164,8 +165,8 @@ impl Entered {
         Self { outcomes, caller }
     }
 
-    /// The reply to the next command, and how long it took in ns, without the waiting. `None`: it has to go the long way, and those
-    /// behind it have to come again; nothing of them was executed.
+    /// The next command's reply, and its execution time in ns. `None` if it must fall back to slot locks. Neither it
+    /// nor the later commands have run then, and those must be queued again.
     pub(crate) async fn next(&mut self, command: &OwnedCommand) -> Option<Result<(Vec<u8>, u64), Failure>> {
         match self.outcomes.pop_front()?.await.unwrap_or(Outcome::Stopped) {
             Outcome::Executed(parts, spent_ns) => {
@@ -178,15 +179,15 @@ impl Entered {
     }
 }
 
-/// The states of shards, in hand.
+/// The states of several shards, held by this thread.
 struct States<'a> {
     cores: Vec<(ShardId, MutexGuard<'a, Shard>)>,
-    /// Bytes that the commands write which were taken in.
+    /// Log bytes of the admitted commands.
     log_bytes: usize,
     transaction: Option<TransactionId>,
     wrote: BTreeSet<ShardId>,
     now: Now,
-    /// Writes are [held back](crate::clients::Pause), also those that were let in before.
+    /// Writes are [paused](crate::clients::Pause), including those that were queued before the pause.
     holds_writes: bool,
 }
 
@@ -210,12 +211,12 @@ impl<'a> States<'a> {
         &mut core.expect("all shards of all commands were taken").1
     }
 
-    /// Whether what a command changes is recorded.
+    /// Whether a command's changes become records.
     fn is_recorded(&self, parts: &Parts) -> bool {
         is_write(parts.spec) && self.cores.iter().any(|(_, core)| core.makes_records())
     }
 
-    /// Whether a command can be executed now; if so its room is reserved.
+    /// Whether a command can execute now. If so, its log bytes are counted as reserved.
     fn take_in(&mut self, parts: &Parts) -> bool {
         let (now, log_bytes) = (self.now, parts.log_bytes().map(|bytes| bytes + self.log_bytes));
         let is_held = self.holds_writes && is_write(parts.spec);
@@ -231,7 +232,7 @@ impl<'a> States<'a> {
         is_taken
     }
 
-    /// Whether all that commands see is as durable as any reply says.
+    /// Whether everything that these commands can see is committed.
     fn are_durable<'p>(&mut self, commands: impl IntoIterator<Item = &'p Parts>) -> bool {
         let mut shares = commands.into_iter().flat_map(|parts| &parts.shares);
         shares.all(|share| {
@@ -240,7 +241,7 @@ impl<'a> States<'a> {
         })
     }
 
-    /// Locks the slots of commands that are recorded, for one transaction.
+    /// Locks the slots of recorded commands for one transaction.
     fn lock<'p>(&mut self, commands: impl Iterator<Item = &'p Parts>) {
         let mut slots = BTreeMap::<ShardId, BTreeSet<SlotId>>::new();
         for share in commands.flat_map(|parts| &parts.shares) {
@@ -254,7 +255,7 @@ impl<'a> States<'a> {
         self.transaction = Some(id);
     }
 
-    /// Executes a command that was taken in; returns its parts' replies, each with the places of its keys.
+    /// Executes an admitted command, and returns the replies of its parts.
     fn execute(&mut self, parts: Parts) -> Vec<PartReply> {
         let (now, transaction, Caller { version, client, .. }) = (self.now, self.transaction, parts.caller);
         let mut replies = Vec::with_capacity(parts.shares.len());
@@ -272,7 +273,7 @@ impl<'a> States<'a> {
         replies
     }
 
-    /// What it takes to end the transaction that the commands were.
+    /// The coordinator that commits the batch.
     fn coordinator(&mut self, handle: &Rc<ShardHandle>, caller: Caller) -> Coordinator {
         let id = self.transaction.unwrap_or_else(|| self.cores[0].1.new_transaction());
         let shards = self.cores.iter().map(|core| core.0).collect();
@@ -283,7 +284,7 @@ impl<'a> States<'a> {
         }
     }
 
-    /// Gives the states back. What was left to be done on other shards, as for a client that waited for a key, their own threads do.
+    /// Releases the states. Wakes each shard that has work left, such as serving a blocked client.
     fn let_go(self, handle: &Rc<ShardHandle>) {
         let others = self.cores.iter().filter(|(shard, core)| *shard != handle.id && core.has_output());
         let others: Vec<_> = others.map(|(shard, _)| *shard).collect();
@@ -292,21 +293,21 @@ impl<'a> States<'a> {
     }
 }
 
-/// Has rounds for as long as the shard runs.
+/// Runs multi-shard batches until the shard stops.
 pub async fn batch_loop<R: Runtime>(handle: Rc<ShardHandle>, batches: Rc<Batches>) {
     let mut tries = 0;
     loop {
-        // Whoever is ready when the first one comes, comes too: this task is behind them.
+        // This task runs after the connections that were ready, so all their commands join the batch.
         batches.come.wait().await;
         while !batches.waiting.borrow().is_empty() && batches.unfinished.get() < UNFINISHED_ARGUMENTS_MAX {
             let wait = if tries < TRIES_MAX / 2 { Duration::ZERO } else { STATE_WAIT };
             match run_batch::<R>(&handle, &batches, wait) {
                 Attempt::Ran => tries = 0,
-                // The end of an earlier round is heard of.
+                // The commit of an earlier batch wakes this task.
                 Attempt::Locked => break,
                 Attempt::Busy if tries < TRIES_MAX => {
                     tries += 1;
-                    // For whoever has the states.
+                    // Let the threads that hold the states run.
                     std::thread::yield_now();
                 }
                 Attempt::Busy => {
@@ -319,17 +320,17 @@ pub async fn batch_loop<R: Runtime>(handle: Rc<ShardHandle>, batches: Rc<Batches
     }
 }
 
-/// What became of a round.
+/// The result of an attempt to run a batch.
 enum Attempt {
-    /// Commands were executed, or sent the long way.
+    /// Commands were executed, or fell back to slot locks.
     Ran,
-    /// All wait for slots that an earlier round has.
+    /// All commands wait for slots that an earlier batch holds.
     Locked,
-    /// The states could not be had.
+    /// Another thread holds one of the states.
     Busy,
 }
 
-/// Executes what waits, as far as a round takes it.
+/// Executes as many queued commands as fit one batch.
 fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: Duration) -> Attempt {
     let mut waiting = batches.waiting.take();
     let (mut arguments, mut bytes) = (0, 0);
@@ -345,7 +346,7 @@ fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: 
         return Attempt::Busy;
     };
 
-    // Committing executes nothing, so it does not matter for whom.
+    // A commit executes no command, so any caller will do.
     let any_caller = waiting[0].parts.caller;
     let (mut taken, mut missed, mut behind) = (Vec::new(), Vec::<Waiting>::new(), Vec::new());
     for waiting in waiting {
@@ -381,7 +382,8 @@ fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: 
     let coordinator = waits.then(|| states.coordinator(handle, any_caller));
     states.let_go(handle);
 
-    // Who waits for slots of an earlier round will soon have them. Others need locks of their own, or an error.
+    // Slots that an earlier batch holds will be free soon. Other refused commands need their own locks, or get an error
+    // there.
     let has_run = !executed.is_empty();
     if let Some(coordinator) = coordinator.filter(|_| has_run) {
         batches.unfinished.set(batches.unfinished.get() + run_arguments);
@@ -407,7 +409,7 @@ fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: 
     if is_stuck { Attempt::Locked } else { Attempt::Ran }
 }
 
-/// A command of a round.
+/// An executed command of a batch.
 struct Executed {
     done: oneshot::Sender<Outcome>,
     replies: Vec<PartReply>,
@@ -415,7 +417,7 @@ struct Executed {
 }
 
 impl Executed {
-    /// Tells its connection, if that is still there, as the round has ended.
+    /// Sends the outcome to the connection, if that still exists.
     fn answer(self, finished: &Result<Released, Stopped>) {
         let _ = self.done.send(match finished {
             Ok(Ok(())) => Outcome::Executed(self.replies, self.spent_ns),
@@ -426,7 +428,7 @@ impl Executed {
 }
 
 impl Batches {
-    /// In the order in which they have come.
+    /// Queues commands again, in arrival order.
     fn wait_again(&self, waiting: Vec<Waiting>) {
         let mut all = self.waiting.borrow_mut();
         all.extend(waiting);

@@ -1,9 +1,10 @@
-//! Clients that wait for what a transaction over several shards brings.
+//! Serves blocked clients from inside a multi-shard transaction.
 //!
-//! One that waits for several keys gets the first of them that it has named, as in Redis, and not that of the shard which is
-//! quickest; and what one waits to move to another key is there before anybody else can take it. So the transaction itself executes
-//! the commands of those who wait, while the slots are still its own: in the order in which its commands have filled the keys and,
-//! for each key, in that in which the clients came. What they take is a part of it, and they hear of it when it is written.
+//! As in Redis, a client that blocks on several keys gets the first ready key that it named, whichever shard is
+//! fastest. A blocked move also completes before another client can take its element. So the transaction executes the
+//! blocked commands itself, while it still holds its locks. It goes through the keys in the order in which they became
+//! ready, and through each key's clients in the order in which they blocked. Their changes are part of the transaction,
+//! and they get their replies when it commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -18,12 +19,12 @@ use carousel_shard::command::OwnedCommand;
 use super::coordinator::Coordinator;
 use crate::worker::{Released, ShardHandle, Stopped};
 
-/// What a transaction has changed that clients wait for.
+/// The keys that a transaction may have made ready for blocked clients.
 #[derive(Default)]
 pub(crate) struct ReadyKeys {
-    /// Shards where clients may wait for it that wait on other shards too.
+    /// Shards that may have a blocked client whose command also needs other shards.
     pub(crate) shards: BTreeSet<ShardId>,
-    /// The keys that its commands fill, by which does so first.
+    /// The keys that its commands can make ready, each with its position in that order.
     named: BTreeMap<KeyPlace, usize>,
 }
 
@@ -47,16 +48,16 @@ fn places_of(
     })
 }
 
-/// A client that is to hear of what it got.
+/// A blocked client that has been served and awaits its reply.
 pub(crate) struct Served {
-    /// A shard that it waits on.
+    /// One of the shards that it is blocked on.
     shard: ShardId,
     connection: u64,
     reply: Vec<u8>,
 }
 
 impl Served {
-    /// Gives it its reply, or the error of the transaction that it rests on.
+    /// Sends the reply, or the transaction's error if the commit failed.
     pub(crate) fn answer(self, handle: &Rc<ShardHandle>, outcome: &Released) {
         let Self { shard, connection, reply } = self;
         let reply = outcome.clone().err().unwrap_or(reply);
@@ -65,17 +66,17 @@ impl Served {
 }
 
 impl Coordinator {
-    /// Serves those who wait for what the transaction has changed, if some of them need several shards. Others are served by the
-    /// shards when they have their slots back.
+    /// Serves the clients that are blocked on ready keys, if any of them needs several shards. Otherwise each shard
+    /// serves its own clients after the unlock.
     pub(crate) async fn serve_waiting(&mut self) -> Result<Vec<Served>, Stopped> {
         let mut served = Vec::new();
         if self.ready.shards.is_empty() {
             return Ok(served);
         }
         let (caller_version, unix_ms) = (self.caller.version, self.unix_ms);
-        // What they take is not taken by the one whose transaction it is.
+        // The blocked clients' changes must not count as the caller's.
         self.caller.client = 0;
-        // Those of the keys that clients may get something of by now.
+        // The keys that have become ready so far.
         let mut open = BTreeSet::new();
         loop {
             let mut places: Vec<KeyPlace> = Vec::new();
@@ -96,14 +97,14 @@ impl Coordinator {
                     };
                     let Some(waiter) = self.act(shard, claim).await? else { break };
                     let command = waiter.whole.as_deref().unwrap_or(&waiter.request);
-                    // It has found nothing in the others, and they are not the transaction's.
+                    // Drop its other keys: they were empty, and the transaction has not locked them.
                     let database = command.database;
                     let is_open = |key: &[u8]| open.contains(&(key_slot(key), database, key.into()));
                     let command = command.waiting_on(is_open);
                     self.caller.version = waiter.version;
                     let reply = self.execute(&command).await?;
                     self.ready.note_keys_of(&command);
-                    // What was moved is there for those who come next.
+                    // A moved element makes its destination ready for later clients.
                     open.extend(places_of(&command, |spec, argv| spec.key_indices(argv).collect()));
                     served.push(Served { shard, connection: waiter.connection, reply });
                 }

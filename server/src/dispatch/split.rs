@@ -1,7 +1,7 @@
-//! Commands whose keys belong to several shards, and the merging of their parts.
+//! Splits a command by the shards of its keys, and merges the replies.
 //!
-//! On a lone node a command may name keys of any slots: each shard gets the part with its own keys, while the slots of
-//! all of them are locked.
+//! On a lone node a command may name keys of any slots. Each shard executes the part with its own keys. The caller
+//! makes the parts atomic.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use carousel_shard::command::OwnedCommand;
 
 use crate::worker::ShardHandle;
 
-/// Things that belong to slots, by the shards of those.
+/// Groups items by the shard that owns their slot.
 pub(crate) fn by_shard<T>(
     handle: &ShardHandle,
     things: impl IntoIterator<Item = T>,
@@ -27,17 +27,17 @@ pub(crate) fn by_shard<T>(
 
 /// The part of a command that one shard executes.
 pub(crate) struct Share {
-    /// Which shard.
+    /// The shard.
     pub(crate) shard: ShardId,
     /// The request with this shard's keys only.
     pub(crate) request: OwnedCommand,
-    /// Places of those keys among all keys.
+    /// Positions of those keys among all keys.
     pub(crate) keys: Vec<usize>,
     /// The slots of those keys, in their order.
     pub(crate) slots: Vec<SlotId>,
 }
 
-/// Splits a command by the shards of its keys; or to all shards, where it has none.
+/// Splits a command by the shards of its keys. A command without keys goes to every shard.
 pub(crate) fn split(
     spec: &'static CommandSpec,
     database: Database,
@@ -85,8 +85,8 @@ struct Arguments<'a> {
     slots: Vec<SlotId>,
 }
 
-/// The one reply that the parts' replies make, each with the places of its keys among all keys. The first error among
-/// them is the whole reply.
+/// Merges the parts' replies, each given with the positions of its keys among all keys. If a part failed, the first
+/// error is the reply.
 pub(crate) fn merge(merge: Merge, version: Version, parts: &[(Vec<u8>, Vec<usize>)]) -> Vec<u8> {
     if let Some((error, _)) = parts.iter().find(|(bytes, _)| bytes.first() == Some(&b'-')) {
         return error.clone();
@@ -95,7 +95,7 @@ pub(crate) fn merge(merge: Merge, version: Version, parts: &[(Vec<u8>, Vec<usize
     for (bytes, keys) in parts {
         match parse_reply(bytes).expect("shards answer replies") {
             Some((reply, _)) => replies.push((reply, keys)),
-            // It was too long to be made whole, and so is what it would be a part of.
+            // This part was cut off at the output limit, so the merged reply would exceed it too.
             None => return bytes.clone(),
         }
     }

@@ -9,20 +9,20 @@ use super::bounds::reuse;
 use crate::worker::forwarded::ForwardedBatch;
 use crate::worker::forwarded::write_unknown;
 
-/// Replies in request order; some may have to wait, some come from other shards.
+/// Replies in request order. Some wait for a commit, and some come from other shards.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// Reply bytes, without those that come from elsewhere.
+    /// Reply bytes, except those of forwarded requests.
     pub(super) out: Vec<u8>,
-    /// Replies that may not leave yet, by their place in `out`.
+    /// Replies that wait for a commit, with their ranges in `out`.
     held: Vec<Held>,
-    /// Replies that come from elsewhere, by where in `out` they belong.
+    /// Where in `out` the replies of forwarded requests belong.
     holes: Vec<Hole>,
-    /// Per shard, what is sent there and comes back.
+    /// The forwarded batches, one per shard.
     pub(super) errands: Vec<Sent>,
 }
 
-/// A place between two replies.
+/// A position between two replies.
 #[derive(Clone, Copy)]
 pub(super) struct Mark {
     out: usize,
@@ -36,38 +36,38 @@ struct Held {
     end: usize,
 }
 
-/// A missing reply: one of an errand.
+/// The missing reply of a forwarded request.
 struct Hole {
     at: usize,
-    /// Index in `errands`.
+    /// Index in `forwarded`.
     errand: usize,
     /// Which of its replies.
     reply: usize,
 }
 
-/// An errand of this batch to one other shard.
+/// The requests that this batch forwards to one other shard.
 pub(super) struct Sent {
-    /// Whose.
+    /// The shard that executes them.
     pub(super) shard: ShardId,
     /// How many requests.
     count: usize,
-    /// `None` while it is away.
+    /// `None` while the other shard has it.
     pub(super) errand: Option<Box<ForwardedBatch>>,
 }
 
-/// What became of waiting for a batch.
+/// What a batch still waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Settled {
-    /// Everything may leave.
+    /// Nothing: all replies may be sent.
     Yes,
     /// Another shard has not answered.
     Unanswered,
-    /// Something is held for its copies or for the log.
+    /// A reply waits for replicas or for the log.
     Held,
 }
 
 impl Batch {
-    /// The reply in `out[start..]` waits for `hold`.
+    /// Makes the reply in `out[start..]` wait for `wait`.
     #[inline]
     pub(super) fn hold(&mut self, hold: CommitWait, start: usize) {
         if hold == CommitWait::None {
@@ -82,15 +82,15 @@ impl Batch {
         Mark { out: self.out.len(), held: self.held.len(), holes: self.holes.len() }
     }
 
-    /// The replies since `mark` are not wanted. What other shards are asked for is asked all the same.
+    /// Drops the replies since `mark`. Forwarded requests still execute.
     pub(super) fn mute_since(&mut self, mark: Mark) {
         self.out.truncate(mark.out);
         self.held.truncate(mark.held);
         self.holes.truncate(mark.holes);
     }
 
-    /// A request goes with the errand to `shard`, which `begin` makes if there is none yet: its reply belongs at the present
-    /// end of `out`.
+    /// Adds a request to the forwarded batch for `shard`, which `begin` creates if necessary. The reply belongs at the
+    /// current end of `out`.
     pub(super) fn send_along(
         &mut self,
         shard: ShardId,
@@ -107,20 +107,21 @@ impl Batch {
         self.holes.push(Hole { at: self.out.len(), errand, reply });
     }
 
-    /// Requests for other shards.
+    /// Number of forwarded requests.
     pub(super) fn asked(&self) -> usize {
         self.errands.iter().map(|sent| sent.count).sum()
     }
 
-    /// Nothing is to be waited for.
+    /// Whether the batch waits for nothing.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
         self.held.is_empty() && self.errands.is_empty() && self.holes.is_empty()
     }
 
-    /// Looks whether everything may leave; once `overdue`, what is still held becomes an error that says so.
+    /// Checks whether all replies may be sent. Once `overdue`, each uncommitted reply becomes an error.
     ///
-    /// The shard is asked for only where something is held: to get it may mean to wait for a visitor.
+    /// Calls `shard` only if a reply waits for a commit, because taking the state may block while another thread holds
+    /// it.
     pub(super) fn settle<S: Deref<Target = Shard>>(
         &mut self,
         shard: impl FnOnce() -> S,
@@ -134,7 +135,7 @@ impl Batch {
             return Settled::Yes;
         }
         let shard = &*shard();
-        // Released marks go from the front; what is lost stays until it is rewritten.
+        // A failed wait stays in the list until `assemble` replaces its reply.
         let mut holds = self.held.iter().map(|held| held.hold);
         if !overdue && holds.any(|hold| shard.hold_state(hold) == CommitWaitState::Held) {
             return Settled::Held;
@@ -185,7 +186,7 @@ impl Batch {
         self.out = whole;
     }
 
-    /// Puts the replies of other shards where they belong, from the last to the first, so that nothing moves twice.
+    /// Inserts the forwarded replies, last first, so that no byte moves twice.
     fn fill_holes(&mut self) {
         let mut from = self.out.len();
         let bytes: usize = self.holes.iter().map(|hole| reply_of(&self.errands, hole).len()).sum();
@@ -214,7 +215,7 @@ mod tests {
 
     use super::*;
 
-    // The first turn of its shards never becomes durable: what is held by it stays held.
+    // The first iteration of these shards never becomes durable, so a wait for it never ends.
 
     fn reply(batch: &mut Batch, text: &str, holds: &[CommitWait]) {
         let start = batch.out.len();

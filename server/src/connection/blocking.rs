@@ -1,4 +1,4 @@
-//! A connection that waits for elements.
+//! Blocking commands: waits until the client is served, times out or disconnects.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -31,16 +31,16 @@ use crate::dispatch::{Coordinator, Failure, reply_of};
 use crate::worker::{Call, Released, ShardHandle, Stopped};
 use carousel_shard::command::Caller;
 
-/// A blocking command that has found nothing, or has not looked yet.
+/// A blocking command that has found nothing, or has not run yet.
 pub(super) struct Block {
     pub(super) command: OwnedCommand,
-    /// `None` is for ever.
+    /// `None` means no timeout.
     pub(super) timeout_ms: Option<u64>,
     /// When it was read, monotonic.
     pub(super) since_ns: u64,
-    /// How long it took to find nothing: what it is said to have taken, as the waiting does not count.
+    /// Time of the first attempt. It is reported as the command's duration, because waiting does not count.
     pub(super) looked_ns: u64,
-    /// The client is among those who wait, on this shard.
+    /// Set if the client is already blocked on this shard.
     pub(super) waits_here: Option<Wait>,
     /// What it waits for, if not for elements.
     pub(super) condition: Option<Condition>,
@@ -54,16 +54,16 @@ pub(super) struct Condition {
     pub(super) reply: Box<dyn Fn() -> Vec<u8>>,
 }
 
-/// A command that had to wait no longer than this, for its slots or for what came before it, is as good as executed when it came.
+/// A command that was delayed for at most this long, by locks or earlier requests, counts as executed on arrival.
 const AT_ONCE_NS: u64 = 10_000_000;
 
-/// Whether a client has gone that waits since then, and takes nothing. (One that has sent its last before gets what there is, if that is at
-/// once.)
+/// Whether the client of a delayed command has disconnected, and so must not take an element. A command that runs on
+/// arrival executes even if the client has closed its side.
 fn has_gone(client: &Client, since_ns: u64, now: Now) -> bool {
     now.mono_ns > since_ns + AT_ONCE_NS && !client.is_there()
 }
 
-/// How a waiting client hears of what it waits for.
+/// A blocked client's registration on its shards, and the channel for its reply.
 pub(super) struct Wait {
     claim: Claim,
     call: UnboundedSender<Call>,
@@ -77,7 +77,7 @@ impl Wait {
         Self { claim: Claim::new(move || client.is_there()), call, calls, shards: Vec::new() }
     }
 
-    /// Adds the client to those who wait on this shard, whose part of the command's keys is in `request`.
+    /// Blocks the client on this shard. `request` is the command with this shard's keys.
     pub(super) fn begin_here(
         &mut self,
         handle: &ShardHandle,
@@ -94,7 +94,7 @@ impl Wait {
 }
 
 impl Connection {
-    /// A command that may have to wait.
+    /// Runs a command that may block.
     pub(super) fn run_blocking(
         &mut self,
         now: Now,
@@ -149,7 +149,7 @@ impl Connection {
 pub(super) enum Waited {
     /// With this reply.
     Reply(Vec<u8>),
-    /// The client has gone, or the process is about to end.
+    /// The client has disconnected, or the process is about to end.
     Over,
 }
 
@@ -168,7 +168,7 @@ fn nothing(command: &OwnedCommand, version: Version) -> Vec<u8> {
     reply_of(version, |out| reply_nothing(command.spec, out))
 }
 
-/// Executes a blocking command: waits until there is something for it, its time is over, or the client goes.
+/// Executes a blocking command. Waits until it is served, times out, or the client disconnects.
 pub(super) async fn wait<R: Runtime>(
     handle: &Rc<ShardHandle>,
     client: &Arc<Client>,
@@ -210,7 +210,7 @@ struct Waiting<'a> {
     wait: Wait,
 }
 
-/// What ends the waiting of a client.
+/// What unblocks a client.
 enum Event {
     Served(Call),
     /// By `CLIENT UNBLOCK`.
@@ -220,8 +220,8 @@ enum Event {
 }
 
 impl Waiting<'_> {
-    /// Executes the command if it finds something, and puts the client among those who wait if not: both as one, so that
-    /// nothing slips through in between.
+    /// Executes the command, or blocks the client if it finds nothing. Both happen under the same locks, so no write is
+    /// missed.
     async fn begin(&mut self, caller: Caller, since_ns: u64) -> Result<Option<Vec<u8>>, Failure> {
         let (handle, command, version) = (self.handle.clone(), self.command.clone(), self.version);
         let mut coordinator = Coordinator::lock_for(&handle, caller, &command).await?;
@@ -243,14 +243,14 @@ impl Waiting<'_> {
                 });
                 began.await?;
             }
-            // Whether what it saw lasts matters only to a reply.
+            // No reply is sent yet, so a failed commit does not matter.
             let _: Released = coordinator.finish().await?;
             return Ok(None);
         }
         Ok(Some(coordinator.finish().await?.err().unwrap_or(reply)))
     }
 
-    /// The shards to wait on, and the command with those of the keys to wait for that each of them has.
+    /// The shards to block on, each with the command reduced to that shard's keys.
     fn parts(&self) -> Vec<(ShardId, OwnedCommand)> {
         let command = &self.command;
         let owner = |key: &[u8]| self.handle.owner(key_slot(key));
@@ -275,7 +275,7 @@ impl Waiting<'_> {
     async fn wait_until_served<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Waited, Stopped> {
         let mut event = self.event(input).await?;
         if matches!(event, Event::TimeOver | Event::Gone) && !self.wait.claim.take() {
-            // Somebody else has ended it in this very moment.
+            // A shard or `CLIENT UNBLOCK` has just claimed the client.
             event = poll_fn(|context| self.poll_ended(context)).await?;
         }
         match event {
@@ -286,7 +286,7 @@ impl Waiting<'_> {
             Event::TimeOver | Event::Unblocked(Unblock::Timeout) => {
                 Ok(Waited::Reply(match &self.condition {
                     Some(condition) => (condition.reply)(),
-                    // Also for a move, which has another nil where it need not wait.
+                    // Also for a move, although its non-blocking nil is a null string.
                     None => reply_of(self.version, |out| out.null_array()),
                 }))
             }
@@ -311,7 +311,7 @@ impl Waiting<'_> {
         .await
     }
 
-    /// Whether somebody has claimed it: to serve it, or to have it stop waiting.
+    /// Ready once the client has been served or unblocked.
     fn poll_ended(&mut self, context: &mut Context<'_>) -> Poll<Result<Event, Stopped>> {
         if let Poll::Ready(call) = self.wait.calls.poll_next_unpin(context) {
             return Poll::Ready(call.map(Event::Served).ok_or(Stopped));
@@ -320,7 +320,7 @@ impl Waiting<'_> {
         self.client.unblocked().map_or(Poll::Pending, |how| Poll::Ready(Ok(Event::Unblocked(how))))
     }
 
-    /// Leaves all queues.
+    /// Unblocks the client on all its shards.
     fn end(&mut self) {
         let connection = self.connection;
         for shard in self.wait.shards.drain(..) {

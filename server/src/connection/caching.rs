@@ -1,5 +1,4 @@
-//! Clients that keep copies of keys: what they ask for is noted before it is executed, and what has changed goes out with
-//! their replies, or between them.
+//! Client tracking: records the keys of each request before it executes. Invalidations go through the push queue.
 
 use std::ops::ControlFlow;
 
@@ -13,7 +12,7 @@ use crate::Now;
 use crate::dispatch::hooks::note_keys;
 
 impl Connection {
-    /// Executes one request of a client that keeps copies.
+    /// Executes one request of a client that has tracking on.
     pub(super) fn run_cached(
         &mut self,
         now: Now,
@@ -32,7 +31,7 @@ impl Connection {
         flow
     }
 
-    /// What `CLIENT CACHING` said is about the next command, or the next transaction.
+    /// `CLIENT CACHING` applies only to the next command or transaction.
     pub(super) fn forget_said(&mut self) {
         if !self.multi.is_open()
             && let Some(tracking) = &mut self.session.tracking
@@ -41,7 +40,7 @@ impl Connection {
         }
     }
 
-    /// Notes the keys of a command that is about to be executed between two batches: the replies before it have left.
+    /// Records the keys of a command that is about to execute between two batches. The earlier replies have been sent.
     pub(super) fn note_work(&self, work: &Work) {
         let commands = match work {
             Work::Commands(commands) => commands,

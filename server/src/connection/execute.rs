@@ -197,7 +197,7 @@ impl Connection {
         ControlFlow::Break(Pause::Work(Work::Commands(vec![self.owned(spec, argv)])))
     }
 
-    /// Only the key's own shard can tell that it does not.
+    /// Assumes so for a key of another shard, because only that shard knows its size.
     fn copy_takes_steps(&self, shard: ShardId, argv: Argv<'_>) -> bool {
         shard != self.handle.id
             || dispatch::takes_steps(&self.handle.core.borrow(), self.session.database, argv.get(1))
@@ -282,7 +282,7 @@ impl Connection {
         (self.session.consistency(), self.input_since_ns.unwrap_or(now.mono_ns))
     }
 
-    /// A request waits: starts the probes that the reads behind it will need at a replica.
+    /// While a request is parked, starts the probes that the later reads will need at a replica.
     #[cold]
     pub(super) fn probe_ahead(&self, now: Now, window: &Window, from: usize) {
         let consistency = self.consistency(now);
@@ -294,7 +294,7 @@ impl Connection {
         }
     }
 
-    /// The reply from `start` on waits for `holds`; that of a write also for the connection's own W.
+    /// Makes the reply from `start` on wait for `waits`. A write also waits for the connection's own W.
     pub(super) fn hold_reply(&mut self, holds: Vec<CommitWait>, writes: bool, start: usize) {
         let write_quorum = self.session.write_quorum.filter(|_| writes);
         holds.into_iter().for_each(|hold| self.batch.hold(hold.at_least(write_quorum), start));
@@ -310,7 +310,7 @@ impl Connection {
         OwnedCommand::of_caller(self.caller(), spec, argv)
     }
 
-    /// What becomes of a request that was executed, with its reply from `start` on, or refused.
+    /// Finishes a request that was refused, or was executed and has its reply from `start` on.
     #[inline]
     pub(super) fn answer(
         &mut self,
@@ -368,7 +368,7 @@ impl Connection {
         }
     }
 
-    /// Answers an error for what the command is, whatever its keys: an EXEC ends its transaction by that.
+    /// Rejects a command before it is routed. A rejected `EXEC` discards its transaction.
     #[cold]
     pub(super) fn reject(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
         if spec.id == CommandId::Exec {
@@ -387,13 +387,13 @@ impl Connection {
         ControlFlow::Continue(())
     }
 
-    /// What the request that is run is counted as, which is one of that command.
+    /// The statistics entry of the current request, whose command is `spec`.
     #[inline]
     fn entry_of(&self, spec: &CommandSpec) -> EntryId {
         self.entry.unwrap_or(spec.id.into())
     }
 
-    /// As [`Self::refuse`] with a whole reply; what nobody knows is counted as an error only.
+    /// As [`Self::refuse`], with an encoded reply. An unknown subcommand counts only as an error.
     #[cold]
     fn refuse_subcommand(&mut self, spec: &CommandSpec, argv: Argv<'_>, error: &[u8]) -> ControlFlow<Pause> {
         self.multi.refuse();
@@ -407,7 +407,8 @@ impl Connection {
     }
 
     fn unknown_command(&mut self, argv: Argv<'_>) -> ControlFlow<Pause> {
-        // A browser made to talk to this port begins so: nothing that follows is meant for us. As Redis does.
+        // An HTTP request starts like this, and may be a cross-protocol attack from a browser. Disconnect, as Redis
+        // does.
         if argv.get(0).eq_ignore_ascii_case(b"POST") || argv.get(0).eq_ignore_ascii_case(b"Host:") {
             return ControlFlow::Break(Pause::Close);
         }

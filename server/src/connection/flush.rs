@@ -1,4 +1,5 @@
-//! What `FLUSHALL` and `FLUSHDB` take besides being executed: memory before, and a checkpoint after, where restarts rely on those.
+//! Work around `FLUSHALL` and `FLUSHDB`: prefaulting memory before, and a checkpoint after if restarts rely on
+//! checkpoints.
 
 use std::hint::black_box;
 
@@ -9,25 +10,25 @@ use carousel_protocol::{ShardId, SlotId};
 use super::serve::Connection;
 use crate::control_request::{ControlRequest, SaveRequest};
 
-/// What a record of a slot takes until it is written, and its keys until they are freed.
+/// Memory that a flush needs per slot, until its record is written and its keys are freed.
 const BYTES_PER_SLOT: usize = 224;
-/// Of which so much is fetched in a turn.
+/// Bytes that are prefaulted per event-loop iteration.
 const FETCHED_AT_ONCE: usize = 128 * 1024;
 
-/// Memory for a flush of much.
+/// Whether memory has been prefaulted for a large flush.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum FlushMemory {
-    /// None is needed, as far as is known.
+    /// No flush is known to need it.
     #[default]
     Unknown,
-    /// The next request is to have it first.
+    /// The next request needs it.
     Wanted,
-    /// It has been fetched.
+    /// It has been prefaulted.
     Ready,
 }
 
 impl Connection {
-    /// Before a flush in a cluster, has all shards pause the hand-overs that would keep it waiting.
+    /// Before a flush in a cluster, makes all shards pause the hand-overs that would delay it.
     pub(super) fn make_way_for_flush(&self, spec: &CommandSpec) {
         if is_flush(spec) && self.handle.is_member() {
             for shard in (0..self.handle.shard_count).map(ShardId) {
@@ -36,7 +37,7 @@ impl Connection {
         }
     }
 
-    /// Whether a flush removes so much that it is to have [memory](Self::fetch_memory) first.
+    /// Whether a flush is large enough to [prefault memory](Self::fetch_memory) first.
     pub(super) fn needs_memory(&mut self) -> bool {
         let keys = self.handle.node.shards.iter().map(|shard| shard.keys.get()).sum::<u64>();
         let needs = self.flush_memory != FlushMemory::Ready && keys >= u64::from(SlotId::COUNT);
@@ -44,8 +45,9 @@ impl Connection {
         needs
     }
 
-    /// Has the allocator have the memory that a flush needs, a part of it in each turn: pages that are new to the process can take longer
-    /// than all the rest, several ms on some virtual machines. What is given back here is kept for a while, and used next.
+    /// Prefaults the memory that a flush needs, a part in each event-loop iteration. On some virtual machines the page
+    /// faults take several ms, longer than the flush itself. The allocator keeps the freed pages for a while and reuses
+    /// them first.
     pub(super) async fn fetch_memory(&mut self) {
         let bytes = usize::from(SlotId::COUNT) * BYTES_PER_SLOT;
         let mut memory = Vec::with_capacity(bytes);
@@ -57,13 +59,13 @@ impl Connection {
         self.flush_memory = FlushMemory::Ready;
     }
 
-    /// Whether a restart is to find nothing either of what a command has removed, once that is answered. As in Redis that is so with
-    /// `FLUSHALL`; where there is a log nobody has to see to it.
+    /// Whether a checkpoint must precede the reply, so that a restart does not bring the keys back. As in Redis, this
+    /// applies to `FLUSHALL`. With a log it is unnecessary.
     pub(super) fn is_saved_after(&self, spec: &CommandSpec) -> bool {
         spec.id == CommandId::FlushAll && self.handle.node.settings().relies_on_saves()
     }
 
-    /// Waits for a checkpoint, where that is said. One that fails changes no reply: the log and `INFO` tell of it.
+    /// Takes a checkpoint if `is_saved`. A failure does not change the reply. The server's log and `INFO` report it.
     pub(super) async fn save_after(&self, is_saved: bool) {
         if is_saved {
             let _ = self.handle.ask_control(ControlRequest::Save(SaveRequest::BegunSince)).await;

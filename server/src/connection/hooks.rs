@@ -1,5 +1,4 @@
-//! What surrounds the execution of a request: who is told of it and of how long it took, whether it has to wait because
-//! clients are paused, and whether its reply is wanted at all.
+//! Hooks around a request: timing, `MONITOR`, tracking, `CLIENT PAUSE` and `CLIENT REPLY`.
 
 use std::ops::ControlFlow;
 
@@ -24,7 +23,7 @@ const CANNOT_SAVE: &str = "MISCONF The last checkpoint has failed, and without a
 until one succeeds. The server's log says why (setting stop-writes-on-bgsave-error)";
 
 impl Connection {
-    /// The requests of the window before `end` that are not timed yet have been executed.
+    /// Records the time of the executed requests before `end` that are not timed yet.
     #[inline]
     pub(super) fn time(&mut self, window: &Window, end: usize, parser: &RequestParser, input: &[u8]) {
         if self.meter.is_empty() {
@@ -36,7 +35,7 @@ impl Connection {
         }
     }
 
-    /// The request `n` of the window is about to be executed; returns whether it is to be timed for itself.
+    /// Starts timing request `n` of the window. Returns whether it is timed individually.
     #[inline]
     pub(super) fn begin_request(
         &mut self,
@@ -55,12 +54,12 @@ impl Connection {
         self.meter.start(spec, spec.entry_for(argv))
     }
 
-    /// Notes how long a command took that was executed for itself.
+    /// Records the duration of a command that was timed individually.
     pub(super) fn took(&self, command: &OwnedCommand, spent_ns: u64) {
         self.handle.note_time(self.session.id, command, spent_ns);
     }
 
-    /// Notes what took long: of requests that were timed together the one with the most bytes.
+    /// Reports a slow request. Among requests that were timed together, it blames the longest one.
     #[cold]
     fn note_long(
         &self,
@@ -78,8 +77,8 @@ impl Connection {
         self.handle.note_slow(settings, self.session.id, (spec, argv), (now, spent_ns));
     }
 
-    /// Looks whether requests are only to be executed and their replies sent. Once per window, and when the connection
-    /// itself has changed what is asked here.
+    /// Refreshes the planner's view and checks whether any hook applies. Runs once per window, and after a command of
+    /// this connection that may change either.
     #[inline]
     pub(super) fn look_around(&mut self, now: Now) {
         self.view = crate::dispatch::view(&self.handle);
@@ -92,7 +91,7 @@ impl Connection {
             && node.persistence.is_ok(CheckpointKind::Save);
     }
 
-    /// A command has been executed on the connection itself, and may have changed what is to be done around the next ones.
+    /// Runs after a session command, which may have changed settings or hooks.
     pub(super) fn after_own_command(&mut self, now: Now) {
         self.handle.spread_settings();
         self.look_around(now);
@@ -101,7 +100,7 @@ impl Connection {
         }
     }
 
-    /// Executes one request, with what is to be done around it.
+    /// Executes one request with its hooks.
     #[inline]
     pub(super) fn run_for_client(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
         if self.is_plain { self.run(now, request, argv) } else { self.run_specially(now, request, argv) }
@@ -122,7 +121,7 @@ impl Connection {
             } else if is_served && is_data && self.session.monitor.is_some() {
                 refused = Some((spec, "ERR Replica can't interact with the keyspace"));
             }
-            // What is queued is shown when it is executed.
+            // `MONITOR` shows a queued command when it executes.
             let is_queued = self.multi.is_open() && !is_never_queued(spec);
             shown = (is_served && !is_queued && refused.is_none()).then_some(spec);
         }
@@ -143,16 +142,17 @@ impl Connection {
             self.session.replies = wanted;
             return flow;
         }
-        // As in Redis behind its execution: SELECT with the new database. (An EXEC over several shards shows itself.)
+        // Show it after execution, as Redis does, so that `SELECT` has the new database. An `EXEC` under locks shows
+        // itself.
         let is_to_come = matches!(flow, ControlFlow::Break(Pause::Work(Work::Exec(..))));
         if let Some(spec) = shown.filter(|_| !is_to_come) {
             tell_monitors(&self.handle, &self.session, spec, argv, now);
         }
         let is_late = matches!(flow, ControlFlow::Break(Pause::Work(_) | Pause::Control(_) | Pause::Sync(_)));
         match (wanted, self.session.replies) {
-            // CLIENT REPLY ON is answered, whatever was wanted before it.
+            // `CLIENT REPLY ON` is always answered.
             (Replies::On, _) | (_, Replies::On) => {}
-            // It is still to come, see `end_late_reply`.
+            // The reply comes later: see `end_late_reply`.
             (_, Replies::SkipThis) if is_late => {}
             (_, wanted_next) => {
                 self.batch.mute_since(mark);
@@ -164,7 +164,7 @@ impl Connection {
         flow
     }
 
-    /// Whether a command may change data: also by what was queued for it.
+    /// Whether a command may change data. For `EXEC`, the queued commands decide.
     fn writes(&self, spec: &CommandSpec) -> bool {
         is_write(spec) || spec.id == CommandId::Exec && self.multi.writes()
     }
@@ -177,7 +177,7 @@ impl Connection {
                     || self.writes(spec)
                     || matches!(spec.id, CommandId::Publish | CommandId::SPublish | CommandId::PfCount)
             }
-            // Whoever paused all clients can change their mind.
+            // A client must be able to change or end the pause.
             Some(PauseKind::All) => {
                 spec.id != CommandId::Client
                     || argv.len() < 2
@@ -187,7 +187,7 @@ impl Connection {
         }
     }
 
-    /// The reply since `mark`, to a request that took more than its batch, is complete: it goes, unless it is not wanted.
+    /// Finishes the reply of a request that outlasted its batch. Drops it if `CLIENT REPLY` says so.
     pub(super) fn end_late_reply(&mut self, mark: Mark) {
         match self.session.replies {
             Replies::On | Replies::SkipNext => return,

@@ -1,18 +1,17 @@
-//! How long requests take.
+//! Times requests.
 //!
-//! Two looks at a clock would cost more than a GET. So requests that are over at once are timed together: those of a
-//! window, or those between two that are timed for themselves, share the time evenly. While somebody asks for less than
-//! a millisecond with `slowlog-log-slower-than`, each is timed for itself.
+//! Two clock reads would cost more than a `GET`. So consecutive quick requests of a window are timed together and share
+//! the time evenly. If `slowlog-log-slower-than` is below a millisecond, every request is timed individually.
 
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId};
 
 use crate::metrics::ShardMetrics;
 use crate::worker::timing::TimingSettings;
 
-/// Kinds of commands that are timed together at most.
+/// Most runs that are timed together.
 const RUNS_MAX: usize = 8;
 
-/// Requests of one command that are timed together.
+/// Consecutive requests of one command.
 #[derive(Clone, Copy)]
 struct Run {
     entry: EntryId,
@@ -22,12 +21,12 @@ struct Run {
 /// The requests that are timed next.
 pub(super) struct Meter {
     pub(super) settings: TimingSettings,
-    /// When the last ones ended, on the shard's clock.
+    /// When the previous measurement ended, on the shard's clock.
     since_ns: u64,
-    /// The first of them in the window.
+    /// Window index of the first untimed request.
     from: usize,
     runs: [Run; RUNS_MAX],
-    /// Of [`Self::runs`].
+    /// How many of [`Self::runs`] are in use.
     used: usize,
     /// The command of the last run, which the next request joins if it is the same.
     joined: u16,
@@ -35,7 +34,7 @@ pub(super) struct Meter {
 
 /// No command: the next request begins a run.
 const NOTHING: u16 = u16::MAX;
-/// A request that is no command.
+/// An unknown command.
 const UNKNOWN: u16 = u16::MAX - 1;
 
 impl Default for Meter {
@@ -58,8 +57,8 @@ impl Meter {
         self.from = 0;
     }
 
-    /// The next request is executed; true where it joins those before it. Otherwise these are to be timed, and then
-    /// [`Self::start`] called.
+    /// Tries to time the next request with the previous ones. On false, the caller must time those and then call
+    /// [`Self::start`].
     #[inline]
     pub(super) fn joins(&mut self, spec: Option<&'static CommandSpec>) -> bool {
         let id = spec.map_or(UNKNOWN, |spec| spec.id as u16);
@@ -71,7 +70,7 @@ impl Meter {
     }
 
     fn joins_as_another(&mut self, spec: Option<&'static CommandSpec>) -> bool {
-        // What is no command takes a part of the others' time.
+        // An unknown command's time is attributed to the others.
         let Some(spec) = spec else { return true };
         if self.used == RUNS_MAX || !self.settings.is_together(spec) {
             return false;
@@ -81,7 +80,7 @@ impl Meter {
         true
     }
 
-    /// A request begins after those before it have been timed; returns whether it is to be timed for itself.
+    /// Starts a new measurement with this request. Returns whether it is timed individually.
     pub(super) fn start(&mut self, spec: &'static CommandSpec, entry: EntryId) -> bool {
         let is_together = self.settings.is_together(spec);
         self.push(entry);
@@ -94,7 +93,7 @@ impl Meter {
         self.used += 1;
     }
 
-    /// The last request is executed elsewhere, or not yet.
+    /// Excludes the last request, which executes elsewhere or later.
     #[inline]
     pub(super) fn is_not_here(&mut self) {
         if let Some(last) = self.used.checked_sub(1) {
@@ -102,19 +101,19 @@ impl Meter {
         }
     }
 
-    /// Time in ns since the last ones ended.
+    /// Nanoseconds since the previous measurement ended.
     pub(super) fn spent_ns(&self, now_ns: u64) -> u64 {
         now_ns.saturating_sub(self.since_ns)
     }
 
-    /// Is there anything to be timed?
+    /// Whether there is nothing to time.
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.used == 0
     }
 
-    /// The requests before `end` of the window have been executed by now: notes how long they took. Returns the first
-    /// of them that is in the window, and the time in ns, where that is to be noted elsewhere too.
+    /// Records the time of the requests before `end` of the window. If they were slow enough to report, returns the
+    /// window index of the first and the time in ns.
     pub(super) fn stop(&mut self, end: usize, now_ns: u64, metrics: &ShardMetrics) -> Option<(usize, u64)> {
         let spent_ns = now_ns.saturating_sub(std::mem::replace(&mut self.since_ns, now_ns));
         let runs = &self.runs[..std::mem::take(&mut self.used)];
@@ -181,7 +180,7 @@ mod tests {
         meter.is_not_here();
         assert_eq!(meter.stop(1, 9_000_000, &metrics), None);
         assert_eq!(metrics.times(CommandId::Get.into()).total(), 0);
-        // More kinds than there is room for.
+        // More runs than fit.
         let names = ["GET", "SET", "INCR", "DECR", "STRLEN", "HGET", "HSET", "SADD", "ZADD"];
         let joined = names.iter().filter(|name| meter.joins(lookup(name.as_bytes()))).count();
         assert_eq!(joined, RUNS_MAX);

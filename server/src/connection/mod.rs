@@ -1,9 +1,8 @@
-//! A client's connection: bytes in, requests, replies out in the order of the requests.
+//! A client's connection: reads requests, and sends their replies in order.
 //!
-//! Everything that one read brought is a *batch*: its requests are executed in order, those of other shards are sent
-//! there in one message per shard, and when every reply of the batch may leave, all leave with one write. Then the
-//! next batch begins, so for a client that does not read its replies nothing more is executed either, unless a setting says
-//! how much may wait.
+//! The requests from one read form a *batch*. They execute in order, and those for other shards are forwarded in one
+//! message per shard. When all replies are committed, one write sends them and the next batch begins. So a client that
+//! does not read its replies gets nothing more executed, unless `client-output-buffer-limit` allows a backlog.
 
 mod batch;
 mod blocking;

@@ -1,4 +1,4 @@
-//! MULTI, EXEC, DISCARD, WATCH and UNWATCH: what a connection remembers between them.
+//! A connection's state between `WATCH`, `MULTI` and `EXEC`.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use crate::dispatch::split::by_shard;
 use crate::limits;
 use crate::worker::ShardHandle;
 
-/// About what a watched key takes beside its name, in each of the two places that know it.
+/// Approximate overhead of a watched key. The connection and the shard each pay it.
 const WATCHED_KEY_BYTES: usize = 64;
 
 /// A connection's transaction, from the first WATCH to EXEC.
@@ -22,7 +22,7 @@ const WATCHED_KEY_BYTES: usize = 64;
 pub(super) struct Multi {
     queue: Option<Queue>,
     watches: HashSet<KeyPlace>,
-    /// The memory that they take, here and on their shards.
+    /// Their memory, here and on their shards.
     watched_bytes: usize,
     trip: DirtyFlag,
 }
@@ -30,7 +30,7 @@ pub(super) struct Multi {
 #[derive(Default)]
 struct Queue {
     commands: Vec<OwnedCommand>,
-    /// The memory that they take.
+    /// Their memory.
     bytes: usize,
     /// A command was refused, so EXEC will be too.
     is_broken: bool,
@@ -64,7 +64,7 @@ impl Multi {
         commands.any(|command| may_write(command.spec))
     }
 
-    /// MULTI. False where it has been said before.
+    /// `MULTI`. Returns false if a transaction is already open.
     pub(super) fn open(&mut self) -> bool {
         if self.queue.is_some() {
             return false;
@@ -84,7 +84,7 @@ impl Multi {
     /// Queues a command.
     ///
     /// # Errors
-    /// The text of an error; the transaction is void then.
+    /// The text of an error. `EXEC` will then fail.
     pub(super) fn push(
         &mut self,
         spec: &'static CommandSpec,
@@ -121,21 +121,21 @@ impl Multi {
         }
     }
 
-    /// EXEC has to wait: it will take the commands again.
+    /// Restores the queue for an `EXEC` that is parked.
     pub(super) fn reopen(&mut self, commands: Vec<OwnedCommand>) {
         let bytes = commands.iter().map(OwnedCommand::memory_bytes).sum();
         self.queue = Some(Queue { commands, bytes, is_broken: false });
     }
 
-    /// DISCARD, RESET. False where there is nothing to discard.
+    /// `DISCARD` and `RESET`. Returns false if no transaction is open.
     pub(super) fn discard(&mut self) -> bool {
         self.queue.take().is_some()
     }
 
-    /// What is to be watched of the arguments of a WATCH, and the flag that a change will set.
+    /// Adds the keys of a `WATCH`. Returns those that are new, and the dirty flag that a change will set.
     ///
     /// # Errors
-    /// The text of an error: these are too many.
+    /// The text of an error, if the watched keys would take too much memory.
     pub(super) fn watch(
         &mut self,
         database: Database,
@@ -191,7 +191,7 @@ impl Multi {
     }
 }
 
-/// Whether a command is executed although MULTI came before.
+/// Whether a command executes at once even after `MULTI`.
 #[inline]
 pub(super) fn is_never_queued(spec: &CommandSpec) -> bool {
     matches!(spec.place, Place::Transaction) && spec.id != CommandId::Unwatch

@@ -1,6 +1,7 @@
-//! Commands of one kind in a row, each with keys of several shards: what a pipeline of `MSET` is.
+//! Pipelined runs: consecutive multi-shard commands of one kind, such as a pipeline of `MSET`.
 //!
-//! Each of them waits for a [round](crate::dispatch::multi_shard). So they go there together: one by one, each would take a round.
+//! They are queued for a [multi-shard batch](crate::dispatch::multi_shard) together. One by one, each would need a
+//! batch.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +15,7 @@ use crate::dispatch::execute_locked;
 use crate::dispatch::multi_shard::{self, Entered};
 
 impl Connection {
-    /// Joins the requests behind number `n` of the window to what that one is, as far as they are of its kind.
+    /// Appends the requests after number `n` of the window to the run, while they are the same command.
     pub(super) fn join_row(
         &mut self,
         mut row: Vec<OwnedCommand>,
@@ -24,7 +25,7 @@ impl Connection {
         input: &[u8],
     ) -> Vec<OwnedCommand> {
         let (spec, mut bytes) = (row[0].spec, row[0].len_bytes());
-        // Replies with values may be long: more would be made than the client reads.
+        // Replies with values may be long, so a run could produce more than the client reads.
         if !self.is_plain || !multi_shard::is_batchable(spec) || spec.merge == Merge::PerKey {
             return row;
         }

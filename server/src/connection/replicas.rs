@@ -1,5 +1,4 @@
-//! A connection in a cluster waits for replicas: `WAIT`, `WAITAOF`, and writes with a W of their own that took more
-//! than a batch.
+//! Waits for replicas: `WAIT`, `WAITAOF`, and writes with the connection's own W that outlast their batch.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -25,7 +24,7 @@ use crate::dispatch::exec::syncs_always;
 use crate::dispatch::reply_of;
 use crate::worker::ShardHandle;
 
-/// Pause between two looks at the replicas, at first and at most.
+/// First and longest pause between two checks of the replicas.
 const POLL_FIRST: Duration = Duration::from_micros(200);
 const POLL_MAX: Duration = Duration::from_millis(20);
 const POLLS_PER_SYNC: u64 = 50;
@@ -64,9 +63,8 @@ impl WrittenSlots {
     }
 }
 
-/// Waits until `wanted` replicas hold everything that the slots have now, or with `synced` have it on disk, or until
-/// that can no longer be known because a slot has got another primary. `count` follows their number. It stays as it is
-/// if this node has led none of the slots.
+/// Waits until `wanted` replicas have the slots' current data, on disk if `synced`. Stops early if a slot changes its
+/// primary. Keeps their number in `count`, which stays unchanged if this node is the primary of none of the slots.
 async fn count_replicas(
     handle: &Rc<ShardHandle>,
     slots: WrittenSlots,
@@ -120,7 +118,7 @@ impl Connection {
         if !handle.is_member() && (is_aof || wanted == 0) {
             return None;
         }
-        // The count of a node that leads no slot.
+        // The count to report if this node is the primary of no slot.
         let committed = if is_aof || self.session.write_quorum.is_some() {
             0
         } else {
@@ -157,8 +155,8 @@ impl Connection {
         }))))
     }
 
-    /// The one reply in the batch is that of a committed write to `slots`. Holds it until the connection's own W is
-    /// reached too, and replaces it if that takes too long.
+    /// Waits until a committed write to `slots` also reaches the connection's own W. On a timeout, replaces its reply,
+    /// which is the only one in the batch.
     pub(super) async fn hold_for_write_quorum(&mut self, slots: WrittenSlots, copies: u8) {
         if self.batch.out.first().is_none_or(|first| *first == b'-') {
             return;

@@ -31,9 +31,9 @@ use crate::{Now, limits};
 
 /// Why a batch ended before its input did.
 pub(super) enum Pause {
-    /// The rest of a request is missing; at least so many bytes.
+    /// At least this many bytes of the next request are missing.
     NeedInput(usize),
-    /// The replies are many: the client should read before more are made for it. Or it has taken long.
+    /// The batch has many replies, which the client should read first, or it has run for too long.
     Full,
     /// The next request has to wait for its slot, or for memory.
     Parked,
@@ -41,13 +41,13 @@ pub(super) enum Pause {
     Control(ControlRequest),
     /// The last request is answered when the logs are synced.
     Sync(WaitAof),
-    /// The last request takes more than this shard, or time.
+    /// The last request needs other shards, or must wait.
     Work(Work),
     /// Nothing more is read from this client.
     Close,
 }
 
-/// Serves a client until it goes, is told to go, or breaks the protocol.
+/// Serves a client until it disconnects, is killed or violates the protocol.
 pub async fn serve<R: Runtime>(
     handle: Rc<ShardHandle>,
     batches: Rc<Batches>,
@@ -56,7 +56,7 @@ pub async fn serve<R: Runtime>(
 ) {
     let mut connection = Connection::new(handle.clone(), batches, session);
     serve_requests::<R>(&mut connection, stream).await;
-    // It may have begun to wait for elements and ended before it came to that.
+    // The connection may have ended between blocking on a key and waiting for it.
     handle.unblock(connection.session.id);
     connection.multi.unwatch(&handle);
 }
@@ -67,12 +67,12 @@ async fn serve_requests<R: Runtime>(connection: &mut Connection, stream: R::Stre
     let (mut input, mut output) = (Input::<R>::new(reader), Output::<R>::new(writer));
     // SAFETY: the socket is open until both halves are dropped, and what is declared last is dropped first.
     let _open = unsafe { line.open(socket) };
-    // CLIENT KILL: this task wakes by itself when the connection ends.
+    // `CLIENT KILL` shuts the socket down, which wakes this task.
     connection.session.client.set_line(line.clone());
     connection.attach_pushes::<R>().await;
     serve_until_end(connection, &mut input, &mut output).await;
     if output.waiting_bytes() > 0 {
-        // Nobody knows of the client from here on: what is being written to it ends, too.
+        // The client is about to be unregistered, so stop the task that writes its backlog.
         connection.session.client.kill();
     }
 }
@@ -84,14 +84,14 @@ async fn serve_until_end<R: Runtime>(
 ) {
     loop {
         if turns::lasted() > limits::TURN_LONG {
-            // Once: each turn may have something that takes long and comes first.
+            // Yield only once: every iteration might start with another long task.
             R::yield_now().await;
         }
         if connection.session.client.is_killed() {
-            // Without replies no sending fails.
+            // A client that gets no replies has no failing send to end it.
             return;
         }
-        // An EXEC over several shards may have ended its own client, which is to have its reply before.
+        // An `EXEC` under locks may have killed its own client. That client still gets the reply.
         let pause = if connection.session.closing { Pause::Close } else { connection.run_batch() };
         if !connection.batch.is_settled() {
             let asked = connection.batch.asked();
@@ -106,7 +106,7 @@ async fn serve_until_end<R: Runtime>(
             if !connection.begin_output(output.waiting_bytes()) {
                 return;
             }
-            // Sending takes as long as a batch of requests.
+            // A send takes as long as a batch of requests, so release the shard's state first.
             connection.handle.core.let_go();
             let replies = std::mem::take(&mut connection.batch.out);
             let (result, buffer) = match output.writer() {
@@ -138,7 +138,7 @@ async fn serve_until_end<R: Runtime>(
                         connection.handle.metrics.reads.add(1);
                         connection.handle.metrics.net_in_bytes.add(bytes as u64);
                         let list_bytes = connection.window.begun_bytes();
-                        // Not what was read early: of that there was never more than may be kept.
+                        // Bytes that were read early are not counted: they have their own check.
                         if !connection.may_keep_input(connection.input.len() + list_bytes) {
                             return;
                         }
@@ -147,7 +147,7 @@ async fn serve_until_end<R: Runtime>(
                         }
                     }
                     Ok(0) => {
-                        // It may have closed that direction only, and still take what waits.
+                        // The client may have closed only its sending side, and still read the backlog.
                         let _ = Box::pin(connection.all_sent(output, input)).await;
                         return;
                     }
@@ -164,7 +164,7 @@ async fn serve_until_end<R: Runtime>(
                 connection.handle.news().await;
                 connection.handle.metrics.blocked_clients.sub(1);
                 if is_paused && !connection.session.client.is_there() {
-                    // It has given up, and may have sent the same again meanwhile.
+                    // The client has disconnected, and may have retried on another connection.
                     return;
                 }
             }
@@ -205,25 +205,25 @@ pub(super) struct Connection {
     pub(super) session: Session,
     pub(super) multi: Multi,
     pub(super) input: Vec<u8>,
-    /// Bytes of `input` that are done with.
+    /// Bytes of `input` that are consumed.
     pub(super) done: usize,
-    /// Room to make for the next read: more for a client that fills what it gets, so that it costs fewer rounds.
+    /// Size of the next read. It grows for a client that fills the buffer, to save reads.
     room: usize,
     /// Taken out while a batch is run.
     parser: Option<RequestParser>,
     window: Window,
     pub(super) batch: Batch,
-    /// Requests of a batch that other shards may be asked; see [`Self::fit_asking`].
+    /// Most requests that a batch may forward: see [`Self::fit_asking`].
     pub(super) asked_max: usize,
     pub(super) meter: Meter,
-    /// Requests are to be executed, their replies sent, and nothing else; see [`Self::look_around`].
+    /// No hook applies to requests: see [`Self::look_around`].
     pub(super) is_plain: bool,
     pub(super) flush_memory: FlushMemory,
-    /// What the last request is counted as.
+    /// The statistics entry of the last request.
     pub(super) entry: Option<EntryId>,
-    /// Since when the next request waits, monotonic.
+    /// When the next request was first parked, monotonic.
     pub(super) parked_since_ns: Option<u64>,
-    /// Since when there is something to do with the last that was read, monotonic.
+    /// When the processing of the last read began, monotonic.
     pub(super) input_since_ns: Option<u64>,
     /// For `WAIT`, in a cluster.
     pub(super) written: WrittenSlots,
@@ -255,8 +255,8 @@ impl Connection {
         }
     }
 
-    /// The input buffer with room for at least `more` further bytes, or for a part of them: a request that
-    /// announces hundreds of megabytes gets memory as it sends them.
+    /// The input buffer with space for `more` bytes, or for a part of them. A request that announces hundreds of
+    /// megabytes gets memory only as it sends them.
     fn input_with_room(&mut self, more: usize) -> Vec<u8> {
         let mut input = std::mem::take(&mut self.input);
         if self.done == input.len() {
@@ -277,7 +277,7 @@ impl Connection {
         input
     }
 
-    /// Fits the room for the next read to the last, of `bytes`.
+    /// Adjusts the size of the next read after a read of `bytes`.
     fn fit_room(&mut self, bytes: usize) {
         if self.input.len() == self.input.capacity() {
             self.room = (2 * self.room).min(limits::CONNECTION_BUFFER_BYTES_KEPT);
@@ -286,7 +286,7 @@ impl Connection {
         }
     }
 
-    /// So many further bytes of a request with a long list of arguments are there: makes room for those that may be in them.
+    /// Grows the argument list of a long request for the arguments that `bytes` more input may contain.
     #[cold]
     fn grow_list(&mut self, bytes: usize) {
         let bytes_max = self.handle.input_bytes_max().saturating_sub(self.input.len());
@@ -306,7 +306,7 @@ impl Connection {
         self.handle.refresh_settings();
         let now = self.handle.now();
         self.input_since_ns.get_or_insert(now.mono_ns);
-        // Taken out for the time of the batch, so that requests can borrow from them.
+        // Taken out during the batch, so that requests can borrow from them.
         let input = std::mem::take(&mut self.input);
         let (mut parser, mut window) =
             (self.parser.take().expect("put back after each batch"), std::mem::take(&mut self.window));
@@ -314,17 +314,17 @@ impl Connection {
         window.end();
         if matches!(pause, Pause::Parked | Pause::Control(_) | Pause::Sync(_) | Pause::Work(_) | Pause::Full)
         {
-            // It has been ahead of where the next batch begins.
+            // The parser has read past the start of the next batch.
             parser = RequestParser::new(parser_limits(&self.handle));
         }
         parser.set_limits(parser_limits(&self.handle));
         (self.input, self.parser, self.window) = (input, Some(parser), window);
         match self.entry {
             Some(entry) => self.session.client.note(now, entry),
-            // Nothing whole has come yet, or nothing that is known: it is not silent for that.
+            // No known command has arrived yet, but the client is not idle.
             None => self.session.client.note_active(now),
         }
-        // In this order: a visit lets go of this shard's state, and a visitor may have it afterwards.
+        // The order matters: inline execution releases this shard's state, and another thread may then hold it.
         self.handle.end_batch();
         self.send_errands();
         pause
@@ -408,10 +408,10 @@ impl Connection {
         }
     }
 
-    /// Waits until the batch may leave. Returns the bytes of the longest answer of another shard: one that is too long is not
-    /// whole, whatever of it is wanted.
+    /// Waits until the batch may be sent. Returns the most reply bytes from one other shard. Beyond the output limit
+    /// those are cut off, so the caller must check them even if some replies are muted.
     async fn wait_until_settled(&mut self) -> usize {
-        // From when it is found to wait on: a batch may have taken longer than a hold may.
+        // The timeout starts with the wait, because executing the batch may have taken longer than the timeout.
         let (mut deadline_ns, mut overdue) = (None, false);
         loop {
             let settled = self.batch.settle(|| self.handle.core.borrow(), overdue);
@@ -437,7 +437,7 @@ impl Connection {
                 Settled::Unanswered => {
                     let (shard, mut errand) = self.handle.errand_back(self.session.id).await;
                     if let Some((request, version)) = errand.next_request() {
-                        // Apart from the connection's memory, of which idle ones have as much.
+                        // Boxed, so that this future does not enlarge every idle connection.
                         let reply = Box::pin(self.execute_asked(&request, version)).await;
                         errand.answer_next(&reply);
                         self.handle.send_errand(shard, errand);
@@ -450,7 +450,7 @@ impl Connection {
         }
     }
 
-    /// Executes a request that another shard was asked for and could not execute alone; returns its reply.
+    /// Executes a forwarded request that its shard could not execute alone, and returns the reply.
     #[cold]
     async fn execute_asked(&self, request: &OwnedCommand, version: Version) -> Vec<u8> {
         let caller = Caller { version, ..self.caller() };
@@ -469,8 +469,8 @@ impl Connection {
         reply
     }
 
-    /// Answers with what the control thread says; a node that is stopping ends the connection without a reply, as Redis
-    /// does for SHUTDOWN.
+    /// Replies with the control thread's answer. A stopping node closes the connection without a reply, as Redis does
+    /// for `SHUTDOWN`.
     async fn ask_control(&mut self, request: ControlRequest) -> ControlFlow<()> {
         let is_status = request.answers_status();
         let Some(answer) = self.handle.ask_control(request).await else { return ControlFlow::Break(()) };

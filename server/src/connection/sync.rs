@@ -1,4 +1,4 @@
-//! WAITAOF: until what the client has written is on the disk.
+//! `WAITAOF`: waits until the client's writes are on disk.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::clients::session::WaitAof;
 use crate::dispatch::exec::syncs_always;
 
 impl Connection {
-    /// Waits, and answers. What the client has been answered before is written on all shards, and only to be synced.
+    /// Waits and replies. The client's acknowledged writes are already in the logs, which only need a sync.
     pub(super) async fn wait_for_sync<R: Runtime>(&mut self, wait: WaitAof) {
         let settings = self.handle.node.settings();
         let is_synced = if wait.local {

@@ -20,7 +20,7 @@ use crate::worker::Stopped;
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
 impl Connection {
-    /// Queues a command behind MULTI.
+    /// Queues a command after `MULTI`.
     #[cold]
     pub(super) fn queue(
         &mut self,
@@ -32,7 +32,8 @@ impl Connection {
         if let Some(text) = slot.and_then(|slot| self.handle.core.borrow().redirect(slot)) {
             return self.refuse(spec, &text);
         }
-        // As in Redis whatever it does when it is executed: the queue takes memory too. What has no keys is as good as any.
+        // As in Redis, check memory for any command, because the queue takes memory too. Without keys, check this
+        // shard.
         let slots = slots_of(spec, argv).into_iter().chain(slot.is_none().then(|| self.handle.first_slot()));
         if spec.id != CommandId::Unwatch
             && let Err(text) = self.handle.make_room(now, slots)
@@ -97,7 +98,7 @@ impl Connection {
         ControlFlow::Continue(())
     }
 
-    /// An error of a command that was executed, as far as it can be.
+    /// Replies with an error that counts as a failed command, not a rejected one.
     pub(super) fn fail(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
         self.handle.metrics.command_failed(spec.id.into(), format!("-{text}").as_bytes());
         self.reply().error(text);
@@ -146,7 +147,7 @@ impl Connection {
             }
             Queued::Commands(commands) => commands,
         };
-        // As in Redis, whatever was watched: it is found before EXEC is executed.
+        // As in Redis, the memory check comes before the check of watched keys.
         let growing = commands.iter().filter(|command| command.spec.flags.contains(Flags::DENYOOM));
         if let Err(text) = self.handle.make_room(now, growing.flat_map(OwnedCommand::slots)) {
             self.handle.metrics.command_not_executed(spec.id.into());

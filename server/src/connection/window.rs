@@ -1,8 +1,7 @@
 //! The next few requests of a connection, parsed ahead of their execution.
 //!
-//! A look-up in a big table waits for memory two or three times. Parsing a window of requests first tells which keys
-//! are coming, so that all their memory is fetched at once instead of one after the other: with a pipeline of 16 that
-//! is most of what a request costs.
+//! A lookup in a big table has two or three cache misses, which are most of the cost of a pipelined request. Parsing a
+//! window of requests first reveals their keys, so that all of them can be prefetched together.
 
 use carousel_commands::KeyAt;
 use carousel_protocol::command_table::{self, CommandSpec, Place};
@@ -16,13 +15,13 @@ use crate::dispatch::plan::first_slot;
 /// Requests parsed ahead.
 const REQUESTS_MAX: usize = 16;
 
-/// See the module. Its memory is used again for each window.
+/// The parsed requests. Its buffers are reused for each window.
 #[derive(Default)]
 pub(super) struct Window {
     requests: Vec<Ahead>,
     args: Vec<Vec<ArgRange>>,
     keys: Vec<KeyAt>,
-    /// Whose arguments the parser has begun and will go on with.
+    /// Index in `args` of the request that is only partly parsed.
     begun: usize,
 }
 
@@ -51,15 +50,15 @@ impl Ahead {
 pub(super) enum WindowEnd {
     /// It is full: there may be more requests.
     Full,
-    /// The next request is not all there; at least so many bytes are missing.
+    /// At least this many bytes of the next request are missing.
     NeedInput(usize),
-    /// What follows is no request.
+    /// The next bytes are not a valid request.
     Malformed(ProtocolError),
 }
 
 impl Window {
-    /// Parses the requests that begin at `start` of `input`: one where `alone`, because it may change how the next is
-    /// parsed.
+    /// Parses requests from `start` of `input`. With `alone` it parses only one, because that one may change the
+    /// parser's limits.
     pub(super) fn parse(
         &mut self,
         parser: &mut RequestParser,
@@ -102,18 +101,18 @@ impl Window {
         WindowEnd::Full
     }
 
-    /// Its requests are done with; what the parser has begun stays.
+    /// Discards the executed requests, and keeps the partly parsed one.
     pub(super) fn end(&mut self) {
         self.args[..self.requests.len()].iter_mut().for_each(reuse);
         self.requests.clear();
     }
 
-    /// The arguments of the request that the parser has begun.
+    /// The arguments of the partly parsed request.
     pub(super) fn begun(&mut self) -> &mut Vec<ArgRange> {
         &mut self.args[self.begun]
     }
 
-    /// Bytes that their list takes.
+    /// Bytes of that argument list.
     #[inline]
     pub(super) fn begun_bytes(&self) -> usize {
         self.args.get(self.begun).map_or(0, |args| args.len() * size_of::<ArgRange>())
@@ -142,7 +141,7 @@ impl Window {
         (request, if request.inline { parser.argv(bytes, args) } else { Argv::new(bytes, args) })
     }
 
-    /// Fetches the memory that the look-ups of the window's keys will need, of those slots that are `mine`.
+    /// Prefetches the table memory for the window's keys in slots that are `mine`.
     pub(super) fn prefetch(
         &mut self,
         input: &[u8],
@@ -151,14 +150,14 @@ impl Window {
         mine: impl Fn(SlotId) -> bool,
     ) {
         if let [Ahead { slot: Some(slot), .. }] = self.requests[..] {
-            // Whatever comes next would be waited for as long now as later.
+            // With one request, deeper prefetching would only move the wait.
             if mine(slot) {
                 shard.prefetch_slot(slot, database);
             }
             return;
         }
         self.keys.clear();
-        // A bit for each request. Whose a key is cannot be predicted: a branch on it would be taken wrongly for every other one.
+        // One bit per request. A key's shard is unpredictable, so a branch on it would often be mispredicted.
         let mut own = 0u32;
         for (n, request) in self.requests.iter().enumerate() {
             own |= u32::from(request.slot.is_some_and(&mine)) << n;

@@ -143,7 +143,7 @@ impl Connection {
                 let Waited::Reply(reply) =
                     blocking::wait::<R>(&handle, &self.session.client, caller, block, input).await
                 else {
-                    // Logs it if the client has sent too much meanwhile.
+                    // Logs a warning if the client has sent too much meanwhile.
                     let _ = self.may_keep_input(input.early_bytes());
                     return ControlFlow::Break(());
                 };
@@ -155,7 +155,7 @@ impl Connection {
         self.end_work(entry, result)
     }
 
-    /// What took more than a batch is over: appends its reply. Breaks where the process is about to end.
+    /// Appends the reply of finished work. Breaks if the process is about to end.
     pub(super) fn end_work(&mut self, entry: EntryId, result: Result<Vec<u8>, Failure>) -> ControlFlow<()> {
         let reply = match result {
             Ok(reply) => {

@@ -1,4 +1,4 @@
-//! The clients that wait on this shard's keys, and how they hear of it.
+//! The clients that are blocked on this shard's keys, and the delivery of their replies.
 
 use std::cell::RefCell;
 
@@ -9,15 +9,15 @@ use hashbrown::HashMap;
 
 use super::{Released, ShardHandle};
 
-/// What a waiting client hears: its reply, and when that may leave.
+/// A blocked client's reply, and the commit that the reply waits for.
 pub(crate) type Call = (Vec<u8>, oneshot::Receiver<Released>);
 
-/// By connection, where those who wait here listen.
+/// The reply channel of each blocked connection.
 #[derive(Default)]
 pub(super) struct Callers(RefCell<HashMap<u64, UnboundedSender<Call>>>);
 
 impl ShardHandle {
-    /// Adds a client to those who wait.
+    /// Blocks a client.
     pub(crate) fn block(
         &self,
         core: &mut carousel_shard::Shard,
@@ -28,7 +28,7 @@ impl ShardHandle {
         core.block(waiter);
     }
 
-    /// Removes a client from those who wait.
+    /// Unblocks a client.
     pub(crate) fn unblock(&self, connection: u64) {
         if self.callers.0.borrow_mut().remove(&connection).is_some() {
             self.core.borrow_mut().unblock(connection);
@@ -36,7 +36,7 @@ impl ShardHandle {
         }
     }
 
-    /// Serves those who wait for something that could not be given at once.
+    /// Serves blocked clients that could not be served when their keys became ready.
     pub(crate) fn serve_blocked(&self) {
         let mut core = self.core.borrow_mut();
         if core.has_to_serve() && core.may_serve_blocked() {
@@ -44,19 +44,19 @@ impl ShardHandle {
         }
     }
 
-    /// Gives a waiting client its reply.
+    /// Sends a blocked client its reply.
     pub(crate) fn answer_waiting(&self, connection: u64, reply: Vec<u8>) {
         if let Some(caller) = self.callers.0.borrow().get(&connection) {
             let _ = caller.unbounded_send((reply, self.released(Vec::new())));
         }
     }
 
-    /// Calls those whose waiting has ended.
+    /// Sends the served clients their replies.
     pub(super) fn call_served(&self) {
         let served = self.core.borrow_mut().take_served();
         for Served { connection, reply, holds } in served {
             let call = (reply, self.hold_until_released(holds));
-            // One that is gone by now took its element with it, as in Redis.
+            // If the client has disconnected by now, its element is lost, as in Redis.
             if let Some(caller) = self.callers.0.borrow().get(&connection) {
                 let _ = caller.unbounded_send(call);
             }

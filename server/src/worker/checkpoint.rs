@@ -1,12 +1,13 @@
-//! A checkpoint of a shard, taken while it serves.
+//! Takes a checkpoint of a shard while it serves clients.
 //!
-//! The shard's thread walks its slots a little at a time, at a pace that leaves it to its clients (`pace.rs`), and hands the
-//! records to a thread that lives as long as the checkpoint: that one writes, syncs, renames and removes. It is handed no more
-//! than it can write: the walk waits for it. When all of the walk is durable, the checkpoint is *prepared*, and whoever asked
-//! for it hears of that. What follows is done in [stages](Stage), each by all shards before any begins the next: so that
-//! whatever any of the checkpoints has of a transaction, each shard's log says that it counts, before any log is cut that says why.
+//! The shard's thread walks its slots in short steps (`pace.rs`). It passes the records to a writer thread, which
+//! writes, syncs, renames and removes files. The walk waits if the writer falls behind. When the whole walk is durable,
+//! the checkpoint is *prepared* and the requester is told.
 //!
-//! Where there are no logs, the checkpoints of all shards end at one [moment](Moment) instead, at which no transaction is under way.
+//! The rest happens in [stages](Stage), and all shards finish a stage before any starts the next. So if any checkpoint
+//! contains part of a transaction, every log marks it as committed before a cut removes the evidence.
+//!
+//! Without logs, the checkpoints of all shards instead end at one [moment](Moment), when no transaction is running.
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -33,73 +34,72 @@ use super::journal::Journal;
 use super::pace::{self, SLICE_NS, Waiting};
 use crate::limits;
 
-/// How long between two looks at what it waits for.
+/// Polling interval of its waits.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// Buffers on their way to the thread that writes, of some 64 KiB each. Few, because what they take is memory that keys may
-/// have to make room for.
+/// Most buffers, of about 64 KiB each, in the writer's queue. It is short because its memory can cause evictions.
 const BUFFERS_WAITING_MAX: usize = 8;
-/// How long a checkpoint waits for transactions under way that do nothing.
+/// How long a checkpoint waits for transactions that make no progress.
 const TRANSACTIONS_END_NS: u64 = 10_000_000_000;
-/// For how many ticks a checkpoint waits for room that other shards' logs may give up.
+/// How many ticks a checkpoint waits for other shards' logs to free disk space.
 const ROOM_TRIES_MAX: u32 = 10;
-/// Bytes that writers may make wait for a disk that does not take them; above that the checkpoint is given up.
+/// The checkpoint fails when this many bytes of concurrent writes wait for the disk.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// Where a checkpoint goes.
 #[derive(Debug)]
 pub enum CheckpointPlace {
-    /// Beside the shard's log, which is cut when it counts.
+    /// Next to the shard's log, which is cut once the checkpoint is published.
     Log {
-        /// Bytes of the log to be kept nevertheless.
+        /// Bytes of the log to keep after the cut.
         retention: u64,
     },
-    /// Into another directory: of a log that takes the place of what is on disk.
+    /// In the directory of a new log that will replace the data on disk.
     Beside {
         /// The directory.
         dir: PathBuf,
-        /// What the checkpoint begins with.
+        /// The checkpoint's header.
         header: CheckpointHeader,
         /// When it ends.
         moment: Moment,
     },
 }
 
-/// The moment of which the checkpoints of all shards are.
+/// The common point in time at which the checkpoints of all shards end.
 #[derive(Debug)]
 pub struct Moment {
-    /// Told when the shard has walked all its slots. What changes from then on is written, too.
+    /// Signalled when the shard has walked all its slots. Later changes are written too.
     pub is_ready: oneshot::Sender<()>,
-    /// Says that it is now: all shards are ready, and no write begins. Dropped when there will be none.
+    /// Signals that all shards are ready and writes are paused. Dropped if that will not happen.
     pub is_now: oneshot::Receiver<()>,
-    /// Told when writes may go on, as far as this shard is concerned.
+    /// Signalled when this shard no longer needs writes to be paused.
     pub is_over: oneshot::Sender<()>,
 }
 
-/// What a shard is asked for.
+/// A request for a shard's checkpoint.
 #[derive(Debug)]
 pub struct CheckpointRequest {
     /// Where it goes.
     pub place: CheckpointPlace,
-    /// Whether anybody does decides how fast it is taken.
+    /// The checkpoint runs faster while a client waits for it.
     pub waiting: Waiting,
-    /// Told when all of it is durable and nothing of it counts.
+    /// Signalled when the checkpoint is durable but not yet published.
     pub prepared: oneshot::Sender<Result<Prepared, String>>,
-    /// The stages, each asked for when all shards have done the one before. When no more can come before it is published, it
-    /// comes to nothing.
+    /// The stages, each sent when all shards have finished the previous one. If the channel closes before `Publish`,
+    /// the checkpoint is discarded.
     pub stages: mpsc::UnboundedReceiver<(Stage, oneshot::Sender<Result<(), String>>)>,
 }
 
-/// What is done with a prepared checkpoint, in this order.
+/// The stages of a prepared checkpoint, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
-    /// Wait until the transactions that have begun here have ended. All of which a checkpoint has something are among them:
-    /// they had their slots on all shards when that checkpoint was not prepared yet.
+    /// Wait for the transactions that hold locks here. That includes every unfinished one of which any checkpoint has a
+    /// part: it locked its slots on all shards before that checkpoint was prepared.
     Seal,
-    /// Sync the log. Then each of them is on stable storage wherever it wrote.
+    /// Sync the log. Those transactions are then on stable storage on all their shards.
     Sync,
-    /// Note in the log, durably, that they count. Then each log says so by itself.
+    /// Log durably that they are committed. Each log then shows that without the others.
     Settle,
-    /// Let the checkpoint count, and cut the log behind it.
+    /// Make the checkpoint current, and cut the log.
     Publish,
 }
 
@@ -108,18 +108,18 @@ impl Stage {
     pub const ALL: [Self; 4] = [Self::Seal, Self::Sync, Self::Settle, Self::Publish];
 }
 
-/// A checkpoint that could count.
+/// A checkpoint that is ready to be published.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Prepared {
     /// Its length.
     pub bytes: u64,
     /// Keys in it.
     pub keys: u64,
-    /// How many changes there had been on the shard when it began: all those are in it.
+    /// The shard's change count when the checkpoint began. It contains all those changes.
     pub changes: u64,
 }
 
-/// What the writing thread is told.
+/// A request to the writer thread.
 enum Order {
     Reserve { bytes: u64, reply: oneshot::Sender<Result<(), String>> },
     Write(Vec<u8>),
@@ -129,7 +129,7 @@ enum Order {
     Cut { cut: Cut<DiskStorage>, reply: oneshot::Sender<()> },
 }
 
-/// The thread that writes, as the shard sees it.
+/// The shard's handle to the writer thread.
 struct Writing {
     orders: mpsc::Sender<Order>,
     has_failed: Arc<AtomicBool>,
@@ -151,17 +151,17 @@ pub(super) async fn take<R: Runtime>(handle: Rc<ShardHandle>, request: Checkpoin
     let (writing, end, bytes) = match walked {
         Ok(walked) => walked,
         Err(error) => {
-            // Nobody who asked is no reason to keep it.
+            // The requester may be gone.
             let _ = prepared.send(Err(error));
             return;
         }
     };
     let _ = prepared.send(Ok(Prepared { bytes, keys: end.extent.keys, changes }));
     let mut sealed = Sealed { handle, writing, end, bytes, retention, before: LogPosition(0) };
-    // Where nobody wants it any more, the thread, which gets no more orders, removes it.
+    // If the requester gives up, the writer's channel closes and it removes the file.
     while let Some((stage, done)) = stages.recv().await {
         let outcome = match stage {
-            // Without a log there is nothing that could say anything else.
+            // Without a log these stages have nothing to do.
             Stage::Seal | Stage::Sync | Stage::Settle if sealed.retention.is_none() => Ok(()),
             Stage::Seal => sealed.seal::<R>().await,
             Stage::Sync => sealed.sync::<R>().await,
@@ -172,13 +172,13 @@ pub(super) async fn take<R: Runtime>(handle: Rc<ShardHandle>, request: Checkpoin
     }
 }
 
-/// A checkpoint that is prepared, on its way to count.
+/// A prepared checkpoint that is going through its stages.
 struct Sealed {
     handle: Rc<ShardHandle>,
     writing: Writing,
     end: CheckpointEnd,
     bytes: u64,
-    /// Bytes of the log to be kept; none where there is no log.
+    /// Bytes of the log to keep. `None` without a log.
     retention: Option<u64>,
     /// The transactions that began before this have ended.
     before: LogPosition,
@@ -223,7 +223,7 @@ impl Sealed {
 }
 
 impl ShardHandle {
-    /// Waits until the log is written up to there.
+    /// Waits until the log is written up to `position`.
     async fn await_written<R: Runtime>(&self, position: LogPosition) -> Result<(), String> {
         loop {
             match self.log.borrow().as_ref() {
@@ -248,7 +248,7 @@ async fn await_end<R: Runtime>(handle: &ShardHandle, mut holders: Vec<Transactio
     Ok(())
 }
 
-/// With transactions that are in the way: each gets as long as it does something.
+/// A timeout for blocking transactions that restarts whenever one of them makes progress.
 struct Patience {
     acts: u64,
     since_ns: u64,
@@ -259,10 +259,10 @@ impl Patience {
         Self { acts: 0, since_ns: handle.now().mono_ns }
     }
 
-    /// They are in the way now.
+    /// Checks the transactions that still block the checkpoint.
     ///
     /// # Errors
-    /// They will not end soon, or never.
+    /// They have made no progress for too long, or a transaction is in doubt.
     fn look(&mut self, handle: &ShardHandle, holders: &[TransactionId]) -> Result<(), String> {
         let (core, now_ns) = (handle.core.borrow(), handle.now().mono_ns);
         let acts = holders.iter().map(|holder| core.acts_of(holder)).sum();
@@ -276,7 +276,7 @@ impl Patience {
     }
 }
 
-/// Walks all slots and makes what that gives durable.
+/// Walks all slots, and writes and syncs the result.
 async fn walk<R: Runtime>(
     handle: &Rc<ShardHandle>,
     place: CheckpointPlace,
@@ -313,7 +313,7 @@ async fn walk<R: Runtime>(
     };
     let end = match (extent, moment) {
         (Some(extent), _) => {
-            // What the checkpoint has must be in the log, too, before it can count.
+            // The log must contain everything in the checkpoint before that is published.
             handle.await_written::<R>(extent.end).await?;
             handle.log.borrow().as_ref().ok_or("the shard keeps no log")?.end_checkpoint(extent)
         }
@@ -327,8 +327,8 @@ async fn walk<R: Runtime>(
     Ok((writing, end, bytes))
 }
 
-/// On a full disk the log goes on in another segment, so that the checkpoint gives back the one that is full. Between two turns: their records
-/// know where in the log they are.
+/// On a full disk, starts a new segment so that the checkpoint can free the full one. This must happen between two
+/// iterations, because an iteration's records already have their log positions.
 async fn end_full_segment<R: Runtime>(handle: &ShardHandle) {
     const TURNS_MAX: usize = 100;
     for _ in 0..TURNS_MAX {
@@ -343,8 +343,8 @@ async fn end_full_segment<R: Runtime>(handle: &ShardHandle) {
     }
 }
 
-/// Takes the room that a checkpoint beside the log will need, about. Where there is none, the logs give up what no start needs. One without
-/// which writes do not go on is tried in any case: it may need less.
+/// Reserves the estimated disk space of a checkpoint. If that fails, the logs drop segments that a restart does not
+/// need. If a full log is refusing writes, the checkpoint is tried anyway, because it may need less.
 async fn take_room<R: Runtime>(handle: &ShardHandle, writing: &Writing) -> Result<(), String> {
     let used_bytes = handle.core.borrow().tables.used_bytes_of_keys() as u64;
     let bytes = handle.log.borrow().as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
@@ -371,7 +371,7 @@ async fn take_room<R: Runtime>(handle: &ShardHandle, writing: &Writing) -> Resul
     taken.map(drop)
 }
 
-/// Goes on for a little while; returns what the last records of all say, if those are written.
+/// Walks for one time slice. Returns the extent once the last records are written.
 async fn step(
     handle: &ShardHandle,
     writing: &Writing,
@@ -404,7 +404,7 @@ async fn step(
     Ok(last)
 }
 
-/// Writes what changes until the moment has come at which all shards' checkpoints end.
+/// Keeps writing changes until the moment at which all shards' checkpoints end.
 async fn end_together<R: Runtime>(
     handle: &ShardHandle,
     writing: &Writing,
@@ -421,7 +421,7 @@ async fn end_together<R: Runtime>(
     }
     // A script that is running may still lock slots of this shard.
     drop(handle.lock_scripts().await);
-    // Who gets its locks from now on changes nothing before it is over.
+    // A transaction that gets its locks from now on writes nothing until the pause ends.
     let holders = handle.core.borrow().lock_holders();
     await_end::<R>(handle, holders).await?;
     let (rest, extent) = handle.core.borrow_mut().cut_checkpoint();
@@ -454,13 +454,13 @@ impl Writing {
         answer.await.map_err(|_| "the thread that writes it panicked".to_owned())
     }
 
-    /// Why it failed.
+    /// The writer's error.
     async fn failure(&self) -> String {
         self.ask(Order::Publish).await.map_or_else(|error| error, |failure| failure.err().unwrap_or_default())
     }
 }
 
-/// The thread that writes.
+/// The writer thread.
 fn write(
     mut orders: mpsc::Receiver<Order>,
     dir: &std::path::Path,
@@ -525,7 +525,7 @@ fn write(
     }
 }
 
-/// Gives its space back, and keeps why.
+/// Abandons the file, and keeps the first error.
 fn fail(
     writer: Result<CheckpointWriter<DiskStorage>, String>,
     error: String,

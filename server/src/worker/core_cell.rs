@@ -1,8 +1,8 @@
-//! A shard's state machine in the hands of its own thread, or for a moment in those of a neighbour.
+//! The mutex around a shard's state machine.
 //!
-//! A shard's thread has the state for stretches of work, and lets go of it wherever it enters the kernel: to send replies, to
-//! look for I/O, to sleep. Meanwhile another shard's thread may *visit*: execute what it would otherwise have to send there
-//! in a message, and wait for. See `docs/decisions/0023-idle-shards-are-visited.md`.
+//! The shard's thread holds it while it works, and releases it before it sends replies, polls for I/O or sleeps.
+//! Another shard's thread may then take it for *inline execution*: it executes its requests directly instead of
+//! forwarding them and waiting. See `docs/decisions/0023-inline-execution.md`.
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use std::time::Duration;
 use carousel_shard::Shard;
 use parking_lot::{ArcMutexGuard, Mutex, MutexGuard, RawMutex};
 
-/// How often a visitor looks whether a state is free before it sends a message: for some microseconds, as long as a batch of
-/// small requests takes.
+/// Attempts to take another shard's state before sending a message instead. They last a few microseconds, as long as a
+/// batch of small requests.
 const VISITOR_LOOKS: usize = 200;
 
 /// The state machines of a node's shards, by their numbers, and the node's script lock.
@@ -20,26 +20,26 @@ const VISITOR_LOOKS: usize = 200;
 pub struct Cores(Arc<[Arc<Mutex<Shard>>]>, pub(super) Arc<super::tasks::Scripts>);
 
 impl Cores {
-    /// Those of a node that starts.
+    /// Wraps the shards of a starting node.
     pub fn new(shards: impl IntoIterator<Item = Shard>) -> Self {
         Self(shards.into_iter().map(|shard| Arc::new(Mutex::new(shard))).collect(), Arc::default())
     }
 
-    /// How many there are.
+    /// The number of shards.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether somebody has the state of shard `index` just now.
+    /// Whether a thread holds the state of shard `index` now.
     pub fn is_taken(&self, index: usize) -> bool {
         self.0[index].is_locked()
     }
 
-    /// The state of shard `index`, if its thread, and every other visitor, leaves it alone now or in a moment.
+    /// Takes the state of shard `index` for inline execution, if it is free within a few microseconds.
     pub fn visit(&self, index: usize) -> Option<MutexGuard<'_, Shard>> {
         let core = &self.0[index];
         for _ in 0..VISITOR_LOOKS {
-            // Looking first leaves the word that all of them change where it is.
+            // Read before trying to lock, so that spinning does not move the cache line.
             if !core.is_locked()
                 && let Some(shard) = core.try_lock()
             {
@@ -50,8 +50,8 @@ impl Cores {
         None
     }
 
-    /// The states of several shards at once, in ascending order, if each is left alone within about `wait`. Nobody waits in a
-    /// circle: who has any waits only for later ones.
+    /// Takes the states of several shards, waiting about `wait` for each. The indices must ascend, which prevents
+    /// deadlock.
     pub fn gather(
         &self,
         indices: impl Iterator<Item = usize>,
@@ -60,7 +60,7 @@ impl Cores {
         indices.map(|index| self.visit(index).or_else(|| self.0[index].try_lock_for(wait))).collect()
     }
 
-    /// What the thread of shard `index` works with.
+    /// The cell through which the thread of shard `index` uses its state.
     pub fn cell(&self, index: usize) -> CoreCell {
         let is_shared = Cell::new(self.count() > 1);
         CoreCell {
@@ -72,25 +72,26 @@ impl Cores {
     }
 }
 
-/// A shard's state machine, for the tasks of its thread: a `RefCell` that is taken from visitors by the first look at it.
+/// A shard's state machine, for the tasks of its own thread. It works like a `RefCell` whose first borrow takes the
+/// mutex.
 pub struct CoreCell {
     core: Arc<Mutex<Shard>>,
     held: RefCell<Option<ArcMutexGuard<RawMutex, Shard>>>,
     /// `held` is some.
     is_held: Cell<bool>,
-    /// There may be visitors. Where there are none, nothing is ever let go.
+    /// Other threads may use the state. If not, the mutex is never released.
     is_shared: Cell<bool>,
 }
 
 impl CoreCell {
-    /// The state, to look at. Never to be kept across an await.
+    /// Borrows the state. Do not hold the borrow across an await.
     #[inline]
     pub fn borrow(&self) -> Ref<'_, Shard> {
         self.take();
         Ref::map(self.held.borrow(), |held| &**held.as_ref().expect("taken above"))
     }
 
-    /// The state, to change. Never to be kept across an await.
+    /// Borrows the state mutably. Do not hold the borrow across an await.
     #[inline]
     pub fn borrow_mut(&self) -> RefMut<'_, Shard> {
         self.take();
@@ -104,7 +105,7 @@ impl CoreCell {
         }
     }
 
-    /// The thread enters the kernel, or begins something that does not need the state: visitors may have it.
+    /// Releases the mutex. Call it before a system call or other work that does not need the state.
     #[inline]
     pub fn let_go(&self) {
         if self.is_shared.get() && self.is_held.replace(false) {
@@ -112,7 +113,7 @@ impl CoreCell {
         }
     }
 
-    /// The shard stops: from now on nobody visits it, as what it has written is all there will be.
+    /// Takes the mutex for good when the shard stops, because no later change could be logged.
     pub fn close(&self) {
         self.take();
         self.is_shared.set(false);
@@ -122,7 +123,7 @@ impl CoreCell {
 impl Drop for CoreCell {
     fn drop(&mut self) {
         if !self.is_shared.get() {
-            // Other threads may go on for longer.
+            // Other threads may outlive this one, so keep the mutex locked.
             std::mem::forget(self.held.take());
         }
     }

@@ -1,4 +1,4 @@
-//! Requests that one shard executes for a connection of another.
+//! Forwarded batches: requests that one shard executes for a connection of another.
 
 use std::ops::Range;
 
@@ -12,8 +12,8 @@ use carousel_shard::{CommitWait, CommitWaitState, Consistency, Refusal, Request,
 use crate::Now;
 use crate::worker::ShardHandle;
 
-/// What one batch of a connection asks of another shard: it goes there with the requests, which are parsed already, and
-/// comes back with the replies. Its memory is used again for other batches.
+/// The requests of one connection batch for one other shard. It goes there with the parsed requests and returns with
+/// the replies. Its buffers are reused.
 #[derive(Default)]
 pub struct ForwardedBatch {
     /// The shard of the connection.
@@ -29,30 +29,30 @@ pub struct ForwardedBatch {
     bytes: Vec<u8>,
     /// The replies, in the order of the requests.
     replies: Vec<u8>,
-    /// Where in `replies` each of them ends; as many as have been executed.
+    /// The end of each reply in `replies`, one per executed request.
     ends: Vec<usize>,
     /// See [`Self::refused`].
     refused: Vec<EntryId>,
     held: Vec<(CommitWait, usize)>,
     deadline_ns: Option<u64>,
-    /// When the other shard first looked at it: all its requests had arrived by then.
+    /// When its execution began. All its requests had arrived by then.
     arrived_ns: Option<u64>,
-    /// All of its requests are; see [`Self::is_brief`].
+    /// See [`Self::is_brief`].
     is_brief: bool,
     /// Some of its requests may change something.
     writes: bool,
 }
 
-/// One request of an errand.
+/// One request of a forwarded batch.
 struct Asked {
     spec: &'static CommandSpec,
-    /// The slot of its first key; any, where it has none.
+    /// The slot of its first key, or any slot if it has no key.
     slot: SlotId,
     scope: Scope,
     database: Database,
     version: Version,
     consistency: Consistency,
-    /// Where its arguments end among all, and their bytes; they begin where those of the one before end.
+    /// The ends of its ranges in `args` and `bytes`. They start where the previous request's end.
     args_end: usize,
     bytes_end: usize,
 }
@@ -61,32 +61,33 @@ struct Asked {
 struct Run {
     /// The first one.
     at: usize,
-    /// Their command; `None` before there is any.
+    /// Their command. `None` while the run is empty.
     spec: Option<&'static CommandSpec>,
     count: u64,
     since_ns: u64,
 }
 
 impl Run {
-    /// May a request of this command join?
+    /// Whether a request of this command may join the run.
     fn takes(&self, spec: &'static CommandSpec, handle: &ShardHandle) -> bool {
         self.spec.is_none_or(|own| own.id == spec.id && handle.timing().is_together(spec))
     }
 }
 
-/// How far an errand has come.
+/// The progress of a forwarded batch.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Progress {
-    /// All replies may leave.
+    /// All replies may be sent.
     Done,
-    /// Look again when the shard has news.
+    /// Try again when the shard has news.
     Waiting,
-    /// The next request [takes several shards](Refusal::NotAlone): its connection has it executed, and sends the errand on.
+    /// The next request [needs several shards](Refusal::NotAlone). Its connection executes it under locks, and forwards
+    /// the batch again.
     NotAlone,
 }
 
 impl ForwardedBatch {
-    /// Begins anew, with the memory of an earlier one.
+    /// Starts an empty batch, and keeps the buffers.
     pub fn begin(&mut self, from: ShardId, connection: u64, counts_as_use: bool) {
         self.requests.clear();
         self.args.clear();
@@ -100,7 +101,7 @@ impl ForwardedBatch {
         (self.from, self.connection, self.counts_as_use) = (from, connection, counts_as_use);
     }
 
-    /// The memory that it keeps, in bytes.
+    /// The capacity of its buffers, in bytes.
     pub fn kept_bytes(&self) -> usize {
         self.bytes.capacity()
             + self.replies.capacity()
@@ -115,7 +116,7 @@ impl ForwardedBatch {
         (self.from, self.connection)
     }
 
-    /// Adds a request whose first key is of `slot`; returns which of the replies will be its own.
+    /// Adds a request whose first key is in `slot`. Returns the index of its reply.
     pub(crate) fn add(
         &mut self,
         spec: &'static CommandSpec,
@@ -123,7 +124,7 @@ impl ForwardedBatch {
         (database, version, consistency): (Database, Version, Consistency),
         argv: Argv<'_>,
     ) -> usize {
-        // Redis does not count SET among the fast ones, as it may free a big value: that is done later here.
+        // Redis does not flag `SET` as fast because it may free a big value. Carousel frees those in the background.
         let is_fast = spec.flags.contains(Flags::FAST) || spec.id == CommandId::Set;
         self.is_brief &= is_fast && spec.keys.is_one() && spec.place == Place::Key;
         self.writes |= spec.flags.contains(Flags::WRITE);
@@ -135,7 +136,8 @@ impl ForwardedBatch {
         self.requests.len() - 1
     }
 
-    /// It takes no longer than a message there and back, about: each request has one key and a bounded time.
+    /// Whether each request has one key and takes bounded time, so that the batch costs about as much as a message
+    /// round trip.
     pub fn is_brief(&self) -> bool {
         self.is_brief
     }
@@ -145,12 +147,12 @@ impl ForwardedBatch {
         self.writes
     }
 
-    /// Nothing of it has been executed.
+    /// Whether none of its requests has been executed.
     pub fn is_new(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// The next request, for the connection to have it executed, where its shard cannot do that alone; `None` where all have been.
+    /// The next unexecuted request, for the connection to execute if its shard cannot. `None` if all are done.
     pub(crate) fn next_request(&self) -> Option<(OwnedCommand, Version)> {
         let next = self.ends.len();
         let Asked { spec, database, version, .. } = self.requests.get(next)?;
@@ -158,7 +160,7 @@ impl ForwardedBatch {
         Some((request, *version))
     }
 
-    /// The reply to the [next request](Self::next_request).
+    /// Appends the reply to the [next request](Self::next_request).
     pub(crate) fn answer_next(&mut self, reply: &[u8]) {
         self.replies.extend_from_slice(reply);
         self.ends.push(self.replies.len());
@@ -169,7 +171,7 @@ impl ForwardedBatch {
         self.replies.len()
     }
 
-    /// Those of its requests that were not executed: their connection has counted them as if they were.
+    /// The requests that were refused. Their connection has already counted them as executed.
     pub(crate) fn refused(&self) -> &[EntryId] {
         &self.refused
     }
@@ -188,7 +190,7 @@ impl ForwardedBatch {
         argv_of(&self.requests, &self.args, &self.bytes, i)
     }
 
-    /// Fetches the memory that the requests will look at.
+    /// Prefetches the table memory for the requests' keys.
     pub fn prefetch(&self, shard: &Shard, keys: &mut Vec<KeyAt>) {
         keys.clear();
         for (i, asked) in self.requests.iter().enumerate() {
@@ -200,8 +202,8 @@ impl ForwardedBatch {
         shard.prefetch(keys);
     }
 
-    /// Executes what can be executed, and looks whether the replies may leave. `park_ns` bounds the waiting for
-    /// a hand-over, `hold_ns` that for a quorum.
+    /// Executes as many requests as possible, and checks whether the replies may be sent. `park_ns` bounds the wait for
+    /// a hand-over, and `commit_timeout_ns` the wait for a quorum.
     pub fn advance(
         &mut self,
         shard: &mut Shard,
@@ -215,7 +217,7 @@ impl ForwardedBatch {
             && self.ends.len() < self.requests.len()
             && handle.node.pause.kind(now.unix_ms).is_some()
         {
-            // It was sent before that.
+            // The pause began after the batch was forwarded.
             return Progress::Waiting;
         }
         let mut run = Run { at: self.ends.len(), spec: None, count: 0, since_ns: now.mono_ns };
@@ -225,7 +227,7 @@ impl ForwardedBatch {
                 stopped = self.execute_next(shard, now, park_ns, handle, &mut run, room);
             }
         });
-        // To execute it may have taken longer than a hold may.
+        // The commit timeout starts now, because execution may have taken longer than the timeout.
         let now_ns = self.note_time(&run, handle);
         if let Some(progress) = stopped {
             return progress;
@@ -257,7 +259,7 @@ impl ForwardedBatch {
         Progress::Done
     }
 
-    /// The requests of the run have been executed, in the time since it began; returns when it ended.
+    /// Records the time of an executed run. Returns when it ended.
     fn note_time(&self, run: &Run, handle: &ShardHandle) -> u64 {
         let Some(spec) = run.spec else { return run.since_ns };
         let (now, timing) = (handle.now(), handle.timing());
@@ -274,7 +276,7 @@ impl ForwardedBatch {
         now.mono_ns
     }
 
-    /// Executes the next request, as the next one of `run` or of a new one; says where it cannot be executed now.
+    /// Executes the next request, and times it with `run` or a new run. Returns the reason if it cannot execute now.
     fn execute_next(
         &mut self,
         shard: &mut Shard,
@@ -328,7 +330,7 @@ impl ForwardedBatch {
     }
 }
 
-/// The arguments of request `i`. (Apart from the errand, so that its replies can be written meanwhile.)
+/// The arguments of request `i`. Not a method, so that the caller can write replies meanwhile.
 fn argv_of<'a>(requests: &[Asked], args: &'a [ArgRange], bytes: &'a [u8], i: usize) -> Argv<'a> {
     let (args_start, bytes_start) =
         i.checked_sub(1).map_or((0, 0), |before| (requests[before].args_end, requests[before].bytes_end));
@@ -336,7 +338,7 @@ fn argv_of<'a>(requests: &[Asked], args: &'a [ArgRange], bytes: &'a [u8], i: usi
     Argv::new(&bytes[bytes_start..bytes_end], &args[args_start..args_end])
 }
 
-/// A reply that could not be confirmed: the outcome is unknown, never "failed".
+/// Writes the error for a reply whose commit is not confirmed. It reports an unknown outcome, never a failure.
 pub(crate) fn write_unknown(shard: &Shard, hold: CommitWait, out: &mut Vec<u8>) {
     let (copies, needed) = shard.copies_of(hold);
     let text = match shard.hold_state(hold) {

@@ -1,4 +1,4 @@
-//! Requests that shards of one node send each other, and their replies.
+//! Sends forwarded batches between the shards of a node, or executes them inline.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -18,34 +18,34 @@ use super::mailbox::Mailbox;
 use super::{ShardHandle, ToShard};
 use crate::limits;
 
-/// Errands whose memory is kept for the next ones.
+/// Most finished batches that are kept for reuse.
 const SPARE_MAX: usize = 64;
 
-/// How long a shard looks for messages, while another one has an errand of it, before the thread may sleep. To sleep and be
-/// woken takes about as long (in a virtual machine, 12 µs of processor time), while an answer of a shard that is awake comes
-/// within a few. So at worst the wait costs twice what it would, and mostly a part of it.
+/// How long a shard polls its mailbox before it sleeps, while it awaits a forwarded batch. A sleep and wake-up cost
+/// about as much (12 µs of CPU time in a virtual machine), and a running shard answers within a few µs. So polling at
+/// worst doubles the cost of a wait, and usually lowers it.
 const LOOKS_FOR: Duration = Duration::from_micros(20);
 
 /// How long [`ShardHandle::with_state`] waits for another thread.
 const STATE_WAIT: Duration = Duration::from_micros(100);
 
-/// What this shard does for others, and others for it.
+/// The forwarded batches that this shard has received or sent.
 #[derive(Default)]
 #[expect(clippy::vec_box, reason = "errands travel in their boxes")]
 pub(super) struct Forwarding {
-    /// Those of other shards' connections that are not done.
+    /// Unfinished batches from other shards.
     asked: RefCell<Vec<Box<ForwardedBatch>>>,
-    /// This shard's own that have come back, by connection.
+    /// This shard's batches that have returned, by connection.
     back: RefCell<HashMap<u64, Back>>,
     spare: RefCell<Vec<Box<ForwardedBatch>>>,
     /// Memory for [`ForwardedBatch::prefetch`].
     keys: RefCell<Vec<KeyAt>>,
-    /// Shards that were sent something and are to be woken. To wake a thread costs as much as many requests, so it is done
-    /// once for all connections that are ready.
+    /// Shards that have a new message and need a wake-up. A wake-up costs as much as many requests, so one serves all
+    /// connections that were ready.
     unwoken: RefCell<Vec<ShardId>>,
-    /// There are any.
+    /// Set when a batch has been sent.
     sent: LocalNotify,
-    /// Errands that other shards have.
+    /// Number of this shard's batches that have not returned.
     away: Cell<usize>,
 }
 
@@ -57,12 +57,12 @@ struct Back {
 }
 
 impl Forwarding {
-    /// Another shard asks.
+    /// Queues a batch from another shard.
     pub(super) fn accept(&self, errand: Box<ForwardedBatch>) {
         self.asked.borrow_mut().push(errand);
     }
 
-    /// An errand comes back from a shard. Returns it where its connection is gone.
+    /// Gives a returned batch to its connection. Returns the batch if the connection has ended.
     pub(super) fn take_back(
         &self,
         shard: ShardId,
@@ -78,7 +78,7 @@ impl Forwarding {
         None
     }
 
-    /// The connection has ended: nobody waits for its errands.
+    /// Stops collecting the batches of a connection that has ended.
     pub(super) fn forget(&self, connection: u64) {
         self.back.borrow_mut().remove(&connection);
     }
@@ -98,14 +98,14 @@ impl ShardHandle {
         Some(work(&mut self.gather(std::iter::once(shard), STATE_WAIT)?[0]))
     }
 
-    /// An errand for a connection of this shard, without requests yet.
+    /// An empty forwarded batch for a connection of this shard.
     pub(crate) fn new_errand(&self, connection: u64, counts_as_use: bool) -> Box<ForwardedBatch> {
         let mut errand = self.errands.spare.borrow_mut().pop().unwrap_or_default();
         errand.begin(self.id, connection, counts_as_use);
         errand
     }
 
-    /// Keeps the memory of an errand that is done.
+    /// Keeps a finished batch for reuse.
     pub(crate) fn keep_errand(&self, errand: Box<ForwardedBatch>) {
         let mut spare = self.errands.spare.borrow_mut();
         if spare.len() < SPARE_MAX && errand.kept_bytes() <= limits::CONNECTION_BUFFER_BYTES_KEPT {
@@ -113,28 +113,29 @@ impl ShardHandle {
         }
     }
 
-    /// Does an errand on the other shard's state, if that is free. Returns false where there is something left to do, or
-    /// everything: then it is to be [sent](Self::send_errand).
+    /// Executes a batch on another shard's state in this thread, if that state is free. Returns false if any work
+    /// remains. The caller must then [send](Self::send_errand) the batch.
     pub(crate) fn visit(&self, shard: ShardId, errand: &mut ForwardedBatch) -> bool {
-        // While answers are missing, who has that state has likely lost its processor: waiting would be in vain for each batch.
+        // If earlier batches are unanswered, the state's holder has probably been preempted, and spinning would be
+        // wasted.
         if !errand.is_brief() || self.errands.away.get() > 0 && self.cores.is_taken(shard.index()) {
             return false;
         }
-        // Two that visit each other would wait in vain.
+        // Otherwise two threads could spin for each other's state.
         self.core.let_go();
         let Some(mut core) = self.cores.visit(shard.index()) else { return false };
-        // Only its own thread knows whether its log has room, and puts new settings in force.
+        // Only the shard's own thread can reserve log space and apply new settings.
         if errand.writes() && core.makes_records() || core.settings_version != self.settings_version.get() {
             return false;
         }
         errand.prefetch(&core, &mut self.errands.keys.borrow_mut());
         let room = |_| Ok(());
         let progress = errand.advance(&mut core, self.now(), self.park_ns(), self.hold_ns(), self, &room);
-        // What came of it may be for its thread to tell: to a client that waits for the key, say.
+        // The shard's own thread must handle any output, such as the reply for a blocked client.
         progress == Progress::Done && !core.has_output()
     }
 
-    /// The states of these shards, in ascending order, if each of them is free within about `wait`.
+    /// Takes the states of these shards, in ascending order, if each is free within about `wait`.
     pub(crate) fn gather(
         &self,
         shards: impl Iterator<Item = ShardId>,
@@ -142,13 +143,13 @@ impl ShardHandle {
     ) -> Option<Vec<MutexGuard<'_, Shard>>> {
         self.core.let_go();
         let cores = self.cores.gather(shards.map(ShardId::index), wait)?;
-        // Its own thread puts new settings in force.
+        // Only a shard's own thread can apply new settings.
         let is_up_to_date =
             |core: &MutexGuard<'_, Shard>| core.settings_version == self.settings_version.get();
         cores.iter().all(is_up_to_date).then_some(cores)
     }
 
-    /// Sends an errand to another shard of this node.
+    /// Sends a batch to another shard of this node.
     pub(crate) fn send_errand(&self, shard: ShardId, errand: Box<ForwardedBatch>) {
         self.errands.back.borrow_mut().entry(errand.home().1).or_default();
         self.errands.away.set(self.errands.away.get() + 1);
@@ -170,8 +171,8 @@ impl ShardHandle {
         }
     }
 
-    /// Waits for messages from other threads, and puts them into `into`. Meanwhile the shards that were sent something are
-    /// woken: when all tasks that are ready have run, and so once for all of them.
+    /// Waits for messages from other threads, and appends them to `into`. It also wakes the shards that were sent a
+    /// batch. This task runs after the ready connections, so one wake-up serves them all.
     pub(super) async fn next_messages<R: Runtime>(
         &self,
         mailbox: &mut Mailbox<ToShard>,
@@ -186,7 +187,7 @@ impl ShardHandle {
             if self.errands.away.get() > 0
                 && Instant::now() < *until.get_or_insert_with(|| Instant::now() + LOOKS_FOR)
             {
-                // The core is for whoever else wants it, as the other shard may, and in this thread for all tasks.
+                // Yield the CPU, which the other shard may need, and then let this thread's other tasks run.
                 std::thread::yield_now();
                 R::yield_now().await;
                 continue;
@@ -200,7 +201,7 @@ impl ShardHandle {
         }
     }
 
-    /// Waits until an errand of a connection that has sent one comes back; returns it, and whose answer it is.
+    /// Waits until one of a connection's batches returns. Returns it with the shard that executed it.
     pub(crate) async fn errand_back(&self, connection: u64) -> (ShardId, Box<ForwardedBatch>) {
         std::future::poll_fn(|context| {
             let mut back = self.errands.back.borrow_mut();
@@ -216,7 +217,7 @@ impl ShardHandle {
         .await
     }
 
-    /// Goes on with other shards' requests.
+    /// Continues the batches from other shards.
     pub(super) fn advance_errands(&self) {
         let mut asked = self.errands.asked.take();
         if asked.is_empty() {

@@ -1,4 +1,5 @@
-//! A shard's log as its driver uses it: turns go in, and come out when they are durable enough.
+//! A shard's log as the worker uses it. It takes each event-loop iteration's records, and reports when they are
+//! durable.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -19,10 +20,10 @@ use futures::channel::oneshot;
 
 use crate::limits::{LOG_NOTES_BYTES, LOG_REMOVALS_BYTES, LOG_START_BYTES};
 
-/// Bytes that may wait for room on a full disk; above that the shard gives up its log.
+/// Most bytes that may wait for space on a full disk. Beyond that the log fails.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Room for commands that free memory on a full disk, beside that of notes.
+/// Space kept on a full disk for commands that free memory, and for notes.
 const FOR_REMOVALS_BYTES: usize = LOG_REMOVALS_BYTES + LOG_NOTES_BYTES;
 
 const MISCONF_FULL: &str = "MISCONF Errors writing to the log: no space left on the disk. Writes are refused until there \
@@ -30,55 +31,56 @@ const MISCONF_FULL: &str = "MISCONF Errors writing to the log: no space left on 
 const MISCONF_FAILED: &str = "MISCONF The log of this shard failed, see the server's log. Writes are refused until the \
                               node is restarted; nothing was changed.";
 
-/// Bytes that a checkpoint will have, about, and rather fewer than this, after the last one, which had some bytes of keys that had others of the memory,
-/// and a log of so many.
+/// Estimates the next checkpoint's size, erring on the high side. The inputs are the last checkpoint's size with the
+/// keys' memory at that time, the log's bytes since then, and the keys' memory now.
 fn next_checkpoint_bytes((last, used_bytes_before): (u64, u64), log_bytes: u64, used_bytes: u64) -> u64 {
     const MARGIN_BYTES: u64 = 1 << 20;
-    // What has changed is in the log, or has grown there from less, as `SETBIT` has a string grow.
+    // Growth shows in the log, or only in memory if a short record added much, as `SETBIT` can.
     let with_changes = last + log_bytes.max(used_bytes.saturating_sub(used_bytes_before));
     let in_proportion = match used_bytes_before {
-        // One of much less says little about what there is now.
+        // A checkpoint of far less data says little about the current data.
         before if before <= used_bytes / 4 => used_bytes,
         before => (u128::from(last) * u128::from(used_bytes) / u128::from(before)) as u64 / 4 * 5,
     };
     with_changes.min(in_proportion).min(used_bytes) + MARGIN_BYTES
 }
 
-/// See the module.
+/// A shard's log, its sync thread, and the iterations that wait for a sync.
 pub struct Journal<S: Storage = DiskStorage> {
     log: Log<S>,
     /// Dropped before the log: it syncs the log's files.
     _syncer: Syncer,
     /// Writes the indexes of full segments.
     indexer: Option<JoinHandle<()>>,
-    /// Turns that are not durable enough yet, each with the position that must be synced first.
+    /// Iterations that are not durable yet, each with the position that must be synced first.
     waiting: VecDeque<(LogPosition, u64)>,
-    /// Who wants to know when a position is synced, whatever `appendfsync` says.
+    /// Requests to be told when a position is synced, regardless of `appendfsync`.
     askers: Vec<(LogPosition, oneshot::Sender<()>)>,
-    /// What found no room, in order.
+    /// Records that wait for disk space, in order.
     backlog: Vec<u8>,
-    /// The fewest bytes that found no room, until there is room for as many.
+    /// The smallest refused reservation. Cleared once that many bytes fit again.
     refused_bytes: Option<usize>,
-    /// The log's directory, once it has failed: nothing is acknowledged any more, whatever is written later.
+    /// The log's directory, set once the log has failed. Nothing is acknowledged after that, even if later writes
+    /// succeed.
     failed: Option<PathBuf>,
-    /// Where the last checkpoint goes on, and its size.
+    /// Where replay starts after the last checkpoint, and that checkpoint's size.
     replay_from: LogPosition,
     checkpoint_bytes: u64,
-    /// How many records there were when that checkpoint was begun, and when the next one was.
+    /// The record count at the start of that checkpoint, and at the start of the next one.
     records_before: u64,
     records_begun: u64,
-    /// Bytes of memory that the keys had when that checkpoint was begun, and when the next one was; 0 where nobody noted it.
+    /// The keys' memory at the start of that checkpoint, and at the start of the next one. 0 if unknown.
     used_bytes_before: u64,
     used_bytes_begun: u64,
-    /// Where the log was when the checkpoint that is being written got its room on the disk.
+    /// The log position at which the running checkpoint reserved its disk space.
     checkpoint_from: Option<LogPosition>,
-    /// Bytes of the disk that are for the next checkpoint.
+    /// Disk space to leave free for the next checkpoint.
     leave_free: u64,
 }
 
 impl<S: Storage> Journal<S> {
-    /// A journal on an open log, in which `read` was found. `on_sync` is called on the sync thread whenever a position is durable, and once if
-    /// syncing fails for good.
+    /// Wraps an open log. `read` reports what the log contained. The sync thread calls `on_sync` whenever a position is
+    /// durable, and once if syncing fails permanently.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -110,13 +112,13 @@ impl<S: Storage> Journal<S> {
         })
     }
 
-    /// Where in the log the next record will be, also of those that find no room just now.
+    /// The position of the next record, counting records that wait for disk space.
     pub fn next_position(&self) -> LogPosition {
         LogPosition(self.log.position().0 + self.backlog.len() as u64)
     }
 
-    /// Where the disk is full and the present segment, too, goes on in another, so that a checkpoint which begins now has no use for this
-    /// one. Not again before there is something in that.
+    /// Starts a new segment if the disk and the current segment are full, so that the next checkpoint can free that
+    /// segment. Does nothing while the current segment is nearly empty.
     pub fn end_full_segment(&mut self) {
         let has_little = self.log.room_bytes() < 2 * FOR_REMOVALS_BYTES;
         let is_worth_it = self.log.segment_bytes() >= LOG_REMOVALS_BYTES as u64;
@@ -130,7 +132,7 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    /// Begins a checkpoint of keys that have so many bytes of memory: returns its header, and what it takes to write it.
+    /// Begins a checkpoint of keys that take `used_bytes` of memory. Returns its header and directory.
     pub fn begin_checkpoint(
         &mut self,
         started: Option<Incarnation>,
@@ -140,13 +142,13 @@ impl<S: Storage> Journal<S> {
         (self.log.begin_checkpoint(started), self.log.dir().to_owned())
     }
 
-    /// To sync the log from another thread.
+    /// A handle that syncs the log from another thread.
     pub fn log_sync(&self) -> LogSync<S> {
         self.log.syncer()
     }
 
-    /// Bytes that a checkpoint will have, about, of keys that have so many of the memory. While one is written that has its room, it is the one
-    /// behind it: for that there will be what the present one replaces.
+    /// Estimates the disk space for a checkpoint of keys that take `used_bytes` of memory. If a running checkpoint has
+    /// its space, the estimate is for the next one, less what the running one will free.
     pub fn checkpoint_needed(&self, used_bytes: u64) -> u64 {
         let last = (self.checkpoint_bytes, self.used_bytes_before);
         let replaced = match self.checkpoint_from {
@@ -160,12 +162,12 @@ impl<S: Storage> Journal<S> {
         next_checkpoint_bytes(last, self.bytes_to_replay(), used_bytes).saturating_sub(replaced)
     }
 
-    /// The checkpoint that is being written has its room on the disk, or none is written any more.
+    /// Notes whether a running checkpoint has reserved its disk space.
     pub fn set_checkpoint_room(&mut self, has_room: bool) {
         self.checkpoint_from = has_room.then(|| self.log.position());
     }
 
-    /// So much of the disk is for checkpoints: see [`Log::reserve_beside`].
+    /// Sets the disk space to leave free for checkpoints: see [`Log::reserve_beside`].
     pub fn set_leave_free(&mut self, bytes: u64) {
         self.leave_free = bytes;
         self.log.give_back_spare(bytes);
@@ -176,7 +178,7 @@ impl<S: Storage> Journal<S> {
         self.log.give_up_oldest()
     }
 
-    /// Is everything up to there written? An error says why it will not be.
+    /// Whether the log is written up to `position`. An error says why it will not be.
     pub fn has_written(&self, position: LogPosition) -> Result<bool, &'static str> {
         if self.failed.is_some() {
             return Err("the log has failed");
@@ -192,7 +194,7 @@ impl<S: Storage> Journal<S> {
         self.log.end_checkpoint(extent)
     }
 
-    /// A checkpoint counts from now on: what of the log may be removed.
+    /// Notes that a checkpoint is published. Returns the part of the log that can be removed.
     pub fn cut(&mut self, checkpoint: CheckpointEnd, bytes: u64, retention: u64) -> Cut<S> {
         self.replay_from = checkpoint.extent.replay_from;
         self.checkpoint_bytes = bytes;
@@ -200,7 +202,7 @@ impl<S: Storage> Journal<S> {
         self.log.cut(checkpoint, retention)
     }
 
-    /// Bytes of the log that the last checkpoint does not stand for.
+    /// Bytes of the log that the last checkpoint does not cover.
     pub fn bytes_to_replay(&self) -> u64 {
         self.log.position().0 - self.replay_from.0
     }
@@ -220,11 +222,11 @@ impl<S: Storage> Journal<S> {
         self.checkpoint_bytes
     }
 
-    /// Writes a turn's records. Returns whether the turn has to wait for [`Self::synced`]; if not it is durable
-    /// enough now. With `promise` it waits for fdatasync whatever `appendfsync` says.
+    /// Writes an iteration's records. Returns true if the iteration must wait for [`Self::synced`], and false if it is
+    /// durable enough now. With `promise` it waits for `fdatasync` regardless of `appendfsync`.
     ///
     /// # Errors
-    /// The log has failed for good, or found no room for too much: this shard must acknowledge nothing more.
+    /// The log has failed permanently, or too much waits for disk space. This shard must acknowledge nothing more.
     pub fn append(&mut self, records: &[Bytes], turn: u64, promise: bool) -> Result<bool, AppendError> {
         self.check()?;
         if self.backlog.is_empty() {
@@ -254,7 +256,7 @@ impl<S: Storage> Journal<S> {
         Ok(true)
     }
 
-    /// (A promise may add nothing to a log that is synced to its end already, and then no sync would ever come.)
+    /// A promise may add nothing to a log that is already synced. It must not wait then, because no sync would follow.
     fn is_to_be_synced(&self, records: &[Bytes], promise: bool) -> bool {
         let progress = self.log.progress();
         let is_next = || progress.policy() == SyncPolicy::Always || progress.is_behind();
@@ -292,17 +294,17 @@ impl<S: Storage> Journal<S> {
         self.check()
     }
 
-    /// Has another thread make the next segment, when that is due.
+    /// Preallocates the next segment on another thread, when that is due.
     fn order_spare(&mut self) {
         if let Some(job) = self.log.spare_job() {
             let leave_free = self.leave_free;
-            // Without a thread the log makes it when it is needed.
+            // If the thread cannot start, the log creates the segment when it needs it.
             let _ = background::spawn("log-spare".into(), Share::Equal, move || job.run(leave_free));
         }
     }
 
-    /// Has another thread write the indexes of segments that are full, one after the other: a start may find many that have
-    /// none. Until then they are read instead.
+    /// Writes the indexes of full segments on one other thread, since a start may find many without an index. Until a
+    /// segment has one, readers scan it.
     fn index_segments(&mut self) {
         if self.indexer.as_ref().is_some_and(|thread| !thread.is_finished()) {
             return;
@@ -312,7 +314,7 @@ impl<S: Storage> Journal<S> {
             return;
         }
         let warn = |error| tracing::warn!(%error, "the index of a segment of the log cannot be written");
-        // What is noted for a segment stays in memory until it has its index: who falls behind must catch up.
+        // A segment's index data stays in memory until it is written, so a backlog gets normal priority.
         let share = if jobs.len() > 1 { Share::Equal } else { Share::GivesWay };
         let thread = background::spawn("log-index".into(), share, move || {
             jobs.into_iter().filter_map(|job| job.run().err()).for_each(warn);
@@ -320,8 +322,8 @@ impl<S: Storage> Journal<S> {
         self.indexer = thread.map_err(warn).ok();
     }
 
-    /// Tries again to write what found no room, and looks whether there is room for what was refused. To be called at each
-    /// tick: in between nothing that needs a new segment is tried, which would be made and removed for each write.
+    /// Retries the backlog, and checks whether refused writes would fit now. Call it on each tick. Between ticks no new
+    /// segment is tried, because each refused write would create and remove one.
     ///
     /// # Errors
     /// As [`Self::append`].
@@ -350,7 +352,7 @@ impl<S: Storage> Journal<S> {
         Ok(())
     }
 
-    /// Something found no room: says so once, until there is room again.
+    /// Notes that the disk is full. Logs that once, until there is space again.
     #[cold]
     fn note_full(&mut self, bytes: usize, path: &Path) {
         let refused = self.refused_bytes.replace(self.refused_bytes.map_or(bytes, |least| least.min(bytes)));
@@ -364,8 +366,8 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    /// Ends what [`Self::note_full`] began. What is longer than half a segment, and gets one of its own, is not waited for:
-    /// that one client wants it is no reason to take so much of the disk.
+    /// Undoes [`Self::note_full`] once there is space. It asks for at most half a segment: one client's very long write
+    /// is no reason to reserve so much of the disk.
     fn look_for_room(&mut self) {
         let Some(bytes) = self.refused_bytes else { return };
         let bytes = bytes.min(SEGMENT_BYTES as usize / 2) + LOG_NOTES_BYTES;
@@ -377,14 +379,14 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    /// Who frees memory goes on where the disk is full for others, and for the next checkpoint: that will need less of it.
-    /// (Nobody else finds room in that: they [leave](carousel_shard::Shard::log_bytes_left) as much.)
+    /// Reserves space for commands that free memory. They may use the next checkpoint's space, because they make it
+    /// smaller. Other commands [leave](carousel_shard::Shard::log_bytes_left) this reserve alone.
     fn reserve_for_removals(&mut self) {
-        // Without room for that either, the operator knows already.
+        // The full disk has already been reported.
         let _ = self.log.reserve_only(FOR_REMOVALS_BYTES);
     }
 
-    /// At the last try there was no room for so many bytes, or for fewer.
+    /// Whether a reservation of this size or less failed at the last attempt.
     #[cold]
     fn is_known_to_fail(&self, bytes: usize, refused_bytes: usize) -> bool {
         bytes >= refused_bytes && !self.log.has_room(bytes + LOG_NOTES_BYTES)
@@ -395,7 +397,7 @@ impl<S: Storage> Journal<S> {
         self.refused_bytes.is_some()
     }
 
-    /// The log is durable up to `position`: returns the last turn that may go, if any.
+    /// Notes that the log is durable up to `position`. Returns the last iteration that this releases, if any.
     pub fn synced(&mut self, position: LogPosition) -> Option<u64> {
         for (_, asker) in self.askers.extract_if(.., |asker| asker.0 <= position) {
             let _ = asker.send(());
@@ -407,7 +409,8 @@ impl<S: Storage> Journal<S> {
         last
     }
 
-    /// Syncs what is written, and says so when that is done. Whoever asks while the log has failed is never told.
+    /// Requests a sync of everything written, and replies when it is done. Drops `reply` if the log has failed or has a
+    /// backlog.
     pub fn sync_soon(&mut self, reply: oneshot::Sender<()>) {
         let (end, progress) = (self.log.position(), self.log.progress());
         if self.failed.is_some() || !self.backlog.is_empty() {
@@ -421,8 +424,8 @@ impl<S: Storage> Journal<S> {
         self.askers.push((end, reply));
     }
 
-    /// May something be executed that writes up to `bytes` in this turn? Its room is reserved then, beside that of
-    /// [notes](LOG_NOTES_BYTES) which cannot be refused.
+    /// Reserves space for an iteration that writes up to `bytes`, plus space for [notes](LOG_NOTES_BYTES), which cannot
+    /// be refused.
     ///
     /// # Errors
     /// The text of an error reply.
@@ -447,18 +450,19 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    /// As [`Self::admit`], for commands of a transaction behind its first, which had room when it began: others may have taken
-    /// that since. What is short is executed nevertheless, and waits for room in memory: half of a transaction would be worse.
+    /// As [`Self::admit`], for the later commands of a transaction. Other clients may have used the space that it found
+    /// at its start. A short write is admitted anyway and waits in memory, because a partial transaction would be
+    /// worse.
     ///
     /// # Errors
     /// As [`Self::admit`].
     pub fn admit_within(&mut self, bytes: usize) -> Result<(), &'static str> {
         let is_short = self.backlog.len() + bytes <= BACKLOG_BYTES_MAX / 2;
-        // Of a log that has failed nothing is acknowledged in any case.
+        // A failed log acknowledges nothing anyway.
         self.admit(bytes).or_else(|text| if is_short || self.failed.is_some() { Ok(()) } else { Err(text) })
     }
 
-    /// Bytes that a turn may write without asking for room: what [`Self::admit`] lets in without reserving anything.
+    /// Bytes that are already reserved: an iteration may write them without calling [`Self::admit`].
     pub fn room_bytes(&self) -> usize {
         match self.failed.is_some() || !self.backlog.is_empty() {
             true => 0,
@@ -466,7 +470,7 @@ impl<S: Storage> Journal<S> {
         }
     }
 
-    /// Nothing more is acknowledged by this shard.
+    /// Marks the log as failed, so that this shard acknowledges nothing more.
     pub fn fail(&mut self) {
         self.failed = Some(self.log.dir().to_owned());
         self.askers.clear();
@@ -502,11 +506,11 @@ impl<S: Storage> Journal<S> {
         self.log.sync().map(|_| ()).map_err(|error| error.to_string())
     }
 
-    /// Writes the last records and the mark of a clean stop, durably; returns where the log ends.
+    /// Writes and syncs the last records and the mark of a clean stop. Returns the end of the log.
     ///
     /// # Errors
-    /// The log is not clean: the next start finds a torn end. So it is, and nothing is written, where the log had failed:
-    /// what it did not take is missing before what it would take now.
+    /// The log was not closed cleanly, and the next start finds a torn end. If the log had already failed, nothing is
+    /// written, because the records would follow a gap.
     pub fn close(self, records: &[Bytes], incarnation: Incarnation) -> Result<LogPosition, CloseError> {
         self.check()?;
         let Self { log, _syncer: syncer, backlog, .. } = self;
@@ -535,7 +539,7 @@ mod tests {
         Journal::new(log, &LogReport::default(), SyncPolicy::No, |_| ()).unwrap()
     }
 
-    /// On a disk that has room for `space_left` bytes behind the first segment.
+    /// A journal on a disk with `space_left` bytes free after the first segment.
     fn new_journal(storage: &MemoryStorage, space_left: u64) -> Journal<MemoryStorage> {
         let log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, OPTIONS).unwrap();
         set_space(storage, Some(space_left));
@@ -563,7 +567,7 @@ mod tests {
         fill_leaving(journal, record, 0);
     }
 
-    /// The same of somebody who leaves so many bytes to others.
+    /// The same, for a writer that leaves `left` bytes to others.
     fn fill_leaving(journal: &mut Journal<MemoryStorage>, record: &Bytes, left: usize) {
         while journal.admit(record.len() + left).is_ok() {
             journal.append(std::slice::from_ref(record), 0, false).unwrap();
@@ -672,7 +676,7 @@ mod tests {
             journal.append(std::slice::from_ref(&record), 0, false).unwrap();
             taken += record.len();
         }
-        // Perhaps some of it found room on the disk, but no more than a segment has.
+        // Up to one segment of it may have fitted on the disk.
         let bytes_max = BACKLOG_BYTES_MAX / 2 + OPTIONS.segment_bytes as usize;
         assert!((BACKLOG_BYTES_MAX / 2 - record.len()..=bytes_max).contains(&taken), "{taken} bytes");
     }
@@ -737,7 +741,7 @@ mod tests {
             assert!(journal.admit(100).is_err());
         }
         assert_eq!(storage.changes(), changes);
-        // What cannot be refused waits for the tick as well.
+        // Writes that cannot be refused also wait for the tick.
         while journal.has_written(LogPosition(0)).is_ok() {
             journal.append(&[record(50_000)], 0, false).unwrap();
         }
@@ -766,7 +770,7 @@ mod tests {
         let storage = MemoryStorage::new(1);
         let mut first = new_journal(&storage, 0);
         fill(&mut first, &record(50_000));
-        // What another node sends is not asked whether there is room.
+        // Records from a primary are appended without a reservation.
         while first.has_written(LogPosition(0)).is_ok() {
             first.append(&[record(1000)], 0, false).unwrap();
         }

@@ -1,4 +1,4 @@
-//! A log that begins or ends while the shard serves: `CONFIG SET appendonly`.
+//! Turns the log on or off while the shard serves: `CONFIG SET appendonly`.
 
 use std::time::Duration;
 
@@ -9,20 +9,20 @@ use super::ShardHandle;
 use super::journal::Journal;
 use crate::load::OpenLog;
 
-/// Between two looks whether the transactions under way have ended.
+/// Polling interval while waiting for running transactions.
 const PAUSE: Duration = Duration::from_millis(1);
 /// How long they may take.
 const TRANSACTIONS_END_NS: u64 = 5_000_000_000;
 
 impl ShardHandle {
-    /// The log as this shard uses it.
+    /// Wraps an open log in a journal that reports its syncs to this shard.
     pub(super) fn journal_on(&self, (log, report): OpenLog) -> std::io::Result<Journal> {
         let to_self = self.mailboxes[self.id.index()].clone();
         let policy = crate::settings::sync_policy(self.node.settings().appendfsync);
         Journal::new(log, &report, policy, move |synced| to_self.send(super::ToShard::Synced(synced)))
     }
 
-    /// Goes on with a log, which is empty: what there is already is to get there by a checkpoint.
+    /// Starts writing to an empty log. A checkpoint must save the existing data.
     pub(super) async fn begin_log<R: Runtime>(&self, log: Log<DiskStorage>) -> Result<(), String> {
         if !self.core.borrow().has_begun() {
             return Err("the node has not begun yet".into());
@@ -33,7 +33,7 @@ impl ShardHandle {
         let until_ns = self.now().mono_ns + TRANSACTIONS_END_NS;
         loop {
             self.note_log_position();
-            // Asked and done at once: other threads may visit the shard.
+            // Check and switch in one borrow, because other threads may use the shard's state in between.
             if self.core.borrow_mut().begin_log() {
                 self.publish_metrics();
                 return Ok(());
@@ -47,8 +47,8 @@ impl ShardHandle {
         }
     }
 
-    /// Writes what there is to be written, and goes on without a log. What a transaction has done that takes too long may
-    /// be missing there: it does not count at a start then.
+    /// Writes the remaining records and stops logging. A transaction that takes too long may be logged only in part,
+    /// and a restart then discards it.
     pub(super) async fn end_log<R: Runtime>(&self) -> Result<(), String> {
         if self.log.borrow().is_none() {
             return Ok(());
@@ -65,7 +65,7 @@ impl ShardHandle {
         };
         let log = self.replace_log(None);
         let closed = log.map_or(Ok(()), |log| log.close(&rest.log, self.incarnation.get()).map(drop));
-        // Whoever waited for the log waits for nothing any more.
+        // Release the replies that waited for the log.
         self.synced(rest.turn);
         self.publish_metrics();
         closed.map_err(|error| error.to_string())

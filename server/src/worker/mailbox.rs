@@ -1,8 +1,8 @@
 //! Messages to a shard from other threads.
 //!
-//! Any thread sends, one task of the shard's thread receives. A send costs a push, and a wake-up of the shard's event
-//! loop only when the receiver sleeps and nobody else has woken it yet; a receive takes everything at once. The number of
-//! waiting messages is bounded by the senders: each batch of a connection has at most one message under way per shard.
+//! Any thread can send, and one task of the shard's thread receives. A send costs a push. It wakes the event loop only
+//! if the receiver sleeps and no other sender has woken it. A receive takes all messages at once. The senders bound the
+//! queue: a connection has at most one forwarded batch in flight per shard.
 
 use std::future::poll_fn;
 use std::mem;
@@ -48,14 +48,14 @@ impl<T> Clone for Sender<T> {
 }
 
 impl<T> Sender<T> {
-    /// Puts `message` behind those sent before it, and wakes the receiver if it sleeps. Never waits for the receiver.
+    /// Queues `message`, and wakes the receiver if it sleeps. Never waits for the receiver.
     pub fn send(&self, message: T) {
         self.send_quietly(message);
         self.wake();
     }
 
-    /// Puts `message` behind those sent before it. The receiver may sleep on until it is [woken](Self::wake): for a sender
-    /// that has more to send.
+    /// Queues `message` without waking the receiver. A sender with several messages calls [`Self::wake`] after the
+    /// last.
     pub fn send_quietly(&self, message: T) {
         self.shared.lock().push(message);
     }
@@ -86,7 +86,7 @@ impl<T> Mailbox<T> {
         let before = into.len();
         let mut messages = self.shared.lock();
         if into.is_empty() {
-            // The usual case: the two vectors change places, so neither side allocates in the long run.
+            // The usual case. Swapping the vectors lets both sides reuse their allocations.
             mem::swap(&mut *messages, into);
         } else {
             into.append(&mut messages);
@@ -94,7 +94,7 @@ impl<T> Mailbox<T> {
         into.len() - before
     }
 
-    /// The receiver does not sleep after all, although it has begun to wait: spares the senders from waking it.
+    /// Cancels a wait that has begun, so that senders need not wake the receiver.
     pub fn stay_awake(&mut self) {
         self.shared.is_notified.store(true, Ordering::Relaxed);
     }

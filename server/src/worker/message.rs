@@ -1,4 +1,4 @@
-//! What other threads tell a shard.
+//! The messages that other threads send to a shard.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::peer::hello::ShardLinkHello;
 
 /// A message from another thread.
 pub enum ToShard {
-    /// What was on disk has been read: the shard goes on as this one.
+    /// Loading has finished: replace the shard's state machine.
     Loaded {
         /// The state machine.
         core: Box<Shard>,
@@ -29,33 +29,33 @@ pub enum ToShard {
         /// Gets the outcome.
         reply: oneshot::Sender<std::io::Result<()>>,
     },
-    /// Keep a log from now on, which is empty.
+    /// Start writing to this empty log.
     BeginLog {
         /// The log.
         log: Box<Log<DiskStorage>>,
-        /// Gets the outcome: on an error there is none, as before.
+        /// Gets the outcome. After an error the shard still has no log.
         reply: oneshot::Sender<Result<(), String>>,
     },
-    /// Keep no log any more. Told when it is closed, or that its end is not as durable as it should be.
+    /// Stop logging. Gets an error if the log was not closed cleanly.
     EndLog(oneshot::Sender<Result<(), String>>),
     /// Take a checkpoint. At most one at a time.
     Checkpoint(CheckpointRequest),
-    /// Clients are served from now on, no more told that the node is loading.
+    /// Stop answering `LOADING`.
     Open,
     /// A client was accepted.
     Client {
         /// Its socket, TCP or Unix.
         stream: std::net::TcpStream,
-        /// Where it comes from.
+        /// The client's address.
         addr: ClientAddr,
-        /// What it has connected to.
+        /// The local address.
         laddr: ClientAddr,
-        /// Its place among the `maxclients`.
+        /// Its share of `maxclients`.
         place: ClientPlace,
     },
     /// Another node's shard has dialled this one.
     Link {
-        /// What it said.
+        /// Its hello.
         hello: ShardLinkHello,
         /// Its socket.
         stream: std::net::TcpStream,
@@ -76,22 +76,22 @@ pub enum ToShard {
     },
     /// Members that the node does not reach.
     Unreachable(Arc<BTreeSet<NodeId>>),
-    /// Requests of another shard's connection.
+    /// A forwarded batch from another shard.
     Errand(Box<ForwardedBatch>),
-    /// An errand of this shard's that comes back, with the replies.
+    /// One of this shard's forwarded batches, with its replies.
     Return {
-        /// The shard that was asked.
+        /// The shard that executed it.
         shard: ShardId,
-        /// What comes back.
+        /// The batch.
         errand: Box<ForwardedBatch>,
     },
-    /// Something to do.
+    /// A closure to run on the shard's thread.
     Work(super::transactions::Work),
     /// Promise an epoch and report; see [`Shard::seal`](carousel_shard::Shard::seal).
     Seal {
         /// The epoch.
         epoch: Epoch,
-        /// Slots; those of other shards are passed over.
+        /// The slots. Those of other shards are ignored.
         slots: Arc<Vec<SlotId>>,
         /// Gets the reports when the promise is durable.
         reply: oneshot::Sender<SealReply>,
@@ -109,30 +109,30 @@ pub enum ToShard {
         token: u64,
         /// The shard may hold keys, and goes on serving them.
         with_keys: bool,
-        /// Gets what came of it.
+        /// Gets the outcome.
         reply: oneshot::Sender<Reservation>,
     },
     /// See [`Shard::release`](carousel_shard::Shard::release).
     Release {
         /// Whose reservation it was.
         token: u64,
-        /// Told when it is done.
+        /// Signalled when it is done.
         reply: oneshot::Sender<()>,
     },
-    /// The log is durable up to here, or never will be.
+    /// The log is durable up to this position, or its sync has failed permanently.
     Synced(Result<LogPosition, SyncError>),
     /// The process begins as this incarnation: note it in the log, durably, before anything is acknowledged.
     Begin {
         /// Its number.
         incarnation: Incarnation,
-        /// What the log had is everything that the node ever acknowledged.
+        /// The log is intact: it has everything that the node ever acknowledged.
         whole: bool,
         /// Gets the outcome.
         reply: oneshot::Sender<Result<(), String>>,
     },
-    /// Sync what is written; told when that is done, dropped where there is no log or it has failed.
+    /// Sync the log and reply. The sender is dropped if there is no log or it has failed.
     Sync(oneshot::Sender<()>),
-    /// Do nothing for so long.
+    /// Block the thread for this long.
     StandStill(Duration),
     /// Finish what is written and stop. Replies whether the log was closed cleanly.
     Stop(oneshot::Sender<bool>),

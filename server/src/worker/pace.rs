@@ -1,33 +1,33 @@
-//! How much of a shard's time a checkpoint takes.
+//! Paces a checkpoint's walk.
 //!
-//! The work of one, the disk's too, is spread over time: clients come first. A machine or container whose processor time is
-//! limited stands still when it has used that up, and all clients with it. A checkpoint is in a hurry only while somebody
-//! [waits](Waiting) for it, and where the log would outgrow it.
+//! Its CPU and disk work is spread over time, so that clients come first. A machine or container that uses up its CPU
+//! quota stalls, and all clients with it. A checkpoint speeds up only while a client [waits](Waiting) for it, or if the
+//! log would outgrow it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// How long the walk takes of the shard's time at once: what it may add to the latency of a request.
+/// Length of one step of the walk. A request's latency may grow by this much.
 pub(super) const SLICE_NS: u64 = 250_000;
-/// What it leaves to clients before it goes on, when it is in a hurry: it takes a fifth of the time.
+/// Pause between steps at the fast pace. The walk then takes a fifth of the shard's time.
 const PAUSE_IN_A_HURRY: Duration = Duration::from_millis(1);
-/// The same when it is not: a seventeenth.
+/// Pause at the normal pace. The walk then takes a seventeenth.
 const PAUSE: Duration = Duration::from_millis(4);
-/// Bytes that it writes at least for each by which the log grows meanwhile, or it is in a hurry. So the log is not as long
-/// again when it has been cut that the next checkpoint is due.
+/// A checkpoint speeds up if it writes fewer than this many bytes per byte of log growth. Otherwise the next one could
+/// be due as soon as the log is cut.
 const BYTES_PER_LOG_BYTE: u64 = 2;
 
-/// How many wait for a checkpoint, be it the one under way or the one after it. Shared by all shards.
+/// The number of waiters for the running or the next checkpoint. Shared by all shards.
 #[derive(Clone, Default, Debug)]
 pub struct Waiting(Arc<AtomicUsize>);
 
-/// Somebody who waits until this is dropped.
+/// Counts as one waiter until it is dropped.
 #[derive(Debug)]
 pub struct Waiter(Waiting);
 
 impl Waiting {
-    /// One more waits.
+    /// Adds a waiter.
     #[must_use = "nobody waits any more when it is dropped"]
     pub fn join(&self) -> Waiter {
         self.0.fetch_add(1, Ordering::Relaxed);
@@ -45,7 +45,7 @@ impl Drop for Waiter {
     }
 }
 
-/// What a checkpoint of which so much is written leaves to clients, when the log has grown by `log_bytes` since it began.
+/// The pause after a step, given the checkpoint's size so far and the log's growth since it began.
 pub(super) fn pause(waiting: &Waiting, written_bytes: u64, log_bytes: u64) -> Duration {
     let is_outgrown = written_bytes < log_bytes.saturating_mul(BYTES_PER_LOG_BYTE);
     if is_outgrown || waiting.is_anybody() { PAUSE_IN_A_HURRY } else { PAUSE }

@@ -66,7 +66,7 @@ impl Shards {
 #[test]
 fn where_one_log_has_failed_no_shard_acknowledges_anything() {
     let shards = Shards::start();
-    // `FLUSHALL` has its part in all logs whatever other commands may do.
+    // `FLUSHALL` writes to every log, even if commands may not cross slots.
     let strict = Settings { cross_slot: CrossSlot::Strict, ..Settings::default() };
     shards.node.settings.publish(strict);
     let error = SyncError { path: "log".into(), error: Arc::new(io::Error::other("broken")) };
@@ -81,7 +81,7 @@ fn where_one_log_has_failed_no_shard_acknowledges_anything() {
 #[test]
 fn while_the_disk_is_at_one_log_for_too_long_all_shards_wait() {
     let shards = Shards::start();
-    // (It says that it has none when it begins.)
+    // Wait until the shard has started, because it then clears its published log.
     shards.on(1, |_| ());
     shards.node.set_log(ShardId(1), Some(Arc::new(Progress::late())));
     let ticks = || shards.node.shards[0].ticks.get();
@@ -104,7 +104,7 @@ fn while_the_disk_is_at_one_log_for_too_long_all_shards_wait() {
     });
     await_look();
     assert_eq!(released.try_recv(), Ok(None), "it waits");
-    // The next sync may take as long: nothing waits for more than there was.
+    // The next sync may be just as slow. The reply waits only for what was written before it.
     shards.node.shards[1].log_written.set(200);
     shards.node.shards[1].log_synced.set(100);
     assert_eq!(block_on(released), Ok(Ok(())));

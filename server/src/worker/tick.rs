@@ -1,4 +1,4 @@
-//! What a shard does from time to time: expiry, deadlines, and publishing what it counts.
+//! A shard's periodic work: expiry, eviction, deadlines and publishing its counters.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -19,13 +19,13 @@ use crate::metrics::{ShardMetrics, event};
 use crate::{Now, limits};
 
 impl ShardHandle {
-    /// Publishes what is counted by the state machine.
+    /// Publishes the state machine's counters.
     pub(crate) fn publish_metrics(&self) {
         self.publish_key_counts();
         self.publish_counters();
     }
 
-    /// Publishes how many keys there are, which takes a look at every slot.
+    /// Publishes the key counts. This reads every slot.
     fn publish_key_counts(&self) {
         let core = self.core.borrow();
         let keys = core.key_counts();
@@ -82,8 +82,9 @@ impl ShardHandle {
 }
 
 impl ShardHandle {
-    /// Tells the log how much of the disk is for the checkpoints of all shards; where none fits in any case, only half of that, so that one
-    /// will when keys are deleted. Where a checkpoint finds no room, or a log, this one gives up a segment that no start needs.
+    /// Tells the log how much disk space to leave for the checkpoints of all shards. If they cannot fit anyway, it
+    /// leaves half, so that they fit once keys are deleted. If any checkpoint or log lacks space, this log drops a
+    /// segment that a restart does not need.
     pub(super) fn leave_room_for_checkpoints(&self) {
         let sum = |figure: fn(&ShardMetrics) -> u64| self.node.shards.iter().map(|shard| figure(shard)).sum();
         let cut = self.log.borrow_mut().as_mut().and_then(|log| {
@@ -100,18 +101,18 @@ impl ShardHandle {
         }
     }
 
-    /// Makes room for commands that may need more memory, on the shards of these slots: on this one as for a command that is
-    /// executed; of others it is known since their last tick whether they have any.
+    /// Checks memory for commands that may grow these slots. This shard evicts as it does before a command. For other
+    /// shards, their status at their last tick decides.
     ///
     /// # Errors
-    /// Somewhere there is none, and nothing that may go.
+    /// A shard is out of memory and cannot evict.
     pub(crate) fn make_room(
         &self,
         now: Now,
         slots: impl IntoIterator<Item = SlotId>,
     ) -> Result<(), Cow<'static, str>> {
-        // Mostly there is enough everywhere, and then no request is parsed for its slots.
-        // Who has found none by other settings than today's may have some.
+        // Usually every shard has memory, and then the slots are not computed. A status from older settings does not
+        // count.
         let by_these = 1 + self.node.settings.version();
         let is_full = |shard: &ShardMetrics| shard.out_of_memory.get() == by_these;
         let others_have = || !self.node.shards.iter().any(|shard| is_full(shard));
@@ -159,8 +160,7 @@ impl ShardHandle {
         out.close();
     }
 
-    /// Whether keys may be removed that nobody asks about: not without room in the log, nor while writes are paused, when
-    /// nothing changes by itself either.
+    /// Whether background expiry and eviction may run. They need log space, and stop while writes are paused.
     fn may_remove(&self, now: Now) -> bool {
         let log_bytes = self.core.borrow().turn_log_bytes() + limits::EXPIRE_LOG_BYTES;
         let may = self.log_room(log_bytes).is_ok() && self.node.pause.kind(now.unix_ms).is_none();
@@ -168,9 +168,9 @@ impl ShardHandle {
         may
     }
 
-    /// Does something, and notes it as a spike if it took as long as `latency-monitor-threshold` says.
+    /// Runs `work`, and reports a latency spike if it reaches `latency-monitor-threshold`.
     pub(super) fn watch_time<T>(&self, event: &'static str, work: impl FnOnce() -> T) -> T {
-        // No clock is looked at while nobody asks.
+        // Do not read the clock while the latency monitor is off.
         let Some(least_ms) = self.timing().spike_ms else { return work() };
         let from_ns = self.now().mono_ns;
         let result = work();
@@ -178,7 +178,7 @@ impl ShardHandle {
         result
     }
 
-    /// Tells the shard how much memory there is for keys now, and how it makes room.
+    /// Updates the shard's memory limit and eviction rules.
     pub(super) fn refresh_memory_rules(&self) {
         let settings = self.node.settings();
         let (scope, order) = settings.maxmemory_policy.scope_and_order();
@@ -199,7 +199,7 @@ impl ShardHandle {
     }
 }
 
-/// Removes keys step by step while there are more to remove, but no longer than between two ticks.
+/// Removes keys in steps until none is left to remove, for at most one tick interval.
 async fn remove<R: Runtime>(
     handle: &ShardHandle,
     event: &'static str,
@@ -257,8 +257,8 @@ pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
     }
 }
 
-/// Frees what the shard has dropped, and what is noted of clients that have gone, until it stops. Apart from the ticks, which
-/// must go on however much that is.
+/// Frees deleted values and the tracking entries of disconnected clients, until the shard stops. It is a separate task,
+/// so that a large backlog does not delay the ticks.
 pub(super) async fn free_loop<R: Runtime>(handle: Rc<ShardHandle>) {
     while handle.is_running.get() {
         R::sleep(limits::TICK).await;

@@ -9,10 +9,10 @@ use crate::Now;
 use crate::metrics::{SlowEntry, event, shown_args};
 use crate::settings::Settings;
 
-/// A threshold below this has every request timed for itself.
+/// With a slow log threshold below this, every request is timed individually.
 const TOGETHER_MICROS_MIN: u64 = 1000;
 
-/// What of a shard's settings says how requests are timed.
+/// The settings that control how requests are timed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct TimingSettings {
     /// `slowlog-log-slower-than`, in µs; `None` for never.
@@ -26,7 +26,7 @@ pub(crate) struct TimingSettings {
 }
 
 impl TimingSettings {
-    /// As the settings have it.
+    /// Extracts them from the node's settings.
     pub(crate) fn of(settings: &Settings) -> Self {
         let threshold_ms = settings.latency_monitor_threshold_ms;
         Self {
@@ -37,19 +37,19 @@ impl TimingSettings {
         }
     }
 
-    /// May it share its time with others?
+    /// Whether the command may be timed together with others.
     pub(crate) fn is_together(self, spec: &CommandSpec) -> bool {
         is_quick(spec) && self.slow_micros.is_none_or(|micros| micros >= TOGETHER_MICROS_MIN)
     }
 
-    /// Did it take so long that it is to be noted?
+    /// Whether this duration reaches the threshold of the slow log or of the latency monitor.
     pub(crate) fn is_long(self, micros: u64) -> bool {
         self.slow_micros.is_some_and(|least| micros >= least)
             || self.spike_ms.is_some_and(|least| micros / 1000 >= least)
     }
 }
 
-/// Commands that are over at once, whatever they are asked.
+/// Whether a command is quick for any arguments.
 fn is_quick(spec: &CommandSpec) -> bool {
     spec.keys.is_one()
         && (spec.flags.contains(Flags::FAST)

@@ -1,4 +1,4 @@
-//! Work that one shard's connection has another shard do, and the waiting for locks and for durability that comes with it.
+//! A shard's side of transactions: closures from other shards, the queue of lock requests, and commit waits.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -25,29 +25,29 @@ impl From<oneshot::Canceled> for Stopped {
     }
 }
 
-/// What has become of a wish for a lock.
+/// The outcome of a lock request.
 pub(crate) type Granted = Result<(), Refusal>;
 
-/// What has become of replies that were held: released, or the error that says why not.
+/// The outcome of a commit wait. The error is the encoded reply.
 pub(crate) type Released = Result<(), Vec<u8>>;
 
-/// What waits at a shard.
+/// A shard's pending lock requests and commit waits.
 #[derive(Default)]
 pub(super) struct Transactions {
-    /// Locks wanted, in the order in which they were.
+    /// Lock requests in arrival order.
     wishes: RefCell<VecDeque<Wish>>,
     /// Locks may have become free.
     freed: LocalNotify,
     held: RefCell<Vec<Held>>,
-    /// Of this shard's connections, those that could not be completed yet.
+    /// In-doubt transactions of this shard's connections.
     doubtful: RefCell<Vec<Doubtful>>,
 }
 
-/// A transaction that has run, and waits until every shard has written that.
+/// A transaction that has run, but whose commit is not yet in every shard's log.
 struct Doubtful {
     transaction: TransactionId,
     shards: Vec<ShardId>,
-    /// By shard, told when it has.
+    /// One per shard, signalled when that shard has logged the commit.
     waits: Vec<oneshot::Receiver<Released>>,
 }
 
@@ -56,17 +56,17 @@ struct Wish {
     wanted: LockRequest,
     writes: bool,
     since_ns: u64,
-    /// How many locks had been given before.
+    /// Number of locks granted before this request arrived.
     locks_given: u64,
     granted: Grant,
 }
 
-/// What comes of a wish.
+/// What happens when a lock request is granted.
 enum Grant {
-    /// Its transaction is told.
+    /// Its transaction is notified.
     Told(oneshot::Sender<Granted>),
-    /// No slot is locked for a moment, in which those look again who look at all of them and found some locked: transactions that
-    /// overlap would keep them out for ever. True once they have been woken.
+    /// All slots stay unlocked for a moment, so that waiting whole-shard commands can run. Overlapping transactions
+    /// would otherwise starve them. True once they have been woken.
     Passing(bool),
 }
 
@@ -77,7 +77,7 @@ struct Held {
 }
 
 impl ShardHandle {
-    /// Has another shard of this node, or this one, do something; returns what that returns.
+    /// Runs `work` on a shard's thread, which may be this one, and returns its result.
     ///
     /// # Errors
     /// The shard has stopped.
@@ -98,7 +98,7 @@ impl ShardHandle {
         Ok(result.await?)
     }
 
-    /// Has a shard of this node do something, some time.
+    /// Runs `work` on a shard's thread, without waiting for it.
     pub(crate) fn post(self: &Rc<Self>, shard: ShardId, work: impl FnOnce(&Rc<Self>) + Send + 'static) {
         if shard == self.id {
             work(self);
@@ -108,7 +108,7 @@ impl ShardHandle {
         }
     }
 
-    /// Tries to lock slots of this shard at once; not before those that asked for one of them earlier.
+    /// Tries to lock slots of this shard at once. Fails if an earlier request waits for one of them.
     pub(crate) fn try_lock(
         &self,
         transaction: TransactionId,
@@ -126,7 +126,7 @@ impl ShardHandle {
         }
     }
 
-    /// Locks slots of this shard when it is its turn.
+    /// Queues a lock request for slots of this shard.
     pub(crate) fn lock(
         &self,
         transaction: TransactionId,
@@ -138,7 +138,7 @@ impl ShardHandle {
         outcome
     }
 
-    /// Whether a transaction that wants a lock still waits for one that had its own before.
+    /// Whether a transaction's lock request still waits for a lock that was granted before it arrived.
     pub(crate) fn is_held_up(&self, transaction: TransactionId) -> bool {
         let (wishes, core) = (self.transactions.wishes.borrow(), self.core.borrow());
         let mut own = wishes.iter().filter(|wish| wish.transaction == transaction);
@@ -153,15 +153,15 @@ impl ShardHandle {
         self.transactions.freed.set();
     }
 
-    /// Gives back what a transaction holds on this shard.
+    /// Releases a transaction's locks on this shard.
     pub(crate) fn unlock(&self, transaction: TransactionId) {
         self.core.borrow_mut().unlock(transaction);
         self.serve_blocked();
-        // Those that wait for one of the slots are woken by the news and go first; then the next lock is given.
+        // Commands that wait for these slots are woken first. The next lock is granted after them.
         self.touch();
     }
 
-    /// Tells when everything that `holds` wait for has happened.
+    /// Returns a receiver for the outcome of `waits`.
     pub(crate) fn released(&self, holds: Vec<CommitWait>) -> oneshot::Receiver<Released> {
         let outcome = self.hold_until_released(holds);
         self.tell_released();
@@ -169,7 +169,7 @@ impl ShardHandle {
         outcome
     }
 
-    /// As [`Self::released`], to be told when somebody looks next.
+    /// As [`Self::released`], but leaves the first check to the next [`Self::tell_released`].
     pub(super) fn hold_until_released(&self, holds: Vec<CommitWait>) -> oneshot::Receiver<Released> {
         self.hold_until(holds, self.now().mono_ns + self.hold_ns())
     }
@@ -180,8 +180,8 @@ impl ShardHandle {
         outcome
     }
 
-    /// A transaction of this shard's connection has run, and not every shard could write that in time. Its slots are given
-    /// back when all have: what others would write to them before would go with it if it came to nothing.
+    /// Marks a transaction as in doubt, because not every shard logged its commit in time. Its slots stay locked until
+    /// all have. If a restart discarded the transaction, it would also discard later writes to those slots.
     ///
     /// # Errors
     /// A shard has stopped.
@@ -214,7 +214,7 @@ impl ShardHandle {
         Ok(())
     }
 
-    /// Gives back the slots of transactions that were in doubt.
+    /// Unlocks the in-doubt transactions that every shard has now logged.
     pub(super) fn complete_doubtful(self: &Rc<Self>) {
         let mut all = self.transactions.doubtful.take();
         all.retain_mut(|doubtful| {
@@ -231,7 +231,7 @@ impl ShardHandle {
         self.transactions.doubtful.borrow_mut().append(&mut all);
     }
 
-    /// Looks which held replies may go.
+    /// Resolves the commit waits that have ended or timed out.
     pub(super) fn tell_released(&self) {
         let mut all = self.transactions.held.take();
         if all.is_empty() {
@@ -270,8 +270,9 @@ impl ShardHandle {
         }
     }
 
-    /// Grants what can be granted, in order: nothing that an earlier wish waits for. As long as that has to wait for a transaction which was
-    /// there before it, others go first all the same: such a one may take seconds, and then those are done.
+    /// Grants lock requests in order: none gets a slot that an earlier request waits for. The exception is an earlier
+    /// request that is blocked by a lock older than itself. That lock may last for seconds, so later requests may go
+    /// first.
     fn grant_locks(&self) {
         let mut wishes = self.transactions.wishes.take();
         let now_ns = self.now().mono_ns;
@@ -289,7 +290,7 @@ impl ShardHandle {
                 Grant::Told(granted) if granted.is_canceled() => continue,
                 Grant::Told(_) => {}
                 Grant::Passing(true) => continue,
-                // Who looks at all slots gets an error where a transaction is in doubt, which may last.
+                // Whole-shard commands get an error while a transaction is in doubt, which may last long.
                 Grant::Passing(_) if self.core.borrow().has_doubts() => continue,
                 Grant::Passing(is_woken) => {
                     *is_woken = !must_wait && !self.core.borrow().has_locks();
@@ -326,14 +327,14 @@ impl ShardHandle {
         self.core.borrow_mut().set_awaited(waited_for);
         *self.transactions.wishes.borrow_mut() = waiting;
         if pass {
-            // The next look at the wishes comes behind those who are woken.
+            // The woken commands run before the queue is checked again.
             self.wake_waiting();
         }
     }
 }
 
-/// Gives locks as they become free, until the shard stops. A task of its own, so that whoever was woken by an unlock has
-/// its turn before: transactions in a row cannot keep single commands away.
+/// Grants locks as slots become free, until the shard stops. It is a separate task, so that commands woken by an unlock
+/// run first and consecutive transactions cannot starve them.
 pub(super) async fn grant_loop<R: Runtime>(handle: Rc<ShardHandle>) {
     loop {
         handle.transactions.freed.wait().await;

@@ -127,19 +127,19 @@ impl OwnedCommand {
         Self::of(spec, caller.database, argv).counting_as_use(caller.counts_as_use)
     }
 
-    /// The same, which counts as a use of its keys or does not.
+    /// Sets [`Self::counts_as_use`].
     pub fn counting_as_use(self, counts_as_use: bool) -> Self {
         Self { counts_as_use, ..self }
     }
 
-    /// A blocking command without those of the keys that it waits on which are not `kept`.
+    /// A copy of a blocking command that waits only on the keys that are `kept`.
     pub fn waiting_on(&self, kept: impl Fn(&[u8]) -> bool) -> Self {
         let args = with_awaited_keys(self.spec, self.argv(), kept);
         let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
         Self::new(self.spec, self.database, &args).counting_as_use(self.counts_as_use)
     }
 
-    /// Of a command named by `args`.
+    /// A command whose name is the first of `args`. The name must be in the command table.
     pub fn command(database: Database, args: &[&[u8]]) -> Self {
         Self::new(command_table::lookup(args[0]).expect("a command of ours"), database, args)
     }
@@ -149,7 +149,7 @@ impl OwnedCommand {
         self.bytes.len()
     }
 
-    /// The memory that it takes in a queue, which may have twice as many places as it uses.
+    /// Its memory in a queue, whose capacity may be twice its length.
     pub fn memory_bytes(&self) -> usize {
         const ALLOCATION_BYTES: usize = 16;
         2 * size_of::<Self>() + self.bytes.len() + size_of_val(&*self.args) + 2 * ALLOCATION_BYTES
@@ -166,7 +166,7 @@ impl OwnedCommand {
         run(self.argv())
     }
 
-    /// What it is counted as in the statistics.
+    /// Its entry in the command statistics.
     pub fn entry(&self) -> EntryId {
         self.spec.entry_for(self.argv())
     }
@@ -199,7 +199,7 @@ impl OwnedCommand {
         }
     }
 
-    /// As [`Self::execute`], where a refusal is the reply.
+    /// As [`Self::execute`], but a refusal becomes an error reply.
     pub fn reply(
         &self,
         shard: &mut Shard,

@@ -17,7 +17,7 @@ pub struct Request<'a> {
     pub database: Database,
     /// RESP version of its connection.
     pub version: Version,
-    /// Whether it is a use of its keys, as opposed to a look of a client that has said `CLIENT NO-TOUCH`.
+    /// Whether it updates its keys' LRU and LFU data. False after `CLIENT NO-TOUCH`.
     pub counts_as_use: bool,
 }
 
@@ -26,25 +26,25 @@ pub struct Request<'a> {
 pub enum CommitWait {
     /// Nothing.
     None,
-    /// The log of this turn (a lone node).
+    /// The log write of this event-loop iteration, on a lone node.
     Turn(u64),
-    /// W copies of everything that the slot had when the request executed: reads wait too, for what they saw
-    /// may still be lost.
+    /// W copies of everything that the slot had when the request executed. Reads wait too, because the data that they
+    /// saw could still be lost.
     Commit {
         /// The slot.
         slot: SlotId,
         /// Its last seq at execution.
         seq: Seq,
-        /// The reign in which it executed.
+        /// The leadership term in which it executed.
         reign: u32,
     },
-    /// As `Commit`, and a confirmation round: the primary had no lease.
+    /// As `Commit`, plus a confirmation round, because the primary had no lease.
     Confirm {
         /// The slot.
         slot: SlotId,
         /// Its last seq at execution.
         seq: Seq,
-        /// The reign in which it executed.
+        /// The leadership term in which it executed.
         reign: u32,
         /// A round that began after the request arrived.
         round: u64,
@@ -55,31 +55,31 @@ pub enum CommitWait {
         slot: SlotId,
         /// Its last seq at execution.
         seq: Seq,
-        /// The reign in which it executed.
+        /// The leadership term in which it executed.
         reign: u32,
         /// The round to wait for as well; 0 for none.
         round: u64,
-        /// How many, the primary's included.
+        /// The number of copies, including the primary.
         copies: u8,
-        /// They are fewer than W, so the reply need not wait for the commit.
+        /// The number is below W, so the reply need not wait for the commit.
         is_early: bool,
     },
 }
 
-/// What has become of a [`CommitWait`].
+/// The state of a [`CommitWait`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CommitWaitState {
-    /// Not yet.
+    /// The reply must still wait.
     Held,
-    /// The reply may leave.
+    /// The reply may be sent.
     Released,
-    /// This node stopped leading the slot before the write was committed: nobody knows the outcome.
+    /// This node stopped being the slot's primary before the commit. The outcome is unknown.
     Lost,
-    /// The shard's log failed before it had the write, and no other copies suffice: nobody knows what a restart will find.
+    /// The shard's log failed before it had the write, and too few other copies have it. The outcome is unknown.
     Unlogged,
 }
 
-/// Takes room in the log for a turn that writes up to so many bytes; the text of the error reply where there is none.
+/// Reserves log space for an iteration that writes up to this many bytes. Fails with the text of the error reply.
 pub trait LogReservation: Fn(usize) -> Result<(), &'static str> {}
 
 impl<F: Fn(usize) -> Result<(), &'static str>> LogReservation for F {}

@@ -1,17 +1,18 @@
-//! Transactions: commands that several slots see as one.
+//! Transactions: commands that are atomic across slots.
 //!
-//! A transaction on slots of one shard runs in one go, so nobody sees half of it; its changes are recorded when it has
-//! run, and those of several slots stand between two notes of the log ([`RecordKind::Begin`], [`RecordKind::Commit`]) that
-//! make them one. A transaction over several shards first *locks* its slots on each of them: whoever else wants one of
-//! these slots waits, and all other slots go on. Then its commands run where their keys are, and when every shard has
-//! logged its `Commit` the locks go. (Two-phase locking, with the shards in ascending order, so that no two transactions
-//! wait for each other: Gray and Reuter, *Transaction Processing*, 1993, chapter 7.)
+//! A transaction on one shard runs without interruption, and its changes are recorded at its end. If they span slots,
+//! two notes in the log ([`RecordKind::Begin`] and [`RecordKind::Commit`]) enclose them.
 //!
-//! After a crash a transaction counts where each shard that it wrote on has its `Commit`; see
-//! [`carousel_wal::transactions`]. So a slot is given back only when every shard has written it (under `always`, synced it):
-//! whoever comes next may be promised that what it writes survives, which it does not where the transaction comes to
-//! nothing. Where a shard cannot write it, for want of room or because its log has failed, the transaction is *in doubt*,
-//! and its slots answer an error until it is written or the process ends.
+//! A transaction on several shards first *locks* its slots on each. Requests for those slots wait, and other slots stay
+//! available. Its commands then run on their keys' shards, and the locks are released once every shard has logged its
+//! `Commit`. This is two-phase locking, with shards in ascending order to prevent deadlock (Gray and Reuter,
+//! *Transaction Processing*, 1993, chapter 7).
+//!
+//! After a crash, a transaction survives only if every shard that it wrote on has its `Commit`: see
+//! [`carousel_wal::transactions`]. Later writes to its slots are discarded with it. That is why a slot stays locked
+//! until every shard has written the `Commit`, and under `appendfsync always` has synced it. If a shard's log is full
+//! or has failed, the transaction is *in doubt*. Its slots then answer an error until the `Commit` is written or the
+//! process ends.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -26,28 +27,28 @@ use crate::limits::RECORD_OVERHEAD_BYTES;
 use crate::slot::Serve;
 use crate::{CommitWait, LogReservation, Membership, Refusal, Shard};
 
-/// What a transaction wants to itself on one shard.
+/// The slots that a transaction asks to lock on one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LockRequest {
     /// These slots, all of this shard.
     Slots(Vec<SlotId>),
-    /// All slots that are led here.
+    /// All slots of which this shard is the primary.
     All,
 }
 
-/// Slots that transactions want: a bit for each slot, so that whoever comes last is not compared with all before.
+/// The slots of pending lock requests. It is a bit set, so a new request need not be compared with each earlier one.
 #[derive(Clone)]
 pub struct WantedSlots(Box<[u64; SLOT_WORDS]>);
 
 const SLOT_WORDS: usize = SlotId::COUNT as usize / 64;
 
 impl WantedSlots {
-    /// No slot.
+    /// The empty set.
     pub fn none() -> Self {
         Self(Box::new([0; SLOT_WORDS]))
     }
 
-    /// Whether any of what is wanted is among them.
+    /// Whether the set contains a slot of the request.
     pub fn overlaps(&self, wanted: &LockRequest) -> bool {
         match wanted {
             LockRequest::Slots(slots) => self.has_any(slots),
@@ -55,12 +56,12 @@ impl WantedSlots {
         }
     }
 
-    /// Whether one of these is among them.
+    /// Whether the set contains one of these slots.
     pub fn has_any(&self, slots: &[SlotId]) -> bool {
         slots.iter().any(|slot| self.0[usize::from(slot.get() / 64)] & 1 << (slot.get() % 64) != 0)
     }
 
-    /// Adds what is wanted.
+    /// Adds the slots of a request.
     pub fn add(&mut self, wanted: &LockRequest) {
         match wanted {
             LockRequest::Slots(slots) => {
@@ -84,28 +85,28 @@ pub(crate) struct Locks {
     holders: BTreeMap<usize, TransactionId>,
     /// Transactions that hold slots.
     held: BTreeMap<TransactionId, HeldLock>,
-    /// Whose request is being executed.
+    /// The transaction whose request is executing.
     acting: Option<TransactionId>,
-    /// Changes are kept back until the whole of a transaction has run.
+    /// Changes are not recorded until the whole transaction has run.
     collecting: bool,
     /// Slots that transactions wait for.
     awaited: WantedSlots,
-    /// A request that looks at all slots has found one locked, since this was asked last.
+    /// A whole-shard request has met a lock since the last [`Shard::take_kept_out`].
     has_kept_out: bool,
-    /// How many were given so far.
+    /// Number of locks granted so far.
     given: u64,
     /// The last number given to a transaction of this shard.
     last_number: u64,
-    /// Where in the log one began last that does not say yet that it counts.
+    /// Log position of the latest transaction that the log does not yet mark as settled.
     unsettled: Option<LogPosition>,
 }
 
 #[derive(Default)]
 struct HeldLock {
     indices: Vec<usize>,
-    /// The reign of each of those slots when it was locked.
+    /// The leadership term of each slot when it was locked.
     reigns: Vec<u32>,
-    /// How many had been given before.
+    /// Number of locks granted before this one.
     order: u64,
     is_all: bool,
     /// The transaction has changed something here, and the log says that it began.
@@ -114,14 +115,14 @@ struct HeldLock {
     noted: usize,
     /// See [`Shard::set_collected_aside`].
     unrecorded: BTreeMap<SlotId, Vec<Vec<u8>>>,
-    /// It has run, and a shard could not write that.
+    /// The transaction has run, but a shard could not log its commit.
     is_in_doubt: bool,
-    /// How often it has done something here.
+    /// Number of its steps on this shard.
     acts: u64,
 }
 
 impl Shard {
-    /// A name for a transaction that nobody has had.
+    /// A new, unique transaction id.
     pub fn new_transaction(&mut self) -> TransactionId {
         self.locks.last_number += 1;
         TransactionId {
@@ -131,7 +132,7 @@ impl Shard {
         }
     }
 
-    /// Gives a transaction all that it wants here, or nothing: false where another one holds part of it.
+    /// Locks all requested slots, or none. Returns false if another transaction holds one of them.
     ///
     /// # Errors
     /// A slot is not served here, or not yet; or the transaction `writes`, and the slot has too few copies for that.
@@ -221,12 +222,12 @@ impl Shard {
         held
     }
 
-    /// How many locks were given so far.
+    /// Number of locks granted so far.
     pub fn locks_given(&self) -> u64 {
         self.locks.given
     }
 
-    /// Whether any of what is wanted is held by a transaction that got it among the first `given`.
+    /// Whether a requested slot is held by one of the first `given` locks.
     pub fn is_held_by_first(&self, given: u64, wanted: &LockRequest) -> bool {
         let is_first = |held: &HeldLock| held.order < given;
         let holder = |slot: &SlotId| self.locks.held.get(self.locks.holders.get(&self.index(*slot))?);
@@ -238,8 +239,8 @@ impl Shard {
             }
     }
 
-    /// Whether a command on these slots can be executed by a thread that visits, which writes up to `log_bytes`, or nothing:
-    /// nobody is to be waited for, and there is room in the log.
+    /// Whether another shard's thread can execute a command on these slots inline: it need not wait, and the log has
+    /// space for `log_bytes`. That is `None` for a read.
     pub fn takes_now(&self, slots: &[SlotId], log_bytes: Option<usize>) -> bool {
         let has_room = |bytes| {
             !self.makes_records()
@@ -250,44 +251,44 @@ impl Shard {
             && log_bytes.is_none_or(has_room)
     }
 
-    /// Bytes that the turn may have of records without the log being asked for room.
+    /// Bytes of records that the iteration may make without a further log reservation.
     pub fn record_bytes_max(&self) -> usize {
         if self.options.log { self.turn.log_room_bytes } else { usize::MAX }
     }
 
-    /// Whether there is memory for a command, if it may need some: a thread that visits makes room as the shard's own does.
+    /// Whether there is memory for a command. It evicts first if necessary, as the shard's own thread would.
     pub fn has_memory_for(&mut self, now: Now, spec: &CommandSpec) -> bool {
         let bytes_max = self.record_bytes_max();
         let room = |bytes| if bytes <= bytes_max { Ok(()) } else { Err("") };
         self.make_room_for(now, spec, &room).is_ok()
     }
 
-    /// Whether transactions wait for any of what is wanted.
+    /// Whether a pending lock request has one of the requested slots.
     pub fn is_awaited(&self, wanted: &LockRequest) -> bool {
         self.locks.awaited.overlaps(wanted)
     }
 
-    /// A transaction waits for these slots, too.
+    /// Adds the slots of a pending lock request.
     pub fn await_slots(&mut self, wanted: &LockRequest) {
         self.locks.awaited.add(wanted);
     }
 
-    /// Transactions wait for these slots and no others: who comes later must not lock them before.
+    /// Replaces the set of slots that pending lock requests wait for. Later requests must not take those first.
     pub fn set_awaited(&mut self, slots: WantedSlots) {
         self.locks.awaited = slots;
     }
 
-    /// A transaction has kept out a request that looks at all slots.
+    /// Notes that a lock has blocked a whole-shard request.
     pub(crate) fn note_kept_out(&mut self) {
         self.locks.has_kept_out = true;
     }
 
-    /// Whether one has, since this was asked last.
+    /// Whether a lock has blocked a whole-shard request since the last call.
     pub fn take_kept_out(&mut self) -> bool {
         std::mem::take(&mut self.locks.has_kept_out)
     }
 
-    /// Gives back what a transaction holds here, if anything.
+    /// Releases a transaction's locks on this shard, if it has any.
     pub fn unlock(&mut self, transaction: TransactionId) {
         let Some(held) = self.locks.held.remove(&transaction) else { return };
         for &index in &held.indices {
@@ -301,13 +302,12 @@ impl Shard {
         self.turn.news = true;
     }
 
-    /// The transaction has run, and not every shard can write that: until it is given back, whoever wants a slot of it gets an
-    /// error.
+    /// Marks a transaction as in doubt. Requests for its slots get an error until it is unlocked.
     pub fn doubt(&mut self, transaction: TransactionId) {
         if let Some(held) = self.locks.held.get_mut(&transaction) {
             held.is_in_doubt = true;
         }
-        // Those that wait for it are to look again.
+        // Wake the requests that wait for its slots.
         self.turn.news = true;
     }
 
@@ -332,7 +332,7 @@ impl Shard {
         self.locks.held.contains_key(transaction)
     }
 
-    /// How often a transaction that holds slots here has done something here: one that goes on will end.
+    /// Number of steps that a lock holder has run here. A growing count shows progress.
     pub fn acts_of(&self, transaction: &TransactionId) -> u64 {
         self.locks.held.get(transaction).map_or(0, |held| held.acts)
     }
@@ -358,8 +358,8 @@ impl Shard {
         self.locks.acting.is_some()
     }
 
-    /// Runs requests of a transaction that holds slots here; they see them as if nobody held them. Returns what `run`
-    /// does, and whether the transaction has changed anything here, now or before.
+    /// Runs requests of a transaction that holds slots here. Its own locks do not block them. Returns the result of
+    /// `run`, and whether the transaction has changed anything here so far.
     pub fn act<T>(&mut self, transaction: TransactionId, run: impl FnOnce(&mut Self) -> T) -> (T, bool) {
         self.locks.acting = Some(transaction);
         let result = run(self);
@@ -369,8 +369,8 @@ impl Shard {
         (result, held.has_begun)
     }
 
-    /// Runs the requests of a transaction whose slots are all of this shard, as one: their changes become records
-    /// together. With `is_all` they are about other slots, too. Returns what `run` does and what the replies wait for.
+    /// Runs a transaction whose slots are all on this shard, and records its changes together. With `is_all` it may use
+    /// other slots too. Returns the result of `run` and the commit waits of its reply.
     ///
     /// # Errors
     /// A [`Refusal`] of one of the slots, with nothing executed.
@@ -472,12 +472,12 @@ impl Shard {
         self.locks.held.values().any(|held| !held.unrecorded.is_empty())
     }
 
-    /// Whether this is a moment between two commands.
+    /// Whether the shard is between commands, so that blocked clients may be served.
     pub fn may_serve_blocked(&self) -> bool {
         self.locks.acting.is_none() && !self.locks.collecting && !self.blocked.is_serving()
     }
 
-    /// Turns the effects of a command or a transaction into records, as one where they are of several slots.
+    /// Turns the effects of a command or transaction into records. Records of several slots are logged atomically.
     #[inline]
     pub(crate) fn record_as_one(&mut self) {
         if self.effects.is_empty() || self.locks.collecting {
@@ -491,11 +491,11 @@ impl Shard {
         }
         let effects = self.effects.take();
         if effects.groups().is_sorted_by(|(one, _), (next, _)| one < next) {
-            // As those of FLUSHALL, which has one for each slot, and no time to look at them twice.
+            // Already sorted, as for `FLUSHALL`. It has a group per slot, so a second pass would be costly.
             self.record_groups(effects.groups());
         } else {
             let mut groups: Vec<_> = effects.groups().collect();
-            // Those of a slot stay in their order.
+            // The sort is stable, so each slot's effects keep their order.
             groups.sort_by_key(|(slot, _)| *slot);
             let by_slot = groups.chunk_by(|(one, _), (next, _)| one == next);
             let joined = by_slot.map(|of_slot| match of_slot {
@@ -511,11 +511,11 @@ impl Shard {
         self.effects.reuse(effects);
     }
 
-    /// Makes a record of each slot's effects; they count together or not at all.
+    /// Makes one record per slot. After a crash, all of them survive or none.
     fn record_groups<'a>(&mut self, groups: impl Iterator<Item = (SlotId, &'a [u8])> + Clone) {
         let (count, payload_bytes) =
             groups.clone().fold((0, 0), |(count, bytes), (_, payload)| (count + 1, bytes + payload.len()));
-        // One that acts has notes of its own around them.
+        // A transaction with locks logs its own `Begin` and `Commit`.
         let transaction =
             (count > 1 && self.options.log && !self.is_acting()).then(|| self.new_transaction());
         if let Some(transaction) = transaction {
@@ -523,7 +523,7 @@ impl Shard {
             self.log_transaction(&Note::Begin { transaction, slots });
         }
         if self.options.log || self.cluster().is_some() {
-            // At once, and not in steps: there may be thousands.
+            // Reserve once, because there may be thousands of records.
             self.turn.log.reserve(payload_bytes + count * RECORD_OVERHEAD_BYTES);
             self.turn.made.reserve(count);
         }
@@ -550,17 +550,17 @@ impl Shard {
         self.log_transaction(&Note::Begin { transaction, slots });
     }
 
-    /// Sets `trip` when one of these keys changes from now on.
+    /// Sets `dirty` when one of these keys changes from now on.
     pub fn watch(&mut self, now: Now, keys: &[KeyPlace], trip: &DirtyFlag) {
-        // One whose time has passed already is not there; that it goes is no change.
+        // A key that has already expired counts as missing, so its removal must not set the flag.
         self.expire_watched(now, keys);
         self.effects.change_interest(|interest| {
             keys.iter().for_each(|key| interest.watch(key, trip));
         });
     }
 
-    /// Removes those of the keys whose time has passed, which those who watch them are told. In a slot that another
-    /// transaction holds they stay: nothing changes there but by that one.
+    /// Removes those of the keys that have expired, which sets their watchers' flags. It skips slots that another
+    /// transaction has locked, because only that one may change them.
     pub fn expire_watched<'a>(&mut self, now: Now, keys: impl IntoIterator<Item = &'a KeyPlace>) {
         for (slot, database, key) in keys {
             if self.admit(*slot, true).is_err() {
@@ -572,13 +572,13 @@ impl Shard {
         self.record_as_one();
     }
 
-    /// Changes whose changes are waited for.
+    /// Edits the set of keys that clients watch or are blocked on.
     pub fn change_interest<T>(&mut self, change: impl FnOnce(&mut Interest) -> T) -> T {
         self.effects.change_interest(change)
     }
 
-    /// Carries out effects, encoded, on a slot that the acting transaction holds. They are of a command that ran at `now`, for which a
-    /// key whose time had passed was not there: it goes before, or what is added to it would go with it.
+    /// Applies encoded effects to a slot that the acting transaction holds. Their command ran at `now` and saw expired
+    /// keys as missing. So an expired key is removed first, or the new data would expire with it.
     pub fn change(&mut self, now: Now, slot: SlotId, payload: &[u8]) {
         self.tables.begin_command(now.unix_ms, true);
         for effect in EffectIter::new(payload) {
@@ -592,14 +592,13 @@ impl Shard {
         self.record_as_one();
     }
 
-    /// Logs that the transaction has run here; `shards` are those that it has written on. Returns what has to become
-    /// durable before it counts.
+    /// Logs the transaction's `Commit`. `shards` are those that it has written on. Returns the wait for its durability.
     pub fn commit(&mut self, transaction: TransactionId, shards: &[ShardId]) -> CommitWait {
         if self.locks.held.get(&transaction).is_some_and(|held| held.has_begun) {
             self.note_begin(transaction);
             let note = Note::Commit { transaction, shards: shards.to_vec() };
             self.log_transaction(&note);
-            // A note is no record of a slot, so nothing else says that this turn has something to wait for.
+            // A note belongs to no slot, so only a wait for the whole iteration covers it.
             return CommitWait::Turn(self.turn.number);
         }
         match self.locks.held.get(&transaction) {
@@ -611,8 +610,8 @@ impl Shard {
         }
     }
 
-    /// Records are written to a log from now on: what has happened before is in no record. False, with nothing changed, while a
-    /// transaction is under way, of which the log would have one half.
+    /// Starts logging. Earlier changes are in no record. Returns false and does nothing while a transaction is running,
+    /// because the log would get only part of it.
     pub fn begin_log(&mut self) -> bool {
         if self.has_locks() || self.turn_log_bytes() > 0 {
             return false;
@@ -621,8 +620,8 @@ impl Shard {
         true
     }
 
-    /// Records are written to no log any more, after those of the turn that has just ended. One that has failed is nobody's
-    /// hope any more.
+    /// Stops logging after the iteration that has just ended. Also clears a log failure, since nothing depends on the
+    /// log now.
     pub fn end_log(&mut self) {
         self.turn.log_lost = false;
         self.set_logged(false);
@@ -636,11 +635,12 @@ impl Shard {
     fn set_logged(&mut self, is_logged: bool) {
         self.options.log = is_logged;
         self.locks.unsettled = None;
-        // Where one was being taken, its records had another log.
+        // A running checkpoint refers to the previous log.
         self.end_checkpoint();
     }
 
-    /// What a reply to a transaction waits for besides its logs, in a cluster: the other copies of what is in its slots here.
+    /// In a cluster, the waits for the replicas of a transaction's slots on this shard. They come in addition to the
+    /// log wait.
     pub fn copies_for(&self, transaction: TransactionId) -> Vec<CommitWait> {
         let held =
             self.locks.held.get(&transaction).filter(|_| matches!(self.standing, Membership::Member { .. }));
@@ -653,8 +653,8 @@ impl Shard {
         slots.map(hold_of).filter(|hold| *hold != CommitWait::None).collect()
     }
 
-    /// Logs that all transactions that began here before that position count: every shard that they wrote on has their
-    /// `Commit` on stable storage. Nothing, where no log would say otherwise.
+    /// Logs that the transactions that began here before `position` are settled: all their shards have their `Commit`
+    /// on stable storage. Does nothing if none is unsettled.
     pub fn settle_before(&mut self, position: LogPosition) {
         let Some(last) = self.locks.unsettled else { return };
         if last < position {
@@ -669,8 +669,8 @@ impl Shard {
         self.log_note(note.header(), &payload);
     }
 
-    /// What a lone node's reply waits for that saw these slots, or, with none, any: nothing where all that they have is as durable as
-    /// replies say, so that a disk which takes long for one client's write keeps only those waiting who look at what is written.
+    /// The commit wait, on a lone node, of a reply that read these slots. No slots means any slot. If the slots are
+    /// durable there is no wait, so a slow sync delays only the clients that read its data.
     #[inline]
     pub fn hold_of_seen(&self, slots: &[SlotId]) -> CommitWait {
         let is_settled = |slot: &SlotId| {
@@ -684,12 +684,13 @@ impl Shard {
         }
     }
 
-    /// What a lone node's reply waits for that may have seen anything: the last turn that has anything to become durable.
+    /// The commit wait, on a lone node, of a reply that may have read anything: the last iteration that is not durable
+    /// yet.
     pub fn hold_of_turn(&self) -> CommitWait {
         if self.turn.is_empty() && self.turn.durable >= self.turn.number {
             CommitWait::None
         } else if self.turn.is_empty() {
-            // Nothing in this turn, which may not even end, but an earlier one is not durable yet.
+            // This iteration is empty and may never end, but an earlier one is not durable yet.
             CommitWait::Turn(self.turn.number - 1)
         } else {
             CommitWait::Turn(self.turn.number)
@@ -711,7 +712,7 @@ mod tests {
         LockRequest::Slots(keys.iter().map(|key| key_slot(key.as_bytes())).collect())
     }
 
-    /// The kinds of the turn's records.
+    /// The kinds of the iteration's records.
     fn logged(shard: &mut Shard) -> Vec<RecordKind> {
         let log = shard.end_turn().log.concat();
         let (mut kinds, mut rest) = (Vec::new(), &log[..]);

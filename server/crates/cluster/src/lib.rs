@@ -3,6 +3,11 @@
 //! Everything here is pure: time and messages come in as arguments, and actions come out. The server's control thread
 //! and the simulator drive the same code.
 
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "tests may use clocks and files")
+)]
+
 pub mod config;
 pub mod controller;
 pub mod limits;

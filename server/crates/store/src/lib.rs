@@ -25,6 +25,11 @@
 //!
 //! Nothing here knows what "expired" means: an expiry is stored, found and reported; judging is the caller's.
 
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "tests may use clocks and files")
+)]
+
 mod fitting;
 mod hash;
 mod packed;

@@ -16,11 +16,18 @@
 //! group; [`wholeness`]; [`append_start`] to every log and sync; [`DataDir::begin_run`]; serve. The order of a stop: [`Log::close`] with
 //! [`append_clean_stop`] for every log, then [`DataDir::end_run`].
 
+#![cfg_attr(
+    test,
+    allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "tests may use clocks and files")
+)]
+
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it starts threads")]
 pub mod background;
 pub mod checkpoint;
 pub mod data_dir;
 pub mod extent;
 mod facts;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod hash_seed;
 pub mod index;
 pub mod log;
@@ -30,10 +37,12 @@ mod report;
 pub mod run;
 mod scan;
 pub mod segment;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod set_aside;
 pub mod spare;
 pub mod storage;
 mod stream;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it runs the thread that syncs")]
 pub mod sync;
 pub mod transactions;
 

@@ -497,6 +497,7 @@ impl StorageFile for MemoryFile {
         self.disk.lock().expect("no panic inside").written_back.push(offset..offset + bytes);
     }
 
+    #[allow(clippy::disallowed_methods, reason = "it imitates a disk that hangs")]
     fn sync_data(&self) -> io::Result<()> {
         while self.disk.lock().expect("no panic inside").faults.hold_syncs {
             std::thread::sleep(std::time::Duration::from_millis(1));

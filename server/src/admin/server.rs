@@ -273,8 +273,10 @@ mod tests {
                 ("CONFIG SET timeout 6 port", "-ERR syntax error|"),
                 ("CONFIG SET timeout", "-ERR wrong number of arguments for 'config|set' command|"),
                 (
-                    "CONFIG SET notify-keyspace-events KEA",
-                    &format!("{fails} 'notify-keyspace-events') - keyspace notifications are not supported|"),
+                    "CONFIG SET notify-keyspace-events KEy",
+                    &format!(
+                        "{fails} 'notify-keyspace-events') - Invalid event class character. Use 'Ag$lshzxeKEtmdn'.|"
+                    ),
                 ),
                 ("CONFIG GET timeout", "*2|$7|timeout|$1|5|"),
                 (

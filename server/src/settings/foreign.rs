@@ -200,7 +200,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     not_done("min-replicas-max-lag", "10", Integer(0, INT), "each write waits for its quorum"),
     not_done("min-replicas-to-write", "0", Integer(0, INT), "each write waits for its quorum"),
     row("no-appendfsync-on-rewrite", "no", YesNo),
-    refused("notify-keyspace-events", "", "keyspace notifications are not supported"),
     row("oom-score-adj", "no", OneOf(&["no", "yes", "relative", "absolute"])),
     row("oom-score-adj-values", "0 200 800", Text),
     not_done("pidfile", "", Text, "no file is written").fixed(),

@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
-use carousel_commands::{Order, Scope, Tracking};
+use carousel_commands::{EventClasses, Order, Scope, Tracking};
 use carousel_protocol::PEER_PORT_OFFSET;
 pub use carousel_runtime::{Pinning, RuntimeChoice};
 pub use carousel_shard::EndpointType;
@@ -155,6 +155,8 @@ pub struct Settings {
     pub latency_percentiles: Percentiles,
     /// Keys of which it is noted that clients keep copies; 0 for any number.
     pub tracking_table_max_keys: u64,
+    /// Which keyspace events are published.
+    pub notify_keyspace_events: EventClasses,
     /// Milliseconds after which a running script makes other commands fail with `BUSY`; 0 for never.
     pub busy_reply_threshold_ms: u64,
     /// Bytes of a client's requests that are not executed yet.
@@ -229,6 +231,7 @@ impl Default for Settings {
             latency_tracking: false,
             latency_percentiles: Percentiles::default(),
             tracking_table_max_keys: 0,
+            notify_keyspace_events: EventClasses::default(),
             busy_reply_threshold_ms: 0,
             client_query_buffer_limit: 0,
             enable_debug_command: DebugCommand::No,

@@ -649,6 +649,20 @@ pub const TABLE: &[SettingSpec] = &[
               system keeps for the connection counts too, which is 4 MiB at most unless `tcp_wmem` is changed.",
     },
     SettingSpec {
+        name: "notify-keyspace-events",
+        default: "",
+        unit: "",
+        kind: Kind::Text {
+            get: |settings| settings.notify_keyspace_events.to_string(),
+            set: |settings, text| {
+                settings.notify_keyspace_events = text.parse()?;
+                Ok(())
+            },
+        },
+        mutable: true,
+        doc: "Which [keyspace notifications](pubsub.md#keyspace-notifications) this node publishes, as letters. `KEA` is nearly all; empty is none.",
+    },
+    SettingSpec {
         name: "busy-reply-threshold",
         default: "5000",
         unit: "ms",

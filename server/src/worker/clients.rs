@@ -4,8 +4,21 @@ use std::time::Duration;
 
 use super::{ShardHandle, ToShard};
 use crate::Now;
+use crate::clients::pubsub::{Forward, Message};
 
 impl ShardHandle {
+    /// Publishes the keyspace events whose writes have been committed. Only this node's subscribers get them.
+    pub(super) fn publish_key_events(&self) {
+        let mut core = self.core.borrow_mut();
+        let (events, classes) = (core.take_committed_events(), core.effects.event_classes());
+        drop(core);
+        for event in events {
+            event.messages(classes, |channel, payload| {
+                self.node.publish(Message { is_sharded: false, channel, payload }, Forward::Nowhere);
+            });
+        }
+    }
+
     /// No shard of the node does anything for so long, as for `DEBUG SLEEP`.
     pub(crate) fn stand_still(&self, duration: Duration) {
         for (i, mailbox) in self.mailboxes.iter().enumerate() {

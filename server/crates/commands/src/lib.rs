@@ -6,6 +6,8 @@
 pub mod data;
 mod effect;
 pub mod error;
+mod event_classes;
+mod events;
 pub mod glob;
 pub mod keyspace;
 pub mod limits;
@@ -31,6 +33,8 @@ pub use effect::{
 };
 pub use effect::{NewEntry, Row, Rows, RowsBuf, StreamChange};
 pub use error::{CommandError, OUT_OF_MEMORY};
+pub use event_classes::EventClasses;
+pub use events::{KeyEvent, execute_with_events, take_removal_events};
 pub use glob::{Case, glob_match};
 pub use keyspace::access::{SaidUse, Tracking};
 pub use keyspace::databases::{DatabaseKeys, SlotKeys, WalkPosition};

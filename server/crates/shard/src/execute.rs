@@ -1,6 +1,6 @@
 //! Executing requests, and when their replies may leave.
 
-use carousel_commands::{Exec, KeyAt, LogRoom, Now, execute, filled_slots, is_flush};
+use carousel_commands::{Exec, KeyAt, LogRoom, Now, execute, execute_with_events, filled_slots, is_flush};
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::ReplyWriter;
 use carousel_protocol::{Database, Seq, SlotId};
@@ -274,7 +274,12 @@ impl Shard {
             is_alone,
             looks_beyond_slot: is_alone && !self.is_cross_slot_strict,
         };
-        execute(request.spec, &mut exec, request.argv);
+        if exec.effects.event_classes().is_enabled() {
+            let events = execute_with_events(request.spec, &mut exec, request.argv);
+            self.queue_events(events);
+        } else {
+            execute(request.spec, &mut exec, request.argv);
+        }
     }
 
     /// Returns what the reply waits for: `seen` are the slots that the request looks at, or none for all.
@@ -317,6 +322,7 @@ impl Shard {
 
     /// Turns effects into records, each of which counts by itself.
     pub(crate) fn record_effects(&mut self) {
+        self.queue_removal_events();
         let effects = self.effects.take();
         for (slot, payload) in effects.groups() {
             self.make_record(slot, RecordKind::Effects, payload);
@@ -351,7 +357,7 @@ impl Shard {
         self.commit_hold_of(slot)
     }
 
-    fn commit_hold_of(&self, slot: SlotId) -> CommitWait {
+    pub(crate) fn commit_hold_of(&self, slot: SlotId) -> CommitWait {
         let state = self.slot(slot);
         if state.last_seq <= state.commit {
             return CommitWait::None;

@@ -11,6 +11,7 @@ pub mod checkpoint;
 pub mod command;
 mod consistency;
 mod endpoint;
+mod events;
 pub mod execute;
 pub mod history;
 mod joining;
@@ -143,6 +144,8 @@ pub struct Shard {
     pub effects: EffectSink,
     pub(crate) locks: transaction::Locks,
     pub(crate) blocked: blocking::Blocked,
+    /// Keyspace events whose writes are not committed yet.
+    events: Vec<events::PendingEvent>,
     pub(crate) turn: turn::Turn,
     pub(crate) peers: Vec<Peer>,
     /// Finds an entry of `peers`.
@@ -290,6 +293,7 @@ impl Shard {
             effects,
             locks: transaction::Locks::default(),
             blocked: blocking::Blocked::default(),
+            events: Vec::new(),
             options,
             standing: Membership::Lone,
             begun: None,

@@ -353,6 +353,11 @@ impl Shard {
         held.is_some_and(|held| held.indices.iter().any(|index| self.has_full_replica(self.slot_at(*index))))
     }
 
+    /// The transaction that holds slots and whose request is being executed.
+    pub(crate) fn acting_transaction(&self) -> Option<TransactionId> {
+        self.locks.acting
+    }
+
     /// Whether a request is being executed for a transaction that holds slots.
     pub(crate) fn is_acting(&self) -> bool {
         self.locks.acting.is_some()

@@ -115,6 +115,7 @@ impl Shard {
             || turn.quorum_held.is_some()
             || turn.more
             || turn.news
+            || self.effects.has_changes()
             || self.peers.iter().any(|peer| !peer.out.is_empty())
             || self.links.values().any(|link| !link.out.is_empty() || link.acked < link.received)
     }
@@ -225,6 +226,7 @@ impl Shard {
     /// Ends the turn: what it leaves to be done.
     pub fn end_turn(&mut self) -> TurnOutput {
         self.turn.more = false;
+        self.queue_removal_events();
         self.pump_transfers();
         self.apply_throttles();
         self.close_filled();

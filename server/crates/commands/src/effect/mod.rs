@@ -4,6 +4,7 @@
 //! relative expiry. Applying the effects of a slot in order to an empty table gives the table again. (Applying one
 //! twice is applying it once, but for a list's, whose places are counted from its head as it is, and an exchange of databases.)
 
+mod changes;
 mod codec;
 mod interest;
 mod items;
@@ -16,6 +17,7 @@ mod tests;
 use carousel_protocol::Database;
 use carousel_store::{KeyHasher, NewValue, Table};
 
+pub(crate) use changes::{Aspect, Cause, Change};
 pub use codec::{EffectError, EffectIter};
 pub use interest::{DirtyFlag, Interest, KeyPlace, WeakDirtyFlag};
 pub use items::{Items, ItemsBuf, ItemsIter, encode_score};

@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use carousel_protocol::{Database, SlotId};
 
+use super::changes::{self, Cause, Change};
 use super::codec::put_database;
 use super::{Effect, Interest};
+use crate::event_classes::EventClasses;
 
 /// Makes one payload of several on the same slot, in their order: each begins with database 0.
 pub fn join_payloads(payloads: &[&[u8]]) -> Vec<u8> {
@@ -69,6 +71,8 @@ impl Audience {
     const WAITERS: u8 = 2;
     /// Clients that track keys: [`KeyTracker`].
     pub const TRACKING: u8 = 4;
+    /// Keyspace events.
+    const EVENTS: u8 = 8;
 
     /// All who do, together.
     #[inline]
@@ -98,6 +102,10 @@ pub struct EffectSink {
     tracker: Option<Arc<dyn KeyTracker>>,
     /// The client whose command is executed, if it is of interest; else 0.
     author: u64,
+    cause: Cause,
+    event_classes: EventClasses,
+    /// Changes that have not been turned into events yet.
+    changes: Vec<Change>,
     /// Effects pushed since the start, kept or not.
     pushed: u64,
     kept: Kept,
@@ -161,7 +169,30 @@ impl EffectSink {
         self.audience = tracker.audience();
         self.tracker = Some(tracker);
         self.set_recording(self.is_recording);
+        self.set_event_classes(self.event_classes);
         self.change_interest(|_| ());
+    }
+
+    /// Which keyspace events are wanted.
+    #[inline]
+    pub fn event_classes(&self) -> EventClasses {
+        self.event_classes
+    }
+
+    /// Changes are noted for keyspace events while `classes` enables any.
+    pub fn set_event_classes(&mut self, classes: EventClasses) {
+        self.event_classes = classes;
+        self.audience.set(Audience::EVENTS, classes.is_enabled());
+    }
+
+    /// Whether changes wait to be turned into events.
+    #[inline]
+    pub fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
+    pub(crate) fn take_changes(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes)
     }
 
     /// The slot is served elsewhere from now on.
@@ -179,11 +210,20 @@ impl EffectSink {
         self.author = author;
     }
 
-    /// What `change` pushes is not what the client has asked for.
+    /// What `change` pushes is the expiry of keys or fields, and no client's write.
     pub fn by_nobody<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
-        let author = std::mem::take(&mut self.author);
+        self.caused_by(Cause::Expiry, change)
+    }
+
+    /// What `change` pushes is an eviction, and no client's write.
+    pub(crate) fn by_eviction<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        self.caused_by(Cause::Eviction, change)
+    }
+
+    fn caused_by<T>(&mut self, cause: Cause, change: impl FnOnce(&mut Self) -> T) -> T {
+        let before = (std::mem::take(&mut self.author), std::mem::replace(&mut self.cause, cause));
         let result = change(self);
-        self.author = author;
+        (self.author, self.cause) = before;
         result
     }
 
@@ -278,6 +318,9 @@ impl EffectSink {
 
     #[cold]
     fn tell(&mut self, audience: u8, slot: SlotId, database: Database, effect: &Effect<'_>) {
+        if audience & Audience::EVENTS != 0 {
+            changes::note(&mut self.changes, slot, database, self.cause, effect);
+        }
         if audience & Audience::WAITERS != 0 {
             self.interest.tell(slot, database, effect);
         }
@@ -285,6 +328,7 @@ impl EffectSink {
         if audience & Audience::TRACKING != 0
             && let Some(tracker) = &self.tracker
             && let Some(key) = effect.key()
+            && !matches!(effect, Effect::Stream { change, .. } if change.is_of_groups())
         {
             tracker.changed(slot, key, self.author);
             if let Effect::Rename { to, .. } = effect {

@@ -660,7 +660,7 @@ impl Tables {
 
     /// Removes a key because memory is short, with an effect; returns whether it was there.
     pub fn evict(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) -> bool {
-        let existed = effects.by_nobody(|effects| self.remove(at, key, effects));
+        let existed = effects.by_eviction(|effects| self.remove(at, key, effects));
         self.counters.evicted += u64::from(existed);
         existed
     }

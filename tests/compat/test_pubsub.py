@@ -1,6 +1,8 @@
 """Publish and subscribe where a comparison with one Redis shows nothing: limits, order, commits and clusters."""
 
 import contextlib
+import os
+import signal
 
 import pytest
 from harness import Raw, encode, eventually
@@ -181,3 +183,55 @@ def test_messages_reach_a_node_again_after_its_restart(trio):
             subscribe(subscriber, "news")
             publisher.call("PUBLISH", "news", "back")
             assert subscriber.reply() == message("news", "back")
+
+
+def events_until(subscriber, last):
+    """Keyevent messages as `event key`, up to and including `last`."""
+    events = []
+    while last not in events:
+        *_, channel, _, key, _ = subscriber.reply().decode().split("\r\n")
+        events.append(f"{channel.split(':')[1]} {key}")
+    return events
+
+
+def test_commands_across_shards_expiry_and_eviction_have_events(node):
+    with Raw(node.port) as client, Raw(node.port) as subscriber, setting(client, "notify-keyspace-events", "EA"):
+        client.call("FLUSHALL")
+        subscribe(subscriber, "__keyevent@0__:*", command="PSUBSCRIBE")
+        client.call("SADD", "set:0", *range(20_000))
+        assert events_until(subscriber, "sadd set:0") == ["sadd set:0"]
+        for n in range(1, 5):
+            client.call("RENAME", f"set:{n - 1}", f"set:{n}")
+            assert {subscriber.reply(), subscriber.reply()} == {
+                encode(["pmessage", "__keyevent@0__:*", f"__keyevent@0__:rename_{end}", f"set:{index}"])
+                for end, index in (("from", n - 1), ("to", n))
+            }
+            client.call("SDIFFSTORE", f"copy:{n}", f"set:{n}", "none")
+            assert events_until(subscriber, f"sdiffstore copy:{n}") == [f"sdiffstore copy:{n}"]
+        client.call("FLUSHALL")
+        client.call("SET", "brief", 1, "PX", 1)
+        assert events_until(subscriber, "expired brief") == ["set brief", "expire brief", "expired brief"]
+        client.call("SET", "victim", 1)
+        with setting(client, "maxmemory-policy", "allkeys-random"), setting(client, "maxmemory", 1):
+            assert events_until(subscriber, "evicted victim") == ["set victim", "evicted victim"]
+
+
+def test_an_event_waits_for_the_write_quorum(trio):
+    primary, replicas = primary_of(trio, "guarded")
+    with Raw(primary.port) as client, Raw(primary.port) as writer, Raw(primary.port) as subscriber:
+        eventually("the slot takes writes", lambda: client.call("SET", "guarded", 0) == OK)
+        with setting(client, "notify-keyspace-events", "K$"):
+            subscribe(subscriber, "__keyspace@0__:guarded")
+            before = info(client, "rdb_changes_since_last_save")
+            try:
+                for replica in replicas:
+                    replica.child.send_signal(signal.SIGSTOP)
+                    os.waitid(os.P_PID, replica.child.pid, os.WSTOPPED)
+                writer.socket.sendall(encode(["SET", "guarded", 1]))
+                eventually("the write is executed", lambda: info(client, "rdb_changes_since_last_save") != before)
+                assert subscriber.call("PING") == PONG
+            finally:
+                for replica in replicas:
+                    replica.child.send_signal(signal.SIGCONT)
+            assert writer.reply() == OK
+            assert subscriber.reply() == message("__keyspace@0__:guarded", "set")

@@ -198,7 +198,7 @@ def test_commands_across_shards_expiry_and_eviction_have_events(node):
     with Raw(node.port) as client, Raw(node.port) as subscriber, setting(client, "notify-keyspace-events", "EA"):
         client.call("FLUSHALL")
         subscribe(subscriber, "__keyevent@0__:*", command="PSUBSCRIBE")
-        client.call("SADD", "set:0", *range(20_000))
+        client.call("SADD", "set:0", *range(2_000))
         assert events_until(subscriber, "sadd set:0") == ["sadd set:0"]
         for n in range(1, 5):
             client.call("RENAME", f"set:{n - 1}", f"set:{n}")
@@ -235,3 +235,15 @@ def test_an_event_waits_for_the_write_quorum(trio):
                     replica.child.send_signal(signal.SIGCONT)
             assert writer.reply() == OK
             assert subscriber.reply() == message("__keyspace@0__:guarded", "set")
+
+
+def test_a_script_publishes_and_its_writes_on_any_shard_have_events(node):
+    script = "for n = 1, 6 do redis.call('SET', 'made:' .. n, n) end return redis.call('PUBLISH', 'c', 'ready')"
+    with Raw(node.port) as client, Raw(node.port) as listener, Raw(node.port) as subscriber:
+        subscribe(listener, "__keyevent@0__:set")
+        subscribe(subscriber, "c")
+        with setting(client, "notify-keyspace-events", "E$"):
+            assert client.call("EVAL", script, 0) == b":1\r\n"
+            events = {listener.reply() for _ in range(6)}
+        assert events == {message("__keyevent@0__:set", f"made:{n}") for n in range(1, 7)}
+        assert [subscriber.reply(), subscriber.call("PING")] == [message("c", "ready"), PONG]

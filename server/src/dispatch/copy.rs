@@ -84,7 +84,7 @@ fn entry_of<'t>(core: &'t Shard, slot: SlotId, database: Database, key: &[u8]) -
 pub(crate) async fn in_steps(c: &mut Coordinator, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
     let args = args_of(command);
     // What it does is seen from keys that stand in for the real ones.
-    let (reply, groups) = cross::on_stand_ins(c, command, &args[1..3]).await?;
+    let (reply, groups, events) = cross::on_stand_ins(c, command, &args[1..3]).await?;
     let source: KeyPlace = (key_slot(&args[1]), command.database, args[1].clone().into());
     let (mut changes, mut grown) = (Vec::new(), None);
     for (slot, payload) in groups {
@@ -110,7 +110,7 @@ pub(crate) async fn in_steps(c: &mut Coordinator, command: &OwnedCommand) -> Res
         changes.push((slot, change.take()));
     }
     match cross::carry_out(c, command.spec, changes).await? {
-        Ok(()) => Ok(reply),
+        Ok(()) => c.queue_events(events).await.map(|()| reply),
         Err(text) => fail(c, grown, &text).await,
     }
 }

@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use carousel_commands::{
-    Effect, EffectIter, EffectSink, EffectsBuf, Exec, LogRoom, Tables, block_timeout_ms, effects_as,
-    execute as execute_command, looked_up_keys,
+    Effect, EffectIter, EffectSink, EffectsBuf, Exec, KeyEvent, LogRoom, Tables, block_timeout_ms,
+    effects_as, execute_with_events, looked_up_keys,
 };
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, KeyAccess};
 use carousel_protocol::resp::{Reply, ReplyWriter, parse_reply};
@@ -251,14 +251,14 @@ async fn on_copies(
         copy_keys(c, &more, CopyOf::Value, &mut tables).await?;
         passing.set(tables.used_bytes_of_keys());
     }
-    let (out, effects) = run_on(&mut tables, c, command, now);
+    let (out, effects, events) = run_on(&mut tables, c, command, now);
     if effects.len_bytes() > limits::WRITE_ARGUMENTS_BYTES_MAX {
         let text = "ERR what this command would write is too long for the log";
         return Ok(reply_of(c.caller.version, |out| out.error(text)));
     }
     let groups = effects.groups().map(|(slot, payload)| (slot, payload.to_vec()));
     match carry_out(c, spec, groups.collect()).await? {
-        Ok(()) => Ok(out),
+        Ok(()) => c.queue_events(events).await.map(|()| out),
         Err(text) => Ok(reply_of(c.caller.version, |out| out.error(&text))),
     }
 }
@@ -311,11 +311,11 @@ pub(crate) async fn on_stand_ins(
     c: &mut Coordinator,
     command: &OwnedCommand,
     keys: &[Vec<u8>],
-) -> Result<(Vec<u8>, Vec<(SlotId, Vec<u8>)>), Stopped> {
+) -> Result<(Vec<u8>, Vec<(SlotId, Vec<u8>)>, Vec<KeyEvent>), Stopped> {
     let (now, mut tables) = (c.handle.now_at(c.unix_ms), tables_of_copies(c));
     copy_keys(c, keys, CopyOf::Name, &mut tables).await?;
-    let (out, effects) = run_on(&mut tables, c, command, now);
-    Ok((out, effects.groups().map(|(slot, payload)| (slot, payload.to_vec())).collect()))
+    let (out, effects, events) = run_on(&mut tables, c, command, now);
+    Ok((out, effects.groups().map(|(slot, payload)| (slot, payload.to_vec())).collect(), events))
 }
 
 /// Where copies of keys are kept.
@@ -324,10 +324,18 @@ fn tables_of_copies(c: &Coordinator) -> Tables {
 }
 
 /// Executes a command on copies of its keys; returns its reply and what it changes.
-fn run_on(tables: &mut Tables, c: &Coordinator, command: &OwnedCommand, now: Now) -> (Vec<u8>, EffectSink) {
+fn run_on(
+    tables: &mut Tables,
+    c: &Coordinator,
+    command: &OwnedCommand,
+    now: Now,
+) -> (Vec<u8>, EffectSink, Vec<KeyEvent>) {
     let (mut out, mut effects) = (Vec::new(), EffectSink::new());
     effects.set_recording(true);
-    command.with_argv(|argv| {
+    if command.spec.flags.contains(Flags::WRITE) {
+        effects.set_event_classes(c.handle.node.settings().notify_keyspace_events);
+    }
+    let events = command.with_argv(|argv| {
         let first = command.spec.key_indices(argv).next().expect("it has keys");
         let mut exec = Exec {
             now,
@@ -344,9 +352,9 @@ fn run_on(tables: &mut Tables, c: &Coordinator, command: &OwnedCommand, now: Now
             is_alone: true,
             looks_beyond_slot: true,
         };
-        execute_command(command.spec, &mut exec, argv);
+        execute_with_events(command.spec, &mut exec, argv)
     });
-    (out, effects)
+    (out, effects, events)
 }
 
 /// What is copied of a key.

@@ -17,6 +17,7 @@ mod coroutine;
 mod cross;
 pub(crate) mod debug;
 pub(crate) mod each_shard;
+mod events;
 pub(crate) mod exec;
 pub(crate) mod hooks;
 mod locks;

@@ -159,6 +159,7 @@ impl ShardHandle {
 
     /// Wakes those who wait for something that may have happened.
     fn tell_news(&self) {
+        self.publish_key_events();
         if self.core.borrow_mut().take_news() {
             self.wake_waiting();
         }

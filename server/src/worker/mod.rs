@@ -462,6 +462,7 @@ impl ShardHandle {
         });
         let mut core = self.core.borrow_mut();
         core.effects.set_tracker(tracked.clone());
+        core.effects.set_event_classes(settings.notify_keyspace_events);
         core.value_bytes_max = self.bulk_bytes_max.get();
         core.is_cross_slot_strict = self.is_cross_slot_strict.get();
         core.refusals.endpoint_type = settings.cluster_preferred_endpoint_type;

@@ -60,7 +60,14 @@ pub(super) fn note(
         Some(last) if (last.database, &*last.key, last.cause) == (database, key, cause) => {
             last.aspects |= 1 << aspect as u8;
         }
-        _ => changes.push(Change { slot, database, key: key.into(), cause, sets: 0, aspects: 1 << aspect as u8 }),
+        _ => changes.push(Change {
+            slot,
+            database,
+            key: key.into(),
+            cause,
+            sets: 0,
+            aspects: 1 << aspect as u8,
+        }),
     };
     let expiry = |is_set| if is_set { Aspect::ExpirySet } else { Aspect::ExpiryRemoved };
     match *effect {

@@ -186,7 +186,9 @@ pub(super) fn apply(spec: &CommandSpec, argv: Argv<'_>, changes: &[Change], even
             }
         }
         Rule::FieldExpiry => {
-            events.add_if(Aspect::Contents, Class::Hash, "hset", first);
+            if spec.id == CommandId::HSetEx {
+                events.add(Class::Hash, "hset", first);
+            }
             if !has_keepttl_option(spec, argv) {
                 events.add_if(Aspect::ExpirySet, Class::Hash, "hexpire", first);
             }

@@ -1,9 +1,9 @@
-//! What a connection may keep in memory: requests that are not whole, and replies that are not read.
+//! Limits on a connection's memory: incomplete requests and unread replies.
 
 use super::serve::Connection;
 use crate::limits;
 
-/// Empties a buffer for its next use, and gives its memory back where it has grown.
+/// Clears a buffer for reuse, and frees it if it has grown large.
 #[inline]
 pub(crate) fn reuse<T>(buffer: &mut Vec<T>) {
     buffer.clear();
@@ -12,8 +12,8 @@ pub(crate) fn reuse<T>(buffer: &mut Vec<T>) {
     }
 }
 
-/// Makes room for `more` items. As a vector does by itself it takes twice the memory that there was, so that it seldom has to;
-/// but no more than `bytes_max`, unless they need it.
+/// Reserves space for `more` items. The capacity doubles, as usual, but exceeds `bytes_max` only if the items need
+/// that.
 pub(crate) fn grow<T>(buffer: &mut Vec<T>, more: usize, bytes_max: usize) {
     let least = buffer.len() + more;
     if least > buffer.capacity() {
@@ -23,15 +23,15 @@ pub(crate) fn grow<T>(buffer: &mut Vec<T>, more: usize, bytes_max: usize) {
 }
 
 impl Connection {
-    /// Is the batch to be sent before more is executed?
+    /// Whether the batch must be sent before more requests execute.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.batch.out.len() >= limits::BATCH_REPLY_BYTES_MAX
             || !self.batch.errands.is_empty() && self.batch.asked() >= self.asked_max
     }
 
-    /// Other shards were asked so many requests, and their replies are there. How long replies will be is not known when they
-    /// are asked for; so a connection that gets long ones asks for few at a time, and others for more and more.
+    /// Adjusts how many requests the next batch may forward, after the replies to `forwarded` requests have arrived.
+    /// Reply sizes are not known in advance. So the limit shrinks after long replies and doubles otherwise.
     pub(crate) fn fit_asking(&mut self, asked: usize) {
         let bytes = self.batch.out.len();
         self.asked_max = if bytes > limits::BATCH_REPLY_BYTES_MAX {
@@ -41,10 +41,10 @@ impl Connection {
         };
     }
 
-    /// Notes that the replies of the batch are about to be sent, behind those that wait; false where they are more than the client may let wait.
+    /// Accounts for the batch's replies before they are sent. Returns false if they exceed the output limit.
     ///
-    /// For the soft limit what the kernel has of those before waits too: no more are made until the client reads, and short ones
-    /// would never reach it.
+    /// The soft limit also counts unsent bytes in the kernel. No more replies are made until the client reads, so short
+    /// replies would otherwise never reach that limit.
     #[inline]
     pub(crate) fn begin_output(&self, waiting_bytes: usize) -> bool {
         let bytes = self.batch.out.len();
@@ -56,7 +56,7 @@ impl Connection {
         !self.is_too_slow(bytes)
     }
 
-    /// Whether so many bytes of replies are more than the client may let wait: then it is to be cut off.
+    /// Whether `bytes` of replies exceed the output limit. The caller must then disconnect the client.
     #[inline]
     pub(crate) fn is_too_slow(&self, bytes: usize) -> bool {
         let is_too_slow = bytes > self.handle.output_bytes_max() && !self.is_subscriber_within_limit(bytes);
@@ -72,7 +72,7 @@ impl Connection {
         self.session.client.is_subscriber() && bytes <= self.handle.node.subscriber_bytes_max()
     }
 
-    /// Everything has been sent but for what waits, whose number is kept where it is written.
+    /// Accounts for the end of a send. If a backlog remains, its task keeps the count.
     #[inline]
     pub(crate) fn end_output(&self, waiting_bytes: usize) {
         if waiting_bytes == 0 {
@@ -90,7 +90,7 @@ impl Connection {
         );
     }
 
-    /// May so many bytes that have been read and not executed stay? Otherwise the client is to be cut off.
+    /// Whether `bytes` of unexecuted input are within the limit. If not, the caller must disconnect the client.
     #[inline]
     pub(crate) fn may_keep_input(&self, bytes: usize) -> bool {
         self.session.client.set_input(bytes);

@@ -1,4 +1,4 @@
-//! What a client sends, read when there is use for it, or to learn that the client has gone.
+//! A client's input. It is read when the next request is needed, or early to detect a disconnect.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,18 +11,18 @@ use futures::future::LocalBoxFuture;
 use crate::limits;
 
 type ReaderOf<R> = <<R as Runtime>::Stream as Stream>::Reader;
-/// A read that has its reader and buffer, and gives them back.
+/// A read that owns its reader and buffer, and returns them.
 type Reading<R> = LocalBoxFuture<'static, (ReaderOf<R>, io::Result<usize>, Vec<u8>)>;
 
-/// See the module.
+/// The reading half of a connection.
 pub(crate) struct Input<R: Runtime> {
     /// `None` while `reading` has it.
     reader: Option<ReaderOf<R>>,
-    /// A read that was begun while the client or its replies waited: its bytes may be on their way, so it is never dropped.
+    /// An early read in progress. It is never dropped, because that could lose bytes.
     reading: Option<Reading<R>>,
-    /// What arrived meanwhile, in pieces of which each is as much as is read at once.
+    /// Bytes that were read early, in pieces of at most one full read.
     early: VecDeque<Vec<u8>>,
-    /// Their bytes.
+    /// Total length of `early`.
     early_bytes: usize,
     is_over: bool,
 }
@@ -32,7 +32,7 @@ impl<R: Runtime> Input<R> {
         Self { reader: Some(reader), reading: None, early: VecDeque::new(), early_bytes: 0, is_over: false }
     }
 
-    /// As [`Reader::read`]; what arrived early may be more than `buf` has room for.
+    /// As [`Reader::read`], but bytes that were read early may make `buf` grow.
     pub(crate) async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         if self.early.is_empty()
             && let Some(reader) = &mut self.reader
@@ -47,20 +47,20 @@ impl<R: Runtime> Input<R> {
             let read = reading.await;
             self.keep(read);
         }
-        // None is the end.
+        // No piece means the end of the input.
         let piece = self.early.pop_front().unwrap_or_default();
         self.early_bytes -= piece.len();
         buf.extend_from_slice(&piece);
         (Ok(piece.len()), buf)
     }
 
-    /// Bytes that have arrived before there was use for them.
+    /// Number of bytes that were read early.
     pub(crate) fn early_bytes(&self) -> usize {
         self.early_bytes
     }
 
-    /// Ready when the client has gone, or has sent more than `bytes_max`. What it sends until then is kept for the next
-    /// read; it is read however much that is, as its end comes behind it.
+    /// Ready when the client has disconnected, or has sent more than `bytes_max`. The end of the stream comes after all
+    /// its data, so this reads that data and keeps it for the next read.
     pub(crate) fn poll_gone(&mut self, context: &mut Context<'_>, bytes_max: usize) -> Poll<()> {
         while !self.is_over && self.early_bytes <= bytes_max {
             ready!(self.poll_early(context));
@@ -68,8 +68,7 @@ impl<R: Runtime> Input<R> {
         Poll::Ready(())
     }
 
-    /// Keeps what the client sends for the next read, as long as that is no more than `bytes_max`: the rest stays with the
-    /// kernel, and with the client.
+    /// Buffers up to `bytes_max` of input for the next read. The rest stays in the kernel or with the client.
     pub(crate) fn read_ahead(&mut self, context: &mut Context<'_>, bytes_max: usize) {
         let is_room = |early_bytes| early_bytes + limits::READ_BYTES_MIN <= bytes_max;
         while !self.is_over && is_room(self.early_bytes) && self.poll_early(context).is_ready() {}

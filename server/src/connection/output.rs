@@ -1,8 +1,7 @@
-//! What a connection writes to.
+//! A client's output.
 //!
-//! Nothing more is executed for a client that does not take its replies, unless `client-output-buffer-limit` has a hard limit:
-//! then that says how much may wait. So such a client's next requests are executed meanwhile, their replies wait here, and a
-//! task of their own writes them as the client takes them.
+//! Normally no further request executes while a client does not read its replies. If `client-output-buffer-limit` has a
+//! hard limit, execution continues up to that limit. The replies then wait in a backlog, which a separate task writes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -22,23 +21,23 @@ use crate::limits;
 use crate::worker::ShardHandle;
 
 pub(crate) type WriterOf<R> = <<R as Runtime>::Stream as Stream>::Writer;
-/// A write that has its writer and buffer, and gives them back.
+/// A write that owns its writer and buffer, and returns them.
 type Writing<W> = LocalBoxFuture<'static, (W, io::Result<()>, Vec<u8>)>;
 
-/// See the module.
+/// The writing half of a connection.
 pub(crate) struct Output<R: Runtime> {
     /// `None` while the backlog has it.
     writer: Option<WriterOf<R>>,
     backlog: Option<Rc<Backlog<WriterOf<R>>>>,
 }
 
-/// Replies that wait until the client has taken those before them.
+/// Replies that wait until the client has read the earlier ones.
 struct Backlog<W> {
-    /// In pieces of about [`limits::READ_BYTES_MAX`] or more, so that memory is given back as the client takes them.
+    /// Pieces of roughly [`limits::READ_BYTES_MAX`] or more, so that memory is freed as the client reads.
     pieces: RefCell<VecDeque<Vec<u8>>>,
-    /// Their bytes, with those that are being written.
+    /// Their total length, including the write in progress.
     bytes: Cell<usize>,
-    /// How it ended, with the writer: everything is written, or writing has failed.
+    /// The writer and the result, once everything is written or a write has failed.
     end: Cell<Option<(W, io::Result<()>)>>,
     has_ended: LocalNotify,
 }
@@ -48,19 +47,20 @@ impl<R: Runtime> Output<R> {
         Self { writer: Some(writer), backlog: None }
     }
 
-    /// To write to, unless replies wait.
+    /// The writer, unless the backlog has it.
     #[inline]
     pub(crate) fn writer(&mut self) -> Option<&mut WriterOf<R>> {
         self.writer.as_mut()
     }
 
-    /// Bytes of replies that wait here.
+    /// Bytes in the backlog.
     #[inline]
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.backlog.as_ref().map_or(0, |backlog| backlog.bytes.get())
     }
 
-    /// Sends that, or lets it wait if the client does not take it soon. Returns the buffer, if it is done with.
+    /// Sends the bytes, or moves them to the backlog if the client does not read them soon. Returns the buffer if it
+    /// can be reused.
     pub(crate) async fn send_or_keep(
         &mut self,
         bytes: Vec<u8>,
@@ -103,7 +103,7 @@ impl<R: Runtime> Output<R> {
         (Ok(()), Vec::new())
     }
 
-    /// Waits until nothing waits any more. An error where it could not be sent.
+    /// Waits until the backlog is written. Fails if a write failed.
     pub(crate) async fn all_sent(&mut self) -> io::Result<&mut WriterOf<R>> {
         if let Some(backlog) = &self.backlog {
             backlog.has_ended.wait().await;
@@ -112,7 +112,7 @@ impl<R: Runtime> Output<R> {
         Ok(self.writer.as_mut().expect("nobody else has it"))
     }
 
-    /// Has the writer again if all is written.
+    /// Takes the writer back if the backlog has ended.
     fn take_back(&mut self) -> io::Result<()> {
         let Some((writer, result)) = self.backlog.as_ref().and_then(|backlog| backlog.end.take()) else {
             return Ok(());
@@ -134,7 +134,7 @@ impl<W: Writer> Backlog<W> {
         }
     }
 
-    /// Writes what waits and what is added meanwhile.
+    /// Writes the backlog, including what is added meanwhile.
     async fn write_all(
         self: Rc<Self>,
         mut writing: Writing<W>,

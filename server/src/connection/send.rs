@@ -1,7 +1,7 @@
-//! Sending a batch's replies.
+//! Sends a batch's replies.
 //!
-//! Many clients send all requests of a pipeline before they read the first reply. Once what the system keeps for both
-//! directions is full, neither side would ever go on: so who does not take replies is read from meanwhile.
+//! Many clients send a whole pipeline before they read the first reply. Once the socket's buffers are full in both
+//! directions, that would deadlock. So the connection reads ahead while a send is stalled.
 
 use std::future::poll_fn;
 use std::io;
@@ -15,7 +15,7 @@ use super::output::{Output, WriterOf};
 use super::serve::Connection;
 use crate::limits;
 
-/// Whether everything was sent, or waits within the limits; and the buffer.
+/// Success if everything was sent or fits the backlog, and the buffer for reuse.
 type Sent = (io::Result<()>, Vec<u8>);
 
 impl Connection {
@@ -29,22 +29,22 @@ impl Connection {
         bytes: Vec<u8>,
     ) -> Sent {
         let mut sending = pin!(writer.write_all(bytes));
-        // Nearly always this is all: the system has room for the replies.
+        // Nearly always the socket's buffer takes everything at once.
         match poll_fn(|context| Poll::Ready(sending.as_mut().poll(context))).await {
             Poll::Ready(sent) => sent,
             Poll::Pending => Box::pin(self.read_until_sent(sending, input)).await,
         }
     }
 
-    /// As [`Self::write`], where replies may wait already: with a hard limit, the client's next requests are executed while it does not
-    /// take these. An error where they are more than that.
+    /// As [`Self::write`], but with a hard output limit the replies may go to the backlog, so that later requests can
+    /// execute. Fails if the backlog exceeds the limit.
     pub(crate) async fn send_within_limit<R: Runtime>(
         &self,
         output: &mut Output<R>,
         input: &mut Input<R>,
         bytes: Vec<u8>,
     ) -> Sent {
-        // Who has not said the password gets no memory for that; nor does anybody once the limit is gone.
+        // An unauthenticated client gets no backlog. Neither does any client once the limit is removed.
         if self.caller().user.is_none() || !self.handle.has_hard_output_limit() {
             return match self.all_sent(output, input).await {
                 Ok(writer) => self.write(writer, input, bytes).await,
@@ -67,16 +67,16 @@ impl Connection {
         self.read_until_sent(pin!(output.all_sent()), input).await
     }
 
-    /// Waits until that has been sent, and reads ahead from a client that lets it wait for long.
+    /// Awaits a send, and reads ahead if it stalls.
     pub(crate) async fn read_until_sent<T, R: Runtime>(
         &self,
         mut sending: Pin<&mut impl Future<Output = T>>,
         input: &mut Input<R>,
     ) -> T {
-        // Who only reads more slowly than it is sent to takes them soon, and reading ahead would be in vain.
+        // Wait a little first. A client that merely reads slowly needs no read-ahead.
         let (mut patience, mut is_patient) = (pin!(R::sleep(limits::SEND_PATIENCE)), true);
         let read_before = self.input.len();
-        // Who has not said the password gets no memory for that.
+        // An unauthenticated client gets no read-ahead buffer.
         let ahead_bytes_max = if self.caller().user.is_some() {
             self.handle.input_bytes_max().saturating_sub(read_before)
         } else {
@@ -88,7 +88,8 @@ impl Connection {
             }
             is_patient = is_patient && patience.as_mut().poll(context).is_pending();
             if !is_patient {
-                // The end of what it sends is not yet its own: it may have closed that direction only. If not, sending fails.
+                // The end of the input is no reason to stop: the client may have closed only that direction. If not,
+                // the send fails.
                 input.read_ahead(context, ahead_bytes_max);
                 self.session.client.set_input(read_before + input.early_bytes());
             }

@@ -1,11 +1,10 @@
-//! COPY, RENAME and RENAMENX of big collections, in steps.
+//! `COPY`, `RENAME` and `RENAMENX` of big collections, in steps.
 //!
-//! A key gets another name in its slot at once. A copy of a big collection, though, and one that goes to another slot, is
-//! made item by item, which for millions of them takes seconds. So its slots are locked as for any transaction, and the
-//! copy is made a piece per turn, while all other slots are served.
+//! A rename within a slot takes constant time. A copy, or a rename into another slot, goes item by item and can take
+//! seconds. So the command locks its slots and copies one piece per event-loop iteration. Other slots stay available.
 //!
-//! It grows under a name that nobody has, in the slot that it is for, and gets its own name when it is complete. So where
-//! the disk fills up half way, nothing has happened but that this name came and went.
+//! The copy grows under an unused name in its destination slot, and is renamed when it is complete. If the disk fills
+//! up before that, the partial copy is deleted and neither key has changed.
 
 use std::borrow::Cow;
 
@@ -28,15 +27,15 @@ use super::cross;
 use crate::limits;
 use crate::worker::Stopped;
 
-/// Whether copying that key takes so long that it is done in steps.
+/// Whether the key is big enough to be copied in steps.
 pub(crate) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool {
     entry_of(core, key_slot(key), database, key).is_some_and(|entry| {
         ItemPosition::start_of(entry.value()).is_some() && entry.used_bytes() > limits::COPY_STEP_BYTES
     })
 }
 
-/// How often the key was used that a command is to rename, where uses are counted. No effect says that, and without it a hot key
-/// would be among the first to be evicted under its new name.
+/// The LFU counter of a key that is about to be renamed, under an LFU policy. Effects do not carry the counter, and
+/// without it a hot key would be among the first to be evicted under its new name.
 pub(crate) async fn use_of_renamed(
     c: &mut Coordinator,
     command: &OwnedCommand,
@@ -57,7 +56,7 @@ pub(crate) async fn use_of_renamed(
     .await
 }
 
-/// Notes what [`use_of_renamed`] found before the command under the new name, if the key has that now.
+/// Gives the new name the counter that [`use_of_renamed`] found, if the rename has happened.
 pub(crate) async fn pass_use_on(
     c: &mut Coordinator,
     command: &OwnedCommand,
@@ -75,7 +74,7 @@ pub(crate) async fn pass_use_on(
     .await
 }
 
-/// What is under a name in a slot, whether or not its time has come.
+/// A key's entry, even if it has expired.
 fn entry_of<'t>(core: &'t Shard, slot: SlotId, database: Database, key: &[u8]) -> Option<EntryRef<'t>> {
     core.tables.table(slot, database).get(core.tables.hasher().hash(key), key)
 }
@@ -83,7 +82,7 @@ fn entry_of<'t>(core: &'t Shard, slot: SlotId, database: Database, key: &[u8]) -
 /// Executes a command that copies a key that [`takes_steps`]; returns its reply.
 pub(crate) async fn in_steps(c: &mut Coordinator, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
     let args = args_of(command);
-    // What it does is seen from keys that stand in for the real ones.
+    // Run the command on small stand-in keys to learn its effects.
     let (reply, groups, events) = cross::on_stand_ins(c, command, &args[1..3]).await?;
     let source: KeyPlace = (key_slot(&args[1]), command.database, args[1].clone().into());
     let (mut changes, mut grown) = (Vec::new(), None);
@@ -115,7 +114,7 @@ pub(crate) async fn in_steps(c: &mut Coordinator, command: &OwnedCommand) -> Res
     }
 }
 
-/// Takes back what has grown; returns the error reply.
+/// Deletes the partial copy, and returns the error reply.
 async fn fail(c: &mut Coordinator, grown: Option<KeyPlace>, text: &str) -> Result<Vec<u8>, Stopped> {
     if let Some((slot, database, key)) = grown {
         let mut change = EffectsBuf::default();
@@ -126,8 +125,8 @@ async fn fail(c: &mut Coordinator, grown: Option<KeyPlace>, text: &str) -> Resul
     Ok(reply_of(c.caller.version, |out| out.error(text)))
 }
 
-/// Makes a copy of a big collection at `place`, without its expiry; or a part of it, where there is no room: then it is the
-/// error reply.
+/// Copies a big collection to `place`, without its expiry. The inner error is the reply if space runs out. A partial
+/// copy may remain then.
 async fn grow(
     c: &mut Coordinator,
     spec: &'static CommandSpec,
@@ -139,12 +138,12 @@ async fn grow(
     loop {
         let (of, at) = (source.clone(), place.clone());
         let Some((piece, behind)) = c.act(from, move |_, core| piece_of(core, &of, next, &at)).await? else {
-            // The cluster has taken the slot away in the middle of it.
+            // The slot has changed its primary meanwhile.
             return Ok(Err(TRY_AGAIN.into()));
         };
         let (slot, names) = (place.0, 4 * (source.2.len() + place.2.len()));
         let grown = c.act(to, move |handle, core| {
-            // Room is left for what comes behind the last piece.
+            // Also reserve space for the effects that follow the last piece.
             let need = Need::of(spec, piece.len() + names + limits::COPY_STEP_BYTES);
             need.take(is_exec, handle, core)?;
             core.change(handle.now(), slot, &piece);
@@ -161,8 +160,7 @@ async fn grow(
     }
 }
 
-/// The place of a name that nothing has in that slot and database. It need not be one of that slot: by the time
-/// that anybody looks, nothing has it any more.
+/// An unused key name in that slot and database. It need not hash to that slot, because it is gone before the unlock.
 async fn unused_place(c: &mut Coordinator, (slot, database, near): KeyPlace) -> Result<KeyPlace, Stopped> {
     let shard = c.handle.owner(slot);
     c.act(shard, move |_, core| {
@@ -173,8 +171,8 @@ async fn unused_place(c: &mut Coordinator, (slot, database, near): KeyPlace) -> 
     .await
 }
 
-/// The items of a collection from `from` on, about [`limits::COPY_STEP_BYTES`] of them, as encoded effects on the key of
-/// another place; and where the next ones begin. `None` where the collection is not there any more.
+/// Encodes about [`limits::COPY_STEP_BYTES`] of a collection's items, starting at `from`, as effects on the destination
+/// key. Also returns the position of the next piece. `None` if the collection no longer exists.
 fn piece_of(
     core: &Shard,
     (slot, database, key): &KeyPlace,

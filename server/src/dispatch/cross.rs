@@ -1,8 +1,8 @@
-//! Commands on keys of several shards that no shard can execute alone.
+//! Multi-shard commands that cannot be split into one independent part per shard.
 //!
-//! Those that take an element from one key and perhaps give it to another are made of commands on one key each. All others
-//! are executed here, on copies of all their keys, and what they change is carried out where the keys are. The slots of
-//! all keys are locked meanwhile, so nobody can tell.
+//! Commands that pop or move an element are composed of single-key commands. All others run on temporary copies of
+//! their keys, and their effects are then applied on the keys' shards. The slots are locked throughout, so both are
+//! atomic.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -32,7 +32,8 @@ use carousel_commands::SplitRead;
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// Executes a command whose keys are on several shards, which have room for its arguments; returns its reply.
+/// Executes a command whose keys are on several shards, and returns its reply. Space for its arguments must be
+/// reserved.
 ///
 /// # Errors
 /// A shard refused a step.
@@ -70,22 +71,22 @@ fn is_end(text: &[u8]) -> bool {
 }
 
 impl Coordinator {
-    /// Executes a command on one key, as a step of a write, and reads its reply.
+    /// Executes a single-key command as one step of a write, and parses its reply.
     ///
     /// # Errors
-    /// That reply, where it is an error.
+    /// The reply is an error.
     async fn ask(&mut self, database: Database, key: &[u8], args: &[&[u8]]) -> Result<Reply, Failure> {
         let shard = self.handle.owner(key_slot(key));
         read(&self.run_step(shard, OwnedCommand::command(database, args)).await?)
     }
 
-    /// As [`Self::ask`], where another shard has done its part.
+    /// As [`Self::ask`], for a step that must not fail because another shard has already written.
     async fn complete(&mut self, database: Database, key: &[u8], args: &[&[u8]]) -> Result<Reply, Failure> {
         let shard = self.handle.owner(key_slot(key));
         read(&self.run_part(shard, OwnedCommand::command(database, args)).await?)
     }
 
-    /// What `TYPE` says of a key.
+    /// The `TYPE` of a key.
     async fn type_of(&mut self, database: Database, key: &[u8]) -> Result<Vec<u8>, Failure> {
         match self.ask(database, key, &[b"TYPE", key]).await? {
             Reply::Simple(name) => Ok(name.into_bytes()),
@@ -114,13 +115,13 @@ async fn move_member(c: &mut Coordinator, db: Database, args: &[Vec<u8>]) -> Res
     if c.ask(db, source, &[b"SISMEMBER", source, member]).await? == Reply::Integer(0) {
         return Ok(reply_of(version, |out| out.integer(0)));
     }
-    // First there, then gone here: whatever refuses the first has changed nothing.
+    // Add before removing: if the addition is refused, nothing has changed.
     c.ask(db, target, &[b"SADD", target, member]).await?;
     c.complete(db, source, &[b"SREM", source, member]).await?;
     Ok(reply_of(version, |out| out.integer(1)))
 }
 
-/// `LMOVE source destination from to`, and its like.
+/// `LMOVE source destination from to`, and its variants.
 async fn move_element(
     c: &mut Coordinator,
     db: Database,
@@ -141,7 +142,7 @@ async fn move_element(
         Reply::Bulk(element) => element,
         other => unreachable!("a list is never empty, and yet {other:?}"),
     };
-    // As with a member of a set. How long the element is, is known only now.
+    // Push before popping: if the push is refused, nothing has changed. Only now is the element's length known.
     let push: &[u8] = if is_left(to) { b"LPUSH" } else { b"RPUSH" };
     c.ask(db, target, &[push, target, &element]).await?;
     let pop: &[u8] = if is_left(from) { b"LPOP" } else { b"RPOP" };
@@ -176,11 +177,11 @@ async fn set_if_none_exists(c: &mut Coordinator, command: &OwnedCommand) -> Resu
     Ok(reply_of(version, |out| out.integer(1)))
 }
 
-/// Commands that do something to the first of their keys that has elements.
+/// Commands that pop from the first of their keys that has elements.
 async fn first_of(c: &mut Coordinator, command: &OwnedCommand, args: &[Vec<u8>]) -> Result<Vec<u8>, Stopped> {
     let spec = command.spec;
     let indices = command.with_argv(|argv| spec.key_indices(argv).collect::<Vec<_>>());
-    // The keys stand together; each time, one of them stands there alone.
+    // The keys are adjacent arguments. Each attempt runs the command with just one of them.
     let (first, end) = (indices[0], indices[indices.len() - 1] + 1);
     let mut with_one: Vec<&[u8]> = args[..=first].iter().chain(&args[end..]).map(Vec::as_slice).collect();
     if spec.keys.count_at > 0 {
@@ -188,7 +189,7 @@ async fn first_of(c: &mut Coordinator, command: &OwnedCommand, args: &[Vec<u8>])
     }
     let mut there = keys_there(c, command.database, args, indices).await?;
     if there.is_empty() {
-        // The command itself says that there is nothing, or what is wrong with it.
+        // Run it once anyway, for its nil reply or its syntax error.
         there.push(first);
     }
     let nothing = reply_of(c.caller.version, |out| out.null_array());
@@ -203,7 +204,7 @@ async fn first_of(c: &mut Coordinator, command: &OwnedCommand, args: &[Vec<u8>])
     Ok(nothing)
 }
 
-/// Which of the arguments at `indices` are keys that are there, in the same order; each shard is asked once.
+/// Those of `indices` whose keys exist, in ascending order. Asks each shard once.
 pub(crate) async fn keys_there(
     c: &mut Coordinator,
     database: Database,
@@ -226,7 +227,7 @@ pub(crate) async fn keys_there(
     Ok(there)
 }
 
-/// Executes a command on copies of its keys and carries out what it changes.
+/// Executes a command on copies of its keys, and applies its effects to the real keys.
 async fn on_copies(
     c: &mut Coordinator,
     command: &OwnedCommand,
@@ -235,7 +236,7 @@ async fn on_copies(
     let spec: &'static CommandSpec = command.spec;
     let keys = command.with_argv(|argv| spec.key_indices(argv).map(|i| args[i].clone()).collect::<Vec<_>>());
     let now = c.handle.now_at(c.unix_ms);
-    // (What is declared last is dropped first.)
+    // Locals are dropped in reverse order, so `passing` outlives the copies that it counts.
     let (mut passing, mut tables) = (Passing::default(), tables_of_copies(c));
     use_keys(c, command, args).await?;
     copy_keys(c, &keys, CopyOf::Value, &mut tables).await?;
@@ -263,8 +264,8 @@ async fn on_copies(
     }
 }
 
-/// The keys that a command reads count as used, which the making of copies is not: else those that are only read together with
-/// keys of other shards would be the first to be evicted.
+/// Marks the keys that a command reads as used. Copying does not, so keys that only multi-shard commands read would be
+/// evicted first.
 async fn use_keys(c: &mut Coordinator, command: &OwnedCommand, args: &[Vec<u8>]) -> Result<(), Stopped> {
     let mut touch = vec![&b"TOUCH"[..]];
     command.with_argv(|argv| {
@@ -279,8 +280,8 @@ async fn use_keys(c: &mut Coordinator, command: &OwnedCommand, args: &[Vec<u8>])
     Ok(())
 }
 
-/// Carries out what a command changes, by slot, where the keys are. Or nothing of it, where a log or the memory has no
-/// room: then it is the error reply.
+/// Applies effects, grouped by slot, on their shards. If a log or the memory lacks space, applies none of them, and the
+/// inner error is the reply.
 pub(crate) async fn carry_out(
     c: &mut Coordinator,
     spec: &'static CommandSpec,
@@ -305,8 +306,8 @@ pub(crate) async fn carry_out(
     Ok(Ok(()))
 }
 
-/// Executes a command as if each of its keys that is there were a string, which holds the key's name. Returns its reply and
-/// what it would change, by slot.
+/// Executes a command as if each existing key were a string that holds its own name. Returns the reply, the effects by
+/// slot and the keyspace events.
 pub(crate) async fn on_stand_ins(
     c: &mut Coordinator,
     command: &OwnedCommand,
@@ -318,12 +319,12 @@ pub(crate) async fn on_stand_ins(
     Ok((out, effects.groups().map(|(slot, payload)| (slot, payload.to_vec())).collect(), events))
 }
 
-/// Where copies of keys are kept.
+/// Empty tables for copies of keys.
 fn tables_of_copies(c: &Coordinator) -> Tables {
     Tables::for_copies(KeyHasher::new(c.handle.core.borrow().tables.hasher().hash(b"copies")))
 }
 
-/// Executes a command on copies of its keys; returns its reply and what it changes.
+/// Executes a command on copies of its keys, and returns its reply, effects and keyspace events.
 fn run_on(
     tables: &mut Tables,
     c: &Coordinator,
@@ -347,7 +348,7 @@ fn run_on(
             database_count: c.handle.core.borrow().options.databases,
             value_bytes_max: c.handle.core.borrow().value_bytes_max,
             owned: &|_| true,
-            // What it writes is known when it has run; the logs are asked then.
+            // The size of the effects is known only afterwards. Log space is reserved then.
             room: LogRoom::new(&|_| Ok(())),
             is_alone: true,
             looks_beyond_slot: true,
@@ -378,7 +379,7 @@ async fn copy_keys(
         let copied = c.act(shard, move |_, core| {
             let copies = keys.iter().map(|key| {
                 let (slot, mut payload) = (key_slot(key), EffectsBuf::default());
-                // In each database: COPY has two.
+                // Copy from every database, because `COPY` can name a second one.
                 for (database, _) in core.tables.tables_of(slot) {
                     if let Some(entry) =
                         core.tables.peek(core.tables.key_at(slot, database, key), key, now_ms)

@@ -1,4 +1,4 @@
-//! The clients of a shard: how they come, and how silent ones go.
+//! Disconnects idle clients and slow readers, and implements `DEBUG SLEEP`.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ impl ShardHandle {
         }
     }
 
-    /// No shard of the node does anything for so long, as for `DEBUG SLEEP`.
+    /// Blocks all shards of the node for this long, for `DEBUG SLEEP`.
     pub(crate) fn stand_still(&self, duration: Duration) {
         for (i, mailbox) in self.mailboxes.iter().enumerate() {
             if i != self.id.index() {
@@ -29,7 +29,7 @@ impl ShardHandle {
         std::thread::sleep(duration);
     }
 
-    /// Closes clients that let more replies wait, and for longer, than the setting `client-output-buffer-limit` allows.
+    /// Disconnects clients that have exceeded the soft `client-output-buffer-limit` for too long.
     pub(super) fn close_slow_readers(&self, now: Now) {
         let limits = self.node.settings().client_output_buffer_limit;
         let clients = match limits.normal.has_soft() {
@@ -52,7 +52,7 @@ impl ShardHandle {
         }
     }
 
-    /// Closes clients that have been silent for longer than the setting `timeout` allows.
+    /// Disconnects clients that have been idle for longer than the `timeout` setting.
     pub(super) fn close_idle_clients(&self, now: Now) {
         let timeout_ms = u64::from(self.node.settings().timeout_s) * 1000;
         if timeout_ms == 0 {

@@ -1,4 +1,5 @@
-//! The end of a turn: what it made goes to replicas and into the log, and when it is durable, acks and replies go.
+//! The end of an event-loop iteration. Its records go to the replicas and to the log. Once they are durable, acks and
+//! replies are released.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -18,47 +19,48 @@ use crate::control_request::ToControl;
 use crate::metrics::event;
 use crate::settings::AppendFsync;
 
-/// While so much is queued on a link, the lag of replicas is checked at every turn, and not only at ticks.
+/// While a link has this much queued, replica lag is checked in every iteration instead of every tick.
 const LAG_CHECKED_BYTES: usize = 256 * 1024;
 
-/// What waits for the end of a turn, or for its durability.
+/// What waits for an iteration to end or to become durable.
 #[derive(Default)]
 pub(super) struct IterationEnd {
-    /// The turn is to be ended.
+    /// Set when the iteration has output.
     pub(super) asked: LocalNotify,
-    /// Waits for fdatasync: per turn, what may leave then.
+    /// Iterations that wait for `fdatasync`, each with the messages to send afterwards.
     unsynced: RefCell<VecDeque<Unsynced>>,
-    /// Promises of this turn.
+    /// Replies to this iteration's seals.
     seals: RefCell<Vec<SealAnswer>>,
-    /// Seals asked for before this process may say anything of its copies.
+    /// Seals that arrived before this process could report on its copies.
     early_seals: RefCell<Vec<EarlySeal>>,
-    /// The disk is at the log of some shard for too long.
+    /// The sync of some shard's log is overdue.
     is_any_late: Cell<bool>,
     put_off: RefCell<PutOff>,
     /// Copies have been set aside, and the log has said so.
     has_set_aside: Cell<bool>,
 }
 
-/// Turns that this shard's log has and that wait for the others', because the disk is at one of them for too long.
+/// Iterations that are durable in this shard's log, but wait because some log's sync is overdue.
 #[derive(Default)]
 struct PutOff {
-    /// The last, and the ends of all logs when it was put off: it waits no longer than until those are synced.
+    /// The last iteration of the first group, and the ends of all logs when it was deferred. It waits at most until
+    /// those are synced.
     first: Option<(u64, Vec<u64>)>,
-    /// The last of those that came since.
+    /// The last iteration that was deferred since then.
     next: Option<u64>,
 }
 
-/// Who asked for a seal, and what it is told when the promise is durable.
+/// The receiver of a seal's reply, and the reply to send once the promise is durable.
 type SealAnswer = (oneshot::Sender<SealReply>, SealReply);
 
-/// A seal that waits for the process to begin: epoch, slots, and who gets the reports.
+/// A seal that waits for the process to begin: the epoch, the slots and the receiver of the reports.
 type EarlySeal = (Epoch, Arc<Vec<SlotId>>, oneshot::Sender<SealReply>);
 
 struct Unsynced {
     turn: u64,
     to_primaries: Vec<(LinkId, Vec<u8>)>,
     seals: Vec<SealAnswer>,
-    /// Since when on the shard's clock, where the time that it takes is watched.
+    /// When the wait began, if the latency monitor times it.
     since_ns: Option<u64>,
 }
 
@@ -66,8 +68,8 @@ impl ShardHandle {
     /// Promises an epoch and reports when that is durable; see [`carousel_shard::Shard::seal`].
     pub(super) fn seal(&self, epoch: Epoch, slots: Arc<Vec<SlotId>>, reply: oneshot::Sender<SealReply>) {
         if !self.core.borrow().has_begun() {
-            // The node that restarted is most often the best successor of itself, and moments from being able to
-            // report: answered with nothing, the coordinator would choose among the others.
+            // A restarted node is usually its own best successor, and can report in a moment. After an empty reply, the
+            // recovery would choose among the other copies.
             self.turn_end.early_seals.borrow_mut().push((epoch, slots, reply));
             return;
         }
@@ -79,17 +81,17 @@ impl ShardHandle {
         self.touch();
     }
 
-    /// The process has begun: answers those who asked before.
+    /// Answers the seals that arrived before the process began.
     pub(super) fn seal_early_ones(&self) {
         for (epoch, slots, reply) in self.turn_end.early_seals.take() {
             self.seal(epoch, slots, reply);
         }
     }
 
-    /// Ends the turn. Returns whether there is more to do at once.
+    /// Ends the iteration. Returns whether more work is ready.
     fn end_turn<R: Runtime>(self: &Rc<Self>) -> bool {
         if !self.is_running.get() {
-            // The log is closed: what came behind that is nowhere, and acknowledged to nobody.
+            // The log is closed. Later changes are neither logged nor acknowledged.
             return false;
         }
         let output = self.core.borrow_mut().end_turn();
@@ -117,12 +119,12 @@ impl ShardHandle {
                     self.synced(output.turn);
                 }
             }
-            // What could not be written is never acknowledged: neither here nor to a primary.
+            // A failed write is never acknowledged, to a client or to a primary.
             Err(error) => self.log_failed(&error),
         }
         self.tell_news();
-        // A change is ready by what earlier turns made durable, so it is proposed whatever became of this one; its slot
-        // waits for the outcome.
+        // A slot change depends only on earlier iterations, so it is proposed even if this one failed. Its slot waits
+        // for the outcome.
         if !output.changes.is_empty() {
             self.tell_controller(Event::Changes(output.changes));
         }
@@ -135,7 +137,7 @@ impl ShardHandle {
         output.more
     }
 
-    /// Saves copies that this turn has replaced. If that fails, the log must not record their replacement.
+    /// Saves copies that this iteration has replaced. If that fails, the log must not record their replacement.
     fn set_aside(self: &Rc<Self>, commands: &[u8]) {
         if commands.is_empty() {
             return;
@@ -152,12 +154,12 @@ impl ShardHandle {
         }
     }
 
-    /// Whether the time is watched that a turn takes to be synced, if it waits for that.
+    /// Whether the latency monitor times this iteration's sync.
     fn watches_sync(&self, waits: bool) -> bool {
         waits && self.timing().spike_ms.is_some() && self.node.settings().appendfsync == AppendFsync::Always
     }
 
-    /// Wakes those who wait for something that may have happened.
+    /// Wakes the waiting requests if the shard has news for them.
     fn tell_news(&self) {
         self.publish_key_events();
         if self.core.borrow_mut().take_news() {
@@ -166,10 +168,10 @@ impl ShardHandle {
         self.end_batch();
     }
 
-    /// Everything of the turns up to `turn` is as durable as `appendfsync` says, as far as this shard's log goes.
+    /// This shard's log has all iterations up to this one, as durably as `appendfsync` requires.
     pub(super) fn synced(&self, turn: u64) {
         if self.core.borrow().has_lost_log() {
-            // Its own log may be well.
+            // The failed log may be another shard's.
             return;
         }
         if self.waits_for_other_logs() {
@@ -180,7 +182,7 @@ impl ShardHandle {
         self.acknowledge(turn);
     }
 
-    /// What waited for the turns up to `turn` may leave.
+    /// Releases the acks and replies of all iterations up to this one.
     fn acknowledge(&self, turn: u64) {
         self.core.borrow_mut().durable(turn);
         loop {
@@ -205,7 +207,7 @@ impl ShardHandle {
     }
 
     fn send_to_replicas(&self, sends: Vec<(PeerIndex, Vec<u8>)>) {
-        // Before these bytes count: one large write does not make a replica slow.
+        // Check before queuing these bytes: one large write does not make a replica slow.
         if self.links_out.borrow().values().any(|out| out.queued_bytes() > LAG_CHECKED_BYTES) {
             self.drop_slow_replica(self.now());
         }
@@ -221,20 +223,20 @@ impl ShardHandle {
         let _ = self.control.send(ToControl::Controller(event));
     }
 
-    /// Ends the last turn. Returns whether the log was closed cleanly.
+    /// Ends the last iteration. Returns whether the log was closed cleanly.
     pub(super) fn stop(&self) -> bool {
         self.is_running.set(false);
         self.core.close();
-        // The last line of the log says what is not on disk.
+        // The server's last log line uses these counters to report unsaved changes.
         self.publish_metrics();
         let Some(log) = self.log.take() else { return true };
         if !self.core.borrow().has_begun() {
-            // Nothing was written, and the marks of the process before tell the next start what this one found.
+            // Nothing was written, so the previous process's marks are still right for the next start.
             return true;
         }
         let mut rest = self.core.borrow_mut().end_turn();
         if !rest.set_aside.is_empty() {
-            // Nothing of this turn was acknowledged, and without it the log keeps the old copies.
+            // Nothing of this iteration was acknowledged, and without it the log keeps the old copies.
             rest.log.clear();
         }
         match log.close(&rest.log, self.incarnation.get()) {
@@ -252,7 +254,8 @@ impl ShardHandle {
         }
     }
 
-    /// Tries again what found no room on the disk. Not within a turn: its records know already where in the log they will be.
+    /// Retries writes that failed on a full disk. Not within an iteration: its records already have their log
+    /// positions.
     pub(super) fn retry_log(self: &Rc<Self>) {
         if self.core.borrow().turn_log_bytes() > 0 {
             return;
@@ -264,20 +267,21 @@ impl ShardHandle {
         self.note_log_position();
     }
 
-    /// What a command or transaction over several shards wrote counts when all their logs have it, and so does all that came behind
-    /// it in its slots. So while the disk is at one log for too long, no shard acknowledges more than all logs have synced.
+    /// A multi-shard write, and everything after it in its slots, survives a crash only if all its shards have logged
+    /// it. So while one log's sync is overdue, no shard acknowledges more than all logs have synced.
     fn waits_for_other_logs(&self) -> bool {
         self.turn_end.is_any_late.get() && self.counts_with_others()
     }
 
-    /// Whether what is in this shard's log may count only with what is in the others', and no other node has it. That is so also
-    /// where commands may not cross slots: a `FLUSHALL` has its part in all logs.
+    /// Whether this shard's log may depend on the other shards' logs, with no copy on another node. This holds even if
+    /// commands may not cross slots, because `FLUSHALL` writes to every log.
     fn counts_with_others(&self) -> bool {
         let has_one_copy = |state: &Arc<ClusterState>| state.members.len() < 2 || state.replicas < 2;
         self.shard_count > 1 && self.core.borrow().cluster().is_none_or(has_one_copy)
     }
 
-    /// Looks whether the disk is at any shard's log for too long, and goes on with what had to wait for that.
+    /// Checks whether any log's sync is overdue, and acknowledges the deferred iterations that need not wait any
+    /// longer.
     pub(super) fn compare_logs(&self) {
         if let Some(log) = &*self.log.borrow() {
             self.metrics.log_synced.set(log.progress().synced().0);
@@ -298,9 +302,9 @@ impl ShardHandle {
         }
     }
 
-    /// This shard acknowledges nothing more, so it follows no one. Says so once: to the operator, to the control thread, and to
-    /// the shards that take part in the same transactions, which at the next start would come to nothing with all that came behind
-    /// them.
+    /// Stops acknowledging writes and following primaries. Reports the failure once, to the operator and the control
+    /// thread. Shards whose logs depend on this one stop too: the next start would discard their shared transactions
+    /// and the writes after those.
     pub(super) fn log_failed(self: &Rc<Self>, error: &dyn std::error::Error) {
         if !self.lose_log() {
             return;
@@ -317,7 +321,7 @@ impl ShardHandle {
         if let Some(log) = self.log.borrow_mut().as_mut() {
             log.fail();
         }
-        // (Where logs are just beginning, this shard may not write to its own yet.)
+        // While logging is being turned on, this shard may not be using its log yet.
         if !self.core.borrow().is_logged() || !self.core.borrow_mut().lose_log() {
             return false;
         }
@@ -330,7 +334,7 @@ impl ShardHandle {
     }
 }
 
-/// Ends a turn whenever one is to be ended.
+/// Ends each iteration that has output.
 pub(super) async fn flush_loop<R: Runtime>(handle: Rc<ShardHandle>) {
     loop {
         handle.turn_end.asked.wait().await;

@@ -1,7 +1,7 @@
-//! The two ends of a link between shards of different nodes, as tasks of their shards.
+//! The two ends of a link between shards of different nodes. Each runs as a task of its shard.
 //!
-//! The shard that leads dials ([`lead`]), the one that holds copies accepts ([`follow`]). Either way one half
-//! reads into the state machine and one half writes what the turns leave; when one ends, so does the other.
+//! The primary's shard dials ([`lead`]) and the replica's shard accepts ([`follow`]). At each end, one half feeds input
+//! to the state machine and the other writes its output. When one half ends, so does the other.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -32,10 +32,9 @@ const REDIAL_MAX: Duration = Duration::from_millis(500);
 /// How often a link checks that it is still allowed.
 const REVIEW_PAUSE: Duration = Duration::from_secs(1);
 
-/// A peer whose machine answers nothing for this long has vanished without a word: the link is closed, and the slots that
-/// were in step on it are not any more.
+/// A link is closed when the peer's machine has not answered for this long. Its slots are then out of sync.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// An idle link is silent for so long before the other machine is asked whether it is there, again every second.
+/// Idle time before the first TCP keepalive probe. Further probes follow every second.
 const SILENCE_ASKED: Duration = Duration::from_secs(2);
 
 /// Bytes that wait to be sent on a link.
@@ -45,20 +44,19 @@ pub struct LinkOut {
     /// Bytes of the write in progress.
     writing_bytes: Cell<usize>,
     more: LocalNotify,
-    /// Something that was to be sent is lost, or the link is not wanted any more: nothing later may be sent on it.
+    /// Data was lost or the link was closed. Nothing more may be sent on it.
     is_dead: Cell<bool>,
     died: LocalNotify,
 }
 
 impl LinkOut {
-    /// Queues bytes. A peer that takes nothing for so long that the queue overflows loses the link: its copies
-    /// will be brought into step anew.
+    /// Queues bytes. If the queue overflows, the link is closed and the peer's copies must resync.
     pub(crate) fn send(&self, bytes: Vec<u8>) {
         if self.is_dead.get() {
             return;
         }
         let mut queued = self.queued.borrow_mut();
-        // (A record, or the parts of a big collection, may be longer than the limit: what the queue has already counts.)
+        // Count only what is already queued: one record or transfer part may be longer than the limit.
         if queued.len() > PEER_OUT_BYTES_MAX {
             drop(queued);
             self.close();
@@ -77,19 +75,19 @@ impl LinkOut {
         self.queued.borrow().len()
     }
 
-    /// Memory that its buffers take.
+    /// Bytes of memory in its buffers.
     pub fn memory_bytes(&self) -> usize {
         self.queued.borrow().capacity() + self.writing_bytes.get()
     }
 
-    /// Gives the link up: its tasks end, and what is still queued is not sent.
+    /// Closes the link. Its tasks end, and queued bytes are dropped.
     pub(crate) fn close(&self) {
         self.is_dead.set(true);
         self.queued.take();
         self.died.set();
     }
 
-    /// Writes what is queued until the link fails, or is given up.
+    /// Writes queued bytes until the link fails or is closed.
     async fn write_to(&self, writer: &mut impl Writer, metrics: &ShardMetrics) {
         either(self.write_queued(writer, metrics), self.died.wait()).await;
     }
@@ -112,18 +110,18 @@ impl LinkOut {
 
 /// A link that a remote primary has dialled.
 pub struct LinkIn {
-    /// Who dialled.
+    /// The primary's hello.
     dialler: ShardLinkHello,
-    /// What it is told.
+    /// Bytes for the primary.
     pub(crate) out: LinkOut,
 }
 
-/// Has a shard that dials as `newer` given the link up that it dialled as `older`? A shard has one link to another.
+/// Whether the link `newer` replaces `older`. There is one link per ordered pair of shards.
 fn replaces(newer: &ShardLinkHello, older: &ShardLinkHello) -> bool {
     (newer.from, newer.from_shard) == (older.from, older.from_shard) && newer.incarnation >= older.incarnation
 }
 
-/// Has the kernel notice within [`SILENCE_MAX`] that the other machine is gone, whether or not anything is being sent.
+/// Makes the kernel detect a dead peer within [`SILENCE_MAX`], even on an idle link.
 fn notice_silence(socket: &impl AsFd) -> io::Result<()> {
     sockopt::set_tcp_user_timeout(socket, SILENCE_MAX.as_millis() as u32)?;
     sockopt::set_tcp_keepidle(socket, SILENCE_ASKED)?;
@@ -131,7 +129,7 @@ fn notice_silence(socket: &impl AsFd) -> io::Result<()> {
     Ok(sockopt::set_socket_keepalive(socket, true)?)
 }
 
-/// Gives the shards the means to dial. They make no link before.
+/// Gives the shards their dialer. They open no link before that.
 pub fn give_dialer(shards: &[Sender<ToShard>], dialer: &Dialer) {
     for shard in shards {
         let dialer = dialer.clone();
@@ -151,7 +149,7 @@ async fn connect<R: Runtime>(
     Some((stream, connection.is_proven))
 }
 
-/// Completes when the peer is no member any more, or has not proved a secret that is required by now.
+/// Completes when the peer is no longer a member, or has not proved a secret that is now required.
 async fn until_forbidden<R: Runtime>(handle: &ShardHandle, node: NodeId, is_proven: bool) {
     let lacks_secret =
         || !is_proven && handle.dialer.get().is_some_and(|dialer| dialer.guard().is_required());
@@ -160,7 +158,7 @@ async fn until_forbidden<R: Runtime>(handle: &ShardHandle, node: NodeId, is_prov
     }
 }
 
-/// Reads until the link ends or `take` says that the bytes make no sense.
+/// Reads until the link ends or `take` rejects the bytes.
 async fn read_from(reader: &mut impl Reader, metrics: &ShardMetrics, mut take: impl FnMut(Bytes) -> bool) {
     let mut size = PEER_READ_BYTES;
     loop {
@@ -168,7 +166,7 @@ async fn read_from(reader: &mut impl Reader, metrics: &ShardMetrics, mut take: i
         match result {
             Ok(bytes @ 1..) => {
                 metrics.peer_in_bytes.add(bytes as u64);
-                // A full buffer says that more is waiting: read more at once.
+                // A full buffer suggests that more is waiting, so use a larger one.
                 size =
                     if buffer.len() == size { (size * 2).min(16 * PEER_READ_BYTES) } else { PEER_READ_BYTES };
                 if !take(Bytes::from(buffer)) {
@@ -180,7 +178,7 @@ async fn read_from(reader: &mut impl Reader, metrics: &ShardMetrics, mut take: i
     }
 }
 
-/// Dials a shard that holds copies of slots led here, again and again until its node is no member any more.
+/// Keeps a link to a replica's shard, and redials it until its node is no longer a member.
 pub async fn lead<R: Runtime>(handle: Rc<ShardHandle>, peer: PeerIndex, node: NodeId, shard: ShardId) {
     let mut pause = REDIAL_FIRST;
     while !is_gone(&handle, node) {
@@ -252,7 +250,7 @@ async fn either(a: impl Future<Output = ()>, b: impl Future<Output = ()>) {
     }
 }
 
-/// What to say to a peer; `None` while this process is not registered, or the peer unknown.
+/// The hello for a peer. `None` while this process is not registered or the peer is unknown.
 fn hello_to(handle: &ShardHandle, node: NodeId, shard: ShardId) -> Option<ShardLinkHello> {
     let core = handle.core.borrow();
     let Membership::Member { state, incarnation: Some(incarnation) } = &core.standing else { return None };
@@ -278,8 +276,8 @@ fn is_gone(handle: &ShardHandle, node: NodeId) -> bool {
         .is_some_and(|state| state.removed.contains(&node) || state.removed.contains(&core.options.me))
 }
 
-/// Is the dialler a member of this cluster, no older process of it, and means this shard? And can this shard keep what it
-/// would be sent? A copy that acknowledges nothing is better not in step at all: then its primary knows.
+/// Whether to accept a link. The dialler must be the current process of a member, and must address this shard. This
+/// shard's log must work: a replica that cannot acknowledge should be out of sync, so that its primary knows.
 fn may_follow(handle: &ShardHandle, hello: &ShardLinkHello) -> bool {
     let core = handle.core.borrow();
     let Some(state) = core.cluster() else { return false };

@@ -1,11 +1,12 @@
-//! Drives a shard: the tasks of its thread and what they share.
+//! Drives a shard: the tasks of its thread and the state that they share.
 //!
-//! * one task per client;
-//! * the *flush* task, which runs behind all tasks that were ready in a turn of the event loop and ends the turn: sends to
-//!   replicas, writes the log, and lets acks and replies go;
-//! * the *mailbox* task, for messages of other threads;
-//! * the *tick* task: expiry, and the deadlines of those who wait;
-//! * two tasks per link to a shard of another node ([`self::link`]).
+//! * One task per client.
+//! * The *flush* task ends each event-loop iteration, after all tasks that were ready. It sends to replicas, writes the
+//!   log, and releases acks and replies.
+//! * The *mailbox* task handles messages from other threads.
+//! * The *tick* task runs expiry and eviction, and checks deadlines.
+//! * The *free* task frees deleted values in steps, and the *grant* task grants slot locks.
+//! * One task per link to a shard of another node ([`self::link`]).
 
 mod blocking;
 mod checkpoint;
@@ -78,7 +79,7 @@ pub struct ShardHandle {
     pub shard_count: u16,
     /// The state machine. Never borrowed across an await.
     pub core: CoreCell,
-    /// Those of all shards of the node.
+    /// The state machines of all shards of the node.
     cores: Cores,
     /// What the node publishes.
     pub node: Arc<NodeView>,
@@ -97,7 +98,7 @@ pub struct ShardHandle {
     /// Makes the links to other nodes; set once the control thread has one.
     pub(crate) dialer: std::cell::OnceCell<crate::peer::dial::Dialer>,
     next_link: Cell<u64>,
-    /// What the wall clock showed when the monotonic clock began, as of the last look at it; Unix time.
+    /// Unix time at which the monotonic clock read zero, as of the last tick.
     unix_ns_at_start: Cell<u64>,
     park_ns: Cell<u64>,
     hold_ns: Cell<u64>,
@@ -112,25 +113,25 @@ pub struct ShardHandle {
     has_soft_output_limit: Cell<bool>,
     has_password: Cell<bool>,
     is_running: Cell<bool>,
-    /// What is on disk is being read: only what Redis answers then is answered.
+    /// The node is loading its data. Only commands with the `loading` flag run.
     is_loading: Cell<bool>,
     is_member: Cell<bool>,
     incarnation: Cell<Incarnation>,
-    /// The runtime's own.
+    /// Functions of the runtime, for code that does not know its type.
     yield_now: fn() -> LocalBoxFuture<'static, ()>,
     sleep: fn(Duration) -> LocalBoxFuture<'static, ()>,
     spawn: fn(LocalBoxFuture<'static, ()>),
 }
 
-/// What a shard's thread is given.
+/// Everything that a shard's thread needs to start.
 pub struct ShardContext {
     /// Its number.
     pub id: ShardId,
-    /// The state machines of all shards. Where the node is loading, others take their places when that is done.
+    /// The state machines of all shards. If the node is loading, the loaded ones replace them later.
     pub cores: Cores,
     /// The log to append to, under `appendonly yes`, if it has been read.
     pub log: Option<Journal>,
-    /// Messages to it.
+    /// Its mailbox.
     pub mailbox: Mailbox<ToShard>,
     /// Mailboxes of all shards of the node.
     pub mailboxes: Vec<Sender<ToShard>>,
@@ -242,8 +243,8 @@ pub(crate) async fn run<R: Runtime>(
 }
 
 impl ShardHandle {
-    /// The time: one look at a clock. The wall clock's is carried forward from the last tick, so that a step of it is
-    /// seen within that time.
+    /// The current time, from one read of the monotonic clock. Unix time is extrapolated from the last tick, so a step
+    /// of the wall clock shows within one tick.
     #[inline]
     pub fn now(&self) -> Now {
         let now = clock::now();
@@ -253,19 +254,19 @@ impl ShardHandle {
         Now { mono_ns, unix_ms: unix_us / 1000, unix_us_part: (unix_us % 1000) as u16 }
     }
 
-    /// The time, as the wall clock of another shard showed it: to a transaction it is the same on all.
+    /// The current time with a given Unix time. A transaction uses one Unix time on all its shards.
     pub(crate) fn now_at(&self, unix_ms: u64) -> Now {
         Now { unix_ms, ..self.now() }
     }
 
-    /// Looks at the wall clock.
+    /// Reads the wall clock.
     fn set_wall_clock(&self) {
         let unix = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         let mono_ns = clock::now_ns();
         self.unix_ns_at_start.set((unix.as_nanos() as u64).saturating_sub(mono_ns));
     }
 
-    /// What is on disk is being read: commands that need it are refused.
+    /// Whether the node is loading its data. Commands that need the data are refused meanwhile.
     #[inline]
     pub(crate) fn is_loading(&self) -> bool {
         self.is_loading.get()
@@ -277,7 +278,7 @@ impl ShardHandle {
         self.is_member.get()
     }
 
-    /// Goes on as the shard that was built from what is on disk.
+    /// Replaces the state machine with the one that was loaded from disk.
     fn take_over(&self, core: Shard, log: Option<OpenLog>) -> std::io::Result<()> {
         let journal = log.map(|log| self.journal_on(log));
         self.replace_log(journal.transpose()?);
@@ -288,13 +289,13 @@ impl ShardHandle {
         Ok(())
     }
 
-    /// Goes on with this log, or none; returns the one before.
+    /// Replaces the log, and returns the previous one.
     fn replace_log(&self, log: Option<Journal>) -> Option<Journal> {
         self.node.set_log(self.id, log.as_ref().map(|log| log.progress().clone()));
         self.log.replace(log)
     }
 
-    /// The shard is to know where in the log its next record will be, and how much has room there.
+    /// Tells the state machine the next log position and the space that is reserved there.
     fn note_log_position(&self) {
         if let Some(log) = self.log.borrow().as_ref() {
             let mut core = self.core.borrow_mut();
@@ -315,7 +316,7 @@ impl ShardHandle {
         if self.shard_count == 1 { self.id } else { ShardId::of_slot(slot, self.shard_count) }
     }
 
-    /// Several slots in one command: while there is at most one node, and the setting `cross-slot` does not forbid it.
+    /// Whether one command may use several slots: the node has no other members, and `cross-slot` allows it.
     pub(crate) fn may_cross_slots(&self) -> bool {
         !self.is_cross_slot_strict.get() && !self.has_other_members()
     }
@@ -340,10 +341,10 @@ impl ShardHandle {
         (self.sleep)(duration)
     }
 
-    /// Reserves room in the log for a turn that writes up to `bytes`.
+    /// Reserves log space for an iteration that writes up to `bytes`.
     ///
     /// # Errors
-    /// The text of the error reply, where there is none.
+    /// The text of the error reply, if the space is not available.
     #[inline]
     pub(crate) fn log_room(&self, bytes: usize) -> Result<(), &'static str> {
         self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.admit(bytes))
@@ -362,7 +363,7 @@ impl ShardHandle {
         self.park_ns.get()
     }
 
-    /// How long a reply is held for its quorum.
+    /// How long a reply waits for its commit.
     pub(crate) fn hold_ns(&self) -> u64 {
         self.hold_ns.get()
     }
@@ -378,7 +379,7 @@ impl ShardHandle {
         self.timing.get()
     }
 
-    /// Most bytes of a client's requests that are read and not executed.
+    /// Most bytes of a client's unexecuted input.
     #[inline]
     pub(crate) fn input_bytes_max(&self) -> usize {
         self.input_bytes_max.get()
@@ -390,26 +391,25 @@ impl ShardHandle {
         self.has_password.get()
     }
 
-    /// Most bytes of a client's replies that are made and not sent.
+    /// Most bytes of a client's unsent replies.
     #[inline]
     pub(crate) fn output_bytes_max(&self) -> usize {
         self.output_bytes_max.get()
     }
 
-    /// Whether a setting says how many bytes of replies may wait for a client at most.
+    /// Whether `client-output-buffer-limit` has a hard limit for normal clients.
     #[inline]
     pub(crate) fn has_hard_output_limit(&self) -> bool {
         self.has_hard_output_limit.get()
     }
 
-    /// Bytes of a client's replies that the system keeps, where they count: only for how long some may wait, see
-    /// [`Self::close_slow_readers`].
+    /// A client's unsent bytes in the kernel. They count only for the soft limit: see [`Self::close_slow_readers`].
     #[inline]
     pub(crate) fn kept_by_system(&self, client: &Client) -> usize {
         if self.has_soft_output_limit.get() { client.unsent_bytes() } else { 0 }
     }
 
-    /// Reads the settings that are used all the time again, if they have changed; says whether they had.
+    /// Reloads the cached settings if they have changed. Returns whether they had.
     #[inline]
     pub(crate) fn refresh_settings(&self) -> bool {
         let version = self.node.settings.version();
@@ -421,8 +421,8 @@ impl ShardHandle {
         have_changed
     }
 
-    /// Has all shards do so, if a command has just changed them: what it allows, as a transaction over shards that had no memory, is
-    /// to be allowed when its reply is there.
+    /// Makes all shards reload settings that a command has just changed. The client's next command must see them on
+    /// every shard, for example after it has raised `maxmemory`.
     pub(crate) fn spread_settings(self: &Rc<Self>) {
         if self.refresh_settings() {
             for shard in (0..self.mailboxes.len() as u16).map(ShardId).filter(|shard| *shard != self.id) {
@@ -469,7 +469,7 @@ impl ShardHandle {
         core.settings_version = self.settings_version.get();
     }
 
-    /// A task has used the shard: if that left something to send or log, the turn is to be ended.
+    /// Call this after using the shard. If there is something to send or log, it schedules the end of the iteration.
     #[inline]
     pub(crate) fn end_batch(&self) {
         if self.core.borrow().has_output() {
@@ -477,12 +477,12 @@ impl ShardHandle {
         }
     }
 
-    /// The turn is to be ended.
+    /// Schedules the end of the iteration.
     pub(crate) fn touch(&self) {
         self.turn_end.asked.set();
     }
 
-    /// Completes when something has happened that a waiting request should look at, or time has passed.
+    /// Completes at the next tick, or earlier on an event that a waiting request should check.
     pub(crate) fn news(&self) -> impl Future<Output = ()> {
         let mut asked = false;
         std::future::poll_fn(move |context| {
@@ -495,7 +495,7 @@ impl ShardHandle {
         })
     }
 
-    /// Lets all look again that wait for something to happen.
+    /// Makes all waiting requests check again.
     pub(crate) fn wake_waiting(&self) {
         self.advance_errands();
         for waker in self.waiting.take() {
@@ -507,7 +507,7 @@ impl ShardHandle {
         self.locks_freed();
     }
 
-    /// Has all shards of the node sync what they have written.
+    /// Asks all shards to sync their logs.
     pub(crate) fn sync_all(&self) -> Vec<oneshot::Receiver<()>> {
         let ask = |mailbox: &Sender<ToShard>| {
             let (reply, done) = oneshot::channel();
@@ -517,17 +517,17 @@ impl ShardHandle {
         self.mailboxes.iter().map(ask).collect()
     }
 
-    /// Asks the control thread; `None` when it stops before it answers.
+    /// Sends a request to the control thread. `None` if that stops before it answers.
     pub(crate) async fn ask_control(&self, request: ControlRequest) -> Option<Result<String, String>> {
         let (reply, answer) = oneshot::channel();
         self.control.send(ToControl::Request { request, reply }).ok()?;
         answer.await.ok()
     }
 
-    /// Asks the control thread for what nobody waits for.
+    /// Sends a request to the control thread, and ignores the reply.
     pub(crate) fn tell_control(&self, request: ControlRequest) {
         let (reply, _) = oneshot::channel();
-        // A thread that is gone ends the process.
+        // If the control thread is gone, the process is ending.
         let _ = self.control.send(ToControl::Request { request, reply });
     }
 
@@ -594,7 +594,7 @@ impl ShardHandle {
                 }
             }
             ToShard::Synced(Err(error)) => {
-                // One that has ended meanwhile was nobody's hope any more.
+                // Nothing depends on a log that has been turned off meanwhile.
                 if self.core.borrow().is_logged() {
                     self.log_failed(&error);
                 }
@@ -602,7 +602,7 @@ impl ShardHandle {
             ToShard::Begin { incarnation, whole, reply } => {
                 self.incarnation.set(incarnation);
                 self.core.borrow_mut().begin(whole);
-                // Whether it is whole is read from what is published.
+                // The control thread reads from the metrics whether the copies are intact.
                 self.publish_metrics();
                 let noted = self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.begin(incarnation));
                 self.note_log_position();

@@ -14,13 +14,11 @@ use super::work::Work;
 use crate::Now;
 use crate::clients::PauseKind;
 use crate::clients::session::Replies;
+use crate::dispatch::CANNOT_SAVE;
 use crate::dispatch::hooks::tell_monitors;
 use crate::dispatch::plan::{is_write, may_write};
 use crate::metrics::CheckpointKind;
 use crate::worker::timing::TimingSettings;
-
-const CANNOT_SAVE: &str = "MISCONF The last checkpoint has failed, and without a log a restart finds nothing newer: writes are refused \
-until one succeeds. The server's log says why (setting stop-writes-on-bgsave-error)";
 
 impl Connection {
     /// Records the time of the executed requests before `end` that are not timed yet.

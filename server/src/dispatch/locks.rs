@@ -449,14 +449,24 @@ impl Coordinator {
         slots: impl IntoIterator<Item = SlotId>,
         is_all: bool,
     ) -> Result<(), Failure> {
-        for (shard, request) in requests(&self.handle, slots, is_all) {
-            // Its first lock waits for earlier requests, so that scripts cannot starve them.
-            let (id, writes, queues) = (self.id, self.writes, self.shards.is_empty());
-            self.shards.insert(shard);
-            let extend = move |core: &mut Shard, request: &LockRequest| {
-                let must_queue = queues && !core.holds_lock(&id) && core.is_awaited(request);
-                if must_queue { Ok(false) } else { core.extend_lock(id, request, writes) }
+        let (id, writes, requests) = (self.id, self.writes, requests(&self.handle, slots, is_all));
+        if self.shards.is_empty() {
+            // Its first locks are taken in turn, so that scripts neither starve nor starve others.
+            self.shards.extend(requests.keys());
+            let at_once = |(shard, request): (&ShardId, &LockRequest)| {
+                let lock = |core: &mut Shard| {
+                    !core.is_awaited(request) && core.try_lock(id, request, writes) == Ok(true)
+                };
+                self.handle.with_state(*shard, lock) == Some(true)
             };
+            if requests.len() == 1 && requests.iter().all(at_once) {
+                return Ok(());
+            }
+            return self.lock_wanted(&requests).await.inspect_err(|_| self.shards.clear());
+        }
+        for (shard, request) in requests {
+            self.shards.insert(shard);
+            let extend = move |core: &mut Shard, request: &LockRequest| core.extend_lock(id, request, writes);
             if self.handle.with_state(shard, |core| extend(core, &request)) == Some(Ok(true)) {
                 continue;
             }

@@ -41,6 +41,9 @@ use self::plan::View;
 use crate::clients::session::Session;
 use crate::worker::{ShardHandle, Stopped};
 
+pub(crate) const CANNOT_SAVE: &str = "MISCONF The last checkpoint has failed, and without a log a restart finds nothing newer: writes are refused \
+until one succeeds. The server's log says why (setting stop-writes-on-bgsave-error)";
+
 /// Why a command did not run.
 #[derive(Debug)]
 pub(crate) enum Failure {

@@ -94,7 +94,8 @@ impl Shard {
                     other => other,
                 }
             }
-            Scope::Shard => self.execute_on_any(now, request, out, room),
+            // The planner may have named a slot of another shard.
+            Scope::Shard => self.execute_on_any(now, Request { slot: self.slot_at(0), ..request }, out, room),
         };
         let write_quorum = consistency.0.write_quorum.filter(|_| request.spec.flags.contains(Flags::WRITE));
         waits?.into_iter().for_each(|one| wait(one.at_least(write_quorum)));

@@ -6,9 +6,9 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::time::Duration;
 
-use carousel_commands::{OUT_OF_MEMORY, is_flush};
+use carousel_commands::OUT_OF_MEMORY;
 use carousel_protocol::SlotId;
-use carousel_protocol::command_table::{CommandSpec, Flags, lookup};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, lookup};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_script::{Engine, LogLevel};
 use carousel_shard::command::{Caller, OwnedCommand, Scope, slots_of};
@@ -16,6 +16,7 @@ use carousel_shard::{Refusal, Shard};
 
 use super::program::{Code, Program};
 use crate::clients::session::Session;
+use crate::control_request::{ControlRequest, SaveRequest};
 use crate::dispatch::coordinator::{Changes, Coordinator};
 use crate::dispatch::coroutine::Suspender;
 use crate::dispatch::exec::execute_in_session;
@@ -24,7 +25,7 @@ use crate::dispatch::plan::{
     Plan, Rejection, Target, View, first_slot, is_copy, is_write, plan, reads_unnamed_keys, uses_all_slots,
 };
 use crate::dispatch::transaction::Transaction;
-use crate::dispatch::{Failure, hooks, view};
+use crate::dispatch::{CANNOT_SAVE, Failure, hooks, view};
 use crate::limits;
 use crate::scripting::RunGuard;
 use crate::worker::ShardHandle;
@@ -37,6 +38,8 @@ const SLICE: Duration = Duration::from_millis(5);
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 const OTHER_NODE: &str = "ERR Script attempted to access a non local key in a cluster node";
+const WHOLE_KEYSPACE: &str =
+    "ERR In a cluster a script uses one slot, so it cannot run this command on all keys";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 /// Never sent: it makes the shard's own thread execute the command.
 const NO_ROOM_HERE: &str = "ERR no log reservation";
@@ -180,6 +183,27 @@ impl Host<'_> {
         }
     }
 
+    /// A subscriber that reacts to a message must find the script's keys as the script leaves them.
+    fn lock_declared_keys(&mut self) {
+        let slots = self.command.slots();
+        match self.transaction {
+            _ if self.is_replicated => return,
+            Transaction::Inline(inline)
+                if slots.iter().all(|slot| {
+                    self.handle.owner(*slot) == self.handle.id
+                        && inline.act(|core| core.admit(*slot, false)).is_ok()
+                }) =>
+            {
+                return slots.into_iter().for_each(|slot| inline.note_slot(slot));
+            }
+            _ => self.take_locks(),
+        }
+        if let Transaction::Locked(c) = self.transaction {
+            // If a slot cannot be locked, the command that uses it gets the error.
+            let _ = self.suspender.wait(c.extend(slots, false));
+        }
+    }
+
     /// Executes one command. An error is the text of its reply.
     fn execute(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
         let spec = lookup(argv.get(0)).ok_or("ERR Unknown Redis command called from script")?;
@@ -196,9 +220,7 @@ impl Host<'_> {
         let (target, entry, at) = (plan.target(&self.view), spec.entry_for(argv), out.len());
         let checked = match plan {
             _ if flags.contains(Flags::NOSCRIPT) => Err(NOT_ALLOWED),
-            _ if self.program.is_read_only
-                && (is_write(spec) || flags.contains(Flags::PUBSUB) && is_publish(spec)) =>
-            {
+            _ if self.program.is_read_only && (is_write(spec) || is_publish(spec)) => {
                 Err("ERR Write commands are not allowed from read-only scripts.")
             }
             Plan::Reject(_) => Err(OTHER_SLOT),
@@ -209,7 +231,10 @@ impl Host<'_> {
         let executed = checked.map_err(Cow::from).and_then(|()| match target {
             Some(target) => self.execute_on_keys(spec, argv, target, out),
             None => {
-                self.may_restart &= !is_publish(spec);
+                if is_publish(spec) {
+                    self.may_restart = false;
+                    self.lock_declared_keys();
+                }
                 (self.session.database, self.session.version) = (self.caller.database, self.caller.version);
                 let command = OwnedCommand::of_caller(self.caller, spec, argv);
                 execute_in_session(&command, self.session, &self.handle, out, self.handle.now());
@@ -219,6 +244,9 @@ impl Host<'_> {
         });
         let metrics = &self.handle.metrics;
         executed.inspect_err(|text| metrics.command_rejected(entry, text.as_bytes()))?;
+        if spec.id == CommandId::FlushAll && self.handle.node.settings().relies_on_saves() {
+            self.handle.tell_control(ControlRequest::Save(SaveRequest::BgSaveLater));
+        }
         metrics.command(entry);
         metrics.command_answered(entry, &out[at..]);
         if !self.handle.node.monitors.is_empty() {
@@ -232,11 +260,16 @@ impl Host<'_> {
     fn check_slot(&mut self, spec: &CommandSpec, argv: Argv<'_>, target: Target) -> Result<(), &'static str> {
         match (target, self.slot) {
             _ if self.view.may_cross_slots => Ok(()),
-            (Target::One(_, Scope::Shard, _) | Target::All, _)
-                if self.view.shard_count == 1 || !self.is_replicated =>
-            {
-                Ok(())
-            }
+            (Target::One(_, Scope::Shard, _) | Target::All, _) => match &self.transaction {
+                _ if !self.is_replicated => Ok(()),
+                // Under a lock it has only the slots of that lock.
+                Transaction::Inline(inline)
+                    if self.view.shard_count == 1 && (inline.lock.is_none() || inline.is_all) =>
+                {
+                    Ok(())
+                }
+                _ => Err(WHOLE_KEYSPACE),
+            },
             (Target::One(_, Scope::Slot, _), _) if first_slot(spec, argv).is_none() => Ok(()),
             (Target::One(_, Scope::Slot, slot), own)
                 if own != Some(slot) && self.handle.core.borrow().redirect(slot).is_some() =>
@@ -272,6 +305,9 @@ impl Host<'_> {
             return Err(OUT_OF_MEMORY.into());
         }
         if is_write(spec) {
+            if !self.has_written && self.handle.node.cannot_save() {
+                return Err(CANNOT_SAVE.into());
+            }
             if self.registration.as_ref().is_some_and(|run| !run.begin_write()) {
                 return Err(KILLED.into());
             }
@@ -289,9 +325,6 @@ impl Host<'_> {
                 }
                 if is_first_write {
                     reserve_log(&self.handle, core, spec, argv)?;
-                }
-                if is_flush(spec) && inline.lock.is_some() {
-                    core.admit_flush(inline.now)?;
                 }
                 Ok(())
             });
@@ -330,8 +363,7 @@ impl Host<'_> {
 }
 
 fn is_publish(spec: &CommandSpec) -> bool {
-    use carousel_protocol::command_table::CommandId::{Publish, SPublish};
-    matches!(spec.id, Publish | SPublish)
+    matches!(spec.id, CommandId::Publish | CommandId::SPublish)
 }
 
 /// The first write of a script needs free room in the log. Later ones may use the reserve, so that it can finish.

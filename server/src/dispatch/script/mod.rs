@@ -16,7 +16,7 @@ use carousel_commands::OUT_OF_MEMORY;
 use carousel_protocol::SlotId;
 use carousel_script::{Engine, Options};
 use carousel_shard::command::{Caller, OwnedCommand};
-use carousel_shard::{CommitWait, Refusal};
+use carousel_shard::{CommitWait, Membership, Refusal};
 
 use self::host::{Host, Run};
 use self::program::Program;
@@ -131,7 +131,9 @@ async fn begin(
     loop {
         let script_lock = if handle.has_other_members() { None } else { Some(handle.lock_scripts().await) };
         let now = handle.now();
-        if !writes || handle.node.pause.kind(now.unix_ms).is_none() {
+        // The first map of a cluster must find no slot locked, and any script may take locks.
+        let is_joining = matches!(handle.core.borrow().standing, Membership::Reserved { .. });
+        if !is_joining && (!writes || handle.node.pause.kind(now.unix_ms).is_none()) {
             match Inline::begin(handle, now, Vec::from_iter(slot), writes, limits::WRITE_ARGUMENTS_BYTES_MAX)
             {
                 Ok(inline) => return Ok((inline, script_lock)),

@@ -206,7 +206,10 @@ impl Shard {
         self.blocked.moves.remove(&waiter.request);
         for place in self.places_of(&waiter.request) {
             let Some(queue) = self.blocked.queues.get_mut(&place) else { continue };
-            queue.retain(|(known, _)| *known != connection);
+            // It is mostly the first: one entry of a stream serves a whole queue of readers.
+            if let Some(at) = queue.iter().position(|(known, _)| *known == connection) {
+                queue.remove(at);
+            }
             if queue.is_empty() {
                 self.blocked.queues.remove(&place);
                 self.effects.change_interest(|interest| interest.forget_key(&place));

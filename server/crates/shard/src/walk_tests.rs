@@ -506,6 +506,30 @@ fn big_ones(items: usize) -> Source {
 }
 
 #[test]
+fn long_streams_and_pending_lists_are_given_in_bounded_steps() {
+    const ENTRIES: u64 = 10_000;
+    const LIMIT: usize = 4096;
+    let (mut source, mut record) = (Source::new(), EffectsBuf::default());
+    // Entries, a group, and all of them pending for one consumer.
+    for kind in [0, 5, 11] {
+        source.change_stream((Database::MAIN, b"s"), kind, 0, 1..ENTRIES + 1, &mut record);
+    }
+    let (mut walk, mut copy) = (Walk::new(), tables(12));
+    while !walk.is_done() {
+        let chunk = walk.step(&source.tables, slot(), small(LIMIT));
+        let bytes: usize = chunk.parts.iter().map(Vec::len).sum();
+        assert!(
+            bytes <= LIMIT + 512 && chunk.cost <= LIMIT + 512,
+            "{bytes} bytes at a cost of {}",
+            chunk.cost
+        );
+        chunk.parts.iter().for_each(|part| apply(&mut copy, part));
+    }
+    let given = content(&copy);
+    assert!(given == content(&source.tables) && given[0].3.len() as u64 == 2 * ENTRIES + 3);
+}
+
+#[test]
 fn no_step_does_more_than_it_may_however_large_a_collection_is() {
     const ITEMS: usize = 40_000;
     const LIMIT: usize = 4096;

@@ -7,6 +7,7 @@ use carousel_server::config::ClusterState;
 use carousel_server::replication::quorum::effective;
 use carousel_server::shard::Shard;
 use carousel_server::shard::slot::{Change, FollowerState, Role, Serve};
+use carousel_store::View;
 
 use super::events::{At, Life};
 use super::scenario::Scenario;
@@ -37,6 +38,8 @@ pub struct Counts {
     pub requests: u64,
     /// Those of them that wrote.
     pub writes: u64,
+    /// Those of them that were on a queue.
+    pub queue_requests: u64,
     /// Processes that died, with their machines or without.
     pub crashes: u64,
     /// Machines that lost their power.
@@ -334,8 +337,9 @@ impl World {
             let run = state.slots.run_of(cell.slot).expect("every slot is placed");
             let content = content_of(self.core_of(run.primary(), cell.slot), cell.slot);
             for key in 0..2 {
+                let name = cell.hash.as_ref().unwrap_or(&cell.keys[key]).clone();
                 let value =
-                    content.get(&(cell.database, cell.keys[key].clone())).map(|(value, _)| &value[0][..]);
+                    content.get(&(cell.database, name)).and_then(|(held, _)| cell.value_in(key, held));
                 cell.compare(key, value, window).unwrap_or_else(|why| panic!("{why}"));
             }
         }
@@ -344,6 +348,14 @@ impl World {
             let content = content_of(self.core_of(run.primary(), counter.slot), counter.slot);
             let value = content.get(&(counter.database, counter.key.clone())).map(|(value, _)| &value[..]);
             counter.compare(value).unwrap_or_else(|why| panic!("{why}"));
+        }
+        for queue in self.queues.iter().filter(|queue| !queue.retired) {
+            let run = state.slots.run_of(queue.slot).expect("every slot is placed");
+            let tables = &self.core_of(run.primary(), queue.slot).tables;
+            let entry = tables.peek(tables.key_at(queue.slot, queue.database, &queue.key), &queue.key, 0);
+            queue
+                .compare(entry.and_then(|entry| View::of(entry.value())))
+                .unwrap_or_else(|why| panic!("{why}"));
         }
     }
 }

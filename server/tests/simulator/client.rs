@@ -8,6 +8,7 @@ use carousel_server::shard::{Consistency, Hold, HoldState, Refusal, Request};
 use super::events::{At, Event};
 use super::model::{Cell, CellOp, Counter, CounterKind};
 use super::plant::Plant;
+use super::queue::{Queue, QueueOp};
 use super::scenario::{CLOCK_SKEW_MS, MS, tag_of};
 use super::world::World;
 
@@ -55,6 +56,8 @@ pub enum Task {
     Peek(usize, usize),
     /// Adds one to a counter, or reads it.
     Count(usize, bool),
+    /// Uses a queue.
+    Queue(usize, QueueOp),
     /// Changes a big collection of the slot.
     Stir(SlotId, Database, Vec<Vec<u8>>),
 }
@@ -104,6 +107,9 @@ impl World {
             if self.rng.one_in(2) {
                 self.new_counter(slot);
             }
+            if self.queues.is_empty() || self.rng.one_in(4) {
+                self.new_queue(slot);
+            }
         }
         for client in 0..self.scenario.clients {
             let map = (0..self.slots().len()).map(|_| self.rng.index(self.nodes.len())).collect();
@@ -124,7 +130,9 @@ impl World {
         let key = |k| format!("{{{}}}cell{name}.{k}", tag_of(slot)).into_bytes();
         let twin = (name < index).then(|| self.cells[name].database);
         let database = self.choose_database(twin);
-        self.cells.push(Cell::new(slot, database, [key(0), key(1)]));
+        let mut cell = Cell::new(slot, database, [key(0), key(1)]);
+        cell.hash = self.rng.one_in(4).then(|| key(2));
+        self.cells.push(cell);
         self.clients[client].cells.push(index);
     }
 
@@ -143,6 +151,12 @@ impl World {
         let kind = self.rng.pick(&CounterKind::ALL);
         let database = self.choose_database(None);
         self.counters.push(Counter::new(slot, database, key, kind));
+    }
+
+    fn new_queue(&mut self, slot: SlotId) {
+        let key = format!("{{{}}}queue{}", tag_of(slot), self.queues.len()).into_bytes();
+        let database = self.choose_database(None);
+        self.queues.push(Queue::new(slot, database, key));
     }
 
     /// The cluster has announced that these slots may have lost what was acknowledged: their keys prove nothing any
@@ -167,6 +181,12 @@ impl World {
             if !self.counters[counter].retired && slots.contains(&self.counters[counter].slot) {
                 self.counters[counter].retired = true;
                 self.new_counter(self.counters[counter].slot);
+            }
+        }
+        for queue in 0..self.queues.len() {
+            if !self.queues[queue].retired && slots.contains(&self.queues[queue].slot) {
+                self.queues[queue].retired = true;
+                self.new_queue(self.queues[queue].slot);
             }
         }
     }
@@ -211,13 +231,17 @@ impl World {
             }
             Task::Peek(cell, key) => {
                 self.cells[*cell].watch(client as u64);
-                let get = vec![b"GET".to_vec(), self.cells[*cell].keys[*key].clone()];
+                let get = self.cells[*cell].get(*key);
                 (self.cells[*cell].slot, self.cells[*cell].database, get, 0)
             }
             Task::Count(counter, incr) => {
                 let counter = &mut self.counters[*counter];
                 let request = counter.kind.request(&counter.key, *incr);
                 (counter.slot, counter.database, request, counter.begin(*incr))
+            }
+            Task::Queue(queue, op) => {
+                let queue = &self.queues[*queue];
+                (queue.slot, queue.database, queue.request(*op), 0)
             }
             Task::Stir(slot, database, args) => (*slot, *database, args.clone(), 0),
         };
@@ -226,7 +250,7 @@ impl World {
         let mut consistency = Consistency::default();
         match task {
             // Not the owner's reads: its model takes a write with an unknown outcome as settled by the next read.
-            Task::Peek(..) | Task::Count(_, false) => {
+            Task::Peek(..) | Task::Count(_, false) | Task::Queue(_, QueueOp::Last(_)) => {
                 consistency.reads_at_replicas = self.rng.one_in(2);
                 consistency.read_quorum = self.rng.pick(&[None, None, Some(2)]);
             }
@@ -234,7 +258,7 @@ impl World {
                 consistency.write_quorum =
                     self.rng.one_in(self.scenario.own_quorums).then(|| self.rng.pick(&[1, 1, 2, 3]));
             }
-            Task::Own(..) | Task::Count(..) | Task::Stir(..) => {}
+            Task::Own(..) | Task::Count(..) | Task::Queue(..) | Task::Stir(..) => {}
         }
         let me = &mut self.clients[client];
         me.current = Some(Current {
@@ -264,6 +288,17 @@ impl World {
             let (database, now_ms) = (self.choose_database(None), self.unix_ms());
             return Task::Stir(slot, database, super::stir::request(&mut self.rng, slot, now_ms));
         }
+        if self.rng.one_in(6) && !self.scenario.phantoms {
+            let live: Vec<_> = (0..self.queues.len()).filter(|queue| !self.queues[*queue].retired).collect();
+            let index = self.rng.pick(&live);
+            let queue = &mut self.queues[index];
+            return match self.rng.one_in(3) {
+                true => {
+                    Task::Stir(queue.slot, queue.database, super::stir::on_stream(&mut self.rng, queue.slot))
+                }
+                false => Task::Queue(index, queue.begin(&mut self.rng)),
+            };
+        }
         if self.rng.below(100) < self.scenario.peeks && !self.scenario.phantoms {
             let live: Vec<_> = (0..self.cells.len()).filter(|cell| !self.cells[*cell].retired).collect();
             return Task::Peek(self.rng.pick(&live), self.rng.index(2));
@@ -280,7 +315,9 @@ impl World {
         let op = match self.rng.below(20) {
             0..=5 => CellOp::Get(key),
             6..=9 => CellOp::Set(key, None),
-            10 | 11 => CellOp::Set(key, Some(self.unix_ms() + self.rng.between(CLOCK_SKEW_MS, 900))),
+            choice if choice < 12 || choice < 15 && self.cells[cell].hash.is_some() => {
+                CellOp::Set(key, Some(self.unix_ms() + self.rng.between(CLOCK_SKEW_MS, 900)))
+            }
             12 | 13 => CellOp::Append(key),
             14 => CellOp::SetRange(key, self.rng.index(6)),
             15 => CellOp::Del(key),
@@ -486,6 +523,7 @@ impl World {
             "NOQUORUM" => return self.end(client, Outcome::Unknown),
             // What a RENAME was to move has gone.
             _ if text == "ERR no such key" => return self.end(client, Outcome::Answered(reply)),
+            "NOGROUP" | "BUSYGROUP" => return self.end(client, Outcome::Answered(reply)),
             _ if text.starts_with("ERR this connection's") => return self.end(client, Outcome::Refused),
             _ => panic!("c{client} got {text}"),
         };
@@ -529,8 +567,10 @@ impl World {
             Task::Own(_, op) => !matches!(op, CellOp::Get(_)),
             Task::Peek(..) => false,
             Task::Count(_, incr) => *incr,
+            Task::Queue(_, op) => !matches!(op, QueueOp::Last(_)),
             Task::Stir(..) => true,
         };
+        self.checks.counts.queue_requests += u64::from(done && matches!(current.task, Task::Queue(..)));
         self.checks.counts.requests += u64::from(done);
         self.checks.counts.writes += u64::from(done && wrote);
         let told = match &current.task {
@@ -572,12 +612,20 @@ impl World {
                     Outcome::Unknown | Outcome::Refused => Ok(()),
                 }
             }
+            Task::Queue(queue, op) => match &outcome {
+                Outcome::Answered(reply) if !self.queues[*queue].retired => {
+                    self.queues[*queue].answered(*op, reply)
+                }
+                Outcome::Answered(_) | Outcome::Unknown | Outcome::Refused => Ok(()),
+            },
             Task::Stir(..) => Ok(()),
         };
         if let Err(why) = told {
             panic!("c{client}: {why}");
         }
-        if !done && let Some(script) = &mut self.clients[client].script {
+        // A request on a queue is not repeated: its first attempt may have been executed.
+        let is_repeated = !done && !matches!(current.task, Task::Queue(..));
+        if is_repeated && let Some(script) = &mut self.clients[client].script {
             script.push(current.task); // it must succeed in the end
         }
         let pause = match self.clients[client].script {

@@ -24,6 +24,7 @@ mod membership;
 mod model;
 mod node;
 mod plant;
+mod queue;
 mod random;
 mod run;
 mod scenario;
@@ -139,6 +140,7 @@ fn seeds_are_busy() {
         assert!(sum >= least * SEEDS, "{what}: {sum} in {SEEDS} seeds");
     };
     mean("acknowledged writes", |counts| counts.writes, 80);
+    mean("requests on queues", |counts| counts.queue_requests, 5);
     mean("crashes", |counts| counts.crashes, 4);
     mean("power losses", |counts| counts.power_losses, 1);
     mean("lost logs", |counts| 10 * counts.logs_lost, 1);

@@ -4,6 +4,8 @@
 //! state with and the state without it possible; each reply rules out the states that would have given another.
 //! When none is left, an acknowledged write was lost, a deleted key came back, or a reader was shown what never
 //! was. Other clients read the cell as well: what they were shown must stay.
+//!
+//! The two keys of a cell may also be two fields of one hash, each with its own expiry.
 
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{Database, SlotId};
@@ -74,6 +76,8 @@ pub struct Cell {
     pub database: Database,
     /// Its keys.
     pub keys: [Vec<u8>; 2],
+    /// The key of a hash, if the cell's keys are fields of that.
+    pub hash: Option<Vec<u8>>,
     /// The slot has officially lost data: nothing is known, and the cell is not used any more.
     pub retired: bool,
     states: Vec<State>,
@@ -90,6 +94,7 @@ impl Cell {
             slot,
             database,
             keys,
+            hash: None,
             retired: false,
             states: vec![State::default()],
             pending: None,
@@ -122,7 +127,7 @@ impl Cell {
         let pending = self.pending.take().expect("a request was begun");
         let mut left = Vec::new();
         for (state, expected) in self.outcomes(&pending.op, pending.number, window) {
-            if expected == *reply {
+            if self.reply_as_of_keys(&pending.op, reply) == expected {
                 add(&mut left, &state);
             }
         }
@@ -235,7 +240,58 @@ impl Cell {
         Ok(())
     }
 
+    /// The request that reads a key.
+    pub fn get(&self, key: usize) -> Vec<Vec<u8>> {
+        self.encode(&CellOp::Get(key), 0)
+    }
+
+    /// The value of a key, given the `Value::content` of the key, or of the hash.
+    pub fn value_in<'c>(&self, key: usize, content: &'c [Vec<u8>]) -> Option<&'c [u8]> {
+        if self.hash.is_none() {
+            return Some(&content[0]);
+        }
+        let field = [&(self.keys[key].len() as u32).to_be_bytes(), &self.keys[key][..]].concat();
+        content.iter().find_map(|pair| pair.strip_prefix(&field[..]))
+    }
+
+    /// The reply that a command on keys would have given in the place of the one on fields.
+    fn reply_as_of_keys(&self, op: &CellOp, reply: &Reply) -> Reply {
+        match (op, reply) {
+            (CellOp::Set(..), Reply::Integer(1)) if self.hash.is_some() => Reply::Simple("OK".into()),
+            (CellOp::GetDel(_), Reply::Array(values)) => values[0].clone(),
+            (CellOp::Persist(_), Reply::Array(codes)) => {
+                Reply::Integer((codes[0] == Reply::Integer(1)).into())
+            }
+            _ => reply.clone(),
+        }
+    }
+
+    fn encode_on_fields(&self, hash: &[u8], op: &CellOp, number: u64) -> Vec<Vec<u8>> {
+        let (name, options, k) = match *op {
+            CellOp::Get(k) => ("HGET", String::new(), k),
+            CellOp::Set(k, None) => ("HSETEX", "FIELDS 1".into(), k),
+            CellOp::Set(k, Some(at)) => ("HSETEX", format!("PXAT {at} FIELDS 1"), k),
+            CellOp::Del(k) => ("HDEL", String::new(), k),
+            CellOp::GetDel(k) => ("HGETDEL", "FIELDS 1".into(), k),
+            CellOp::Persist(k) => ("HPERSIST", "FIELDS 1".into(), k),
+            CellOp::MSet => ("HMSET", String::new(), 0),
+            CellOp::Append(_) | CellOp::SetRange(..) => panic!("no command does {op:?} to a field"),
+        };
+        let mut request = vec![name.into(), hash.to_vec()];
+        request.extend(options.split_whitespace().map(Vec::from));
+        request.push(self.keys[k].clone());
+        match op {
+            CellOp::Set(..) => request.push(piece(number)),
+            CellOp::MSet => request.extend([piece(number), self.keys[1].clone(), piece(number)]),
+            _ => {}
+        }
+        request
+    }
+
     fn encode(&self, op: &CellOp, number: u64) -> Vec<Vec<u8>> {
+        if let Some(hash) = &self.hash {
+            return self.encode_on_fields(hash, op, number);
+        }
         let key = |k: usize| self.keys[k].clone();
         match op {
             CellOp::Get(k) => vec![b"GET".to_vec(), key(*k)],

@@ -30,7 +30,9 @@ pub fn request(rng: &mut Rng, slot: SlotId, now_ms: u64) -> Vec<Vec<u8>> {
     };
     let mut count = rng.between(1, 8);
     let name = match (kind, rng.below(10)) {
-        (Kind::Hash, 0..6) => "HSET",
+        (Kind::Hash, 0..5) => "HSET",
+        (Kind::Hash, 5..7) => "HPEXPIREAT",
+        (Kind::Hash, 7) => "HPERSIST",
         (Kind::Hash, _) => "HDEL",
         (Kind::Set, 0..6) => "SADD",
         (Kind::Set, _) => "SREM",
@@ -50,6 +52,12 @@ pub fn request(rng: &mut Rng, slot: SlotId, now_ms: u64) -> Vec<Vec<u8>> {
             request.push(rng.below(4).to_string().into_bytes());
             request.push(format!("-{}", rng.between(1, 4)).into_bytes());
         }
+        "HPEXPIREAT" | "HPERSIST" => {
+            let at = (name == "HPEXPIREAT").then(|| now_ms + rng.between(0, 1500));
+            request.extend(at.map(|at| at.to_string().into_bytes()));
+            request.extend([word("FIELDS"), count.to_string().into_bytes()]);
+            request.extend((0..count).map(|_| item(rng, kind)));
+        }
         "LREM" => request.extend([word("0"), item(rng, kind)]),
         "LINSERT" => request.extend([word("BEFORE"), item(rng, kind), item(rng, kind)]),
         _ => {
@@ -65,6 +73,23 @@ pub fn request(rng: &mut Rng, slot: SlotId, now_ms: u64) -> Vec<Vec<u8>> {
     }
     request.insert(0, word(name));
     request
+}
+
+/// A change of the entries or groups of a slot's stream.
+pub fn on_stream(rng: &mut Rng, slot: SlotId) -> Vec<Vec<u8>> {
+    let key = format!("{{{}}}Stream", tag_of(slot));
+    let (group, consumer, count) = (rng.below(2), rng.below(3), rng.between(1, 6));
+    let policy = rng.pick(&["KEEPREF", "DELREF", "ACKED"]);
+    let line = match rng.below(20) {
+        0..3 => format!("XGROUP CREATE {key} g{group} 0 MKSTREAM"),
+        3..8 => format!("XREADGROUP GROUP g{group} c{consumer} COUNT {count} STREAMS {key} >"),
+        8..10 => format!("XAUTOCLAIM {key} g{group} c{consumer} 0 - COUNT {count}"),
+        10 => format!("XTRIM {key} {policy} MAXLEN {count}"),
+        11 => format!("RENAME {key} {key}2"),
+        12 => format!("COPY {key}2 {key} REPLACE"),
+        _ => format!("XADD {key} {policy} MAXLEN 12 * f {count:0>700}"),
+    };
+    line.split(' ').map(Vec::from).collect()
 }
 
 #[derive(Clone, Copy, Debug)]

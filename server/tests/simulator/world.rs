@@ -19,6 +19,7 @@ use super::links::{Conn, ConnId};
 use super::model::{Cell, Counter, Window};
 use super::node::{Node, Process, Seat};
 use super::plant::Plant;
+use super::queue::Queue;
 use super::random::Rng;
 use super::scenario::{CLOCK_SKEW_MS, MS, Scenario, US};
 use super::trace::Trace;
@@ -75,6 +76,8 @@ pub struct World {
     pub clients: Vec<Client>,
     pub cells: Vec<Cell>,
     pub counters: Vec<Counter>,
+    /// Streams that all clients use.
+    pub queues: Vec<Queue>,
     pub checks: Checks,
     /// No fault happens any more, and what was cut is joined again.
     pub healed: bool,
@@ -109,6 +112,7 @@ impl World {
             clients: Vec::new(),
             cells: Vec::new(),
             counters: Vec::new(),
+            queues: Vec::new(),
             checks: Checks::new(&scenario),
             healed: false,
             ambush: None,

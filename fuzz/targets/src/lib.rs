@@ -9,13 +9,17 @@ mod requests;
 mod restore;
 mod settings;
 mod shard;
+mod streams;
 
+pub use carousel_commands::exercise_hyperloglog as hyperloglog;
+pub use carousel_script::fuzz::{cjson, cmsgpack, pattern, structs};
 pub use commands::commands;
 pub use peer::peer;
 pub use records::records;
 pub use requests::requests;
 pub use restore::restore;
 pub use settings::settings;
+pub use streams::streams;
 
 /// One thing that is fuzzed.
 #[derive(Clone, Copy)]
@@ -36,4 +40,30 @@ pub const TARGETS: &[Target] = &[
     Target { name: "commands", run: commands, words: commands::WORDS },
     Target { name: "settings", run: settings, words: settings::WORDS },
     Target { name: "peer", run: peer, words: peer::WORDS },
+    Target { name: "streams", run: streams, words: streams::WORDS },
+    Target {
+        name: "hyperloglog",
+        run: hyperloglog,
+        words: &[b"\x7f\xff", b"\x3f", b"\x80", b"\xff", b"\x40\x00"],
+    },
+    Target {
+        name: "cjson",
+        run: cjson,
+        words: &[b"[", b"{\"a\":", b"\\ud83d", b"\\u0000", b"1e999", b"null", b","],
+    },
+    Target {
+        name: "cmsgpack",
+        run: cmsgpack,
+        words: &[b"\x91", b"\x81", b"\xdd\xff\xff\xff\xff", b"\xdb\x7f\0\0\0", b"\xc0"],
+    },
+    Target {
+        name: "structs",
+        run: structs,
+        words: &[b"!8", b"i8", b"c0", b"c2147483647", b"s", b"x", b"<", b"\0"],
+    },
+    Target {
+        name: "pattern",
+        run: pattern,
+        words: &[b"(", b")", b"()", b".-", b"%b()", b"%f[%a]", b"%1", b"[^", b"\0"],
+    },
 ];

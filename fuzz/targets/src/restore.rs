@@ -26,17 +26,24 @@ pub fn restore(data: &[u8]) {
         rdb::load(data, &mut |_| Ok(())).is_err() || data.len() > 10,
         "a checksum is never met by chance"
     );
+    restored(&mut Shard::new(), data);
+}
+
+/// Restores key `k` from the type and value of a payload, and checks it; returns whether the key is there now.
+pub(super) fn restored(shard: &mut Shard, data: &[u8]) -> bool {
     let mut payload = [data, &rdb::VERSION.to_le_bytes()].concat();
     let sum = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Redis, &payload);
     payload.extend_from_slice(&sum.to_le_bytes());
-    let mut shard = Shard::new();
     let [restore, dump] = [&b"RESTORE"[..], b"DUMP"].map(|name| lookup(name).expect("a command"));
     let slot = key_slot(b"k");
     let Reply::Simple(_) = shard.run(restore, &[b"RESTORE", b"k", b"0", &payload]) else {
         assert!(content(&shard.tables, slot).is_empty(), "what is refused leaves nothing");
-        return;
+        return false;
     };
-    let Reply::Bulk(again) = shard.run(dump, &[b"DUMP", b"k"]) else { panic!("the key is there") };
+    let Reply::Bulk(again) = shard.run(dump, &[b"DUMP", b"k"]) else {
+        assert_eq!(shard.tables.counters().expired, 1, "only a hash whose fields are all due is not there");
+        return false;
+    };
     let first = content(&shard.tables, slot);
     let reply = shard.run(restore, &[b"RESTORE", b"k", b"0", again.as_ref(), b"REPLACE"]);
     assert!(matches!(reply, Reply::Simple(_)), "what was dumped is restored: {reply:?}");
@@ -49,4 +56,5 @@ pub fn restore(data: &[u8]) {
         assert!(scores.is_sorted() && scores.iter().all(|score| !score.is_nan()), "{scores:?}");
     }
     assert!(!parts.is_empty(), "no key holds nothing");
+    true
 }

@@ -77,7 +77,7 @@ impl Shard {
             [] => spec.place,
             _ => args.get(1).and_then(|name| spec.subcommand(name)).map_or(spec.place, |sub| sub.place),
         };
-        let is_on_shard = matches!(argv_place, Place::Key | Place::AllShards | Place::Slot);
+        let is_on_shard = matches!(argv_place, Place::Key | Place::Blocking | Place::AllShards | Place::Slot);
         (is_on_shard && spec.arity_ok(args.len())).then(|| self.run(spec, args))
     }
 }

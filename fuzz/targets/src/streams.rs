@@ -37,7 +37,9 @@ pub fn streams(data: &[u8]) {
     let mut shard = Shard::new();
     if restored(&mut shard, data) {
         for line in COMMANDS.lines() {
-            shard.run_by_name(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).expect("it runs on a shard");
+            shard
+                .run_by_name(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+                .expect("it runs on a shard");
         }
     }
 }

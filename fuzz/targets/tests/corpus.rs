@@ -101,7 +101,53 @@ fn peer() {
 }
 
 #[test]
+fn streams() {
+    fuzz("streams");
+}
+
+#[test]
+fn hyperloglog() {
+    fuzz("hyperloglog");
+}
+
+#[test]
+fn cjson() {
+    fuzz("cjson");
+}
+
+#[test]
+fn cmsgpack() {
+    fuzz("cmsgpack");
+}
+
+#[test]
+fn structs() {
+    fuzz("structs");
+}
+
+#[test]
+fn pattern() {
+    fuzz("pattern");
+}
+
+#[test]
 fn every_target_has_a_test_here() {
     let names: Vec<_> = TARGETS.iter().map(|target| target.name).collect();
-    assert_eq!(names, ["requests", "records", "restore", "commands", "settings", "peer"]);
+    assert_eq!(
+        names,
+        [
+            "requests",
+            "records",
+            "restore",
+            "commands",
+            "settings",
+            "peer",
+            "streams",
+            "hyperloglog",
+            "cjson",
+            "cmsgpack",
+            "structs",
+            "pattern"
+        ]
+    );
 }

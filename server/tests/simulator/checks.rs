@@ -40,6 +40,8 @@ pub struct Counts {
     pub writes: u64,
     /// Those of them that were on a queue.
     pub queue_requests: u64,
+    /// Those of them that were scripts.
+    pub scripts: u64,
     /// Processes that died, with their machines or without.
     pub crashes: u64,
     /// Machines that lost their power.

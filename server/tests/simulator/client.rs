@@ -1,6 +1,6 @@
 //! Clients: what they ask, how they follow redirects, and how a node serves them, as `conn` does.
 
-use carousel_protocol::command_table::lookup;
+use carousel_protocol::command_table::{CommandId, lookup};
 use carousel_protocol::resp::{ArgRange, Argv, Reply, Version, parse_reply};
 use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_server::shard::{Consistency, Hold, HoldState, Refusal, Request};
@@ -312,7 +312,7 @@ impl World {
         if self.cells[cell].is_vague() {
             return Task::Own(cell, CellOp::Get(key));
         }
-        let op = match self.rng.below(20) {
+        let op = match self.rng.below(22) {
             0..=5 => CellOp::Get(key),
             6..=9 => CellOp::Set(key, None),
             choice if choice < 12 || choice < 15 && self.cells[cell].hash.is_some() => {
@@ -323,6 +323,7 @@ impl World {
             15 => CellOp::Del(key),
             16 => CellOp::GetDel(key),
             17 => CellOp::Persist(key),
+            20.. if self.cells[cell].hash.is_none() => CellOp::Move(key),
             _ => CellOp::MSet,
         };
         Task::Own(cell, op)
@@ -409,7 +410,10 @@ impl World {
         let mut out = Vec::new();
         let deadline = self.now + HOLD;
         let seat = self.live_seat(at.node, at.seat);
-        let result = seat.core.execute_with(now, request, consistency, &mut out, |_| Ok(()));
+        let result = match spec.id {
+            CommandId::Eval => super::script::eval(&mut seat.core, now, request, &mut out),
+            _ => seat.core.execute_with(now, request, consistency, &mut out, |_| Ok(())),
+        };
         let is_replica_read = result.is_ok() && seat.core.slot(request.slot).lead().is_none();
         self.checks.counts.replica_reads += u64::from(is_replica_read);
         if let Ok(Hold::Copies { is_early: true, .. }) = result {
@@ -573,6 +577,8 @@ impl World {
         self.checks.counts.queue_requests += u64::from(done && matches!(current.task, Task::Queue(..)));
         self.checks.counts.requests += u64::from(done);
         self.checks.counts.writes += u64::from(done && wrote);
+        self.checks.counts.scripts +=
+            u64::from(done && matches!(current.task, Task::Own(_, CellOp::Move(_))));
         let told = match &current.task {
             Task::Own(cell, _) if self.cells[*cell].retired => Ok(()),
             Task::Own(cell, _) => {

@@ -28,6 +28,7 @@ mod queue;
 mod random;
 mod run;
 mod scenario;
+mod script;
 mod stir;
 mod trace;
 mod world;
@@ -141,6 +142,7 @@ fn seeds_are_busy() {
     };
     mean("acknowledged writes", |counts| counts.writes, 80);
     mean("requests on queues", |counts| counts.queue_requests, 5);
+    mean("scripts", |counts| counts.scripts, 3);
     mean("crashes", |counts| counts.crashes, 4);
     mean("power losses", |counts| counts.power_losses, 1);
     mean("lost logs", |counts| 10 * counts.logs_lost, 1);

@@ -32,7 +32,16 @@ pub enum CellOp {
     Persist(usize),
     /// MSET of both keys.
     MSet,
+    /// [`MOVE_SCRIPT`] from that key to the other.
+    Move(usize),
 }
+
+/// Gives the second key the value of the first, with one more piece, and starts the first anew. Returns what it has moved.
+const MOVE_SCRIPT: &str = "
+    local moved = redis.call('GET', KEYS[1])
+    redis.call('SET', KEYS[2], (moved or '') .. ARGV[1])
+    redis.call('SET', KEYS[1], ARGV[1])
+    return moved";
 
 /// Unix times, in milliseconds, between which a request executed, by any node's clock.
 #[derive(Clone, Copy, Debug)]
@@ -275,7 +284,9 @@ impl Cell {
             CellOp::GetDel(k) => ("HGETDEL", "FIELDS 1".into(), k),
             CellOp::Persist(k) => ("HPERSIST", "FIELDS 1".into(), k),
             CellOp::MSet => ("HMSET", String::new(), 0),
-            CellOp::Append(_) | CellOp::SetRange(..) => panic!("no command does {op:?} to a field"),
+            CellOp::Append(_) | CellOp::SetRange(..) | CellOp::Move(_) => {
+                panic!("no command does {op:?} to a field")
+            }
         };
         let mut request = vec![name.into(), hash.to_vec()];
         request.extend(options.split_whitespace().map(Vec::from));
@@ -308,6 +319,9 @@ impl Cell {
             CellOp::GetDel(k) => vec![b"GETDEL".to_vec(), key(*k)],
             CellOp::Persist(k) => vec![b"PERSIST".to_vec(), key(*k)],
             CellOp::MSet => vec![b"MSET".to_vec(), key(0), piece(number), key(1), piece(number)],
+            CellOp::Move(k) => {
+                vec![b"EVAL".to_vec(), MOVE_SCRIPT.into(), b"2".to_vec(), key(*k), key(1 - k), piece(number)]
+            }
         }
     }
 
@@ -337,7 +351,7 @@ impl CellOp {
             | Self::Del(k)
             | Self::GetDel(k)
             | Self::Persist(k) => *k == key,
-            Self::MSet => true,
+            Self::MSet | Self::Move(_) => true,
         }
     }
 
@@ -377,6 +391,13 @@ impl CellOp {
                 reply
             }
             Self::Persist(k) => Reply::Integer(state[*k].expire_at.take().is_some().into()),
+            Self::Move(k) => {
+                let (reply, moved) = (read(&state[*k]), state[*k].value.take().unwrap_or_default());
+                for (key, value) in [(1 - k, [moved, piece(number)].concat()), (*k, piece(number))] {
+                    state[key] = KeyState { value: Some(value), expire_at: None, version: number };
+                }
+                reply
+            }
             Self::MSet => {
                 for state in state {
                     *state = KeyState { value: Some(piece(number)), expire_at: None, version: number };
@@ -631,6 +652,17 @@ mod tests {
         cell.begin(CellOp::Get(0), AT);
         cell.answered(&bulk(1), AT).unwrap();
         cell.begin(CellOp::Get(1), AT);
+        cell.answered(&Reply::Null, AT).unwrap_err();
+    }
+
+    #[test]
+    fn half_a_script_is_noticed() {
+        let mut cell = cell();
+        cell.begin(CellOp::Move(0), AT);
+        cell.unknown(AT);
+        cell.begin(CellOp::Get(1), AT);
+        cell.answered(&bulk(1), AT).unwrap();
+        cell.begin(CellOp::Get(0), AT);
         cell.answered(&Reply::Null, AT).unwrap_err();
     }
 

@@ -1,4 +1,4 @@
-//! Clients: what they ask, how they follow redirects, and how a node serves them, as `conn` does.
+//! Clients: what they ask, how they follow redirects, and how a node serves them, as `connection` does.
 
 use carousel_protocol::command_table::{CommandId, lookup};
 use carousel_protocol::resp::{ArgRange, Argv, Reply, Version, parse_reply};

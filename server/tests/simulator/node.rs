@@ -1,4 +1,4 @@
-//! A node: its process, which drives its shards as `shard::drive` does, and its end.
+//! A node: its process, which drives its shards as `worker` does, and its end.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -349,7 +349,7 @@ impl World {
         }
         let seat = self.live_seat(at.node, at.seat);
         seat.unsynced.push_back(unsynced);
-        // As `shard::journal`.
+        // As `worker::journal`.
         let earlier = seat.sync_waits.back().map(|wait| wait.0);
         let until = if promise || (always && !bytes.is_empty()) { Some(end) } else { earlier };
         match until {

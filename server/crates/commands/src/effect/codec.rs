@@ -30,7 +30,7 @@
 //! begins anew, whatever came before it.
 //!
 //! `items` is so many bytes of `len item` one after the other; a packed collection is as in memory, see
-//! `store::collection`.
+//! `carousel_store`.
 
 use carousel_protocol::Database;
 use carousel_protocol::varint::{VarintError, put_varint, take_varint};

@@ -9,7 +9,7 @@ use super::stream_pieces::{StreamPosition, next_changes};
 use crate::effect::{Effect, Items, ItemsBuf, StreamChange, encode_score};
 
 /// Where a walk through the items of a big collection stands. What is before it has been given, and stays before it
-/// whatever becomes of the other items; how a list's position follows its changes is in `transfer::walk`.
+/// whatever becomes of the other items; how a list's position follows its changes is in `carousel_shard::walk`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ItemPosition {
     /// Of a hash: fields in the order of their hashes.

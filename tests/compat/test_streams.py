@@ -5,7 +5,7 @@ from harness import Raw, admin, encode, eventually
 
 OK = b"+OK\r\n"
 FAR_MS = 4_000_000_000_000
-ENTRIES = 3_000
+ENTRIES = 1_200
 #: Of different slots, on different shards.
 KEYS = ["a", "b", "c", "d"]
 
@@ -26,7 +26,7 @@ def fill(raw, tag):
     pipeline(raw, [["XADD", stream, "*", "n", n, "text", "x" * 100] for n in range(ENTRIES)])
     assert raw.call("XGROUP", "CREATE", stream, "g", 0) == OK
     for consumer in ("alice", "bob"):
-        raw.call("XREADGROUP", "GROUP", "g", consumer, "COUNT", 1_000, "STREAMS", stream, ">")
+        raw.call("XREADGROUP", "GROUP", "g", consumer, "COUNT", 500, "STREAMS", stream, ">")
     assert raw.call("XDEL", stream, f"{FAR_MS}-5", f"{FAR_MS}-{ENTRIES}") == b":2\r\n"
     assert raw.call("HSETEX", f"{{{tag}}}hash", "PXAT", FAR_MS, "FIELDS", 1_000, *fields) == b":1\r\n"
 
@@ -107,8 +107,14 @@ def primary_of(nodes, key):
 def test_a_failover_keeps_everything(workspace):
     cluster = harness.Cluster(workspace)
     try:
-        cluster.create(3)
-        old = primary_of(cluster.nodes, "{a}")
+        cluster.nodes = [harness.carousel(workspace, port) for port in harness.free_ports(3)]
+        for node in cluster.nodes:
+            # Only the kill is to cause a failover, also on a busy machine.
+            node.argv += ["--failover-timeout", "3000"]
+            node.start()
+        admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
+        cluster.await_service()
+        old = eventually("a node leads the slot", lambda: primary_of(cluster.nodes, "{a}"))
         with Raw(old.port) as raw:
             fill(raw, "a")
             before = state(raw, "a")

@@ -23,11 +23,7 @@ COMMANDS = {
 
 #: Commands of Redis that Carousel does not have: patterns of their names, reason.
 ABSENT = [
-    (r"X[A-Z]+(\|.*)?", "no streams"),
-    (r"PF[A-Z]+", "no HyperLogLogs"),
-    (r"GEO[A-Z_]+", "no geography"),
-    (r"EVAL(SHA)?(_RO)?|FCALL(_RO)?|(FUNCTION|SCRIPT)(\|.*)?", "no scripts"),
-    (r"[PS]?(UN)?SUBSCRIBE|S?PUBLISH|PUBSUB(\|.*)?", "no publish and subscribe"),
+    (r"PFDEBUG|PFSELFTEST", "for the developers of Redis"),
     (r"MODULE(\|.*)?", "no modules"),
     (r"ACL\|(DRYRUN|GENPASS)", "there is one user"),
     (
@@ -61,6 +57,15 @@ LEFT_OUT = {
 OPTIONS_LEFT_OUT = {
     ("CLIENT|REPLY", "OFF SKIP"): "there is no reply to compare; in the Rust tests",
     ("CLIENT|TRACKING", "ON REDIRECT PREFIX BCAST OPTIN OPTOUT NOLOOP"): "pushes come between the replies; in the Rust tests",
+    ("SCRIPT|DEBUG", "YES SYNC"): "there is no Lua debugger",
+}
+
+#: Options of Redis 8 and Valkey that Carousel does not have.
+NEWER_OPTIONS_ABSENT = {
+    ("XADD", "IDMP IDMPAUTO"): "since Redis 8.6",
+    ("XREADGROUP", "CLAIM"): "since Redis 8.4",
+    ("GEOSEARCH", "BYPOLYGON"): "only in Valkey",
+    ("GEOSEARCHSTORE", "BYPOLYGON"): "only in Valkey",
 }
 
 #: Commands that can only fail in the generated sequences: their errors are what is compared, and count as answers.
@@ -68,6 +73,8 @@ ONLY_FAILS = {
     "CLIENT|CACHING": "nobody tracks",
     "CONFIG|REWRITE": "neither server was started with a file",
     "FAILOVER": "neither server has a replica",
+    "SCRIPT|KILL": "no script is running",
+    "FUNCTION|KILL": "no function is running",
     "LATENCY|GRAPH": "nothing that takes long is noted",
 }
 
@@ -93,6 +100,8 @@ COMPARED = [
     ("shape", "OBJECT|IDLETIME OBJECT|FREQ", "a clock, and chance"),
     ("shape", "OBJECT|REFCOUNT", "Redis shares small numbers between keys"),
     ("shape", "DUMP", "another version of the format; compared in test_dump.py"),
+    ("shape", "FUNCTION|DUMP", "as DUMP; compared in test_payloads.py"),
+    ("shape", "XGROUP|HELP XINFO|HELP SCRIPT|HELP FUNCTION|HELP", "Carousel has its own texts"),
     ("shape", "ACL|LOG", "Redis notes passwords that were wrong, with times"),
     (
         "shape",
@@ -113,9 +122,14 @@ REPLIES = [
     (r"B[LRZ].*", r"-ERR timeout is out of range", r"-ERR timeout is negative", "7.0 takes a number that is too large for a small one"),
     (r".*", r"-.*(\x00|\xef\xbf\xbd).*", r"-.*", "errors of Carousel are UTF-8, those of Redis end at the first NUL of what they quote"),
     (r"[HSZ]?SCAN", r"-ERR invalid cursor", r"\*.*", "for Redis a cursor ends at its first NUL"),
-    (r"CLIENT\|TRACKING", r"-ERR CLIENT TRACKING (needs RESP3|with REDIRECT is not supported).*", r"\+OK", "there is no Pub/Sub"),
+    (r"SCRIPT\|DEBUG", r"\+OK|-ERR there is no script debugger.*", r"-ERR (SCRIPT DEBUG must be called outside|Use SCRIPT DEBUG).*", "there is no Lua debugger"),
+    (r"EVAL", r"-ERR .* to 'pack' \(string too short\).*", r"-ERR .* to 'pack' \(string too short\).*", "Redis names the argument after the short one"),
+    (r"EVALSHA(_RO)?", r"-ERR (Number of keys|value is not an integer).*", r"-NOSCRIPT.*", "Redis checks the length of the hash first"),
+    (r"FUNCTION\|RESTORE", r"-ERR Library '\w+' already exists", r"-ERR Library \w+ already exists", "Carousel words it as for FUNCTION LOAD"),
+    (r"FUNCTION\|LOAD", r"-ERR Unknown option given: .{120,}", r"-ERR Unknown option given: .{120,}", "Carousel shortens what it quotes"),
     (r"ASKING|READONLY|READWRITE", r"\+OK", r"-ERR This instance has cluster support disabled", "a lone node is a cluster of one"),
     (r"FAILOVER", r"-ERR FAILOVER not allowed in cluster mode\.", r"-ERR .*", "a lone node is a cluster of one"),
+    (r"COMMAND\|GETKEYS.*", r"-ERR Invalid arguments specified for command", r"\*.*", "Redis takes 1.5 as a count of keys here"),
     (r"COMMAND\|GETKEYS.*", r".*", r"-ERR (wrong|Invalid) number of arguments.*", "7.2 takes one argument more or less"),
 ]
 
@@ -128,6 +142,8 @@ COMMAND_INFO = [
     (r"ACL\|(DELUSER|SAVE|SETUSER)|CONFIG\|(RESETSTAT|REWRITE)|CLIENT\|SETNAME", r"tips: \+request_policy:all_nodes \+response_policy:all_succeeded", "since 7.2"),
     (r"LATENCY\|RESET", r"tips: \+response_policy:agg_sum -response_policy:all_succeeded", "since 7.2"),
     (r"MSETNX", r"tips: -request_policy:multi_shard -response_policy:agg_min", "not since 7.2: in parts it would not be atomic"),
+    (r"CLUSTER\|MYSHARDID", r"flags: -loading", "as in 7.2; compared with Redis 8"),
+    (r"WAITAOF", r"flags: \+noscript -blocking|categories: -@blocking", "as in 7.2; compared with Redis 8"),
     (r"RANDOMKEY|SCAN", r"tips: \+response_policy:special", "since 7.2"),
     (r"CLIENT", r"subcommands: (\+\S+( |$))+", "NO-TOUCH and SETINFO, since 7.2; QUORUM is Carousel's own"),
     (r"ACL", r"subcommands: (-\S+( |$))+", "there is one user"),

@@ -22,6 +22,10 @@ COMMANDS = [b"get", b"set", b"nosuch", b"zadd", b"client|list"]
 FAR_MS = 4_000_000_000_000
 
 
+def is_literal(word):
+    return word[0].isupper() or word[0] in "*$=~"
+
+
 class Node:
     """A part of a form: a word, a sequence, a choice, or something repeated."""
 
@@ -31,7 +35,7 @@ class Node:
     def options(self, within=False):
         """The words in brackets."""
         if self.kind == "word":
-            is_option = self.word[:1].isupper() and (within or self.word.endswith("_"))
+            is_option = is_literal(self.word) and (within or self.word.endswith("_"))
             return {self.word.rstrip("_")} if is_option else set()
         return set().union(*(part.options(within or self.kind in ("optional", "choice")) for part in self.parts))
 
@@ -123,7 +127,7 @@ class Generator:
                 return []
             return self.expand(dice.choice(wanted or node.parts), True)
         word = node.word
-        if word[:1].isupper():
+        if is_literal(word):
             if within or word.endswith("_"):
                 self.used.add(word.rstrip("_"))
             if word == "WEIGHTS_":
@@ -300,6 +304,9 @@ class Generator:
 
     def command(self):
         return self.dice.choice(COMMANDS)
+
+    def command_or_all(self):
+        return [] if self.dice.random() < 0.02 else self.command()
 
     def user(self):
         return b"default"

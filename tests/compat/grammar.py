@@ -95,9 +95,9 @@ SWAPDB database database
 DUMP any
 RESTORE fresh (0 | milliseconds) payload [IDLETIME count | FREQ small]
 RESTORE any (0 | milliseconds) payload REPLACE_
-RESTORE any at_ms payload REPLACE_ [ABSTTL]
+RESTORE any later_ms payload REPLACE_ [ABSTTL]
 RESTORE-ASKING any (0 | milliseconds) payload REPLACE_ [IDLETIME count | FREQ small]
-RESTORE-ASKING any at_ms payload REPLACE_ [ABSTTL]
+RESTORE-ASKING any later_ms payload REPLACE_ [ABSTTL]
 HSET h <field value>
 HSETNX h field value
 HMSET h <field value>
@@ -208,10 +208,10 @@ CLIENT UNBLOCK count [TIMEOUT | ERROR]
 CLIENT HELP
 COMMAND
 COMMAND COUNT
-COMMAND DOCS [command]
+COMMAND DOCS command_or_all
 COMMAND GETKEYS command_line
 COMMAND GETKEYSANDFLAGS command_line
-COMMAND INFO [command]
+COMMAND INFO command_or_all
 COMMAND LIST [FILTERBY (PATTERN pattern | ACLCAT category | MODULE name)]
 COMMAND HELP
 CONFIG GET setting

@@ -44,6 +44,21 @@ REQUESTS = """
     MIGRATE host 6379 k 0 1000 COPY AUTH KEYS
     MIGRATE host 6379 '' 0 1000 AUTH2 KEYS KEYS KEYS a b
     MIGRATE host 6379 k 0 1000 KEYS a b
+    EVAL script 2 a b c
+    EVAL_RO script 1 a
+    EVALSHA sha 0 a
+    FCALL f 1 a b
+    XREAD COUNT 1 STREAMS a b 0 0
+    XREADGROUP GROUP g c STREAMS a b > >
+    XGROUP CREATE k g $
+    XINFO STREAM k
+    PFMERGE d a b
+    PFCOUNT a b
+    GEORADIUS k 0 0 1 km STORE d
+    GEORADIUSBYMEMBER k m 1 km STOREDIST d
+    GEOSEARCHSTORE d k FROMMEMBER m BYRADIUS 1 km
+    SPUBLISH channel message
+    PUBLISH channel message
     PING
     CONFIG GET port
 """
@@ -54,6 +69,15 @@ def words(reply):
     return {element[1][0][1] if element[0] == "*" else element[1] for element in reply[1]}
 
 
+def without_notes(reply):
+    """Key specifications may have notes, which Carousel gives in its own words."""
+    kind, content = reply
+    if not isinstance(content, list):
+        return reply
+    follows = [None, *content]
+    return kind, [("$", b"") if before == ("$", b"notes") else without_notes(each) for before, each in zip(follows, content)]
+
+
 def differences(ours, theirs):
     """How two descriptions differ, in words."""
     for fact, our, their in zip(FACTS, ours[1], theirs[1], strict=True):
@@ -62,7 +86,7 @@ def differences(ours, theirs):
             signed = sorted(f"+{word.decode()}" for word in our - their) + sorted(f"-{word.decode()}" for word in their - our)
             if signed:
                 yield f"{fact}: {' '.join(signed)}"
-        elif compare.ordered(our) != compare.ordered(their):
+        elif compare.ordered(without_notes(our)) != compare.ordered(without_notes(their)):
             yield f"{fact}: {accepted.shown(our)}, not {accepted.shown(their)}"
 
 
@@ -81,8 +105,9 @@ def described(server):
         return found
 
 
-def test_every_command_is_described_as_in_redis(node, redis_server):
-    ours, theirs = described(node), described(redis_server)
+def test_every_command_is_described_as_in_redis(node, redis_server, redis_8, valkey):
+    # Each command is compared with the first of Redis 7.0, Redis 8 and Valkey that has it.
+    ours, theirs = described(node), described(valkey) | described(redis_8) | described(redis_server)
     wrong, compared = [], 0
     for name, entry in sorted(ours.items()):
         if name.split("|")[0] in accepted.OWN_COMMANDS:

@@ -200,10 +200,11 @@ def test_big_values_go_both_ways(pair):
             raw.call("HSET", "hash", *(x for n in numbers for x in (f"field {n}", n)))
             raw.call("ZADD", "zset", *(x for n in numbers for x in (n * 0.5, f"member {n}")))
     for key in ("text", "list", "set", "hash", "zset"):
+        expected = content(theirs, key)
         for maker, taker in ((ours, theirs), (theirs, ours)):
             payload = bulk(maker.call("DUMP", key))
             assert taker.call("RESTORE", "r", 100_000_000, payload, "REPLACE") == b"+OK\r\n"
-            assert content(taker, "r") == content(maker, key), key
+            assert content(taker, "r") == expected, key
             assert 99_000_000 < int(taker.call("PTTL", "r")[1:]) <= 100_000_000
 
 
@@ -213,7 +214,7 @@ def test_payloads_that_are_none_are_refused_in_the_same_words(pair):
     assert theirs.call("CONFIG", "SET", "sanitize-dump-payload", "yes") == b"+OK\r\n"
     good = rdb.payload(rdb.STRING, b"\x01a", 10)
     for name, args in {
-        "version": ["k", 0, rdb.payload(rdb.STRING, b"\x01a", 12)],
+        "version": ["k", 0, rdb.payload(rdb.STRING, b"\x01a", 99)],
         "checksum": ["k", 0, good[:-1] + bytes([good[-1] ^ 1])],
         "cut": ["k", 0, good[:9]],
         "empty": ["k", 0, b""],

@@ -10,6 +10,7 @@ from collections import Counter
 
 import accepted
 import compare
+import families
 import generator
 import grammar
 import harness
@@ -18,6 +19,8 @@ import pytest
 SEED = int(os.environ.get("GENERATED_SEED", "1"))
 #: How often each command and each option must have been answered with neither an error nor nil.
 ANSWERS_MIN = 100
+#: The whole command table takes as long to read as a thousand other replies, and test_commands.py compares it.
+WHOLE_TABLE, WHOLE_TABLE_ANSWERS = ("COMMAND", None), 3
 SECONDS_MIN = float(os.environ.get("GENERATED_SECONDS", "40"))
 SECONDS_MAX = 500
 CONNECTIONS = 3
@@ -82,7 +85,7 @@ class Side:
                 return reply
             if at is None:
                 return "*", []  # From somewhere in the middle: anything may come.
-            found.update(repr(pair) for pair in in_pairs(request.name, reply[1][1][1]))
+            found.update(repr(pair) for pair in in_pairs(request, reply[1][1][1]))
             if reply[1][0][1] == b"0":
                 return "*", [("$", element.encode()) for element in sorted(found)]
             args[at] = reply[1][0][1]
@@ -92,7 +95,8 @@ class Side:
             each.close()
 
 
-def in_pairs(name, items):
+def in_pairs(request, items):
+    name = None if "NOVALUES" in map(str.upper, (arg.decode("latin1") for arg in request.args)) else request.name
     if name == "ZSCAN":
         return zip(items[::2], (float(score) + 0.0 for _, score in items[1::2]))
     return zip(items[::2], items[1::2]) if name == "HSCAN" else items
@@ -240,19 +244,26 @@ class Plan:
 
     def __init__(self, forms, dice):
         self.forms, self.dice, self.answers = forms, dice, Counter()
+        self.requests = 0
         self.wanted = {(form.name, None) for form in forms} | {(form.name, option) for form in forms for option in form.options}
+        self.remaining = sorted(self.wanted, key=str)
+
+    def needed(self, want):
+        return WHOLE_TABLE_ANSWERS if want == WHOLE_TABLE else ANSWERS_MIN
 
     def missing(self):
-        return [want for want in self.wanted if self.answers[want] < ANSWERS_MIN]
+        self.remaining = [want for want in self.remaining if self.answers[want] < self.needed(want)]
+        return self.remaining
 
     def next(self):
         """A form, and an option that it should have."""
         missing = self.missing()
         if missing and self.dice.random() < 0.7:
-            name, option = min(self.dice.sample(sorted(missing, key=str), min(4, len(missing))), key=self.answers.__getitem__)
+            name, option = min(self.dice.sample(missing, min(4, len(missing))), key=self.answers.__getitem__)
             fitting = [form for form in self.forms if form.name == name and (option is None or option in form.options)]
             return self.dice.choice(fitting), option
-        return self.dice.choice(self.forms), None
+        form = self.dice.choice(self.forms)
+        return self.next() if (form.name, None) == WHOLE_TABLE else (form, None)
 
 
 def episode(plan, make):
@@ -325,7 +336,8 @@ def play_all(ours, theirs, tag, until, report):
     containers = {name.split("|")[0].lower() for name in names if "|" in name}
     lines = [line for line in grammar.FORMS.strip().splitlines() if line]
     forms = [generator.Form(line, containers) for line in lines]
-    formed = {form.name for form in forms}
+    all_forms = forms + [form for kind in families.ALL for form in families.base.parse(kind.FORMS)]
+    formed = {form.name for form in all_forms}
     assert formed <= names, f"forms of commands that the server does not have: {sorted(formed - names)}"
     unused = {name for name in accepted.LEFT_OUT if name in formed or name not in names and name.lower() not in containers}
     assert not unused, f"reasons for commands that are not there, or have a form: {sorted(unused)}"
@@ -334,23 +346,27 @@ def play_all(ours, theirs, tag, until, report):
     documented = {(name, option) for name, option in options_of(ours) | options_of(theirs) if name in formed}
     assert len(documented) > 200, "the options are looked at, not the reasons"
     reasons = {(name, option) for name, options in accepted.OPTIONS_LEFT_OUT for option in options.split()}
-    with_form = {(form.name, option) for form in forms for option in form.options}
+    with_form = {(form.name, option) for form in all_forms for option in form.options}
     unused = reasons & with_form | reasons - documented
     assert not unused, f"reasons for options that are not there, or have a form: {sorted(unused)}"
     without = documented - with_form - reasons
     assert not without, f"options with neither a form in grammar.py nor a reason in accepted.py: {sorted(without)}"
     databases = ours.call(0, "SELECT", "1") == ("+", b"OK")
     make = generator.Generator(forms, SEED, tag, databases)
-    plan = Plan(forms, make.dice)
-    started, differences, seen, requests_total, number = time.monotonic(), [], set(), 0, 0
-    while not until(plan, time.monotonic() - started) and len(differences) < DIFFERENCES_MAX:
+    return play_episodes(play, make, until, report)
+
+
+def play_episodes(play, make, until, report):
+    plan = Plan(make.forms, make.dice)
+    started, differences, seen, number, failed = time.monotonic(), [], set(), 0, 0
+    while not until(plan, time.monotonic() - started) and len(differences) < DIFFERENCES_MAX and failed < 4 * DIFFERENCES_MAX:
         number += 1
         play.remembers_frequency = number % 2 == 0
         play.begin()
         done = []
         for requests in episode(plan, make):
             results = play.batch(requests)
-            requests_total += len(results)
+            plan.requests += len(results)
             bad = next((at for at, result in enumerate(results) if not result[3]), None)
             for request, our, _, _ in results[: bad if bad is not None else len(results)]:
                 is_answer = compare.is_answer(our) or request.name in accepted.ONLY_FAILS
@@ -359,6 +375,7 @@ def play_all(ours, theirs, tag, until, report):
                     for option in request.options:
                         plan.answers[request.name, option] += 1
             if bad is not None:
+                failed += 1
                 request, our, their, _ = results[bad]
                 kind = (request.name, accepted.shown(our)[:24], accepted.shown(their)[:24])
                 script = done + requests[: bad + 1]
@@ -373,7 +390,7 @@ def play_all(ours, theirs, tag, until, report):
             done += requests
             if len(done) > EPISODE_REQUESTS:
                 break
-    report(f"{requests_total} requests in {number} episodes and {time.monotonic() - started:.0f} s with GENERATED_SEED={SEED}")
+    report(f"{plan.requests} requests in {number} episodes and {time.monotonic() - started:.0f} s with GENERATED_SEED={SEED}")
     return plan, differences
 
 

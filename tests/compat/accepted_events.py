@@ -1,0 +1,27 @@
+"""Where Carousel's keyspace notifications may differ from those of Redis, and why."""
+
+from itertools import pairwise
+
+
+def comparable(requests, events):
+    """The events that a batch of requests caused, without the accepted differences."""
+    for request in requests:
+        words = [arg.upper() for arg in request.args]
+        if b"BITFIELD" in words and b"FAIL" in words:
+            # Carousel also notifies if every operation fails but the string has grown.
+            events = without(events, b"setbit")
+        if request.name == "HSETEX" and {(b"EXAT", b"1"), (b"PXAT", b"1")} & set(pairwise(words)):
+            # Given a time in the past, Redis writes new fields and then deletes them. Carousel does nothing.
+            events = without(events, b"hset", b"hdel", b"del")
+        if request.name == "MSETEX":
+            # Carousel sends `set` before `expire`, as for SET. Redis 8.8 sends them the other way round.
+            events = sorted(events)
+        if request.name == "LAPSE" and [name for _, name, _ in events[-2:]] == [b"hexpired", b"del"]:
+            # In Carousel a hash whose last field expires is an expired key.
+            database, _, key = events[-1]
+            events = [*events[:-2], (database, b"expired", key)]
+    return events
+
+
+def without(events, *names):
+    return [event for event in events if event[1] not in names]

@@ -1,5 +1,6 @@
 """Stock cluster clients against three nodes."""
 
+import os
 import re
 
 import harness
@@ -7,7 +8,7 @@ import pytest
 import redis
 from redis.cluster import ClusterNode, RedisCluster
 
-KEYS = 5_000
+KEYS = int(os.environ.get("COMPAT_CLUSTER_KEYS", 5_000))
 
 
 @pytest.fixture(params=[2, 3], ids=["RESP2", "RESP3"])

@@ -5,7 +5,7 @@ import pytest
 from load import Load
 
 
-@pytest.mark.parametrize("which", [0, 1, 2])
+@pytest.mark.parametrize("which", [0, pytest.param(1, marks=pytest.mark.long), pytest.param(2, marks=pytest.mark.long)])
 def test_one_node_crashes_and_returns(cluster, which):
     with Load(cluster.nodes) as load:
         victim = cluster.nodes[which]

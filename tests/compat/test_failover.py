@@ -84,7 +84,7 @@ def await_healthy(cluster):
         harness.eventually(f"{node.name} reports a healthy cluster", lambda node=node: cluster.status(node))
 
 
-@pytest.mark.parametrize("victim", ["config leader", "follower"])
+@pytest.mark.parametrize("victim", ["config leader", pytest.param("follower", marks=pytest.mark.long)])
 @pytest.mark.parametrize("library", [redis_py, ioredis])
 def test_a_client_carries_on_after_a_primary_is_killed(cluster, library, victim):
     await_healthy(cluster)

@@ -15,7 +15,7 @@ RATIO_MAX = 2
 
 
 @pytest.mark.parametrize("runtime", ["uring", "epoll"])
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [pytest.param(1, marks=pytest.mark.long), 2])
 def test_connections_are_served_alike(shards, runtime):
     with harness.Workspace() as path:
         node = harness.carousel(path, shards=shards, appendonly=False)

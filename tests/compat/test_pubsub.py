@@ -5,6 +5,7 @@ import os
 import signal
 
 import pytest
+
 from harness import Raw, encode, eventually
 
 OK = b"+OK\r\n"

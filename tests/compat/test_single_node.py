@@ -41,7 +41,7 @@ def test_redis_cli_scan_and_pipe(node):
     assert sorted(found) == sorted(f"piped:{n}" for n in range(KEYS))
 
 
-@pytest.mark.parametrize("pipeline", [1, 16, 64])
+@pytest.mark.parametrize("pipeline", [1, pytest.param(16, marks=pytest.mark.long), 64])
 def test_redis_benchmark(node, pipeline):
     requests = 20_000 * min(pipeline, 16)
     argv = ["redis-benchmark", "-h", harness.HOST, "-p", node.port, "-t", "set,get,incr,mset,ping"]

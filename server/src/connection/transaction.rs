@@ -160,7 +160,10 @@ impl Connection {
         exec.commands().for_each(|command| self.make_way_for_flush(command.spec));
         let (start, writes) = (self.batch.out.len(), exec.commands().any(|command| is_write(command.spec)));
         let is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
-        let executed = match is_saved {
+        // A subscriber that reacts to a message must see the writes that were forwarded before it.
+        let overtakes = !self.batch.errands.is_empty()
+            && exec.commands().any(|command| command.spec.flags.contains(Flags::PUBSUB));
+        let executed = match is_saved || overtakes {
             true => Err(NotInline::NeedsLocks),
             false => exec.execute_inline(
                 &self.handle,

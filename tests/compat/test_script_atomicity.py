@@ -6,9 +6,10 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import harness
 import pytest
 import redis
+
+import harness
 from harness import Raw, eventually
 
 ACCOUNTS = [f"account:{n}" for n in range(24)]
@@ -153,7 +154,11 @@ def check_cluster(cluster):
     for tag in tags:
         assert r.eval("return redis.call('INCR', KEYS[1] .. ':undeclared')", 1, tag) == 1
         assert r.eval("return redis.call('INCR', ARGV[1])", 0, f"{tag}:undeclared") == 2
-        assert r.pipeline().incr(tag).eval("return redis.call('INCR', ARGV[1])", 0, tag).get(tag).execute() == [1, 2, "2"]
+        assert r.pipeline().incr(tag).eval("return redis.call('INCR', ARGV[1])", 0, tag).get(tag).execute() == [
+            1,
+            2,
+            "2",
+        ]
     with pytest.raises(redis.ResponseError, match="same slot"):
         r.eval("return redis.call('GET', ARGV[1])", 1, tags[0], tags[1])
 
@@ -167,7 +172,9 @@ def check_cluster(cluster):
     with Raw(node.port) as raw:
         start_endless_write(node, raw, f"{tags[0]}endless")
         shut_down_without_saving(node)
-    eventually("the slots have failed over", lambda: harness.is_whole(survivor) and node.port not in primaries(survivor))
+    eventually(
+        "the slots have failed over", lambda: harness.is_whole(survivor) and node.port not in primaries(survivor)
+    )
     everywhere = redis.RedisCluster(harness.HOST, survivor.port, decode_responses=True)
     lists = [everywhere.lrange(tags[0] + name, 0, -1) for name in ("slow", "busy", "endless")]
     assert lists == [["first", "second"], ["first", "second"], []]

@@ -5,11 +5,27 @@
 
 use std::ops::Range;
 
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
 
+use super::bitfield;
 use super::exec::{Exec, Outcome, integer};
 use crate::error::CommandError;
+
+/// Runs a bitmap command.
+pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    match spec.id {
+        CommandId::SetBit => setbit(exec, argv),
+        CommandId::GetBit => getbit(exec, argv),
+        CommandId::BitCount => bitcount(exec, argv),
+        CommandId::BitPos => bitpos(exec, argv),
+        CommandId::BitOp => bitop(exec, argv),
+        CommandId::BitField => bitfield::bitfield(exec, argv),
+        CommandId::BitFieldRo => bitfield::bitfield_ro(exec, argv),
+        _ => unreachable!("{} has no handler", spec.name),
+    }
+}
 
 /// The offset of a bit that a value of so many bytes has.
 pub(super) fn bit_offset(text: &[u8], bytes_max: usize) -> Result<usize, CommandError> {
@@ -25,7 +41,7 @@ fn place_of(offset: usize) -> (usize, u8) {
 }
 
 /// `SETBIT key offset 0|1`: replies with the bit that was there.
-pub(super) fn setbit(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn setbit(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let (byte, bit) = place_of(bit_offset(argv.get(2), exec.value_bytes_max)?);
     let sets = match argv.get(3) {
@@ -45,7 +61,7 @@ pub(super) fn setbit(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     Ok(())
 }
 
-pub(super) fn getbit(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn getbit(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let (byte, bit) = place_of(bit_offset(argv.get(2), exec.value_bytes_max)?);
     let found = exec.read_as::<&[u8]>(at, key)?.and_then(|value| value.get(byte).copied());
@@ -83,7 +99,7 @@ impl RangeUnit {
 }
 
 /// `BITCOUNT key [start end [BYTE | BIT]]`
-pub(super) fn bitcount(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn bitcount(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     // As in Redis 7.2, a missing key hides impossible arguments.
     let count = match exec.read_as::<&[u8]>(at, key)? {
@@ -125,7 +141,7 @@ fn count_ones(value: &[u8], bits: Range<usize>) -> u64 {
 }
 
 /// `BITPOS key 0|1 [start [end [BYTE | BIT]]]`
-pub(super) fn bitpos(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn bitpos(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let wanted = match integer(argv.get(2))? {
         0 => false,
@@ -232,7 +248,7 @@ impl Operation {
 }
 
 /// `BITOP AND|OR|XOR|NOT destination key [key ...]`: replies with the length of the result. An empty one is no value.
-pub(super) fn bitop(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn bitop(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     const FIRST_SOURCE: usize = 3;
     let operation = Operation::parse(argv.get(1))?;
     if operation == Operation::Not && argv.len() != FIRST_SOURCE + 1 {

@@ -2,16 +2,15 @@
 
 use std::ops::Range;
 
-use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{Database, SlotId, key_slot};
 use carousel_store::{EntryRef, View};
 
-use super::list::{self, End, Missing};
 use super::{
-    bitfield, bitmap, blocking, cluster_scan, compare, database, debug_key, dump, geo, hash, hash_expiry,
-    hyperloglog, key, lcs, memory_usage, scan, set, sort, sorted_set, stream, string,
+    bitmap, blocking, cluster_scan, database, debug_key, geo, hash, hyperloglog, key, list, memory_usage,
+    set, sorted_set, stream, string,
 };
 use crate::effect::{Effect, EffectSink};
 use crate::error::CommandError;
@@ -244,259 +243,38 @@ fn dispatch(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> 
     }
 }
 
-/// All commands but those on strings: apart, so that the code around those stays small.
+/// All commands but the most common ones on strings: apart, so that the code around those stays small.
+///
+/// The `execute` of each group's module has the arms for that group's rows.
 #[inline(never)]
 fn dispatch_others(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     match spec.id {
-        CommandId::Lcs => lcs::lcs(exec, argv),
-        CommandId::SetBit => bitmap::setbit(exec, argv),
-        CommandId::GetBit => bitmap::getbit(exec, argv),
-        CommandId::BitCount => bitmap::bitcount(exec, argv),
-        CommandId::BitPos => bitmap::bitpos(exec, argv),
-        CommandId::BitOp => bitmap::bitop(exec, argv),
-        CommandId::BitField => bitfield::bitfield(exec, argv),
-        CommandId::BitFieldRo => bitfield::bitfield_ro(exec, argv),
-        CommandId::Del | CommandId::Unlink => key::del(exec, argv),
-        CommandId::Exists | CommandId::Touch => key::exists(exec, argv),
-        CommandId::Type => key::type_of(exec, argv),
-        CommandId::Expire | CommandId::PExpire | CommandId::ExpireAt | CommandId::PExpireAt => {
-            key::expire(spec, exec, argv)
-        }
-        CommandId::Ttl | CommandId::PTtl | CommandId::ExpireTime | CommandId::PExpireTime => {
-            key::ttl(spec, exec, argv)
-        }
-        CommandId::Persist => key::persist(exec, argv),
         CommandId::Memory => memory_usage::usage(exec, argv),
-        CommandId::Object => key::object(exec, argv),
         CommandId::Debug => debug_key::on_shard(exec, argv),
-        CommandId::Copy => key::copy(exec, argv),
-        CommandId::Rename => key::rename(exec, argv),
-        CommandId::Move => key::move_to(exec, argv),
         CommandId::SwapDb => database::swapdb(exec, argv),
-        CommandId::RenameNx => key::renamenx(exec, argv),
-        CommandId::Dump => dump::dump(exec, argv),
-        CommandId::Restore | CommandId::RestoreAsking => dump::restore(exec, argv),
-        CommandId::Scan => scan::scan(exec, argv),
         CommandId::ClusterScan => cluster_scan::cluster_scan(exec, argv),
         CommandId::Keys => database::keys(exec, argv),
         CommandId::DbSize => database::dbsize(exec),
         CommandId::FlushAll | CommandId::FlushDb => database::flush(spec, exec, argv),
         CommandId::RandomKey => database::random_key(exec),
         CommandId::Cluster => database::cluster(exec, argv),
-        CommandId::LPush => list::push(exec, argv, End::Head, Missing::Created),
-        CommandId::RPush => list::push(exec, argv, End::Tail, Missing::Created),
-        CommandId::LPushX => list::push(exec, argv, End::Head, Missing::Left),
-        CommandId::RPushX => list::push(exec, argv, End::Tail, Missing::Left),
-        CommandId::LPop => list::pop(spec, exec, argv, End::Head),
-        CommandId::RPop => list::pop(spec, exec, argv, End::Tail),
-        CommandId::LLen => list::llen(exec, argv),
-        CommandId::LRange => list::lrange(exec, argv),
-        CommandId::LIndex => list::lindex(exec, argv),
-        CommandId::LSet => list::lset(exec, argv),
-        CommandId::LInsert => list::linsert(exec, argv),
-        CommandId::LRem => list::lrem(exec, argv),
-        CommandId::LTrim => list::ltrim(exec, argv),
-        CommandId::LPos => list::lpos(exec, argv),
-        CommandId::LMove => list::lmove(exec, argv),
-        CommandId::RPopLPush => list::rpoplpush(exec, argv),
-        CommandId::BLPop
-        | CommandId::BRPop
-        | CommandId::BLMove
-        | CommandId::BRPopLPush
-        | CommandId::BLMPop
-        | CommandId::BZPopMin
-        | CommandId::BZPopMax
-        | CommandId::BZMPop => blocking::execute(spec, exec, argv),
-        CommandId::LMPop => list::lmpop(exec, argv, 1),
-        CommandId::Sort | CommandId::SortRo => sort::sort(spec, exec, argv),
-        CommandId::HSet => hash::hset(exec, argv),
-        CommandId::HSetNx => hash::hsetnx(exec, argv),
-        CommandId::HMSet => hash::hmset(exec, argv),
-        CommandId::HGet => hash::hget(exec, argv),
-        CommandId::HMGet => hash::hmget(exec, argv),
-        CommandId::HGetAll => hash::hgetall(exec, argv),
-        CommandId::HDel => hash::hdel(exec, argv),
-        CommandId::HLen => hash::hlen(exec, argv),
-        CommandId::HStrLen => hash::hstrlen(exec, argv),
-        CommandId::HExists => hash::hexists(exec, argv),
-        CommandId::HKeys => hash::hkeys(exec, argv),
-        CommandId::HVals => hash::hvals(exec, argv),
-        CommandId::HIncrBy => hash::hincrby(exec, argv),
-        CommandId::HIncrByFloat => hash::hincrbyfloat(exec, argv),
-        CommandId::HRandField => hash::hrandfield(exec, argv),
-        CommandId::HScan => hash::hscan(exec, argv),
-        CommandId::SAdd => set::sadd(exec, argv),
-        CommandId::SRem => set::srem(exec, argv),
-        CommandId::SIsMember => set::sismember(exec, argv),
-        CommandId::SMIsMember => set::smismember(exec, argv),
-        CommandId::SCard => set::scard(exec, argv),
-        CommandId::SMembers => set::smembers(exec, argv),
-        CommandId::SPop => set::spop(exec, argv),
-        CommandId::SRandMember => set::srandmember(exec, argv),
-        CommandId::SMove => set::smove(exec, argv),
-        CommandId::SInter => set::sinter(exec, argv),
-        CommandId::SInterCard => set::sintercard(exec, argv),
-        CommandId::SInterStore => set::sinterstore(exec, argv),
-        CommandId::SUnion => set::sunion(exec, argv),
-        CommandId::SUnionStore => set::sunionstore(exec, argv),
-        CommandId::SDiff => set::sdiff(exec, argv),
-        CommandId::SDiffStore => set::sdiffstore(exec, argv),
-        CommandId::SScan => set::sscan(exec, argv),
-        CommandId::ZAdd => sorted_set::zadd(exec, argv),
-        CommandId::ZRem => sorted_set::zrem(exec, argv),
-        CommandId::ZScore => sorted_set::zscore(exec, argv),
-        CommandId::ZMScore => sorted_set::zmscore(exec, argv),
-        CommandId::ZIncrBy => sorted_set::zincrby(exec, argv),
-        CommandId::ZCard => sorted_set::zcard(exec, argv),
-        CommandId::ZCount => sorted_set::zcount(exec, argv),
-        CommandId::ZLexCount => sorted_set::zlexcount(exec, argv),
-        CommandId::ZRange => sorted_set::zrange(exec, argv),
-        CommandId::ZRangeStore => sorted_set::zrangestore(exec, argv),
-        CommandId::ZRangeByScore => sorted_set::zrangebyscore(exec, argv),
-        CommandId::ZRevRangeByScore => sorted_set::zrevrangebyscore(exec, argv),
-        CommandId::ZRangeByLex => sorted_set::zrangebylex(exec, argv),
-        CommandId::ZRevRangeByLex => sorted_set::zrevrangebylex(exec, argv),
-        CommandId::ZRevRange => sorted_set::zrevrange(exec, argv),
-        CommandId::ZRank => sorted_set::zrank(exec, argv),
-        CommandId::ZRevRank => sorted_set::zrevrank(exec, argv),
-        CommandId::ZRemRangeByRank => sorted_set::zremrangebyrank(exec, argv),
-        CommandId::ZRemRangeByScore => sorted_set::zremrangebyscore(exec, argv),
-        CommandId::ZRemRangeByLex => sorted_set::zremrangebylex(exec, argv),
-        CommandId::ZPopMin => sorted_set::zpopmin(exec, argv),
-        CommandId::ZPopMax => sorted_set::zpopmax(exec, argv),
-        CommandId::ZMPop => sorted_set::zmpop(exec, argv, 1),
-        CommandId::ZRandMember => sorted_set::zrandmember(exec, argv),
-        CommandId::ZScan => sorted_set::zscan(exec, argv),
-        CommandId::ZUnion => sorted_set::zunion(exec, argv),
-        CommandId::ZInter => sorted_set::zinter(exec, argv),
-        CommandId::ZDiff => sorted_set::zdiff(exec, argv),
-        CommandId::ZUnionStore => sorted_set::zunionstore(exec, argv),
-        CommandId::ZInterStore => sorted_set::zinterstore(exec, argv),
-        CommandId::ZDiffStore => sorted_set::zdiffstore(exec, argv),
-        CommandId::ZInterCard => sorted_set::zintercard(exec, argv),
-        CommandId::XAdd
-        | CommandId::XLen
-        | CommandId::XRange
-        | CommandId::XRevRange
-        | CommandId::XDel
-        | CommandId::XTrim
-        | CommandId::XSetId
-        | CommandId::XRead
-        | CommandId::XReadGroup
-        | CommandId::XAck
-        | CommandId::XPending
-        | CommandId::XClaim
-        | CommandId::XAutoClaim
-        | CommandId::XGroup
-        | CommandId::XInfo
-        | CommandId::XDelEx
-        | CommandId::XAckDel => stream::execute(spec, exec, argv),
-        CommandId::HExpire
-        | CommandId::HPExpire
-        | CommandId::HExpireAt
-        | CommandId::HPExpireAt
-        | CommandId::HTtl
-        | CommandId::HPTtl
-        | CommandId::HExpireTime
-        | CommandId::HPExpireTime
-        | CommandId::HPersist
-        | CommandId::HGetEx
-        | CommandId::HSetEx
-        | CommandId::HGetDel => hash_expiry::execute(spec, exec, argv),
-        CommandId::PfAdd => hyperloglog::pfadd(exec, argv),
-        CommandId::PfCount => hyperloglog::pfcount(exec, argv),
-        CommandId::PfMerge => hyperloglog::pfmerge(exec, argv),
-        CommandId::GeoAdd => geo::geoadd(exec, argv),
-        CommandId::GeoPos => geo::geopos(exec, argv),
-        CommandId::GeoDist => geo::geodist(exec, argv),
-        CommandId::GeoHash => geo::geohash(exec, argv),
-        CommandId::GeoSearch
-        | CommandId::GeoSearchStore
-        | CommandId::GeoRadius
-        | CommandId::GeoRadiusRo
-        | CommandId::GeoRadiusByMember
-        | CommandId::GeoRadiusByMemberRo => geo::search(spec, exec, argv),
-        CommandId::DelEx => compare::delex(exec, argv),
-        CommandId::DelIfEq => compare::delifeq(exec, argv),
-        CommandId::Digest => compare::digest(exec, argv),
-        CommandId::MSetEx => string::msetex(exec, argv),
-        // The caller runs scripts, and sends their commands here one by one.
-        CommandId::Eval
-        | CommandId::EvalSha
-        | CommandId::EvalRo
-        | CommandId::EvalShaRo
-        | CommandId::FCall
-        | CommandId::FCallRo => Err(CommandError::Argument("a script cannot run here")),
-        CommandId::Script
-        | CommandId::Function
-        | CommandId::Subscribe
-        | CommandId::Unsubscribe
-        | CommandId::PSubscribe
-        | CommandId::PUnsubscribe
-        | CommandId::SSubscribe
-        | CommandId::SUnsubscribe
-        | CommandId::Publish
-        | CommandId::SPublish
-        | CommandId::PubSub
-        | CommandId::Multi
-        | CommandId::Exec
-        | CommandId::Discard
-        | CommandId::Watch
-        | CommandId::Unwatch
-        | CommandId::Ping
-        | CommandId::Echo
-        | CommandId::Quit
-        | CommandId::Reset
-        | CommandId::Hello
-        | CommandId::Auth
-        | CommandId::Select
-        | CommandId::Client
-        | CommandId::Command
-        | CommandId::Config
-        | CommandId::Info
-        | CommandId::Time
-        | CommandId::ReadOnly
-        | CommandId::ReadWrite
-        | CommandId::Asking
-        | CommandId::Save
-        | CommandId::BgSave
-        | CommandId::BgRewriteAof
-        | CommandId::LastSave
-        | CommandId::Shutdown
-        | CommandId::Carousel
-        | CommandId::Monitor
-        | CommandId::SlowLog
-        | CommandId::Latency
-        | CommandId::LolWut
-        | CommandId::Role
-        | CommandId::ReplicaOf
-        | CommandId::SlaveOf
-        | CommandId::Failover
-        | CommandId::Wait
-        | CommandId::WaitAof
-        | CommandId::Acl
-        | CommandId::Migrate => unreachable!("{} does not run on a shard", spec.name),
-        CommandId::Get
-        | CommandId::Set
-        | CommandId::MGet
-        | CommandId::MSet
-        | CommandId::MSetNx
-        | CommandId::SetNx
-        | CommandId::SetEx
-        | CommandId::PSetEx
-        | CommandId::GetSet
-        | CommandId::GetDel
-        | CommandId::GetEx
-        | CommandId::SetRange
-        | CommandId::GetRange
-        | CommandId::Substr
-        | CommandId::Append
-        | CommandId::StrLen
-        | CommandId::Incr
-        | CommandId::Decr
-        | CommandId::IncrBy
-        | CommandId::DecrBy
-        | CommandId::IncrByFloat => unreachable!("dispatched before"),
+        CommandId::RestoreAsking => key::execute(spec, exec, argv),
+        _ => match spec.group {
+            "list" | "sorted-set" if spec.place == Place::Blocking => blocking::execute(spec, exec, argv),
+            "string" => string::execute(spec, exec, argv),
+            "generic" => key::execute(spec, exec, argv),
+            "hash" => hash::execute(spec, exec, argv),
+            "list" => list::execute(spec, exec, argv),
+            "set" => set::execute(spec, exec, argv),
+            "sorted-set" => sorted_set::execute(spec, exec, argv),
+            "stream" => stream::execute(spec, exec, argv),
+            "bitmap" => bitmap::execute(spec, exec, argv),
+            "geo" => geo::execute(spec, exec, argv),
+            "hyperloglog" => hyperloglog::execute(spec, exec, argv),
+            // The caller runs scripts, and sends their commands here one by one.
+            "scripting" => Err(CommandError::Argument("a script cannot run here")),
+            _ => unreachable!("{} does not run on a shard", spec.name),
+        },
     }
 }
 

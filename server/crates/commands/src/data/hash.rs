@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::number::{Decimal, parse_i64};
 use carousel_protocol::resp::{Argv, Version};
 use carousel_store::{EntryRef, HashRef, Item, KeyHasher};
 
 use super::exec::{Exec, Outcome, integer, view};
+use super::hash_expiry;
 use super::hash_expiry::Changes;
 use super::long_double::LongDouble;
 use super::pick::{PickCount, at_indices, pick_indices};
@@ -14,6 +16,29 @@ use super::scan::{self, ScanOptions, parse_scan_cursor};
 use crate::effect::{Effect, EffectSink, ItemsBuf};
 use crate::error::CommandError;
 use crate::keyspace::tables::{KeyAt, Tables};
+
+/// Runs a hash command.
+pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    match spec.id {
+        CommandId::HSet => hset(exec, argv),
+        CommandId::HSetNx => hsetnx(exec, argv),
+        CommandId::HMSet => hmset(exec, argv),
+        CommandId::HGet => hget(exec, argv),
+        CommandId::HMGet => hmget(exec, argv),
+        CommandId::HGetAll => hgetall(exec, argv),
+        CommandId::HDel => hdel(exec, argv),
+        CommandId::HLen => hlen(exec, argv),
+        CommandId::HStrLen => hstrlen(exec, argv),
+        CommandId::HExists => hexists(exec, argv),
+        CommandId::HKeys => hkeys(exec, argv),
+        CommandId::HVals => hvals(exec, argv),
+        CommandId::HIncrBy => hincrby(exec, argv),
+        CommandId::HIncrByFloat => hincrbyfloat(exec, argv),
+        CommandId::HRandField => hrandfield(exec, argv),
+        CommandId::HScan => hscan(exec, argv),
+        _ => hash_expiry::execute(spec, exec, argv),
+    }
+}
 
 /// The hash of an entry, without the fields that are due at `now_ms` (Unix ms).
 #[inline]
@@ -36,14 +61,14 @@ pub(super) fn find_hash<'t>(
 }
 
 /// `HSET key field value [field value ...]`
-pub(super) fn hset(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hset(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let added = set_pairs(exec, argv, "HSET")?;
     exec.reply.integer(added as i64);
     Ok(())
 }
 
 /// `HMSET key field value [field value ...]`
-pub(super) fn hmset(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hmset(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     set_pairs(exec, argv, "HMSET")?;
     exec.reply.ok();
     Ok(())
@@ -70,7 +95,7 @@ fn set_pairs(exec: &mut Exec<'_>, argv: Argv<'_>, command: &str) -> Result<usize
 }
 
 /// `HSETNX key field value`
-pub(super) fn hsetnx(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hsetnx(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let (field, hasher) = (argv.get(2), *exec.tables.hasher());
     let held = find_hash(exec.tables, exec.effects, (at, key), exec.now.unix_ms)?;
@@ -102,7 +127,7 @@ fn expiry_of(hash: Option<HashRef<'_>>, hasher: &KeyHasher, field: &[u8]) -> Opt
 }
 
 /// `HGET key field`
-pub(super) fn hget(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hget(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
@@ -114,7 +139,7 @@ pub(super) fn hget(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `HMGET key field [field ...]`
-pub(super) fn hmget(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hmget(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
@@ -137,17 +162,17 @@ enum Part {
 }
 
 /// `HGETALL key`
-pub(super) fn hgetall(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hgetall(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     all(exec, argv, Part::Both)
 }
 
 /// `HKEYS key`
-pub(super) fn hkeys(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hkeys(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     all(exec, argv, Part::Field)
 }
 
 /// `HVALS key`
-pub(super) fn hvals(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hvals(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     all(exec, argv, Part::Value)
 }
 
@@ -172,7 +197,7 @@ fn all(exec: &mut Exec<'_>, argv: Argv<'_>, part: Part) -> Outcome {
 }
 
 /// `HDEL key field [field ...]`
-pub(super) fn hdel(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hdel(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let Some(hash) = find_hash(exec.tables, exec.effects, (at, key), exec.now.unix_ms)? else {
@@ -191,7 +216,7 @@ pub(super) fn hdel(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `HLEN key`
-pub(super) fn hlen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hlen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let len = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?
         .map_or(0, |hash| hash.len());
@@ -200,7 +225,7 @@ pub(super) fn hlen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `HSTRLEN key field`
-pub(super) fn hstrlen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hstrlen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
@@ -210,7 +235,7 @@ pub(super) fn hstrlen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `HEXISTS key field`
-pub(super) fn hexists(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hexists(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let held = live_hash(exec.tables.read(at, key, exec.now.unix_ms, exec.effects), exec.now.unix_ms)?;
@@ -220,7 +245,7 @@ pub(super) fn hexists(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `HINCRBY key field increment`
-pub(super) fn hincrby(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hincrby(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let increment = integer(argv.get(3))?;
     let (at, key) = exec.first_key(argv);
     let (field, hasher) = (argv.get(2), *exec.tables.hasher());
@@ -238,7 +263,7 @@ pub(super) fn hincrby(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `HINCRBYFLOAT key field increment`
-pub(super) fn hincrbyfloat(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hincrbyfloat(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let increment = LongDouble::parse(argv.get(3)).ok_or(CommandError::NotAFloat)?;
     if !increment.is_finite() {
         return Err(CommandError::IncrementNotFinite);
@@ -258,7 +283,7 @@ pub(super) fn hincrbyfloat(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
-pub(super) fn hrandfield(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hrandfield(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     if argv.len() == 2 {
         let dice = exec.tables.roll();
@@ -313,7 +338,7 @@ pub(super) fn hrandfield(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
-pub(super) fn hscan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn hscan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let cursor = parse_scan_cursor(argv.get(2)).ok_or(CommandError::Cursor)?;

@@ -8,13 +8,40 @@ use carousel_store::{HashRef, ListRef, SetRef, SortedSetRef, Value};
 use super::exec::{Exec, Outcome, integer};
 use super::expiry::{Base, Unit, any_time};
 use super::string;
+use super::{dump, scan, sort};
 use crate::effect::EffectIter;
 use crate::error::CommandError;
 use crate::keyspace::access::Tracking;
 use crate::keyspace::effects_of::effects_as;
 use crate::subcommand::{OBJECT_HELP, help};
 
-pub(super) fn del(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+/// Runs a command on keys of any type.
+pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    match spec.id {
+        CommandId::Del | CommandId::Unlink => del(exec, argv),
+        CommandId::Exists | CommandId::Touch => exists(exec, argv),
+        CommandId::Type => type_of(exec, argv),
+        CommandId::Expire | CommandId::PExpire | CommandId::ExpireAt | CommandId::PExpireAt => {
+            expire(spec, exec, argv)
+        }
+        CommandId::Ttl | CommandId::PTtl | CommandId::ExpireTime | CommandId::PExpireTime => {
+            ttl(spec, exec, argv)
+        }
+        CommandId::Persist => persist(exec, argv),
+        CommandId::Object => object(exec, argv),
+        CommandId::Copy => copy(exec, argv),
+        CommandId::Rename => rename(exec, argv),
+        CommandId::Move => move_to(exec, argv),
+        CommandId::RenameNx => renamenx(exec, argv),
+        CommandId::Dump => dump::dump(exec, argv),
+        CommandId::Restore | CommandId::RestoreAsking => dump::restore(exec, argv),
+        CommandId::Scan => scan::scan(exec, argv),
+        CommandId::Sort | CommandId::SortRo => sort::sort(spec, exec, argv),
+        _ => unreachable!("{} has no handler", spec.name),
+    }
+}
+
+fn del(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let mut removed = 0;
     exec.each_key(argv, 1, |exec, at, key, _| {
         if exec.find(at, key).is_some() {
@@ -26,14 +53,14 @@ pub(super) fn del(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     Ok(())
 }
 
-pub(super) fn exists(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn exists(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let mut found = 0;
     exec.each_key(argv, 1, |exec, at, key, _| found += i64::from(exec.read(at, key).is_some()));
     exec.reply.integer(found);
     Ok(())
 }
 
-pub(super) fn type_of(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn type_of(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let name = exec.read(at, key).map_or("none", |entry| entry.value().type_of().name());
     exec.reply.simple(name);
@@ -87,7 +114,7 @@ impl Conditions {
 }
 
 /// `EXPIRE key s`, `PEXPIRE key ms`, `EXPIREAT key unix-s`, `PEXPIREAT key unix-ms`, then `[NX | XX | GT | LT]`
-pub(super) fn expire(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn expire(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let unit = match spec.id {
         CommandId::Expire | CommandId::ExpireAt => Unit::Seconds,
         _ => Unit::Milliseconds,
@@ -116,7 +143,7 @@ pub(super) fn expire(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv
 }
 
 /// `TTL`, `PTTL`: what is left; `EXPIRETIME`, `PEXPIRETIME`: when. -1 for a key without expiry, -2 for none.
-pub(super) fn ttl(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn ttl(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let now_ms = exec.now.unix_ms;
     let reply = match exec.read(at, key).map(|entry| entry.expire_at_ms()) {
@@ -138,7 +165,7 @@ pub(super) fn ttl(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_
     Ok(())
 }
 
-pub(super) fn persist(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn persist(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let is_volatile = exec.find(at, key).is_some_and(|entry| entry.is_volatile());
     if is_volatile {
@@ -149,7 +176,7 @@ pub(super) fn persist(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `COPY source destination [DB number] [REPLACE]`
-pub(super) fn copy(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn copy(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (mut replaces, mut database, mut next) = (false, exec.database, 3);
     while next < argv.len() {
         let is = |name: &str| argv.get(next).eq_ignore_ascii_case(name.as_bytes());
@@ -179,14 +206,14 @@ pub(super) fn copy(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `RENAME key newkey`
-pub(super) fn rename(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn rename(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     move_key(exec, argv, Taken::Replace)?;
     exec.reply.ok();
     Ok(())
 }
 
 /// `RENAMENX key newkey`
-pub(super) fn renamenx(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn renamenx(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let is_done = move_key(exec, argv, Taken::Refuse)?;
     exec.reply.integer(is_done.into());
     Ok(())
@@ -213,7 +240,7 @@ fn move_key(exec: &mut Exec<'_>, argv: Argv<'_>, taken: Taken) -> Result<bool, C
 }
 
 /// `MOVE key database`
-pub(super) fn move_to(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn move_to(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let key = argv.get(1);
     let database = exec.database_of(argv.get(2))?;
     if database == exec.database {
@@ -287,7 +314,7 @@ fn put_under(
 }
 
 /// `OBJECT ENCODING | FREQ | IDLETIME | REFCOUNT key`, `OBJECT HELP`
-pub(super) fn object(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn object(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let subcommand = argv.get(1);
     let is = |name: &str| subcommand.eq_ignore_ascii_case(name.as_bytes());
     if let Some(name) = ["ENCODING", "FREQ", "IDLETIME", "REFCOUNT"].into_iter().find(|name| is(name)) {

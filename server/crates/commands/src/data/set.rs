@@ -1,5 +1,6 @@
 //! Commands on sets.
 
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_store::{Item, KeyHasher, SetRef, Table};
 
@@ -10,8 +11,32 @@ use crate::effect::{Effect, ItemsBuf};
 use crate::error::CommandError;
 use crate::keyspace::tables::KeyAt;
 
+/// Runs a set command.
+pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    match spec.id {
+        CommandId::SAdd => sadd(exec, argv),
+        CommandId::SRem => srem(exec, argv),
+        CommandId::SIsMember => sismember(exec, argv),
+        CommandId::SMIsMember => smismember(exec, argv),
+        CommandId::SCard => scard(exec, argv),
+        CommandId::SMembers => smembers(exec, argv),
+        CommandId::SPop => spop(exec, argv),
+        CommandId::SRandMember => srandmember(exec, argv),
+        CommandId::SMove => smove(exec, argv),
+        CommandId::SInter => sinter(exec, argv),
+        CommandId::SInterCard => sintercard(exec, argv),
+        CommandId::SInterStore => sinterstore(exec, argv),
+        CommandId::SUnion => sunion(exec, argv),
+        CommandId::SUnionStore => sunionstore(exec, argv),
+        CommandId::SDiff => sdiff(exec, argv),
+        CommandId::SDiffStore => sdiffstore(exec, argv),
+        CommandId::SScan => sscan(exec, argv),
+        _ => unreachable!("{} has no handler", spec.name),
+    }
+}
+
 /// `SADD key member [member ...]`
-pub(super) fn sadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn sadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let held = exec.find_as::<SetRef<'_>>(at, key)?;
@@ -27,7 +52,7 @@ pub(super) fn sadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `SREM key member [member ...]`
-pub(super) fn srem(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn srem(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let held = exec.find_as::<SetRef<'_>>(at, key)?;
@@ -44,7 +69,7 @@ fn remove(exec: &mut Exec<'_>, at: KeyAt, key: &[u8], members: &ItemsBuf) -> usi
 }
 
 /// `SISMEMBER key member`
-pub(super) fn sismember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn sismember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let held = exec.read_as::<SetRef<'_>>(at, key)?;
@@ -54,7 +79,7 @@ pub(super) fn sismember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `SMISMEMBER key member [member ...]`
-pub(super) fn smismember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn smismember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let held: Option<SetRef<'_>> = view(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
@@ -66,7 +91,7 @@ pub(super) fn smismember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `SCARD key`
-pub(super) fn scard(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn scard(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let len = exec.read_as::<SetRef<'_>>(at, key)?.map_or(0, |set| set.len());
     exec.reply.integer(len as i64);
@@ -74,7 +99,7 @@ pub(super) fn scard(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `SMEMBERS key`
-pub(super) fn smembers(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn smembers(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let held: Option<SetRef<'_>> = view(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
     exec.reply.set(held.map_or(0, |set| set.len()));
@@ -83,7 +108,7 @@ pub(super) fn smembers(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `SRANDMEMBER key [count]`
-pub(super) fn srandmember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn srandmember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let count = match argv.len() {
         2 => None,
@@ -119,7 +144,7 @@ pub(super) fn srandmember(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `SPOP key [count]`
-pub(super) fn spop(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn spop(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let count = match argv.len() {
         2 => None,
@@ -161,7 +186,7 @@ pub(super) fn spop(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `SMOVE source destination member`
-pub(super) fn smove(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn smove(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, source) = exec.first_key(argv);
     let (to, destination) = exec.key_of_any_slot(argv, 2);
     let member = argv.get(3);
@@ -194,37 +219,37 @@ enum Operation {
 }
 
 /// `SINTER key [key ...]`
-pub(super) fn sinter(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn sinter(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     reply_combined(exec, argv, Operation::Intersection)
 }
 
 /// `SUNION key [key ...]`
-pub(super) fn sunion(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn sunion(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     reply_combined(exec, argv, Operation::Union)
 }
 
 /// `SDIFF key [key ...]`
-pub(super) fn sdiff(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn sdiff(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     reply_combined(exec, argv, Operation::Difference)
 }
 
 /// `SINTERSTORE destination key [key ...]`
-pub(super) fn sinterstore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn sinterstore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     store_combined(exec, argv, Operation::Intersection)
 }
 
 /// `SUNIONSTORE destination key [key ...]`
-pub(super) fn sunionstore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn sunionstore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     store_combined(exec, argv, Operation::Union)
 }
 
 /// `SDIFFSTORE destination key [key ...]`
-pub(super) fn sdiffstore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn sdiffstore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     store_combined(exec, argv, Operation::Difference)
 }
 
 /// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
-pub(super) fn sintercard(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn sintercard(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let count =
         integer(argv.get(1)).ok().and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
     let count = count.ok_or(CommandError::KeyCount)?;
@@ -357,7 +382,7 @@ fn store_combined(exec: &mut Exec<'_>, argv: Argv<'_>, operation: Operation) -> 
 }
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
-pub(super) fn sscan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn sscan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let hasher = *exec.tables.hasher();
     let cursor = parse_scan_cursor(argv.get(2)).ok_or(CommandError::Cursor)?;

@@ -1,5 +1,6 @@
 //! Commands on strings.
 
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::{Decimal, parse_i64};
 
@@ -7,7 +8,20 @@ use super::compare::Comparison;
 use super::exec::{Exec, Outcome, integer, view};
 use super::expiry::{Base, ExpiryOption, Unit, positive_time};
 use super::long_double::LongDouble;
+use super::{compare, lcs};
 use crate::error::CommandError;
+
+/// Runs a string command that `exec` does not inline.
+pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    match spec.id {
+        CommandId::Lcs => lcs::lcs(exec, argv),
+        CommandId::DelEx => compare::delex(exec, argv),
+        CommandId::DelIfEq => compare::delifeq(exec, argv),
+        CommandId::Digest => compare::digest(exec, argv),
+        CommandId::MSetEx => msetex(exec, argv),
+        _ => unreachable!("{} has no handler", spec.name),
+    }
+}
 
 pub(super) fn get(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
@@ -234,7 +248,7 @@ pub(super) fn msetnx(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `MSETEX numkeys key value [key value ...] [NX | XX] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL]`
-pub(super) fn msetex(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn msetex(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let count = parse_i64(argv.get(1)).filter(|count| (1..=i32::MAX.into()).contains(count));
     let end = 2 + 2 * count.ok_or(CommandError::Argument("invalid numkeys value"))? as usize;
     if end > argv.len() {

@@ -5,8 +5,7 @@ mod grid;
 mod query;
 mod search;
 
-pub(super) use search::search;
-
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_store::SortedSetRef;
 
@@ -15,8 +14,25 @@ use super::exec::{Exec, Outcome, view};
 use super::sorted_set::{AddOptions, parse_score, set_scores};
 use crate::error::CommandError;
 
+/// Runs a geospatial command.
+pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    match spec.id {
+        CommandId::GeoAdd => geoadd(exec, argv),
+        CommandId::GeoPos => geopos(exec, argv),
+        CommandId::GeoDist => geodist(exec, argv),
+        CommandId::GeoHash => geohash(exec, argv),
+        CommandId::GeoSearch
+        | CommandId::GeoSearchStore
+        | CommandId::GeoRadius
+        | CommandId::GeoRadiusRo
+        | CommandId::GeoRadiusByMember
+        | CommandId::GeoRadiusByMemberRo => search::search(spec, exec, argv),
+        _ => unreachable!("{} has no handler", spec.name),
+    }
+}
+
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]`
-pub(super) fn geoadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn geoadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let mut options = AddOptions::default();
     let mut first = 2;
     while first < argv.len() {
@@ -38,7 +54,7 @@ pub(super) fn geoadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `GEOPOS key [member ...]`
-pub(super) fn geopos(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn geopos(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     each_position(exec, argv, |reply, point| match point {
         Some(point) => reply_point(reply, point),
         None => reply.null_array(),
@@ -46,7 +62,7 @@ pub(super) fn geopos(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `GEOHASH key [member ...]`
-pub(super) fn geohash(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn geohash(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     each_position(exec, argv, |reply, point| match point {
         Some(point) => reply.bulk(&point.geohash()),
         None => reply.null(),
@@ -70,7 +86,7 @@ fn each_position(
 }
 
 /// `GEODIST key member member [M | KM | FT | MI]`
-pub(super) fn geodist(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn geodist(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let unit_m = match argv.len() {
         4 => 1.0,
         5 => parse_unit_m(argv.get(4))?,

@@ -22,7 +22,7 @@ struct Found<'t> {
 }
 
 /// Runs any of the six search commands.
-pub(in crate::data) fn search(spec: &CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+pub(super) fn search(spec: &CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.key_of_any_slot(argv, if spec.id == CommandId::GeoSearchStore { 2 } else { 1 });
     let hasher = *exec.tables.hasher();
     let set = view::<SortedSetRef<'_>>(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;

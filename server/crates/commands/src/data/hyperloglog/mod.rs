@@ -9,6 +9,7 @@ mod sparse;
 
 use std::ops::Range;
 
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 
 use self::sketch::{Register, Registers, Sketch};
@@ -17,8 +18,18 @@ use crate::error::CommandError;
 use crate::keyspace::tables::KeyAt;
 use crate::limits;
 
+/// Runs a HyperLogLog command.
+pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    match spec.id {
+        CommandId::PfAdd => pfadd(exec, argv),
+        CommandId::PfCount => pfcount(exec, argv),
+        CommandId::PfMerge => pfmerge(exec, argv),
+        _ => unreachable!("{} has no handler", spec.name),
+    }
+}
+
 /// `PFADD key [element ...]`
-pub(super) fn pfadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn pfadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let old = exec.find_as::<&[u8]>(at, key)?;
     let mut sketch = old.map_or_else(|| Ok(Sketch::empty()), Sketch::parse)?;
@@ -36,7 +47,7 @@ pub(super) fn pfadd(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `PFCOUNT key [key ...]`
-pub(super) fn pfcount(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn pfcount(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let count =
         if argv.len() == 2 { count_one(exec, argv)? } else { union(exec, argv)?.registers.estimate() };
     exec.reply.integer(count);
@@ -61,7 +72,7 @@ fn count_one(exec: &mut Exec<'_>, argv: Argv<'_>) -> Result<i64, CommandError> {
 }
 
 /// `PFMERGE destination [source ...]`
-pub(super) fn pfmerge(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn pfmerge(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let union = union(exec, argv)?;
     let (at, key) = exec.first_key(argv);
     let mut sketch = exec.find_as::<&[u8]>(at, key)?.map_or_else(|| Ok(Sketch::empty()), Sketch::parse)?;

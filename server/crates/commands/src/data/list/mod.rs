@@ -5,16 +5,40 @@ mod search;
 
 use std::ops::Range;
 
-use carousel_protocol::command_table::CommandSpec;
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_store::ListRef;
 
+pub(super) use self::moving::{LmPop, ends_of_move, lmove, lmpop, pop_first, rpoplpush};
+use self::search::{linsert, lpos, lrem};
 use super::exec::{Exec, Outcome, index_range, integer, integer_from, view};
-pub(super) use super::list::moving::{LmPop, ends_of_move, lmove, lmpop, pop_first, rpoplpush};
-pub(super) use super::list::search::{linsert, lpos, lrem};
 use crate::effect::{Effect, ItemsBuf};
 use crate::error::CommandError;
 use crate::keyspace::tables::KeyAt;
+
+/// Runs a list command that does not block.
+pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    match spec.id {
+        CommandId::LPush => push(exec, argv, End::Head, Missing::Created),
+        CommandId::RPush => push(exec, argv, End::Tail, Missing::Created),
+        CommandId::LPushX => push(exec, argv, End::Head, Missing::Left),
+        CommandId::RPushX => push(exec, argv, End::Tail, Missing::Left),
+        CommandId::LPop => pop(spec, exec, argv, End::Head),
+        CommandId::RPop => pop(spec, exec, argv, End::Tail),
+        CommandId::LLen => llen(exec, argv),
+        CommandId::LRange => lrange(exec, argv),
+        CommandId::LIndex => lindex(exec, argv),
+        CommandId::LSet => lset(exec, argv),
+        CommandId::LInsert => linsert(exec, argv),
+        CommandId::LRem => lrem(exec, argv),
+        CommandId::LTrim => ltrim(exec, argv),
+        CommandId::LPos => lpos(exec, argv),
+        CommandId::LMove => lmove(exec, argv),
+        CommandId::RPopLPush => rpoplpush(exec, argv),
+        CommandId::LMPop => lmpop(exec, argv, 1),
+        _ => unreachable!("{} has no handler", spec.name),
+    }
+}
 
 /// The side of a list that a command works on.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,7 +69,7 @@ pub(super) enum Missing {
 }
 
 /// `LPUSH`, `RPUSH`, `LPUSHX`, `RPUSHX`: `key element [element ...]`
-pub(super) fn push(exec: &mut Exec<'_>, argv: Argv<'_>, end: End, missing: Missing) -> Outcome {
+fn push(exec: &mut Exec<'_>, argv: Argv<'_>, end: End, missing: Missing) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let old_len = exec.find_as::<ListRef<'_>>(at, key)?.map(|list| list.len());
     if old_len.is_none() && missing == Missing::Left {
@@ -109,7 +133,7 @@ fn reply_end(reply: &mut ReplyWriter<'_>, list: ListRef<'_>, end: End, count: us
 }
 
 /// `LPOP key [count]`, `RPOP key [count]`
-pub(super) fn pop(spec: &CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>, end: End) -> Outcome {
+fn pop(spec: &CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>, end: End) -> Outcome {
     const WORDS: &str = "value is out of range, must be positive";
     let (at, key) = exec.first_key(argv);
     let count = match argv.len() {
@@ -135,7 +159,7 @@ pub(super) fn pop(spec: &CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>, end: 
     Ok(())
 }
 
-pub(super) fn llen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn llen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let len = exec.read_as::<ListRef<'_>>(at, key)?.map_or(0, |list| list.len());
     exec.reply.integer(len as i64);
@@ -143,7 +167,7 @@ pub(super) fn llen(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `LRANGE key start stop`
-pub(super) fn lrange(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn lrange(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let (start, stop) = (integer(argv.get(2))?, integer(argv.get(3))?);
     let found: Option<ListRef<'_>> = view(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
@@ -159,7 +183,7 @@ pub(super) fn lrange(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `LINDEX key index`; a missing key hides an impossible index.
-pub(super) fn lindex(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn lindex(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let found: Option<ListRef<'_>> = view(exec.tables.read(at, key, exec.now.unix_ms, exec.effects))?;
     let element = match found {
@@ -180,7 +204,7 @@ fn place(index: i64, len: usize) -> Option<usize> {
 }
 
 /// `LSET key index element`
-pub(super) fn lset(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn lset(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let len = exec.find_as::<ListRef<'_>>(at, key)?.map(|list| list.len()).ok_or(CommandError::NoSuchKey)?;
     let index = place(integer(argv.get(2))?, len).ok_or(CommandError::Index)? as u64;
@@ -191,7 +215,7 @@ pub(super) fn lset(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 }
 
 /// `LTRIM key start stop`
-pub(super) fn ltrim(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+fn ltrim(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let (at, key) = exec.first_key(argv);
     let (start, stop) = (integer(argv.get(2))?, integer(argv.get(3))?);
     if let Some(len) = exec.find_as::<ListRef<'_>>(at, key)?.map(|list| list.len()) {

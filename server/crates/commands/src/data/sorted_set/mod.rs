@@ -7,20 +7,60 @@ mod pop;
 mod range;
 mod scores;
 
-use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 
 pub(super) use self::add::{AddOptions, set_scores, zadd, zincrby};
-pub(super) use self::combine::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
+use self::combine::{zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore};
 pub(super) use self::number::parse_score;
 pub(super) use self::pop::{ZmPop, pop_first_max, pop_first_min, zmpop, zpopmax, zpopmin};
-pub(super) use self::range::{
+use self::range::{
     zcount, zlexcount, zrange, zrangebylex, zrangebyscore, zrangestore, zremrangebylex, zremrangebyrank,
     zremrangebyscore, zrevrange, zrevrangebylex, zrevrangebyscore,
 };
-pub(super) use self::scores::{zcard, zmscore, zrandmember, zrank, zrem, zrevrank, zscan, zscore};
+use self::scores::{zcard, zmscore, zrandmember, zrank, zrem, zrevrank, zscan, zscore};
 use super::exec::{Exec, Outcome};
 use crate::effect::{Effect, ItemsBuf};
 use crate::keyspace::tables::KeyAt;
+
+/// Runs a sorted set command that does not block.
+pub(super) fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
+    match spec.id {
+        CommandId::ZAdd => zadd(exec, argv),
+        CommandId::ZRem => zrem(exec, argv),
+        CommandId::ZScore => zscore(exec, argv),
+        CommandId::ZMScore => zmscore(exec, argv),
+        CommandId::ZIncrBy => zincrby(exec, argv),
+        CommandId::ZCard => zcard(exec, argv),
+        CommandId::ZCount => zcount(exec, argv),
+        CommandId::ZLexCount => zlexcount(exec, argv),
+        CommandId::ZRange => zrange(exec, argv),
+        CommandId::ZRangeStore => zrangestore(exec, argv),
+        CommandId::ZRangeByScore => zrangebyscore(exec, argv),
+        CommandId::ZRevRangeByScore => zrevrangebyscore(exec, argv),
+        CommandId::ZRangeByLex => zrangebylex(exec, argv),
+        CommandId::ZRevRangeByLex => zrevrangebylex(exec, argv),
+        CommandId::ZRevRange => zrevrange(exec, argv),
+        CommandId::ZRank => zrank(exec, argv),
+        CommandId::ZRevRank => zrevrank(exec, argv),
+        CommandId::ZRemRangeByRank => zremrangebyrank(exec, argv),
+        CommandId::ZRemRangeByScore => zremrangebyscore(exec, argv),
+        CommandId::ZRemRangeByLex => zremrangebylex(exec, argv),
+        CommandId::ZPopMin => zpopmin(exec, argv),
+        CommandId::ZPopMax => zpopmax(exec, argv),
+        CommandId::ZMPop => zmpop(exec, argv, 1),
+        CommandId::ZRandMember => zrandmember(exec, argv),
+        CommandId::ZScan => zscan(exec, argv),
+        CommandId::ZUnion => zunion(exec, argv),
+        CommandId::ZInter => zinter(exec, argv),
+        CommandId::ZDiff => zdiff(exec, argv),
+        CommandId::ZUnionStore => zunionstore(exec, argv),
+        CommandId::ZInterStore => zinterstore(exec, argv),
+        CommandId::ZDiffStore => zdiffstore(exec, argv),
+        CommandId::ZInterCard => zintercard(exec, argv),
+        _ => unreachable!("{} has no handler", spec.name),
+    }
+}
 
 /// Replies of members, with or without their scores: in RESP3 as pairs, in RESP2 one after the other.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -157,6 +157,36 @@ mod tests {
     }
 
     #[test]
+    fn a_command_without_a_rule_sends_its_name_in_the_class_of_its_group() {
+        for (classes, events) in [
+            ("E$", "append a"),
+            ("El", "linsert l"),
+            ("Es", "sunionstore t"),
+            ("Eh", "hincrby h"),
+            ("Ez", "zunionstore y"),
+            ("Et", "xsetid x"),
+        ] {
+            let mut shard = lone_shard();
+            for line in ["RPUSH l 1", "SADD s 1", "ZADD z 1 a", "XADD x 1 f v"] {
+                run(&mut shard, line);
+            }
+            shard.effects.set_event_classes(classes.parse().unwrap());
+            for line in [
+                "APPEND a 1",
+                "LINSERT l BEFORE 1 0",
+                "SUNIONSTORE t s",
+                "HINCRBY h f 1",
+                "ZUNIONSTORE y 1 z",
+                "XSETID x 2",
+            ] {
+                run(&mut shard, line);
+            }
+            write_log(&mut shard);
+            assert_eq!(committed(&mut shard), events);
+        }
+    }
+
+    #[test]
     fn an_event_waits_for_the_log_and_is_dropped_if_that_fails() {
         let mut shard = shard_with("EA");
         run(&mut shard, "SET a 1");

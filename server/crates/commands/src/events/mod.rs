@@ -24,13 +24,15 @@ pub struct KeyEvent {
     pub slot: SlotId,
     database: Database,
     key: Box<[u8]>,
+    /// In either case, because it may be the name of a command.
     name: &'static str,
 }
 
 impl KeyEvent {
     /// Calls `publish` with the channel and the payload of each message that announces the event.
     pub fn messages(&self, classes: EventClasses, mut publish: impl FnMut(&[u8], &[u8])) {
-        let (key, name) = (&*self.key, self.name.as_bytes());
+        let name = self.name.to_ascii_lowercase();
+        let (key, name) = (&*self.key, name.as_bytes());
         for (class, prefix, suffix, payload) in
             [(Class::Keyspace, "keyspace", key, name), (Class::Keyevent, "keyevent", name, key)]
         {

@@ -1,4 +1,7 @@
 //! The events of each command that writes.
+//!
+//! By default a command sends its own name for each key that it changes, in the class of its group. Only commands that
+//! differ from that, or that remove items, need a rule here.
 
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
@@ -32,8 +35,7 @@ enum Rule {
     Silent,
 }
 
-/// The rule of a command. `None` for a command that does not write.
-fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Option<Rule> {
+fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Rule {
     use Class::{Generic, Hash, List, Set, SortedSet, String};
     use CommandId as C;
     use Rule::{Remove, Write};
@@ -45,15 +47,12 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Option<Rule> {
             .and_then(|index| argv.iter().nth(index + 1))
             .is_some_and(|arg| arg.eq_ignore_ascii_case(word))
     };
-    Some(match spec.id {
+    match spec.id {
         C::Set | C::SetEx | C::PSetEx | C::SetNx | C::GetSet | C::MSet | C::MSetNx | C::MSetEx => {
             Rule::SetString
         }
         C::BitOp => Write(String, "set"),
-        C::SetRange => Write(String, "setrange"),
-        C::Append => Write(String, "append"),
         C::Incr | C::Decr | C::IncrBy | C::DecrBy => Write(String, "incrby"),
-        C::IncrByFloat => Write(String, "incrbyfloat"),
         C::SetBit | C::BitField => Write(String, "setbit"),
         C::PfAdd | C::PfMerge => Write(String, "pfadd"),
 
@@ -67,8 +66,6 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Option<Rule> {
 
         C::LPush | C::LPushX => Write(List, "lpush"),
         C::RPush | C::RPushX => Write(List, "rpush"),
-        C::LSet => Write(List, "lset"),
-        C::LInsert => Write(List, "linsert"),
         C::Sort => Write(List, "sortstore"),
         C::LPop | C::BLPop => Remove(List, "lpop"),
         C::RPop | C::BRPop => Remove(List, "rpop"),
@@ -78,17 +75,11 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Option<Rule> {
         C::LMove | C::BLMove | C::RPopLPush | C::BRPopLPush => Rule::MoveElement,
 
         C::HSet | C::HSetNx | C::HMSet => Write(Hash, "hset"),
-        C::HIncrBy => Write(Hash, "hincrby"),
-        C::HIncrByFloat => Write(Hash, "hincrbyfloat"),
         C::HDel | C::HGetDel => Remove(Hash, "hdel"),
         C::HExpire | C::HPExpire | C::HExpireAt | C::HPExpireAt | C::HPersist | C::HGetEx | C::HSetEx => {
             Rule::FieldExpiry
         }
 
-        C::SAdd => Write(Set, "sadd"),
-        C::SInterStore => Write(Set, "sinterstore"),
-        C::SUnionStore => Write(Set, "sunionstore"),
-        C::SDiffStore => Write(Set, "sdiffstore"),
         C::SRem => Remove(Set, "srem"),
         C::SPop => Remove(Set, "spop"),
         C::SMove => Rule::MoveMember,
@@ -96,10 +87,6 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Option<Rule> {
         C::ZAdd if has_incr_option(argv) => Write(SortedSet, "zincr"),
         C::ZAdd | C::GeoAdd => Write(SortedSet, "zadd"),
         C::ZIncrBy => Write(SortedSet, "zincr"),
-        C::ZRangeStore => Write(SortedSet, "zrangestore"),
-        C::ZUnionStore => Write(SortedSet, "zunionstore"),
-        C::ZInterStore => Write(SortedSet, "zinterstore"),
-        C::ZDiffStore => Write(SortedSet, "zdiffstore"),
         C::GeoSearchStore => Write(SortedSet, "geosearchstore"),
         C::GeoRadius | C::GeoRadiusByMember => Write(SortedSet, "georadiusstore"),
         C::ZRem => Remove(SortedSet, "zrem"),
@@ -112,7 +99,6 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Option<Rule> {
 
         C::XAdd | C::XTrim => Rule::Stream("xtrim"),
         C::XDel | C::XDelEx | C::XAckDel | C::XReadGroup | C::XClaim | C::XAutoClaim => Rule::Stream("xdel"),
-        C::XSetId => Write(Class::Stream, "xsetid"),
         C::XGroup => match argv.iter().nth(1).unwrap_or_default().to_ascii_uppercase().as_slice() {
             b"CREATE" => Write(Class::Stream, "xgroup-create"),
             b"SETID" => Write(Class::Stream, "xgroup-setid"),
@@ -121,15 +107,27 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Option<Rule> {
             _ => Rule::Stream("xdel"),
         },
         C::XAck => Rule::Silent,
-        _ => return None,
-    })
+        _ => Write(class_of_group(spec.group), spec.name),
+    }
+}
+
+fn class_of_group(group: &str) -> Class {
+    match group {
+        "string" | "bitmap" | "hyperloglog" => Class::String,
+        "list" => Class::List,
+        "set" => Class::Set,
+        "hash" => Class::Hash,
+        "sorted-set" | "geo" => Class::SortedSet,
+        "stream" => Class::Stream,
+        _ => Class::Generic,
+    }
 }
 
 /// Adds the events of a command that has made these changes.
 pub(super) fn apply(spec: &CommandSpec, argv: Argv<'_>, changes: &[Change], events: &mut Events<'_>) {
     let Some(first) = changes.first() else { return };
     let of_argument = |index| changes.iter().find(|change| *change.key == *argv.get(index));
-    match rule(spec, argv).unwrap_or(Rule::Silent) {
+    match rule(spec, argv) {
         Rule::Write(class, name) => {
             for change in changes {
                 if !events.add_del_if_gone(change) {
@@ -227,21 +225,4 @@ fn has_keepttl_option(spec: &CommandSpec, argv: Argv<'_>) -> bool {
     };
     let mut options = argv.iter().skip(first_option).take_while(|arg| !arg.eq_ignore_ascii_case(b"FIELDS"));
     options.any(|arg| arg.eq_ignore_ascii_case(b"KEEPTTL"))
-}
-
-#[cfg(test)]
-mod tests {
-    use carousel_protocol::command_table::{self, Flags, Place};
-    use carousel_protocol::resp::ArgRange;
-
-    use super::*;
-
-    #[test]
-    fn every_command_that_writes_has_a_rule() {
-        let ranges = [ArgRange { start: 0, end: 1 }; 8];
-        let writes = command_table::all().into_iter().filter(|spec| spec.flags.contains(Flags::WRITE));
-        for spec in writes.filter(|spec| spec.place != Place::Connection) {
-            assert!(rule(spec, Argv::new(b"1", &ranges)).is_some(), "{} needs a rule", spec.name);
-        }
-    }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use carousel_script::{Script, Sha, SourceError};
 use parking_lot::Mutex;
@@ -17,6 +18,8 @@ const EVAL_BYTES_MAX: usize = 32 << 20;
 const LOADED_BYTES_MAX: usize = 256 << 20;
 /// What a script takes besides its source.
 const ENTRY_BYTES: usize = 160;
+/// The time limit for compiling a new script. The thread does nothing else meanwhile.
+const COMPILE_TIME_MAX: Duration = Duration::from_secs(1);
 
 const _: () = assert!(carousel_script::limits::SOURCE_BYTES_MAX + ENTRY_BYTES <= EVAL_BYTES_MAX);
 
@@ -48,6 +51,11 @@ fn bytes_of(script: &Script) -> usize {
     script.source().len() + ENTRY_BYTES
 }
 
+fn check(source: &[u8]) -> Result<Script, SourceError> {
+    let started = Instant::now();
+    Script::with_deadline(source, &mut || started.elapsed() > COMPILE_TIME_MAX)
+}
+
 impl ScriptCache {
     /// Finds a script and counts that as a use.
     pub(super) fn get(&self, sha: &Sha) -> Option<Script> {
@@ -67,7 +75,7 @@ impl ScriptCache {
         if let Some(script) = self.get(sha) {
             return Ok(script);
         }
-        let script = Script::new(source)?;
+        let script = check(source)?;
         let contents = &mut *self.contents.lock();
         if let Some(meanwhile) = contents.scripts.get(sha) {
             return Ok(meanwhile.script.clone());
@@ -91,8 +99,7 @@ impl ScriptCache {
     /// The text of an error reply.
     pub(crate) fn load(&self, source: &[u8]) -> Result<Sha, String> {
         let sha = Sha::of(source);
-        let script =
-            self.get(&sha).map_or_else(|| Script::new(source), Ok).map_err(|error| error.to_string())?;
+        let script = self.get(&sha).map_or_else(|| check(source), Ok).map_err(|error| error.to_string())?;
         let contents = &mut *self.contents.lock();
         if contents.scripts.get(&sha).is_some_and(|entry| entry.last_use.is_none()) {
             return Ok(sha);

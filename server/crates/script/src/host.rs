@@ -38,3 +38,19 @@ pub enum LogLevel {
     /// `redis.LOG_WARNING`.
     Warning,
 }
+
+/// The host while new code is checked. It kills as soon as its function returns true.
+pub(crate) struct Deadline<'a>(pub(crate) &'a mut dyn FnMut() -> bool);
+
+impl Host for Deadline<'_> {
+    fn call(&mut self, _: Argv<'_>, _: Version, _: &mut Vec<u8>) {
+        unreachable!("the top level of a library has no redis.call");
+    }
+
+    fn poll(&mut self) -> ControlFlow<()> {
+        if self.0() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    /// The engines that load the library for use log its messages.
+    fn log(&mut self, _: LogLevel, _: &str) {}
+}

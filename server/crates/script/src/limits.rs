@@ -1,6 +1,6 @@
 //! Limits of the sandbox.
 
-/// The longest script or library. Compiling cannot be interrupted, so its input is bounded.
+/// The longest script or library.
 pub const SOURCE_BYTES_MAX: usize = 16 << 20;
 
 /// The default size limit of one engine's Lua heap, which includes garbage that has not been collected yet.
@@ -27,6 +27,9 @@ pub(crate) const POLL_WORK: usize = 256 << 10;
 
 /// The work of one step of a library function, such as encoding one value.
 pub(crate) const STEP_WORK: usize = 32;
+
+/// The work of compiling one byte of source. It is high because the compiler's time per byte can grow with the source.
+pub(crate) const COMPILE_BYTE_WORK: usize = 256;
 
 /// An engine collects all garbage after a script if its heap is this far above twice its last collected size.
 pub(crate) const GARBAGE_BYTES_MAX: usize = 4 << 20;

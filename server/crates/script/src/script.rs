@@ -6,8 +6,9 @@ use std::sync::Arc;
 use sha1::{Digest, Sha1};
 
 use crate::flags::Flags;
+use crate::host::Deadline;
 use crate::limits::{MEMORY_BYTES_DEFAULT, SOURCE_BYTES_MAX};
-use crate::lua::State;
+use crate::lua::{Error, State};
 use crate::shebang::{self, Malformed, Shebang};
 
 /// A script that compiles. Clones share the source, and engines compile them only once.
@@ -50,14 +51,30 @@ impl Script {
 
     /// Checks the shebang and the syntax of `source`. Nothing runs.
     ///
+    /// Compiling can take minutes. Use [`Self::with_deadline`] for source code from a client.
+    ///
     /// # Errors
     /// If the source is too long, has a wrong shebang or does not compile.
     pub fn new(source: &[u8]) -> Result<Self, SourceError> {
+        Self::with_deadline(source, &mut || false)
+    }
+
+    /// As [`Self::new`], but gives up as soon as `is_late` returns true.
+    ///
+    /// # Errors
+    /// As for [`Self::new`], and if compiling takes too long.
+    pub fn with_deadline(source: &[u8], is_late: &mut dyn FnMut() -> bool) -> Result<Self, SourceError> {
         SourceError::check_length(source)?;
         let flags = shebang_flags(source)?;
-        State::new(MEMORY_BYTES_DEFAULT).enter(None, |lua| {
+        State::new(MEMORY_BYTES_DEFAULT).enter(Some(&mut Deadline(is_late)), |lua| {
             lua.compile(shebang::body(source), Self::CHUNK_NAME).map_err(|error| {
-                SourceError::quoting("Error compiling script (new function): ", &lua.describe(&error))
+                let reason = match error {
+                    Error::Killed => {
+                        b"compiling takes too long. Pass data in ARGV, or split the script".to_vec()
+                    }
+                    _ => lua.describe(&error),
+                };
+                SourceError::quoting("Error compiling script (new function): ", &reason)
             })
         })?;
         Ok(Self(Arc::new(Parts { sha: Sha::of(source), flags, source: source.into() })))

@@ -14,9 +14,6 @@ const OWN: Index = 3;
 /// The most values that a C function can have on its stack (`LUAI_MAXCSTACK`).
 const RESULTS_MAX: f64 = 8000.0;
 
-/// Longer arrays are sorted with a comparison in Lua, so that the hook runs.
-const SORT_WITHOUT_HOOK_MAX: usize = 10_000;
-
 pub(super) fn install(lua: &mut Lua<'_>, globals: Index, proxies: Index) -> Result<()> {
     let top = lua.top();
     let guard = |lua: &mut Lua<'_>, table, name, function: Native, own| {
@@ -48,11 +45,14 @@ pub(super) fn install(lua: &mut Lua<'_>, globals: Index, proxies: Index) -> Resu
     lua.set_natives(globals, &[("loadstring", load_string), ("load", load)])?;
 
     let table = lua.push_field(globals, "table")?;
-    let less = lua.compile(b"local a, b = ... return a < b", c"=sort")?;
+    lua.push_less_than()?;
+    let less = lua.push_native(|lua| count_comparison(lua).map(|()| Return::Original), 1)?;
     guard(lua, table, "insert", insert, none)?;
     guard(lua, table, "remove", remove, none)?;
     guard(lua, table, "sort", sort, less)?;
     guard(lua, table, "foreachi", for_each_item, none)?;
+    guard(lua, table, "foreach", traverse, none)?;
+    guard(lua, table, "maxn", traverse, none)?;
     lua.truncate(top);
     Ok(())
 }
@@ -136,14 +136,39 @@ fn remove(lua: &mut Lua<'_>) -> Result<Return> {
     write(lua)
 }
 
+/// The hook runs only in Lua code, so every other comparison gets a wrapper that counts its work.
 fn sort(lua: &mut Lua<'_>) -> Result<Return> {
-    let length = length(lua);
-    check_span(lua, length)?;
-    if length > SORT_WITHOUT_HOOK_MAX as f64 && lua.argument(2) == Value::Nil {
+    check_span(lua, length(lua))?;
+    write(lua)?;
+    if lua.is_c_function(2) {
+        lua.push_copy(2)?;
+        lua.push_native(compare_with_captured, 1)?;
+    } else if lua.argument(1) == Value::Table && lua.argument(2) == Value::Nil {
         lua.push_captured(OWN)?;
-        return Ok(Return::OriginalWith(2));
+    } else {
+        return Ok(Return::Original);
     }
-    write(lua)
+    Ok(Return::OriginalWith(2))
+}
+
+#[inline]
+fn count_comparison(lua: &Lua<'_>) -> Result<()> {
+    let bytes = |index| if let Value::String(text) = lua.argument(index) { text.len() } else { 0 };
+    lua.work(STEP_WORK + bytes(1) + bytes(2))
+}
+
+fn compare_with_captured(lua: &mut Lua<'_>) -> Result<Return> {
+    count_comparison(lua)?;
+    lua.push_captured(1)?;
+    lua.push_copy(1)?;
+    lua.push_copy(2)?;
+    lua.call(2, None).map(|_| Return::Values(1))
+}
+
+/// The original would never return from a damaged table. A script can reach it after a coroutine has run out of memory,
+/// before the hook ends the script. A guard, like every native function, fails then.
+fn traverse(lua: &mut Lua<'_>) -> Result<Return> {
+    lua.work(length(lua) as usize).map(|()| Return::Original)
 }
 
 fn for_each_item(lua: &mut Lua<'_>) -> Result<Return> {
@@ -209,7 +234,6 @@ fn load(lua: &mut Lua<'_>) -> Result<Return> {
 fn compile(lua: &mut Lua<'_>, source: &[u8], name: &[u8]) -> Result<Return> {
     const NAME_BYTES_MAX: usize = 200;
     let name: Vec<u8> = name.iter().copied().take(NAME_BYTES_MAX).take_while(|&byte| byte != 0).collect();
-    lua.work(source.len())?;
     match lua.compile(source, &CString::new(name).expect("the name ends before a zero byte")) {
         Ok(_) => Ok(Return::Values(1)),
         Err(error) => failure(lua, error),

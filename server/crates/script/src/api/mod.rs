@@ -96,6 +96,9 @@ impl Sandbox {
     /// Undoes a script's changes to settings, so that no script depends on what its shard ran before.
     pub(crate) fn restore_settings(&self, lua: &mut Lua<'_>) -> Result<()> {
         lua.restore_collector();
+        if let Some(state) = lua.session().random_before_seed.take() {
+            lua.session().random.set(state);
+        }
         let settings = lua.push_stored(self.json_settings)?;
         json::reset(lua, settings)
     }

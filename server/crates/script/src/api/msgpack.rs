@@ -105,25 +105,34 @@ fn pack_table(lua: &mut Lua<'_>, table: Index, depth: usize, out: &mut Vec<u8>) 
         };
         Ok(())
     })?;
-    let is_array = largest == count as f64;
-    let (short_tag, wide_tag) = if is_array { (0x90, 0xdc) } else { (0x80, 0xde) };
-    if count < 16 {
-        out.push(short_tag | count as u8);
-    } else {
-        pack_wide_length(wide_tag, count, out);
+    if largest != count as f64 {
+        return pack_map(lua, table, depth, out);
     }
-    if !is_array {
-        return lua.for_each(table, |lua, key, value| {
-            pack_value(lua, key, depth, out)?;
-            pack_value(lua, value, depth, out)
-        });
-    }
+    pack_count(0x90, 0xdc, count, out);
     for item in 1..=count {
         let value = lua.push_item(table, item as i32)?;
         pack_value(lua, value, depth, out)?;
         lua.pop();
     }
     Ok(())
+}
+
+/// Counts the pairs as it packs them, because a weak table can lose entries between two passes.
+fn pack_map(lua: &mut Lua<'_>, table: Index, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+    let (start, mut count) = (out.len(), 0);
+    lua.for_each(table, |lua, key, value| {
+        count += 1;
+        pack_value(lua, key, depth, out)?;
+        pack_value(lua, value, depth, out)
+    })?;
+    let pairs_bytes = out.len() - start;
+    pack_count(0x80, 0xde, count, out);
+    out[start..].rotate_left(pairs_bytes);
+    lua.work(pairs_bytes)
+}
+
+fn pack_count(short_tag: u8, wide_tag: u8, count: usize, out: &mut Vec<u8>) {
+    if count < 16 { out.push(short_tag | count as u8) } else { pack_wide_length(wide_tag, count, out) }
 }
 
 /// Returns up to `limit` values from `offset` on, preceded by the next offset, which is -1 at the end. If both are 0,

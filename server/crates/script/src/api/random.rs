@@ -10,7 +10,10 @@ pub(super) fn install(lua: &mut Lua<'_>, math: Index) -> Result<()> {
 
 fn seed(lua: &mut Lua<'_>) -> Result<Return> {
     let seed = lua.number_argument(1)? as i64 as u32;
-    lua.session().random.set(u64::from(seed) << 16 | 0x330e);
+    let session = lua.session();
+    let before = session.random.replace(u64::from(seed) << 16 | 0x330e);
+    session.random_before_seed.set(session.random_before_seed.get().or(Some(before)));
+    session.settings_changed.set(true);
     Ok(Return::Values(0))
 }
 

@@ -81,6 +81,13 @@ impl Compiled {
         self.entries_kept = self.entries.len();
     }
 
+    /// The library's top level runs again at its next use.
+    pub(super) fn release_library(&mut self, lua: &Lua<'_>, library: &Library) {
+        if let Some(entry) = self.entries.remove(&Arc::as_ptr(&library.0).addr()) {
+            lua.release(entry.value);
+        }
+    }
+
     pub(super) fn release_all(&mut self, lua: &Lua<'_>) {
         std::mem::take(self).entries.into_values().for_each(|entry| lua.release(entry.value));
     }

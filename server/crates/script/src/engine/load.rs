@@ -1,12 +1,8 @@
 //! Checks a new library by running its top level in an engine of its own.
 
-use std::ops::ControlFlow;
-
-use carousel_protocol::resp::{Argv, Version};
-
 use super::{Engine, Options, error_text};
 use crate::api::register;
-use crate::host::{Host, LogLevel};
+use crate::host::Deadline;
 use crate::library::{Library, name_in_shebang};
 use crate::limits::LOAD_MEMORY_BYTES_MAX;
 use crate::lua::Error;
@@ -41,19 +37,4 @@ impl Library {
         }
         Ok(Self::from_parts(name, source, declarations))
     }
-}
-
-struct Deadline<'a>(&'a mut dyn FnMut() -> bool);
-
-impl Host for Deadline<'_> {
-    fn call(&mut self, _: Argv<'_>, _: Version, _: &mut Vec<u8>) {
-        unreachable!("the top level of a library has no redis.call");
-    }
-
-    fn poll(&mut self) -> ControlFlow<()> {
-        if self.0() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    }
-
-    /// The engines that load the library for use log its messages.
-    fn log(&mut self, _: LogLevel, _: &str) {}
 }

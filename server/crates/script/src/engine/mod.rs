@@ -121,7 +121,12 @@ impl Engine {
             compiled.push_function(lua, sandbox, function)?;
             push_strings(lua, keys.into_iter())?;
             push_strings(lua, args.into_iter())?;
-            lua.call(2, Some(handler))
+            let result = lua.call(2, Some(handler));
+            // The only tables that Lua code can change and that outlive the call are those of this library.
+            if lua.are_tables_damaged() {
+                compiled.release_library(lua, function.library());
+            }
+            result
         })
     }
 

@@ -130,21 +130,23 @@ impl Writer<'_> {
     }
 
     /// Writes the keys of `table` as a set, or with their values as a map.
+    ///
+    /// The collector can remove entries of a weak table meanwhile, so the length is known only at the end.
     fn collection(&mut self, lua: &mut Lua<'_>, table: Index, with_values: bool, depth: usize) -> Result<()> {
-        let mut length = 0;
-        lua.for_each(table, |_, _, _| {
+        let (start, mut length) = (self.reply.out.len(), 0);
+        lua.for_each(table, |lua, key, value| {
             length += 1;
-            Ok(())
+            self.value(lua, key, depth)?;
+            if with_values { self.value(lua, value, depth) } else { Ok(()) }
         })?;
+        let items_bytes = self.reply.out.len() - start;
         if with_values {
             self.reply.map(length)
         } else {
             self.reply.set(length)
         }
-        lua.for_each(table, |lua, key, value| {
-            self.value(lua, key, depth)?;
-            if with_values { self.value(lua, value, depth) } else { Ok(()) }
-        })
+        self.reply.out[start..].rotate_left(items_bytes);
+        lua.work(items_bytes)
     }
 
     fn verbatim(&mut self, format: &[u8], text: &[u8]) {

@@ -6,6 +6,7 @@
 //!
 //! - The allocator refuses memory only while Lua's own code runs. While Rust code runs it grants every request, and
 //!   the operation returns [`Error::Memory`] if the heap is then over its limit.
+//! - A refused allocation can leave a table inconsistent, so it stops the script as a kill does.
 //! - Table access is raw, and nothing has a finalizer, so no operation runs Lua code by surprise.
 //! - Lua code runs only through [`Lua::call`], which is protected.
 //! - A [`Native`] function returns its error. The trampoline raises it after every Rust value has been dropped.

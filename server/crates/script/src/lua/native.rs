@@ -9,7 +9,7 @@ use mlua_sys as ffi;
 
 use super::stack::Lua;
 use super::state::Shared;
-use super::{Error, Index, Result};
+use super::{Error, Index, Result, Value};
 
 pub(crate) type Native = fn(&mut Lua<'_>) -> Result<Return>;
 
@@ -89,6 +89,25 @@ impl Lua<'_> {
             1
         }
         self.push_c_function(index)
+    }
+
+    /// Pushes a function of two values that compares them with `<`.
+    pub(crate) fn push_less_than(&self) -> Result<Index> {
+        unsafe extern "C-unwind" fn less_than(raw: *mut ffi::lua_State) -> c_int {
+            // SAFETY: the stack holds two values and has room for a third. This frame owns nothing if Lua raises.
+            unsafe {
+                ffi::lua_settop(raw, 2);
+                ffi::lua_pushboolean(raw, ffi::lua_lessthan(raw, 1, 2));
+            }
+            1
+        }
+        self.push_c_function(less_than)
+    }
+
+    /// Whether an argument is a function that is not written in Lua.
+    pub(crate) fn is_c_function(&self, index: Index) -> bool {
+        // SAFETY: the argument is on the stack.
+        self.argument(index) == Value::Function && unsafe { ffi::lua_iscfunction(self.raw, index) } != 0
     }
 
     /// Opens Lua's base, coroutine, table, string and math libraries, and pushes the table of globals.
@@ -181,7 +200,7 @@ unsafe fn run(raw: *mut ffi::lua_State, shared: &Shared, free: Index) -> Exit {
     unsafe {
         let function: Native = std::mem::transmute(ffi::lua_touserdata(raw, ffi::lua_upvalueindex(1)));
         let mut lua = Lua::new(raw, shared, free);
-        let result = if lua.is_killed() { Err(Error::Killed) } else { function(&mut lua) };
+        let result = shared.check_running().and_then(|()| function(&mut lua));
         let arguments = lua.argument_count();
         let push = |text: &str| ffi::lua_pushlstring(raw, text.as_ptr().cast(), text.len());
         match result {

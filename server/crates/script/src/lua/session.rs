@@ -19,6 +19,8 @@ pub(crate) struct Session {
     pub(crate) settings_changed: Cell<bool>,
     /// The state of `math.random`.
     pub(crate) random: Cell<u64>,
+    /// That state before the script's first `math.randomseed`. The engine restores it.
+    pub(crate) random_before_seed: Cell<Option<u64>>,
 }
 
 /// The command that `redis.call` is running, and its reply.

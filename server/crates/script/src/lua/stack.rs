@@ -5,7 +5,7 @@
 //! for lack of memory.
 
 use std::cell::Cell;
-use std::ffi::{CStr, c_int};
+use std::ffi::{CStr, c_char, c_int, c_void};
 use std::{ptr, slice};
 
 use mlua_sys as ffi;
@@ -14,6 +14,7 @@ use super::session::{Location, Session};
 use super::state::Shared;
 use super::{Error, Index, Result, Value};
 use crate::host::Host;
+use crate::limits::{COMPILE_BYTE_WORK, POLL_WORK};
 
 /// Pushing takes `&self` and removing takes `&mut self`, so a borrowed string stays on the stack.
 pub(crate) struct Lua<'a> {
@@ -58,12 +59,13 @@ impl<'a> Lua<'a> {
     #[inline]
     pub(crate) fn work(&self, work: usize) -> Result<()> {
         self.shared.add_work(work);
-        if self.is_killed() { Err(Error::Killed) } else { Ok(()) }
+        self.shared.check_running()
     }
 
+    /// Whether a table that the running code can reach may be inconsistent. No such table may be used again.
     #[inline]
-    pub(crate) fn is_killed(&self) -> bool {
-        self.shared.killed.get()
+    pub(crate) fn are_tables_damaged(&self) -> bool {
+        self.shared.tables_damaged.get()
     }
 
     #[inline]
@@ -392,9 +394,11 @@ impl<'a> Lua<'a> {
             return Err(Error::Plain("loading bytecode is not allowed".into()));
         }
         self.reserve(1)?;
+        let mut rest = source;
         // SAFETY: see the module. The compiler protects itself, and leaves the function or an error.
+        // `rest` outlives the call.
         let status = self.in_lua(|| unsafe {
-            ffi::luaL_loadbuffer(self.raw, source.as_ptr().cast(), source.len(), name.as_ptr())
+            ffi::lua_load(self.raw, read_source, (&raw mut rest).cast(), name.as_ptr())
         });
         self.grown(1);
         self.outcome(status).map(|()| self.top())
@@ -430,8 +434,8 @@ impl<'a> Lua<'a> {
 
     #[inline]
     fn outcome(&self, status: c_int) -> Result<()> {
+        self.shared.check_running()?;
         match status {
-            _ if self.is_killed() => Err(Error::Killed),
             ffi::LUA_OK => Ok(()),
             ffi::LUA_ERRMEM => Err(Error::Memory),
             _ => Err(Error::Raised),
@@ -474,4 +478,20 @@ impl<'a> Lua<'a> {
             self.session().failed_at.set(Some(location));
         }
     }
+}
+
+/// Hands the compiler its source in pieces and polls the host between them, because some code takes quadratic time to
+/// compile. Once the script is stopped, the source ends early, and [`Lua::compile`] discards the result.
+unsafe extern "C-unwind" fn read_source(
+    raw: *mut ffi::lua_State,
+    rest: *mut c_void,
+    size: *mut usize,
+) -> *const c_char {
+    // SAFETY: `Lua::compile` passed a coroutine of a `State` and a pointer to a slice. Lua passes a place for the size.
+    let (shared, rest, size) = unsafe { (Shared::of(raw), &mut *rest.cast::<&[u8]>(), &mut *size) };
+    let (piece, after) = rest.split_at(rest.len().min(POLL_WORK / COMPILE_BYTE_WORK));
+    *rest = after;
+    shared.add_work(piece.len() * COMPILE_BYTE_WORK);
+    *size = if shared.is_stopped() { 0 } else { piece.len() };
+    piece.as_ptr().cast()
 }

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use mlua_sys as ffi;
 
+use super::Error;
 use super::session::Session;
 use super::stack::Lua;
 use crate::host::Host;
@@ -33,12 +34,24 @@ pub(super) struct Shared {
     pub(super) heap_bytes_max: usize,
     /// Lua's own code is running inside a protected call, so the allocator may refuse.
     pub(super) in_lua: Cell<bool>,
-    pub(super) killed: Cell<bool>,
+    /// Once it is set, Lua code gets no memory, native functions fail and the hook raises an error.
+    stop: Cell<Option<Stop>>,
+    /// The next refusal is the one that [`Self::raise_without_handler`] asks for.
+    raising: Cell<bool>,
+    /// An allocation was refused. If Lua was resizing a table, traversing that table may never end.
+    pub(super) tables_damaged: Cell<bool>,
     /// Work since the last poll.
     work: Cell<usize>,
     /// Valid during [`State::enter`]; taken out while it is in use.
     host: Cell<Option<NonNull<dyn Host>>>,
     pub(super) session: Session,
+}
+
+/// Why a script must end, whatever errors it catches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    Killed,
+    OutOfMemory,
 }
 
 impl State {
@@ -48,7 +61,9 @@ impl State {
             heap_bytes: Cell::new(0),
             heap_bytes_max: heap_bytes_max.min(MEMORY_BYTES_MAX),
             in_lua: Cell::new(false),
-            killed: Cell::new(false),
+            stop: Cell::new(None),
+            raising: Cell::new(false),
+            tables_damaged: Cell::new(false),
             work: Cell::new(0),
             host: Cell::new(None),
             session: Session::default(),
@@ -86,7 +101,8 @@ impl State {
         shared.host.set(host.map(|host| unsafe {
             std::mem::transmute::<NonNull<dyn Host + '_>, NonNull<dyn Host + 'static>>(NonNull::from(host))
         }));
-        shared.killed.set(false);
+        shared.stop.set(None);
+        shared.tables_damaged.set(false);
         shared.work.set(0);
         // SAFETY: `&mut self` shows that no code of this state runs. Its base frame has `LUA_MINSTACK` slots.
         let mut lua = unsafe {
@@ -139,9 +155,35 @@ impl Shared {
     #[cold]
     fn poll(&self) {
         self.work.set(0);
-        if !self.killed.get() && self.with_host(|host| host.poll().is_break()) == Some(true) {
-            self.killed.set(true);
+        let is_killed = self.stop.get() == Some(Stop::Killed);
+        if !is_killed && self.with_host(|host| host.poll().is_break()) == Some(true) {
+            self.stop.set(Some(Stop::Killed));
         }
+    }
+
+    #[inline]
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stop.get().is_some()
+    }
+
+    /// Fails once the script has been killed or has run out of memory.
+    #[inline]
+    pub(super) fn check_running(&self) -> Result<(), Error> {
+        match self.stop.get() {
+            None => Ok(()),
+            Some(Stop::Killed) => Err(Error::Killed),
+            Some(Stop::OutOfMemory) => Err(Error::Memory),
+        }
+    }
+
+    /// Stops the script, and returns the allocator's answer.
+    #[cold]
+    fn refuse(&self) -> *mut c_void {
+        self.stop.set(self.stop.get().or(Some(Stop::OutOfMemory)));
+        if !self.raising.take() {
+            self.tables_damaged.set(true);
+        }
+        ptr::null_mut()
     }
 
     /// Raises a memory error, the only kind for which Lua runs no error handler. That matters in the hook: a
@@ -151,6 +193,7 @@ impl Shared {
     /// `raw` is the running coroutine and has a free slot. No Rust frame up to the protected call owns anything.
     pub(super) unsafe fn raise_without_handler(&self, raw: *mut ffi::lua_State) -> ! {
         self.in_lua.set(true);
+        self.raising.set(true);
         // SAFETY: the caller's promise. The allocator refuses the request, so Lua jumps.
         unsafe { ffi::lua_newuserdata(raw, self.heap_bytes_max + 1) };
         unreachable!("an allocation above the limit is refused");
@@ -168,8 +211,8 @@ unsafe extern "C" fn allocate(
     let shared = unsafe { &*shared.cast::<Shared>() };
     let heap_bytes = (shared.heap_bytes.get() - old).saturating_add(new);
     shared.add_work(old.abs_diff(new));
-    if new > old && shared.in_lua.get() && (heap_bytes > shared.heap_bytes_max || shared.killed.get()) {
-        return ptr::null_mut();
+    if new > old && shared.in_lua.get() && (heap_bytes > shared.heap_bytes_max || shared.is_stopped()) {
+        return shared.refuse();
     }
     shared.heap_bytes.set(heap_bytes);
     let layout = |size| Layout::from_size_align(size, ALIGN).expect("a block fits in memory");
@@ -190,6 +233,7 @@ unsafe extern "C" fn allocate(
     }
     if block.is_null() {
         shared.heap_bytes.set(heap_bytes - new + old);
+        return shared.refuse();
     }
     block.cast()
 }
@@ -199,7 +243,7 @@ unsafe extern "C-unwind" fn hook(raw: *mut ffi::lua_State, _: *mut ffi::lua_Debu
     unsafe {
         let shared = Shared::of(raw);
         shared.poll();
-        if shared.killed.get() {
+        if shared.is_stopped() {
             Lua::new(raw, shared, 0).note_location(0);
             // Whatever catches the error fails again at its next instruction.
             ffi::lua_sethook(raw, Some(hook), ffi::LUA_MASKCOUNT, 1);

@@ -104,3 +104,13 @@ fn a_library_that_fills_the_heap_loses_its_variables() {
     assert!(tester.fcall(&library, "f").contains("not enough memory"));
     assert_eq!(tester.eval("return #('x'):rep(4e6)"), ":4000000\r\n");
 }
+
+#[test]
+fn a_library_loses_its_variables_after_a_refused_allocation() {
+    let functions = "redis.register_function('damage', damage)
+        redis.register_function('first', function() return t[-1] end)";
+    let library = load(&format!("{} {functions}", super::sandbox::DAMAGE)).unwrap();
+    let mut tester = Tester::new();
+    assert!(tester.fcall(&library, "damage").contains("not enough memory"));
+    assert_eq!(tester.fcall(&library, "first"), "$-1\r\n");
+}

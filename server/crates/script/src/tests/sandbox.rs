@@ -82,11 +82,94 @@ fn errors_in_a_full_heap_are_survived() {
         for i = 1, 250 do threads[i] = coroutine.wrap(function() coroutine.yield() threads[i + 1]() end) threads[i]() end
         local list
         local function fill() while true do list = {list} end end
-        local function crumbs() while true do local last = list list = function() return last end end end
-        pcall(fill) pcall(crumbs)
-        pcall(threads[1]) pcall(nest) xpcall(deep, deep) xpcall(error, 1) pcall(cjson.decode, '[[[')
-        fill()";
-    Tester::new().fails(source, "not enough memory");
+        local filling = coroutine.create(fill)";
+    let mut tester = Tester::new();
+    // The script runs on for some instructions after its coroutine has failed.
+    for last in
+        ["threads[1]()", "nest()", "xpcall(deep, deep)", "xpcall(error, 1)", "coroutine.resume(filling)"]
+    {
+        tester.fails(&format!("{source} coroutine.resume(filling) {last}"), "not enough memory");
+    }
+}
+
+/// Defines `damage`, which makes Lua grow the array part of `t` and then fail to grow its hash part.
+pub(super) const DAMAGE: &str = "
+    local t = {}
+    local function damage()
+        collectgarbage('stop')
+        for i = 1, 65535 do t[-i] = 1 end
+        t[1] = 1
+        local keep = {}
+        while collectgarbage('count') < 14000 do keep[#keep + 1] = ('x'):rep(5e5 + #keep) end
+        t[-70000] = 1
+    end";
+
+#[test]
+fn a_memory_error_cannot_be_caught() {
+    let mut tester = Tester::new();
+    for source in [
+        "pcall(damage) table.maxn(t)",
+        "xpcall(damage, error) table.maxn(t)",
+        "coroutine.resume(coroutine.create(damage)) table.maxn(t)",
+        "local f = coroutine.wrap(damage) xpcall(f, function() table.maxn(t) end)",
+        "coroutine.resume(coroutine.create(damage)) table.foreach(t, math.randomseed)",
+        "coroutine.resume(coroutine.create(damage)) for _ in next, t do end",
+        "coroutine.resume(coroutine.create(damage)) return {map = t}",
+        "pcall(string.rep, 'x', 1e9)",
+    ] {
+        tester.fails(&format!("{DAMAGE} do {source} end redis.call('set')"), "not enough memory");
+        assert!(tester.host.commands.is_empty(), "{source}");
+    }
+}
+
+#[test]
+fn a_weak_table_that_shrinks_gives_a_whole_reply() {
+    // Each collection removes one link of the chain.
+    let chain = "
+        local weak, key = setmetatable({}, {__mode = 'k'}), {}
+        for i = 1, 40 do local link = {} weak[key] = link key = link end
+        collectgarbage('setpause', 0) collectgarbage('setstepmul', 0) collectgarbage()";
+    let mut tester = Tester::new();
+    for kind in ["set", "map"] {
+        let reply = tester.eval(&format!("{chain} return {{{kind} = weak}}"));
+        let (head, items) = reply.split_once("\r\n").unwrap();
+        assert_eq!(items, "*0\r\n".repeat(head[1..].parse().unwrap()), "{kind}");
+    }
+    let packed = format!("{chain} return select('#', cmsgpack.unpack(cmsgpack.pack(weak, 1)))");
+    assert_eq!(tester.eval(&packed), ":2\r\n");
+}
+
+#[test]
+fn compiling_can_be_stopped() {
+    let source = format!("local a return {}a", "a or ".repeat(2000));
+    let mut polls = 0;
+    let late = Script::with_deadline(source.as_bytes(), &mut || {
+        polls += 1;
+        polls == 5
+    });
+    assert!(late.unwrap_err().to_string().contains("takes too long"));
+
+    let mut tester = Tester::new();
+    for source in [source, "loadstring('local a return ' .. ('a or '):rep(2000) .. 'a')".into()] {
+        tester.host.kill_at_poll = Some(tester.host.polls + 5);
+        tester.fails(&source, "killed");
+        assert_eq!(tester.eval(&source), "$-1\r\n");
+    }
+}
+
+#[test]
+fn a_seed_lasts_for_one_script() {
+    let (mut seeded, mut unseeded) = (Tester::new(), Tester::new());
+    seeded.fails("math.randomseed(1) math.random() math.randomseed(2) error('late')", "late");
+    let draw = "return math.random(1e9)";
+    assert_eq!(seeded.eval(draw), unseeded.eval(draw));
+}
+
+#[test]
+fn an_error_handler_that_recurses_ends() {
+    let mut tester = Tester::new();
+    assert_eq!(tester.eval("local function f() return xpcall(f,f) end f()"), "$-1\r\n");
+    assert_eq!(tester.eval("return 1"), ":1\r\n");
 }
 
 #[test]
@@ -165,7 +248,21 @@ fn sorting_a_long_array_polls_the_host() {
     tester.eval(fill);
     let filling = tester.host.polls;
     assert_eq!(tester.eval(&format!("{fill} table.sort(t) return t[1]")), ":-20000\r\n");
-    assert!(tester.host.polls > 10 * filling);
+    let sorting = tester.host.polls - 2 * filling;
+    assert!(sorting > 20, "{sorting} polls in about 300,000 comparisons");
+}
+
+#[test]
+fn sorting_long_strings_can_be_killed() {
+    let mut tester = Tester::new();
+    let fill = "local s, t = ('\\0'):rep(2e4), {} for i = 1, 50 do t[i] = s end";
+    for sort in ["table.sort(t)", "t[1] = 'a' for i = 2, 50 do t[i] = s .. i end table.sort(t, rawequal)"] {
+        tester.host.kill_at_poll = Some(tester.host.polls + 20);
+        tester.fails(&format!("{fill} {sort}"), "killed");
+    }
+    tester.fails("table.sort({1, 'a'})", "attempt to compare");
+    tester.fails("table.sort({{}, {}}, math.max)", "number expected");
+    tester.fails("table.sort(math)", "readonly");
 }
 
 #[test]

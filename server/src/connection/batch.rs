@@ -19,7 +19,7 @@ pub(super) struct Batch {
     /// Where in `out` the replies of forwarded requests belong.
     holes: Vec<Hole>,
     /// The forwarded batches, one per shard.
-    pub(super) errands: Vec<Sent>,
+    pub(super) forwarded: Vec<Sent>,
 }
 
 /// A position between two replies.
@@ -31,7 +31,7 @@ pub(super) struct Mark {
 }
 
 struct Held {
-    hold: CommitWait,
+    wait: CommitWait,
     start: usize,
     end: usize,
 }
@@ -40,7 +40,7 @@ struct Held {
 struct Hole {
     at: usize,
     /// Index in `forwarded`.
-    errand: usize,
+    batch: usize,
     /// Which of its replies.
     reply: usize,
 }
@@ -52,7 +52,7 @@ pub(super) struct Sent {
     /// How many requests.
     count: usize,
     /// `None` while the other shard has it.
-    pub(super) errand: Option<Box<ForwardedBatch>>,
+    pub(super) batch: Option<Box<ForwardedBatch>>,
 }
 
 /// What a batch still waits for.
@@ -69,12 +69,12 @@ pub(super) enum Settled {
 impl Batch {
     /// Makes the reply in `out[start..]` wait for `wait`.
     #[inline]
-    pub(super) fn hold(&mut self, hold: CommitWait, start: usize) {
-        if hold == CommitWait::None {
+    pub(super) fn add_wait(&mut self, wait: CommitWait, start: usize) {
+        if wait == CommitWait::None {
             return;
         }
         let end = self.out.len();
-        self.held.push(Held { hold, start, end });
+        self.held.push(Held { wait, start, end });
     }
 
     /// Where the next reply begins.
@@ -91,31 +91,31 @@ impl Batch {
 
     /// Adds a request to the forwarded batch for `shard`, which `begin` creates if necessary. The reply belongs at the
     /// current end of `out`.
-    pub(super) fn send_along(
+    pub(super) fn forward(
         &mut self,
         shard: ShardId,
         begin: impl FnOnce() -> Box<ForwardedBatch>,
         add: impl FnOnce(&mut ForwardedBatch) -> usize,
     ) {
-        let errand = self.errands.iter().position(|sent| sent.shard == shard).unwrap_or_else(|| {
-            self.errands.push(Sent { shard, count: 0, errand: Some(begin()) });
-            self.errands.len() - 1
+        let batch = self.forwarded.iter().position(|sent| sent.shard == shard).unwrap_or_else(|| {
+            self.forwarded.push(Sent { shard, count: 0, batch: Some(begin()) });
+            self.forwarded.len() - 1
         });
-        let sent = &mut self.errands[errand];
+        let sent = &mut self.forwarded[batch];
         sent.count += 1;
-        let reply = add(sent.errand.as_mut().expect("errands leave when the batch ends"));
-        self.holes.push(Hole { at: self.out.len(), errand, reply });
+        let reply = add(sent.batch.as_mut().expect("forwarded batches are sent when the batch ends"));
+        self.holes.push(Hole { at: self.out.len(), batch, reply });
     }
 
     /// Number of forwarded requests.
-    pub(super) fn asked(&self) -> usize {
-        self.errands.iter().map(|sent| sent.count).sum()
+    pub(super) fn forwarded_count(&self) -> usize {
+        self.forwarded.iter().map(|sent| sent.count).sum()
     }
 
     /// Whether the batch waits for nothing.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
-        self.held.is_empty() && self.errands.is_empty() && self.holes.is_empty()
+        self.held.is_empty() && self.forwarded.is_empty() && self.holes.is_empty()
     }
 
     /// Checks whether all replies may be sent. Once `overdue`, each uncommitted reply becomes an error.
@@ -127,7 +127,7 @@ impl Batch {
         shard: impl FnOnce() -> S,
         overdue: bool,
     ) -> Settled {
-        if self.errands.iter().any(|sent| sent.errand.is_none()) {
+        if self.forwarded.iter().any(|sent| sent.batch.is_none()) {
             return Settled::Unanswered;
         }
         if self.held.is_empty() {
@@ -136,8 +136,8 @@ impl Batch {
         }
         let shard = &*shard();
         // A failed wait stays in the list until `assemble` replaces its reply.
-        let mut holds = self.held.iter().map(|held| held.hold);
-        if !overdue && holds.any(|hold| shard.hold_state(hold) == CommitWaitState::Held) {
+        let mut waits = self.held.iter().map(|held| held.wait);
+        if !overdue && waits.any(|wait| shard.hold_state(wait) == CommitWaitState::Held) {
             return Settled::Held;
         }
         self.assemble(shard);
@@ -149,7 +149,7 @@ impl Batch {
         let failed: Vec<_> = self
             .held
             .drain(..)
-            .filter(|held| shard.hold_state(held.hold) != CommitWaitState::Released)
+            .filter(|held| shard.hold_state(held.wait) != CommitWaitState::Released)
             .collect();
         reuse(&mut self.held);
         if failed.is_empty() {
@@ -169,14 +169,14 @@ impl Batch {
                 let hole = holes.next().expect("peeked");
                 whole.extend_from_slice(&self.out[at..hole.at]);
                 at = hole.at;
-                whole.extend_from_slice(reply_of(&self.errands, &hole));
+                whole.extend_from_slice(reply_of(&self.forwarded, &hole));
             } else {
                 let held = failed.next().expect("peeked");
                 if held.start < at {
                     continue; // a reply that waited for several slots, of which one failed already
                 }
                 whole.extend_from_slice(&self.out[at..held.start]);
-                write_unknown(shard, held.hold, &mut whole);
+                write_unknown(shard, held.wait, &mut whole);
                 at = held.end;
             }
         }
@@ -189,13 +189,13 @@ impl Batch {
     /// Inserts the forwarded replies, last first, so that no byte moves twice.
     fn fill_holes(&mut self) {
         let mut from = self.out.len();
-        let bytes: usize = self.holes.iter().map(|hole| reply_of(&self.errands, hole).len()).sum();
+        let bytes: usize = self.holes.iter().map(|hole| reply_of(&self.forwarded, hole).len()).sum();
         self.out.resize(from + bytes, 0);
         let mut to = self.out.len();
         for hole in self.holes.drain(..).rev() {
             let moved = from - hole.at;
             self.out.copy_within(hole.at..from, to - moved);
-            let reply = reply_of(&self.errands, &hole);
+            let reply = reply_of(&self.forwarded, &hole);
             (from, to) = (hole.at, to - moved - reply.len());
             self.out[to..to + reply.len()].copy_from_slice(reply);
         }
@@ -204,8 +204,8 @@ impl Batch {
     }
 }
 
-fn reply_of<'a>(errands: &'a [Sent], hole: &Hole) -> &'a [u8] {
-    errands[hole.errand].errand.as_ref().expect("settled").reply(hole.reply)
+fn reply_of<'a>(forwarded: &'a [Sent], hole: &Hole) -> &'a [u8] {
+    forwarded[hole.batch].batch.as_ref().expect("settled").reply(hole.reply)
 }
 
 #[cfg(test)]
@@ -220,7 +220,7 @@ mod tests {
     fn reply(batch: &mut Batch, text: &str, holds: &[CommitWait]) {
         let start = batch.out.len();
         batch.out.extend_from_slice(text.as_bytes());
-        holds.iter().for_each(|hold| batch.hold(*hold, start));
+        holds.iter().for_each(|hold| batch.add_wait(*hold, start));
     }
 
     fn replies(mut bytes: &[u8]) -> Vec<String> {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_a_turn_that_is_not_durable_leaves_as_a_success() {
+    fn nothing_of_an_iteration_that_is_not_durable_leaves_as_a_success() {
         let (shard, mut batch) = (lone_shard(), Batch::default());
         reply(&mut batch, "+PONG\r\n", &[]);
         (0..3).for_each(|_| reply(&mut batch, "+OK\r\n", &[CommitWait::Turn(0)]));
@@ -280,7 +280,7 @@ mod tests {
         reply(&mut batch, "+PONG\r\n", &[]);
         let mark = batch.mark();
         reply(&mut batch, "+OK\r\n", &[CommitWait::Turn(0)]);
-        batch.send_along(ShardId(1), Default::default, |_| 0);
+        batch.forward(ShardId(1), Default::default, |_| 0);
         batch.mute_since(mark);
         reply(&mut batch, ":1\r\n", &[]);
         assert_eq!(batch.settle(|| &shard, false), Settled::Yes);

@@ -28,7 +28,7 @@ use crate::Now;
 use crate::clients::{Client, Unblock};
 use crate::dispatch::plan::Target;
 use crate::dispatch::{Coordinator, Failure, reply_of};
-use crate::worker::{Call, Released, ShardHandle, Stopped};
+use crate::worker::{Released, ShardHandle, Stopped, Wakeup};
 use carousel_shard::command::Caller;
 
 /// A blocking command that has found nothing, or has not run yet.
@@ -66,15 +66,15 @@ fn has_gone(client: &Client, since_ns: u64, now: Now) -> bool {
 /// A blocked client's registration on its shards, and the channel for its reply.
 pub(super) struct Wait {
     claim: Claim,
-    call: UnboundedSender<Call>,
-    calls: UnboundedReceiver<Call>,
+    wakeup: UnboundedSender<Wakeup>,
+    wakeups: UnboundedReceiver<Wakeup>,
     shards: Vec<ShardId>,
 }
 
 impl Wait {
     pub(super) fn new(client: &Arc<Client>) -> Self {
-        let ((call, calls), client) = (unbounded(), client.clone());
-        Self { claim: Claim::new(move || client.is_there()), call, calls, shards: Vec::new() }
+        let ((wakeup, wakeups), client) = (unbounded(), client.clone());
+        Self { claim: Claim::new(move || client.is_there()), wakeup, wakeups, shards: Vec::new() }
     }
 
     /// Blocks the client on this shard. `request` is the command with this shard's keys.
@@ -88,7 +88,7 @@ impl Wait {
     ) {
         let claim = self.claim.clone();
         let waiter = Waiter { connection, claim, request, whole: None, version };
-        handle.block(core, waiter, self.call.clone());
+        handle.block(core, waiter, self.wakeup.clone());
         self.shards.push(handle.id);
     }
 }
@@ -115,9 +115,9 @@ impl Connection {
         if matches!(target, Target::One(shard, ..) if shard == self.handle.id) {
             let handle = self.handle.clone();
             let (start, version) = (self.batch.out.len(), self.session.version);
-            let room = |bytes| handle.log_room(bytes);
+            let reserve_log = |bytes| handle.reserve_log(bytes);
             let mut core = handle.core.borrow_mut();
-            let result = command.execute(&mut core, now, version, &mut self.batch.out, &room);
+            let result = command.execute(&mut core, now, version, &mut self.batch.out, &reserve_log);
             let is_done = match result {
                 Ok(_) if is_nothing(&command, &self.batch.out[start..], version) => {
                     let mut wait = Wait::new(&self.session.client);
@@ -126,8 +126,8 @@ impl Connection {
                     self.batch.out.truncate(start);
                     None
                 }
-                Ok(holds) => {
-                    self.hold_reply(holds, true, start);
+                Ok(waits) => {
+                    self.add_commit_waits(waits, true, start);
                     Some(Ok(()))
                 }
                 Err(Refusal::NotAlone | Refusal::Locked) => None,
@@ -191,7 +191,7 @@ pub(super) async fn wait<R: Runtime>(
     };
     let outcome = if waits { Ok(None) } else { waiting.begin(caller, since_ns).await };
     let waited = match outcome {
-        Ok(None) => waiting.wait_for_call(input).await,
+        Ok(None) => waiting.wait_for_wakeup(input).await,
         Ok(Some(reply)) => Ok(Waited::Reply(reply)),
         Err(failure) => Ok(failure.into_reply(version).map_or(Waited::Over, Waited::Reply)),
     };
@@ -212,7 +212,7 @@ struct Waiting<'a> {
 
 /// What unblocks a client.
 enum Event {
-    Served(Call),
+    Served(Wakeup),
     /// By `CLIENT UNBLOCK`.
     Unblocked(Unblock),
     TimeOver,
@@ -235,11 +235,11 @@ impl Waiting<'_> {
             let whole = (parts.len() > 1).then(|| Arc::new(command.clone()));
             for (shard, request) in parts {
                 let whole = whole.clone();
-                let (connection, claim, call) =
-                    (self.connection, self.wait.claim.clone(), self.wait.call.clone());
+                let (connection, claim, wakeup) =
+                    (self.connection, self.wait.claim.clone(), self.wait.wakeup.clone());
                 self.wait.shards.push(shard);
                 let began = coordinator.act(shard, move |handle, core| {
-                    handle.block(core, Waiter { connection, claim, request, whole, version }, call);
+                    handle.block(core, Waiter { connection, claim, request, whole, version }, wakeup);
                 });
                 began.await?;
             }
@@ -260,7 +260,7 @@ impl Waiting<'_> {
         shards.into_iter().map(part).collect()
     }
 
-    async fn wait_for_call<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Waited, Stopped> {
+    async fn wait_for_wakeup<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Waited, Stopped> {
         self.handle.metrics.blocked_clients.add(1);
         let claim = self.wait.claim.clone();
         self.client.set_blocked(Some(claim.clone()));
@@ -313,8 +313,8 @@ impl Waiting<'_> {
 
     /// Ready once the client has been served or unblocked.
     fn poll_ended(&mut self, context: &mut Context<'_>) -> Poll<Result<Event, Stopped>> {
-        if let Poll::Ready(call) = self.wait.calls.poll_next_unpin(context) {
-            return Poll::Ready(call.map(Event::Served).ok_or(Stopped));
+        if let Poll::Ready(wakeup) = self.wait.wakeups.poll_next_unpin(context) {
+            return Poll::Ready(wakeup.map(Event::Served).ok_or(Stopped));
         }
         self.client.wake_when_unblocked(context.waker());
         self.client.unblocked().map_or(Poll::Pending, |how| Poll::Ready(Ok(Event::Unblocked(how))))

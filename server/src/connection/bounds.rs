@@ -27,17 +27,17 @@ impl Connection {
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.batch.out.len() >= limits::BATCH_REPLY_BYTES_MAX
-            || !self.batch.errands.is_empty() && self.batch.asked() >= self.asked_max
+            || !self.batch.forwarded.is_empty() && self.batch.forwarded_count() >= self.forwarded_max
     }
 
     /// Adjusts how many requests the next batch may forward, after the replies to `forwarded` requests have arrived.
     /// Reply sizes are not known in advance. So the limit shrinks after long replies and doubles otherwise.
-    pub(crate) fn fit_asking(&mut self, asked: usize) {
+    pub(crate) fn adjust_forwarded_max(&mut self, forwarded: usize) {
         let bytes = self.batch.out.len();
-        self.asked_max = if bytes > limits::BATCH_REPLY_BYTES_MAX {
-            (asked * limits::BATCH_REPLY_BYTES_MAX / bytes).max(1)
+        self.forwarded_max = if bytes > limits::BATCH_REPLY_BYTES_MAX {
+            (forwarded * limits::BATCH_REPLY_BYTES_MAX / bytes).max(1)
         } else {
-            (2 * self.asked_max).clamp(limits::ASKED_MIN, limits::ASKED_MAX)
+            (2 * self.forwarded_max).clamp(limits::ASKED_MIN, limits::ASKED_MAX)
         };
     }
 
@@ -48,7 +48,7 @@ impl Connection {
     #[inline]
     pub(crate) fn begin_output(&self, waiting_bytes: usize) -> bool {
         let bytes = self.batch.out.len();
-        let before = waiting_bytes + self.handle.kept_by_system(&self.session.client);
+        let before = waiting_bytes + self.handle.unsent_in_kernel(&self.session.client);
         let metrics = &self.handle.metrics;
         metrics.writes.add(1);
         metrics.net_out_bytes.add(bytes as u64);

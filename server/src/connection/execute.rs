@@ -85,7 +85,7 @@ impl Connection {
             // A subscriber that reacts to the message must see the writes that were forwarded before it.
             Plan::Session
                 if matches!(spec.id, CommandId::Publish | CommandId::SPublish)
-                    && !self.batch.errands.is_empty() =>
+                    && !self.batch.forwarded.is_empty() =>
             {
                 Work::Session(self.owned(spec, argv))
             }
@@ -123,20 +123,20 @@ impl Connection {
         let (start, mut waits) = (self.batch.out.len(), (CommitWait::None, Vec::new()));
         // Nearly every reply waits for one thing at most, and that needs no allocation.
         let wait = |wait| if waits.0 == CommitWait::None { waits.0 = wait } else { waits.1.push(wait) };
-        let room = |bytes| self.handle.log_room(bytes);
+        let reserve_log = |bytes| self.handle.reserve_log(bytes);
         let result = self.handle.core.borrow_mut().execute_in(
             now,
             request,
             consistency,
             &mut self.batch.out,
-            room,
+            reserve_log,
             wait,
         );
         if let Err(Refusal::NotAlone) = result {
             return self.run_locked(spec, argv);
         }
-        self.batch.hold(waits.0, start);
-        waits.1.into_iter().for_each(|wait| self.batch.hold(wait, start));
+        self.batch.add_wait(waits.0, start);
+        waits.1.into_iter().for_each(|wait| self.batch.add_wait(wait, start));
         self.answer(spec, result, now, start)
     }
 
@@ -148,20 +148,20 @@ impl Connection {
     ) {
         let Self { handle, session, .. } = self;
         let context = (session.database, session.version, session.consistency());
-        self.batch.send_along(
+        self.batch.forward(
             shard,
-            || handle.new_errand(session.id, session.counts_as_use),
+            || handle.new_forwarded(session.id, session.counts_as_use),
             |forwarded| forwarded.add(spec, (scope, slot), context, argv),
         );
         // The other shard times it.
-        self.meter.is_not_here();
+        self.meter.exclude_last();
     }
 
     fn run_on_several(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
         // Forwarded commands of this client come first.
         let now_or_later = self
             .batch
-            .errands
+            .forwarded
             .is_empty()
             .then(|| multi_shard::execute_now(&self.handle, &self.batches, self.caller(), spec, argv));
         let Some(reply) = now_or_later.flatten() else { return self.run_locked(spec, argv) };
@@ -211,7 +211,7 @@ impl Connection {
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
         // Forwarded commands of this client come first. `MONITOR` shows a script before its commands.
-        if !self.batch.errands.is_empty() || !self.handle.node.monitors.is_empty() {
+        if !self.batch.forwarded.is_empty() || !self.handle.node.monitors.is_empty() {
             return ControlFlow::Break(Pause::Work(Work::Script(self.owned(spec, argv), slot, None)));
         }
         match self.handle.start(script::execute(
@@ -223,7 +223,7 @@ impl Connection {
             Either::Left(Ok((reply, waits))) => {
                 let start = self.batch.out.len();
                 self.batch.out.extend_from_slice(&reply);
-                self.hold_reply(waits, may_write(spec), start);
+                self.add_commit_waits(waits, may_write(spec), start);
                 self.answer(spec, Ok(()), now, start)
             }
             Either::Left(Err(Failure::Refused(refusal))) => self.refused(spec, refusal, now),
@@ -262,7 +262,7 @@ impl Connection {
         run_connection_command(spec, argv, &mut self.session, &self.handle.node, &mut reply, now);
         self.handle.metrics.command_answered(self.entry_of(spec), &self.batch.out[start..]);
         self.session.push_before_reply(spec, &mut self.batch.out, start);
-        self.after_own_command(now);
+        self.after_session_command(now);
         if let Some(wait) = self.session.wait_aof.take() {
             return ControlFlow::Break(Pause::Sync(wait));
         }
@@ -295,9 +295,9 @@ impl Connection {
     }
 
     /// Makes the reply from `start` on wait for `waits`. A write also waits for the connection's own W.
-    pub(super) fn hold_reply(&mut self, holds: Vec<CommitWait>, writes: bool, start: usize) {
+    pub(super) fn add_commit_waits(&mut self, waits: Vec<CommitWait>, writes: bool, start: usize) {
         let write_quorum = self.session.write_quorum.filter(|_| writes);
-        holds.into_iter().for_each(|hold| self.batch.hold(hold.at_least(write_quorum), start));
+        waits.into_iter().for_each(|wait| self.batch.add_wait(wait.at_least(write_quorum), start));
     }
 
     #[inline]
@@ -381,7 +381,7 @@ impl Connection {
     #[cold]
     pub(super) fn refuse(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
         self.multi.refuse();
-        self.meter.is_not_here();
+        self.meter.exclude_last();
         self.handle.metrics.command_rejected(self.entry_of(spec), text.as_bytes());
         ReplyWriter::new(&mut self.batch.out, self.session.version).error(text);
         ControlFlow::Continue(())
@@ -397,7 +397,7 @@ impl Connection {
     #[cold]
     fn refuse_subcommand(&mut self, spec: &CommandSpec, argv: Argv<'_>, error: &[u8]) -> ControlFlow<Pause> {
         self.multi.refuse();
-        self.meter.is_not_here();
+        self.meter.exclude_last();
         match spec.subcommand(argv.get(1)) {
             Some(_) => self.handle.metrics.command_rejected(self.entry_of(spec), error.trim_ascii_end()),
             None => self.handle.metrics.error(error.trim_ascii_end()),

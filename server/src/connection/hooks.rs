@@ -78,7 +78,7 @@ impl Connection {
     /// Refreshes the planner's view and checks whether any hook applies. Runs once per window, and after a command of
     /// this connection that may change either.
     #[inline]
-    pub(super) fn look_around(&mut self, now: Now) {
+    pub(super) fn refresh_hooks(&mut self, now: Now) {
         self.view = crate::dispatch::view(&self.handle);
         let node = &self.handle.node;
         self.is_plain = self.session.replies == Replies::On
@@ -90,9 +90,9 @@ impl Connection {
     }
 
     /// Runs after a session command, which may have changed settings or hooks.
-    pub(super) fn after_own_command(&mut self, now: Now) {
+    pub(super) fn after_session_command(&mut self, now: Now) {
         self.handle.spread_settings();
-        self.look_around(now);
+        self.refresh_hooks(now);
         if let Some(duration) = self.session.standstill.take() {
             self.handle.stand_still(duration);
         }
@@ -101,11 +101,11 @@ impl Connection {
     /// Executes one request with its hooks.
     #[inline]
     pub(super) fn run_for_client(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
-        if self.is_plain { self.run(now, request, argv) } else { self.run_specially(now, request, argv) }
+        if self.is_plain { self.run(now, request, argv) } else { self.run_with_hooks(now, request, argv) }
     }
 
     #[cold]
-    fn run_specially(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
+    fn run_with_hooks(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
         let (mut shown, mut refused) = (None, None);
         if let Some(spec) = request.spec {
             if spec.arity_ok(argv.len()) && self.is_paused(spec, argv, now) {
@@ -132,7 +132,7 @@ impl Connection {
                 self.entry = Some(spec.entry_for(argv));
                 self.reject(spec, why)
             }
-            (None, Some(_), Some(spec)) => self.run_cached(now, request, spec, argv),
+            (None, Some(_), Some(spec)) => self.run_tracked(now, request, spec, argv),
             _ => self.run(now, request, argv),
         };
         if matches!(flow, ControlFlow::Break(Pause::Parked)) {

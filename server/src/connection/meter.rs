@@ -95,7 +95,7 @@ impl Meter {
 
     /// Excludes the last request, which executes elsewhere or later.
     #[inline]
-    pub(super) fn is_not_here(&mut self) {
+    pub(super) fn exclude_last(&mut self) {
         if let Some(last) = self.used.checked_sub(1) {
             self.runs[last].count = self.runs[last].count.saturating_sub(1);
         }
@@ -148,7 +148,7 @@ mod tests {
             assert!(meter.joins(spec));
         }
         // Another shard executes the last one.
-        meter.is_not_here();
+        meter.exclude_last();
         assert!(!meter.joins(keys));
         assert_eq!(meter.stop(5, 4000, &metrics), None);
         assert!(meter.is_empty() && meter.start(keys.unwrap(), CommandId::Keys.into()));
@@ -177,7 +177,7 @@ mod tests {
         let (mut meter, metrics) = (Meter::default(), ShardMetrics::default());
         meter.begin(0, settings(1000));
         assert!(meter.joins(lookup(b"GET")));
-        meter.is_not_here();
+        meter.exclude_last();
         assert_eq!(meter.stop(1, 9_000_000, &metrics), None);
         assert_eq!(metrics.times(CommandId::Get.into()).total(), 0);
         // More runs than fit.

@@ -7,7 +7,6 @@
 mod batch;
 mod blocking;
 mod bounds;
-mod caching;
 mod execute;
 mod flush;
 mod hooks;
@@ -21,6 +20,7 @@ mod replicas;
 mod send;
 mod serve;
 mod sync;
+mod tracking;
 mod transaction;
 mod window;
 mod work;

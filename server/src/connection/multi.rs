@@ -24,7 +24,7 @@ pub(super) struct Multi {
     watches: HashSet<KeyPlace>,
     /// Their memory, here and on their shards.
     watched_bytes: usize,
-    trip: DirtyFlag,
+    dirty: DirtyFlag,
 }
 
 #[derive(Default)]
@@ -154,7 +154,7 @@ impl Multi {
                 new.push(watched);
             }
         }
-        Ok((new, self.trip.clone()))
+        Ok((new, self.dirty.clone()))
     }
 
     /// The keys that are watched.
@@ -164,12 +164,12 @@ impl Multi {
 
     /// The watched keys and their flag.
     pub(super) fn watched(&self) -> crate::dispatch::exec::Watches<'_> {
-        (&self.watches, &self.trip)
+        (&self.watches, &self.dirty)
     }
 
     /// Set once a watched key has changed.
-    pub(super) fn trip(&self) -> &DirtyFlag {
-        &self.trip
+    pub(super) fn dirty_flag(&self) -> &DirtyFlag {
+        &self.dirty
     }
 
     /// UNWATCH, and the end of a transaction or of the connection.
@@ -178,13 +178,13 @@ impl Multi {
             return;
         }
         self.watched_bytes = 0;
-        let trip = std::mem::take(&mut self.trip);
+        let dirty = std::mem::take(&mut self.dirty);
         for (shard, places) in by_shard(handle, std::mem::take(&mut self.watches), |place| place.0) {
-            let trip = trip.clone();
+            let dirty = dirty.clone();
             handle.post(shard, move |handle| {
                 let mut core = handle.core.borrow_mut();
                 core.change_interest(|interest| {
-                    places.iter().for_each(|place| interest.unwatch(place, &trip));
+                    places.iter().for_each(|place| interest.unwatch(place, &dirty));
                 });
             });
         }

@@ -76,16 +76,16 @@ impl<R: Runtime> Output<R> {
         };
         let len = bytes.len();
         let mut writing = write(writer, bytes);
-        let mut patience = pin!(None);
+        let mut timer = pin!(None);
         let written = poll_fn(|context| {
             if let Poll::Ready(written) = writing.poll_unpin(context) {
                 return Poll::Ready(Some(written));
             }
-            if patience.is_none() {
-                patience.set(Some(R::sleep(limits::SEND_PATIENCE)));
+            if timer.is_none() {
+                timer.set(Some(R::sleep(limits::SEND_PATIENCE)));
             }
-            let patience = patience.as_mut().as_pin_mut().expect("just set");
-            patience.poll(context).map(|()| None)
+            let timer = timer.as_mut().as_pin_mut().expect("just set");
+            timer.poll(context).map(|()| None)
         })
         .await;
         if let Some((writer, result, bytes)) = written {
@@ -146,7 +146,7 @@ impl<W: Writer> Backlog<W> {
             self.bytes.set(self.bytes.get() - piece.len());
             drop(piece);
             let waiting = self.bytes.get();
-            client.set_output(if waiting > 0 { waiting + handle.kept_by_system(&client) } else { 0 });
+            client.set_output(if waiting > 0 { waiting + handle.unsent_in_kernel(&client) } else { 0 });
             let next = self.pieces.borrow_mut().pop_front();
             match next {
                 Some(next) if result.is_ok() => writing = write(writer, next),

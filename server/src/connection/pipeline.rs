@@ -16,18 +16,18 @@ use crate::dispatch::multi_shard::{self, Entered};
 
 impl Connection {
     /// Appends the requests after number `n` of the window to the run, while they are the same command.
-    pub(super) fn join_row(
+    pub(super) fn extend_run(
         &mut self,
-        mut row: Vec<OwnedCommand>,
+        mut run: Vec<OwnedCommand>,
         window: &Window,
         n: usize,
         parser: &RequestParser,
         input: &[u8],
     ) -> Vec<OwnedCommand> {
-        let (spec, mut bytes) = (row[0].spec, row[0].len_bytes());
+        let (spec, mut bytes) = (run[0].spec, run[0].len_bytes());
         // Replies with values may be long, so a run could produce more than the client reads.
         if !self.is_plain || !multi_shard::is_batchable(spec) || spec.merge == Merge::PerKey {
-            return row;
+            return run;
         }
         for n in n + 1..window.len() {
             let (request, argv) = window.get(parser, input, n);
@@ -37,22 +37,22 @@ impl Connection {
                 break;
             }
             self.handle.metrics.command(spec.id.into());
-            row.push(self.owned(spec, argv));
+            run.push(self.owned(spec, argv));
             self.done = request.end;
         }
-        row
+        run
     }
 
     /// Executes commands in their order, and appends their replies. Breaks where the connection is to end.
-    pub(super) async fn execute_row(&mut self, row: &[OwnedCommand]) -> ControlFlow<()> {
+    pub(super) async fn execute_run(&mut self, run: &[OwnedCommand]) -> ControlFlow<()> {
         let (handle, caller) = (self.handle.clone(), self.caller());
-        let mut rounds = Entered::new(&handle, &self.batches, caller, row);
-        for (n, command) in row.iter().enumerate() {
-            let done = match rounds.next(command).await {
+        let mut entered = Entered::new(&handle, &self.batches, caller, run);
+        for (n, command) in run.iter().enumerate() {
+            let done = match entered.next(command).await {
                 Some(done) => done,
                 None => {
                     let done = execute_locked(&handle, caller, command).await;
-                    rounds = Entered::new(&handle, &self.batches, caller, &row[n + 1..]);
+                    entered = Entered::new(&handle, &self.batches, caller, &run[n + 1..]);
                     done
                 }
             };

@@ -157,13 +157,13 @@ impl Connection {
 
     /// Waits until a committed write to `slots` also reaches the connection's own W. On a timeout, replaces its reply,
     /// which is the only one in the batch.
-    pub(super) async fn hold_for_write_quorum(&mut self, slots: WrittenSlots, copies: u8) {
+    pub(super) async fn wait_for_write_quorum(&mut self, slots: WrittenSlots, copies: u8) {
         if self.batch.out.first().is_none_or(|first| *first == b'-') {
             return;
         }
         let wanted = usize::from(copies) - 1;
         let count = Cell::new(0);
-        let timeout = self.handle.sleep(Duration::from_nanos(self.handle.hold_ns()));
+        let timeout = self.handle.sleep(Duration::from_nanos(self.handle.commit_timeout_ns()));
         select(pin!(count_replicas(&self.handle, slots, wanted, false, &count)), timeout).await;
         if count.get() < wanted {
             self.batch.out.clear();

@@ -74,7 +74,7 @@ impl Connection {
         input: &mut Input<R>,
     ) -> T {
         // Wait a little first. A client that merely reads slowly needs no read-ahead.
-        let (mut patience, mut is_patient) = (pin!(R::sleep(limits::SEND_PATIENCE)), true);
+        let (mut timer, mut is_in_grace) = (pin!(R::sleep(limits::SEND_PATIENCE)), true);
         let read_before = self.input.len();
         // An unauthenticated client gets no read-ahead buffer.
         let ahead_bytes_max = if self.caller().user.is_some() {
@@ -86,8 +86,8 @@ impl Connection {
             if let Poll::Ready(sent) = sending.as_mut().poll(context) {
                 return Poll::Ready(sent);
             }
-            is_patient = is_patient && patience.as_mut().poll(context).is_pending();
-            if !is_patient {
+            is_in_grace = is_in_grace && timer.as_mut().poll(context).is_pending();
+            if !is_in_grace {
                 // The end of the input is no reason to stop: the client may have closed only that direction. If not,
                 // the send fails.
                 input.read_ahead(context, ahead_bytes_max);

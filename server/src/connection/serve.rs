@@ -94,12 +94,12 @@ async fn serve_until_end<R: Runtime>(
         // An `EXEC` under locks may have killed its own client. That client still gets the reply.
         let pause = if connection.session.closing { Pause::Close } else { connection.run_batch() };
         if !connection.batch.is_settled() {
-            let asked = connection.batch.asked();
+            let forwarded = connection.batch.forwarded_count();
             let longest = connection.wait_until_settled().await;
             if connection.is_too_slow(longest) {
                 return;
             }
-            connection.fit_asking(asked);
+            connection.adjust_forwarded_max(forwarded);
         }
         connection.session.client.drain_pushes(&mut connection.batch.out);
         if !connection.batch.out.is_empty() {
@@ -127,14 +127,14 @@ async fn serve_until_end<R: Runtime>(
         }
         match pause {
             Pause::NeedInput(more) => {
-                let buffer = connection.input_with_room(more);
+                let buffer = connection.input_with_space(more);
                 connection.session.client.set_input(buffer.len());
                 let (result, buffer) = connection.read(output, input, buffer).await;
                 connection.input = buffer;
                 match result {
                     Ok(bytes @ 1..) => {
                         connection.input_since_ns = None;
-                        connection.fit_room(bytes);
+                        connection.adjust_read_size(bytes);
                         connection.handle.metrics.reads.add(1);
                         connection.handle.metrics.net_in_bytes.add(bytes as u64);
                         let list_bytes = connection.window.begun_bytes();
@@ -208,15 +208,15 @@ pub(super) struct Connection {
     /// Bytes of `input` that are consumed.
     pub(super) done: usize,
     /// Size of the next read. It grows for a client that fills the buffer, to save reads.
-    room: usize,
+    read_size: usize,
     /// Taken out while a batch is run.
     parser: Option<RequestParser>,
     window: Window,
     pub(super) batch: Batch,
-    /// Most requests that a batch may forward: see [`Self::fit_asking`].
-    pub(super) asked_max: usize,
+    /// Most requests that a batch may forward: see [`Self::adjust_forwarded_max`].
+    pub(super) forwarded_max: usize,
     pub(super) meter: Meter,
-    /// No hook applies to requests: see [`Self::look_around`].
+    /// No hook applies to requests: see [`Self::refresh_hooks`].
     pub(super) is_plain: bool,
     pub(super) flush_memory: FlushMemory,
     /// The statistics entry of the last request.
@@ -240,11 +240,11 @@ impl Connection {
             multi: Multi::default(),
             input: Vec::new(),
             done: 0,
-            room: limits::READ_BYTES_MIN,
+            read_size: limits::READ_BYTES_MIN,
             parser: Some(parser),
             window: Window::default(),
             batch: Batch::default(),
-            asked_max: limits::ASKED_MIN,
+            forwarded_max: limits::ASKED_MIN,
             meter: Meter::default(),
             is_plain: true,
             flush_memory: FlushMemory::default(),
@@ -257,7 +257,7 @@ impl Connection {
 
     /// The input buffer with space for `more` bytes, or for a part of them. A request that announces hundreds of
     /// megabytes gets memory only as it sends them.
-    fn input_with_room(&mut self, more: usize) -> Vec<u8> {
+    fn input_with_space(&mut self, more: usize) -> Vec<u8> {
         let mut input = std::mem::take(&mut self.input);
         if self.done == input.len() {
             input.clear();
@@ -268,21 +268,21 @@ impl Connection {
             input.drain(..self.done);
         }
         self.done = 0;
-        if input.capacity() - input.len() < self.room {
+        if input.capacity() - input.len() < self.read_size {
             let bytes_max = self.handle.input_bytes_max().saturating_sub(self.window.begun_bytes());
             let room = more.min(bytes_max.saturating_sub(input.len()));
-            let room = room.clamp(self.room, limits::READ_BYTES_MAX.max(input.len()));
+            let room = room.clamp(self.read_size, limits::READ_BYTES_MAX.max(input.len()));
             grow(&mut input, room, bytes_max);
         }
         input
     }
 
     /// Adjusts the size of the next read after a read of `bytes`.
-    fn fit_room(&mut self, bytes: usize) {
+    fn adjust_read_size(&mut self, bytes: usize) {
         if self.input.len() == self.input.capacity() {
-            self.room = (2 * self.room).min(limits::CONNECTION_BUFFER_BYTES_KEPT);
+            self.read_size = (2 * self.read_size).min(limits::CONNECTION_BUFFER_BYTES_KEPT);
         } else if bytes < limits::READ_BYTES_MIN / 2 {
-            self.room = limits::READ_BYTES_MIN;
+            self.read_size = limits::READ_BYTES_MIN;
         }
     }
 
@@ -326,7 +326,7 @@ impl Connection {
         }
         // The order matters: inline execution releases this shard's state, and another thread may then hold it.
         self.handle.end_batch();
-        self.send_errands();
+        self.forward_batches();
         pause
     }
 
@@ -340,7 +340,7 @@ impl Connection {
         self.meter.begin(now.mono_ns, self.handle.timing());
         loop {
             parser.set_authenticated(self.caller().user.is_some());
-            self.look_around(now);
+            self.refresh_hooks(now);
             self.meter.next_window();
             let end = window.parse(parser, input, self.done, self.caller().user.is_none());
             {
@@ -357,7 +357,7 @@ impl Connection {
                 {
                     let is_parked = matches!(pause, Pause::Parked);
                     if is_parked || matches!(&pause, Pause::Work(work) if work.is_timed()) {
-                        self.meter.is_not_here();
+                        self.meter.exclude_last();
                     }
                     if is_parked {
                         self.probe_ahead(now, window, n + 1);
@@ -366,8 +366,8 @@ impl Connection {
                     }
                     self.time(window, n + 1, parser, input);
                     return match pause {
-                        Pause::Work(Work::Commands(row)) => {
-                            Pause::Work(Work::Commands(self.join_row(row, window, n, parser, input)))
+                        Pause::Work(Work::Commands(run)) => {
+                            Pause::Work(Work::Commands(self.extend_run(run, window, n, parser, input)))
                         }
                         _ => pause,
                     };
@@ -398,12 +398,12 @@ impl Connection {
         }
     }
 
-    fn send_errands(&mut self) {
-        for sent in &mut self.batch.errands {
-            let errand = sent.errand.as_mut().expect("errands leave when the batch ends");
-            if !self.handle.visit(sent.shard, errand) {
-                let errand = sent.errand.take().expect("seen above");
-                self.handle.send_errand(sent.shard, errand);
+    fn forward_batches(&mut self) {
+        for sent in &mut self.batch.forwarded {
+            let batch = sent.batch.as_mut().expect("forwarded batches are sent when the batch ends");
+            if !self.handle.execute_inline(sent.shard, batch) {
+                let batch = sent.batch.take().expect("seen above");
+                self.handle.send_forwarded(sent.shard, batch);
             }
         }
     }
@@ -418,33 +418,33 @@ impl Connection {
             match settled {
                 Settled::Yes => {
                     let mut longest = 0;
-                    for errand in self.batch.errands.drain(..).filter_map(|sent| sent.errand) {
-                        longest = longest.max(errand.reply_bytes());
-                        for entry in errand.refused() {
+                    for batch in self.batch.forwarded.drain(..).filter_map(|sent| sent.batch) {
+                        longest = longest.max(batch.reply_bytes());
+                        for entry in batch.refused() {
                             self.handle.metrics.command_not_executed(*entry);
                         }
-                        self.handle.keep_errand(errand);
+                        self.handle.recycle_forwarded(batch);
                     }
                     return longest;
                 }
                 Settled::Held => {
                     let now_ns = self.handle.now().mono_ns;
-                    overdue = now_ns >= *deadline_ns.get_or_insert(now_ns + self.handle.hold_ns());
+                    overdue = now_ns >= *deadline_ns.get_or_insert(now_ns + self.handle.commit_timeout_ns());
                     if !overdue {
                         self.handle.news().await;
                     }
                 }
                 Settled::Unanswered => {
-                    let (shard, mut errand) = self.handle.errand_back(self.session.id).await;
-                    if let Some((request, version)) = errand.next_request() {
+                    let (shard, mut batch) = self.handle.next_returned(self.session.id).await;
+                    if let Some((request, version)) = batch.next_request() {
                         // Boxed, so that this future does not enlarge every idle connection.
-                        let reply = Box::pin(self.execute_asked(&request, version)).await;
-                        errand.answer_next(&reply);
-                        self.handle.send_errand(shard, errand);
+                        let reply = Box::pin(self.execute_returned(&request, version)).await;
+                        batch.answer_next(&reply);
+                        self.handle.send_forwarded(shard, batch);
                         continue;
                     }
-                    let sent = self.batch.errands.iter_mut().find(|sent| sent.shard == shard);
-                    sent.expect("only asked shards answer").errand = Some(errand);
+                    let sent = self.batch.forwarded.iter_mut().find(|sent| sent.shard == shard);
+                    sent.expect("a batch returns from the shard that it was sent to").batch = Some(batch);
                 }
             }
         }
@@ -452,7 +452,7 @@ impl Connection {
 
     /// Executes a forwarded request that its shard could not execute alone, and returns the reply.
     #[cold]
-    async fn execute_asked(&self, request: &OwnedCommand, version: Version) -> Vec<u8> {
+    async fn execute_returned(&self, request: &OwnedCommand, version: Version) -> Vec<u8> {
         let caller = Caller { version, ..self.caller() };
         let reply = match execute_locked(&self.handle, caller, request).await {
             Ok((reply, spent_ns)) => {

@@ -120,20 +120,20 @@ impl Connection {
                 return self.fail(spec, &text);
             }
         }
-        if self.multi.trip().is_set() {
+        if self.multi.dirty_flag().is_set() {
             // EXEC will fail in any case.
             self.reply().ok();
             return ControlFlow::Continue(());
         }
-        let (new, trip) = match self.multi.watch(self.session.database, argv) {
+        let (new, dirty) = match self.multi.watch(self.session.database, argv) {
             Ok(watched) => watched,
             Err(text) => return self.fail(spec, text),
         };
-        self.session.client.set_watch(&trip);
+        self.session.client.set_watch(&dirty);
         if new.iter().any(|(slot, ..)| self.handle.owner(*slot) != self.handle.id) {
-            return ControlFlow::Break(Pause::Work(Work::Watch(new, trip)));
+            return ControlFlow::Break(Pause::Work(Work::Watch(new, dirty)));
         }
-        self.handle.core.borrow_mut().watch(now, &new, &trip);
+        self.handle.core.borrow_mut().watch(now, &new, &dirty);
         self.reply().ok();
         ControlFlow::Continue(())
     }
@@ -161,7 +161,7 @@ impl Connection {
         let (start, writes) = (self.batch.out.len(), exec.commands().any(|command| is_write(command.spec)));
         let is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
         // A subscriber that reacts to a message must see the writes that were forwarded before it.
-        let overtakes = !self.batch.errands.is_empty()
+        let overtakes = !self.batch.forwarded.is_empty()
             && exec.commands().any(|command| command.spec.flags.contains(Flags::PUBSUB));
         let executed = match is_saved || overtakes {
             true => Err(NotInline::NeedsLocks),
@@ -176,8 +176,8 @@ impl Connection {
             Ok(waits) => {
                 // A command may have turned on tracking, say, or changed a setting.
                 self.handle.spread_settings();
-                self.look_around(now);
-                self.hold_reply(waits, writes, start);
+                self.refresh_hooks(now);
+                self.add_commit_waits(waits, writes, start);
                 if self.session.closing {
                     ControlFlow::Break(Pause::Close)
                 } else {
@@ -205,12 +205,12 @@ impl Connection {
     pub(super) async fn watch_across(
         &mut self,
         new: Vec<KeyPlace>,
-        trip: DirtyFlag,
+        dirty: DirtyFlag,
     ) -> Result<Vec<u8>, Stopped> {
         for (shard, watched) in split::by_shard(&self.handle, new, |(slot, ..)| *slot) {
-            let trip = trip.clone();
+            let dirty = dirty.clone();
             let watch = self.handle.on_shard(shard, move |handle| {
-                handle.core.borrow_mut().watch(handle.now(), &watched, &trip);
+                handle.core.borrow_mut().watch(handle.now(), &watched, &dirty);
             });
             watch.await?;
         }

@@ -78,7 +78,7 @@ impl Connection {
         let own_quorum = self.session.write_quorum.and_then(|copies| Some((work.written_slots()?, copies)));
         self.execute_work(work, input).await?;
         if let Some((slots, copies)) = own_quorum {
-            self.hold_for_write_quorum(slots, copies).await;
+            self.wait_for_write_quorum(slots, copies).await;
         }
         ControlFlow::Continue(())
     }
@@ -114,7 +114,7 @@ impl Connection {
                 (Ok(reply), command)
             }
             Work::Commands(commands) => {
-                let flow = self.execute_row(&commands).await;
+                let flow = self.execute_run(&commands).await;
                 self.save_after(commands.iter().any(|command| self.is_saved_after(command.spec))).await;
                 return flow;
             }
@@ -170,7 +170,7 @@ impl Connection {
             }
             Err(Failure::Stopped) => return ControlFlow::Break(()),
         };
-        self.forget_said();
+        self.clear_caching_override();
         let mark = self.batch.mark();
         self.batch.out.extend_from_slice(&reply);
         self.end_late_reply(mark);

@@ -105,7 +105,7 @@ impl Coordinator {
         .await
     }
 
-    /// As [`Self::run`], for one part of a command that has [reserved](Self::take_room) space for all its parts.
+    /// As [`Self::run`], for one part of a command that has [reserved](Self::reserve) space for all its parts.
     pub(crate) async fn run_part(
         &mut self,
         shard: ShardId,
@@ -219,12 +219,12 @@ impl Coordinator {
         for &shard in &self.shards {
             let wrote = wrote.clone();
             let wait = self.handle.on_shard(shard, move |handle| {
-                let (hold, copies) = {
+                let (commit_wait, copies) = {
                     let mut core = handle.core.borrow_mut();
                     (core.commit(id, &wrote), core.copies_for(id))
                 };
                 let copied = (!copies.is_empty()).then(|| handle.released(copies));
-                let wait = handle.released(vec![hold]);
+                let wait = handle.released(vec![commit_wait]);
                 if wrote.is_empty() {
                     // The transaction only read, so no crash can undo it and it can unlock at once.
                     handle.unlock(id);
@@ -272,7 +272,7 @@ fn whole_on(
     unix_ms: u64,
     version: Version,
 ) -> Vec<u8> {
-    request.reply(core, handle.now_at(unix_ms), version, &|bytes| handle.log_room_within(bytes)).0
+    request.reply(core, handle.now_at(unix_ms), version, &|bytes| handle.reserve_log_within(bytes)).0
 }
 
 /// Executes one command under locks. Returns its reply, and the nanoseconds that it took without the waits for locks and logs.

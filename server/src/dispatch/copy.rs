@@ -108,7 +108,7 @@ pub(crate) async fn in_steps(c: &mut Coordinator, command: &OwnedCommand) -> Res
         }
         changes.push((slot, change.take()));
     }
-    match cross::carry_out(c, command.spec, changes).await? {
+    match cross::apply_effects(c, command.spec, changes).await? {
         Ok(()) => c.queue_events(events).await.map(|()| reply),
         Err(text) => fail(c, grown, &text).await,
     }

@@ -258,7 +258,7 @@ async fn on_copies(
         return Ok(reply_of(c.caller.version, |out| out.error(text)));
     }
     let groups = effects.groups().map(|(slot, payload)| (slot, payload.to_vec()));
-    match carry_out(c, spec, groups.collect()).await? {
+    match apply_effects(c, spec, groups.collect()).await? {
         Ok(()) => c.queue_events(events).await.map(|()| out),
         Err(text) => Ok(reply_of(c.caller.version, |out| out.error(&text))),
     }
@@ -282,7 +282,7 @@ async fn use_keys(c: &mut Coordinator, command: &OwnedCommand, args: &[Vec<u8>])
 
 /// Applies effects, grouped by slot, on their shards. If a log or the memory lacks space, applies none of them, and the
 /// inner error is the reply.
-pub(crate) async fn carry_out(
+pub(crate) async fn apply_effects(
     c: &mut Coordinator,
     spec: &'static CommandSpec,
     changes: Vec<(SlotId, Vec<u8>)>,
@@ -292,7 +292,7 @@ pub(crate) async fn carry_out(
         changes.iter().map(|(_, payload)| payload.len() + limits::RECORD_OVERHEAD_BYTES).sum::<usize>()
     };
     let needs = by_shard.iter().map(|(&shard, changes)| (shard, Need::of(spec, bytes(changes))));
-    if let Err(text) = c.take_room(needs.collect()).await? {
+    if let Err(text) = c.reserve(needs.collect()).await? {
         return Ok(Err(text));
     }
     let unix_ms = c.unix_ms;

@@ -78,8 +78,8 @@ async fn read(
     loop {
         let request = command.clone();
         let executed = handle.on_shard(shard, move |handle| {
-            let (now, room, mut out) = (handle.now(), |bytes| handle.log_room(bytes), Vec::new());
-            let result = request.execute(&mut handle.core.borrow_mut(), now, version, &mut out, &room);
+            let (now, reserve_log, mut out) = (handle.now(), |bytes| handle.reserve_log(bytes), Vec::new());
+            let result = request.execute(&mut handle.core.borrow_mut(), now, version, &mut out, &reserve_log);
             result.map(|waits| (out, handle.released(waits)))
         });
         match executed.await? {

@@ -129,7 +129,9 @@ impl Exec {
             }
             let grows = self.commands().any(|command| command.spec.flags.contains(Flags::DENYOOM));
             let has_room = match bytes <= limits::WRITE_ARGUMENTS_BYTES_MAX {
-                true if writes => handle.log_room(core.turn_log_bytes() + bytes + core.log_bytes_left(grows)),
+                true if writes => {
+                    handle.reserve_log(core.turn_log_bytes() + bytes + core.log_bytes_left(grows))
+                }
                 true => Ok(()),
                 false => Err(TOO_LONG_TOGETHER),
             };

@@ -26,7 +26,7 @@ use crate::limits;
 use crate::worker::{ShardHandle, Stopped};
 
 /// How long a transaction that holds locks first waits for a slow transaction before it releases its own locks.
-const LOCK_PATIENCE: Duration = Duration::from_millis(20);
+const LOCK_TIMEOUT_FIRST: Duration = Duration::from_millis(20);
 
 /// How often a transaction that holds some of its locks checks whether a script waits for them.
 const SCRIPT_CHECK: Duration = Duration::from_millis(1);
@@ -46,7 +46,7 @@ pub(super) struct Locks {
     requests: Requests,
     needs: Needs,
     /// Slots where its commands may make keys ready for blocked clients.
-    filled: BTreeSet<SlotId>,
+    ready_slots: BTreeSet<SlotId>,
     /// It runs scripts that may lock more slots.
     has_scripts: bool,
 }
@@ -80,7 +80,7 @@ impl Locks {
             needs,
             has_scripts: commands.clone().any(|command| is_script(command.spec))
                 && !handle.has_other_members(),
-            filled: commands.flat_map(|command| filled_slots(command.spec, command.argv())).collect(),
+            ready_slots: commands.flat_map(|command| filled_slots(command.spec, command.argv())).collect(),
         })
     }
 
@@ -92,7 +92,7 @@ impl Locks {
     /// These locks plus the destinations of blocked moves, or with `is_all` plus all slots.
     fn with_destinations(&self, handle: &ShardHandle, slots: &BTreeSet<SlotId>, is_all: bool) -> Self {
         let mut locks = self.clone();
-        locks.filled.extend(slots);
+        locks.ready_slots.extend(slots);
         for (shard, more) in requests(handle, slots.iter().copied(), is_all) {
             locks.needs.entry(shard).or_default();
             match (locks.requests.entry(shard).or_insert(LockRequest::Slots(Vec::new())), more) {
@@ -157,13 +157,13 @@ impl Need {
             core.pause_hand_overs(handle.now());
         }
         if is_exec {
-            return Ok(handle.log_room_within(log_bytes)?);
+            return Ok(handle.reserve_log_within(log_bytes)?);
         }
         if self.grows && (core.is_out_of_memory() || core.acts_on_full_replica()) {
             // Eviction does not run inside a transaction. It will free memory soon after.
             return Err(OUT_OF_MEMORY.into());
         }
-        Ok(handle.log_room(log_bytes + core.log_bytes_left(self.grows))?)
+        Ok(handle.reserve_log(log_bytes + core.log_bytes_left(self.grows))?)
     }
 }
 
@@ -206,7 +206,7 @@ fn slots_per_shard(handle: &ShardHandle) -> usize {
 }
 
 /// Adds `more` to `slots`, together with all slots that blocked moves can reach from `more`.
-async fn moved_on_from(
+async fn with_reachable(
     handle: &Rc<ShardHandle>,
     mut slots: BTreeSet<SlotId>,
     mut more: BTreeSet<SlotId>,
@@ -216,10 +216,12 @@ async fn moved_on_from(
         if more.is_empty() {
             return Ok(slots);
         }
-        let filled = Arc::new(std::mem::take(&mut more));
+        let ready_slots = Arc::new(std::mem::take(&mut more));
         for shard in (0..handle.shard_count).map(ShardId) {
-            let filled = filled.clone();
-            more.extend(handle.on_shard(shard, move |handle| handle.core.borrow().moved_to(&filled)).await?);
+            let ready_slots = ready_slots.clone();
+            more.extend(
+                handle.on_shard(shard, move |handle| handle.core.borrow().moved_to(&ready_slots)).await?,
+            );
         }
     }
 }
@@ -255,30 +257,30 @@ impl Coordinator {
         caller: Caller,
         locks: Locks,
     ) -> Result<Self, Failure> {
-        let (mut moved_to, mut looks) = (BTreeSet::new(), 0);
+        let (mut moved_to, mut attempts) = (BTreeSet::new(), 0);
         loop {
-            let locks_all = looks == ATTEMPTS_MAX;
+            let locks_all = attempts == ATTEMPTS_MAX;
             let with_moves =
                 (!moved_to.is_empty()).then(|| locks.with_destinations(handle, &moved_to, locks_all));
             match Self::lock_all(handle, caller, with_moves.as_ref().unwrap_or(&locks)).await {
                 Ok((coordinator, more)) if more.is_subset(&moved_to) => return Ok(coordinator),
                 Ok((coordinator, more)) if locks_all => {
                     // All slots are locked, so no further client can block.
-                    moved_to = moved_on_from(handle, moved_to, more).await?;
+                    moved_to = with_reachable(handle, moved_to, more).await?;
                     if refused_among(handle, moved_to.clone()).await?.is_empty() {
                         return Ok(coordinator);
                     }
                     coordinator.unlock();
-                    looks = 0;
+                    attempts = 0;
                 }
                 Ok((coordinator, more)) => {
                     coordinator.unlock();
                     drop(coordinator);
-                    moved_to = moved_on_from(handle, moved_to, more).await?;
-                    looks += 1;
+                    moved_to = with_reachable(handle, moved_to, more).await?;
+                    attempts += 1;
                 }
                 Err(Failure::Refused(refusal)) if !moved_to.is_empty() => {
-                    looks = 0;
+                    attempts = 0;
                     let to = refused_among(handle, std::mem::take(&mut moved_to)).await?;
                     if to.is_empty() {
                         // No destination was refused, so the error is the caller's.
@@ -312,7 +314,7 @@ impl Coordinator {
             if locks.has_scripts {
                 coordinator.script_lock = Some(handle.lock_scripts().await);
             }
-            coordinator.lock_wanted(&locks.requests).await?;
+            coordinator.lock_requested(&locks.requests).await?;
             // A pause that began meanwhile waits only for transactions that already had their locks.
             if !coordinator.writes || !handle.is_paused() {
                 break;
@@ -323,7 +325,10 @@ impl Coordinator {
                 handle.news().await;
             }
         }
-        match coordinator.take_room_and_look(&locks.needs, Arc::new(locks.filled.clone())).await? {
+        match coordinator
+            .reserve_and_find_destinations(&locks.needs, Arc::new(locks.ready_slots.clone()))
+            .await?
+        {
             Ok(moved_to) => {
                 coordinator.unix_ms = handle.now().unix_ms;
                 Ok((coordinator, moved_to))
@@ -336,11 +341,11 @@ impl Coordinator {
     }
 
     /// Tries to lock all shards at once. Returns false, and holds no lock, unless all of them succeed.
-    async fn try_lock(&self, wants: &Requests) -> Result<bool, Failure> {
+    async fn try_lock(&self, requests: &Requests) -> Result<bool, Failure> {
         let (id, writes) = (self.id, self.writes);
-        let tries = wants.iter().map(|(shard, wanted)| {
-            let wanted = wanted.clone();
-            self.handle.on_shard(*shard, move |handle| handle.try_lock(id, &wanted, writes))
+        let tries = requests.iter().map(|(shard, request)| {
+            let request = request.clone();
+            self.handle.on_shard(*shard, move |handle| handle.try_lock(id, &request, writes))
         });
         let mut refusal = None;
         let mut all = true;
@@ -358,30 +363,34 @@ impl Coordinator {
 
     /// Takes all requested locks. Another transaction may hold slots for seconds. This one then waits for that shard
     /// alone, so that its locks on other shards do not delay other clients.
-    async fn lock_wanted(&self, wants: &Requests) -> Result<(), Failure> {
-        let mut patience = LOCK_PATIENCE;
-        while !self.try_lock(wants).await? {
-            let Some(slow) = self.lock_in_order(wants, patience).await? else { break };
-            let all = wants.iter().map(|(shard, wanted)| (*shard, wanted.clone()));
+    async fn lock_requested(&self, requests: &Requests) -> Result<(), Failure> {
+        let mut timeout = LOCK_TIMEOUT_FIRST;
+        while !self.try_lock(requests).await? {
+            let Some(slow) = self.lock_in_order(requests, timeout).await? else { break };
+            let all = requests.iter().map(|(shard, request)| (*shard, request.clone()));
             let (slow, others): (Requests, Requests) = all.partition(|(shard, _)| *shard == slow);
-            self.lock_in_order(&slow, patience).await?;
+            self.lock_in_order(&slow, timeout).await?;
             if self.try_lock(&others).await? {
                 break;
             }
             // Back off, or slow transactions that alternate between the shards would starve this one.
-            patience = patience.saturating_mul(4);
+            timeout = timeout.saturating_mul(4);
         }
         Ok(())
     }
 
     /// Locks the shards in ascending order. It gives up if it holds locks and a script is waiting, or if a slow
     /// transaction blocks the next shard for longer than `timeout`. It then releases its locks and returns that shard.
-    async fn lock_in_order(&self, wants: &Requests, patience: Duration) -> Result<Option<ShardId>, Failure> {
+    async fn lock_in_order(
+        &self,
+        requests: &Requests,
+        timeout: Duration,
+    ) -> Result<Option<ShardId>, Failure> {
         let (id, writes) = (self.id, self.writes);
-        for (n, (&shard, wanted)) in wants.iter().enumerate() {
-            let wanted = wanted.clone();
+        for (n, (&shard, request)) in requests.iter().enumerate() {
+            let request = request.clone();
             let mut outcome =
-                self.handle.on_shard(shard, move |handle| handle.lock(id, wanted, writes)).await?;
+                self.handle.on_shard(shard, move |handle| handle.lock(id, request, writes)).await?;
             let mut waited = Duration::ZERO;
             let granted = loop {
                 if n == 0 {
@@ -393,7 +402,7 @@ impl Coordinator {
                     break granted;
                 }
                 waited += SCRIPT_CHECK;
-                let is_overdue = waited >= patience;
+                let is_overdue = waited >= timeout;
                 if self.handle.is_script_waiting()
                     || is_overdue && self.handle.on_shard(shard, move |handle| handle.is_held_up(id)).await?
                 {
@@ -415,21 +424,21 @@ impl Coordinator {
     }
 
     /// Reserves space on every shard before any of them changes anything. The inner error is the reply if one has none.
-    pub(crate) async fn take_room(&self, needs: Needs) -> Result<Result<(), Cow<'static, str>>, Stopped> {
-        Ok(self.take_room_and_look(&needs, Arc::default()).await?.map(drop))
+    pub(crate) async fn reserve(&self, needs: Needs) -> Result<Result<(), Cow<'static, str>>, Stopped> {
+        Ok(self.reserve_and_find_destinations(&needs, Arc::default()).await?.map(drop))
     }
 
-    /// As [`Self::take_room`]. Also returns the destination slots of moves that are blocked on `ready_slots`.
-    async fn take_room_and_look(
+    /// As [`Self::reserve`]. Also returns the destination slots of moves that are blocked on `ready_slots`.
+    async fn reserve_and_find_destinations(
         &self,
         needs: &Needs,
-        filled: Arc<BTreeSet<SlotId>>,
+        ready_slots: Arc<BTreeSet<SlotId>>,
     ) -> Result<Result<BTreeSet<SlotId>, Cow<'static, str>>, Stopped> {
         let is_exec = self.is_exec;
         let asked = needs.iter().map(|(&shard, &need)| {
-            let filled = filled.clone();
+            let ready_slots = ready_slots.clone();
             let take = move |handle: &Rc<ShardHandle>, core: &mut Shard| {
-                need.take(is_exec, handle, core).map(|()| core.moved_to(&filled))
+                need.take(is_exec, handle, core).map(|()| core.moved_to(&ready_slots))
             };
             self.on(shard, take)
         });
@@ -462,7 +471,7 @@ impl Coordinator {
             if requests.len() == 1 && requests.iter().all(at_once) {
                 return Ok(());
             }
-            return self.lock_wanted(&requests).await.inspect_err(|_| self.shards.clear());
+            return self.lock_requested(&requests).await.inspect_err(|_| self.shards.clear());
         }
         for (shard, request) in requests {
             self.shards.insert(shard);
@@ -492,11 +501,14 @@ impl Coordinator {
     }
 
     /// After a script: locks the slots to which blocked clients will move the elements that it has added to these.
-    pub(super) async fn extend_to_destinations(&mut self, filled: BTreeSet<SlotId>) -> Result<(), Failure> {
+    pub(super) async fn extend_to_destinations(
+        &mut self,
+        ready_slots: BTreeSet<SlotId>,
+    ) -> Result<(), Failure> {
         if self.ready.shards.is_empty() {
             return Ok(());
         }
-        let slots = moved_on_from(&self.handle, BTreeSet::new(), filled).await?;
+        let slots = with_reachable(&self.handle, BTreeSet::new(), ready_slots).await?;
         self.extend(slots, false).await
     }
 }

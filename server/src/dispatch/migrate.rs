@@ -26,7 +26,7 @@ use super::reply_of;
 
 use super::cross;
 use super::migrate_target::PollGone;
-use super::migrate_target::{Patience, Target, TargetError};
+use super::migrate_target::{Target, TargetError, Timeouts};
 use crate::worker::{ShardHandle, Stopped};
 use carousel_shard::command::Caller;
 use futures::future::LocalBoxFuture;
@@ -62,8 +62,8 @@ pub(crate) async fn execute<R: Runtime>(
     if !is_there {
         return Ok(no_key(version));
     }
-    let patience = Patience::<R>::new(migration.timeout_ms, handle, client);
-    let mut target = match Target::<R>::open(&migration, &handle.node, patience).await {
+    let timeouts = Timeouts::<R>::new(migration.timeout_ms, handle, client);
+    let mut target = match Target::<R>::open(&migration, &handle.node, timeouts).await {
         Ok(target) => target,
         Err(error) => return Ok(reply_of(version, |out| out.error(&error.to_string()))),
     };
@@ -109,8 +109,8 @@ async fn execute_within<R: Runtime>(
     if !is_any_there(c, command).await? {
         return Ok(no_key(c.caller.version));
     }
-    let patience = Patience::<R>::new(migration.timeout_ms, &c.handle, client);
-    match Target::<R>::open(&migration, &c.handle.node, patience).await {
+    let timeouts = Timeouts::<R>::new(migration.timeout_ms, &c.handle, client);
+    match Target::<R>::open(&migration, &c.handle.node, timeouts).await {
         Ok(mut target) => move_keys(c, &migration, command.database, &mut target).await,
         Err(error) => Ok(reply_of(c.caller.version, |out| out.error(&error.to_string()))),
     }

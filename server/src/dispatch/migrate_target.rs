@@ -57,7 +57,7 @@ pub(crate) enum TargetError {
 
 /// Bounds the waits for the target. Each step gets the client's timeout. It gets at most [`LAST_WAIT`] more once the
 /// client has disconnected, or once the node [waits for transactions to end](crate::clients::Pause::hold_writes).
-pub(crate) struct Patience<'c, R: Runtime> {
+pub(crate) struct Timeouts<'c, R: Runtime> {
     step: Duration,
     node: Arc<NodeView>,
     client: &'c mut PollGone<'c>,
@@ -67,7 +67,7 @@ pub(crate) struct Patience<'c, R: Runtime> {
     last_wait: Option<LocalBoxFuture<'static, ()>>,
 }
 
-impl<'c, R: Runtime> Patience<'c, R> {
+impl<'c, R: Runtime> Timeouts<'c, R> {
     pub(crate) fn new(step_ms: u64, handle: &ShardHandle, client: &'c mut PollGone<'c>) -> Self {
         let (step, node) = (Duration::from_millis(step_ms), handle.node.clone());
         Self { step, node, client, runtime: PhantomData, has_client_gone: false, last_wait: None }
@@ -76,13 +76,13 @@ impl<'c, R: Runtime> Patience<'c, R> {
     /// Awaits a step. `None` on a timeout, after which the caller must not wait again.
     async fn wait<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
         let (mut step, mut timer) = (pin!(step), pin!(R::sleep(self.step)));
-        let mut look = pin!(R::sleep(LAST_WAIT));
+        let mut pause_check = pin!(R::sleep(LAST_WAIT));
         poll_fn(|context| {
             if let Poll::Ready(done) = step.as_mut().poll(context) {
                 return Poll::Ready(Some(done));
             }
-            while look.as_mut().poll(context).is_ready() {
-                look.set(R::sleep(LAST_WAIT));
+            while pause_check.as_mut().poll(context).is_ready() {
+                pause_check.set(R::sleep(LAST_WAIT));
             }
             self.has_client_gone = self.has_client_gone || (self.client)(context).is_ready();
             if !self.has_client_gone && !self.node.pause.is_held() {
@@ -102,7 +102,7 @@ pub(crate) struct Target<'c, R: Runtime> {
     reader: <R::Stream as Stream>::Reader,
     writer: <R::Stream as Stream>::Writer,
     received: Vec<u8>,
-    patience: Patience<'c, R>,
+    timeouts: Timeouts<'c, R>,
 }
 
 impl<'c, R: Runtime> Target<'c, R> {
@@ -110,13 +110,13 @@ impl<'c, R: Runtime> Target<'c, R> {
     pub(crate) async fn open(
         migration: &Migration,
         node: &NodeView,
-        mut patience: Patience<'c, R>,
+        mut timeouts: Timeouts<'c, R>,
     ) -> Result<Self, TargetError> {
-        let connected = patience.wait(connect::<R>(&migration.host, migration.port)).await;
+        let connected = timeouts.wait(connect::<R>(&migration.host, migration.port)).await;
         let stream = connected.and_then(Result::ok).ok_or(TargetError::Connect)?;
         let ends = ends(&stream);
         let (reader, writer) = stream.split();
-        let mut target = Self { reader, writer, received: Vec::new(), patience };
+        let mut target = Self { reader, writer, received: Vec::new(), timeouts };
         let (mut requests, mut count) = (Vec::new(), 1);
         if !migration.login.is_empty() {
             let login = migration.login.iter().map(Vec::as_slice);
@@ -137,11 +137,11 @@ impl<'c, R: Runtime> Target<'c, R> {
 
     /// Sends encoded requests. Starts no new send once the client has disconnected.
     pub(crate) async fn send(&mut self, pieces: Vec<Vec<u8>>) -> Result<(), TargetError> {
-        if self.patience.has_client_gone {
+        if self.timeouts.has_client_gone {
             return Err(TargetError::Write);
         }
         for piece in pieces {
-            let sent = self.patience.wait(self.writer.write_all(piece)).await;
+            let sent = self.timeouts.wait(self.writer.write_all(piece)).await;
             sent.and_then(|(result, _)| result.ok()).ok_or(TargetError::Write)?;
         }
         Ok(())
@@ -162,7 +162,7 @@ impl<'c, R: Runtime> Target<'c, R> {
             }
             let mut buffer = std::mem::take(&mut self.received);
             buffer.reserve(limits::READ_BYTES_MIN);
-            let read = self.patience.wait(self.reader.read(buffer)).await;
+            let read = self.timeouts.wait(self.reader.read(buffer)).await;
             match read.ok_or(TargetError::Read)? {
                 (Ok(1..), buffer) => self.received = buffer,
                 (Ok(0) | Err(_), _) => return Err(TargetError::Read),

@@ -50,7 +50,7 @@ const STATE_WAIT: Duration = Duration::from_micros(200);
 pub struct Batches {
     waiting: RefCell<Vec<Waiting>>,
     /// Set when a command is queued or a batch has committed.
-    come: LocalNotify,
+    changed: LocalNotify,
     /// Number of arguments in batches that have not committed on every shard.
     unfinished: Cell<usize>,
     /// Number of commands queued so far.
@@ -129,11 +129,11 @@ pub(crate) fn execute_now(
     }
     let parts = Parts::of(caller, spec, argv, handle.shard_count)?;
     let mut states = States::take(handle, [&parts], Duration::ZERO)?;
-    if states.is_recorded(&parts) || !states.take_in(&parts) || !states.are_durable([&parts]) {
+    if states.is_recorded(&parts) || !states.admit(&parts) || !states.are_durable([&parts]) {
         return None;
     }
     let replies = states.execute(parts);
-    states.let_go(handle);
+    states.release(handle);
     Some(split::merge(spec.merge, caller.version, &replies))
 }
 
@@ -161,7 +161,7 @@ impl Entered {
             batches.waiting.borrow_mut().push(Waiting { parts, number, missed: 0, done });
             outcomes.push_back(outcome);
         }
-        batches.come.set();
+        batches.changed.set();
         Self { outcomes, caller }
     }
 
@@ -217,7 +217,7 @@ impl<'a> States<'a> {
     }
 
     /// Whether a command can execute now. If so, its log bytes are counted as reserved.
-    fn take_in(&mut self, parts: &Parts) -> bool {
+    fn admit(&mut self, parts: &Parts) -> bool {
         let (now, log_bytes) = (self.now, parts.log_bytes().map(|bytes| bytes + self.log_bytes));
         let is_held = self.holds_writes && is_write(parts.spec);
         let is_taken = !is_held
@@ -250,7 +250,7 @@ impl<'a> States<'a> {
         let id = self.cores[0].1.new_transaction();
         for (shard, slots) in slots {
             let locked = self.of(shard).try_lock(id, &LockRequest::Slots(slots.into_iter().collect()), true);
-            assert_eq!(locked, Ok(true), "they are free: so it was found when the commands were taken in");
+            assert_eq!(locked, Ok(true), "the slots were free when the commands were admitted");
         }
         self.transaction = Some(id);
     }
@@ -285,7 +285,7 @@ impl<'a> States<'a> {
     }
 
     /// Releases the states. Wakes each shard that has work left, such as serving a blocked client.
-    fn let_go(self, handle: &Rc<ShardHandle>) {
+    fn release(self, handle: &Rc<ShardHandle>) {
         let others = self.cores.iter().filter(|(shard, core)| *shard != handle.id && core.has_output());
         let others: Vec<_> = others.map(|(shard, _)| *shard).collect();
         drop(self);
@@ -298,7 +298,7 @@ pub async fn batch_loop<R: Runtime>(handle: Rc<ShardHandle>, batches: Rc<Batches
     let mut tries = 0;
     loop {
         // This task runs after the connections that were ready, so all their commands join the batch.
-        batches.come.wait().await;
+        batches.changed.wait().await;
         while !batches.waiting.borrow().is_empty() && batches.unfinished.get() < UNFINISHED_ARGUMENTS_MAX {
             let wait = if tries < TRIES_MAX / 2 { Duration::ZERO } else { STATE_WAIT };
             match run_batch::<R>(&handle, &batches, wait) {
@@ -312,7 +312,7 @@ pub async fn batch_loop<R: Runtime>(handle: Rc<ShardHandle>, batches: Rc<Batches
                 }
                 Attempt::Busy => {
                     tries = 0;
-                    batches.waiting.take().into_iter().for_each(Waiting::go_the_long_way);
+                    batches.waiting.take().into_iter().for_each(Waiting::fall_back_to_locks);
                 }
             }
             R::yield_now().await;
@@ -352,7 +352,7 @@ fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: 
     for waiting in waiting {
         if missed.iter().any(|missed| missed.client() == waiting.client()) {
             behind.push(waiting);
-        } else if states.take_in(&waiting.parts) {
+        } else if states.admit(&waiting.parts) {
             taken.push(waiting);
         } else {
             missed.push(waiting);
@@ -365,10 +365,10 @@ fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: 
     }
     let waits = is_recorded || !states.are_durable(taken.iter().map(|waiting| &waiting.parts));
     let mut begun_ns = states.now.mono_ns;
-    let (mut executed, mut put_off, mut reply_bytes) = (Vec::with_capacity(taken.len()), Vec::new(), 0);
+    let (mut executed, mut deferred, mut reply_bytes) = (Vec::with_capacity(taken.len()), Vec::new(), 0);
     for waiting in taken {
         if reply_bytes > BYTES_MAX && !is_write(waiting.parts.spec) {
-            put_off.push(waiting);
+            deferred.push(waiting);
             continue;
         }
         let Waiting { parts, done, .. } = waiting;
@@ -378,9 +378,9 @@ fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: 
         executed.push(Executed { done, replies, spent_ns: now_ns - begun_ns });
         begun_ns = now_ns;
     }
-    put_off.extend(later);
+    deferred.extend(later);
     let coordinator = waits.then(|| states.coordinator(handle, any_caller));
-    states.let_go(handle);
+    states.release(handle);
 
     // Slots that an earlier batch holds will be free soon. Other refused commands need their own locks, or get an error
     // there.
@@ -391,20 +391,21 @@ fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: 
         R::spawn(async move {
             let finished = coordinator.finish().await;
             batches.unfinished.set(batches.unfinished.get() - run_arguments);
-            batches.come.set();
+            batches.changed.set();
             executed.into_iter().for_each(|executed| executed.answer(&finished));
         });
     } else {
         executed.into_iter().for_each(|executed| executed.answer(&Ok(Ok(()))));
     }
     let may_wait = |waiting: &Waiting| batches.unfinished.get() > 0 && waiting.missed < MISSED_MAX;
-    let (again, long): (Vec<_>, Vec<_>) = missed.into_iter().partition(may_wait);
-    let is_stuck = !has_run && long.is_empty() && put_off.is_empty();
+    let (again, falling_back): (Vec<_>, Vec<_>) = missed.into_iter().partition(may_wait);
+    let is_stuck = !has_run && falling_back.is_empty() && deferred.is_empty();
     let again = again.into_iter().map(|waiting| Waiting { missed: waiting.missed + 1, ..waiting });
-    let rest = again.chain(put_off).chain(behind);
-    let (with_it, rest): (Vec<_>, Vec<_>) =
-        rest.partition(|waiting| long.iter().any(|long| long.client() == waiting.client()));
-    long.into_iter().chain(with_it).for_each(Waiting::go_the_long_way);
+    let rest = again.chain(deferred).chain(behind);
+    let (with_it, rest): (Vec<_>, Vec<_>) = rest.partition(|waiting| {
+        falling_back.iter().any(|falling_back| falling_back.client() == waiting.client())
+    });
+    falling_back.into_iter().chain(with_it).for_each(Waiting::fall_back_to_locks);
     batches.wait_again(rest);
     if is_stuck { Attempt::Locked } else { Attempt::Ran }
 }
@@ -441,7 +442,7 @@ impl Waiting {
         self.parts.caller.client
     }
 
-    fn go_the_long_way(self) {
+    fn fall_back_to_locks(self) {
         let _ = self.done.send(Outcome::Refused);
     }
 }

@@ -77,7 +77,7 @@ impl Coordinator {
         // The blocked clients' changes must not count as the caller's.
         self.caller.client = 0;
         // The keys that have become ready so far.
-        let mut open = BTreeSet::new();
+        let mut ready = BTreeSet::new();
         loop {
             let mut places: Vec<KeyPlace> = Vec::new();
             for shard in self.ready.shards.clone() {
@@ -87,7 +87,7 @@ impl Coordinator {
                 break;
             }
             places.sort_by_key(|place| self.ready.named.get(place).copied().unwrap_or(usize::MAX));
-            open.extend(places.iter().cloned());
+            ready.extend(places.iter().cloned());
             for place in places {
                 let shard = self.handle.owner(place.0);
                 loop {
@@ -99,13 +99,13 @@ impl Coordinator {
                     let command = waiter.whole.as_deref().unwrap_or(&waiter.request);
                     // Drop its other keys: they were empty, and the transaction has not locked them.
                     let database = command.database;
-                    let is_open = |key: &[u8]| open.contains(&(key_slot(key), database, key.into()));
-                    let command = command.waiting_on(is_open);
+                    let is_ready = |key: &[u8]| ready.contains(&(key_slot(key), database, key.into()));
+                    let command = command.waiting_on(is_ready);
                     self.caller.version = waiter.version;
                     let reply = self.execute(&command).await?;
                     self.ready.note_keys_of(&command);
                     // A moved element makes its destination ready for later clients.
-                    open.extend(places_of(&command, |spec, argv| spec.key_indices(argv).collect()));
+                    ready.extend(places_of(&command, |spec, argv| spec.key_indices(argv).collect()));
                     served.push(Served { shard, connection: waiter.connection, reply });
                 }
             }

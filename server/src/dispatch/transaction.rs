@@ -99,15 +99,15 @@ impl Inline {
         };
         // The other shards do their parts, so this one must not fail.
         let is_part = target == Target::All && self.handle.shard_count > 1;
-        let room = |bytes| match bytes + self.aside_bytes <= self.log_bytes_max {
+        let reserve_log = |bytes| match bytes + self.aside_bytes <= self.log_bytes_max {
             _ if is_part => Ok(()),
-            true => self.handle.log_room_within(bytes + self.aside_bytes),
+            true => self.handle.reserve_log_within(bytes + self.aside_bytes),
             false => Err("ERR what this transaction has changed is too long for the log together with this"),
         };
         let (request, consistency) = ((scope, caller.request(spec, slot, argv)), (Consistency::default(), 0));
         self.act(|core| {
             core.on_behalf_of(caller.client, |core| {
-                core.execute_in(self.now, request, consistency, out, room, drop)
+                core.execute_in(self.now, request, consistency, out, reserve_log, drop)
             })
         })?;
         if !is_part {
@@ -129,8 +129,8 @@ impl Inline {
 
     /// Ends a transaction that has no lock. Returns what its reply waits for.
     pub(super) fn end(self) -> Vec<CommitWait> {
-        let room = |bytes| self.handle.log_room(bytes);
-        self.handle.core.borrow_mut().end_inline(self.now, (&self.slots, self.is_all), room)
+        let reserve_log = |bytes| self.handle.reserve_log(bytes);
+        self.handle.core.borrow_mut().end_inline(self.now, (&self.slots, self.is_all), reserve_log)
     }
 
     /// Locks what it has used so far, unless it runs under a lock already. Nobody else has had the shard, so that is free.

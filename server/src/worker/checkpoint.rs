@@ -35,13 +35,13 @@ use super::pace::{self, SLICE_NS, Waiting};
 use crate::limits;
 
 /// Polling interval of its waits.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Most buffers, of about 64 KiB each, in the writer's queue. It is short because its memory can cause evictions.
 const BUFFERS_WAITING_MAX: usize = 8;
 /// How long a checkpoint waits for transactions that make no progress.
 const TRANSACTIONS_END_NS: u64 = 10_000_000_000;
 /// How many ticks a checkpoint waits for other shards' logs to free disk space.
-const ROOM_TRIES_MAX: u32 = 10;
+const RESERVE_TRIES_MAX: u32 = 10;
 /// The checkpoint fails when this many bytes of concurrent writes wait for the disk.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
@@ -232,29 +232,29 @@ impl ShardHandle {
                 Some(_) => {}
             }
             self.touch();
-            R::sleep(LOOK_EVERY).await;
+            R::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Waits until these transactions have ended.
 async fn await_end<R: Runtime>(handle: &ShardHandle, mut holders: Vec<TransactionId>) -> Result<(), String> {
-    let mut patience = Patience::new(handle);
+    let mut timeout = ProgressTimeout::new(handle);
     while !holders.is_empty() {
-        patience.look(handle, &holders)?;
-        R::sleep(LOOK_EVERY).await;
+        timeout.check(handle, &holders)?;
+        R::sleep(POLL_INTERVAL).await;
         holders.retain(|transaction| handle.core.borrow().holds_lock(transaction));
     }
     Ok(())
 }
 
 /// A timeout for blocking transactions that restarts whenever one of them makes progress.
-struct Patience {
+struct ProgressTimeout {
     acts: u64,
     since_ns: u64,
 }
 
-impl Patience {
+impl ProgressTimeout {
     fn new(handle: &ShardHandle) -> Self {
         Self { acts: 0, since_ns: handle.now().mono_ns }
     }
@@ -263,7 +263,7 @@ impl Patience {
     ///
     /// # Errors
     /// They have made no progress for too long, or a transaction is in doubt.
-    fn look(&mut self, handle: &ShardHandle, holders: &[TransactionId]) -> Result<(), String> {
+    fn check(&mut self, handle: &ShardHandle, holders: &[TransactionId]) -> Result<(), String> {
         let (core, now_ns) = (handle.core.borrow(), handle.now().mono_ns);
         let acts = holders.iter().map(|holder| core.acts_of(holder)).sum();
         if std::mem::replace(&mut self.acts, acts) != acts {
@@ -299,7 +299,7 @@ async fn walk<R: Runtime>(
     };
     let writing = Writing::start(dir, header, log).map_err(|error| error.to_string())?;
     if moment.is_none() {
-        take_room::<R>(handle, &writing).await?;
+        reserve_disk_space::<R>(handle, &writing).await?;
     }
     handle.core.borrow_mut().begin_checkpoint();
     let (began, mut written_bytes) = (handle.core.borrow().log_position(), 0);
@@ -330,8 +330,8 @@ async fn walk<R: Runtime>(
 /// On a full disk, starts a new segment so that the checkpoint can free the full one. This must happen between two
 /// iterations, because an iteration's records already have their log positions.
 async fn end_full_segment<R: Runtime>(handle: &ShardHandle) {
-    const TURNS_MAX: usize = 100;
-    for _ in 0..TURNS_MAX {
+    const ITERATIONS_MAX: usize = 100;
+    for _ in 0..ITERATIONS_MAX {
         if handle.core.borrow().turn_log_bytes() == 0 {
             if let Some(log) = handle.log.borrow_mut().as_mut() {
                 log.end_full_segment();
@@ -345,7 +345,7 @@ async fn end_full_segment<R: Runtime>(handle: &ShardHandle) {
 
 /// Reserves the estimated disk space of a checkpoint. If that fails, the logs drop segments that a restart does not
 /// need. If a full log is refusing writes, the checkpoint is tried anyway, because it may need less.
-async fn take_room<R: Runtime>(handle: &ShardHandle, writing: &Writing) -> Result<(), String> {
+async fn reserve_disk_space<R: Runtime>(handle: &ShardHandle, writing: &Writing) -> Result<(), String> {
     let used_bytes = handle.core.borrow().tables.used_bytes_of_keys() as u64;
     let bytes = handle.log.borrow().as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
     let mut tries = 0;
@@ -354,7 +354,7 @@ async fn take_room<R: Runtime>(handle: &ShardHandle, writing: &Writing) -> Resul
         let cut = handle.log.borrow_mut().as_mut().and_then(Journal::give_up_oldest);
         if let Some(cut) = cut {
             writing.ask(|reply| Order::Cut { cut, reply }).await?;
-        } else if tries < ROOM_TRIES_MAX {
+        } else if tries < RESERVE_TRIES_MAX {
             tries += 1;
             handle.metrics.wants_room.set(1);
             R::sleep(limits::TICK).await;
@@ -414,7 +414,7 @@ async fn end_together<R: Runtime>(
     let _ = is_ready.send(());
     loop {
         step(handle, writing, &mut 0).await?;
-        match select(&mut is_now, pin!(R::sleep(LOOK_EVERY))).await {
+        match select(&mut is_now, pin!(R::sleep(POLL_INTERVAL))).await {
             Either::Left((told, _)) => break told.map_err(|_| "another shard has none")?,
             Either::Right(_) => {}
         }

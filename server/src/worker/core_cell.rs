@@ -13,7 +13,7 @@ use parking_lot::{ArcMutexGuard, Mutex, MutexGuard, RawMutex};
 
 /// Attempts to take another shard's state before sending a message instead. They last a few microseconds, as long as a
 /// batch of small requests.
-const VISITOR_LOOKS: usize = 200;
+const TRY_LOCK_SPINS: usize = 200;
 
 /// The state machines of a node's shards, by their numbers, and the node's script lock.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ impl Cores {
     /// Takes the state of shard `index` for inline execution, if it is free within a few microseconds.
     pub fn visit(&self, index: usize) -> Option<MutexGuard<'_, Shard>> {
         let core = &self.0[index];
-        for _ in 0..VISITOR_LOOKS {
+        for _ in 0..TRY_LOCK_SPINS {
             // Read before trying to lock, so that spinning does not move the cache line.
             if !core.is_locked()
                 && let Some(shard) = core.try_lock()
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_is_visited_while_its_thread_leaves_it_alone() {
+    fn another_thread_can_take_a_state_that_is_released() {
         let cores = Cores::new([lone_shard(), lone_shard()]);
         let own = cores.cell(0);
         assert!(cores.visit(0).is_some(), "nobody has looked at it yet");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_visits_a_shard_that_has_stopped() {
+    fn no_other_thread_can_take_the_state_of_a_stopped_shard() {
         let cores = Cores::new([lone_shard(), lone_shard()]);
         let own = cores.cell(0);
         own.close();

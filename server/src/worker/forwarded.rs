@@ -22,7 +22,7 @@ pub struct ForwardedBatch {
     connection: u64,
     /// See [`Request::counts_as_use`].
     counts_as_use: bool,
-    requests: Vec<Asked>,
+    requests: Vec<ForwardedRequest>,
     /// Where in its request's bytes each argument is.
     args: Vec<ArgRange>,
     /// The bytes of all requests.
@@ -33,7 +33,7 @@ pub struct ForwardedBatch {
     ends: Vec<usize>,
     /// See [`Self::refused`].
     refused: Vec<EntryId>,
-    held: Vec<(CommitWait, usize)>,
+    waits: Vec<(CommitWait, usize)>,
     deadline_ns: Option<u64>,
     /// When its execution began. All its requests had arrived by then.
     arrived_ns: Option<u64>,
@@ -44,7 +44,7 @@ pub struct ForwardedBatch {
 }
 
 /// One request of a forwarded batch.
-struct Asked {
+struct ForwardedRequest {
     spec: &'static CommandSpec,
     /// The slot of its first key, or any slot if it has no key.
     slot: SlotId,
@@ -95,7 +95,7 @@ impl ForwardedBatch {
         self.replies.clear();
         self.ends.clear();
         self.refused.clear();
-        self.held.clear();
+        self.waits.clear();
         (self.deadline_ns, self.arrived_ns) = (None, None);
         (self.is_brief, self.writes) = (true, false);
         (self.from, self.connection, self.counts_as_use) = (from, connection, counts_as_use);
@@ -106,7 +106,7 @@ impl ForwardedBatch {
         self.bytes.capacity()
             + self.replies.capacity()
             + self.args.capacity() * size_of::<ArgRange>()
-            + self.requests.capacity() * size_of::<Asked>()
+            + self.requests.capacity() * size_of::<ForwardedRequest>()
             + self.ends.capacity() * size_of::<usize>()
             + self.refused.capacity() * size_of::<EntryId>()
     }
@@ -132,7 +132,16 @@ impl ForwardedBatch {
         self.bytes.extend_from_slice(bytes);
         self.args.extend_from_slice(args);
         let (args_end, bytes_end) = (self.args.len(), self.bytes.len());
-        self.requests.push(Asked { spec, slot, scope, database, version, consistency, args_end, bytes_end });
+        self.requests.push(ForwardedRequest {
+            spec,
+            slot,
+            scope,
+            database,
+            version,
+            consistency,
+            args_end,
+            bytes_end,
+        });
         self.requests.len() - 1
     }
 
@@ -155,7 +164,7 @@ impl ForwardedBatch {
     /// The next unexecuted request, for the connection to execute if its shard cannot. `None` if all are done.
     pub(crate) fn next_request(&self) -> Option<(OwnedCommand, Version)> {
         let next = self.ends.len();
-        let Asked { spec, database, version, .. } = self.requests.get(next)?;
+        let ForwardedRequest { spec, database, version, .. } = self.requests.get(next)?;
         let request = OwnedCommand::of(spec, *database, self.argv(next)).counting_as_use(self.counts_as_use);
         Some((request, *version))
     }
@@ -193,10 +202,10 @@ impl ForwardedBatch {
     /// Prefetches the table memory for the requests' keys.
     pub fn prefetch(&self, shard: &Shard, keys: &mut Vec<KeyAt>) {
         keys.clear();
-        for (i, asked) in self.requests.iter().enumerate() {
-            if asked.spec.place == Place::Key {
-                let key = self.argv(i).get(asked.spec.keys.first as usize);
-                keys.push(shard.tables.key_at(asked.slot, asked.database, key));
+        for (i, request) in self.requests.iter().enumerate() {
+            if request.spec.place == Place::Key {
+                let key = self.argv(i).get(request.spec.keys.first as usize);
+                keys.push(shard.tables.key_at(request.slot, request.database, key));
             }
         }
         shard.prefetch(keys);
@@ -209,9 +218,9 @@ impl ForwardedBatch {
         shard: &mut Shard,
         now: Now,
         park_ns: u64,
-        hold_ns: u64,
+        commit_timeout_ns: u64,
         handle: &ShardHandle,
-        room: &ReserveLog<'_>,
+        reserve_log: &ReserveLog<'_>,
     ) -> Progress {
         if self.writes
             && self.ends.len() < self.requests.len()
@@ -224,7 +233,7 @@ impl ForwardedBatch {
         let mut stopped = None;
         shard.on_behalf_of(self.connection, |shard| {
             while stopped.is_none() && self.ends.len() < self.requests.len() {
-                stopped = self.execute_next(shard, now, park_ns, handle, &mut run, room);
+                stopped = self.execute_next(shard, now, park_ns, handle, &mut run, reserve_log);
             }
         });
         // The commit timeout starts now, because execution may have taken longer than the timeout.
@@ -232,24 +241,24 @@ impl ForwardedBatch {
         if let Some(progress) = stopped {
             return progress;
         }
-        if self.held.is_empty() {
+        if self.waits.is_empty() {
             return Progress::Done;
         }
-        let deadline = *self.deadline_ns.get_or_insert(now_ns + hold_ns);
-        let waits = self.held.iter().any(|(hold, _)| shard.hold_state(*hold) == CommitWaitState::Held);
-        if waits && now_ns < deadline {
+        let deadline = *self.deadline_ns.get_or_insert(now_ns + commit_timeout_ns);
+        let is_pending = self.waits.iter().any(|(wait, _)| shard.hold_state(*wait) == CommitWaitState::Held);
+        if is_pending && now_ns < deadline {
             return Progress::Waiting;
         }
         let failed: Vec<_> = self
-            .held
+            .waits
             .drain(..)
-            .filter(|(hold, _)| shard.hold_state(*hold) != CommitWaitState::Released)
+            .filter(|(wait, _)| shard.hold_state(*wait) != CommitWaitState::Released)
             .collect();
         if !failed.is_empty() {
             let (mut replies, mut ends) = (Vec::new(), Vec::new());
             for i in 0..self.ends.len() {
                 match failed.iter().find(|(_, reply)| *reply == i) {
-                    Some((hold, _)) => write_unknown(shard, *hold, &mut replies),
+                    Some((wait, _)) => write_unknown(shard, *wait, &mut replies),
                     None => replies.extend_from_slice(self.reply(i)),
                 }
                 ends.push(replies.len());
@@ -284,10 +293,11 @@ impl ForwardedBatch {
         park_ns: u64,
         handle: &ShardHandle,
         run: &mut Run,
-        room: &ReserveLog<'_>,
+        reserve_log: &ReserveLog<'_>,
     ) -> Option<Progress> {
         let reply = self.ends.len();
-        let &Asked { spec, slot, scope, database, version, consistency, .. } = &self.requests[reply];
+        let &ForwardedRequest { spec, slot, scope, database, version, consistency, .. } =
+            &self.requests[reply];
         if !run.takes(spec, handle) {
             *run = Run { at: reply, spec: None, count: 0, since_ns: self.note_time(run, handle) };
         }
@@ -297,8 +307,9 @@ impl ForwardedBatch {
         let counts_as_use = self.counts_as_use;
         let arrived_ns = *self.arrived_ns.get_or_insert(now.mono_ns);
         let request = Request { spec, slot, argv, database, version, counts_as_use };
-        let note = |wait| self.held.extend((wait != CommitWait::None).then_some((wait, reply)));
-        let executed = shard.execute_in(now, (scope, request), (consistency, arrived_ns), out, room, note);
+        let note = |wait| self.waits.extend((wait != CommitWait::None).then_some((wait, reply)));
+        let executed =
+            shard.execute_in(now, (scope, request), (consistency, arrived_ns), out, reserve_log, note);
         match executed {
             Ok(()) => metrics.command_answered(spec.entry_for(argv), &out[start..]),
             Err(Refusal::NotAlone) => return Some(Progress::NotAlone),
@@ -306,10 +317,11 @@ impl ForwardedBatch {
             Err(refusal) => {
                 if let Refusal::Park(_) = refusal {
                     if consistency.reads_at_replicas && self.deadline_ns.is_none() {
-                        for asked in
-                            self.requests[reply + 1..].iter().filter(|asked| asked.spec.place == Place::Key)
+                        for request in self.requests[reply + 1..]
+                            .iter()
+                            .filter(|request| request.spec.place == Place::Key)
                         {
-                            shard.probe_ahead(now, asked.slot, (asked.consistency, arrived_ns));
+                            shard.probe_ahead(now, request.slot, (request.consistency, arrived_ns));
                         }
                     }
                     let deadline = *self.deadline_ns.get_or_insert(now.mono_ns + park_ns);
@@ -331,17 +343,17 @@ impl ForwardedBatch {
 }
 
 /// The arguments of request `i`. Not a method, so that the caller can write replies meanwhile.
-fn argv_of<'a>(requests: &[Asked], args: &'a [ArgRange], bytes: &'a [u8], i: usize) -> Argv<'a> {
+fn argv_of<'a>(requests: &[ForwardedRequest], args: &'a [ArgRange], bytes: &'a [u8], i: usize) -> Argv<'a> {
     let (args_start, bytes_start) =
         i.checked_sub(1).map_or((0, 0), |before| (requests[before].args_end, requests[before].bytes_end));
-    let Asked { args_end, bytes_end, .. } = requests[i];
+    let ForwardedRequest { args_end, bytes_end, .. } = requests[i];
     Argv::new(&bytes[bytes_start..bytes_end], &args[args_start..args_end])
 }
 
 /// Writes the error for a reply whose commit is not confirmed. It reports an unknown outcome, never a failure.
-pub(crate) fn write_unknown(shard: &Shard, hold: CommitWait, out: &mut Vec<u8>) {
-    let (copies, needed) = shard.copies_of(hold);
-    let text = match shard.hold_state(hold) {
+pub(crate) fn write_unknown(shard: &Shard, wait: CommitWait, out: &mut Vec<u8>) {
+    let (copies, needed) = shard.copies_of(wait);
+    let text = match shard.hold_state(wait) {
         CommitWaitState::Lost => {
             "-NOQUORUM The slot's primary changed before the write was confirmed, outcome unknown\r\n"
                 .to_string()
@@ -351,7 +363,7 @@ pub(crate) fn write_unknown(shard: &Shard, hold: CommitWait, out: &mut Vec<u8>) 
              the disk, outcome unknown\r\n"
                 .to_string()
         }
-        CommitWaitState::Held if matches!(hold, CommitWait::Confirm { .. }) && copies >= needed => {
+        CommitWaitState::Held if matches!(wait, CommitWait::Confirm { .. }) && copies >= needed => {
             "-NOQUORUM Too few replicas confirm that this node is still the slot's primary, outcome unknown\r\n".to_string()
         }
         CommitWaitState::Held | CommitWaitState::Released => {

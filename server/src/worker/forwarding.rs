@@ -24,19 +24,19 @@ const SPARE_MAX: usize = 64;
 /// How long a shard polls its mailbox before it sleeps, while it awaits a forwarded batch. A sleep and wake-up cost
 /// about as much (12 µs of CPU time in a virtual machine), and a running shard answers within a few µs. So polling at
 /// worst doubles the cost of a wait, and usually lowers it.
-const LOOKS_FOR: Duration = Duration::from_micros(20);
+const POLL_DURATION: Duration = Duration::from_micros(20);
 
 /// How long [`ShardHandle::with_state`] waits for another thread.
 const STATE_WAIT: Duration = Duration::from_micros(100);
 
 /// The forwarded batches that this shard has received or sent.
 #[derive(Default)]
-#[expect(clippy::vec_box, reason = "errands travel in their boxes")]
+#[expect(clippy::vec_box, reason = "batches move between threads in their boxes")]
 pub(super) struct Forwarding {
     /// Unfinished batches from other shards.
-    asked: RefCell<Vec<Box<ForwardedBatch>>>,
+    received: RefCell<Vec<Box<ForwardedBatch>>>,
     /// This shard's batches that have returned, by connection.
-    back: RefCell<HashMap<u64, Back>>,
+    returned: RefCell<HashMap<u64, Returned>>,
     spare: RefCell<Vec<Box<ForwardedBatch>>>,
     /// Memory for [`ForwardedBatch::prefetch`].
     keys: RefCell<Vec<KeyAt>>,
@@ -46,11 +46,11 @@ pub(super) struct Forwarding {
     /// Set when a batch has been sent.
     sent: LocalNotify,
     /// Number of this shard's batches that have not returned.
-    away: Cell<usize>,
+    in_flight: Cell<usize>,
 }
 
 #[derive(Default)]
-struct Back {
+struct Returned {
     arrived: Vec<(ShardId, Box<ForwardedBatch>)>,
     /// The connection's task, while it waits for more.
     waiter: Option<Waker>,
@@ -58,21 +58,21 @@ struct Back {
 
 impl Forwarding {
     /// Queues a batch from another shard.
-    pub(super) fn accept(&self, errand: Box<ForwardedBatch>) {
-        self.asked.borrow_mut().push(errand);
+    pub(super) fn accept(&self, batch: Box<ForwardedBatch>) {
+        self.received.borrow_mut().push(batch);
     }
 
     /// Gives a returned batch to its connection. Returns the batch if the connection has ended.
     pub(super) fn take_back(
         &self,
         shard: ShardId,
-        errand: Box<ForwardedBatch>,
+        batch: Box<ForwardedBatch>,
     ) -> Option<Box<ForwardedBatch>> {
-        self.away.set(self.away.get() - 1);
-        let mut back = self.back.borrow_mut();
-        let Some(back) = back.get_mut(&errand.home().1) else { return Some(errand) };
-        back.arrived.push((shard, errand));
-        if let Some(waiter) = back.waiter.take() {
+        self.in_flight.set(self.in_flight.get() - 1);
+        let mut returned = self.returned.borrow_mut();
+        let Some(returned) = returned.get_mut(&batch.home().1) else { return Some(batch) };
+        returned.arrived.push((shard, batch));
+        if let Some(waiter) = returned.waiter.take() {
             waiter.wake();
         }
         None
@@ -80,14 +80,14 @@ impl Forwarding {
 
     /// Stops collecting the batches of a connection that has ended.
     pub(super) fn forget(&self, connection: u64) {
-        self.back.borrow_mut().remove(&connection);
+        self.returned.borrow_mut().remove(&connection);
     }
 }
 
 impl ShardHandle {
     /// A connection of this shard has ended: its forwarded batches are dropped when they come back.
     pub(crate) fn forget_forwarded(&self, connection: u64) {
-        self.errands.forget(connection);
+        self.forwarding.forget(connection);
     }
 
     /// Runs `work` on a shard's state in this thread. `None` if another thread keeps that state for too long.
@@ -99,38 +99,45 @@ impl ShardHandle {
     }
 
     /// An empty forwarded batch for a connection of this shard.
-    pub(crate) fn new_errand(&self, connection: u64, counts_as_use: bool) -> Box<ForwardedBatch> {
-        let mut errand = self.errands.spare.borrow_mut().pop().unwrap_or_default();
-        errand.begin(self.id, connection, counts_as_use);
-        errand
+    pub(crate) fn new_forwarded(&self, connection: u64, counts_as_use: bool) -> Box<ForwardedBatch> {
+        let mut batch = self.forwarding.spare.borrow_mut().pop().unwrap_or_default();
+        batch.begin(self.id, connection, counts_as_use);
+        batch
     }
 
     /// Keeps a finished batch for reuse.
-    pub(crate) fn keep_errand(&self, errand: Box<ForwardedBatch>) {
-        let mut spare = self.errands.spare.borrow_mut();
-        if spare.len() < SPARE_MAX && errand.kept_bytes() <= limits::CONNECTION_BUFFER_BYTES_KEPT {
-            spare.push(errand);
+    pub(crate) fn recycle_forwarded(&self, batch: Box<ForwardedBatch>) {
+        let mut spare = self.forwarding.spare.borrow_mut();
+        if spare.len() < SPARE_MAX && batch.kept_bytes() <= limits::CONNECTION_BUFFER_BYTES_KEPT {
+            spare.push(batch);
         }
     }
 
     /// Executes a batch on another shard's state in this thread, if that state is free. Returns false if any work
-    /// remains. The caller must then [send](Self::send_errand) the batch.
-    pub(crate) fn visit(&self, shard: ShardId, errand: &mut ForwardedBatch) -> bool {
+    /// remains. The caller must then [send](Self::send_forwarded) the batch.
+    pub(crate) fn execute_inline(&self, shard: ShardId, batch: &mut ForwardedBatch) -> bool {
         // If earlier batches are unanswered, the state's holder has probably been preempted, and spinning would be
         // wasted.
-        if !errand.is_brief() || self.errands.away.get() > 0 && self.cores.is_taken(shard.index()) {
+        if !batch.is_brief() || self.forwarding.in_flight.get() > 0 && self.cores.is_taken(shard.index()) {
             return false;
         }
         // Otherwise two threads could spin for each other's state.
         self.core.let_go();
         let Some(mut core) = self.cores.visit(shard.index()) else { return false };
         // Only the shard's own thread can reserve log space and apply new settings.
-        if errand.writes() && core.makes_records() || core.settings_version != self.settings_version.get() {
+        if batch.writes() && core.makes_records() || core.settings_version != self.settings_version.get() {
             return false;
         }
-        errand.prefetch(&core, &mut self.errands.keys.borrow_mut());
-        let room = |_| Ok(());
-        let progress = errand.advance(&mut core, self.now(), self.park_ns(), self.hold_ns(), self, &room);
+        batch.prefetch(&core, &mut self.forwarding.keys.borrow_mut());
+        let reserve_log = |_| Ok(());
+        let progress = batch.advance(
+            &mut core,
+            self.now(),
+            self.park_ns(),
+            self.commit_timeout_ns(),
+            self,
+            &reserve_log,
+        );
         // The shard's own thread must handle any output, such as the reply for a blocked client.
         progress == Progress::Done && !core.has_output()
     }
@@ -150,23 +157,23 @@ impl ShardHandle {
     }
 
     /// Sends a batch to another shard of this node.
-    pub(crate) fn send_errand(&self, shard: ShardId, errand: Box<ForwardedBatch>) {
-        self.errands.back.borrow_mut().entry(errand.home().1).or_default();
-        self.errands.away.set(self.errands.away.get() + 1);
-        self.send_quietly(shard, ToShard::Errand(errand));
-        self.errands.sent.set();
+    pub(crate) fn send_forwarded(&self, shard: ShardId, batch: Box<ForwardedBatch>) {
+        self.forwarding.returned.borrow_mut().entry(batch.home().1).or_default();
+        self.forwarding.in_flight.set(self.forwarding.in_flight.get() + 1);
+        self.send_quietly(shard, ToShard::Errand(batch));
+        self.forwarding.sent.set();
     }
 
     fn send_quietly(&self, shard: ShardId, message: ToShard) {
         self.mailboxes[shard.index()].send_quietly(message);
-        let mut unwoken = self.errands.unwoken.borrow_mut();
+        let mut unwoken = self.forwarding.unwoken.borrow_mut();
         if !unwoken.contains(&shard) {
             unwoken.push(shard);
         }
     }
 
     fn wake_shards(&self) {
-        for shard in self.errands.unwoken.borrow_mut().drain(..) {
+        for shard in self.forwarding.unwoken.borrow_mut().drain(..) {
             self.mailboxes[shard.index()].wake();
         }
     }
@@ -184,15 +191,15 @@ impl ShardHandle {
             if mailbox.try_drain(into) > 0 {
                 return;
             }
-            if self.errands.away.get() > 0
-                && Instant::now() < *until.get_or_insert_with(|| Instant::now() + LOOKS_FOR)
+            if self.forwarding.in_flight.get() > 0
+                && Instant::now() < *until.get_or_insert_with(|| Instant::now() + POLL_DURATION)
             {
                 // Yield the CPU, which the other shard may need, and then let this thread's other tasks run.
                 std::thread::yield_now();
                 R::yield_now().await;
                 continue;
             }
-            let (message, sent) = (mailbox.drain(into), self.errands.sent.wait());
+            let (message, sent) = (mailbox.drain(into), self.forwarding.sent.wait());
             if matches!(select(pin!(message), pin!(sent)).await, Either::Left(_)) {
                 return;
             }
@@ -202,14 +209,14 @@ impl ShardHandle {
     }
 
     /// Waits until one of a connection's batches returns. Returns it with the shard that executed it.
-    pub(crate) async fn errand_back(&self, connection: u64) -> (ShardId, Box<ForwardedBatch>) {
+    pub(crate) async fn next_returned(&self, connection: u64) -> (ShardId, Box<ForwardedBatch>) {
         std::future::poll_fn(|context| {
-            let mut back = self.errands.back.borrow_mut();
-            let back = back.get_mut(&connection).expect("it has sent one");
-            match back.arrived.pop() {
+            let mut returned = self.forwarding.returned.borrow_mut();
+            let returned = returned.get_mut(&connection).expect("it has sent one");
+            match returned.arrived.pop() {
                 Some(arrived) => Poll::Ready(arrived),
                 None => {
-                    back.waiter = Some(context.waker().clone());
+                    returned.waiter = Some(context.waker().clone());
                     Poll::Pending
                 }
             }
@@ -218,32 +225,32 @@ impl ShardHandle {
     }
 
     /// Continues the batches from other shards.
-    pub(super) fn advance_errands(&self) {
-        let mut asked = self.errands.asked.take();
-        if asked.is_empty() {
+    pub(super) fn advance_forwarded(&self) {
+        let mut received = self.forwarding.received.take();
+        if received.is_empty() {
             return;
         }
         self.refresh_settings();
         let (now, mut waiting) = (self.now(), Vec::new());
-        for mut errand in asked.drain(..) {
+        for mut batch in received.drain(..) {
             let progress = {
                 let mut core = self.core.borrow_mut();
-                if errand.is_new() {
-                    errand.prefetch(&core, &mut self.errands.keys.borrow_mut());
+                if batch.is_new() {
+                    batch.prefetch(&core, &mut self.forwarding.keys.borrow_mut());
                 }
-                let room = |bytes| self.log_room(bytes);
-                errand.advance(&mut core, now, self.park_ns(), self.hold_ns(), self, &room)
+                let reserve_log = |bytes| self.reserve_log(bytes);
+                batch.advance(&mut core, now, self.park_ns(), self.commit_timeout_ns(), self, &reserve_log)
             };
             if progress == Progress::Waiting {
-                waiting.push(errand);
+                waiting.push(batch);
                 continue;
             }
-            let (home, _) = errand.home();
-            self.send_quietly(home, ToShard::Return { shard: self.id, errand });
+            let (home, _) = batch.home();
+            self.send_quietly(home, ToShard::Return { shard: self.id, errand: batch });
         }
         self.wake_shards();
-        let mut all = self.errands.asked.borrow_mut();
-        debug_assert!(all.is_empty(), "errands arrive between two turns of the loop");
-        *all = if waiting.is_empty() { asked } else { waiting };
+        let mut all = self.forwarding.received.borrow_mut();
+        debug_assert!(all.is_empty(), "batches arrive only between calls");
+        *all = if waiting.is_empty() { received } else { waiting };
     }
 }

@@ -35,14 +35,14 @@ pub(super) struct IterationEnd {
     early_seals: RefCell<Vec<EarlySeal>>,
     /// The sync of some shard's log is overdue.
     is_any_late: Cell<bool>,
-    put_off: RefCell<PutOff>,
+    deferred: RefCell<Deferred>,
     /// Copies have been set aside, and the log has said so.
     has_set_aside: Cell<bool>,
 }
 
 /// Iterations that are durable in this shard's log, but wait because some log's sync is overdue.
 #[derive(Default)]
-struct PutOff {
+struct Deferred {
     /// The last iteration of the first group, and the ends of all logs when it was deferred. It waits at most until
     /// those are synced.
     first: Option<(u64, Vec<u64>)>,
@@ -57,7 +57,7 @@ type SealAnswer = (oneshot::Sender<SealReply>, SealReply);
 type EarlySeal = (Epoch, Arc<Vec<SlotId>>, oneshot::Sender<SealReply>);
 
 struct Unsynced {
-    turn: u64,
+    iteration: u64,
     to_primaries: Vec<(LinkId, Vec<u8>)>,
     seals: Vec<SealAnswer>,
     /// When the wait began, if the latency monitor times it.
@@ -70,11 +70,11 @@ impl ShardHandle {
         if !self.core.borrow().has_begun() {
             // A restarted node is usually its own best successor, and can report in a moment. After an empty reply, the
             // recovery would choose among the other copies.
-            self.turn_end.early_seals.borrow_mut().push((epoch, slots, reply));
+            self.iteration_end.early_seals.borrow_mut().push((epoch, slots, reply));
             return;
         }
         let reports = self.core.borrow_mut().seal(epoch, &slots);
-        self.turn_end
+        self.iteration_end
             .seals
             .borrow_mut()
             .push((reply, SealReply { incarnation: self.incarnation.get(), reports }));
@@ -83,13 +83,13 @@ impl ShardHandle {
 
     /// Answers the seals that arrived before the process began.
     pub(super) fn seal_early_ones(&self) {
-        for (epoch, slots, reply) in self.turn_end.early_seals.take() {
+        for (epoch, slots, reply) in self.iteration_end.early_seals.take() {
             self.seal(epoch, slots, reply);
         }
     }
 
     /// Ends the iteration. Returns whether more work is ready.
-    fn end_turn<R: Runtime>(self: &Rc<Self>) -> bool {
+    fn end_iteration<R: Runtime>(self: &Rc<Self>) -> bool {
         if !self.is_running.get() {
             // The log is closed. Later changes are neither logged nor acknowledged.
             return false;
@@ -100,7 +100,7 @@ impl ShardHandle {
         }
         self.send_to_replicas(output.to_replicas);
         self.set_aside(&output.set_aside);
-        let seals = self.turn_end.seals.take();
+        let seals = self.iteration_end.seals.take();
         let log = match self.log.borrow_mut().as_mut() {
             None => Ok(false),
             Some(log) => {
@@ -112,9 +112,9 @@ impl ShardHandle {
         match log {
             Ok(syncs) => {
                 let since_ns = self.watches_sync(syncs).then(|| self.now().mono_ns);
-                let (turn, to_primaries) = (output.turn, output.to_primaries);
-                let unsynced = Unsynced { turn, to_primaries, seals, since_ns };
-                self.turn_end.unsynced.borrow_mut().push_back(unsynced);
+                let (iteration, to_primaries) = (output.turn, output.to_primaries);
+                let unsynced = Unsynced { iteration, to_primaries, seals, since_ns };
+                self.iteration_end.unsynced.borrow_mut().push_back(unsynced);
                 if !syncs {
                     self.synced(output.turn);
                 }
@@ -143,7 +143,7 @@ impl ShardHandle {
             return;
         }
         match set_aside::append(&self.node.settings().dir, self.id, commands) {
-            Ok(path) if !self.turn_end.has_set_aside.replace(true) => {
+            Ok(path) if !self.iteration_end.has_set_aside.replace(true) => {
                 tracing::warn!("copies that may hold lost writes are being set aside in {}", path.display());
             }
             Ok(_) => {}
@@ -169,25 +169,25 @@ impl ShardHandle {
     }
 
     /// This shard's log has all iterations up to this one, as durably as `appendfsync` requires.
-    pub(super) fn synced(&self, turn: u64) {
+    pub(super) fn synced(&self, iteration: u64) {
         if self.core.borrow().has_lost_log() {
             // The failed log may be another shard's.
             return;
         }
         if self.waits_for_other_logs() {
-            let mut put_off = self.turn_end.put_off.borrow_mut();
-            put_off.next = put_off.next.max(Some(turn));
+            let mut deferred = self.iteration_end.deferred.borrow_mut();
+            deferred.next = deferred.next.max(Some(iteration));
             return;
         }
-        self.acknowledge(turn);
+        self.acknowledge(iteration);
     }
 
     /// Releases the acks and replies of all iterations up to this one.
-    fn acknowledge(&self, turn: u64) {
-        self.core.borrow_mut().durable(turn);
+    fn acknowledge(&self, iteration: u64) {
+        self.core.borrow_mut().durable(iteration);
         loop {
-            let mut unsynced = self.turn_end.unsynced.borrow_mut();
-            let Some(next) = unsynced.pop_front_if(|next| next.turn <= turn) else { break };
+            let mut unsynced = self.iteration_end.unsynced.borrow_mut();
+            let Some(next) = unsynced.pop_front_if(|next| next.iteration <= iteration) else { break };
             drop(unsynced);
             if let (Some(since_ns), Some(least_ms)) = (next.since_ns, self.timing().spike_ms) {
                 self.node.latency.note_long(event::AOF_FSYNC_ALWAYS, since_ns, self.now(), least_ms);
@@ -270,7 +270,7 @@ impl ShardHandle {
     /// A multi-shard write, and everything after it in its slots, survives a crash only if all its shards have logged
     /// it. So while one log's sync is overdue, no shard acknowledges more than all logs have synced.
     fn waits_for_other_logs(&self) -> bool {
-        self.turn_end.is_any_late.get() && self.counts_with_others()
+        self.iteration_end.is_any_late.get() && self.counts_with_others()
     }
 
     /// Whether this shard's log may depend on the other shards' logs, with no copy on another node. This holds even if
@@ -286,19 +286,20 @@ impl ShardHandle {
         if let Some(log) = &*self.log.borrow() {
             self.metrics.log_synced.set(log.progress().synced().0);
         }
-        self.turn_end.is_any_late.set(self.node.has_late_log());
+        self.iteration_end.is_any_late.set(self.node.has_late_log());
         let (is_over, logs) = (!self.waits_for_other_logs(), &self.node.shards);
         let are_synced = |ends: &[u64]| logs.iter().zip(ends).all(|(log, end)| log.log_synced.get() >= *end);
-        let mut put_off = self.turn_end.put_off.borrow_mut();
-        let first = put_off.first.take_if(|(_, ends)| is_over || are_synced(ends)).map(|(turn, _)| turn);
-        let next = put_off.next.take_if(|_| is_over);
-        if put_off.first.is_none() {
+        let mut deferred = self.iteration_end.deferred.borrow_mut();
+        let first =
+            deferred.first.take_if(|(_, ends)| is_over || are_synced(ends)).map(|(iteration, _)| iteration);
+        let next = deferred.next.take_if(|_| is_over);
+        if deferred.first.is_none() {
             let ends = || logs.iter().map(|log| log.log_written.get()).collect();
-            put_off.first = put_off.next.take().map(|turn| (turn, ends()));
+            deferred.first = deferred.next.take().map(|iteration| (iteration, ends()));
         }
-        drop(put_off);
-        if let Some(turn) = first.max(next) {
-            self.acknowledge(turn);
+        drop(deferred);
+        if let Some(iteration) = first.max(next) {
+            self.acknowledge(iteration);
         }
     }
 
@@ -327,8 +328,8 @@ impl ShardHandle {
         }
         self.metrics.log_lost.set(1);
         self.links_in.borrow().values().for_each(|inbound| inbound.out.close());
-        self.turn_end.unsynced.take();
-        self.turn_end.put_off.take();
+        self.iteration_end.unsynced.take();
+        self.iteration_end.deferred.take();
         self.touch();
         true
     }
@@ -337,8 +338,8 @@ impl ShardHandle {
 /// Ends each iteration that has output.
 pub(super) async fn flush_loop<R: Runtime>(handle: Rc<ShardHandle>) {
     loop {
-        handle.turn_end.asked.wait().await;
-        if handle.end_turn::<R>() {
+        handle.iteration_end.asked.wait().await;
+        if handle.end_iteration::<R>() {
             handle.touch();
             R::yield_now().await;
         }

@@ -227,7 +227,7 @@ impl<S: Storage> Journal<S> {
     ///
     /// # Errors
     /// The log has failed permanently, or too much waits for disk space. This shard must acknowledge nothing more.
-    pub fn append(&mut self, records: &[Bytes], turn: u64, promise: bool) -> Result<bool, AppendError> {
+    pub fn append(&mut self, records: &[Bytes], iteration: u64, promise: bool) -> Result<bool, AppendError> {
         self.check()?;
         if self.backlog.is_empty() {
             match records {
@@ -247,10 +247,10 @@ impl<S: Storage> Journal<S> {
             self.log.progress().request(end);
             Some(end)
         } else {
-            earlier // never before the turns before it
+            earlier // never before an earlier iteration
         };
         match until {
-            Some(position) => self.waiting.push_back((position, turn)),
+            Some(position) => self.waiting.push_back((position, iteration)),
             None => return Ok(false),
         }
         Ok(true)
@@ -333,7 +333,7 @@ impl<S: Storage> Journal<S> {
             self.write_backlog()?;
         }
         if self.backlog.is_empty() {
-            self.look_for_room();
+            self.check_for_space();
         }
         Ok(())
     }
@@ -368,7 +368,7 @@ impl<S: Storage> Journal<S> {
 
     /// Undoes [`Self::note_full`] once there is space. It asks for at most half a segment: one client's very long write
     /// is no reason to reserve so much of the disk.
-    fn look_for_room(&mut self) {
+    fn check_for_space(&mut self) {
         let Some(bytes) = self.refused_bytes else { return };
         let bytes = bytes.min(SEGMENT_BYTES as usize / 2) + LOG_NOTES_BYTES;
         if self.log.reserve_beside(bytes, self.leave_free).is_ok() {
@@ -403,8 +403,8 @@ impl<S: Storage> Journal<S> {
             let _ = asker.send(());
         }
         let mut last = None;
-        while let Some((_, turn)) = self.waiting.pop_front_if(|waiting| waiting.0 <= position) {
-            last = Some(turn);
+        while let Some((_, iteration)) = self.waiting.pop_front_if(|waiting| waiting.0 <= position) {
+            last = Some(iteration);
         }
         last
     }

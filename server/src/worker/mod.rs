@@ -47,7 +47,7 @@ use journal::Journal;
 use link::{LinkIn, LinkOut};
 use mailbox::{Mailbox, Sender};
 
-pub(crate) use self::blocking::Call;
+pub(crate) use self::blocking::Wakeup;
 pub use self::checkpoint::{CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage};
 use self::core_cell::CoreCell;
 pub use self::core_cell::Cores;
@@ -85,11 +85,11 @@ pub struct ShardHandle {
     pub node: Arc<NodeView>,
     pub(crate) metrics: Arc<ShardMetrics>,
     pub(crate) log: RefCell<Option<Journal>>,
-    turn_end: IterationEnd,
-    errands: Forwarding,
+    iteration_end: IterationEnd,
+    forwarding: Forwarding,
     transactions: Transactions,
     freeze: Freeze,
-    callers: blocking::Callers,
+    blocked: blocking::BlockedClients,
     waiting: RefCell<Vec<Waker>>,
     mailboxes: Vec<Sender<ToShard>>,
     control: tokio::sync::mpsc::UnboundedSender<ToControl>,
@@ -101,7 +101,7 @@ pub struct ShardHandle {
     /// Unix time at which the monotonic clock read zero, as of the last tick.
     unix_ns_at_start: Cell<u64>,
     park_ns: Cell<u64>,
-    hold_ns: Cell<u64>,
+    commit_timeout_ns: Cell<u64>,
     bulk_bytes_max: Cell<usize>,
     /// Version of the settings that were read last.
     settings_version: Cell<u64>,
@@ -162,11 +162,11 @@ pub(crate) fn start<R: Runtime>(context: ShardContext) -> (Rc<ShardHandle>, Mail
         metrics,
         node,
         log: RefCell::default(),
-        turn_end: IterationEnd::default(),
-        errands: Forwarding::default(),
+        iteration_end: IterationEnd::default(),
+        forwarding: Forwarding::default(),
         transactions: Transactions::default(),
         freeze: Freeze::default(),
-        callers: blocking::Callers::default(),
+        blocked: blocking::BlockedClients::default(),
         waiting: RefCell::default(),
         mailboxes,
         control,
@@ -176,7 +176,7 @@ pub(crate) fn start<R: Runtime>(context: ShardContext) -> (Rc<ShardHandle>, Mail
         next_link: Cell::new(0),
         unix_ns_at_start: Cell::new(0),
         park_ns: Cell::new(0),
-        hold_ns: Cell::new(0),
+        commit_timeout_ns: Cell::new(0),
         bulk_bytes_max: Cell::new(0),
         settings_version: Cell::new(0),
         timing: Cell::default(),
@@ -237,7 +237,7 @@ pub(crate) async fn run<R: Runtime>(
                 _ => handle.deliver::<R>(message),
             }
         }
-        handle.advance_errands();
+        handle.advance_forwarded();
         handle.end_batch();
     }
 }
@@ -346,15 +346,15 @@ impl ShardHandle {
     /// # Errors
     /// The text of the error reply, if the space is not available.
     #[inline]
-    pub(crate) fn log_room(&self, bytes: usize) -> Result<(), &'static str> {
+    pub(crate) fn reserve_log(&self, bytes: usize) -> Result<(), &'static str> {
         self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.admit(bytes))
     }
 
-    /// As [`Self::log_room`], for commands of a transaction that has begun: see [`Journal::admit_within`].
+    /// As [`Self::reserve_log`], for commands of a transaction that has begun: see [`Journal::admit_within`].
     ///
     /// # Errors
-    /// As [`Self::log_room`].
-    pub(crate) fn log_room_within(&self, bytes: usize) -> Result<(), &'static str> {
+    /// As [`Self::reserve_log`].
+    pub(crate) fn reserve_log_within(&self, bytes: usize) -> Result<(), &'static str> {
         self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.admit_within(bytes))
     }
 
@@ -364,8 +364,8 @@ impl ShardHandle {
     }
 
     /// How long a reply waits for its commit.
-    pub(crate) fn hold_ns(&self) -> u64 {
-        self.hold_ns.get()
+    pub(crate) fn commit_timeout_ns(&self) -> u64 {
+        self.commit_timeout_ns.get()
     }
 
     /// Most bytes of an argument.
@@ -405,7 +405,7 @@ impl ShardHandle {
 
     /// A client's unsent bytes in the kernel. They count only for the soft limit: see [`Self::close_slow_readers`].
     #[inline]
-    pub(crate) fn kept_by_system(&self, client: &Client) -> usize {
+    pub(crate) fn unsent_in_kernel(&self, client: &Client) -> usize {
         if self.has_soft_output_limit.get() { client.unsent_bytes() } else { 0 }
     }
 
@@ -449,7 +449,7 @@ impl ShardHandle {
         self.has_soft_output_limit.set(output_limit.has_soft());
         self.park_ns.set(settings.handover_timeout_ms * 1_000_000);
         self.bulk_bytes_max.set(settings.proto_max_bulk_len as usize);
-        self.hold_ns.set(settings.write_timeout_ms * 1_000_000);
+        self.commit_timeout_ns.set(settings.write_timeout_ms * 1_000_000);
         if let Some(log) = self.log.borrow_mut().as_mut() {
             log.set_policy(crate::settings::sync_policy(settings.appendfsync));
         }
@@ -479,7 +479,7 @@ impl ShardHandle {
 
     /// Schedules the end of the iteration.
     pub(crate) fn touch(&self) {
-        self.turn_end.asked.set();
+        self.iteration_end.asked.set();
     }
 
     /// Completes at the next tick, or earlier on an event that a waiting request should check.
@@ -497,12 +497,12 @@ impl ShardHandle {
 
     /// Makes all waiting requests check again.
     pub(crate) fn wake_waiting(&self) {
-        self.advance_errands();
+        self.advance_forwarded();
         for waker in self.waiting.take() {
             waker.wake();
         }
         self.serve_blocked();
-        self.call_served();
+        self.wake_served();
         self.tell_released();
         self.locks_freed();
     }
@@ -569,10 +569,10 @@ impl ShardHandle {
                 self.serve_blocked();
             }
             ToShard::Unreachable(nodes) => self.core.borrow_mut().set_unreachable(nodes),
-            ToShard::Errand(errand) => self.errands.accept(errand),
-            ToShard::Return { shard, errand } => {
-                if let Some(nobodys) = self.errands.take_back(shard, errand) {
-                    self.keep_errand(nobodys);
+            ToShard::Errand(batch) => self.forwarding.accept(batch),
+            ToShard::Return { shard, errand: batch } => {
+                if let Some(orphan) = self.forwarding.take_back(shard, batch) {
+                    self.recycle_forwarded(orphan);
                 }
             }
             ToShard::Work(work) => work(self),
@@ -588,9 +588,9 @@ impl ShardHandle {
                 let _ = reply.send(());
             }
             ToShard::Synced(Ok(position)) => {
-                let turn = self.log.borrow_mut().as_mut().and_then(|log| log.synced(position));
-                if let Some(turn) = turn {
-                    self.synced(turn);
+                let iteration = self.log.borrow_mut().as_mut().and_then(|log| log.synced(position));
+                if let Some(iteration) = iteration {
+                    self.synced(iteration);
                 }
             }
             ToShard::Synced(Err(error)) => {

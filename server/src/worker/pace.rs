@@ -28,7 +28,7 @@ pub struct Waiter(Waiting);
 
 impl Waiting {
     /// Adds a waiter.
-    #[must_use = "nobody waits any more when it is dropped"]
+    #[must_use = "the wait ends when it is dropped"]
     pub fn join(&self) -> Waiter {
         self.0.fetch_add(1, Ordering::Relaxed);
         Waiter(self.clone())

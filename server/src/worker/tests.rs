@@ -35,8 +35,9 @@ impl Shards {
         let start = |(id, mailbox)| {
             let (cores, mailboxes, node) = (cores.clone(), mailboxes.clone(), node.clone());
             let (control, _) = tokio::sync::mpsc::unbounded_channel();
-            let seat = ShardContext { id: ShardId(id), cores, log: None, mailbox, mailboxes, control, node };
-            std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard::<Epoll>(seat)).unwrap())
+            let context =
+                ShardContext { id: ShardId(id), cores, log: None, mailbox, mailboxes, control, node };
+            std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard::<Epoll>(context)).unwrap())
         };
         let threads = (0..COUNT).zip(inboxes).map(start).collect();
         Self { mailboxes, threads, node }
@@ -98,9 +99,9 @@ fn while_the_disk_is_at_one_log_for_too_long_all_shards_wait() {
         let key = keys.find(|key| handle.owner(key_slot(key.as_bytes())) == handle.id).unwrap();
         let mut core = handle.core.borrow_mut();
         run(&mut core, &format!("SET {key} value"));
-        let hold = core.hold_of_turn();
+        let wait = core.hold_of_turn();
         drop(core);
-        handle.released(vec![hold])
+        handle.released(vec![wait])
     });
     await_look();
     assert_eq!(released.try_recv(), Ok(None), "it waits");

@@ -123,7 +123,7 @@ impl ShardHandle {
         let shards: BTreeSet<_> = slots.iter().map(|slot| self.owner(*slot)).collect();
         for shard in shards {
             if shard == self.id {
-                let made = self.core.borrow_mut().make_room(now, &|bytes| self.log_room(bytes));
+                let made = self.core.borrow_mut().make_room(now, &|bytes| self.reserve_log(bytes));
                 made.map_err(Refusal::into_text)?;
                 let mut own = slots.iter().filter(|slot| self.owner(**slot) == self.id);
                 if own.any(|slot| self.core.borrow().has_full_replica(*slot)) {
@@ -163,7 +163,7 @@ impl ShardHandle {
     /// Whether background expiry and eviction may run. They need log space, and stop while writes are paused.
     fn may_remove(&self, now: Now) -> bool {
         let log_bytes = self.core.borrow().turn_log_bytes() + limits::EXPIRE_LOG_BYTES;
-        let may = self.log_room(log_bytes).is_ok() && self.node.pause.kind(now.unix_ms).is_none();
+        let may = self.reserve_log(log_bytes).is_ok() && self.node.pause.kind(now.unix_ms).is_none();
         self.core.borrow_mut().set_log_full(!may);
         may
     }

@@ -35,25 +35,25 @@ pub(crate) type Released = Result<(), Vec<u8>>;
 #[derive(Default)]
 pub(super) struct Transactions {
     /// Lock requests in arrival order.
-    wishes: RefCell<VecDeque<Wish>>,
+    queue: RefCell<VecDeque<PendingLock>>,
     /// Locks may have become free.
     freed: LocalNotify,
-    held: RefCell<Vec<Held>>,
+    held: RefCell<Vec<PendingCommit>>,
     /// In-doubt transactions of this shard's connections.
-    doubtful: RefCell<Vec<Doubtful>>,
+    doubtful: RefCell<Vec<InDoubt>>,
 }
 
 /// A transaction that has run, but whose commit is not yet in every shard's log.
-struct Doubtful {
+struct InDoubt {
     transaction: TransactionId,
     shards: Vec<ShardId>,
     /// One per shard, signalled when that shard has logged the commit.
     waits: Vec<oneshot::Receiver<Released>>,
 }
 
-struct Wish {
+struct PendingLock {
     transaction: TransactionId,
-    wanted: LockRequest,
+    request: LockRequest,
     writes: bool,
     since_ns: u64,
     /// Number of locks granted before this request arrived.
@@ -64,14 +64,14 @@ struct Wish {
 /// What happens when a lock request is granted.
 enum Grant {
     /// Its transaction is notified.
-    Told(oneshot::Sender<Granted>),
+    Notify(oneshot::Sender<Granted>),
     /// All slots stay unlocked for a moment, so that waiting whole-shard commands can run. Overlapping transactions
     /// would otherwise starve them. True once they have been woken.
-    Passing(bool),
+    Gap(bool),
 }
 
-struct Held {
-    holds: Vec<CommitWait>,
+struct PendingCommit {
+    waits: Vec<CommitWait>,
     deadline_ns: u64,
     released: oneshot::Sender<Released>,
 }
@@ -112,15 +112,15 @@ impl ShardHandle {
     pub(crate) fn try_lock(
         &self,
         transaction: TransactionId,
-        wanted: &LockRequest,
+        request: &LockRequest,
         writes: bool,
     ) -> Result<bool, Refusal> {
         let mut core = self.core.borrow_mut();
-        if core.is_awaited(wanted) {
+        if core.is_awaited(request) {
             return Ok(false);
         }
         core.check_lease(self.now());
-        match core.try_lock(transaction, wanted, writes) {
+        match core.try_lock(transaction, request, writes) {
             Err(Refusal::Park(_)) => Ok(false),
             other => other,
         }
@@ -130,26 +130,26 @@ impl ShardHandle {
     pub(crate) fn lock(
         &self,
         transaction: TransactionId,
-        wanted: LockRequest,
+        request: LockRequest,
         writes: bool,
     ) -> oneshot::Receiver<Granted> {
         let (granted, outcome) = oneshot::channel();
-        self.wish(transaction, wanted, writes, Grant::Told(granted));
+        self.enqueue(transaction, request, writes, Grant::Notify(granted));
         outcome
     }
 
     /// Whether a transaction's lock request still waits for a lock that was granted before it arrived.
     pub(crate) fn is_held_up(&self, transaction: TransactionId) -> bool {
-        let (wishes, core) = (self.transactions.wishes.borrow(), self.core.borrow());
-        let mut own = wishes.iter().filter(|wish| wish.transaction == transaction);
-        own.any(|wish| core.is_held_by_first(wish.locks_given, &wish.wanted))
+        let (queue, core) = (self.transactions.queue.borrow(), self.core.borrow());
+        let mut own = queue.iter().filter(|pending| pending.transaction == transaction);
+        own.any(|pending| core.is_held_by_first(pending.locks_given, &pending.request))
     }
 
-    fn wish(&self, transaction: TransactionId, wanted: LockRequest, writes: bool, granted: Grant) {
+    fn enqueue(&self, transaction: TransactionId, request: LockRequest, writes: bool, granted: Grant) {
         let (since_ns, locks_given) = (self.now().mono_ns, self.core.borrow().locks_given());
-        self.core.borrow_mut().await_slots(&wanted);
-        let wish = Wish { transaction, wanted, writes, since_ns, locks_given, granted };
-        self.transactions.wishes.borrow_mut().push_back(wish);
+        self.core.borrow_mut().await_slots(&request);
+        let pending = PendingLock { transaction, request, writes, since_ns, locks_given, granted };
+        self.transactions.queue.borrow_mut().push_back(pending);
         self.transactions.freed.set();
     }
 
@@ -162,21 +162,21 @@ impl ShardHandle {
     }
 
     /// Returns a receiver for the outcome of `waits`.
-    pub(crate) fn released(&self, holds: Vec<CommitWait>) -> oneshot::Receiver<Released> {
-        let outcome = self.hold_until_released(holds);
+    pub(crate) fn released(&self, waits: Vec<CommitWait>) -> oneshot::Receiver<Released> {
+        let outcome = self.register_waits(waits);
         self.tell_released();
         self.end_batch();
         outcome
     }
 
     /// As [`Self::released`], but leaves the first check to the next [`Self::tell_released`].
-    pub(super) fn hold_until_released(&self, holds: Vec<CommitWait>) -> oneshot::Receiver<Released> {
-        self.hold_until(holds, self.now().mono_ns + self.hold_ns())
+    pub(super) fn register_waits(&self, waits: Vec<CommitWait>) -> oneshot::Receiver<Released> {
+        self.register_waits_until(waits, self.now().mono_ns + self.commit_timeout_ns())
     }
 
-    fn hold_until(&self, holds: Vec<CommitWait>, deadline_ns: u64) -> oneshot::Receiver<Released> {
+    fn register_waits_until(&self, waits: Vec<CommitWait>, deadline_ns: u64) -> oneshot::Receiver<Released> {
         let (released, outcome) = oneshot::channel();
-        self.transactions.held.borrow_mut().push(Held { holds, deadline_ns, released });
+        self.transactions.held.borrow_mut().push(PendingCommit { waits, deadline_ns, released });
         outcome
     }
 
@@ -193,24 +193,20 @@ impl ShardHandle {
         let mut waits = Vec::new();
         for &shard in shards {
             let wait = self.on_shard(shard, move |handle| {
-                let hold = {
+                let commit_wait = {
                     let mut core = handle.core.borrow_mut();
                     core.doubt(transaction);
                     core.hold_of_turn()
                 };
                 handle.touch();
-                handle.hold_until(vec![hold], u64::MAX)
+                handle.register_waits_until(vec![commit_wait], u64::MAX)
             });
             waits.push(wait.await?);
         }
         tracing::error!(
             "a transaction could not be written to the log of every shard: its keys answer MISCONF until it is"
         );
-        self.transactions.doubtful.borrow_mut().push(Doubtful {
-            transaction,
-            shards: shards.to_vec(),
-            waits,
-        });
+        self.transactions.doubtful.borrow_mut().push(InDoubt { transaction, shards: shards.to_vec(), waits });
         Ok(())
     }
 
@@ -240,16 +236,20 @@ impl ShardHandle {
         let (core, now_ns) = (self.core.borrow(), self.now().mono_ns);
         let mut i = 0;
         while i < all.len() {
-            let states: Vec<_> = all[i].holds.iter().map(|hold| (*hold, core.hold_state(*hold))).collect();
-            let waits = states.iter().any(|(_, state)| *state == CommitWaitState::Held);
-            if waits && now_ns < all[i].deadline_ns {
+            let states: Vec<_> = all[i]
+                .waits
+                .iter()
+                .map(|commit_wait| (*commit_wait, core.hold_state(*commit_wait)))
+                .collect();
+            let is_pending = states.iter().any(|(_, state)| *state == CommitWaitState::Held);
+            if is_pending && now_ns < all[i].deadline_ns {
                 i += 1;
                 continue;
             }
             let failed = states.into_iter().find(|(_, state)| *state != CommitWaitState::Released);
-            let outcome = failed.map_or(Ok(()), |(hold, _)| {
+            let outcome = failed.map_or(Ok(()), |(commit_wait, _)| {
                 let mut text = Vec::new();
-                super::forwarded::write_unknown(&core, hold, &mut text);
+                super::forwarded::write_unknown(&core, commit_wait, &mut text);
                 Err(text)
             });
             let _ = all.swap_remove(i).released.send(outcome);
@@ -260,12 +260,12 @@ impl ShardHandle {
 
     /// Slots may have become free.
     pub(super) fn locks_freed(&self) {
-        let passes = |wish: &Wish| matches!(wish.granted, Grant::Passing(false));
-        if self.core.borrow_mut().take_kept_out() && !self.transactions.wishes.borrow().iter().any(passes) {
+        let is_gap = |pending: &PendingLock| matches!(pending.granted, Grant::Gap(false));
+        if self.core.borrow_mut().take_kept_out() && !self.transactions.queue.borrow().iter().any(is_gap) {
             let transaction = self.core.borrow_mut().new_transaction();
-            self.wish(transaction, LockRequest::All, false, Grant::Passing(false));
+            self.enqueue(transaction, LockRequest::All, false, Grant::Gap(false));
         }
-        if !self.transactions.wishes.borrow().is_empty() {
+        if !self.transactions.queue.borrow().is_empty() {
             self.transactions.freed.set();
         }
     }
@@ -274,28 +274,28 @@ impl ShardHandle {
     /// request that is blocked by a lock older than itself. That lock may last for seconds, so later requests may go
     /// first.
     fn grant_locks(&self) {
-        let mut wishes = self.transactions.wishes.take();
+        let mut queue = self.transactions.queue.take();
         let now_ns = self.now().mono_ns;
-        let mut waiting: VecDeque<Wish> = VecDeque::new();
-        let (mut waited_for, mut pass) = (WantedSlots::none(), false);
-        let mut keep = |wish: Wish, waited_for: &mut WantedSlots| {
-            if !self.core.borrow().is_held_by_first(wish.locks_given, &wish.wanted) {
-                waited_for.add(&wish.wanted);
+        let mut waiting: VecDeque<PendingLock> = VecDeque::new();
+        let (mut waited_for, mut opens_gap) = (WantedSlots::none(), false);
+        let mut keep = |pending: PendingLock, waited_for: &mut WantedSlots| {
+            if !self.core.borrow().is_held_by_first(pending.locks_given, &pending.request) {
+                waited_for.add(&pending.request);
             }
-            waiting.push_back(wish);
+            waiting.push_back(pending);
         };
-        for mut wish in wishes.drain(..) {
-            let must_wait = waited_for.overlaps(&wish.wanted);
-            match &mut wish.granted {
-                Grant::Told(granted) if granted.is_canceled() => continue,
-                Grant::Told(_) => {}
-                Grant::Passing(true) => continue,
+        for mut pending in queue.drain(..) {
+            let must_wait = waited_for.overlaps(&pending.request);
+            match &mut pending.granted {
+                Grant::Notify(granted) if granted.is_canceled() => continue,
+                Grant::Notify(_) => {}
+                Grant::Gap(true) => continue,
                 // Whole-shard commands get an error while a transaction is in doubt, which may last long.
-                Grant::Passing(_) if self.core.borrow().has_doubts() => continue,
-                Grant::Passing(is_woken) => {
+                Grant::Gap(_) if self.core.borrow().has_doubts() => continue,
+                Grant::Gap(is_woken) => {
                     *is_woken = !must_wait && !self.core.borrow().has_locks();
-                    pass |= *is_woken;
-                    keep(wish, &mut waited_for);
+                    opens_gap |= *is_woken;
+                    keep(pending, &mut waited_for);
                     continue;
                 }
             }
@@ -304,29 +304,29 @@ impl ShardHandle {
                 false => {
                     let mut core = self.core.borrow_mut();
                     core.check_lease(self.now());
-                    core.try_lock(wish.transaction, &wish.wanted, wish.writes)
+                    core.try_lock(pending.transaction, &pending.request, pending.writes)
                 }
             };
             let outcome = match tried {
                 Ok(true) => Some(Ok(())),
                 Ok(false) => None,
-                Err(Refusal::Park(_)) if now_ns < wish.since_ns + self.park_ns() => None,
+                Err(Refusal::Park(_)) if now_ns < pending.since_ns + self.park_ns() => None,
                 Err(refusal) => Some(Err(refusal)),
             };
             let Some(outcome) = outcome else {
-                keep(wish, &mut waited_for);
+                keep(pending, &mut waited_for);
                 continue;
             };
             let is_locked = outcome.is_ok();
-            let Grant::Told(granted) = wish.granted else { continue };
+            let Grant::Notify(granted) = pending.granted else { continue };
             if granted.send(outcome).is_err() && is_locked {
-                self.core.borrow_mut().unlock(wish.transaction);
+                self.core.borrow_mut().unlock(pending.transaction);
             }
         }
-        waiting.append(&mut self.transactions.wishes.borrow_mut());
+        waiting.append(&mut self.transactions.queue.borrow_mut());
         self.core.borrow_mut().set_awaited(waited_for);
-        *self.transactions.wishes.borrow_mut() = waiting;
-        if pass {
+        *self.transactions.queue.borrow_mut() = waiting;
+        if opens_gap {
             // The woken commands run before the queue is checked again.
             self.wake_waiting();
         }

@@ -78,24 +78,32 @@ impl Shard {
         (scope, request): (Scope, Request<'_>),
         consistency: (Consistency, u64),
         out: &mut Vec<u8>,
-        room: impl crate::LogReservation,
+        reserve_log: impl crate::LogReservation,
         mut wait: impl FnMut(CommitWait),
     ) -> Result<(), Refusal> {
         if scope == Scope::Slot && consistency.0.is_plain() {
-            return self.execute(now, request, out, room).map(wait);
+            return self.execute(now, request, out, reserve_log).map(wait);
         }
-        let room: &ReserveLog<'_> = &room;
+        let reserve_log: &ReserveLog<'_> = &reserve_log;
         let waits = match scope {
-            Scope::Slot => return self.execute_with(now, request, consistency, out, room).map(wait),
+            Scope::Slot => return self.execute_with(now, request, consistency, out, reserve_log).map(wait),
             Scope::Slots => {
-                match self.execute_across(now, request, &slots_of(request.spec, request.argv), out, room) {
+                match self.execute_across(
+                    now,
+                    request,
+                    &slots_of(request.spec, request.argv),
+                    out,
+                    reserve_log,
+                ) {
                     // Waiting for several slots takes a place in each lock queue, or the request could starve.
                     Err(Refusal::Locked) => Err(Refusal::NotAlone),
                     other => other,
                 }
             }
             // The planner may have named a slot of another shard.
-            Scope::Shard => self.execute_on_any(now, Request { slot: self.slot_at(0), ..request }, out, room),
+            Scope::Shard => {
+                self.execute_on_any(now, Request { slot: self.slot_at(0), ..request }, out, reserve_log)
+            }
         };
         let write_quorum = consistency.0.write_quorum.filter(|_| request.spec.flags.contains(Flags::WRITE));
         waits?.into_iter().for_each(|one| wait(one.at_least(write_quorum)));
@@ -187,16 +195,16 @@ impl OwnedCommand {
         now: Now,
         version: Version,
         out: &mut Vec<u8>,
-        room: &ReserveLog<'_>,
+        reserve_log: &ReserveLog<'_>,
     ) -> Result<Vec<CommitWait>, Refusal> {
         let Self { spec, database, counts_as_use, .. } = *self;
         let (argv, slots) = (self.argv(), self.slots());
         let slot = slots.first().copied().unwrap_or_else(|| shard.slot_at(0));
         let request = Request { spec, slot, argv, database, version, counts_as_use };
         match (spec.place_for(argv), slots.as_slice()) {
-            (Place::AllShards | Place::Slot, _) => shard.execute_on_any(now, request, out, room),
-            (_, [] | [_]) => shard.execute(now, request, out, room).map(|wait| vec![wait]),
-            (_, several) => shard.execute_across(now, request, several, out, room),
+            (Place::AllShards | Place::Slot, _) => shard.execute_on_any(now, request, out, reserve_log),
+            (_, [] | [_]) => shard.execute(now, request, out, reserve_log).map(|wait| vec![wait]),
+            (_, several) => shard.execute_across(now, request, several, out, reserve_log),
         }
     }
 
@@ -206,14 +214,14 @@ impl OwnedCommand {
         shard: &mut Shard,
         now: Now,
         version: Version,
-        room: &ReserveLog<'_>,
+        reserve_log: &ReserveLog<'_>,
     ) -> (Vec<u8>, Vec<CommitWait>) {
         let mut out = Vec::new();
-        let holds = self.execute(shard, now, version, &mut out, room).unwrap_or_else(|refusal| {
+        let waits = self.execute(shard, now, version, &mut out, reserve_log).unwrap_or_else(|refusal| {
             ReplyWriter::new(&mut out, version).error(&refusal.into_text());
             Vec::new()
         });
-        (out, holds)
+        (out, waits)
     }
 }
 

@@ -1,8 +1,8 @@
 //! A shard: one core's slots, with their keys, records, copies and moves, as one state machine.
 //!
-//! Its drivers (`drive`, `conn`) feed it requests, messages and maps, and once per turn of the event loop take
-//! what is to be sent and logged ([`Shard::end_turn`]) and say when that is durable ([`Shard::durable`]). The
-//! parts are beside the ideas they belong to: requests in [`execute`], redirects in [`route`], the slot map in
+//! The server's `worker`, `connection` and `dispatch` feed it requests, messages and maps. Once per event-loop iteration
+//! the worker takes what is to be sent and logged ([`Shard::end_turn`]), and later says that it is durable
+//! ([`Shard::durable`]). Each part has its module: requests in [`execute`], redirects in [`route`], the slot map in
 //! [`adopt`], streams in `replication`, copies in `transfer`.
 
 pub mod adopt;

@@ -49,8 +49,8 @@ impl WantedSlots {
     }
 
     /// Whether the set contains a slot of the request.
-    pub fn overlaps(&self, wanted: &LockRequest) -> bool {
-        match wanted {
+    pub fn overlaps(&self, request: &LockRequest) -> bool {
+        match request {
             LockRequest::Slots(slots) => self.has_any(slots),
             LockRequest::All => self.0.iter().any(|word| *word != 0),
         }
@@ -62,8 +62,8 @@ impl WantedSlots {
     }
 
     /// Adds the slots of a request.
-    pub fn add(&mut self, wanted: &LockRequest) {
-        match wanted {
+    pub fn add(&mut self, request: &LockRequest) {
+        match request {
             LockRequest::Slots(slots) => {
                 slots.iter().for_each(|slot| self.0[usize::from(slot.get() / 64)] |= 1 << (slot.get() % 64));
             }
@@ -139,13 +139,13 @@ impl Shard {
     pub fn try_lock(
         &mut self,
         transaction: TransactionId,
-        wanted: &LockRequest,
+        request: &LockRequest,
         writes: bool,
     ) -> Result<bool, Refusal> {
-        if *wanted == LockRequest::All {
+        if *request == LockRequest::All {
             self.admit_data()?;
         }
-        let indices: Vec<usize> = match wanted {
+        let indices: Vec<usize> = match request {
             LockRequest::Slots(slots) => slots.iter().map(|slot| self.index(*slot)).collect(),
             LockRequest::All => {
                 (0..self.slots.len()).filter(|i| self.serve[*i] != Serve::Elsewhere).collect()
@@ -160,7 +160,7 @@ impl Shard {
             return Ok(false);
         }
         assert!(!self.holds_lock(&transaction), "a transaction locks a shard once");
-        self.add_to_lock(transaction, &indices, wanted).is_all = *wanted == LockRequest::All;
+        self.add_to_lock(transaction, &indices, request).is_all = *request == LockRequest::All;
         Ok(true)
     }
 
@@ -171,10 +171,10 @@ impl Shard {
     pub fn extend_lock(
         &mut self,
         transaction: TransactionId,
-        wanted: &LockRequest,
+        request: &LockRequest,
         writes: bool,
     ) -> Result<bool, Refusal> {
-        let mut indices: Vec<usize> = match wanted {
+        let mut indices: Vec<usize> = match request {
             _ if self.locks.held.get(&transaction).is_some_and(|held| held.is_all) => return Ok(true),
             LockRequest::Slots(slots) => slots.iter().map(|slot| self.index(*slot)).collect(),
             LockRequest::All => {
@@ -194,8 +194,8 @@ impl Shard {
             }
         }
         let has_all = free.len() == indices.len();
-        let held = self.add_to_lock(transaction, &free, wanted);
-        held.is_all = has_all && *wanted == LockRequest::All;
+        let held = self.add_to_lock(transaction, &free, request);
+        held.is_all = has_all && *request == LockRequest::All;
         Ok(has_all)
     }
 
@@ -203,13 +203,13 @@ impl Shard {
         &mut self,
         transaction: TransactionId,
         indices: &[usize],
-        wanted: &LockRequest,
+        request: &LockRequest,
     ) -> &mut HeldLock {
         for &index in indices {
             self.serve[index] = Serve::Locked;
             self.locks.holders.insert(index, transaction);
         }
-        if let LockRequest::Slots(slots) = wanted {
+        if let LockRequest::Slots(slots) = request {
             self.confirm_without_lease(slots);
         }
         let Locks { held, given, .. } = &mut self.locks;
@@ -228,12 +228,12 @@ impl Shard {
     }
 
     /// Whether a requested slot is held by one of the first `given` locks.
-    pub fn is_held_by_first(&self, given: u64, wanted: &LockRequest) -> bool {
+    pub fn is_held_by_first(&self, given: u64, request: &LockRequest) -> bool {
         let is_first = |held: &HeldLock| held.order < given;
         let holder = |slot: &SlotId| self.locks.held.get(self.locks.holders.get(&self.index(*slot))?);
         // Usually no lock matches, and then no slot is looked at.
         self.locks.held.values().any(is_first)
-            && match wanted {
+            && match request {
                 LockRequest::Slots(slots) => slots.iter().filter_map(holder).any(is_first),
                 LockRequest::All => true,
             }
@@ -242,13 +242,13 @@ impl Shard {
     /// Whether another shard's thread can execute a command on these slots inline: it need not wait, and the log has
     /// space for `log_bytes`. That is `None` for a read.
     pub fn takes_now(&self, slots: &[SlotId], log_bytes: Option<usize>) -> bool {
-        let has_room = |bytes| {
+        let has_space = |bytes| {
             !self.makes_records()
                 || !self.locks.awaited.has_any(slots)
                     && self.turn_log_bytes() + bytes <= self.record_bytes_max()
         };
         slots.iter().all(|slot| self.admit(*slot, log_bytes.is_some()).is_ok())
-            && log_bytes.is_none_or(has_room)
+            && log_bytes.is_none_or(has_space)
     }
 
     /// Bytes of records that the iteration may make without a further log reservation.
@@ -259,18 +259,18 @@ impl Shard {
     /// Whether there is memory for a command. It evicts first if necessary, as the shard's own thread would.
     pub fn has_memory_for(&mut self, now: Now, spec: &CommandSpec) -> bool {
         let bytes_max = self.record_bytes_max();
-        let room = |bytes| if bytes <= bytes_max { Ok(()) } else { Err("") };
-        self.make_room_for(now, spec, &room).is_ok()
+        let reserve_log = |bytes| if bytes <= bytes_max { Ok(()) } else { Err("") };
+        self.make_room_for(now, spec, &reserve_log).is_ok()
     }
 
     /// Whether a pending lock request has one of the requested slots.
-    pub fn is_awaited(&self, wanted: &LockRequest) -> bool {
-        self.locks.awaited.overlaps(wanted)
+    pub fn is_awaited(&self, request: &LockRequest) -> bool {
+        self.locks.awaited.overlaps(request)
     }
 
     /// Adds the slots of a pending lock request.
-    pub fn await_slots(&mut self, wanted: &LockRequest) {
-        self.locks.awaited.add(wanted);
+    pub fn await_slots(&mut self, request: &LockRequest) {
+        self.locks.awaited.add(request);
     }
 
     /// Replaces the set of slots that pending lock requests wait for. Later requests must not take those first.
@@ -384,12 +384,12 @@ impl Shard {
         now: Now,
         (slots, is_all): (&[SlotId], bool),
         write: bool,
-        room: impl LogReservation,
+        reserve_log: impl LogReservation,
         run: impl FnOnce(&mut Self) -> T,
     ) -> Result<(T, Vec<CommitWait>), Refusal> {
         self.begin_inline(now, slots, write)?;
         let result = run(self);
-        Ok((result, self.end_inline(now, (slots, is_all), room)))
+        Ok((result, self.end_inline(now, (slots, is_all), reserve_log)))
     }
 
     /// Begins a transaction that takes no locks. The caller must keep the shard to itself until [`Self::end_inline`].
@@ -414,7 +414,7 @@ impl Shard {
         &mut self,
         now: Now,
         (slots, is_all): (&[SlotId], bool),
-        room: impl LogReservation,
+        reserve_log: impl LogReservation,
     ) -> Vec<CommitWait> {
         self.locks.collecting = false;
         self.record_as_one();
@@ -428,7 +428,7 @@ impl Shard {
             Membership::Lone | Membership::Reserved { .. } if is_all => add(self.hold_of_turn()),
             Membership::Lone | Membership::Reserved { .. } => add(self.hold_of_seen(slots)),
         }
-        self.after_command(now, &room);
+        self.after_command(now, &reserve_log);
         waits
     }
 
@@ -556,11 +556,11 @@ impl Shard {
     }
 
     /// Sets `dirty` when one of these keys changes from now on.
-    pub fn watch(&mut self, now: Now, keys: &[KeyPlace], trip: &DirtyFlag) {
+    pub fn watch(&mut self, now: Now, keys: &[KeyPlace], dirty: &DirtyFlag) {
         // A key that has already expired counts as missing, so its removal must not set the flag.
         self.expire_watched(now, keys);
         self.effects.change_interest(|interest| {
-            keys.iter().for_each(|key| interest.watch(key, trip));
+            keys.iter().for_each(|key| interest.watch(key, dirty));
         });
     }
 
@@ -649,13 +649,13 @@ impl Shard {
     pub fn copies_for(&self, transaction: TransactionId) -> Vec<CommitWait> {
         let held =
             self.locks.held.get(&transaction).filter(|_| matches!(self.standing, Membership::Member { .. }));
-        let hold_of = |(&index, &reign): (&usize, &u32)| match self.slot_at(index) {
+        let wait_of = |(&index, &reign): (&usize, &u32)| match self.slot_at(index) {
             slot if self.slots[index].reign() == reign => self.hold_of(slot),
             // The slot has failed over in the middle of the transaction: no commit can cover it.
             slot => CommitWait::Commit { slot, seq: Seq(u64::MAX), reign },
         };
         let slots = held.into_iter().flat_map(|held| held.indices.iter().zip(&held.reigns));
-        slots.map(hold_of).filter(|hold| *hold != CommitWait::None).collect()
+        slots.map(wait_of).filter(|wait| *wait != CommitWait::None).collect()
     }
 
     /// Logs that the transactions that began here before `position` are settled: all their shards have their `Commit`
@@ -685,7 +685,7 @@ impl Shard {
         match self.hold_of_turn() {
             CommitWait::None => CommitWait::None,
             _ if !slots.is_empty() && slots.iter().all(is_settled) => CommitWait::None,
-            hold => hold,
+            wait => wait,
         }
     }
 
@@ -730,7 +730,7 @@ mod tests {
     }
 
     #[test]
-    fn wishes_overlap_where_they_have_a_slot_in_common() {
+    fn lock_requests_overlap_where_they_have_a_slot_in_common() {
         let mut all = WantedSlots::none();
         assert!(!all.overlaps(&LockRequest::All));
         for slot in [0, 63, 64, 16_383].map(|slot| SlotId::new(slot).unwrap()) {
@@ -909,7 +909,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_whole_databases_trips_only_keys_that_are_there() {
+    fn a_change_of_whole_databases_marks_only_existing_keys_dirty() {
         // What each command does to one key that is there in database 0 and one that is not, both there in database 3.
         let cases = [
             (0, "FLUSHDB", [true, false]),
@@ -947,7 +947,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watched_key_trips_once_it_changes_or_its_time_passes() {
+    fn a_watched_key_is_dirty_once_it_changes_or_its_time_passes() {
         let mut shard = lone_shard();
         let key = |key: &str| (key_slot(key.as_bytes()), Database::MAIN, key.as_bytes().into());
         let watched = |shard: &mut Shard, name: &str| {

@@ -375,7 +375,7 @@ fn reserve_log(
 ) -> Result<(), Refusal> {
     let bytes = argv.parts().0.len() + 2 * argv.len() * limits::RECORD_OVERHEAD_BYTES;
     let bytes = core.turn_log_bytes() + bytes + core.log_bytes_left(spec.flags.contains(Flags::DENYOOM));
-    handle.log_room(bytes).map_err(|text| Refusal::Answer(text.into()))
+    handle.reserve_log(bytes).map_err(|text| Refusal::Answer(text.into()))
 }
 
 /// Locks the slots of a command and executes it.
@@ -397,7 +397,7 @@ async fn execute_locked(
         // Memory has been checked.
         needs.values_mut().for_each(Need::ignore_memory);
         c.is_exec |= !is_first_write;
-        c.take_room(needs).await?.map_err(Failure::error)?;
+        c.reserve(needs).await?.map_err(Failure::error)?;
     }
     c.is_exec |= is_write(spec);
     Ok(c.execute_at(command, target).await?)

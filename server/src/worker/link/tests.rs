@@ -127,10 +127,10 @@ impl Follower {
         let node = Arc::new(crate::node::testing::node());
         let mailboxes = vec![shard.clone()];
         let id = ShardId(0);
-        let seat =
+        let context =
             ShardContext { id, cores, log: None, mailbox: inbox, mailboxes, control: to_control, node };
         let thread =
-            std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard::<Epoll>(seat)).unwrap());
+            std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard::<Epoll>(context)).unwrap());
         shard.send(ToShard::Map { state: cluster_of(&[1, 8]), incarnation: Some(Incarnation(1)) });
         Self { shard, control, thread }
     }

@@ -13,7 +13,7 @@ use crate::dispatch::hooks::note_keys;
 
 impl Connection {
     /// Executes one request of a client that has tracking on.
-    pub(super) fn run_cached(
+    pub(super) fn run_tracked(
         &mut self,
         now: Now,
         request: Ahead,
@@ -26,13 +26,13 @@ impl Connection {
         self.handle.core.borrow_mut().effects.set_author(0);
         let is_to_come = matches!(flow, ControlFlow::Break(Pause::Parked | Pause::Work(_)));
         if spec.id != CommandId::Client && !is_to_come {
-            self.forget_said();
+            self.clear_caching_override();
         }
         flow
     }
 
     /// `CLIENT CACHING` applies only to the next command or transaction.
-    pub(super) fn forget_said(&mut self) {
+    pub(super) fn clear_caching_override(&mut self) {
         if !self.multi.is_open()
             && let Some(tracking) = &mut self.session.tracking
         {

@@ -357,6 +357,7 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.line("pubsub_channels", pubsub.name_count(Kind::Channel));
     text.line("pubsub_patterns", pubsub.name_count(Kind::Pattern));
     text.line("pubsubshard_channels", pubsub.name_count(Kind::ShardChannel));
+    text.line("keyspace_events_dropped", pubsub.events_dropped.load(Ordering::Relaxed));
     text.line("pubsub_forwards_dropped", pubsub.dropped.load(Ordering::Relaxed));
     text.constants(&[
         ("latest_fork_usec", "0"),

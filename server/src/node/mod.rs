@@ -268,6 +268,7 @@ impl NodeView {
         }
         self.pubsub.overflows.store(0, Ordering::Relaxed);
         self.pubsub.dropped.store(0, Ordering::Relaxed);
+        self.pubsub.events_dropped.store(0, Ordering::Relaxed);
         *self.baseline() = Baseline {
             totals: Totals::of(&self.shards),
             times: EntryId::all().map(|entry| self.times_ever(entry)).collect(),

@@ -1,5 +1,6 @@
 //! Disconnects idle clients and slow readers, and implements `DEBUG SLEEP`.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{ShardHandle, ToShard};
@@ -11,7 +12,11 @@ impl ShardHandle {
     pub(super) fn publish_key_events(&self) {
         let mut core = self.core.borrow_mut();
         let (events, classes) = (core.take_committed_events(), core.effects.event_classes());
+        let dropped = core.take_dropped_events();
         drop(core);
+        if dropped > 0 {
+            self.node.pubsub.events_dropped.fetch_add(dropped, Ordering::Relaxed);
+        }
         for event in events {
             event.messages(classes, |channel, payload| {
                 self.node.publish(Message { is_sharded: false, channel, payload }, Forward::Nowhere);

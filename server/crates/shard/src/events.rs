@@ -4,36 +4,60 @@
 //! back only when every shard has logged it, and then for the log or for W copies. If the write may have been lost, the
 //! event is dropped. The events of one slot stay in order, and a slot that cannot commit delays no other slot.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_commands::{KeyEvent, take_removal_events};
 use carousel_wal::transactions::TransactionId;
 
 use crate::{CommitWait, CommitWaitState, Membership, Shard};
 
-/// One event and what it waits for.
-pub(crate) struct PendingEvent {
+/// While a shard's events take this much memory, further ones are dropped.
+const EVENT_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The events of a shard that have not been published.
+#[derive(Default)]
+pub(crate) struct EventQueue {
+    /// Those that wait for the log or for replicas.
+    pending: Vec<PendingEvent>,
+    /// Those of transactions that still hold their slots.
+    held: BTreeMap<TransactionId, Vec<PendingEvent>>,
+    bytes: usize,
+    dropped: u64,
+}
+
+struct PendingEvent {
     event: KeyEvent,
     /// The leadership term of its slot when it happened.
     reign: u32,
-    wait: Wait,
+    /// Set at the first check, when its write has become a record.
+    wait: Option<CommitWait>,
 }
 
-#[derive(Clone, Copy)]
-enum Wait {
-    /// Its write is not a record yet, or is part of this transaction.
-    Record(Option<TransactionId>),
-    Commit(CommitWait),
+impl PendingEvent {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.event.key().len()
+    }
 }
 
 impl Shard {
     /// Keeps the events of a write that is being executed until it is committed.
     pub fn queue_events(&mut self, events: Vec<KeyEvent>) {
+        // Keys that expired before the write come first.
+        self.queue_removal_events();
         self.turn.news |= !events.is_empty();
-        let wait = Wait::Record(self.acting_transaction());
+        let transaction = self.acting_transaction().filter(|transaction| self.holds_lock(transaction));
         for event in events {
-            let reign = self.slot(event.slot).reign();
-            self.events.push(PendingEvent { event, reign, wait });
+            let pending = PendingEvent { reign: self.slot(event.slot).reign(), event, wait: None };
+            let queue = &mut self.events;
+            if queue.bytes >= EVENT_BYTES_MAX {
+                queue.dropped += 1;
+                continue;
+            }
+            queue.bytes += pending.bytes();
+            match transaction {
+                Some(transaction) => queue.held.entry(transaction).or_default().push(pending),
+                None => queue.pending.push(pending),
+            }
         }
     }
 
@@ -46,37 +70,57 @@ impl Shard {
         }
     }
 
+    /// A transaction has locked slots. It may be a script that has written to them already, so their latest events
+    /// wait for its end.
+    pub(crate) fn hold_events(&mut self, transaction: TransactionId) {
+        let checked = self.events.pending.partition_point(|pending| pending.wait.is_some());
+        for pending in self.events.pending.split_off(checked) {
+            if self.holder_of(pending.event.slot) == Some(transaction) {
+                self.events.held.entry(transaction).or_default().push(pending);
+            } else {
+                self.events.pending.push(pending);
+            }
+        }
+    }
+
+    /// A transaction has given its slots back.
+    pub(crate) fn release_events(&mut self, transaction: TransactionId) {
+        self.events.pending.extend(self.events.held.remove(&transaction).unwrap_or_default());
+    }
+
     /// Takes the events whose writes are committed. Must be called between commands.
     pub fn take_committed_events(&mut self) -> Vec<KeyEvent> {
         let (mut committed, mut stalled_slots) = (Vec::new(), BTreeSet::new());
-        for mut pending in std::mem::take(&mut self.events) {
-            match self.event_state(&mut pending) {
-                CommitWaitState::Released if !stalled_slots.contains(&pending.event.slot) => {
-                    committed.push(pending.event)
-                }
-                CommitWaitState::Released | CommitWaitState::Held => {
-                    stalled_slots.insert(pending.event.slot);
-                    self.events.push(pending);
-                }
-                CommitWaitState::Lost | CommitWaitState::Unlogged => {}
+        for mut pending in std::mem::take(&mut self.events.pending) {
+            let (state, slot) = (self.event_state(&mut pending), pending.event.slot);
+            let is_released = state == CommitWaitState::Released;
+            if state == CommitWaitState::Held || is_released && stalled_slots.contains(&slot) {
+                stalled_slots.insert(slot);
+                self.events.pending.push(pending);
+                continue;
+            }
+            self.events.bytes -= pending.bytes();
+            if is_released {
+                committed.push(pending.event);
             }
         }
         committed
     }
 
+    /// How many events were dropped for lack of memory since the last call.
+    pub fn take_dropped_events(&mut self) -> u64 {
+        std::mem::take(&mut self.events.dropped)
+    }
+
     fn event_state(&self, pending: &mut PendingEvent) -> CommitWaitState {
         let slot = pending.event.slot;
-        let hold = match pending.wait {
-            Wait::Commit(hold) => hold,
-            Wait::Record(Some(transaction)) if self.holds_lock(&transaction) => return CommitWaitState::Held,
-            Wait::Record(_) if self.slot(slot).reign() != pending.reign => return CommitWaitState::Lost,
-            Wait::Record(_) => match self.standing {
-                Membership::Member { .. } => self.commit_hold_of(slot),
-                Membership::Lone | Membership::Reserved { .. } => self.hold_of_seen(&[slot]),
-            },
-        };
-        pending.wait = Wait::Commit(hold);
-        self.hold_state(hold)
+        if pending.wait.is_none() && self.slot(slot).reign() != pending.reign {
+            return CommitWaitState::Lost;
+        }
+        self.hold_state(*pending.wait.get_or_insert_with(|| match self.standing {
+            Membership::Member { .. } => self.commit_hold_of(slot),
+            Membership::Lone | Membership::Reserved { .. } => self.hold_of_seen(&[slot]),
+        }))
     }
 }
 
@@ -187,6 +231,29 @@ mod tests {
     }
 
     #[test]
+    fn a_write_just_before_a_lock_waits_for_that_transaction() {
+        let mut shard = shard_with("EA");
+        run(&mut shard, "MSET a 1 b 1");
+        let transaction = shard.new_transaction();
+        assert_eq!(shard.try_lock(transaction, &LockRequest::Slots(vec![key_slot(b"a")]), true), Ok(true));
+        write_log(&mut shard);
+        assert_eq!(committed(&mut shard), "set b");
+        shard.unlock(transaction);
+        assert_eq!(committed(&mut shard), "set a");
+    }
+
+    #[test]
+    fn events_beyond_the_limit_are_dropped_and_counted() {
+        let mut shard = shard_with("EA");
+        run(&mut shard, &format!("MSET {} 1 a 1 b 1", "k".repeat(EVENT_BYTES_MAX)));
+        write_log(&mut shard);
+        assert_eq!((shard.take_committed_events().len(), shard.take_dropped_events()), (1, 2));
+        run(&mut shard, "SET a 2");
+        write_log(&mut shard);
+        assert_eq!(committed(&mut shard), "set a");
+    }
+
+    #[test]
     fn an_event_waits_for_the_log_and_is_dropped_if_that_fails() {
         let mut shard = shard_with("EA");
         run(&mut shard, "SET a 1");
@@ -196,7 +263,7 @@ mod tests {
         assert_eq!(committed(&mut shard), "set a");
         run(&mut shard, "SET a 2");
         shard.lose_log();
-        assert_eq!((committed(&mut shard).as_str(), shard.events.len()), ("", 0));
+        assert_eq!((committed(&mut shard).as_str(), shard.events.bytes), ("", 0));
     }
 
     #[test]

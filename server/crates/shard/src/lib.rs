@@ -145,7 +145,7 @@ pub struct Shard {
     pub(crate) locks: transaction::Locks,
     pub(crate) blocked: blocking::Blocked,
     /// Keyspace events whose writes are not committed yet.
-    events: Vec<events::PendingEvent>,
+    events: events::EventQueue,
     pub(crate) turn: turn::Turn,
     pub(crate) peers: Vec<Peer>,
     /// Finds an entry of `peers`.
@@ -293,7 +293,7 @@ impl Shard {
             effects,
             locks: transaction::Locks::default(),
             blocked: blocking::Blocked::default(),
-            events: Vec::new(),
+            events: events::EventQueue::default(),
             options,
             standing: Membership::Lone,
             begun: None,

@@ -209,6 +209,7 @@ impl Shard {
             self.serve[index] = Serve::Locked;
             self.locks.holders.insert(index, transaction);
         }
+        self.hold_events(transaction);
         if let LockRequest::Slots(slots) = request {
             self.confirm_without_lease(slots);
         }
@@ -291,6 +292,7 @@ impl Shard {
     /// Releases a transaction's locks on this shard, if it has any.
     pub fn unlock(&mut self, transaction: TransactionId) {
         let Some(held) = self.locks.held.remove(&transaction) else { return };
+        self.release_events(transaction);
         for &index in &held.indices {
             self.locks.holders.remove(&index);
             if self.serve[index] == Serve::Locked {
@@ -356,6 +358,11 @@ impl Shard {
     /// The transaction that holds slots and whose request is being executed.
     pub(crate) fn acting_transaction(&self) -> Option<TransactionId> {
         self.locks.acting
+    }
+
+    /// The transaction that holds a slot.
+    pub(crate) fn holder_of(&self, slot: SlotId) -> Option<TransactionId> {
+        self.locks.holders.get(&self.index(slot)).copied()
     }
 
     /// Whether a request is being executed for a transaction that holds slots.

@@ -59,6 +59,8 @@ pub(crate) struct PubSub {
     pub(crate) overflows: AtomicU64,
     /// Messages that could not be forwarded, counted once per node that missed them.
     pub(crate) dropped: AtomicU64,
+    /// Keyspace events that were dropped because too many waited for their commit.
+    pub(crate) events_dropped: AtomicU64,
 }
 
 #[derive(Default)]
@@ -101,6 +103,11 @@ impl PubSub {
             };
             if is_wanted && !outbox.add(message) {
                 self.dropped.fetch_add(1, Ordering::Relaxed);
+                if outbox.is_warning_due() {
+                    tracing::warn!(
+                        "dropping messages for node {node}: they are published faster than it takes them"
+                    );
+                }
             }
         }
         let Message { is_sharded, channel, payload } = message;

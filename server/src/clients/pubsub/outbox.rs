@@ -9,6 +9,8 @@
 //! | 4 | length of the payload, little endian |
 //! | | channel, then payload |
 
+use std::time::{Duration, Instant};
+
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -19,6 +21,9 @@ const HEADER_BYTES: usize = 9;
 
 /// An outbox that holds this much accepts no further message.
 const FULL_BYTES: usize = 32 * 1024 * 1024;
+
+/// The least time between two warnings about one outbox.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The longest batch: an outbox that was almost full, and the longest message.
 pub(crate) const BATCH_BYTES_MAX: usize = FULL_BYTES + HEADER_BYTES + 2 * limits::BULK_BYTES_MAX as usize;
@@ -34,6 +39,7 @@ pub(crate) struct Outbox {
 struct State {
     batch: Vec<u8>,
     is_closed: bool,
+    warned_at: Option<Instant>,
 }
 
 impl Outbox {
@@ -53,6 +59,16 @@ impl Outbox {
         batch.extend_from_slice(message.channel);
         batch.extend_from_slice(message.payload);
         true
+    }
+
+    /// Whether the caller should log that the outbox is full.
+    pub(super) fn is_warning_due(&self) -> bool {
+        let warned_at = &mut self.state.lock().warned_at;
+        let is_due = warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
+        if is_due {
+            *warned_at = Some(Instant::now());
+        }
+        is_due
     }
 
     /// The node has left the cluster.

@@ -221,9 +221,12 @@ impl Client {
     fn drain_pending(&self, replies: &mut Vec<u8>) {
         self.pushes.change(|state| {
             (state.is_woken, state.writing_bytes) = (false, 0);
-            let mut before = Vec::new();
-            self.encode_invalidations(&state.invalidations.take_undeferred(), &mut before);
-            replies.splice(0..0, before);
+            // With RESP2, one of the replies may be the confirmation that starts subscriber mode.
+            if self.version() == Version::Resp3 {
+                let mut before = Vec::new();
+                self.encode_invalidations(&state.invalidations.take_undeferred(), &mut before);
+                replies.splice(0..0, before);
+            }
             self.encode_invalidations(&std::mem::take(&mut state.invalidations), replies);
             replies.extend(std::mem::take(&mut state.messages));
         });

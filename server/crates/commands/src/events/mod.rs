@@ -29,6 +29,11 @@ pub struct KeyEvent {
 }
 
 impl KeyEvent {
+    /// The key that it is about.
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+
     /// Calls `publish` with the channel and the payload of each message that announces the event.
     pub fn messages(&self, classes: EventClasses, mut publish: impl FnMut(&[u8], &[u8])) {
         let name = self.name.to_ascii_lowercase();

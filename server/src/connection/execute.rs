@@ -363,7 +363,7 @@ impl Connection {
             }
             Rejection::NoAuth => self.reject(spec, "NOAUTH Authentication required."),
             Rejection::Loading => self.reject(spec, LOADING),
-            Rejection::Busy => self.reject(spec, &self.handle.node.scripts.running.busy_error()),
+            Rejection::Busy => self.reject(spec, self.handle.node.scripts.running.busy_error()),
             Rejection::CrossSlot => self.reject(spec, CROSS_SLOT),
         }
     }

@@ -156,7 +156,7 @@ impl Inline {
     }
 
     /// Goes on under locks, so that it can wait and use other shards.
-    pub(super) fn to_coordinator(&mut self, caller: Caller) -> Box<Coordinator> {
+    pub(super) fn continue_locked(&mut self, caller: Caller) -> Box<Coordinator> {
         let (here, is_unused) = (self.handle.id, self.slots.is_empty() && !self.is_all);
         if is_unused && self.lock.is_none() {
             // There is nothing to lock yet.

@@ -165,7 +165,7 @@ impl Host<'_> {
     fn take_locks(&mut self) {
         if let Transaction::Inline(inline) = self.transaction {
             self.locked.extend(&inline.slots);
-            *self.transaction = Transaction::Locked(inline.to_coordinator(self.caller));
+            *self.transaction = Transaction::Locked(inline.continue_locked(self.caller));
             if let Transaction::Locked(c) = self.transaction {
                 c.writes = !self.program.is_read_only;
             }
@@ -441,7 +441,7 @@ impl carousel_script::Host for Host<'_> {
         }
         let running = &self.handle.node.scripts.running;
         let name =
-            if let Code::Function(function) = &self.program.code { Some(&*function.name()) } else { None };
+            if let Code::Function(function) = &self.program.code { Some(function.name()) } else { None };
         let run = self
             .registration
             .get_or_insert_with(|| running.register(name, self.command.argv(), elapsed, self.has_written));

@@ -67,7 +67,7 @@ pub(crate) async fn execute(
         Transaction::Inline(inline) if inline.lock.is_none() => inline.end(),
         mut other => {
             let mut coordinator = match other {
-                Transaction::Inline(ref mut inline) => inline.to_coordinator(caller),
+                Transaction::Inline(ref mut inline) => inline.continue_locked(caller),
                 Transaction::Locked(coordinator) => coordinator,
             };
             coordinator.script_lock = script_lock;

@@ -27,7 +27,8 @@ impl Connection {
         if let Some(wakeups) = start_wakeups() {
             R::spawn(wakeups);
         }
-        poll_fn(|context| Poll::Ready(self.session.client.attach_task(context.waker()))).await;
+        let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+        self.session.client.attach_task(&task);
     }
 
     /// Reads from the client, and writes its pushes until input arrives.

@@ -63,10 +63,12 @@ pub(crate) struct PubSub {
     pub(crate) events_dropped: AtomicU64,
 }
 
+type SubscribersByName = HashMap<Box<[u8]>, Vec<Arc<Client>>>;
+
 #[derive(Default)]
 struct State {
     /// By kind and name, the subscribers in the order of their ids.
-    names: [HashMap<Box<[u8]>, Vec<Arc<Client>>>; 3],
+    names: [SubscribersByName; 3],
     /// By client id. Each has at least one subscription.
     subscribers: BTreeMap<u64, Subscriber>,
     outboxes: BTreeMap<NodeId, Arc<Outbox>>,

@@ -95,7 +95,13 @@ impl Plant {
                 unreachable!("storage is not simulated here")
             }
             Self::RestartReusesEpoch => &[(Kill, 10)],
-            Self::Core(Bug::LeaseWithStaleMap | Bug::NoLeaseWait) => {
+            // The lease must outlast the 300 ms for which a recovery waits for a late report anyway.
+            Self::Core(Bug::NoLeaseWait) => {
+                (scenario.nodes, scenario.lease_ms, scenario.fault_ns) = (5, 600, 1_200 * MS);
+                scenario.think_ns = 40 * MS;
+                &[(RenewalsOnly, 1)]
+            }
+            Self::Core(Bug::LeaseWithStaleMap) => {
                 (scenario.nodes, scenario.fault_ns) = (5, 1_200 * MS);
                 &[(RenewalsOnly, 1)]
             }

@@ -71,6 +71,25 @@ fn a_damaged_stream_is_refused_or_can_be_dumped_again() {
 }
 
 #[test]
+fn a_node_that_repeats_a_long_name_very_often_is_refused() {
+    let payload = |entries: u8| {
+        // The counts, one name of 5,000 bytes, and entries that have it with the value 7.
+        let mut items =
+            [&[entries, 1, 0, 1, 1, 1, 0xf0, 0x88, 0x13, 0, 0][..], &[b'n'; 5000], &[0x27, 0x8d, 0, 1]]
+                .concat();
+        (0..entries).for_each(|seq| items.extend([2, 1, 0, 1, seq, 1, 7, 1, 4, 1]));
+        let len = items.len() as u32 + 7;
+        let node = [&len.to_le_bytes()[..], &[0xff, 0xff], &items, &[0xff]].concat();
+        let base = (1u128 << 64).to_be_bytes();
+        sealed(&[&[15, 1, 16][..], &base, &[0x80], &len.to_be_bytes(), &node, &[entries, 2, 0, 0]].concat())
+    };
+    let mut shard = TestShard::new();
+    assert_eq!(restore(&mut shard, "few", "0", &payload(3), ""), "OK");
+    assert!(restore(&mut shard, "many", "0", &payload(60), "").contains("too long"));
+    shard.check("XLEN few => :3\nEXISTS many => :0");
+}
+
+#[test]
 fn long_streams_and_hashes_with_expiries_are_dumped_in_pieces() {
     let mut shard = TestShard::new();
     for number in 0..40 {

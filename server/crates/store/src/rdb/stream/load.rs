@@ -11,6 +11,14 @@ use super::super::read::Reader;
 use super::{DELETED, SAME_NAMES, UNKNOWN};
 use crate::structures::stream::{ConsumerTimes, Delivery, GroupCursor, StreamHeader, StreamId};
 
+/// Unless it is configured otherwise, Redis puts a second entry only into a node that stays below this size.
+const USUAL_NODE_BYTES: usize = 4096;
+/// How many times its own bytes a node's shared names may take when they are written out. A usual node has at most 100
+/// entries, so it never gets there.
+const GROWTH_MAX: usize = 128;
+/// The same for names that are longer than a usual node.
+const LONG_NAMES_GROWTH_MAX: usize = 4;
+
 /// A part of a stream. Entries come first, by ascending id; then the header; then each group, followed by its consumers,
 /// each followed by its pending entries. No name or id comes twice.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -73,9 +81,13 @@ fn node(base: StreamId, bytes: &[u8], seen: &mut Seen, put: &mut Put<'_>) -> Res
     let mut items = Listpack::new(bytes)?;
     let (mut live, mut deleted, name_count) = (count(&mut items)?, count(&mut items)?, count(&mut items)?);
     let names = items.clone();
+    let mut name_bytes = 0;
     for _ in 0..name_count {
-        items.required()?;
+        name_bytes += items.required()?.as_bytes().len();
     }
+    // The shared names are written out for each entry that has them, so a small node can stand for very many bytes.
+    let growth_max = if name_bytes > USUAL_NODE_BYTES { LONG_NAMES_GROWTH_MAX } else { GROWTH_MAX };
+    let mut name_bytes_left = bytes.len().saturating_mul(growth_max);
     require(count(&mut items)? == 0)?;
     while live > 0 || deleted > 0 {
         let flags = integer(&mut items)?;
@@ -85,6 +97,9 @@ fn node(base: StreamId, bytes: &[u8], seen: &mut Seen, put: &mut Put<'_>) -> Res
         let left = if is_live { &mut live } else { &mut deleted };
         *left = left.checked_sub(1).ok_or(LoadError::Format)?;
         let fields = if has_same_names { name_count } else { count(&mut items)? };
+        if is_live && has_same_names {
+            name_bytes_left = name_bytes_left.checked_sub(name_bytes).ok_or(LoadError::TooLong)?;
+        }
         let mut names = names.clone();
         for _ in 0..fields {
             let name = if has_same_names { names.required()? } else { items.required()? };

@@ -54,11 +54,14 @@ impl Shard {
         let Some(unix_ms) = self.probe(now, slot, copies as u8, arrived_ns) else {
             return Err(Refusal::Park(NOT_CONFIRMED.into()));
         };
-        // Only the primary can expire a key, so its clock decides, and a key that is due is read there.
+        // Only the primary can expire a key or a field, so its clock decides, and a key with either due is read there.
         let is_due = |index: usize| {
             let key = request.argv.get(index);
             let at = self.tables.key_at(slot, request.database, key);
-            self.tables.peek(at, key, unix_ms).is_none() && self.tables.peek(at, key, 0).is_some()
+            match self.tables.peek(at, key, unix_ms) {
+                Some(entry) => entry.expiring_hash().is_some_and(|hash| hash.has_due(unix_ms)),
+                None => self.tables.peek(at, key, 0).is_some(),
+            }
         };
         if request.spec.key_indices(request.argv).any(is_due) {
             return Err(self.moved(slot));

@@ -92,7 +92,7 @@ fn add_effect(sum: &mut u128, database: Database, effect: Effect<'_>, hasher: &K
         Effect::HashExpire { pairs, .. } => {
             return pairs.pairs().for_each(|(at_ms, field)| add(b'f', field, at_ms));
         }
-        Effect::Stream { change, .. } => return add_stream_change(change, &mut add),
+        Effect::Stream { change, .. } => return add_stream_change(change, add),
         other => (other, 0),
     };
     if let Effect::Set { expire_at_ms: Some(at_ms), .. }
@@ -126,7 +126,7 @@ fn add_effect(sum: &mut u128, database: Database, effect: Effect<'_>, hasher: &K
 }
 
 /// Adds the entries, the header, a group, a consumer or the pending entries that one change of a walk brings.
-fn add_stream_change(change: StreamChange<'_>, add: &mut dyn FnMut(u8, &[u8], &[u8])) {
+fn add_stream_change(change: StreamChange<'_>, mut add: impl FnMut(u8, &[u8], &[u8])) {
     let numbers =
         |numbers: &[u64]| numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<_>>();
     let names = |group: &[u8], consumer: &[u8]| [&numbers(&[group.len() as u64]), group, consumer].concat();

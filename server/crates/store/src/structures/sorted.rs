@@ -209,13 +209,13 @@ mod tests {
             let roll = hasher.hash(&step.to_le_bytes());
             let item = (roll >> 16) % 1500;
             let at = sorted.seek(|held| *held < item);
-            let is_growing = step / 3000 % 2 == 0;
-            if roll % 2003 == 0 {
+            let is_growing = (step / 3000).is_multiple_of(2);
+            if roll.is_multiple_of(2003) {
                 let mut seen = 0;
                 sorted.remove_before(at, |_| seen += 1);
                 assert_eq!(seen, model.range(..item).count());
                 model = model.split_off(&item);
-            } else if is_growing == (roll % 8 > 0) {
+            } else if is_growing != roll.is_multiple_of(8) {
                 if model.insert(item) {
                     sorted.insert(at, item);
                 }
@@ -226,7 +226,7 @@ mod tests {
                 (sorted.len(), sorted.first(), sorted.last()),
                 (model.len(), model.first(), model.last())
             );
-            if step % 50 == 0 {
+            if step.is_multiple_of(50) {
                 let at = sorted.seek(|held| *held < item);
                 assert!(sorted.iter_from(at).eq(model.range(item..)));
                 assert!(sorted.iter_before(at).eq(model.range(..item).rev()));

@@ -40,7 +40,7 @@ fn random_changes_agree_with_a_tree() {
             }
             1..250 => assert_eq!(stream.remove(some), model.remove(&some).is_some()),
             _ => {
-                last = if roll % 3 == 0 {
+                last = if roll.is_multiple_of(3) {
                     StreamId { ms: last.ms + roll % 500 + 1, seq: 0 }
                 } else {
                     last.next().unwrap()
@@ -53,7 +53,7 @@ fn random_changes_agree_with_a_tree() {
         assert_eq!(entries.len(), model.len());
         assert_eq!(entries.last().map(read), model.last_key_value().map(owned));
         assert_eq!(entries.get(some).map(read), model.get_key_value(&some).map(owned));
-        if step % 200 == 0 {
+        if step.is_multiple_of(200) {
             assert!(entries.iter_from(some).map(read).eq(model.range(some..).map(owned)));
             assert!(entries.iter_back_from(some).map(read).eq(model.range(..=some).rev().map(owned)));
         }

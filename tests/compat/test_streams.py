@@ -73,6 +73,22 @@ def test_a_group_read_of_several_streams_delivers_nothing_if_one_lacks_the_group
         assert reader.reply().startswith(b"-NOGROUP No such key 'c'")
 
 
+def test_groups_are_not_created_above_maxmemory(node):
+    with Raw(node.port) as raw:
+        raw.call("FLUSHALL")
+        assert raw.call("XGROUP", "CREATE", "s", "old", 0, "MKSTREAM") == OK
+        assert raw.call("CONFIG", "SET", "maxmemory", 1) == OK
+        create = ["XGROUP", "CREATE", "s", "new", 0]
+        try:
+            eventually("the limit holds", lambda: raw.call("XADD", "s", "*", "f", "v").startswith(b"-OOM"))
+            assert raw.call(*create).startswith(b"-OOM")
+            assert b"OOM" in b"".join(pipeline(raw, [["MULTI"], create, ["EXEC"]]))
+            assert b"OOM" in raw.call("EVAL", "return redis.call('XGROUP', 'CREATE', KEYS[1], 'new', 0)", 1, "s")
+            assert raw.call("XGROUP", "DESTROY", "s", "old") == b":1\r\n"
+        finally:
+            assert raw.call("CONFIG", "SET", "maxmemory", 0) == OK
+
+
 def test_fields_expire_although_nobody_looks(node):
     with Raw(node.port) as raw:
         raw.call("FLUSHALL")

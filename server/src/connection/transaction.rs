@@ -148,7 +148,8 @@ impl Connection {
             Queued::Commands(commands) => commands,
         };
         // As in Redis, the memory check comes before the check of watched keys.
-        let growing = commands.iter().filter(|command| command.spec.flags.contains(Flags::DENYOOM));
+        let growing =
+            commands.iter().filter(|command| command.spec.flags_for(command.argv()).contains(Flags::DENYOOM));
         if let Err(text) = self.handle.make_room(now, growing.flat_map(OwnedCommand::slots)) {
             self.handle.metrics.command_not_executed(spec.id.into());
             return self.abort(spec, &text);

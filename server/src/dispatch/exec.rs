@@ -127,7 +127,9 @@ impl Exec {
             if self.is_all {
                 core.admit_to_all().map_err(refused)?;
             }
-            let grows = self.commands().any(|command| command.spec.flags.contains(Flags::DENYOOM));
+            let grows = self
+                .commands()
+                .any(|command| command.spec.flags_for(command.argv()).contains(Flags::DENYOOM));
             let has_room = match bytes <= limits::WRITE_ARGUMENTS_BYTES_MAX {
                 true if writes => {
                     handle.reserve_log(core.turn_log_bytes() + bytes + core.log_bytes_left(grows))

@@ -177,7 +177,7 @@ pub(super) fn needs_of(handle: &ShardHandle, command: &OwnedCommand, needs: &mut
         let (own, need) =
             (Need::of(command.spec, record_bytes(command, slots)), needs.entry(shard).or_default());
         need.log_bytes += own.log_bytes;
-        need.grows |= own.grows;
+        need.grows |= command.spec.flags_for(command.argv()).contains(Flags::DENYOOM);
         need.flushes |= own.flushes;
     }
 }

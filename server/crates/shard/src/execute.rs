@@ -62,8 +62,9 @@ impl Shard {
         self.check_lease(now);
         self.admit(request.slot, write)?;
         if write {
-            self.make_room_for(now, request.spec, &room)?;
-            self.admit_by_replicas(request.spec, request.slot)?;
+            let flags = request.spec.flags_for(request.argv);
+            self.make_room_for(now, flags, &room)?;
+            self.admit_by_replicas(flags, request.slot)?;
             self.admit_alone(|| filled_slots(request.spec, request.argv))?;
         }
         let taken = if write { self.take_room(request, 1, &room)? } else { 0 };
@@ -96,8 +97,9 @@ impl Shard {
         self.check_lease(now);
         slots.iter().try_for_each(|slot| self.admit(*slot, write))?;
         if write {
-            self.make_room_for(now, request.spec, &room)?;
-            self.admit_by_replicas(request.spec, request.slot)?;
+            let flags = request.spec.flags_for(request.argv);
+            self.make_room_for(now, flags, &room)?;
+            self.admit_by_replicas(flags, request.slot)?;
             self.admit_alone(|| filled_slots(request.spec, request.argv))?;
         }
         let taken = if write { self.take_room(request, slots.len(), &room)? } else { 0 };
@@ -195,7 +197,7 @@ impl Shard {
         }
         let records = (request.argv.len() + slots) * limits::RECORD_OVERHEAD_BYTES;
         let bytes = self.turn_log_bytes() + arguments + records;
-        let left = self.log_bytes_left(request.spec.flags.contains(Flags::DENYOOM));
+        let left = self.log_bytes_left(request.spec.flags_for(request.argv).contains(Flags::DENYOOM));
         room(bytes + left).map_err(|text| Refusal::Answer(text.into()))?;
         Ok(bytes)
     }

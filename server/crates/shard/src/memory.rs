@@ -6,7 +6,7 @@ mod room;
 pub(crate) mod share;
 
 use carousel_commands::{Evicted, EvictionRules, Now, OUT_OF_MEMORY, Removal, Scope, StepBounds, Tracking};
-use carousel_protocol::command_table::{CommandSpec, Flags};
+use carousel_protocol::command_table::Flags;
 use carousel_protocol::{ShardId, SlotId};
 use carousel_store::Packing;
 
@@ -99,10 +99,10 @@ impl Shard {
     pub(crate) fn make_room_for(
         &mut self,
         now: Now,
-        spec: &CommandSpec,
+        flags: Flags,
         room: &dyn Fn(usize) -> Result<(), &'static str>,
     ) -> Result<(), Refusal> {
-        if spec.flags.contains(Flags::DENYOOM) { self.make_room(now, room) } else { Ok(()) }
+        if flags.contains(Flags::DENYOOM) { self.make_room(now, room) } else { Ok(()) }
     }
 
     /// Makes room where more memory is used than may be.
@@ -126,8 +126,8 @@ impl Shard {
 
     /// Refuses a command that may need more memory than a replica of its slot has. Not within a transaction, which has asked before.
     #[inline]
-    pub(super) fn admit_by_replicas(&self, spec: &CommandSpec, slot: SlotId) -> Result<(), Refusal> {
-        match self.has_full_replica(slot) && spec.flags.contains(Flags::DENYOOM) && self.may_serve_blocked() {
+    pub(super) fn admit_by_replicas(&self, flags: Flags, slot: SlotId) -> Result<(), Refusal> {
+        match self.has_full_replica(slot) && flags.contains(Flags::DENYOOM) && self.may_serve_blocked() {
             true => Err(Refusal::Answer(OUT_OF_MEMORY.into())),
             false => Ok(()),
         }

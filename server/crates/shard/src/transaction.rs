@@ -261,7 +261,7 @@ impl Shard {
     pub fn has_memory_for(&mut self, now: Now, spec: &CommandSpec) -> bool {
         let bytes_max = self.record_bytes_max();
         let reserve_log = |bytes| if bytes <= bytes_max { Ok(()) } else { Err("") };
-        self.make_room_for(now, spec, &reserve_log).is_ok()
+        self.make_room_for(now, spec.flags, &reserve_log).is_ok()
     }
 
     /// Whether a pending lock request has one of the requested slots.

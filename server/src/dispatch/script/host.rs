@@ -298,7 +298,7 @@ impl Host<'_> {
     ) -> Result<(), Cow<'static, str>> {
         let is_first_write = is_write(spec) && !self.is_admitted;
         if is_first_write
-            && spec.flags.contains(Flags::DENYOOM)
+            && spec.flags_for(argv).contains(Flags::DENYOOM)
             && !self.program.has_flags
             && self.is_out_of_memory(&slots_of(spec, argv))
         {
@@ -374,7 +374,8 @@ fn reserve_log(
     argv: Argv<'_>,
 ) -> Result<(), Refusal> {
     let bytes = argv.parts().0.len() + 2 * argv.len() * limits::RECORD_OVERHEAD_BYTES;
-    let bytes = core.turn_log_bytes() + bytes + core.log_bytes_left(spec.flags.contains(Flags::DENYOOM));
+    let bytes =
+        core.turn_log_bytes() + bytes + core.log_bytes_left(spec.flags_for(argv).contains(Flags::DENYOOM));
     handle.reserve_log(bytes).map_err(|text| Refusal::Answer(text.into()))
 }
 

@@ -3,7 +3,8 @@
 use carousel_protocol::Database;
 
 use super::host::{check_host_name, parse_addresses, parse_host};
-use super::spec::{Kind, SettingSpec};
+pub use super::page::markdown;
+pub use super::spec::{Kind, SettingSpec};
 use super::values::{any, no_space, not_empty};
 use super::{
     AppendFsync, CrossSlot, DebugCommand, EndpointType, EvictionPolicy, LogLevel, Percentiles, Pinning,

@@ -11,7 +11,7 @@
 //! - A copy that is being built beside the old one is not given: the log is kept from where its building began, and those
 //!   records are replayed from there.
 //! - A transaction that holds the slot may yet come to nothing. So nothing counts before all of them have ended; see
-//!   [`Stage`](SERVER::worker::Stage).
+//!   `Stage`.
 //! - A copy that is replaced or dropped while its slot is walked makes that slot begin anew.
 //!
 //! Where there is no log to tell the rest, the checkpoint does: it also has what changes in slots that were walked already, until

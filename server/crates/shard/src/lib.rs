@@ -370,7 +370,7 @@ impl Shard {
         counted
     }
 
-    /// The slot of that index; see [`Self::index`].
+    /// The slot of that index; see `index`.
     pub fn slot_at(&self, index: usize) -> SlotId {
         self.tables.local_slots().slot_at(index).expect("indices come from slots")
     }

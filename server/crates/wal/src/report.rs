@@ -58,7 +58,7 @@ pub fn append_start(out: &mut Vec<u8>, incarnation: Incarnation) {
     append_record(out, &mark(RecordKind::Start, incarnation), &[]);
 }
 
-/// Appends the record that ends a log at a clean stop: see [`Log::close`].
+/// Appends the record that ends a log at a clean stop: see [`Log::close`](crate::Log::close).
 pub fn append_clean_stop(out: &mut Vec<u8>, incarnation: Incarnation) {
     append_record(out, &mark(RecordKind::CleanStop, incarnation), &[]);
 }

@@ -1,7 +1,7 @@
 //! Keys of the databases beside the first.
 //!
 //! A slot's keys of database 0 are in a table that is always there, and is found in one step: nothing else is on the hot
-//! path. The tables of another database are made with its first key, [`GROUP`] neighbouring slots at a time, so that a
+//! path. The tables of another database are made with its first key, `GROUP` neighbouring slots at a time, so that a
 //! database costs nothing until it is used, and then some KiB.
 
 use carousel_protocol::Database;

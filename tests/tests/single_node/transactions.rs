@@ -587,6 +587,8 @@ async fn a_client_that_has_gone_before_it_is_among_those_who_wait_takes_nothing(
                 Err(format!("{clients:?}"))
             })
             .await;
+            // A command that executes within 10 ms of its arrival is served even if its client has closed its side.
+            tokio::time::sleep(std::time::Duration::from_millis(11)).await;
             drop(gone);
             assert_eq!(client.call("RPUSH queue job").await, Reply::Integer(1));
             assert_eq!(copier.reply().await, Reply::Integer(1));

@@ -22,7 +22,7 @@ use super::node_rpc::NodeStats;
 use super::probe::call_within;
 use super::run::Control;
 use super::status::notes;
-use crate::config::{ClusterState, ConfigCommand, ConfigReply, Quorums, apply};
+use crate::config::{ClusterState, ConfigCommand, ConfigReply, PEER_VERSION, Quorums, apply};
 use crate::control_request::QuorumOptions;
 use crate::placement::{PlacementMember, initial_placement};
 use crate::raft::CreateError;
@@ -82,7 +82,8 @@ impl Control {
         let cluster_id = NodeId(crate::random::random_bytes());
         let placed_on = holder.map_or(nodes, std::slice::from_ref);
         let placement: Vec<_> = placed_on.iter().map(placement_member).collect();
-        let command = ConfigCommand::CreateSeeded {
+        let command = ConfigCommand::CreateVersioned {
+            peer_version: PEER_VERSION,
             hash_seed: self.view.hash_seed(),
             cluster_id,
             members: nodes.iter().map(|node| node.spec.clone()).collect(),

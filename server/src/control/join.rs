@@ -18,7 +18,11 @@ use super::probe::{Probe, call_within, probe, release, reserve};
 use super::reservation::RESERVATION;
 use super::run::Control;
 use super::status::notes;
-use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberChange, MemberSpec, host_port};
+use super::upgrade::check_newcomer;
+use crate::config::{
+    ClusterState, ConfigCommand, ConfigReply, MemberChange, MemberSpec, PEER_VERSION, PEER_VERSION_MIN,
+    host_port,
+};
 use crate::peer::rpc::RpcError;
 use crate::raft::PeerCallError;
 use crate::settings::HostPort;
@@ -49,7 +53,8 @@ impl Control {
         let state = self.group.state().borrow().clone();
         Probe {
             carousel_version: env!("CARGO_PKG_VERSION").into(),
-            peer_protocol: crate::peer::hello::VERSION,
+            peer_protocol: PEER_VERSION_MIN,
+            peer_protocol_max: PEER_VERSION,
             id: self.me.to_string(),
             peer_port: spec.peer_port,
             shards: spec.shards,
@@ -98,13 +103,7 @@ impl Control {
                      empty data directory"
                 ));
             }
-            if probed.peer_protocol != crate::peer::hello::VERSION {
-                return Err(format!(
-                    "ERR {address} speaks peer protocol {}, this node {}: use the same release on all nodes",
-                    probed.peer_protocol,
-                    crate::peer::hello::VERSION
-                ));
-            }
+            check_newcomer(&self.group.state().borrow(), &address, &probed)?;
             if probed.databases != settings.databases {
                 return Err(format!(
                     "ERR {address} has {} databases, this node {}: start it with --databases {1}, or keys of the others could not \

@@ -36,6 +36,7 @@ mod seeds;
 pub mod service_manager;
 mod status;
 mod stop_signals;
+mod upgrade;
 
 pub use activate::FoundOnDisk;
 pub use node_rpc::{NodeReply, NodeRequest};

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::controller::Input;
 use super::pubsub::{Chunk, Receiver};
-use crate::config::SlotRange;
+use crate::config::{PEER_VERSION, SlotRange};
 use crate::limits;
 use crate::metrics::ShardMetrics;
 use crate::node::NodeView;
@@ -41,6 +41,8 @@ pub enum NodeRequest {
     Publish(Chunk),
     /// Which version of the cluster's state are your function libraries from?
     FunctionsVersion,
+    /// Which is the newest peer protocol that you speak?
+    PeerVersion,
 }
 
 /// The answer.
@@ -58,6 +60,8 @@ pub enum NodeReply {
     Published(bool),
     /// To [`NodeRequest::FunctionsVersion`].
     FunctionsVersion(u64),
+    /// To [`NodeRequest::PeerVersion`].
+    PeerVersion(u16),
 }
 
 /// Sums over a node's shards.
@@ -112,6 +116,7 @@ pub(super) fn node_handler(
                 Ok(NodeRequest::FunctionsVersion) => {
                     NodeReply::FunctionsVersion(view.scripts.state_version())
                 }
+                Ok(NodeRequest::PeerVersion) => NodeReply::PeerVersion(PEER_VERSION),
                 Err(error) => NodeReply::NotUnderstood(error.to_string()),
             })
         })

@@ -20,8 +20,11 @@ const REPLY_BYTES_MAX: usize = 1024 * 1024;
 pub struct Probe {
     /// Its software's version.
     pub carousel_version: String,
-    /// Version of its peer protocol.
+    /// The oldest peer protocol that it speaks.
     pub peer_protocol: u16,
+    /// The newest one; 0 if it speaks only one.
+    #[serde(default)]
+    pub(super) peer_protocol_max: u16,
     /// Node id, 40 hex digits.
     pub id: String,
     /// The peer port that it announces.

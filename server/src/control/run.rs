@@ -202,6 +202,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     control.use_seeds().await;
     tokio::spawn(control.clone().note_own_address());
     tokio::spawn(super::hash_seed::keep_hash_seed(control.clone()));
+    tokio::spawn(control.clone().raise_peer_version());
     let (registering, channel, note) =
         (control.clone(), (to_controller.clone(), inputs), found.dir().registration_note());
     tokio::spawn(async move {

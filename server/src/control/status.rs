@@ -25,7 +25,7 @@ const WAY_OUT: &str =
 impl Control {
     pub(super) async fn status(&self) -> StatusReport {
         let state = self.group.state().borrow().clone();
-        let stats = self.stats(&state).await;
+        let (stats, upgrade) = tokio::join!(self.stats(&state), self.upgrade_note(&state));
         let unreachable = self.group.unreachable().borrow().clone();
         let starting: BTreeSet<_> =
             stats.iter().filter(|(_, stats)| !stats.has_begun).map(|(id, _)| *id).collect();
@@ -49,7 +49,7 @@ impl Control {
             slots_served: u32::from(SlotId::COUNT) - down,
             slots_down,
             rebalance,
-            notes: [notes(&state), self.warnings(&state, &stats)].concat(),
+            notes: [notes(&state), self.warnings(&state, &stats), Vec::from_iter(upgrade)].concat(),
             waits: self.was_member && state.cluster_id.is_none(),
         };
         let read_quorum = state.read_quorum_of(usize::from(state.replicas).min(state.members.len())) as u8;

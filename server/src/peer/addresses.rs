@@ -40,6 +40,11 @@ impl AddressBook {
         Self { state, entries: Mutex::default() }
     }
 
+    /// The peer protocol to dial with.
+    pub(super) fn peer_version(&self) -> u16 {
+        self.state.borrow().peer_version()
+    }
+
     /// The address to dial.
     pub(crate) fn current(&self, node: NodeId) -> Option<String> {
         let registered = self.registered(node);

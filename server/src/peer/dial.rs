@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::addresses::AddressBook;
-use super::handshake::{HandshakeError, introduce};
+use super::handshake::{HandshakeError, introduce_as};
 use super::hello::{Hello, RpcHello, ShardLinkHello};
 use super::resolve::Resolver;
 use super::rpc::RpcError;
@@ -127,7 +127,8 @@ impl Dialer {
             Err(_) => return Err(failed(format!("no connection in {CONNECT_TIMEOUT:?}"))),
         };
         stream.set_nodelay(true).map_err(|error| failed(error.to_string()))?;
-        match timeout(HELLO_TIMEOUT, introduce(&mut stream, hello, self.guard())).await {
+        let version = self.addresses().peer_version();
+        match timeout(HELLO_TIMEOUT, introduce_as(&mut stream, version, hello, self.guard())).await {
             Ok(Ok(is_proven)) => Ok(Connection { stream, is_proven }),
             Ok(Err(HandshakeError::Secret(mismatch))) => {
                 let error = RpcError::Secret { address: address.into(), mismatch };

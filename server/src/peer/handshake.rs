@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::hello::Hello;
 use super::secret::{Guard, Nonce, Proof, Shown};
+use crate::config::PEER_VERSION_MIN;
 
 /// No message of a handshake is longer.
 const MESSAGE_BYTES_MAX: usize = 128;
@@ -92,7 +93,20 @@ pub async fn introduce<S>(stream: &mut S, hello: &Hello, guard: &Guard) -> Resul
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    stream.write_all(&hello.encode()).await?;
+    introduce_as(stream, PEER_VERSION_MIN, hello, guard).await
+}
+
+/// [`introduce`] for a member of a cluster that uses this peer protocol. A build that does not speak it refuses the connection.
+pub(super) async fn introduce_as<S>(
+    stream: &mut S,
+    version: u16,
+    hello: &Hello,
+    guard: &Guard,
+) -> Result<bool, HandshakeError>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
+    stream.write_all(&hello.encode_as(version)).await?;
     let mut reply = receive(stream).await?;
     let mut challenged = None;
     if let (Reply::Challenge(theirs), Some(secret)) = (&reply, guard.secret()) {

@@ -9,6 +9,8 @@
 //!
 //! The first eight bytes keep their meaning in every later version, so that any two versions can at least tell
 //! each other apart.
+//!
+//! The dialler states the version that its cluster uses. The listener accepts every version that its build speaks.
 
 use std::io;
 use std::time::Duration;
@@ -18,11 +20,12 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::HELLO_BYTES_MAX;
+use crate::config::{PEER_VERSION, PEER_VERSION_MIN};
 
 /// First bytes of every connection.
 pub const MAGIC: [u8; 4] = *b"CRSL";
-/// Version of what follows on the connection.
-pub const VERSION: u16 = 2;
+/// The newest version of what follows on the connection.
+pub const VERSION: u16 = PEER_VERSION;
 /// Bytes before the body.
 pub const PRELUDE_BYTES: usize = 8;
 
@@ -84,7 +87,7 @@ pub enum HelloError {
     Magic,
     /// A node of another version.
     #[error(
-        "the other side speaks peer protocol version {theirs}, this node {VERSION}: stop all nodes of the cluster, upgrade all of them, and start them again"
+        "the other side speaks peer protocol version {theirs}, this node {PEER_VERSION_MIN} to {VERSION}. Upgrade the older node. An upgrade from version 1 needs all nodes stopped"
     )]
     Version {
         /// What the other side said.
@@ -140,13 +143,17 @@ impl Hello {
         }
     }
 
-    /// The frame's bytes.
+    /// The frame's bytes in the oldest version, which every listener accepts.
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_as(PEER_VERSION_MIN)
+    }
+
+    pub(super) fn encode_as(&self, version: u16) -> Vec<u8> {
         let body = postcard::to_stdvec(self).expect("a hello always encodes");
         assert!(body.len() <= HELLO_BYTES_MAX, "ids, numbers and addresses stay below the limit");
         let mut out = Vec::with_capacity(PRELUDE_BYTES + body.len());
         out.extend(MAGIC);
-        out.extend(VERSION.to_le_bytes());
+        out.extend(version.to_le_bytes());
         out.extend((body.len() as u16).to_le_bytes());
         out.extend(body);
         out
@@ -191,7 +198,7 @@ fn check_prelude(prelude: &[u8; PRELUDE_BYTES]) -> Result<usize, HelloError> {
         return Err(HelloError::Magic);
     }
     let theirs = u16::from_le_bytes([v0, v1]);
-    if theirs != VERSION {
+    if !(PEER_VERSION_MIN..=VERSION).contains(&theirs) {
         return Err(HelloError::Version { theirs });
     }
     let body_bytes = usize::from(u16::from_le_bytes([l0, l1]));
@@ -254,6 +261,14 @@ mod tests {
             bytes[..valid].copy_from_slice(&start[..valid]);
             let _ = Hello::decode(&bytes);
         }
+    }
+
+    #[test]
+    fn every_version_of_this_build_is_accepted_and_no_other() {
+        let hello = Hello::Rpc(RpcHello::new(NodeId([1; 20]), None));
+        let accepted: Vec<_> =
+            (0..9).filter(|version| Hello::decode(&hello.encode_as(*version)).is_ok()).collect();
+        assert_eq!(accepted, Vec::from_iter(PEER_VERSION_MIN..=VERSION));
     }
 
     #[test]

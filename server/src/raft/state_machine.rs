@@ -15,10 +15,13 @@ use super::disk::{Disk, FILE, Op, OpenError, SnapshotSource};
 use super::log_store::LogView;
 use super::message::decode;
 use super::types::{Entry, LogId, Membership, Replies, SnapshotMeta, StorageError, TypeConfig};
-use crate::config::{ClusterState, ConfigReply, apply};
+use crate::config::{ClusterState, ConfigReply, PEER_VERSION, PEER_VERSION_MIN, apply};
 
 /// Version of a snapshot's layout: this byte, then [`Content`] in MessagePack with field names.
 const FORMAT: u8 = 3;
+/// The same layout, once the cluster has left peer protocol 2. Builds of that protocol refuse it. They would otherwise
+/// drop the fields that they do not know.
+const FORMAT_RAISED: u8 = 4;
 /// Earlier layouts, in postcard. They are still read.
 const FORMAT_1: u8 = 1;
 const FORMAT_2: u8 = 2;
@@ -33,7 +36,8 @@ pub(super) struct Content {
 impl Content {
     /// A snapshot's bytes.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = vec![FORMAT];
+        let mut bytes =
+            vec![if self.state.peer_version() > PEER_VERSION_MIN { FORMAT_RAISED } else { FORMAT }];
         rmp_serde::encode::write_named(&mut bytes, self).expect("plain data always encodes");
         bytes
     }
@@ -44,7 +48,15 @@ impl Content {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes.split_first() {
-            Some((&FORMAT, content)) => rmp_serde::from_slice(content).map_err(|error| error.to_string()),
+            Some((&(FORMAT | FORMAT_RAISED), content)) => {
+                let content: Self = rmp_serde::from_slice(content).map_err(|error| error.to_string())?;
+                match content.state.peer_version() {
+                    ..=PEER_VERSION => Ok(content),
+                    newer => Err(format!(
+                        "the cluster uses peer protocol {newer}, this version at most {PEER_VERSION}: upgrade this node"
+                    )),
+                }
+            }
             Some((&format @ (FORMAT_1 | FORMAT_2), content)) => {
                 let old = match format {
                     FORMAT_1 => ClusterState::decode_format_1(content),
@@ -53,9 +65,9 @@ impl Content {
                 let (state, rest) = old.map_err(|error| error.to_string())?;
                 Ok(Self { state: Arc::new(state), replies: decode(rest)? })
             }
-            Some((format, _)) => {
-                Err(format!("a snapshot of format {format}, this version reads {FORMAT_1} to {FORMAT}"))
-            }
+            Some((format, _)) => Err(format!(
+                "a snapshot of format {format}, this version reads {FORMAT_1} to {FORMAT_RAISED}"
+            )),
             None => Err("an empty snapshot".into()),
         }
     }

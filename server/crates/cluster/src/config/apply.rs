@@ -72,6 +72,22 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
             create(state, *cluster_id, members, slots, *replicas, *write_quorum)
                 .inspect(|_| state.hash_seed = Some(*hash_seed))
         }
+        ConfigCommand::CreateVersioned {
+            cluster_id,
+            members,
+            slots,
+            replicas,
+            write_quorum,
+            hash_seed,
+            peer_version,
+        } => create(state, *cluster_id, members, slots, *replicas, *write_quorum).inspect(|_| {
+            state.hash_seed = Some(*hash_seed);
+            state.raise_peer_version(*peer_version);
+        }),
+        &ConfigCommand::RaisePeerVersion(version) => check_created(state).map(|()| {
+            state.raise_peer_version(version);
+            ConfigReply::Done
+        }),
         &ConfigCommand::SetHashSeed(seed) => check_created(state).map(|()| {
             state.hash_seed.get_or_insert(seed);
             ConfigReply::Done

@@ -14,6 +14,7 @@ mod slot_table;
 mod state;
 #[cfg(test)]
 pub(crate) mod testing;
+mod version;
 
 pub use apply::apply;
 pub use events::{ClusterEvent, events_between};
@@ -25,3 +26,4 @@ pub use slot_table::{SlotRange, SlotTable};
 pub use state::{
     ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, PlanState, SlotChange,
 };
+pub use version::{Feature, NeedsUpgrade, PEER_VERSION, PEER_VERSION_MIN};

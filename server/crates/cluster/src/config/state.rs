@@ -61,6 +61,8 @@ pub struct ClusterState {
     pub stopped: Option<StoppedPlan>,
     /// The libraries of `FUNCTION LOAD`.
     pub libraries: Libraries,
+    /// Unset while the cluster uses the oldest protocol; see [`Self::peer_version`].
+    pub raised_peer_version: Option<u16>,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -299,6 +301,25 @@ pub enum ConfigCommand {
     SetHashSeed(u64),
     /// Changes the function libraries. Replies [`ConfigReply::Applied`].
     ChangeLibraries(LibraryChange),
+    /// [`Self::CreateSeeded`] and [`Self::RaisePeerVersion`] in one entry, so that a new cluster has all features at once.
+    CreateVersioned {
+        /// Its name.
+        cluster_id: NodeId,
+        /// Its first members.
+        members: Vec<MemberSpec>,
+        /// Complete placement of all slots.
+        slots: Vec<SlotRun>,
+        /// N.
+        replicas: u8,
+        /// W.
+        write_quorum: u8,
+        /// See [`ClusterState::hash_seed`].
+        hash_seed: u64,
+        /// See [`ClusterState::peer_version`].
+        peer_version: u16,
+    },
+    /// Raises [`ClusterState::peer_version`]. Every member must speak that version.
+    RaisePeerVersion(u16),
 }
 
 /// What applying a command answers to its proposer.

@@ -6,6 +6,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::bandwidth::Rate;
 use crate::copies::{self, ReadQuorum};
 use crate::load::LoadArgs;
+use crate::manual::{CompletionsArgs, ManPagesArgs};
 use crate::membership::{AddNodeArgs, CreateArgs, RemoveNodeArgs};
 use crate::node_name::NodeName;
 use crate::playground::PlaygroundArgs;
@@ -14,18 +15,18 @@ use crate::rebalance::{MigrateArgs, RebalanceArgs, SetWeightArgs};
 
 const AFTER_HELP: &str = "\
 Start here:
-  cluster-admin playground                 three nodes on this machine, Ctrl-C stops them
+  cluster-admin playground                 start three local nodes; Ctrl-C stops them
   cluster-admin --node 127.0.0.1:7000 load --fill --keys 1000000
-  cluster-admin --node 127.0.0.1:7000 cli  a prompt, to type commands such as SET and GET
-  cluster-admin playground add             a fourth node, from a second terminal
+  cluster-admin --node 127.0.0.1:7000 cli  open a prompt for commands such as SET and GET
+  cluster-admin playground add             start a fourth node, from a second terminal
   cluster-admin --node 127.0.0.1:7000 rebalance --wait
 
 Exit codes:
-  0  done, all is well
-  1  failed; one line on standard error says why and what to do (cli: or a reply was an error)
-  2  the command line was not understood
-  3  the answer is bad: slots are down (status), a problem was found (check),
-     values were wrong or requests failed (load)";
+  0  success
+  1  the command failed, or `cli` got an error reply
+  2  the command line is invalid
+  3  the command found a problem: slots or nodes are down (status), a check failed (check),
+     or requests failed or returned wrong values (load)";
 
 /// Carousel's operators' command line.
 #[derive(Debug, Parser)]
@@ -36,7 +37,7 @@ Exit codes:
     after_help = AFTER_HELP
 )]
 pub struct Cli {
-    /// A member of the cluster to ask; any will do. Or the path of a node's Unix socket
+    /// Address of any member, or the path of a node's Unix socket
     #[arg(
         long,
         global = true,
@@ -47,8 +48,7 @@ pub struct Cli {
     )]
     pub node: Address,
 
-    /// Password of the nodes; better given as the environment variable CAROUSEL_PASSWORD, which no other
-    /// user of this machine can see
+    /// Password. Prefer the environment variable CAROUSEL_PASSWORD, because other users can see arguments
     #[arg(long, global = true, display_order = 101, value_name = "PASSWORD")]
     pub password: Option<String>,
 
@@ -60,7 +60,7 @@ pub struct Cli {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a cluster of running nodes, of which one may hold keys
+    /// Create a cluster from running nodes; one of them may hold keys
     #[command(after_help = "\
 Examples:
   cluster-admin create 10.0.0.1:6379 10.0.0.2:6379 10.0.0.3:6379
@@ -74,7 +74,7 @@ Each slot gets N copies on different nodes, or one on every node if there are fe
 write before it is acknowledged. `cluster-admin quorum` changes both later.")]
     Create(CreateArgs),
 
-    /// Make a running, empty node a member; optionally give it its share, or the place of another node
+    /// Add a running, empty node; optionally rebalance, or replace another node
     #[command(after_help = "\
 Examples:
   cluster-admin --node 10.0.0.1:6379 add-node 10.0.0.4:6379 --rebalance --wait
@@ -85,14 +85,14 @@ Examples:
 To add several nodes, add each without --rebalance and then run `rebalance` once, so that no slot moves twice.")]
     AddNode(AddNodeArgs),
 
-    /// Move a node's slots to the other members, then end its membership
+    /// Move a node's slots to the other members, then remove it from the cluster
     #[command(after_help = "\
 Examples:
   cluster-admin --node 10.0.0.1:6379 remove-node 10.0.0.4:6379 --dry-run
   cluster-admin --node 10.0.0.1:6379 remove-node 10.0.0.4:6379 --wait --max-bandwidth 50mb
   cluster-admin --node 10.0.0.1:6379 remove-node 3f9a61c2 --force --wait     a node that is gone for good
 
-Keep the node running until it is no member; --wait says when. `rebalance --cancel` calls the removal off.
+Keep the node running until it is removed; --wait returns then. `rebalance --cancel` cancels the removal.
 A removed node can join again only with an empty data directory.")]
     RemoveNode(RemoveNodeArgs),
 
@@ -106,7 +106,7 @@ Examples:
 `status` shows the present weights. A weight that is set here survives restarts of the node.")]
     SetWeight(SetWeightArgs),
 
-    /// Move slots until each node holds its share; clients go on meanwhile
+    /// Move slots until each node holds its share, while the cluster keeps serving
     #[command(after_help = "\
 Examples:
   cluster-admin --node 10.0.0.1:6379 rebalance --dry-run     what would move
@@ -206,14 +206,20 @@ it is reported as busy, which is not a problem.
 Exits with 3 if it finds a problem.")]
     Check(CheckArgs),
 
-    /// Run a real cluster on this machine, for trying things out
+    /// Run a local cluster for experiments
     Playground(PlaygroundArgs),
 
-    /// Send requests at a fixed rate or as fast as they are answered, measure latency and verify values
+    /// Generate load, measure latency and verify values
     Load(LoadArgs),
 
-    /// Send any command to a node: one, those of a file, or what is typed at a prompt
+    /// Send commands to a node, from the arguments, a file or a prompt
     Cli(PromptArgs),
+
+    /// Print a shell completion script
+    Completions(CompletionsArgs),
+
+    /// Write the manual pages to a directory
+    ManPages(ManPagesArgs),
 }
 
 /// `recover-config`.
@@ -227,7 +233,7 @@ pub struct RecoverConfigArgs {
     #[arg(long)]
     pub dry_run: bool,
 
-    /// One JSON document, for programs
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -239,7 +245,7 @@ pub struct RingArgs {
     #[arg(long)]
     pub arcs: bool,
 
-    /// One JSON document, for programs
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -267,7 +273,7 @@ pub struct QuorumArgs {
     #[arg(long)]
     pub wait: bool,
 
-    /// One JSON document, for programs
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -292,7 +298,7 @@ pub struct CheckArgs {
     #[arg(long)]
     pub deep: bool,
 
-    /// One JSON document, for programs
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }
@@ -300,7 +306,7 @@ pub struct CheckArgs {
 /// `status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// One JSON document, for programs
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 

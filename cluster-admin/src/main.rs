@@ -13,6 +13,7 @@ mod failover;
 mod follow;
 mod human;
 mod load;
+mod manual;
 mod membership;
 mod moves;
 mod node_name;
@@ -127,6 +128,8 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Playground(args) => playground::run(args).await,
         Command::Load(args) => load::run(&target, args).await,
         Command::Cli(args) => prompt::run(target, args).await,
+        Command::Completions(args) => Ok(manual::completions(&args)),
+        Command::ManPages(args) => manual::man_pages(&args),
     }
 }
 
@@ -154,7 +157,7 @@ pub(crate) fn show(bytes: &[u8]) -> std::io::Result<()> {
         && error.kind() != ErrorKind::BrokenPipe
         && !IS_OUTPUT_LOST.swap(true, Ordering::Relaxed)
     {
-        note(format!("cluster-admin: cannot write to standard output, so the result is not whole: {error}"));
+        note(format!("cluster-admin: cannot write to standard output, so the output is incomplete: {error}"));
     }
     result
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use carousel_protocol::{NodeId, ShardId};
 use carousel_runtime::epoll::Epoll;
 use carousel_wal::{DataDir, DiskStorage, LogOptions, LogPosition};
@@ -22,17 +22,18 @@ use crate::control::service_manager::tell_ready;
 use crate::control::{ControlSeat, FoundOnDisk, run_control};
 use crate::descriptors::clients_possible;
 use crate::limits::ShardLimits;
+use crate::metrics::process::memory_limit_warning;
 pub use crate::moved::boot::*;
 use crate::node::{MapView, NodeView, ProcessIdentity};
 use crate::peer::secret::Secret;
 use crate::settings::{LogLevel, Settings, SettingsError, foreign, version};
-use crate::shard_thread::run_shard;
+use crate::shard_start::spawn_shards;
 use crate::worker::mailbox::{Mailbox, Sender, mailbox};
 use crate::worker::{Cores, ShardContext, ToShard};
 #[cfg(feature = "glommio")]
 use carousel_runtime::glommio::Glommio;
 use carousel_runtime::uring::Uring;
-use carousel_runtime::{CpuId, RunOptions, Runtime, RuntimeKind, default_shards};
+use carousel_runtime::{Runtime, RuntimeKind, default_shards};
 use carousel_shard::{Shard, ShardOptions};
 
 /// Runs a node until it is told to stop. `set_log_level` is called when the setting `loglevel` changes.
@@ -48,9 +49,9 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     doors.extend(readers.into_iter().map(Door::Tcp));
     doors.extend(UnixDoor::open(&settings).map_err(anyhow::Error::msg)?.map(Door::Unix));
     let peers = listen(&settings, settings.peer_port(), "--peer-port")
-        .map_err(|error| anyhow!("for other nodes: {error}"))?;
-    let selected = settings.runtime.select()?;
+        .map_err(|error| anyhow!("peer port: {error}"))?;
     let shard_count = if settings.shards == 0 { default_shards() as u16 } else { settings.shards };
+    let (selected, waiting) = spawn_shards(&settings, shard_count)?;
     let clients_possible = clients_possible(shard_count);
     let clients_wanted = settings.maxclients;
     settings.maxclients = clients_wanted.min(clients_possible);
@@ -95,12 +96,10 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         (0..shard_count).map(|_| mailbox()).unzip();
     let (to_control, from_shards) = mpsc::unbounded_channel();
 
-    let cpus = settings.pin.assign(usize::from(shard_count));
-    let cpus = cpus.context("cannot find out which processors to pin to")?;
     let mut threads = Vec::new();
     // Without keys until what is on disk has been read.
     let cores = Cores::new(options.iter().map(|options| Shard::new(options.clone())));
-    for ((options, mailbox), cpu) in options.iter().zip(mailboxes).zip(cpus) {
+    for ((options, mailbox), shard) in options.iter().zip(mailboxes).zip(waiting) {
         let seat = ShardContext {
             id: options.id,
             cores: cores.clone(),
@@ -110,7 +109,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
             control: to_control.clone(),
             node: view.clone(),
         };
-        threads.push(spawn_shard(selected.kind, cpu, options.id, seat)?);
+        threads.push(shard.start(selected.kind, seat));
     }
     drop(to_control);
 
@@ -122,10 +121,13 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
             if let Some(warning) = ephemeral_port_warning(settings.peer_port()) {
                 tracing::warn!("{warning}");
             }
+            if let Some(warning) = memory_limit_warning(settings.maxmemory) {
+                tracing::warn!("{warning}");
+            }
             if clients_possible < clients_wanted {
                 tracing::warn!(
-                    "the limit of open files (ulimit -n) is enough for {clients_possible} clients, fewer than maxclients \
-                     {clients_wanted}: raise it"
+                    "the limit of open files (ulimit -n) is enough for {clients_possible} clients, but maxclients is \
+                     {clients_wanted}. Raise the limit"
                 );
             }
         }
@@ -160,7 +162,7 @@ fn warn_of_redis_files(settings: &Settings) {
         names.into_iter().filter(|name| !name.is_empty() && settings.dir.join(name).exists()).collect();
     if !found.is_empty() {
         tracing::warn!(
-            "{} has {} of Redis, which is not read: the node begins empty. Keys can be copied by a client, with DUMP and RESTORE",
+            "{} contains {} from Redis. Carousel does not read these files and starts empty. Copy the keys with MIGRATE, or DUMP and RESTORE",
             settings.dir.display(),
             found.join(" and ")
         );
@@ -182,7 +184,7 @@ fn stop(
     }
     let clean = closed.into_iter().all(|done| futures::executor::block_on(done).unwrap_or(false));
     for thread in threads {
-        thread.join().map_err(|_| anyhow!("a shard's thread panicked, see above"))?;
+        thread.join().map_err(|_| anyhow!("a shard's thread panicked; see the message above"))?;
     }
     let has_failed = view.shards.iter().any(|shard| shard.log_lost.get() > 0);
     match ran? {
@@ -199,30 +201,9 @@ fn stop(
             }
         }
         Some(_) => {}
-        None => tracing::info!("stopped before what is on disk was read; it is as it was"),
+        None => tracing::info!("stopped while loading; the data on disk is unchanged"),
     }
     Ok(())
-}
-
-fn spawn_shard(
-    kind: RuntimeKind,
-    cpu: Option<CpuId>,
-    id: ShardId,
-    seat: ShardContext,
-) -> std::io::Result<JoinHandle<()>> {
-    std::thread::Builder::new().name(format!("shard-{id}")).spawn(move || {
-        let options = RunOptions { cpu };
-        let ran = match kind {
-            RuntimeKind::Uring => Uring::run(&options, run_shard::<Uring>(seat)),
-            RuntimeKind::Epoll => Epoll::run(&options, run_shard::<Epoll>(seat)),
-            #[cfg(feature = "glommio")]
-            RuntimeKind::Glommio => Glommio::run(&options, run_shard::<Glommio>(seat)),
-        };
-        if let Err(error) = ran {
-            tracing::error!(shard = %id, %error, "a shard cannot run");
-            std::process::exit(1);
-        }
-    })
 }
 
 /// Where clients find the node.
@@ -243,9 +224,9 @@ fn admin() -> String {
 /// The line that says that the node is ready, with a command to try that works as it stands.
 fn banner(settings: &Settings, shards: u16, runtime: &str, me: NodeId, admin: &str) -> String {
     let log = if settings.appendonly {
-        format!("log synced {}", settings.appendfsync.name())
+        format!("appendfsync {}", settings.appendfsync.name())
     } else {
-        "no log: a restart finds the last checkpoint, if any".into()
+        "no log; a restart loads the last checkpoint".into()
     };
     // A password is not shown: without a command there is a prompt to type it at.
     let command = if settings.password().is_some() { "" } else { " SET greeting hello" };

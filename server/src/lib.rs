@@ -23,6 +23,7 @@ mod random;
 pub mod refusal;
 mod scripting;
 pub mod settings;
+mod shard_start;
 mod shard_thread;
 mod worker;
 

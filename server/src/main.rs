@@ -1,5 +1,7 @@
 //! `carousel-server`: one node.
 
+mod manual;
+
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
@@ -9,6 +11,7 @@ use carousel_server::log_file::LogFile;
 use carousel_server::refusal::exit_code;
 use carousel_server::settings::{Invocation, Loaded, LogLevel, Settings, help, invoke, version};
 use carousel_server::{boot, log_filter};
+use carousel_wal::storage::read_fault::report_read_faults;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
@@ -22,6 +25,15 @@ static MALLOC_CONF: &[u8] =
     b"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,narenas:4,cache_oblivious:false\0";
 
 fn main() -> ExitCode {
+    abort_on_panic();
+    match manual::generate() {
+        Some(Ok(text)) => {
+            tell(std::io::stdout(), &text);
+            return ExitCode::SUCCESS;
+        }
+        Some(Err(error)) => return fail(&error),
+        None => {}
+    }
     let loaded = match invoke(std::env::args_os().skip(1)) {
         Ok(Invocation::Run(loaded)) => loaded,
         Ok(Invocation::Help) => {
@@ -51,6 +63,9 @@ fn main() -> ExitCode {
     }
     // Whoever reads standard output reads standard error as well; whoever reads a file may read nothing else.
     let has_log_file = !settings.logfile.is_empty();
+    if let Err(error) = report_read_faults(has_log_file.then(|| Path::new(&settings.logfile))) {
+        tracing::warn!(%error, "cannot handle SIGBUS, so a read error on the disk would end the process without a message");
+    }
     match boot::run(settings, set_log_level) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -59,6 +74,17 @@ fn main() -> ExitCode {
             }
             fail(&error)
         }
+    }
+}
+
+/// A packaged crate is built without the workspace's `panic = "abort"`, but a node must not keep serving after a panic.
+fn abort_on_panic() {
+    if cfg!(all(panic = "unwind", not(debug_assertions))) {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            report(panic);
+            std::process::abort()
+        }));
     }
 }
 
@@ -101,7 +127,7 @@ fn start_logging(settings: &Settings) -> std::io::Result<Box<dyn Fn(LogLevel)>> 
     let handle = builder.reload_handle();
     builder.init();
     if let Some(wrong) = wrong {
-        tracing::warn!("CAROUSEL_LOG is ignored, and loglevel counts: {wrong}");
+        tracing::warn!("CAROUSEL_LOG is ignored, so loglevel applies: {wrong}");
     }
     Ok(Box::new(move |level| {
         if chosen.is_none()

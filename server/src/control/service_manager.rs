@@ -3,6 +3,8 @@
 //! Without that variable nothing is sent. A message that cannot be sent is a warning: the node serves its clients whether or not
 //! somebody supervises it.
 
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -46,9 +48,22 @@ pub async fn hold_up_the_stop<T>(status: &str, work: impl Future<Output = T>) ->
 }
 
 fn tell(states: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "the service manager cannot be told: see NOTIFY_SOCKET");
+    let socket = std::env::var_os("NOTIFY_SOCKET").unwrap_or_default();
+    let sent = match socket.as_encoded_bytes().strip_prefix(b"@") {
+        Some(name) => send_to_abstract(name, states),
+        None => sd_notify::notify(states),
+    };
+    if let Err(error) = sent {
+        tracing::warn!(%error, "cannot notify the service manager; check NOTIFY_SOCKET");
     }
+}
+
+/// sd_notify(3) allows a name in the abstract namespace, which the library takes for a path.
+fn send_to_abstract(name: &[u8], states: &[NotifyState<'_>]) -> std::io::Result<()> {
+    let message: String = states.iter().map(|state| format!("{state}\n")).collect();
+    UnixDatagram::unbound()?
+        .send_to_addr(message.as_bytes(), &SocketAddr::from_abstract_name(name)?)
+        .map(drop)
 }
 
 /// Tells the service manager that the node is alive, where it asks for that (`WatchdogSec=`), for as long as every shard is.

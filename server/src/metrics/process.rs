@@ -2,6 +2,8 @@
 
 use std::sync::OnceLock;
 
+use carousel_runtime::cgroup;
+
 /// Memory and processor time of the process. Zero where the system does not tell.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct ProcessUsage {
@@ -83,14 +85,31 @@ fn rss_bytes() -> Option<u64> {
     Some(pages * rustix::param::page_size() as u64)
 }
 
-/// Bytes of memory of the machine.
+/// Bytes of memory that the process may use: the machine's, or its cgroup's limit if that is lower.
 pub fn total_memory_bytes() -> u64 {
     static TOTAL: OnceLock<u64> = OnceLock::new();
     *TOTAL.get_or_init(|| {
         let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let kib = text.strip_prefix("MemTotal:").and_then(|rest| rest.split_ascii_whitespace().next());
-        kib.and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) * 1024
+        let machine = kib.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib * 1024);
+        machine.into_iter().chain(cgroup::memory_limit_bytes()).min().unwrap_or(0)
     })
+}
+
+/// A warning if the kernel would kill the process before `maxmemory` (in bytes, 0 for none) takes effect.
+pub(crate) fn memory_limit_warning(maxmemory: u64) -> Option<String> {
+    let limit = cgroup::memory_limit_bytes().filter(|limit| *limit <= total_memory_bytes())?;
+    let problem = match maxmemory {
+        0 => "is not set",
+        _ if maxmemory > limit / 10 * 9 => "is above 90 % of that",
+        _ => return None,
+    };
+    let limit_mib = limit >> 20;
+    Some(format!(
+        "the cgroup limits this process to {limit_mib} MiB, and maxmemory {problem}. The kernel kills the node at the limit. \
+         Set maxmemory to about {}mb",
+        limit_mib * 3 / 4
+    ))
 }
 
 /// The kernel's name, release and machine, as `uname -srm` prints them.

@@ -70,7 +70,7 @@ async fn a_line_of_a_settings_file_is_named() {
 
 #[tokio::test]
 async fn a_port_in_use_is_named() {
-    for (offset, which, setting) in [(0, "", "--port"), (10_000, "for other nodes: ", "--peer-port")] {
+    for (offset, which, setting) in [(0, "", "--port"), (10_000, "peer port: ", "--peer-port")] {
         let mut server = Server::new(&[]);
         let port = server.port() + offset;
         let taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
@@ -142,7 +142,7 @@ async fn files_of_redis_are_not_read_and_that_is_said_until_there_is_data() {
     server.raw().await.call("SET a 1").await;
     server.restart().await;
     assert_eq!(server.raw().await.call("GET a").await.as_str(), Some("1"));
-    assert_eq!(server.log().matches("dump.rdb of Redis, which is not read").count(), 1, "{}", server.log());
+    assert_eq!(server.log().matches("contains dump.rdb from Redis").count(), 1, "{}", server.log());
     assert_eq!(fs::read_to_string(server.data_dir().join("dump.rdb")).unwrap(), "REDIS0011");
 }
 

@@ -260,7 +260,7 @@ async fn a_node_may_start_with_another_number_of_shards() {
 async fn without_a_log_or_a_checkpoint_a_restart_is_empty() {
     let mut server = Server::start_new(&[("appendonly", "no"), ("save", ""), ("shards", "2")]).await;
     write(&server, 0..100).await;
-    assert!(server.log().contains("no log: a restart finds the last checkpoint, if any"), "{}", server.log());
+    assert!(server.log().contains("no log; a restart loads the last checkpoint"), "{}", server.log());
     server.restart().await;
     assert!(server.log().contains("stopped; the last 101 change(s) are not on disk"), "{}", server.log());
     assert_eq!(redis::cmd("DBSIZE").query_async::<i64>(&mut server.client().await).await.unwrap(), 0);
@@ -408,7 +408,7 @@ async fn a_node_that_is_stopped_while_it_reads_its_log_leaves_it_as_it_was() {
         raw.send(b"SHUTDOWN\r\n").await;
         assert_eq!(String::from_utf8_lossy(&raw.until_closed().await), "");
         server.await_end().await;
-        assert!(server.log().contains("stopped before what is on disk was read"), "{}", server.log());
+        assert!(server.log().contains("stopped while loading"), "{}", server.log());
     }
     server.start().await;
     assert_eq!(

@@ -74,24 +74,36 @@ impl RuntimeChoice {
     /// Errors: what is asked for does not work, or is not in this program.
     pub fn select(self) -> Result<Selected, SelectError> {
         let (kind, reason) = match self {
-            Self::Epoll => (RuntimeKind::Epoll, "epoll, as asked for".to_owned()),
+            Self::Epoll => (RuntimeKind::Epoll, "using epoll".to_owned()),
             Self::Uring => {
                 uring::probe()?;
-                (RuntimeKind::Uring, "io_uring, as asked for".to_owned())
+                (RuntimeKind::Uring, "using io_uring".to_owned())
             }
             #[cfg(feature = "glommio")]
             Self::Glommio => {
                 glommio::probe()?;
-                (RuntimeKind::Glommio, "glommio, as asked for".to_owned())
+                (RuntimeKind::Glommio, "using glommio".to_owned())
             }
             #[cfg(not(feature = "glommio"))]
             Self::Glommio => return Err(SelectError::NotBuilt),
             Self::Auto => match uring::probe() {
-                Ok(()) => (RuntimeKind::Uring, "io_uring: it works here".to_owned()),
-                Err(refusal) => (RuntimeKind::Epoll, format!("epoll: {refusal}")),
+                Ok(()) => (RuntimeKind::Uring, "using io_uring".to_owned()),
+                Err(refusal) => return self.without_uring(refusal),
             },
         };
         Ok(Selected { kind, reason })
+    }
+
+    /// Decides again after io_uring has failed: `auto` falls back to epoll.
+    ///
+    /// Errors: any other choice.
+    pub fn without_uring(self, refusal: UringUnavailable) -> Result<Selected, SelectError> {
+        match self {
+            Self::Auto => {
+                Ok(Selected { kind: RuntimeKind::Epoll, reason: format!("using epoll ({refusal})") })
+            }
+            Self::Uring | Self::Epoll | Self::Glommio => Err(refusal.into()),
+        }
     }
 }
 
@@ -103,7 +115,7 @@ mod tests {
     fn epoll_is_chosen_without_trying_io_uring() {
         let selected = RuntimeChoice::Epoll.select().unwrap();
         assert_eq!(selected.kind, RuntimeKind::Epoll);
-        assert_eq!(selected.reason, "epoll, as asked for");
+        assert_eq!(selected.reason, "using epoll");
     }
 
     #[test]

@@ -18,6 +18,7 @@
 //!   having been woken. Work whose order matters belongs in a spawned task.
 
 pub mod affinity;
+pub mod cgroup;
 mod choice;
 pub mod clock;
 pub mod epoll;

@@ -97,6 +97,29 @@ fn run_loop<F: Future>(runtime: compio::runtime::Runtime, future: F) -> F::Outpu
     result.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
+/// [`Uring::run`] in two steps, so that a thread can find out whether it gets a ring before it has work.
+pub struct Ring(compio::runtime::Runtime);
+
+impl Ring {
+    /// Sets up the calling thread and its ring.
+    ///
+    /// Errors: the thread cannot be pinned, or the kernel refuses the ring.
+    pub fn new(options: &RunOptions) -> io::Result<Self> {
+        if let Some(cpu) = options.cpu {
+            affinity::bind_thread(cpu)?;
+        }
+        build().map(Self)
+    }
+
+    /// Runs the future to its end.
+    pub fn run<F: Future>(self, future: F) -> F::Output {
+        run_loop(self.0, async {
+            flow::prepare().await;
+            future.await
+        })
+    }
+}
+
 impl Runtime for Uring {
     type Stream = UringStream;
 
@@ -105,13 +128,7 @@ impl Runtime for Uring {
     }
 
     fn run<F: Future>(options: &RunOptions, future: F) -> io::Result<F::Output> {
-        if let Some(cpu) = options.cpu {
-            affinity::bind_thread(cpu)?;
-        }
-        Ok(run_loop(build()?, async {
-            flow::prepare().await;
-            future.await
-        }))
+        Ok(Ring::new(options)?.run(future))
     }
 
     fn spawn(future: impl Future<Output = ()> + 'static) {
@@ -196,7 +213,7 @@ impl crate::Writer for UringWriter {
 
 /// io_uring does not work here.
 #[derive(Debug, thiserror::Error)]
-#[error("no io_uring: {explanation} ({source})")]
+#[error("io_uring is unavailable: {explanation} ({source})")]
 pub struct UringUnavailable {
     /// What the error code usually means, in words that lead to a remedy.
     pub explanation: String,
@@ -204,12 +221,18 @@ pub struct UringUnavailable {
     pub source: io::Error,
 }
 
+impl From<io::Error> for UringUnavailable {
+    fn from(source: io::Error) -> Self {
+        Self { explanation: explain(&source), source }
+    }
+}
+
 /// Tries io_uring out: sets up a ring exactly as [`Uring`] does and receives a byte from a socket through it, as a
 /// policy may allow the one and forbid the other.
 ///
 /// Errors: what failed and the likely reason.
 pub fn probe() -> Result<(), UringUnavailable> {
-    try_out().map_err(|source| UringUnavailable { explanation: explain(&source), source })
+    Ok(try_out()?)
 }
 
 fn try_out() -> io::Result<()> {
@@ -236,12 +259,15 @@ fn explain(error: &io::Error) -> String {
         }
         Some(Errno::NOMEM) => match rustix::process::getrlimit(rustix::process::Resource::Memlock).current {
             Some(bytes) => {
-                format!("no memory for the ring, perhaps by RLIMIT_MEMLOCK ({} KiB)", bytes / 1024)
+                format!(
+                    "not enough memory for a ring per shard; raise the locked-memory limit, ulimit -l, from {} KiB",
+                    bytes / 1024
+                )
             }
-            None => "no memory for the ring".to_owned(),
+            None => "not enough memory for a ring per shard".to_owned(),
         },
         Some(Errno::MFILE | Errno::NFILE) => "too many open files".to_owned(),
-        _ => "it failed when tried out".to_owned(),
+        _ => "a test of it failed".to_owned(),
     }
 }
 
@@ -260,6 +286,6 @@ mod tests {
         assert!(text(Errno::NOSYS).contains("kernel"));
         assert!(text(Errno::INVAL).contains("6.1"));
         assert!(text(Errno::NOMEM).contains("memory"));
-        assert_eq!(explain(&io::Error::other("x")), "it failed when tried out");
+        assert_eq!(explain(&io::Error::other("x")), "a test of it failed");
     }
 }

@@ -13,6 +13,8 @@ use crate::background::give_way;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it is the real disk")]
 pub mod disk;
 pub mod memory;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it handles faults of the real disk")]
+pub mod read_fault;
 
 /// A file open for writing. Shared between the shard that writes it and the thread that syncs it.
 pub trait StorageFile: Debug + Send + Sync + 'static {

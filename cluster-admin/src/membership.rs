@@ -201,7 +201,7 @@ async fn add_and_move(target: &Target, args: &AddNodeArgs) -> Result<Verdict> {
     args.options.format().text(format!("{address} {state}"));
     let old = plan.nodes.iter().find(|node| Some(&node.id) == old.as_ref());
     let leaver = old.map(|old| match old.address == *address {
-        true => (old.id.as_str(), format!("the former node at {address} is no member any more")),
+        true => (old.id.as_str(), format!("the former node at {address} has been removed")),
         false => (old.id.as_str(), has_left(&old.address)),
     });
     started.conclude(plan, Wording { if_empty: "no slot has to move".into(), notes, leaver }).await
@@ -227,7 +227,7 @@ pub async fn remove_node(target: &Target, args: &RemoveNodeArgs) -> Result<Verdi
 }
 
 fn has_left(address: &str) -> String {
-    format!("{address} is no member any more and can be stopped")
+    format!("{address} has been removed and can be stopped")
 }
 
 #[cfg(test)]

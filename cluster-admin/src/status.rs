@@ -46,13 +46,13 @@ fn show(report: &StatusReport, asked: &Address) -> String {
     let status = &report.status;
     if status.waits {
         return format!(
-            "{asked} is a member of a cluster and has lost what it knew of it. It serves nobody before the other members have found it, \
-             more than half of which must run"
+            "{asked} is a member of a cluster but has lost its configuration. It serves no data until the other members \
+             restore it. Start more than half of the voters"
         );
     }
     let Some(cluster_id) = &status.cluster_id else {
         return format!(
-            "{asked} is a member of no cluster; `cluster-admin create` makes one, `add-node` lets it join one"
+            "{asked} is not in a cluster. Use `cluster-admin create` to create one, or `add-node` to add it to one"
         );
     };
     let mut lines = vec![headline(cluster_id, status)];
@@ -63,7 +63,7 @@ fn show(report: &StatusReport, asked: &Address) -> String {
         leader(status)
     ));
     lines.push(table(report).to_string());
-    lines.push("U up, D not reachable; V votes in the config group, L learns".to_owned());
+    lines.push("U up, D unreachable; V voter in the config group, L learner".to_owned());
     if let Some(progress) = &status.rebalance {
         lines.push(format!(
             "rebalance running: {} of {} slots done, {} and {} sent",
@@ -90,12 +90,12 @@ fn show(report: &StatusReport, asked: &Address) -> String {
     }
     for node in status.nodes.iter().filter(|node| node.catching_up) {
         lines.push(format!(
-            "CATCHING UP {}: the others bring what it lacks; stop none of them before that is done",
+            "CATCHING UP {}: it may lack writes. Do not stop other nodes until it has caught up",
             node.address
         ));
     }
     if status.config_leader.is_none() {
-        lines.push("NO LEADER: more than half of the voters must run before anything changes, or a node that starts is let in".into());
+        lines.push("NO LEADER: there is no failover, and restarted nodes cannot rejoin. Start more than half of the voters".into());
     }
     lines.extend(status.notes.iter().map(|note| format!("note: {note}")));
     lines.join("\n")
@@ -109,7 +109,7 @@ fn moves(report: &StatusReport) -> Vec<String> {
         lines.push(format!("bandwidth limit for moves: {}", Rate(*max_bandwidth)));
     }
     for node in report.status.nodes.iter().filter(|node| leaving.contains(&node.id)) {
-        let advice = if node.reachable { "keep it running until it is no member" } else { "it is down" };
+        let advice = if node.reachable { "keep it running until it is removed" } else { "it is down" };
         let slots = human::plural(node.slots.into(), "slot");
         lines.push(format!("LEAVING {}: {slots} left; {advice}", node.address));
     }
@@ -296,7 +296,7 @@ mod tests {
         status.notes.push("This node is on its own: create a cluster with 'create'.".into());
         assert_eq!(
             text(&status),
-            "h:9 is a member of no cluster; `cluster-admin create` makes one, `add-node` lets it join one"
+            "h:9 is not in a cluster. Use `cluster-admin create` to create one, or `add-node` to add it to one"
         );
     }
 

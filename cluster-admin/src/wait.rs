@@ -23,7 +23,7 @@ const LINE_PAUSE: Duration = Duration::from_secs(2);
 /// although the shares are not those that it foresaw.
 const GONE_AFTER: Duration = Duration::from_secs(5);
 
-const UNWATCHED: &str = "the move goes on without being watched; look with `cluster-admin status`";
+const UNWATCHED: &str = "the move continues in the background; check it with `cluster-admin status`";
 
 /// What is waited for.
 #[derive(Debug, Clone, Copy)]
@@ -176,7 +176,7 @@ fn line(meter: &Meter, status: &Status) -> String {
     let away = status.nodes.iter().filter(|node| !node.reachable && node.weight > 0);
     match away.map(|node| node.address.as_str()).collect::<Vec<_>>().join(", ").as_str() {
         "" => meter.line(),
-        away => format!("{}; down, and waited for: {away}", meter.line()),
+        away => format!("{}; waiting for nodes that are down: {away}", meter.line()),
     }
 }
 

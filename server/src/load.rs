@@ -97,7 +97,7 @@ pub fn load(
         return Err(SettingsError { place: "settings".into(), reason }.into());
     }
     if !opens && reports.iter().any(|report| report.is_given_up) {
-        tracing::warn!("a log is damaged, and its end was not read, as its .cut file says");
+        tracing::warn!("a log is damaged; its end is dropped, as its .cut file requests");
     }
     let marks = LogMarks::agreed(reports.iter().map(|report| report.marks));
     let bytes: u64 = reports.iter().map(|report| report.bytes).sum();
@@ -124,12 +124,12 @@ pub fn load(
         logs = rewrite(&mut dir, &mut shards, marks).with_context(|| match layout.shards {
             0 => "cannot begin the logs".to_owned(),
             before if before == shard_count => {
-                "cannot write the logs anew, as one needs that whose end was given up: the old ones and the new must fit on the disk"
+                "cannot rewrite the logs after a damaged one was cut. The disk must hold both the old and the new logs"
                     .to_owned()
             }
             before => format!(
-                "cannot write the logs anew for --shards {shard_count}, for which the old ones and the new must fit on the disk (--shards \
-                 {before}, as before, starts without that)"
+                "cannot rewrite the logs for --shards {shard_count}. The disk must hold both the old and the new logs; \
+                 --shards {before} starts without a rewrite"
             ),
         })?;
     }
@@ -211,7 +211,7 @@ fn judge_transactions(dir: &DataDir<DiskStorage>) -> anyhow::Result<Verdict> {
     let verdict = decide(logs?);
     let incomplete = verdict.voids.values().map(Vec::len).sum::<usize>();
     if incomplete > 0 {
-        tracing::warn!(incomplete, "passing over transactions that the last process did not complete");
+        tracing::warn!(incomplete, "skipping transactions that the last process did not complete");
     }
     Ok(verdict)
 }

@@ -155,16 +155,16 @@ impl Registry {
         if let Some(port) = port {
             let Some(record) = running.into_iter().find(|record| record.port == port) else {
                 if ports.is_empty() {
-                    bail!("no playground runs; start one with `cluster-admin playground`");
+                    bail!("no playground is running; start one with `cluster-admin playground`");
                 }
                 bail!("no playground of yours has its first node at port {port}; there are: {ports}");
             };
             return Ok(record);
         }
         match running.len() {
-            0 => bail!("no playground runs; start one with `cluster-admin playground`"),
+            0 => bail!("no playground is running; start one with `cluster-admin playground`"),
             1 => Ok(running.remove(0)),
-            _ => bail!("several playgrounds run; choose one with --port, of {ports}"),
+            _ => bail!("several playgrounds are running; choose one with --port: {ports}"),
         }
     }
 
@@ -224,12 +224,12 @@ mod tests {
     async fn the_only_playground_is_found_and_several_must_be_chosen_from() {
         let (_directory, registry) = registry();
         let none = registry.find(None).unwrap_err().to_string();
-        assert_eq!(none, "no playground runs; start one with `cluster-admin playground`");
+        assert_eq!(none, "no playground is running; start one with `cluster-admin playground`");
         let first = registry.enter(&record(7000)).unwrap();
         assert_eq!(registry.find(None).unwrap(), record(7000));
         let _second = registry.enter(&record(8000)).unwrap();
         let several = registry.find(None).unwrap_err().to_string();
-        assert_eq!(several, "several playgrounds run; choose one with --port, of 7000, 8000");
+        assert_eq!(several, "several playgrounds are running; choose one with --port: 7000, 8000");
         assert_eq!(registry.find(Some(8000)).unwrap(), record(8000));
         assert!(registry.find(Some(9000)).unwrap_err().to_string().ends_with("there are: 7000, 8000"));
         drop(first);

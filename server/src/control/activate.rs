@@ -52,7 +52,7 @@ impl FoundOnDisk {
                 let registration = dir.last_registration().max(Incarnation(self.was_joining.into()));
                 let found = wholeness(dir.previous_run(), dir.last_end(), self.marks, last, registration);
                 if let Err(why) = &found {
-                    tracing::warn!(%why, "the copies of this start may lack acknowledged writes until they have caught up");
+                    tracing::warn!(%why, "this node's copies may lack acknowledged writes until they have caught up");
                 }
                 found.is_ok()
             };
@@ -79,7 +79,7 @@ impl FoundOnDisk {
     pub fn note_sync_failure(&self) -> bool {
         let noted = self.dir().note_sync_failure();
         if let Err(error) = &noted {
-            tracing::error!(%error, "not even the failure of a log could be noted on disk");
+            tracing::error!(%error, "cannot record the failure of a log on disk");
         }
         noted.is_ok()
     }

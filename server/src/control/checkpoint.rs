@@ -249,12 +249,10 @@ impl Checkpoints {
         self.is_logged.store(false, Ordering::Relaxed);
         // (Of a node on its own nobody asks for the note, and it is written anew when it joins a cluster.)
         if let Ok(Err(error)) = self.on_dir(|dir| dir.note_logged(false)).await {
-            tracing::warn!(%error, "that there is no log any more could not be noted on disk");
+            tracing::warn!(%error, "cannot record on disk that the log is off");
         }
         if let Err(error) = self.end_on_shards().await {
-            tracing::error!(
-                "a log was not closed cleanly: {error}. A restart may find less than all until now"
-            );
+            tracing::error!("a log was not closed cleanly: {error}. A restart may lose recent writes");
         }
         self.view.persistence.loaded(now(), self.view.totals_since_start().changes);
         let _ = self.on_dir(|dir| dir.set_log_options(LogOptions::of_process(false))).await;
@@ -286,8 +284,8 @@ impl Checkpoints {
                 let pause = (retry.pause * 2).clamp(RETRY_PAUSE.0, RETRY_PAUSE.1);
                 *retry = Retry { pause, failed: Some(Instant::now()) };
                 tracing::error!(
-                    "no checkpoint: {error}. The last one counts as before, and serving goes on; a log grows until one \
-                     succeeds, which is tried again in {} s where it is due",
+                    "no checkpoint: {error}. The previous checkpoint remains valid, and the log grows until one succeeds. An \
+                     automatic checkpoint is retried in {} s",
                     pause.as_secs()
                 );
                 Err(format!("ERR {error}"))

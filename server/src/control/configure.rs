@@ -27,7 +27,7 @@ impl Control {
         };
         let refuse = |why: &str| Err(SettingsChange::failed(changed, why));
         if reserved.is_some() && !self.is_member() {
-            return refuse("this node is just being joined to a cluster: try again when that is done");
+            return refuse("this node is joining a cluster. Try again afterwards");
         }
         let listens_anew = !after.listens_as(&before);
         let done = match (changed, listens_anew) {
@@ -83,20 +83,19 @@ impl Control {
         after.check()?;
         if self.is_member() {
             if !after.has_ports_of(before) {
-                return Err("this node is a member of a cluster, whose nodes and clients know it by its ports: restart it with \
-                            the new one, which tells them"
+                return Err("this node is a member of a cluster, so its ports cannot change at run time. Restart it with the new port"
                     .into());
             }
             let state = self.group.state().borrow().clone();
             let host = state.members.get(&self.me).map_or("", |member| &member.spec.host);
             if before.listens_at(host) && !after.listens_at(host) {
                 return Err(format!(
-                    "this node is a member of a cluster, whose nodes and clients know it as {host}: name that, too"
+                    "this node is a member of a cluster, which knows it as {host}. Keep that address in bind"
                 ));
             }
         }
         if let Err(error) = self.entrances.lock().await.change(before, after).await {
-            tracing::error!("cannot listen as CONFIG SET asks, and so as before: {error}");
+            tracing::error!("cannot listen on the new address, so the old one stays: {error}");
             return Err(if after.has_ports_of(before) { NOT_BOUND } else { PORT_IN_USE }.into());
         }
         tracing::info!(

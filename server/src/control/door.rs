@@ -38,7 +38,7 @@ impl UnixDoor {
         if let Ok(found) = std::fs::symlink_metadata(path) {
             if !found.file_type().is_socket() {
                 return Err(format!(
-                    "cannot listen on {path}: there is a file that is no socket; see --unixsocket"
+                    "cannot listen on {path}: the file exists and is not a socket. Check --unixsocket"
                 ));
             }
             if UnixStream::connect(path).is_ok() {
@@ -136,7 +136,7 @@ mod tests {
         drop(UnixListener::bind(&path).unwrap());
         assert!(path.exists() && UnixDoor::open(&settings(&path)).unwrap().is_some());
         std::fs::write(&path, "precious").unwrap();
-        assert!(UnixDoor::open(&settings(&path)).err().unwrap().contains("no socket"));
+        assert!(UnixDoor::open(&settings(&path)).err().unwrap().contains("not a socket"));
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "precious");
     }
 }

@@ -133,7 +133,7 @@ impl Entrances {
             Err(error) => {
                 self.open.extend(go);
                 if let Err(error) = self.open_missing(before) {
-                    tracing::error!("cannot listen any more where it was possible before: {error}");
+                    tracing::error!("cannot listen on the previous address again: {error}");
                 }
                 Err(error)
             }

@@ -112,7 +112,9 @@ pub(super) async fn call_within(
                 return Err(format!("{address} does not answer as a Carousel node: its reply has no end"));
             }
             if stream.read_buf(&mut buffer).await.map_err(talk)? == 0 {
-                return Err(format!("{address} closed the connection: it is no Carousel node, or stopping"));
+                return Err(format!(
+                    "{address} closed the connection: it is stopping, or is not a Carousel node"
+                ));
             }
         }
     };
@@ -133,17 +135,17 @@ fn is_refusal_to_talk(text: &str) -> bool {
 pub(super) async fn probe(address: &str, password: Option<&str>) -> Result<Probe, String> {
     match call(address, password, &[b"CAROUSEL", b"PROBE"]).await? {
         Reply::Bulk(json) => read_probe(&json)
-            .map_err(|why| format!("{address} answers as no Carousel node of this version: {why}")),
+            .map_err(|why| format!("{address} is not a Carousel node of a compatible version: {why}")),
         Reply::Error(text) => Err(if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") {
-            format!("{address} wants another password: all nodes of a cluster share one requirepass")
+            format!("{address} rejected the password. Set the same requirepass on all nodes")
         } else if text.starts_with("DENIED") {
             format!(
                 "{address} is in protected mode: set requirepass, the same on all nodes, or protected-mode no"
             )
         } else if text.starts_with("LOADING") {
-            format!("{address} is still reading its log: try again when it has")
+            format!("{address} is still loading its data. Try again later")
         } else if is_refusal_to_talk(&text) {
-            format!("{address} has as many clients as its maxclients allows: raise it, or try again")
+            format!("{address} has reached maxclients. Raise it, or try again")
         } else {
             format!("{address} is not a Carousel node: it answered '{text}'")
         }),
@@ -210,13 +212,10 @@ mod tests {
                 crate::settings::DENIED,
                 "is in protected mode: set requirepass, the same on all nodes, or protected-mode no",
             ),
-            (
-                "ERR max number of clients reached",
-                "has as many clients as its maxclients allows: raise it, or try again",
-            ),
+            ("ERR max number of clients reached", "has reached maxclients. Raise it, or try again"),
             (
                 "NOAUTH Authentication required.",
-                "wants another password: all nodes of a cluster share one requirepass",
+                "rejected the password. Set the same requirepass on all nodes",
             ),
             ("ERR unknown command", "is not a Carousel node: it answered 'ERR unknown command'"),
         ] {

@@ -60,7 +60,7 @@ impl Control {
         }
         // Another node may just be reserving this one, which does not take long.
         let Ok(mut reserved) = tokio::time::timeout(RESERVING_TIME, self.reserved.lock()).await else {
-            return Err("ERR this node's settings are just being changed: try again".into());
+            return Err("ERR this node's settings are being changed. Try again".into());
         };
         let is_new = reserved.is_none_or(|reserved| reserved.token != token);
         let deadline = Instant::now() + RESERVING_TIME;
@@ -80,7 +80,7 @@ impl Control {
         };
         let came_to = |wanted| outcomes.contains(&Ok(wanted));
         let why = if came_to(Reservation::Taken) {
-            format!("is just being joined by another node: try again in {} s", RESERVATION.as_secs())
+            format!("is being added by another node: try again in {} s", RESERVATION.as_secs())
         } else if came_to(Reservation::HoldsKeys) && self.has_wrong_identity() {
             "this node holds keys that it accepted before a cluster called it as one of its members: 'add-node --replace' saves \
              them in a file. To drop them, empty its data directory and start it with --join"
@@ -117,14 +117,16 @@ impl Control {
         let has_keys = stats_here(&self.view, &self.shards).await.keys > 0;
         match self.reserve(RESERVATION, FOR_ANYBODY, has_keys).await {
             Ok(()) if has_keys => tracing::warn!(
-                "this node was about to join a cluster when it ended; its keys are as they were"
+                "this node was about to join a cluster when it stopped; its keys are unchanged"
             ),
             Ok(()) => tracing::warn!(
-                "this node was about to join a cluster when it ended: it lets clients in when it has, or in {} s if it does not",
+                "this node was about to join a cluster when it stopped. It serves clients once it has joined, or after {} s",
                 RESERVATION.as_secs()
             ),
             Err(why) => {
-                tracing::warn!("this node was about to join a cluster when it ended, and cannot now: {why}");
+                tracing::warn!(
+                    "this node was about to join a cluster when it stopped, and cannot continue: {why}"
+                );
                 if let Err(error) = self.group.uninvite().await {
                     tracing::warn!("it is still open to other nodes: {error}");
                 }

@@ -246,10 +246,10 @@ pub(super) fn notes(state: &ClusterState) -> Vec<String> {
         (state.members.len(), usize::from(state.replicas), usize::from(state.write_quorum));
     let mut notes: Vec<String> = match nodes {
         0 => return vec!["This node is on its own: create a cluster with 'create'.".into()],
-        1 => vec!["One node: no copy of anything survives its loss. Add two more with 'add-node'.".into()],
+        1 => vec!["One node: losing it loses all data. Add two more with 'add-node'.".into()],
         2 if write > 1 => vec![
-            "Two nodes: data survives the loss of one, service does not, for every write needs both, and the cluster itself is known to one of them. \
-             Add a third."
+            "Two nodes: the data survives the loss of one, but writes stop, because each needs both. Only one node votes in \
+             the config group. Add a third."
                 .into(),
         ],
         2 => vec!["Two nodes: only one of them votes, and there is no failover without it. Add a third.".into()],

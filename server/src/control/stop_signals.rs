@@ -39,7 +39,7 @@ pub(super) fn outlive_others() -> io::Result<()> {
     let mut hang_ups = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
         while hang_ups.recv().await.is_some() {
-            tracing::info!("SIGHUP: the log goes on, in a new file if the last was moved away");
+            tracing::info!("SIGHUP: reopening the log file if it was moved");
         }
     });
     Ok(())

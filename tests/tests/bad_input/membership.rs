@@ -154,7 +154,7 @@ async fn of_two_clusters_that_want_the_same_node_one_gets_it_and_the_other_leave
             if one.code == 0 { (&nodes[0], &nodes[2], two) } else { (&nodes[2], &nodes[0], one) };
         let line = said.fault();
         assert!(
-            line.ends_with("is just being joined by another node: try again in 20 s")
+            line.ends_with("is being added by another node: try again in 20 s")
                 || line.contains("is a member of"),
             "{line}"
         );
@@ -170,14 +170,14 @@ async fn a_node_that_is_being_joined_listens_to_nobody_else() {
     let node = Server::start_new(&[("shards", "2")]).await;
     let reserve = async |words: &str| node.raw().await.call(&format!("CAROUSEL RESERVE {words}")).await;
     assert_eq!(bulk(reserve("20000 7").await), b"\"reserved\"");
-    let taken = Some("ERR is just being joined by another node: try again in 20 s");
+    let taken = Some("ERR is being added by another node: try again in 20 s");
     assert_eq!(reserve("20000 8").await.as_error(), taken);
     // Nor can another one release it.
     assert_eq!(bulk(reserve("0 8").await), b"\"released\"");
     assert_eq!(reserve("20000 8").await.as_error(), taken);
     assert_eq!(bulk(reserve("20000 7").await), b"\"reserved\"", "the same one again");
     let said = try_admin(&node, &["create", &node.address()]).await;
-    assert!(said.fault().ends_with("is just being joined by another node: try again in 20 s"), "{said:?}");
+    assert!(said.fault().ends_with("is being added by another node: try again in 20 s"), "{said:?}");
     assert_eq!(bulk(reserve("0 7").await), b"\"released\"");
     assert_usable(&node).await;
 }

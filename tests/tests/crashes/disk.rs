@@ -101,7 +101,7 @@ async fn a_member_whose_log_is_damaged_is_filled_again_by_the_others() {
     std::fs::write(&path, bytes).unwrap();
     let (_, said) = cluster.nodes[1].start_in_vain().await;
     assert!(
-        said.contains("move everything but VERSION, node-id and config/ away: the node is filled again"),
+        said.contains("move everything but VERSION, node-id and config/ away, and they refill this node"),
         "{said}"
     );
     let _away = cluster.nodes[1].move_data_away();

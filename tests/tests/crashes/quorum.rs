@@ -198,7 +198,7 @@ async fn assert_transactions_without_a_quorum(lease_ms: &str, is_expected: fn(&R
 async fn two_nodes_keep_the_data_when_one_is_lost_and_say_so() {
     let mut cluster = Cluster::create(2).await;
     let notes = cluster.status().await.notes.join("\n");
-    assert!(notes.contains("Two nodes: data survives the loss of one, service does not"), "{notes}");
+    assert!(notes.contains("Two nodes: the data survives the loss of one, but writes stop"), "{notes}");
     let keys = some_keys();
     for node in &cluster.nodes {
         write(&mut node.raw().await, &keys, "kept").await;

@@ -55,7 +55,7 @@ async fn a_cluster_shrinks_to_one_node_through_the_nodes_that_leave() {
         let leader = cluster.config_leader().await;
         let (leaver, address) = (&cluster.nodes[leader], cluster.nodes[leader].address());
         let out = run(leaver, &format!("remove-node {address} {insist} --wait")).await;
-        assert!(out.ends_with(&format!("{address} is no member any more and can be stopped\n")), "{out}");
+        assert!(out.ends_with(&format!("{address} has been removed and can be stopped\n")), "{out}");
         cluster.nodes.remove(leader).kill();
         cluster.await_whole().await;
         assert_eq!(cluster.status().await.nodes.len(), left);

@@ -141,7 +141,7 @@ fn hint(error: &io::Error) -> String {
             )
         }
         io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-            "; let the user that the server runs as write there, or give another with --dir".into()
+            "; give the server's user write access, or give another with --dir".into()
         }
         _ => String::new(),
     }

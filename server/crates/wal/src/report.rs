@@ -110,14 +110,13 @@ const CUT_MARK: &str = "cut";
 fn way_to_cut(segment: &Path) -> String {
     let mark = cut_mark(segment);
     format!(
-        ". To give up what this log, which is of one shard, has from there on: `touch {}`, and start again",
+        ". To discard the rest of this shard's log instead, run `touch {}` and start again",
         mark.display()
     )
 }
 
 /// Only an operator knows whether a log that goes back to its beginning also had everything then.
-const WITHOUT_CHECKPOINT: &str =
-    "Or move that file away and start: the log goes back to its beginning, and has everything. ";
+const WITHOUT_CHECKPOINT: &str = "Or move that file away and start: the log is complete without it. ";
 
 /// The [marks](cut_mark) in the directory of a log.
 pub fn cut_marks<S: Storage>(storage: &S, dir: &Path) -> io::Result<Vec<PathBuf>> {
@@ -130,9 +129,9 @@ pub fn cut_marks<S: Storage>(storage: &S, dir: &Path) -> io::Result<Vec<PathBuf>
 pub enum RecoverError {
     /// Good data was damaged: not what a crash leaves.
     #[error(
-        "{file} is damaged at byte {offset}, in data that was written completely. Check the disk, then restore the \
-         data directory from a backup, or, where other nodes hold replicas, move everything but VERSION, node-id and config/ \
-         away: the node is filled again{cut}",
+        "{file} is damaged at byte {offset}, in data that was written completely. Check the disk, then restore the data \
+         directory from a backup. If other nodes hold replicas, you can instead move everything but VERSION, node-id and \
+         config/ away, and they refill this node{cut}",
         cut = way_to_cut(.file)
     )]
     Damaged {
@@ -143,9 +142,9 @@ pub enum RecoverError {
     },
     /// A checkpoint was damaged.
     #[error(
-        "{file} is damaged at byte {offset}: a checkpoint, without which the log behind it is of no use. Check the disk, then \
-         restore the data directory from a backup. {without}Else move everything but VERSION, node-id and config/ away: other nodes that \
-         hold replicas fill the node again, and a lone one begins empty",
+        "{file} is damaged at byte {offset}: it is a checkpoint, and the later log cannot be used without it. Check the disk, \
+         then restore the data directory from a backup. {without}Otherwise move everything but VERSION, node-id and config/ \
+         away: a member is then refilled from its replicas, and a lone node starts empty",
         without = if *.has_first_segment { WITHOUT_CHECKPOINT } else { "" }
     )]
     DamagedCheckpoint {
@@ -158,9 +157,9 @@ pub enum RecoverError {
     },
     /// The log ends before the position that its checkpoint is of.
     #[error(
-        "{file} is good up to byte {offset} only, and {checkpoint} needs more of it, which was complete when that was made. Check the \
-         disk, then restore the data directory from a backup, or, where other nodes hold replicas, move everything but VERSION, \
-         node-id and config/ away: the node is filled again{cut}",
+        "{file} is good up to byte {offset} only, and {checkpoint} needs more of it, which was complete when that was made. \
+         Check the disk, then restore the data directory from a backup. If other nodes hold replicas, you can instead move \
+         everything but VERSION, node-id and config/ away, and they refill this node{cut}",
         cut = way_to_cut(.file)
     )]
     ShorterThanCheckpoint {
@@ -173,9 +172,9 @@ pub enum RecoverError {
     },
     /// The log does not go back to its beginning, and there is no checkpoint from which it could go on.
     #[error(
-        "the log in {dir} lacks its beginning, and the checkpoint that had it is missing (a file NUMBER.checkpoint). Put it back, or restore \
-         the data directory from a backup, or, where other nodes hold replicas, move everything but VERSION, node-id and config/ away: the \
-         node is filled again"
+        "the log in {dir} lacks its beginning, and the checkpoint that had it is missing (a file NUMBER.checkpoint). Put it \
+         back, or restore the data directory from a backup. If other nodes hold replicas, you can instead move everything but \
+         VERSION, node-id and config/ away, and they refill this node"
     )]
     NoCheckpoint {
         /// The directory of the log.
@@ -183,8 +182,8 @@ pub enum RecoverError {
     },
     /// The log does not begin, or does not go on, where it should.
     #[error(
-        "{file} is missing or does not begin as a log does. Restore the data directory from a backup, or, where other \
-         nodes hold replicas, move everything but VERSION, node-id and config/ away: the node is filled again{cut}",
+        "{file} is missing or does not begin as a log does. Restore the data directory from a backup. If other nodes hold \
+         replicas, you can instead move everything but VERSION, node-id and config/ away, and they refill this node{cut}",
         cut = .after.as_deref().map(way_to_cut).unwrap_or_default()
     )]
     NoBeginning {

@@ -4,6 +4,7 @@ use carousel_client::Address;
 use clap::{Args, Parser, Subcommand};
 
 use crate::bandwidth::Rate;
+use crate::config::ConfigArgs;
 use crate::copies::{self, ReadQuorum};
 use crate::load::LoadArgs;
 use crate::manual::{CompletionsArgs, ManPagesArgs};
@@ -205,6 +206,9 @@ it is reported as busy, which is not a problem.
 
 Exits with 3 if it finds a problem.")]
     Check(CheckArgs),
+
+    /// Show or change the settings of all nodes
+    Config(ConfigArgs),
 
     /// Run a local cluster for experiments
     Playground(PlaygroundArgs),

@@ -8,6 +8,7 @@ mod ask;
 mod bandwidth;
 mod check;
 mod cli;
+mod config;
 mod copies;
 mod failover;
 mod follow;
@@ -125,6 +126,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Failover(args) => failover::run(&target, &args).await,
         Command::Status(args) => status::run(&target, &args).await,
         Command::Check(args) => check::run(&target, &args).await,
+        Command::Config(args) => config::run(&target, args).await,
         Command::Playground(args) => playground::run(args).await,
         Command::Load(args) => load::run(&target, args).await,
         Command::Cli(args) => prompt::run(target, args).await,

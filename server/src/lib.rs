@@ -2,6 +2,7 @@
 //!
 //! The logic that they drive is in the crates under `server/crates`. `docs/architecture.md` shows how a request travels.
 
+mod acl;
 mod admin;
 pub mod boot;
 mod clients;

@@ -25,7 +25,6 @@ COMMANDS = {
 ABSENT = [
     (r"PFDEBUG|PFSELFTEST", "for the developers of Redis"),
     (r"MODULE(\|.*)?", "no modules"),
-    (r"ACL\|(DRYRUN|GENPASS)", "there is one user"),
     (
         r"CLUSTER\|((ADD|DEL)SLOTS(RANGE)?|FLUSHSLOTS|SETSLOT|FORGET|RESET|REPLICATE|REPLICAS|SLAVES|FAILOVER|SAVECONFIG"
         r"|BUMPEPOCH|SET-CONFIG-EPOCH|COUNT-FAILURE-REPORTS)",
@@ -44,10 +43,12 @@ LEFT_OUT = {
     "DEBUG": "its subcommands differ by design; in test_operator.py",
     "MIGRATE": "takes a third server; in test_migrate.py and the Rust tests",
     "CLUSTER": "Redis refuses it where there is no cluster; in test_cluster.py and the Rust tests",
-    "ACL|SETUSER": "there is one user: always refused",
+    "ACL|SETUSER": "in test_acl_rules.py",
+    "ACL|DRYRUN": "as ACL SETUSER",
+    "ACL|GENPASS": "as ACL SETUSER",
     "ACL|DELUSER": "as ACL SETUSER",
-    "ACL|LOAD": "as ACL SETUSER",
-    "ACL|SAVE": "as ACL SETUSER",
+    "ACL|LOAD": "needs a file; in test_acl.py",
+    "ACL|SAVE": "as ACL LOAD",
     "CLUSTERSCAN": "Redis does not have it; in the Rust tests",
     "CAROUSEL": "Redis has none of it; in the Rust tests",
     "CLIENT|QUORUM": "Redis does not have it; in the Rust tests",
@@ -102,7 +103,7 @@ COMPARED = [
     ("shape", "DUMP", "another version of the format; compared in test_dump.py"),
     ("shape", "FUNCTION|DUMP", "as DUMP; compared in test_payloads.py"),
     ("shape", "XGROUP|HELP XINFO|HELP SCRIPT|HELP FUNCTION|HELP", "Carousel has its own texts"),
-    ("shape", "ACL|LOG", "Redis notes passwords that were wrong, with times"),
+    ("shape", "ACL|LOG", "times, and more fields since 7.2; compared in test_acl_rules.py"),
     (
         "shape",
         "ACL|HELP CLIENT|HELP COMMAND|HELP CONFIG|HELP LATENCY|HELP MEMORY|HELP OBJECT|HELP SLOWLOG",
@@ -146,7 +147,6 @@ COMMAND_INFO = [
     (r"WAITAOF", r"flags: \+noscript -blocking|categories: -@blocking", "as in 7.2; compared with Redis 8"),
     (r"RANDOMKEY|SCAN", r"tips: \+response_policy:special", "since 7.2"),
     (r"CLIENT", r"subcommands: (\+\S+( |$))+", "NO-TOUCH and SETINFO, since 7.2; QUORUM is Carousel's own"),
-    (r"ACL", r"subcommands: (-\S+( |$))+", "there is one user"),
     (r"CLUSTER", r"subcommands: \+cluster\|myshardid (-\S+( |$))+", "MYSHARDID since 7.2; slots and members are the config group's: CAROUSEL"),
 ]
 

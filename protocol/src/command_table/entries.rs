@@ -84,7 +84,8 @@ impl CommandSpec {
         self.entry_of(argv.get(1))
     }
 
-    fn entry_of(&self, subcommand: &[u8]) -> EntryId {
+    /// The entry of a subcommand, or the command's own if it has no such subcommand.
+    pub fn entry_of(&self, subcommand: &[u8]) -> EntryId {
         let is_named = |sub: &SubcommandSpec| sub.name.as_bytes().eq_ignore_ascii_case(subcommand);
         match self.shown_subcommands().iter().position(is_named) {
             Some(sub) => EntryId(FIRST_SUBCOMMANDS[self.id.index()] + sub as u16),

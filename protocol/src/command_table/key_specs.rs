@@ -129,7 +129,9 @@ impl CommandSpec {
 
     /// What a whole request does to its `nth` key, counted from 0.
     pub fn access_in(&self, request: Argv<'_>, nth: usize) -> KeyAccess {
-        let has = |word: &[u8]| request.skip(2).iter().any(|arg| arg.eq_ignore_ascii_case(word));
+        // The value of SET is no option.
+        let options = if self.id == CommandId::Set { 3 } else { 2 };
+        let has = |word: &[u8]| request.iter().skip(options).any(|arg| arg.eq_ignore_ascii_case(word));
         let compares = || has(b"IFEQ") || has(b"IFNE") || has(b"IFDEQ") || has(b"IFDNE");
         match self.id {
             CommandId::Set if !has(b"GET") && !compares() => KeyAccess::Overwrite,

@@ -58,7 +58,7 @@ pub(super) const ROWS: &[CommandSpec] = &[
     CommandSpec::new(CommandId::Acl, "ACL", AtLeast(2), Keys::NONE, Place::Connection).subcommands(ACL).docs(
         "server",
         "6.0.0",
-        "Describes the only user, default.",
+        "Manages users and their permissions.",
     ),
 ];
 
@@ -106,36 +106,42 @@ const ACL: &[SubcommandSpec] = &[
     SubcommandSpec::new("CAT", AtLeast(2), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
         .docs("6.0.0", "Names the command categories, or the commands in one of them."),
-    SubcommandSpec::new("DELUSER", AtLeast(3), Place::Connection)
+    SubcommandSpec::new("DELUSER", AtLeast(3), Place::Control)
         .tips(ON_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Always replies with an error, because default is the only user."),
+        .docs("6.0.0", "Deletes users on all nodes and disconnects their clients."),
+    SubcommandSpec::new("DRYRUN", AtLeast(4), Place::Connection)
+        .flags(ADMIN_NOSCRIPT_ALWAYS)
+        .docs("7.0.0", "Tells whether a user may run a command, without running it."),
+    SubcommandSpec::new("GENPASS", AtLeast(2), Place::Connection)
+        .flags(NOSCRIPT_ALWAYS)
+        .docs("6.0.0", "Makes a random password."),
     SubcommandSpec::new("GETUSER", Exactly(3), Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Shows the flags and permissions of the user default."),
+        .docs("6.0.0", "Shows a user's flags, password hashes and permissions."),
     SubcommandSpec::new("LIST", Exactly(2), Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Shows the user default as one line of rules."),
-    SubcommandSpec::new("LOAD", Exactly(2), Place::Connection)
+        .docs("6.0.0", "Shows each user as one line of rules."),
+    SubcommandSpec::new("LOAD", Exactly(2), Place::Control)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Always replies with an error, because there is no ACL file."),
+        .docs("6.0.0", "Replaces the users of all nodes with those in this node's ACL file."),
     SubcommandSpec::new("LOG", AtLeast(2), Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Replies with an empty list, because denials are not recorded."),
-    SubcommandSpec::new("SAVE", Exactly(2), Place::Connection)
+        .docs("6.0.0", "Lists this node's latest denials and failed logins."),
+    SubcommandSpec::new("SAVE", Exactly(2), Place::Control)
         .tips(ON_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Always replies with an error, because there is no ACL file."),
-    SubcommandSpec::new("SETUSER", AtLeast(3), Place::Connection)
+        .docs("6.0.0", "Writes the users to this node's ACL file."),
+    SubcommandSpec::new("SETUSER", AtLeast(3), Place::Control)
         .tips(ON_ALL_NODES)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Always replies with an error. Set a password with requirepass."),
+        .docs("6.0.0", "Creates or changes a user on all nodes."),
     SubcommandSpec::new("USERS", Exactly(2), Place::Connection)
         .flags(ADMIN_NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Names the only user, default."),
+        .docs("6.0.0", "Names all users."),
     SubcommandSpec::new("WHOAMI", Exactly(2), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
-        .docs("6.0.0", "Names this connection's user, which is always default."),
+        .docs("6.0.0", "Names this connection's user."),
     SubcommandSpec::new("HELP", Exactly(2), Place::Connection)
         .flags(ALWAYS)
         .docs("6.0.0", "Explains how to use ACL."),

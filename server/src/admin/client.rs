@@ -210,6 +210,8 @@ struct Filter<'a> {
     addr: Option<&'a [u8]>,
     laddr: Option<&'a [u8]>,
     client_type: Option<ClientType>,
+    /// The user's serial number.
+    user: Option<u32>,
     /// Leave the client that asks alone.
     skip_me: bool,
 }
@@ -220,6 +222,7 @@ impl Filter<'_> {
             && self.addr.is_none_or(|addr| client.addr.to_string().as_bytes() == addr)
             && self.laddr.is_none_or(|laddr| client.laddr.to_string().as_bytes() == laddr)
             && self.client_type.is_none_or(|wanted| ClientType::of(client) == wanted)
+            && self.user.is_none_or(|user| client.user_serial() == user)
             && !(self.skip_me && client.id == me)
     }
 }
@@ -229,7 +232,7 @@ fn kill(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut Repl
     let filter = if old_form {
         Filter { addr: Some(argv.get(2)), ..Filter::default() }
     } else {
-        match kill_filter(argv) {
+        match kill_filter(argv, node) {
             Ok(filter) => filter,
             Err(text) => return reply.error_bytes(&text),
         }
@@ -251,7 +254,7 @@ fn kill(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut Repl
     }
 }
 
-fn kill_filter(argv: Argv<'_>) -> Result<Filter<'_>, Vec<u8>> {
+fn kill_filter<'a>(argv: Argv<'a>, node: &NodeView) -> Result<Filter<'a>, Vec<u8>> {
     let mut filter = Filter { skip_me: true, ..Filter::default() };
     let quoted = |before: &str, word: &[u8]| [before.as_bytes(), b" '", word, b"'"].concat();
     for i in (2..argv.len()).step_by(2) {
@@ -270,8 +273,10 @@ fn kill_filter(argv: Argv<'_>) -> Result<Filter<'_>, Vec<u8>> {
             },
             b"ADDR" => filter.addr = Some(value),
             b"LADDR" => filter.laddr = Some(value),
-            b"USER" if value == b"default" => {}
-            b"USER" => return Err(quoted("ERR No such user", value)),
+            b"USER" => match node.acl.table.load().named(value) {
+                Some(account) => filter.user = Some(account.serial),
+                None => return Err(quoted("ERR No such user", value)),
+            },
             b"SKIPME" if value.eq_ignore_ascii_case(b"yes") => filter.skip_me = true,
             b"SKIPME" if value.eq_ignore_ascii_case(b"no") => filter.skip_me = false,
             _ => return Err(b"ERR syntax error".to_vec()),
@@ -303,7 +308,7 @@ KILL <filter> <value> [<filter> <value> ...]
     * TYPE <type>
       PUBSUB matches subscribers, NORMAL all others. MASTER and REPLICA match none.
     * USER <username>
-      The client's user, which is always `default`.
+      The user that the client has authenticated as.
     * SKIPME (YES|NO)
       This connection is spared unless the value is NO.
     * ID <client-id>

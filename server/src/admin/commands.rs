@@ -5,7 +5,7 @@ use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 
 use super::{
-    client, cluster, connection, debug, info, introspect, latency, memory, monitor, pubsub, scripting,
+    acl, client, cluster, connection, debug, info, introspect, latency, memory, monitor, pubsub, scripting,
     server, slowlog, standalone,
 };
 use crate::Now;
@@ -32,7 +32,7 @@ pub fn run_connection_command(
             session.closing = true;
             reply.ok();
         }
-        CommandId::Reset => connection::reset(session, &node.settings(), reply),
+        CommandId::Reset => connection::reset(session, node, reply),
         CommandId::Monitor => monitor::monitor(session, node, reply),
         CommandId::SlowLog => slowlog::slowlog(spec, argv, node, reply),
         CommandId::Latency => latency::latency(spec, argv, node, reply, now),
@@ -46,9 +46,9 @@ pub fn run_connection_command(
             Ok(wait) => session.wait_aof = Some(wait),
             Err(text) => reply.error(text),
         },
-        CommandId::Acl => standalone::acl(spec, argv, node, reply),
-        CommandId::Hello => connection::hello(argv, session, node, reply),
-        CommandId::Auth => connection::auth(argv, session, &node.settings(), reply),
+        CommandId::Acl => acl::acl(spec, argv, session, node, reply, now),
+        CommandId::Hello => connection::hello(argv, session, node, reply, now),
+        CommandId::Auth => connection::auth(argv, session, node, reply, now),
         CommandId::Select => connection::select(argv, session, &node.settings(), reply),
         CommandId::Client => client::client(spec, argv, session, node, reply, now),
         CommandId::Command => introspect::command(spec, argv, reply),

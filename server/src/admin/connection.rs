@@ -6,12 +6,11 @@ use carousel_protocol::Database;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 
+use crate::Now;
+use crate::acl::DEFAULT_USER;
 use crate::clients::session::{Replies, Session};
 use crate::node::{NodeView, REDIS_VERSION};
 use crate::settings::Settings;
-
-/// The only user there is.
-const DEFAULT_USER: &[u8] = b"default";
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
@@ -44,14 +43,14 @@ pub(super) fn select(
 }
 
 /// As if the client had just connected.
-pub(super) fn reset(session: &mut Session, settings: &Settings, reply: &mut ReplyWriter<'_>) {
+pub(super) fn reset(session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     session.subscriber = None;
     session.set_tracking(None);
     session.set_version(Version::Resp2);
     session.set_database(Database::MAIN);
     session.set_readonly(false);
     (session.write_quorum, session.read_quorum) = (None, None);
-    session.authenticated = settings.password().is_none();
+    node.log_out(session);
     session.set_no_touch(false);
     session.client.set_no_evict(false);
     session.client.set_monitors(false);
@@ -64,43 +63,39 @@ pub(super) fn reset(session: &mut Session, settings: &Settings, reply: &mut Repl
     reply.simple("RESET");
 }
 
-pub(super) fn auth(argv: Argv<'_>, session: &mut Session, settings: &Settings, reply: &mut ReplyWriter<'_>) {
+pub(super) fn auth(
+    argv: Argv<'_>,
+    session: &mut Session,
+    node: &NodeView,
+    reply: &mut ReplyWriter<'_>,
+    now: Now,
+) {
     let (user, password) = match argv.len() {
-        2 if settings.password().is_none() => {
+        2 if node.is_open() => {
             return reply.error(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
             );
         }
-        2 => (DEFAULT_USER, argv.get(1)),
+        2 => (DEFAULT_USER.as_bytes(), argv.get(1)),
         3 => (argv.get(1), argv.get(2)),
         _ => return syntax_error(reply),
     };
-    if may_log_in(settings, user, password) {
-        session.authenticated = true;
+    if node.log_in(session, argv.get(0), user, password, now) {
         reply.ok();
     } else {
         reply.error(WRONG_PASSWORD);
     }
 }
 
-fn may_log_in(settings: &Settings, user: &[u8], password: &[u8]) -> bool {
-    user == DEFAULT_USER
-        && settings.password().is_none_or(|expected| same_secret(expected.as_bytes(), password))
-}
-
-/// Compares without telling by its time how much of the guess is right.
-fn same_secret(expected: &[u8], given: &[u8]) -> bool {
-    let mut difference = expected.len() ^ given.len();
-    for (i, &byte) in given.iter().enumerate() {
-        difference |= usize::from(byte ^ expected[i % expected.len()]);
-    }
-    difference == 0
-}
-
 /// `HELLO [version [AUTH user password] [SETNAME name]]`: nothing of it is done unless all can be.
-pub(super) fn hello(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
-    let settings = &node.settings();
+pub(super) fn hello(
+    argv: Argv<'_>,
+    session: &mut Session,
+    node: &NodeView,
+    reply: &mut ReplyWriter<'_>,
+    now: Now,
+) {
     let mut version = session.version;
     if argv.len() > 1 {
         version = match parse_i64(argv.get(1)) {
@@ -130,13 +125,10 @@ pub(super) fn hello(argv: Argv<'_>, session: &mut Session, node: &NodeView, repl
             return reply.error_bytes(&text);
         }
     }
-    if let Some((user, password)) = login {
-        if !may_log_in(settings, user, password) {
-            return reply.error(WRONG_PASSWORD);
-        }
-        session.authenticated = true;
+    if login.is_some_and(|(user, password)| !node.log_in(session, argv.get(0), user, password, now)) {
+        return reply.error(WRONG_PASSWORD);
     }
-    if !session.authenticated && settings.password().is_some() {
+    if !session.authenticated && !node.is_open() {
         return reply.error(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",

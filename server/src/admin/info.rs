@@ -10,6 +10,7 @@ use carousel_shard::replication::progress::Lag;
 
 use super::info_commands::{command_stats, error_stats, latency_stats};
 use crate::Now;
+use crate::acl::Reason;
 use crate::clients::pubsub::Kind;
 use crate::clients::registry::ClientBuffers;
 use crate::metrics::{CheckpointKind, ShardMetrics, Totals, process};
@@ -387,11 +388,9 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.constants(&[("reply_buffer_shrinks", "0"), ("reply_buffer_expands", "0")]);
     // Wrong passwords.
     text.line("acl_access_denied_auth", totals.error_prefixes.get("WRONGPASS").copied().unwrap_or(0));
-    text.constants(&[
-        ("acl_access_denied_cmd", "0"),
-        ("acl_access_denied_key", "0"),
-        ("acl_access_denied_channel", "0"),
-    ]);
+    text.line("acl_access_denied_cmd", facts.node.acl.log.count(Reason::Command));
+    text.line("acl_access_denied_key", facts.node.acl.log.count(Reason::Key));
+    text.line("acl_access_denied_channel", facts.node.acl.log.count(Reason::Channel));
     let command_ns: u64 = totals.by_command.iter().map(|of| of.nanos).sum();
     text.line("eventloop_cycles", totals.turns);
     text.line("eventloop_duration_sum", totals.turn_ns / 1000);

@@ -1,5 +1,6 @@
 //! Commands about the connection, the node or the cluster. They touch no keys.
 
+mod acl;
 mod client;
 mod cluster;
 pub(crate) mod commands;

@@ -1,8 +1,6 @@
-//! What clients of a Redis with replicas and users ask: ROLE, REPLICAOF, FAILOVER, WAIT, ACL; and LOLWUT.
+//! What clients of a Redis with replicas ask: ROLE, REPLICAOF, FAILOVER and WAIT; and LOLWUT.
 
-use carousel_commands::error::{CommandError, subcommand_syntax_error};
-use carousel_commands::subcommand::{help, subcommand};
-use carousel_protocol::command_table::{self, CommandId, CommandSpec};
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_shard::replication::quorum::effective;
@@ -86,83 +84,6 @@ pub fn wait_aof_reply(synced: bool, reply: &mut ReplyWriter<'_>) {
     reply.integer(0);
 }
 
-/// There is one user, `default`, who may do everything.
-pub(super) fn acl(spec: &'static CommandSpec, argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>) {
-    const ONE_USER: &str = "ERR users other than `default` are not supported: use requirepass";
-    let Some(sub) = subcommand(spec, argv, reply) else { return };
-    if matches!(sub.name, "CAT" | "LOG") && argv.len() > 3 {
-        return subcommand_syntax_error(argv, reply);
-    }
-    let has_password = node.settings().password().is_some();
-    match sub.name {
-        "WHOAMI" => reply.bulk(b"default"),
-        "USERS" => {
-            reply.array(1);
-            reply.bulk(b"default");
-        }
-        "LIST" => {
-            reply.array(1);
-            // The password is a secret here, also as a hash.
-            let nopass = if has_password { "" } else { " nopass" };
-            reply.bulk(format!("user default on{nopass} ~* &* +@all").as_bytes());
-        }
-        "GETUSER" if argv.get(2) != b"default" => reply.null(),
-        "GETUSER" => {
-            reply.map(6);
-            reply.bulk(b"flags");
-            let flags: &[&str] = if has_password { &["on"] } else { &["on", "nopass"] };
-            reply.set(flags.len());
-            flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-            reply.bulk(b"passwords");
-            reply.array(0);
-            for (name, rules) in [("commands", "+@all"), ("keys", "~*"), ("channels", "&*")] {
-                reply.bulk(name.as_bytes());
-                reply.bulk(rules.as_bytes());
-            }
-            reply.bulk(b"selectors");
-            reply.array(0);
-        }
-        "CAT" => categories(argv, reply),
-        "LOG" if argv.len() == 3 && argv.get(2).eq_ignore_ascii_case(b"RESET") => reply.ok(),
-        "LOG" if argv.len() == 3 && parse_i64(argv.get(2)).is_none() => {
-            reply.error(&CommandError::NotAnInteger.to_string());
-        }
-        "LOG" => reply.array(0),
-        "SETUSER" | "DELUSER" | "LOAD" | "SAVE" => reply.error(ONE_USER),
-        "HELP" => help(reply, ACL_HELP),
-        other => unreachable!("ACL {other} is in the table and has no handler"),
-    }
-}
-
-/// Without a category all of them, else its commands and subcommands.
-fn categories(argv: Argv<'_>, reply: &mut ReplyWriter<'_>) {
-    let mut names = std::collections::BTreeSet::new();
-    let given = (argv.len() > 2).then(|| [b"@", argv.get(2).to_ascii_lowercase().as_slice()].concat());
-    for spec in command_table::all() {
-        let subs = spec.shown_subcommands().iter().map(|sub| {
-            (format!("{}|{}", spec.name, sub.name), spec.acl_categories_of(sub).collect::<Vec<_>>())
-        });
-        let entries = std::iter::once((spec.name.to_string(), spec.acl_categories().collect())).chain(subs);
-        for (name, of_entry) in entries {
-            match &given {
-                None => names.extend(of_entry.into_iter().map(|category| category[1..].to_string())),
-                Some(category) if of_entry.iter().any(|own| own.as_bytes() == category) => {
-                    names.insert(name.to_ascii_lowercase());
-                }
-                Some(_) => {}
-            }
-        }
-    }
-    if names.is_empty() {
-        let mut text = b"ERR Unknown category '".to_vec();
-        text.extend_from_slice(argv.get(2));
-        text.push(b'\'');
-        return reply.error_bytes(&text);
-    }
-    reply.array(names.len());
-    names.iter().for_each(|name| reply.bulk(name.as_bytes()));
-}
-
 /// A carousel, and the versions.
 pub(super) fn lolwut(argv: Argv<'_>, reply: &mut ReplyWriter<'_>) {
     let names_version = argv.len() > 2 && argv.get(1).eq_ignore_ascii_case(b"VERSION");
@@ -183,23 +104,6 @@ const LOLWUT: &str = r"
       |  |   |   |  |
     __|______|______|__
    '-------------------'";
-
-const ACL_HELP: &str = "\
-ACL <subcommand> [<argument> ...], where <subcommand> is one of:
-CAT [<category>]
-    Name the command categories, or the commands in <category>.
-GETUSER <username>
-    Show a user's flags and permissions. The only user is `default`.
-LIST
-    Show the user `default` as one line of rules, without its password.
-LOG [<count> | RESET]
-    Reply with an empty list: denials are not recorded. RESET does nothing.
-USERS
-    Name the only user, `default`.
-WHOAMI
-    Name this connection's user, which is always `default`.
-HELP
-    Show this list.";
 
 #[cfg(test)]
 mod tests {
@@ -281,7 +185,6 @@ mod tests {
                 ("ACL GETUSER nobody", "$-1|"),
                 ("ACL LOG", "*0|"),
                 ("ACL CAT nope", "-ERR Unknown category 'nope'|"),
-                ("ACL SETUSER a on", "-ERR users other than `default` are not supported: use requirepass|"),
             ],
         );
         let user = tester.run("ACL GETUSER default");

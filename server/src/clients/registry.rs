@@ -22,6 +22,7 @@ use super::pubsub::Kind;
 use super::push::PushQueue;
 use super::tracking::TrackingMode;
 use crate::Now;
+use crate::acl::{Account, DEFAULT_USER};
 
 /// One end of a client's connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -118,6 +119,8 @@ pub struct Client {
     /// Of its last WATCH.
     watch: Mutex<WeakDirtyFlag>,
     names: Mutex<ClientNames>,
+    /// Its user; `None` stands for `default`.
+    account: Mutex<Option<Arc<Account>>>,
     killed: AtomicBool,
     line: OnceLock<Arc<HangUp>>,
     pub(super) pushes: PushQueue,
@@ -167,6 +170,25 @@ impl Client {
     /// What the client says of itself, to read or change.
     pub fn names(&self) -> MutexGuard<'_, ClientNames> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Its user, as of the last time that its connection looked.
+    pub(crate) fn account(&self) -> Option<Arc<Account>> {
+        self.account.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// See [`Account::serial`].
+    pub(crate) fn user_serial(&self) -> u32 {
+        self.account().map_or(0, |account| account.serial)
+    }
+
+    pub(super) fn set_account(&self, account: Arc<Account>) {
+        *self.account.lock().unwrap_or_else(PoisonError::into_inner) = Some(account);
+    }
+
+    /// Whether it waits for a command that may delete its own user. Its connection closes itself after the reply.
+    pub(crate) fn is_changing_users(&self) -> bool {
+        self.busy.load(Ordering::Relaxed) && matches!(&*self.last_command_name(), "acl|deluser" | "acl|load")
     }
 
     /// Notes what the client did last; once per batch is enough.
@@ -414,7 +436,7 @@ impl Client {
         format!(
             "id={} addr={} laddr={} fd=-1 name={} age={age_s} idle={idle_s} flags={} db={} sub={} psub={} ssub={} multi={} \
              qbuf={input} qbuf-free=0 argv-mem=0 multi-mem={queued} rbs=0 rbp=0 obl={output} oll=0 omem={output} tot-mem={} events=r cmd={} \
-             user=default redir={} resp={} lib-name={} lib-ver={}",
+             user={} redir={} resp={} lib-name={} lib-ver={}",
             self.id,
             self.addr,
             self.laddr,
@@ -427,6 +449,7 @@ impl Client {
             self.queued.load(Ordering::Relaxed),
             input + output + queued,
             self.last_command_name(),
+            self.account().as_ref().map_or(DEFAULT_USER, |account| &account.name),
             self.redirect(),
             self.version().number(),
             names.lib_name,
@@ -508,6 +531,7 @@ impl ClientRegistry {
             queued_bytes: AtomicUsize::new(0),
             watch: Mutex::default(),
             names: Mutex::default(),
+            account: Mutex::default(),
             killed: AtomicBool::new(false),
             line: OnceLock::new(),
             pushes: PushQueue::default(),

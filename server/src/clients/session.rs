@@ -1,14 +1,18 @@
 //! The state of one connection.
 
+use std::sync::Arc;
+
 use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Version;
 use carousel_shard::Consistency;
+use carousel_shard::command::User;
 
 use super::monitors::MonitorHandle;
 use super::pubsub::SubscriberHandle;
 use super::registry::{ClientAddr, ClientHandle};
 use super::tracking::TrackingHandle;
+use crate::acl::{Account, Table};
 use crate::settings::{Settings, SettingsChange};
 
 /// What a connection remembers between requests.
@@ -25,6 +29,8 @@ pub struct Session {
     pub counts_as_use: bool,
     /// It may execute commands without the flag `no_auth`.
     pub authenticated: bool,
+    /// Its user's permissions.
+    pub(crate) login: Login,
     /// It is to be closed once the replies so far have left.
     pub closing: bool,
     /// Which replies it wants.
@@ -49,6 +55,17 @@ pub struct Session {
     is_readonly: bool,
     /// It came by `replica-port`.
     is_on_replica_port: bool,
+}
+
+/// What each command needs to know of the connection's user.
+pub(crate) struct Login {
+    /// The version of the node's users that this was read from.
+    pub(crate) version: u64,
+    pub(crate) user: User,
+    /// The user, if its commands must be checked.
+    pub(crate) limits: Option<Arc<Account>>,
+    /// See [`Table::is_open`].
+    pub(crate) is_open: bool,
 }
 
 /// Which replies a client wants: `CLIENT REPLY`.
@@ -79,6 +96,7 @@ impl Session {
             database: Database::MAIN,
             counts_as_use: true,
             authenticated: settings.password().is_none(),
+            login: Login { version: 0, user: User::Unlimited, limits: None, is_open: true },
             closing: false,
             replies: Replies::On,
             monitor: None,
@@ -88,6 +106,14 @@ impl Session {
             settings_change: None,
             standstill: None,
         }
+    }
+
+    /// Gives it a user of `table`, which has this version.
+    pub(crate) fn set_user(&mut self, account: &Arc<Account>, table: &Table, version: u64) {
+        let limits = account.is_limited.then(|| account.clone());
+        let user = if account.is_limited { User::Limited(account.serial) } else { User::Unlimited };
+        self.login = Login { version, user, limits, is_open: table.is_open() };
+        self.client.set_account(account.clone());
     }
 
     /// The quorums of its requests.

@@ -16,6 +16,7 @@ use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
 use super::work::Work;
 use crate::Now;
+use crate::acl::Context;
 use crate::admin::{debug_refusal, run_connection_command};
 use crate::control_request::ControlRequest;
 use crate::dispatch::plan::{CROSS_SLOT, Plan, Rejection, Target, may_write, plan};
@@ -33,7 +34,8 @@ impl Connection {
         };
         let entry = spec.entry_for(argv);
         self.entry = Some(entry);
-        let plan = plan(spec, argv, request.slot, self.caller(), &self.view);
+        let plan =
+            plan(spec, argv, request.slot, self.caller(), self.session.login.limits.as_deref(), &self.view);
         if let Plan::Reject(rejection) = plan {
             return self.reject_for(rejection, spec, argv);
         }
@@ -362,6 +364,13 @@ impl Connection {
                 self.refuse_subcommand(spec, argv, &wrong_subcommand(spec, argv).unwrap_or_default())
             }
             Rejection::NoAuth => self.reject(spec, "NOAUTH Authentication required."),
+            Rejection::NoPermission => {
+                let account = self.session.login.limits.as_deref().expect("only a limited user is denied");
+                let context = if self.multi.is_open() { Context::Multi } else { Context::TopLevel };
+                let text =
+                    self.handle.node.deny(account, (spec, argv), context, self.session.id, self.handle.now());
+                self.reject(spec, &text)
+            }
             Rejection::Loading => self.reject(spec, LOADING),
             Rejection::Busy => self.reject(spec, self.handle.node.scripts.running.busy_error()),
             Rejection::CrossSlot => self.reject(spec, CROSS_SLOT),

@@ -16,7 +16,7 @@ use crate::clients::PauseKind;
 use crate::clients::session::Replies;
 use crate::dispatch::CANNOT_SAVE;
 use crate::dispatch::hooks::tell_monitors;
-use crate::dispatch::plan::{is_write, may_write};
+use crate::dispatch::plan::{is_permitted, is_write, may_write};
 use crate::metrics::CheckpointKind;
 use crate::worker::timing::TimingSettings;
 
@@ -81,6 +81,7 @@ impl Connection {
     pub(super) fn refresh_hooks(&mut self, now: Now) {
         self.view = crate::dispatch::view(&self.handle);
         let node = &self.handle.node;
+        node.refresh_login(&mut self.session);
         self.is_plain = self.session.replies == Replies::On
             && self.session.monitor.is_none()
             && self.session.tracking.is_none()
@@ -112,7 +113,8 @@ impl Connection {
                 return ControlFlow::Break(Pause::Parked);
             }
             let is_served = spec.arity_ok(argv.len())
-                && (self.caller().user.is_some() || spec.flags.contains(Flags::NOAUTH));
+                && (self.caller().user.is_some() || spec.flags.contains(Flags::NOAUTH))
+                && is_permitted(self.session.login.limits.as_deref(), spec, argv);
             let is_data = spec.flags.contains(Flags::WRITE) || spec.flags.contains(Flags::READONLY);
             if is_served && self.writes(spec) && self.handle.node.cannot_save() {
                 refused = Some((spec, CANNOT_SAVE));

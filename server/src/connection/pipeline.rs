@@ -13,6 +13,7 @@ use super::serve::Connection;
 use super::window::Window;
 use crate::dispatch::execute_locked;
 use crate::dispatch::multi_shard::{self, Entered};
+use crate::dispatch::plan::is_permitted;
 
 impl Connection {
     /// Appends the requests after number `n` of the window to the run, while they are the same command.
@@ -33,7 +34,10 @@ impl Connection {
             let (request, argv) = window.get(parser, input, n);
             bytes += request.bytes();
             let is_alike = request.spec.is_some_and(|next| next.id == spec.id) && spec.arity_ok(argv.len());
-            if !is_alike || bytes > multi_shard::BYTES_MAX {
+            if !is_alike
+                || !is_permitted(self.session.login.limits.as_deref(), spec, argv)
+                || bytes > multi_shard::BYTES_MAX
+            {
                 break;
             }
             self.handle.metrics.command(spec.id.into());

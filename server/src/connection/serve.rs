@@ -230,7 +230,8 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    fn new(handle: Rc<ShardHandle>, batches: Rc<Batches>, session: Session) -> Self {
+    fn new(handle: Rc<ShardHandle>, batches: Rc<Batches>, mut session: Session) -> Self {
+        handle.node.log_out(&mut session);
         let parser = RequestParser::new(parser_limits(&handle));
         Self {
             view: dispatch::view(&handle),
@@ -339,8 +340,8 @@ impl Connection {
     ) -> Pause {
         self.meter.begin(now.mono_ns, self.handle.timing());
         loop {
-            parser.set_authenticated(self.caller().user.is_some());
             self.refresh_hooks(now);
+            parser.set_authenticated(self.caller().user.is_some());
             self.meter.next_window();
             let end = window.parse(parser, input, self.done, self.caller().user.is_none());
             {
@@ -472,11 +473,12 @@ impl Connection {
     /// Replies with the control thread's answer. A stopping node closes the connection without a reply, as Redis does
     /// for `SHUTDOWN`.
     async fn ask_control(&mut self, request: ControlRequest) -> ControlFlow<()> {
-        let is_status = request.answers_status();
+        let (is_status, is_count) = (request.answers_status(), request.answers_count());
         let Some(answer) = self.handle.ask_control(request).await else { return ControlFlow::Break(()) };
         let mark = self.batch.mark();
         let mut reply = ReplyWriter::new(&mut self.batch.out, self.session.version);
         match answer {
+            Ok(count) if is_count => reply.integer(count.parse().expect("the answer is a number")),
             Ok(status) if is_status => reply.simple(&status),
             Ok(json) => reply.bulk(json.as_bytes()),
             Err(text) => {
@@ -485,6 +487,8 @@ impl Connection {
             }
         }
         self.end_late_reply(mark);
+        // The client may have deleted its own user.
+        self.handle.node.refresh_login(&mut self.session);
         ControlFlow::Continue(())
     }
 }

@@ -131,7 +131,7 @@ fn receive(
     places: &ClientPlaces,
 ) {
     let settings = view.settings();
-    if addr.ip().is_some_and(|ip| settings.denies(ip)) {
+    if addr.ip().is_some_and(|ip| settings.denies(ip) && view.is_open()) {
         return turn_away(&stream, DENIED, view);
     }
     let Some(place) = places.take(settings.maxclients as usize) else {

@@ -55,6 +55,7 @@ impl Control {
             ControlRequest::Join(request) => self.answer_join(request).await,
             ControlRequest::Save(request) => self.checkpoints.answer(request).await,
             ControlRequest::Configure(change) => self.configure(&change).await,
+            ControlRequest::Acl(request) => self.users.answer(request).await,
             ControlRequest::Function(request) => self.functions.answer(request).await,
             ControlRequest::Shutdown { save, force, now } => {
                 if !now {

@@ -62,7 +62,7 @@ impl Control {
             zone: spec.zone,
             process: spec.process,
             cluster_id: state.cluster_id.map(|id| id.to_string()),
-            joined: self.view.map().joined() && !self.functions.has_own(),
+            joined: self.view.map().joined() && !self.functions.has_own() && !self.users.has_own(),
             keys: stats.keys,
             databases: settings.databases,
             announced_host: settings.cluster_announce_ip.clone(),

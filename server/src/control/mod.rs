@@ -37,6 +37,7 @@ pub mod service_manager;
 mod status;
 mod stop_signals;
 mod upgrade;
+mod users;
 
 pub use activate::FoundOnDisk;
 pub use node_rpc::{NodeReply, NodeRequest};

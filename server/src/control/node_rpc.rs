@@ -43,6 +43,8 @@ pub enum NodeRequest {
     FunctionsVersion,
     /// Which is the newest peer protocol that you speak?
     PeerVersion,
+    /// Which revision of the cluster's users do you enforce?
+    UsersRevision,
 }
 
 /// The answer.
@@ -62,6 +64,8 @@ pub enum NodeReply {
     FunctionsVersion(u64),
     /// To [`NodeRequest::PeerVersion`].
     PeerVersion(u16),
+    /// To [`NodeRequest::UsersRevision`].
+    UsersRevision(u64),
 }
 
 /// Sums over a node's shards.
@@ -117,6 +121,9 @@ pub(super) fn node_handler(
                     NodeReply::FunctionsVersion(view.scripts.state_version())
                 }
                 Ok(NodeRequest::PeerVersion) => NodeReply::PeerVersion(PEER_VERSION),
+                Ok(NodeRequest::UsersRevision) => {
+                    NodeReply::UsersRevision(view.acl.revision.load(Ordering::Acquire))
+                }
                 Err(error) => NodeReply::NotUnderstood(error.to_string()),
             })
         })

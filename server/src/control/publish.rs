@@ -12,6 +12,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::activate::FoundOnDisk;
 use super::functions::FunctionStore;
+use super::users::UserStore;
 use crate::config::{ClusterEvent, ClusterState, events_between};
 use crate::node::{MapView, NodeView};
 use crate::raft::ConfigGroup;
@@ -34,6 +35,7 @@ pub(super) struct Publisher {
     /// The process started as a member.
     pub(super) was_member: bool,
     pub(super) functions: Arc<FunctionStore>,
+    pub(super) users: Arc<UserStore>,
     /// Told when a shard's log has failed for good.
     pub(super) log_failed: Arc<Notify>,
 }
@@ -55,7 +57,8 @@ impl Publisher {
         failure_ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             let state = states.borrow_and_update().clone();
-            // Before the map, so that a node that serves keys has the functions too.
+            // Before the map, so that a node that serves keys has the users and the functions too.
+            self.users.publish();
             self.functions.publish();
             let unreachable = Arc::new(reach.borrow_and_update().clone());
             for shard in &self.shards {

@@ -23,6 +23,7 @@ use super::publish::Publisher;
 use super::reservation::Reserved;
 use super::service_manager::{Watchdog, tell_stopping};
 use super::stop_signals::{StopSignals, outlive_others};
+use super::users::{self, UserStore};
 use crate::clients::places::ClientPlaces;
 use crate::config::MemberSpec;
 use crate::control_request::ToControl;
@@ -77,6 +78,7 @@ pub(super) struct Control {
     pub(super) stop: Arc<Notify>,
     pub(super) checkpoints: Arc<Checkpoints>,
     pub(super) functions: Arc<FunctionStore>,
+    pub(super) users: Arc<UserStore>,
     /// Held by whoever makes nodes members: one at a time, as they share the node's reservations.
     pub(super) joining: tokio::sync::Mutex<()>,
     /// Whether the node waits to become a member, as what it is now. Held while its settings change.
@@ -131,6 +133,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         set_log_level,
     } = seat;
     let mut log_level = LogLevelWatch { applied: view.settings().loglevel, apply: set_log_level };
+    let found_users = users::OnDisk::load(&view)?;
     let places = ClientPlaces::new(clients_possible, shards.len());
     let mut entrances = Entrances::open(clients, shards.clone(), view.clone(), places)?;
     // From here on one listens all the time: a signal that nobody listens for at its moment would be lost.
@@ -156,6 +159,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         return Err(SettingsError { place: "settings".into(), reason }.into());
     }
     let functions = FunctionStore::open(me, view.clone(), group.clone(), was_member).await?;
+    let users = UserStore::open(found_users, (me, process), view.clone(), group.clone(), was_member).await?;
     if was_member {
         if !has_begun {
             group.follow_again().await?;
@@ -184,6 +188,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     let control = Arc::new(Control {
         checkpoints: checkpoints.clone(),
         functions: functions.clone(),
+        users: users.clone(),
         me,
         process,
         view: view.clone(),
@@ -222,6 +227,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         view: view.clone(),
         was_member,
         functions,
+        users,
         log_failed: log_failed.clone(),
     };
     let publishing = publisher.run(&mut found);

@@ -1,5 +1,6 @@
 //! What connections and shards ask of the control thread.
 
+pub(crate) mod acl;
 pub(crate) mod function;
 pub(crate) mod meet;
 
@@ -10,6 +11,7 @@ use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use futures::channel::oneshot;
 
+pub use acl::AclRequest;
 pub use function::FunctionRequest;
 pub use meet::JoinRequest;
 
@@ -113,6 +115,8 @@ pub enum ControlRequest {
     Configure(SettingsChange),
     /// `FUNCTION LOAD | DELETE | FLUSH | RESTORE`
     Function(FunctionRequest),
+    /// `ACL SETUSER | DELUSER | LOAD | SAVE`
+    Acl(AclRequest),
     /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE]`
     Shutdown {
         /// Take a checkpoint first; `None`: if the settings ask for any and there is no log.
@@ -192,9 +196,15 @@ impl ControlRequest {
     /// The answer is a status, not a bulk string.
     pub fn answers_status(&self) -> bool {
         match self {
+            Self::Acl(_) => !self.answers_count(),
             Self::Function(request) => !matches!(request, FunctionRequest::Load { .. }),
             _ => matches!(self, Self::Save(_) | Self::Configure(_) | Self::Join(_)),
         }
+    }
+
+    /// The answer is an integer.
+    pub(crate) fn answers_count(&self) -> bool {
+        matches!(self, Self::Acl(AclRequest::DeleteUsers(_)))
     }
 
     /// What a request of a client means.
@@ -206,6 +216,7 @@ impl ControlRequest {
             return Ok(Self::Join(request));
         }
         match spec.id {
+            CommandId::Acl => return AclRequest::parse(argv).map(Self::Acl),
             CommandId::Function => return FunctionRequest::parse(argv).map(Self::Function),
             CommandId::Shutdown => return parse_shutdown(argv),
             CommandId::Save => return Ok(Self::Save(SaveRequest::Save)),

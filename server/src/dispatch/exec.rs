@@ -19,6 +19,7 @@ use super::plan::{CROSS_SLOT, Plan, Target, View, first_slot, is_write, may_writ
 use super::squash::{Part, Squashed};
 use super::transaction::{Inline, Transaction};
 use super::{Failure, caller, each_shard, hooks, script, split, view};
+use crate::acl::{Context, Reason};
 use crate::admin::{run_connection_command, wait_aof_reply};
 use crate::clients::session::Session;
 use crate::control_request::{ControlRequest, SaveRequest};
@@ -219,6 +220,11 @@ async fn execute_steps(
     for (n, (mut command, plan)) in steps.into_iter().enumerate() {
         let (caller, entry, target) = (caller(handle, session), command.entry(), plan.target(&view));
         (command.database, command.counts_as_use) = (caller.database, caller.counts_as_use);
+        if let Some(text) = denial_at_exec(handle, session, &command, now) {
+            handle.metrics.command_rejected(entry, text.as_bytes());
+            ReplyWriter::new(out, caller.version).error(&text);
+            continue;
+        }
         handle.metrics.command(entry);
         hooks::note_keys(handle, session, command.spec, command.argv());
         if let Transaction::Locked(c) = &mut transaction {
@@ -284,6 +290,28 @@ async fn execute_steps(
         squashed.execute(c, out).await?;
     }
     Ok(transaction)
+}
+
+/// The error for a queued command that the user may no longer run: its rules have changed, or an `AUTH` came before.
+#[inline]
+fn denial_at_exec(
+    handle: &ShardHandle,
+    session: &Session,
+    command: &OwnedCommand,
+    now: Now,
+) -> Option<String> {
+    let account = session.login.limits.as_ref()?;
+    let denial = account.user.check(command.spec, command.argv()).err()?;
+    handle.node.log_denial(account, denial, Context::Multi, session.id, now);
+    let missing = match denial.reason() {
+        Reason::Key => "touch the specified keys",
+        Reason::Channel => "access one of the channels used as arguments",
+        Reason::Command | Reason::Auth => "execute the command or subcommand",
+    };
+    Some(format!(
+        "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is \
+         no longer allowed for the following reason: no permission to {missing}"
+    ))
 }
 
 /// Counts the reply that begins at `at`. Drops it if the replies before it are over the limit: the client will get none.

@@ -33,7 +33,7 @@ mod transaction;
 
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_shard::Refusal;
-use carousel_shard::command::{Caller, User};
+use carousel_shard::command::Caller;
 
 pub(crate) use self::coordinator::{Coordinator, execute_locked};
 pub(crate) use self::copy::takes_steps;
@@ -95,6 +95,7 @@ pub(crate) fn view(handle: &ShardHandle) -> View {
 pub(crate) fn caller(handle: &ShardHandle, session: &Session) -> Caller {
     let Session { database, version, counts_as_use, id: client, .. } = *session;
     // The password may have been removed since the client connected.
-    let user = (session.authenticated || !handle.has_password()).then_some(User::Default);
+    let is_in = session.authenticated || session.login.is_open && !handle.has_password();
+    let user = is_in.then_some(session.login.user);
     Caller { user, database, version, counts_as_use, client }
 }

@@ -10,6 +10,8 @@ use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::{ShardId, SlotId, key_slot};
 use carousel_shard::command::{Caller, Scope};
 
+use crate::acl::Account;
+
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 /// What the planner knows of the node.
@@ -72,18 +74,21 @@ pub(crate) enum Rejection {
     /// The subcommand is unknown or has the wrong number of arguments.
     Subcommand,
     NoAuth,
+    /// The user lacks a command, key or channel: see [`crate::acl::Denial`].
+    NoPermission,
     Loading,
     Busy,
     CrossSlot,
 }
 
-/// Plans a command. `slot` is its [`first_slot`].
+/// Plans a command. `slot` is its [`first_slot`]. `limits` is the caller's user, unless that may do everything.
 #[inline]
 pub(crate) fn plan(
     spec: &'static CommandSpec,
     argv: Argv<'_>,
     slot: Option<SlotId>,
     caller: Caller,
+    limits: Option<&Account>,
     view: &View,
 ) -> Plan {
     Plan::Reject(if !spec.arity_ok(argv.len()) {
@@ -92,6 +97,8 @@ pub(crate) fn plan(
         Rejection::Subcommand
     } else if caller.user.is_none() && !spec.flags.contains(Flags::NOAUTH) {
         Rejection::NoAuth
+    } else if !is_permitted(limits, spec, argv) {
+        Rejection::NoPermission
     } else if view.is_loading && !spec.flags_for(argv).contains(Flags::LOADING) {
         Rejection::Loading
     } else if view.is_busy && !spec.flags_for(argv).contains(Flags::ALLOW_BUSY) {
@@ -99,6 +106,12 @@ pub(crate) fn plan(
     } else {
         return route(spec, argv, slot, view);
     })
+}
+
+/// The permission check of [`plan`]. The command's arity has been checked.
+#[inline]
+pub(crate) fn is_permitted(limits: Option<&Account>, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    limits.is_none_or(|account| account.user.check(spec, argv).is_ok())
 }
 
 /// The routing half of [`plan`], for a command that has passed its checks.
@@ -300,7 +313,7 @@ mod tests {
             counts_as_use: true,
             client: 1,
         };
-        plan(command.spec, command.argv(), first_slot(command.spec, command.argv()), caller, &view)
+        plan(command.spec, command.argv(), first_slot(command.spec, command.argv()), caller, None, &view)
     }
 
     /// The nth key of a shard. No two share a slot.
@@ -328,9 +341,13 @@ mod tests {
             ("FLUSHALL".into(), Plan::Data(Target::All), None),
             ("INFO".into(), Plan::Report, None),
         ] {
-            assert_eq!(planned(&line, Some(User::Default), lone()), alone, "{line}");
+            assert_eq!(planned(&line, Some(User::Unlimited), lone()), alone, "{line}");
             let cluster = View { may_cross_slots: false, ..lone() };
-            assert_eq!(planned(&line, Some(User::Default), cluster), in_a_cluster.unwrap_or(alone), "{line}");
+            assert_eq!(
+                planned(&line, Some(User::Unlimited), cluster),
+                in_a_cluster.unwrap_or(alone),
+                "{line}"
+            );
         }
     }
 
@@ -340,9 +357,9 @@ mod tests {
         assert_eq!(planned("GET", None, worst), Plan::Reject(Rejection::Arity));
         assert_eq!(planned("CLIENT NOPE", None, worst), Plan::Reject(Rejection::Subcommand));
         assert_eq!(planned("GET a", None, worst), Plan::Reject(Rejection::NoAuth));
-        assert_eq!(planned("GET a", Some(User::Default), worst), Plan::Reject(Rejection::Loading));
+        assert_eq!(planned("GET a", Some(User::Unlimited), worst), Plan::Reject(Rejection::Loading));
         let busy = View { is_busy: true, ..lone() };
-        assert_eq!(planned("PING", Some(User::Default), busy), Plan::Reject(Rejection::Busy));
-        assert_eq!(planned("SCRIPT KILL", Some(User::Default), busy), Plan::Session);
+        assert_eq!(planned("PING", Some(User::Unlimited), busy), Plan::Reject(Rejection::Busy));
+        assert_eq!(planned("SCRIPT KILL", Some(User::Unlimited), busy), Plan::Session);
     }
 }

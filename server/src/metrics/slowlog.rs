@@ -91,8 +91,7 @@ pub fn revealed<'a>(spec: &CommandSpec, argv: Argv<'a>) -> impl Iterator<Item = 
     argv.iter().enumerate().map(move |(i, arg)| {
         let is_secret = match id {
             CommandId::Auth => i > 0,
-            // Not there yet, and yet somebody may try to set a password by it.
-            CommandId::Acl => i > 1 && argv.get(1).eq_ignore_ascii_case(b"SETUSER"),
+            CommandId::Acl => i > 1 && hides_acl_arguments(argv),
             CommandId::Config => is_password && i > 2 && i % 2 == 1,
             CommandId::Hello | CommandId::Migrate if secrets > 0 => {
                 secrets -= 1;
@@ -112,6 +111,13 @@ pub fn revealed<'a>(spec: &CommandSpec, argv: Argv<'a>) -> impl Iterator<Item = 
         };
         (!is_secret).then_some(arg)
     })
+}
+
+/// Whether it is `ACL SETUSER`, or `ACL DRYRUN` of a command that can have a password.
+fn hides_acl_arguments(argv: Argv<'_>) -> bool {
+    let is = |at: usize, name: &str| at < argv.len() && argv.get(at).eq_ignore_ascii_case(name.as_bytes());
+    is(1, "SETUSER")
+        || is(1, "DRYRUN") && ["ACL", "AUTH", "CONFIG", "HELLO", "MIGRATE"].iter().any(|name| is(3, name))
 }
 
 /// What an entry keeps of a request.

@@ -6,6 +6,7 @@ mod budget;
 mod map_view;
 mod published;
 mod pubsub;
+pub(crate) mod users;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -84,6 +85,8 @@ pub struct NodeView {
     pub(crate) pubsub: Arc<PubSub>,
     /// Which clients track which keys.
     pub tracking: Arc<ClientTracking>,
+    /// The users in force, and `ACL LOG`.
+    pub(crate) acl: users::Acl,
     /// Cached scripts, function libraries and running scripts.
     pub(crate) scripts: Scripts,
     /// What each shard takes of `maxmemory`.
@@ -161,6 +164,7 @@ impl NodeView {
             monitors: Arc::default(),
             pubsub: Arc::default(),
             tracking: Arc::new(ClientTracking::new(shard_count)),
+            acl: users::Acl::default(),
             scripts: Scripts::default(),
             memory_board: MemoryBoard::new(shard_count),
             slowlog: SlowLog::default(),
@@ -266,6 +270,7 @@ impl NodeView {
             shard.longest_turn.reset();
             shard.busiest_turn.reset();
         }
+        self.acl.log.reset_counts();
         self.pubsub.overflows.store(0, Ordering::Relaxed);
         self.pubsub.dropped.store(0, Ordering::Relaxed);
         self.pubsub.events_dropped.store(0, Ordering::Relaxed);

@@ -131,14 +131,10 @@ const INT: u64 = i32::MAX as u64;
 const LONG: u64 = i64::MAX as u64;
 
 const NO_TLS: &str = "TLS is not supported";
-pub(super) const NO_ACL: &str = "users other than `default` are not supported: use requirepass";
 const BY_CLUSTER: &str = "the cluster places replicas itself: use cluster-admin";
 
 /// All of them, sorted by name.
 pub const FOREIGN: &[ForeignSetting] = &[
-    row("acl-pubsub-default", "resetchannels", OneOf(&["allchannels", "resetchannels"])),
-    refused("aclfile", "", NO_ACL).fixed(),
-    row("acllog-max-len", "128", Integer(0, LONG)),
     row("active-defrag-cycle-max", "25", Integer(1, 99)),
     row("active-defrag-cycle-min", "1", Integer(1, 99)),
     row("active-defrag-ignore-bytes", "104857600", Memory(1, LONG)),
@@ -194,8 +190,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("list-compress-depth", "0", Integer(0, INT)),
     refused("loadmodule", "", "modules are not supported"),
     row("locale-collate", "", Text),
-    row("masterauth", "", Text),
-    row("masteruser", "", Text),
     row("maxmemory-clients", "0", Text),
     not_done("min-replicas-max-lag", "10", Integer(0, INT), "each write waits for its quorum"),
     not_done("min-replicas-to-write", "0", Integer(0, INT), "each write waits for its quorum"),
@@ -267,7 +261,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("tls-session-cache-size", "20480", Integer(0, INT)),
     row("tls-session-cache-timeout", "300", Integer(0, INT)),
     row("tls-session-caching", "yes", YesNo),
-    refused("user", "", NO_ACL),
 ];
 
 /// Names that settings had in older versions of Redis, and the present ones. Both mean the same setting.

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use carousel_commands::{Case, glob_match};
 
-use super::default_user::Login;
 use super::foreign::{self, Verdict};
+use super::users::shown_line;
 use super::values::{NOT_AN_INTEGER, NOT_MEMORY};
 use super::{Kind, Settings, TABLE, split_words, table};
 use crate::limits::INCLUDE_DEPTH_MAX;
@@ -99,8 +99,7 @@ fn read(
         Some("-v" | "--version") => return Ok(Invocation::Version),
         _ => {}
     }
-    let mut loader =
-        Loader { settings: Settings::default(), warnings: Vec::new(), names_save: false, login: None };
+    let mut loader = Loader { settings: Settings::default(), warnings: Vec::new(), names_save: false };
     let mut rest = &args[..];
     if let Some(file) = rest.first().filter(|arg| !arg.starts_with('-')) {
         let path = absolute(Path::new(file))?;
@@ -128,12 +127,11 @@ fn read(
     }
     let fail = |reason| SettingsError { place: "settings".into(), reason };
     loader.settings.check().map_err(fail)?;
-    if let Some(login) = &loader.login {
-        login.check(&loader.settings.requirepass).map_err(|why| fail(why.into()))?;
-    }
+    loader.settings.check_users().map_err(fail)?;
     let dir = absolute(&loader.settings.dir)?;
     // As in Redis, whose working directory `dir` is.
-    for path in [&mut loader.settings.unixsocket, &mut loader.settings.logfile] {
+    for path in [&mut loader.settings.aclfile, &mut loader.settings.unixsocket, &mut loader.settings.logfile]
+    {
         if !path.is_empty() {
             *path = dir.join(&*path).display().to_string();
         }
@@ -155,8 +153,6 @@ struct Loader {
     warnings: Vec<String>,
     /// `save` was given, be it to say that there are no points.
     names_save: bool,
-    /// What a `user default` says, to be compared with `requirepass`, which may follow.
-    login: Option<Login>,
 }
 
 impl Loader {
@@ -180,17 +176,23 @@ impl Loader {
                 Ok(line) => line,
                 Err(_) if line.trim_ascii_start().starts_with(b"#") => continue,
                 Err(_) => {
-                    return Err(fail(place(), format!("'{}' {NOT_UTF_8}", line.trim_ascii().escape_ascii())));
+                    return Err(fail(
+                        place(),
+                        format!(
+                            "'{}' {NOT_UTF_8}",
+                            shown_line(&line.trim_ascii().escape_ascii().to_string())
+                        ),
+                    ));
                 }
             };
             let Some(words) = directive_words(line)
-                .ok_or_else(|| fail(place(), format!("'{}': unbalanced quotes", line.trim())))?
+                .ok_or_else(|| fail(place(), format!("'{}': unbalanced quotes", shown_line(line.trim()))))?
             else {
                 continue;
             };
             let (name, values) = words.split_first().expect("a directive has a name");
             self.directive_or_include(name, values, depth + 1, |reason| {
-                fail(place(), format!("'{}': {reason}", line.trim()))
+                fail(place(), format!("'{}': {reason}", shown_line(line.trim())))
             })?;
         }
         Ok(())
@@ -199,7 +201,7 @@ impl Loader {
     fn arguments(&mut self, args: &[String]) -> Result<(), SettingsError> {
         let mut rest = args;
         while let Some((first, after)) = rest.split_first() {
-            let fail = |reason| SettingsError { place: format!("argument '{first}'"), reason };
+            let fail = |reason| SettingsError { place: format!("argument '{}'", shown_line(first)), reason };
             let Some(name) = first.strip_prefix("--").filter(|name| !name.is_empty()) else {
                 return Err(fail("expected a setting such as '--port 6379' (see --help)".into()));
             };
@@ -266,9 +268,8 @@ impl Loader {
                 _ => why,
             });
         }
-        if name.eq_ignore_ascii_case("user") && values.iter().any(|value| !value.is_empty()) {
-            self.login = Some(Login::read(values)?);
-            return Ok(());
+        if name.eq_ignore_ascii_case("user") {
+            return self.settings.add_user(values);
         }
         let setting = foreign::find(name).ok_or("unknown setting (see --help)")?;
         if values.is_empty() {
@@ -378,20 +379,7 @@ mod tests {
         std::fs::write(path, b"# caf\xe9\ntimeout 5\n").unwrap();
         assert_eq!(run(&[path]).unwrap().settings.timeout_s, 5);
         std::fs::write(path, b"timeout 5\nrequirepass caf\xe9\n").unwrap();
-        assert_eq!(
-            run(&[path]).unwrap_err(),
-            format!("{path} line 2: 'requirepass caf\\xe9' is not in UTF-8")
-        );
-    }
-
-    #[test]
-    fn a_secret_without_meaning_is_not_shown() {
-        let loaded = run(&["--masterauth", "secret", "--hz", "20"]).unwrap();
-        assert_eq!(
-            loaded.warnings,
-            ["masterauth (redacted): has no meaning here", "hz 20: has no meaning here"]
-        );
-        assert_eq!(loaded.settings.foreign["masterauth"], "secret");
+        assert_eq!(run(&[path]).unwrap_err(), format!("{path} line 2: 'requirepass ...' is not in UTF-8"));
     }
 
     #[test]

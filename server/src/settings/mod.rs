@@ -4,7 +4,6 @@
 //! `--help` and `docs/settings.md` all follow it. Settings of Redis that Carousel does not have are in
 //! [`foreign`], so that a stock redis.conf starts a node.
 
-mod default_user;
 pub mod foreign;
 mod host;
 mod load;
@@ -14,6 +13,7 @@ mod percentiles;
 mod rewrite;
 mod spec;
 pub mod table;
+mod users;
 mod values;
 mod words;
 
@@ -77,6 +77,18 @@ pub struct Settings {
     pub log_retention_bytes: u64,
     /// Password of the default user; empty for none.
     pub requirepass: String,
+    /// The `user` lines, each without that word.
+    pub users: Vec<Vec<String>>,
+    /// Path of a file with users, absolute once loaded; empty for none.
+    pub aclfile: String,
+    /// The channels of a new user or selector.
+    pub acl_pubsub_default: PubSubDefault,
+    /// Entries of `ACL LOG`.
+    pub acllog_max_len: u64,
+    /// The user as which this node logs in at the client port of another; empty for none.
+    pub masteruser: String,
+    /// Its password.
+    pub masterauth: String,
     /// Clients at a time.
     pub maxclients: u32,
     /// Seconds after which an idle client is disconnected; 0 for never.
@@ -192,6 +204,12 @@ impl Default for Settings {
             auto_checkpoint_min_bytes: 0,
             log_retention_bytes: 0,
             requirepass: String::new(),
+            users: Vec::new(),
+            aclfile: String::new(),
+            acl_pubsub_default: PubSubDefault::ResetChannels,
+            acllog_max_len: 128,
+            masteruser: String::new(),
+            masterauth: String::new(),
             maxclients: 0,
             timeout_s: 0,
             tcp_keepalive_s: 0,
@@ -520,6 +538,16 @@ impl EvictionPolicy {
             Self::VolatileRandom => (Scope::Volatile, Order::Random),
             Self::VolatileTtl => (Scope::Volatile, Order::Expiry),
         }
+    }
+}
+
+choice! {
+    /// The channels of a new user or selector.
+    PubSubDefault {
+        /// All.
+        AllChannels = "allchannels",
+        /// None.
+        ResetChannels = "resetchannels",
     }
 }
 

@@ -59,8 +59,7 @@ fn rewrite(text: &[u8], settings: &Settings) -> Vec<u8> {
         let replacement = match name.as_deref() {
             Some(name) => match (table::find(name), foreign::find(name)) {
                 (Some(spec), _) => written.insert(spec.name).then(|| directive(spec, settings).into()),
-                // `requirepass` says the same, and what this one says may hold no longer.
-                (None, Some(setting)) if setting.name == "user" => None,
+                (None, None) if is_dropped_user(line, settings) => None,
                 (None, Some(setting)) => {
                     let is_first = written.insert(setting.name);
                     if changed.contains(setting.name) {
@@ -90,6 +89,13 @@ fn rewrite(text: &[u8], settings: &Settings) -> Vec<u8> {
         out.push(b'\n');
     }
     out
+}
+
+/// Whether it is a `user default` line that only repeated `requirepass`, which may have changed since.
+fn is_dropped_user(line: &[u8], settings: &Settings) -> bool {
+    let words = words_of(line).unwrap_or_default();
+    matches!(&words[..], [user, name, ..] if user.eq_ignore_ascii_case("user") && name == "default")
+        && !settings.users.iter().any(|words| words[0] == "default")
 }
 
 /// The words of a directive; `None` for whatever is none, such as a comment in an old encoding.
@@ -189,7 +195,7 @@ mod tests {
         };
         let mut settings = load();
         settings.maxclients = 77;
-        settings.foreign.insert("masterauth", "a\"b c\nport 1".into());
+        settings.foreign.insert("syslog-ident", "a\"b c\nport 1".into());
         settings.foreign.insert("oom-score-adj-values", "1 2 3".into());
         rewrite_file(&settings).unwrap();
         assert_eq!(load(), settings);

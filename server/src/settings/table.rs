@@ -8,7 +8,7 @@ pub use super::spec::{Kind, SettingSpec};
 use super::values::{any, no_space, not_empty};
 use super::{
     AppendFsync, CrossSlot, DebugCommand, EndpointType, EvictionPolicy, LogLevel, Percentiles, Pinning,
-    RuntimeChoice, listen_address,
+    PubSubDefault, RuntimeChoice, listen_address,
 };
 use crate::limits::{BULK_BYTES_MAX, BULK_BYTES_MIN, SHARDS_MAX};
 
@@ -265,6 +265,48 @@ pub const TABLE: &[SettingSpec] = &[
         kind: text!(requirepass, any),
         mutable: true,
         doc: "Password of the user `default`. Empty: clients need none. All nodes of a cluster should have the same.",
+    },
+    SettingSpec {
+        name: "aclfile",
+        default: "",
+        unit: "",
+        kind: text!(aclfile, any),
+        mutable: false,
+        doc: "A file with one line `user NAME RULE...` per user, relative to `dir`. `ACL LOAD` reads it and `ACL SAVE` writes it. \
+              Without it, such lines may be among the settings.",
+    },
+    SettingSpec {
+        name: "acl-pubsub-default",
+        default: "resetchannels",
+        unit: "",
+        kind: choice!(acl_pubsub_default, PubSubDefault),
+        mutable: true,
+        doc: "Whether a new user or selector starts with all channels or with none.",
+    },
+    SettingSpec {
+        name: "acllog-max-len",
+        default: "128",
+        unit: "entries",
+        kind: integer!(acllog_max_len, 0, i64::MAX),
+        mutable: true,
+        doc: "The number of denials and failed logins that `ACL LOG` keeps.",
+    },
+    SettingSpec {
+        name: "masteruser",
+        default: "",
+        unit: "",
+        kind: text!(masteruser, any),
+        mutable: true,
+        doc: "The user as which this node logs in to another while nodes join. It needs `+carousel`. Empty: the node logs in as \
+              `default` with `requirepass`.",
+    },
+    SettingSpec {
+        name: "masterauth",
+        default: "",
+        unit: "",
+        kind: text!(masterauth, any),
+        mutable: true,
+        doc: "The password of `masteruser`.",
     },
     SettingSpec {
         name: "maxclients",

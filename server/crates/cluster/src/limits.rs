@@ -18,5 +18,8 @@ pub const BANDWIDTH_MIN: u64 = 1_000;
 /// The size of all function libraries together. One entry of the config group's log can hold them all.
 pub const LIBRARIES_BYTES_MAX: usize = 2 << 20;
 
+/// The size of all users together. One entry of the config group's log can hold them all.
+pub const USERS_BYTES_MAX: usize = 1 << 20;
+
 /// The number of deleted libraries whose deletion can still be repeated through other members.
 pub(crate) const DELETIONS_REMEMBERED: usize = 64;

@@ -23,11 +23,13 @@ pub struct OwnedCommand {
     args: Box<[ArgRange]>,
 }
 
-/// A user that a client can authenticate as.
+/// The user that a client has authenticated as.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum User {
-    /// The user `default`, who may run every command.
-    Default,
+    /// Any user that may run every command.
+    Unlimited,
+    /// A user whose commands must be checked, by its number in this process.
+    Limited(u32),
 }
 
 /// Who a command runs for: all that planning and execution need to know of a client.

@@ -200,6 +200,25 @@ impl PubSub {
         }
     }
 
+    /// Disconnects the subscribers that have a subscription which `is_denied`. It gets the name, and whether that is a
+    /// pattern. `only` limits this to one client.
+    pub(crate) fn close_subscribers(
+        &self,
+        only: Option<u64>,
+        is_denied: impl Fn(&Client, &[u8], bool) -> bool,
+    ) {
+        let state = self.state.read();
+        for (_, Subscriber { client, names }) in
+            state.subscribers.range(only.map_or(0..=u64::MAX, |id| id..=id))
+        {
+            let has_denied =
+                |kind| names[kind as usize].iter().any(|name| is_denied(client, name, kind == Kind::Pattern));
+            if [Kind::Channel, Kind::Pattern, Kind::ShardChannel].into_iter().any(has_denied) {
+                client.kill();
+            }
+        }
+    }
+
     /// Keeps one outbox for each of `nodes` and closes the others. Returns the new ones, which need a sender.
     pub(crate) fn set_peers(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Arc<Outbox>)> {
         let outboxes = &mut self.state.write().outboxes;

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_commands::OUT_OF_MEMORY;
@@ -15,6 +16,7 @@ use carousel_shard::command::{Caller, OwnedCommand, Scope, slots_of};
 use carousel_shard::{Refusal, Shard};
 
 use super::program::{Code, Program};
+use crate::acl::{Account, Context};
 use crate::clients::session::Session;
 use crate::control_request::{ControlRequest, SaveRequest};
 use crate::dispatch::coordinator::{Changes, Coordinator};
@@ -22,7 +24,8 @@ use crate::dispatch::coroutine::Suspender;
 use crate::dispatch::exec::execute_in_session;
 use crate::dispatch::locks::{Need, Needs, needs_of, record_bytes};
 use crate::dispatch::plan::{
-    Plan, Rejection, Target, View, first_slot, is_copy, is_write, plan, reads_unnamed_keys, uses_all_slots,
+    Plan, Rejection, Target, View, first_slot, is_copy, is_permitted, is_write, plan, reads_unnamed_keys,
+    uses_all_slots,
 };
 use crate::dispatch::transaction::Transaction;
 use crate::dispatch::{CANNOT_SAVE, Failure, hooks, view};
@@ -90,6 +93,8 @@ pub(super) struct Host<'a> {
     transaction: &'a mut Transaction,
     /// Its own database and protocol version: `SELECT` in a script does not change the client's.
     caller: Caller,
+    /// The caller's user as of the script's start, if its commands must be checked.
+    limits: Option<Arc<Account>>,
     program: &'a Program,
     command: &'a OwnedCommand,
     slot: Option<SlotId>,
@@ -120,6 +125,7 @@ impl Host<'_> {
         let mut host = Host {
             view: View { is_busy: false, ..view(&handle) },
             is_replicated: matches!(transaction, Transaction::Inline(inline) if inline.lock.is_some() || handle.has_other_members()),
+            limits: handle.node.limits_of(caller.user),
             handle,
             transaction,
             caller: *caller,
@@ -207,7 +213,7 @@ impl Host<'_> {
     /// Executes one command. An error is the text of its reply.
     fn execute(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
         let spec = lookup(argv.get(0)).ok_or("ERR Unknown Redis command called from script")?;
-        let plan = plan(spec, argv, first_slot(spec, argv), self.caller, &self.view);
+        let plan = plan(spec, argv, first_slot(spec, argv), self.caller, self.limits.as_deref(), &self.view);
         let flags = match plan {
             Plan::Reject(Rejection::Subcommand) if spec.subcommand(argv.get(1)).is_none() => {
                 return Err("ERR Unknown Redis command called from script".into());
@@ -218,6 +224,13 @@ impl Host<'_> {
             _ => spec.flags_for(argv),
         };
         let (target, entry, at) = (plan.target(&self.view), spec.entry_for(argv), out.len());
+        if plan == Plan::Reject(Rejection::NoPermission) && !flags.contains(Flags::NOSCRIPT) {
+            let account = self.limits.as_deref().expect("only a limited user is denied");
+            let (node, now) = (&self.handle.node, self.handle.now());
+            let text = node.deny(account, (spec, argv), Context::Script, self.caller.client, now);
+            self.handle.metrics.command_rejected(entry, text.as_bytes());
+            return Err(text.into());
+        }
         let checked = match plan {
             _ if flags.contains(Flags::NOSCRIPT) => Err(NOT_ALLOWED),
             _ if self.program.is_read_only && (is_write(spec) || is_publish(spec)) => {
@@ -428,6 +441,10 @@ impl carousel_script::Host for Host<'_> {
         if let Err(text) = self.execute(argv, out) {
             ReplyWriter::new(out, version).error(&text);
         }
+    }
+
+    fn permits(&mut self, argv: Argv<'_>) -> bool {
+        lookup(argv.get(0)).is_some_and(|spec| is_permitted(self.limits.as_deref(), spec, argv))
     }
 
     fn poll(&mut self) -> ControlFlow<()> {

@@ -81,6 +81,7 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
             hash_seed,
             peer_version,
         } => create(state, *cluster_id, members, slots, *replicas, *write_quorum).inspect(|_| {
+            state.users.founders = state.members.keys().copied().collect();
             state.hash_seed = Some(*hash_seed);
             state.raise_peer_version(*peer_version);
         }),
@@ -94,6 +95,9 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
         }),
         ConfigCommand::ChangeLibraries(change) => check_created(state)
             .and_then(|()| state.libraries.apply(change))
+            .map(|()| ConfigReply::Applied { version: state.version }),
+        ConfigCommand::ChangeUsers(change) => check_created(state)
+            .and_then(|()| state.users.apply(change))
             .map(|()| ConfigReply::Applied { version: state.version }),
         ConfigCommand::CancelPlan { id, reason } => membership::cancel_plan(state, *id, reason),
         &ConfigCommand::SetBandwidth(bytes_per_second) => check_created(state).map(|()| {

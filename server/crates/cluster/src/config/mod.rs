@@ -14,6 +14,7 @@ mod slot_table;
 mod state;
 #[cfg(test)]
 pub(crate) mod testing;
+mod users;
 mod version;
 
 pub use apply::apply;
@@ -26,4 +27,5 @@ pub use slot_table::{SlotRange, SlotTable};
 pub use state::{
     ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, PlanState, SlotChange,
 };
+pub use users::{StoredUser, UserChange, UserEdits, Users};
 pub use version::{Feature, NeedsUpgrade, PEER_VERSION, PEER_VERSION_MIN};

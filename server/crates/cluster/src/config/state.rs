@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Health, Libraries, LibraryChange, MemberChange, QuorumChange, Quorums, SlotRange, SlotTable, StoppedPlan,
+    UserChange, Users,
 };
 
 /// What the config group agrees on. Equal on every node that applied the same commands.
@@ -61,6 +62,8 @@ pub struct ClusterState {
     pub stopped: Option<StoppedPlan>,
     /// The libraries of `FUNCTION LOAD`.
     pub libraries: Libraries,
+    /// The users of `ACL SETUSER`.
+    pub users: Users,
     /// Unset while the cluster uses the oldest protocol; see [`Self::peer_version`].
     pub raised_peer_version: Option<u16>,
 }
@@ -320,6 +323,8 @@ pub enum ConfigCommand {
     },
     /// Raises [`ClusterState::peer_version`]. Every member must speak that version.
     RaisePeerVersion(u16),
+    /// Changes the users. Replies [`ConfigReply::Applied`].
+    ChangeUsers(UserChange),
 }
 
 /// What applying a command answers to its proposer.

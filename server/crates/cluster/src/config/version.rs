@@ -118,6 +118,7 @@ impl ConfigCommand {
             | Self::CreateSeeded { .. }
             | Self::SetHashSeed(_)
             | Self::ChangeLibraries(_) => None,
+            Self::ChangeUsers(_) => Some(Feature::Users),
             // Their proposer has asked every member for its version.
             Self::CreateVersioned { .. } | Self::RaisePeerVersion(_) => None,
         }

@@ -1,0 +1,77 @@
+//! Computes the edits that a command or a changed file makes to the stored users.
+
+use carousel_cluster::config::{StoredUser, UserEdits, Users};
+use carousel_protocol::NodeId;
+use sha2::{Digest as _, Sha256};
+
+use crate::acl::file::Definitions;
+use crate::acl::{DEFAULT_USER, RuleError, User};
+use crate::random::random_bytes;
+
+/// `ACL SETUSER`, received by the node `me`.
+pub(super) fn set_user(
+    users: &Users,
+    name: &str,
+    rules: &[Vec<u8>],
+    me: NodeId,
+    all_channels: bool,
+) -> Result<UserEdits, RuleError> {
+    let (old, request) = (users.by_name.get(name), digest(rules));
+    // Tools for Redis Cluster send the command to every node. A repeat must not add a selector again, or fail on a
+    // password that is already removed.
+    if old.and_then(|old| old.last_request).is_some_and(|(last, node)| last == request && node != me) {
+        return Ok(UserEdits::new());
+    }
+    let user = match old {
+        Some(old) => User::from_stored(&old.rules)?,
+        None if name == DEFAULT_USER => User::initial_default(),
+        None => User::new(all_channels),
+    };
+    let rules = user.with_rules(rules.iter().map(Vec::as_slice), all_channels)?.describe();
+    let new = StoredUser { last_request: Some((request, me)), ..stored(old, rules) };
+    Ok([(name.to_owned(), Some(new))].into())
+}
+
+pub(super) fn delete<'a>(users: &Users, names: impl IntoIterator<Item = &'a String>) -> UserEdits {
+    names
+        .into_iter()
+        .filter(|name| users.by_name.contains_key(*name))
+        .map(|name| (name.clone(), None))
+        .collect()
+}
+
+/// Applies what differs between two versions of a file. Other users stay as they are.
+pub(super) fn between(users: &Users, before: &Definitions, after: &Definitions) -> UserEdits {
+    let mut edits = delete(users, before.keys().filter(|name| !after.contains_key(*name)));
+    for (name, rules) in after.iter().filter(|(name, rules)| before.get(*name) != Some(rules)) {
+        let old = users.by_name.get(name);
+        if old.is_none_or(|old| old.rules != *rules) {
+            edits.insert(name.clone(), Some(stored(old, rules.clone())));
+        }
+    }
+    edits
+}
+
+/// Adds those of `own` whose names are free.
+pub(super) fn merge(users: &Users, own: &Users) -> UserEdits {
+    let missing = own.by_name.iter().filter(|(name, _)| !users.by_name.contains_key(*name));
+    missing.map(|(name, user)| (name.clone(), Some(user.clone()))).collect()
+}
+
+pub(super) fn definitions(users: &Users) -> Definitions {
+    users.by_name.iter().map(|(name, user)| (name.clone(), user.rules.clone())).collect()
+}
+
+fn stored(old: Option<&StoredUser>, rules: Vec<u8>) -> StoredUser {
+    let id = old.map_or_else(|| u64::from_le_bytes(random_bytes()), |old| old.id);
+    StoredUser { id, rules, last_request: None }
+}
+
+fn digest(rules: &[Vec<u8>]) -> u64 {
+    let mut hash = Sha256::new();
+    for rule in rules {
+        hash.update((rule.len() as u64).to_le_bytes());
+        hash.update(rule);
+    }
+    u64::from_le_bytes(hash.finalize()[..8].try_into().expect("eight bytes"))
+}

@@ -1,0 +1,93 @@
+//! The files with users: `users` in the data directory, and the operator's `aclfile`.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use carousel_cluster::config::Users;
+use serde::{Deserialize, Serialize};
+
+use crate::acl::file::{self, Definitions};
+use crate::settings::{Settings, SettingsError};
+
+const FILE: &str = "users";
+/// The users that a node had before it joined a cluster with other ones, in the format of `aclfile`.
+pub(super) const NOT_MERGED_FILE: &str = "users-not-merged";
+
+/// The content of the file `users`: MessagePack with field names, then its CRC-32C.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Local {
+    pub(super) users: Users,
+    /// `users` is a copy of the cluster's. It protects the node from its start until it has the cluster's state.
+    pub(super) is_copy: bool,
+    /// What the `user` lines or `aclfile` said when they were last applied.
+    pub(super) declared: Definitions,
+}
+
+impl Local {
+    /// Empty if there is no file.
+    pub(super) fn read(dir: &Path) -> Result<Self, SettingsError> {
+        let path = dir.join(FILE);
+        let read = match fs::read(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
+            Err(error) => Err(error.to_string()),
+            Ok(bytes) => match bytes.split_last_chunk() {
+                Some((body, sum)) if checksum(body) == *sum => {
+                    rmp_serde::from_slice(body).map_err(|error| error.to_string())
+                }
+                _ => Err("the file is damaged".into()),
+            },
+        };
+        read.map_err(|why| SettingsError {
+            place: path.display().to_string(),
+            reason: format!(
+                "cannot read the users: {why}. Restore the file from a backup. If you remove it, a member gets the users \
+                 from its cluster, and a lone node starts without them"
+            ),
+        })
+    }
+
+    pub(super) async fn write(&self, dir: &Path) -> Result<(), String> {
+        let mut bytes = rmp_serde::to_vec_named(self).expect("users can be encoded");
+        bytes.extend(checksum(&bytes));
+        replace(dir.join(FILE), bytes).await
+    }
+}
+
+fn checksum(bytes: &[u8]) -> [u8; 4] {
+    (crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32).to_le_bytes()
+}
+
+/// The users of `aclfile` if that is set, and otherwise those of the `user` lines.
+pub(super) fn declared(settings: &Settings) -> Result<Definitions, SettingsError> {
+    if settings.aclfile.is_empty() {
+        return settings
+            .declared_users()
+            .map_err(|reason| SettingsError { place: "settings".into(), reason });
+    }
+    let place = settings.aclfile.clone();
+    match fs::read(&settings.aclfile) {
+        Ok(text) => file::parse(&text, settings.new_users_have_all_channels())
+            .map_err(|(line, reason)| SettingsError { place: format!("{place}:{line}"), reason }),
+        Err(error) => Err(SettingsError { place, reason: format!("cannot read aclfile: {error}") }),
+    }
+}
+
+/// Replaces a file atomically and durably. Only its owner can read it.
+pub(super) async fn replace(path: PathBuf, content: Vec<u8>) -> Result<(), String> {
+    let shown = path.display().to_string();
+    let write = move || {
+        let temporary = format!("{}.tmp", path.display());
+        let mut file =
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+        file.write_all(&content)?;
+        file.sync_data()?;
+        fs::rename(&temporary, &path)?;
+        File::open(path.parent().expect("the path is absolute"))?.sync_all()
+    };
+    let written: io::Result<()> =
+        tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.into()));
+    written.map_err(|error| format!("cannot write {shown}: {error}"))
+}

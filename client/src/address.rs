@@ -1,18 +1,28 @@
 //! `host:port` of a node, or the path of its Unix socket.
 
+mod access;
+
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 use std::sync::Arc;
+
+use self::access::Access;
 
 /// Where a node listens for clients. Cheap to clone.
 ///
 /// The host may be a name, an IPv4 address or an IPv6 address, in brackets or (as in Redis' redirections)
 /// without. As text a Unix socket is `unix:PATH`, or its path alone where that begins with a slash.
-#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+///
+/// An address also parses from a URL, `redis://[user][:password@]host[:port]`, or `rediss://...` for TLS. It then carries
+/// the login and the TLS options. They are never printed, and comparisons ignore them.
+#[derive(Clone)]
 pub struct Address {
     text: Arc<str>,
     /// 0 for a Unix socket: no host is empty.
     host_bytes: u16,
+    access: Option<Arc<Access>>,
 }
 
 /// What begins the text of a Unix socket's address.
@@ -20,12 +30,15 @@ const UNIX: &str = "unix:";
 
 /// The text is not an address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "'{text}' is not HOST:PORT, for example 127.0.0.1:6379, nor the path of a Unix socket, which begins with a slash"
-)]
+#[error("'{text}' is not {expected}")]
 pub struct AddressError {
     text: String,
+    expected: &'static str,
 }
+
+const PLACE: &str =
+    "HOST:PORT, for example 127.0.0.1:6379, nor the path of a Unix socket, which begins with a slash";
+const URL: &str = "a URL of the form redis://[USER][:PASSWORD@]HOST[:PORT], or rediss://... for TLS";
 
 impl Address {
     /// The address of `host` and `port`; `None` where the host is empty or of absurd length, or the port is 0.
@@ -35,12 +48,12 @@ impl Address {
         if host.is_empty() || host.len() > 253 || port == 0 || host.contains(char::is_whitespace) {
             return None;
         }
-        Some(Self { text: format!("{host}:{port}").into(), host_bytes: host.len() as u16 })
+        Some(Self { text: format!("{host}:{port}").into(), host_bytes: host.len() as u16, access: None })
     }
 
     /// The address of a Unix socket; `None` where the path is empty.
     pub fn unix(path: &str) -> Option<Self> {
-        (!path.is_empty()).then(|| Self { text: format!("{UNIX}{path}").into(), host_bytes: 0 })
+        (!path.is_empty()).then(|| Self { text: format!("{UNIX}{path}").into(), host_bytes: 0, access: None })
     }
 
     /// The path of a Unix socket.
@@ -65,6 +78,10 @@ impl Address {
     pub fn as_str(&self) -> &str {
         &self.text
     }
+
+    fn place(&self) -> (&str, u16) {
+        (&self.text, self.host_bytes)
+    }
 }
 
 impl FromStr for Address {
@@ -73,11 +90,45 @@ impl FromStr for Address {
     fn from_str(text: &str) -> Result<Self, AddressError> {
         let path = text.strip_prefix(UNIX).or_else(|| text.starts_with('/').then_some(text));
         if let Some(path) = path {
-            return Address::unix(path).ok_or_else(|| AddressError { text: text.to_owned() });
+            return Address::unix(path)
+                .ok_or_else(|| AddressError { text: text.to_owned(), expected: PLACE });
+        }
+        if let Some((scheme, rest)) = text.split_once("://") {
+            let shown = || {
+                rest.rsplit_once('@').map_or(text.to_owned(), |(_, place)| format!("{scheme}://...@{place}"))
+            };
+            return Address::from_url(scheme, rest)
+                .ok_or_else(|| AddressError { text: shown(), expected: URL });
         }
         text.rsplit_once(':')
             .and_then(|(host, port)| Address::new(host, port.parse().ok()?))
-            .ok_or_else(|| AddressError { text: text.to_owned() })
+            .ok_or_else(|| AddressError { text: text.to_owned(), expected: PLACE })
+    }
+}
+
+impl PartialEq for Address {
+    fn eq(&self, other: &Self) -> bool {
+        self.place() == other.place()
+    }
+}
+
+impl Eq for Address {}
+
+impl PartialOrd for Address {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Address {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.place().cmp(&other.place())
+    }
+}
+
+impl Hash for Address {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.place().hash(state);
     }
 }
 

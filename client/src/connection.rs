@@ -5,6 +5,7 @@
 //! requests. So pipelining needs no effort of the caller: requests made at the same time share writes.
 
 pub(crate) mod session;
+mod tls_halves;
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,6 +24,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use self::session::{OpenError, Session};
+use self::tls_halves::TlsHalf;
 use crate::{Address, ClientError, ConnectOptions};
 
 /// Bytes that one read may bring.
@@ -125,9 +127,11 @@ impl Connection {
         session: Session,
     ) -> Result<Self, OpenError> {
         let timeout = options.connect_timeout;
+        // A plain port may take a handshake for the start of a request, and wait for the rest.
+        let hint = if address.tls().is_some() { " over TLS" } else { "" };
         tokio::time::timeout(timeout, Self::open(address, options, session))
             .await
-            .unwrap_or_else(|_| Err(OpenError::Failed(format!("no answer within {timeout:?}"))))
+            .unwrap_or_else(|_| Err(OpenError::Failed(format!("no answer{hint} within {timeout:?}"))))
     }
 
     async fn open(address: &Address, options: &ConnectOptions, session: Session) -> Result<Self, OpenError> {
@@ -141,8 +145,16 @@ impl Connection {
                 let stream = TcpStream::connect((address.host(), address.port())).await.map_err(fault)?;
                 // Requests are gathered here already: the kernel must not hold them back as well.
                 stream.set_nodelay(true).map_err(fault)?;
-                let (reader, writer) = stream.into_split();
-                Self::start(address, reader, writer, options)
+                if let Some(tls) = address.tls() {
+                    // Boxed, so that the handshake does not enlarge the future of every call.
+                    let stream =
+                        Box::pin(tls.connect(address.host(), stream)).await.map_err(OpenError::Failed)?;
+                    let (reader, writer) = TlsHalf::split(stream);
+                    Self::start(address, reader, writer, options)
+                } else {
+                    let (reader, writer) = stream.into_split();
+                    Self::start(address, reader, writer, options)
+                }
             }
         };
         connection.authenticate(options).await.map_err(OpenError::Failed)?;
@@ -173,10 +185,15 @@ impl Connection {
 
     async fn authenticate(&self, options: &ConnectOptions) -> Result<(), String> {
         let ask = async |args: &[&[u8]]| self.request(args).await.map_err(|error| error.to_string());
+        let user = self.address().user().map(str::as_bytes);
+        // A user without a password is one with `nopass`, which accepts any.
+        let password = options.password.as_deref().or(self.address().password()).or(user.map(|_| ""));
         let mut authenticated = false;
         if options.resp3 {
-            let reply = match &options.password {
-                Some(password) => ask(&[b"HELLO", b"3", b"AUTH", b"default", password.as_bytes()]).await?,
+            let reply = match password {
+                Some(password) => {
+                    ask(&[b"HELLO", b"3", b"AUTH", user.unwrap_or(b"default"), password.as_bytes()]).await?
+                }
                 None => ask(&[b"HELLO", b"3"]).await?,
             };
             match reply {
@@ -187,19 +204,19 @@ impl Connection {
                 _ => authenticated = true,
             }
         }
-        if let (Some(password), false) = (&options.password, authenticated)
-            && let Reply::Error(text) = ask(&[b"AUTH", password.as_bytes()]).await?
-        {
-            return Err(text);
-        }
-        Ok(())
+        let reply = match (user, password.filter(|_| !authenticated)) {
+            (_, None) => return Ok(()),
+            (None, Some(password)) => ask(&[b"AUTH", password.as_bytes()]).await?,
+            (Some(user), Some(password)) => ask(&[b"AUTH", user, password.as_bytes()]).await?,
+        };
+        if let Reply::Error(text) = reply { Err(text) } else { Ok(()) }
     }
 
     async fn ping(&self) -> Result<(), String> {
         match self.request(&[b"PING"]).await.map_err(|error| error.to_string())? {
             // Nor will it answer anything else: a password is missing, or it closes the connection.
             Reply::Error(text)
-                if ["NOAUTH", "DENIED", "ERR max number of clients"]
+                if ["NOAUTH", "DENIED", "ERR max number of clients", "ERR this port requires TLS"]
                     .iter()
                     .any(|code| text.starts_with(code)) =>
             {
@@ -388,18 +405,19 @@ impl Shared {
 
 /// The writing half of a socket.
 trait Writer: AsyncWrite + Unpin {
-    fn socket(&self) -> BorrowedFd<'_>;
+    /// See [`why_ended`].
+    fn why_ended(&self) -> Option<String>;
 }
 
 impl Writer for tcp::OwnedWriteHalf {
-    fn socket(&self) -> BorrowedFd<'_> {
-        self.as_ref().as_fd()
+    fn why_ended(&self) -> Option<String> {
+        why_ended(self.as_ref().as_fd())
     }
 }
 
 impl Writer for unix::OwnedWriteHalf {
-    fn socket(&self) -> BorrowedFd<'_> {
-        self.as_ref().as_fd()
+    fn why_ended(&self) -> Option<String> {
+        why_ended(self.as_ref().as_fd())
     }
 }
 
@@ -429,7 +447,7 @@ async fn write_all(shared: &Shared, mut writer: impl Writer) -> String {
     loop {
         shared.output.notified().await;
         let is_idle = shared.lock().handed == 0;
-        if is_idle && let Some(why) = why_ended(writer.socket()) {
+        if is_idle && let Some(why) = writer.why_ended() {
             return why;
         }
         {
@@ -437,7 +455,8 @@ async fn write_all(shared: &Shared, mut writer: impl Writer) -> String {
             std::mem::swap(&mut queue.out, &mut batch);
             queue.handed = queue.waiting.len();
         }
-        if let Err(error) = writer.write_all(&batch).await {
+        // TLS keeps bytes back while the socket is full.
+        if let Err(error) = writer.write_all(&batch).await.and(writer.flush().await) {
             return words(&error);
         }
         batch.clear();
@@ -507,7 +526,7 @@ async fn read_all(
 
 /// The operating system's words without its number.
 pub(crate) fn words(error: &io::Error) -> String {
-    let text = error.to_string();
+    let text = crate::tls::explain(error).unwrap_or_else(|| error.to_string());
     match text.find(" (os error") {
         Some(end) => text[..end].to_lowercase(),
         None => text,

@@ -43,6 +43,7 @@ mod replicas;
 mod router;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod topology;
 
 pub use address::{Address, AddressError};
@@ -54,4 +55,5 @@ pub use operation::{Intent, Next, Operation, Outcome, Redirect};
 pub use options::{ConnectOptions, Options, RetryOptions};
 pub use read_policy::ReadPolicy;
 pub use router::Router;
+pub use tls::{Tls, TlsBuilder, TlsError};
 pub use topology::{SlotRange, TopologyError, parse_cluster_slots};

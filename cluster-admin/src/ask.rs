@@ -9,16 +9,16 @@ use serde::de::DeserializeOwned;
 /// The node that the user named, and what it takes to talk to it.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// `--node`.
+    /// `--node`, with the TLS options and the user.
     pub node: Address,
     /// `--password`.
     pub password: Option<String>,
 }
 
 impl Target {
-    /// The same password at another node.
+    /// The same login and TLS options at another node.
     pub fn at(&self, node: Address) -> Self {
-        Self { node, password: self.password.clone() }
+        Self { node: node.with_access_of(&self.node), password: self.password.clone() }
     }
 
     /// How the client library connects.

@@ -77,12 +77,15 @@ impl ClusterClient {
     /// Fetches the slot map from the first of `seeds` that answers. A server without cluster support is
     /// taken as the only node.
     ///
+    /// All nodes are reached with the TLS options and the login of the first seed that has them.
+    ///
     /// # Errors
     /// [`ClientError::NoNode`] with the fault of each seed.
-    pub async fn connect(seeds: Vec<Address>, options: Options) -> Result<Self, ClientError> {
+    pub async fn connect(mut seeds: Vec<Address>, options: Options) -> Result<Self, ClientError> {
         if seeds.is_empty() {
             return Err(ClientError::NoNode { why: "no address was given".to_owned() });
         }
+        seeds[0] = seeds.iter().rev().fold(seeds[0].clone(), Address::with_access_of);
         let state = State {
             router: Router::new(seeds.clone()),
             replicas: Replicas::default(),
@@ -312,7 +315,7 @@ impl ClusterClient {
         if let Some(node) = self.state().nodes.get(address) {
             return node.clone();
         }
-        let new = || Arc::new(Node::new(address.clone()));
+        let new = || Arc::new(Node::new(address.clone().with_access_of(&self.shared.seeds[0])));
         self.state_mut().nodes.entry(address.clone()).or_insert_with(new).clone()
     }
 

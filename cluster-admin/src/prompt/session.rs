@@ -157,7 +157,7 @@ impl Session {
             self.manners.database = database;
         }
         if typed.password.is_some() {
-            self.target.password = typed.password;
+            self.target = typed.applied_to(&self.target);
         }
         if let Some(resp3) = typed.resp3 {
             self.manners.resp3 = resp3;
@@ -211,8 +211,7 @@ impl Session {
     /// makes one with its own; and a database that is refused is left with `SELECT`.
     async fn connected(&mut self, typed: &Greeting) -> Result<&Connection> {
         if !self.is_connected() {
-            let password = typed.password.clone().or_else(|| self.target.password.clone());
-            let target = Target { node: self.target.node.clone(), password };
+            let target = typed.applied_to(&self.target);
             self.disconnect();
             let database = typed.database.unwrap_or(self.manners.database);
             self.connection = Some(self.open(&target, database).await?);
@@ -258,26 +257,43 @@ fn broken(node: &Address, error: &RequestError) -> anyhow::Error {
 /// What an `AUTH`, `HELLO`, `SELECT` or `RESET` asks for.
 #[derive(Debug, Default, PartialEq)]
 struct Greeting {
-    /// Of the user `default`: nodes know no other.
+    /// `None` for `default`.
+    user: Option<String>,
     password: Option<String>,
     resp3: Option<bool>,
     database: Option<u32>,
 }
 
 impl Greeting {
+    /// The target with this login, if it has one.
+    fn applied_to(&self, target: &Target) -> Target {
+        let Some(password) = self.password.clone() else { return target.clone() };
+        let node = match self.user.as_deref().or(target.node.user().map(|_| "default")) {
+            Some(user) => target.node.clone().with_user(user),
+            None => target.node.clone(),
+        };
+        Target { node, password: Some(password) }
+    }
+
     fn of(words: &[&[u8]]) -> Self {
         let is = |index: usize, name: &str| {
             words.get(index).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
         };
         let text = |word: &[u8]| String::from_utf8(word.to_vec()).ok();
+        let login = |user: &[u8], password: &[u8]| Self {
+            user: text(user).filter(|user| user != "default"),
+            password: text(password),
+            ..Self::default()
+        };
         match words {
-            [_, password] | [_, b"default", password] if is(0, "AUTH") => {
-                Self { password: text(password), ..Self::default() }
-            }
+            [_, password] if is(0, "AUTH") => login(b"default", password),
+            [_, user, password] if is(0, "AUTH") => login(user, password),
             [_, version, rest @ ..] if is(0, "HELLO") => {
-                let login = rest.windows(3).find(|login| login[0].eq_ignore_ascii_case(b"AUTH"));
-                let password = login.filter(|login| login[1] == b"default").and_then(|login| text(login[2]));
-                Self { password, resp3: Some(*version == b"3"), database: None }
+                let auth = rest.windows(3).find(|auth| auth[0].eq_ignore_ascii_case(b"AUTH"));
+                Self {
+                    resp3: Some(*version == b"3"),
+                    ..auth.map(|auth| login(auth[1], auth[2])).unwrap_or_default()
+                }
             }
             [_, database] if is(0, "SELECT") => {
                 Self { database: text(database).and_then(|text| text.parse().ok()), ..Self::default() }
@@ -518,10 +534,11 @@ mod tests {
         let secret = || Some("secret".to_owned());
         assert_eq!(of("auth secret"), (secret(), None));
         assert_eq!(of("AUTH default secret"), (secret(), None));
-        assert_eq!(of("AUTH alice secret"), (None, None), "another user's");
+        assert_eq!(of("AUTH alice secret"), (secret(), None));
+        assert_eq!(Greeting::of(&[b"AUTH", b"alice", b"secret"]).user.as_deref(), Some("alice"));
         assert_eq!(of("HELLO 3"), (None, Some(true)));
         assert_eq!(of("hello 2 setname x auth default secret"), (secret(), Some(false)));
-        assert_eq!(of("HELLO 3 AUTH alice secret"), (None, Some(true)));
+        assert_eq!(of("HELLO 3 AUTH alice secret"), (secret(), Some(true)));
         assert_eq!(of("GET auth"), (None, None));
     }
 }

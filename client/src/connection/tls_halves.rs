@@ -1,0 +1,62 @@
+//! The halves of a TLS connection. Unlike tokio's `split`, they still give access to the socket.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+use super::{Writer, why_ended};
+
+/// One task polls both halves, so the lock is never contended.
+#[derive(Clone)]
+pub(super) struct TlsHalf(Arc<Mutex<TlsStream<TcpStream>>>);
+
+impl TlsHalf {
+    pub(super) fn split(stream: TlsStream<TcpStream>) -> (Self, Self) {
+        let half = Self(Arc::new(Mutex::new(stream)));
+        (half.clone(), half)
+    }
+
+    fn stream(&self) -> MutexGuard<'_, TlsStream<TcpStream>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Writer for TlsHalf {
+    fn why_ended(&self) -> Option<String> {
+        why_ended(self.stream().get_ref().0.as_fd())
+    }
+}
+
+impl AsyncRead for TlsHalf {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        // Replies state their length, so an end without `close_notify` cannot shorten one unnoticed.
+        Pin::new(&mut *self.stream()).poll_read(context, buf).map(|read| match read {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            other => other,
+        })
+    }
+}
+
+impl AsyncWrite for TlsHalf {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.stream()).poll_write(context, buf)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.stream()).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.stream()).poll_shutdown(context)
+    }
+}

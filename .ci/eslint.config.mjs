@@ -3,4 +3,10 @@
 import js from "@eslint/js";
 import globals from "globals";
 
-export default [js.configs.recommended, { languageOptions: { globals: globals.node } }];
+const browser = ["server/src/http/console/*.js"];
+
+export default [
+  js.configs.recommended,
+  { ignores: browser, languageOptions: { globals: globals.node } },
+  { files: browser, languageOptions: { globals: globals.browser } },
+];

@@ -50,9 +50,11 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     doors.extend(UnixDoor::open(&settings).map_err(anyhow::Error::msg)?.map(Door::Unix));
     let peers = listen(&settings, settings.peer_port(), "--peer-port")
         .map_err(|error| anyhow!("peer port: {error}"))?;
+    let admin_listeners = crate::http::listen(&settings).map_err(anyhow::Error::msg)?;
     let shard_count = if settings.shards == 0 { default_shards() as u16 } else { settings.shards };
     let (selected, waiting) = spawn_shards(&settings, shard_count)?;
-    let clients_possible = clients_possible(shard_count);
+    let for_http = if admin_listeners.is_empty() { 0 } else { crate::http::CONNECTIONS_MAX };
+    let clients_possible = clients_possible(shard_count).saturating_sub(for_http).max(1);
     let clients_wanted = settings.maxclients;
     settings.maxclients = clients_wanted.min(clients_possible);
     let dir = DataDir::open(DiskStorage, &settings.dir, LogOptions::of_process(settings.appendonly))?;
@@ -111,6 +113,8 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         };
         threads.push(shard.start(selected.kind, seat));
     }
+    crate::http::start(admin_listeners, &view, to_control.downgrade())
+        .map_err(|error| anyhow!("cannot serve admin-port: {error}"))?;
     drop(to_control);
 
     let ready = {

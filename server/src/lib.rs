@@ -11,6 +11,7 @@ pub mod control;
 mod control_request;
 pub mod descriptors;
 mod dispatch;
+mod http;
 pub mod limits;
 pub mod load;
 pub mod log_file;

@@ -15,7 +15,7 @@ use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{NodeId, SlotId, key_slot};
 
 use crate::clients::session::Session;
-use crate::node::{MapView, NodeView, PrimaryRange};
+use crate::node::{Coverage, MapView, NodeView, PrimaryRange};
 use crate::settings::{EndpointType, Settings};
 
 pub(super) fn cluster(
@@ -265,23 +265,9 @@ fn nodes(map: &MapView, endpoints: &[Endpoint], ranges: &[PrimaryRange]) -> Stri
 }
 
 fn info(map: &MapView, settings: &Settings, is_refusing: bool) -> String {
-    let runs = if map.joined() && !is_refusing { map.state.slots.runs() } else { &[] };
-    let count = |wanted: &dyn Fn(&carousel_protocol::SlotRun) -> bool| -> usize {
-        runs.iter().filter(|run| wanted(run)).map(|run| run.len()).sum()
-    };
-    let all = usize::from(SlotId::COUNT);
-    let assigned = if map.joined() || is_refusing { count(&|_| true) } else { all };
-    let failed = count(&|run| run.recovering);
-    let suspect = count(&|run| map.is_suspect(run));
-    let ok = assigned - failed - suspect;
-    let is_served = if settings.cluster_require_full_coverage { ok == all } else { ok > 0 };
-    let state = if is_served && map.registered { "ok" } else { "fail" };
-    let (known, size) = if map.joined() {
-        let leads = |id: &&NodeId| runs.iter().any(|run| run.primary() == **id);
-        (map.state.members.len(), map.state.members.keys().filter(leads).count())
-    } else {
-        (1, 1)
-    };
+    let Coverage { assigned, ok, suspect, recovering: failed, members: known, primaries: size, is_ok } =
+        map.coverage(settings, is_refusing);
+    let state = if is_ok { "ok" } else { "fail" };
     let (current_epoch, my_epoch) = (map.state.last_epoch, map.epoch_of(map.me));
     format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{assigned}\r\ncluster_slots_ok:{ok}\r\n\

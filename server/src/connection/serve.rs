@@ -418,6 +418,9 @@ impl Connection {
             let settled = self.batch.settle(|| self.handle.core.borrow(), overdue);
             match settled {
                 Settled::Yes => {
+                    if let Some(deadline_ns) = deadline_ns {
+                        self.handle.note_commit_wait(deadline_ns);
+                    }
                     let mut longest = 0;
                     for batch in self.batch.forwarded.drain(..).filter_map(|sent| sent.batch) {
                         longest = longest.max(batch.reply_bytes());

@@ -47,6 +47,7 @@ impl Control {
             ControlRequest::Bandwidth(limit) => self.bandwidth(limit).await.and_then(json),
             ControlRequest::RecoverConfig { dry_run } => self.recover_config(dry_run).await.and_then(json),
             ControlRequest::Status => json(self.status().await),
+            ControlRequest::Activity => json(self.activity().await),
             ControlRequest::Probe => json(self.probe_here().await),
             ControlRequest::Reserve { ms: 0, token } => json(self.release_here(token).await),
             ControlRequest::Reserve { ms, token } => {

@@ -106,6 +106,9 @@ impl Driver {
 
     fn step(&mut self, event: Event) {
         let (now, mut actions) = (clock::now(), Vec::new());
+        if let Event::Leader(leader) = event {
+            self.control.view.cluster_stats.set_leader(leader);
+        }
         let settings = self.control.view.settings();
         let local = LocalNode {
             spec: self.control.spec(),
@@ -168,6 +171,7 @@ impl Driver {
                 let _ = self.calls.remove(&ticket).map(|answer| answer.send(grant));
             }
             Action::Lease { version, until_ns, except } => {
+                self.control.view.cluster_stats.note_lease(clock::now_ns(), until_ns);
                 for (_, shard) in (0..).map(ShardId).zip(shards).filter(|(id, _)| !except.contains(id)) {
                     shard.send(ToShard::Lease { version, until_ns });
                 }

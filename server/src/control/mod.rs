@@ -5,6 +5,7 @@
 
 pub mod accept;
 mod activate;
+mod activity;
 pub(crate) mod address;
 mod admin;
 mod checkpoint;
@@ -43,5 +44,6 @@ pub use activate::FoundOnDisk;
 pub use node_rpc::{NodeReply, NodeRequest};
 pub use probe::Probe;
 pub use run::{ControlSeat, run_control};
+pub(crate) use status::has_write_quorum;
 
 pub use crate::moved::control::*;

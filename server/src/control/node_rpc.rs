@@ -13,6 +13,7 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use super::activity::{Activity, activity_here};
 use super::controller::Input;
 use super::pubsub::{Chunk, Receiver};
 use crate::config::{PEER_VERSION, SlotRange};
@@ -45,6 +46,8 @@ pub enum NodeRequest {
     PeerVersion,
     /// Which revision of the cluster's users do you enforce?
     UsersRevision,
+    /// Report your load, latency and slow log.
+    Activity,
 }
 
 /// The answer.
@@ -66,6 +69,8 @@ pub enum NodeReply {
     PeerVersion(u16),
     /// To [`NodeRequest::UsersRevision`].
     UsersRevision(u64),
+    /// To [`NodeRequest::Activity`].
+    Activity(Box<Activity>),
 }
 
 /// Sums over a node's shards.
@@ -124,6 +129,7 @@ pub(super) fn node_handler(
                 Ok(NodeRequest::UsersRevision) => {
                     NodeReply::UsersRevision(view.acl.revision.load(Ordering::Acquire))
                 }
+                Ok(NodeRequest::Activity) => activity_here(view).await,
                 Err(error) => NodeReply::NotUnderstood(error.to_string()),
             })
         })

@@ -47,6 +47,7 @@ impl Publisher {
     /// One line: the process' part could not begin, so it must stop.
     pub(super) async fn run(self, found: &mut FoundOnDisk) -> Result<(), String> {
         let (mut states, mut reach) = (self.group.state(), self.group.unreachable());
+        self.view.cluster_stats.set_started_as_member(self.was_member);
         let mut begun = false;
         // The state whose events have been logged. A restart does not log again what happened before it.
         let mut logged: Option<Arc<ClusterState>> = (!self.was_member).then(Arc::default);
@@ -77,7 +78,7 @@ impl Publisher {
                     shard.send(ToShard::Map { state: state.clone(), incarnation });
                 }
                 if begun && let Some(before) = logged.replace(state.clone()) {
-                    log_events(&before, &state);
+                    log_events(&self.view, &before, &state);
                 }
                 let unreachable = std::collections::BTreeSet::clone(&unreachable);
                 let view = MapView::new(state, self.me, unreachable);
@@ -102,11 +103,13 @@ impl Publisher {
     }
 }
 
-fn log_events(before: &ClusterState, state: &ClusterState) {
+fn log_events(view: &NodeView, before: &ClusterState, state: &ClusterState) {
     if before.version == state.version {
         return;
     }
-    for event in events_between(before, state) {
+    let events = events_between(before, state);
+    view.cluster_stats.note_change(before, state, &events, super::accept::now().unix_ms);
+    for event in events {
         match event {
             ClusterEvent::Notice(line) => tracing::info!("{line}"),
             ClusterEvent::Warning(line) => tracing::warn!("{line}"),

@@ -170,7 +170,7 @@ fn reachable_copies(run: &SlotRun, unreachable: &BTreeSet<NodeId>) -> usize {
 }
 
 /// Whether enough of the run's copies are reachable to commit a write.
-pub(super) fn has_write_quorum(state: &ClusterState, run: &SlotRun, unreachable: &BTreeSet<NodeId>) -> bool {
+pub(crate) fn has_write_quorum(state: &ClusterState, run: &SlotRun, unreachable: &BTreeSet<NodeId>) -> bool {
     reachable_copies(run, unreachable) >= effective(state.write_quorum, run.replicas.len())
 }
 

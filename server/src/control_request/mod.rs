@@ -98,6 +98,8 @@ pub enum ControlRequest {
     },
     /// `CAROUSEL STATUS`
     Status,
+    /// The load of every member, for the web console.
+    Activity,
     /// `CAROUSEL PROBE`: a node that is to be joined says who it is.
     Probe,
     /// `CAROUSEL RESERVE milliseconds token`: keep clients out until the node has joined.

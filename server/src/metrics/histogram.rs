@@ -79,6 +79,12 @@ impl Times {
         self.counts.iter().sum()
     }
 
+    /// The buckets that are not empty, in order: the time in ns that their values are below, and their count.
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
+        let counts = self.counts.iter().enumerate().filter(|(_, count)| **count > 0);
+        counts.map(|(bucket, count)| (end_of(bucket), *count))
+    }
+
     /// The time in ns that so many per cent of the calls did not exceed; to within 6 %.
     pub fn percentile(&self, percent: f64) -> u64 {
         let rank = ((percent / 100.0 * self.total() as f64).ceil() as u64).max(1);

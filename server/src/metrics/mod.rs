@@ -1,5 +1,6 @@
 //! Counters, histograms and the slow log.
 
+mod cluster;
 mod histogram;
 mod latency;
 mod loading;
@@ -9,6 +10,7 @@ pub(crate) mod rates;
 mod shard;
 mod slowlog;
 
+pub(crate) use cluster::ClusterStats;
 pub use histogram::{Histogram, Times};
 pub use latency::{LatencyMonitor, Series, Spike, event};
 pub use loading::Loading;

@@ -81,6 +81,8 @@ macro_rules! metrics {
             pub log_written: Counter,
             /// Where what is on stable storage of its log ends.
             pub log_synced: Counter,
+            /// How long batches of replies waited for their commit.
+            pub(crate) commit_waits: Histogram,
             commands_by_id: ByCommand,
             databases: Mutex<Vec<DatabaseKeys>>,
             replica_lag: Mutex<BTreeMap<NodeId, Lag>>,
@@ -238,6 +240,8 @@ metrics! {
         transfer_keys,
         /// Bytes sent in transfers of slots.
         transfer_bytes,
+        /// Nanoseconds that batches of replies waited for their commit.
+        commit_wait_ns,
     }
 }
 

@@ -7,7 +7,7 @@ use carousel_protocol::resp::Version;
 use carousel_protocol::{Epoch, NodeId, SlotId, SlotRun};
 
 use crate::config::{ClusterState, Member};
-use crate::settings::EndpointType;
+use crate::settings::{EndpointType, Settings};
 
 /// Forms of a reply: per protocol version and endpoint type.
 const FORMS: usize = 2 * EndpointType::ALL.len();
@@ -62,6 +62,19 @@ pub struct PrimaryRange {
     pub last: SlotId,
     /// The node that orders their writes.
     pub primary: NodeId,
+}
+
+/// The counts of `CLUSTER INFO`. The first four are slots.
+pub(crate) struct Coverage {
+    pub(crate) assigned: usize,
+    pub(crate) ok: usize,
+    pub(crate) suspect: usize,
+    pub(crate) recovering: usize,
+    pub(crate) members: usize,
+    /// Members that have primary slots.
+    pub(crate) primaries: usize,
+    /// Whether `cluster_state` is `ok`.
+    pub(crate) is_ok: bool,
 }
 
 impl MapView {
@@ -119,6 +132,35 @@ impl MapView {
             }
         }
         ranges
+    }
+
+    /// Counts slots and members. A node that refuses data claims no slot.
+    pub(crate) fn coverage(&self, settings: &Settings, is_refusing: bool) -> Coverage {
+        let runs = if self.joined() && !is_refusing { self.state.slots.runs() } else { &[] };
+        let count = |wanted: &dyn Fn(&SlotRun) -> bool| -> usize {
+            runs.iter().filter(|run| wanted(run)).map(|run| run.len()).sum()
+        };
+        let all = usize::from(SlotId::COUNT);
+        let assigned = if self.joined() || is_refusing { count(&|_| true) } else { all };
+        let recovering = count(&|run| run.recovering);
+        let suspect = count(&|run| self.is_suspect(run));
+        let ok = assigned - recovering - suspect;
+        let is_served = if settings.cluster_require_full_coverage { ok == all } else { ok > 0 };
+        let (members, primaries) = if self.joined() {
+            let leads = |id: &&NodeId| runs.iter().any(|run| run.primary() == **id);
+            (self.state.members.len(), self.state.members.keys().filter(leads).count())
+        } else {
+            (1, 1)
+        };
+        Coverage {
+            assigned,
+            ok,
+            suspect,
+            recovering,
+            members,
+            primaries,
+            is_ok: is_served && self.registered,
+        }
     }
 
     /// The highest epoch among the slots that `node` leads; zero for none.

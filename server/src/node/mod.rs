@@ -17,6 +17,7 @@ use carousel_protocol::command_table::EntryId;
 use carousel_shard::MemoryBoard;
 use carousel_wal::Progress;
 
+pub(crate) use map_view::Coverage;
 pub use map_view::{MapView, PrimaryRange};
 pub use published::Published;
 
@@ -25,8 +26,8 @@ use crate::clients::pubsub::PubSub;
 use crate::clients::{ClientRegistry, ClientTracking, Monitors, Pause};
 use crate::metrics::rates::RateMeter;
 use crate::metrics::{
-    CheckpointKind, LatencyMonitor, Loading, Persistence, Rates, ShardMetrics, SlowLog, Times, Totals,
-    process,
+    CheckpointKind, ClusterStats, LatencyMonitor, Loading, Persistence, Rates, ShardMetrics, SlowLog, Times,
+    Totals, process,
 };
 use crate::scripting::Scripts;
 use crate::settings::Settings;
@@ -91,6 +92,8 @@ pub struct NodeView {
     pub(crate) scripts: Scripts,
     /// What each shard takes of `maxmemory`.
     pub memory_board: MemoryBoard,
+    /// Events, failovers and leases.
+    pub(crate) cluster_stats: ClusterStats,
     /// Commands that took long.
     pub slowlog: SlowLog,
     /// Spikes of latency.
@@ -167,6 +170,7 @@ impl NodeView {
             acl: users::Acl::default(),
             scripts: Scripts::default(),
             memory_board: MemoryBoard::new(shard_count),
+            cluster_stats: ClusterStats::default(),
             slowlog: SlowLog::default(),
             latency: LatencyMonitor::default(),
             expires_actively: AtomicBool::new(true),
@@ -253,7 +257,15 @@ impl NodeView {
         self.baseline().times.get(entry.index()).map_or_else(|| sum.clone(), |before| sum.since(before))
     }
 
-    fn times_ever(&self, entry: EntryId) -> Times {
+    /// How long batches of replies have waited for their commit since the start.
+    pub(crate) fn commit_waits(&self) -> Times {
+        let mut sum = Times::default();
+        self.shards.iter().for_each(|shard| sum.add(&shard.commit_waits.counts()));
+        sum
+    }
+
+    /// As [`Self::times`], since the start.
+    pub(crate) fn times_ever(&self, entry: EntryId) -> Times {
         let mut sum = Times::default();
         self.shards.iter().for_each(|shard| sum.add(&shard.times(entry)));
         sum

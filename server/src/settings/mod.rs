@@ -145,6 +145,10 @@ pub struct Settings {
     pub peer_port: u16,
     /// Port under which clients see this node as a replica; 0 for none.
     pub replica_port: u16,
+    /// Port for HTTP; 0 for none.
+    pub admin_port: u16,
+    /// Addresses on which that port listens, as written.
+    pub admin_bind: Vec<String>,
     /// Length of this node's lease.
     pub failover_timeout_ms: u32,
     /// `cluster_state` is `fail` while any slot is down.
@@ -238,6 +242,8 @@ impl Default for Settings {
             replica_repair_delay_s: 0,
             peer_port: 0,
             replica_port: 0,
+            admin_port: 0,
+            admin_bind: Vec::new(),
             failover_timeout_ms: 0,
             cluster_require_full_coverage: false,
             zone: String::new(),

@@ -126,6 +126,33 @@ pub const TABLE: &[SettingSpec] = &[
         doc: "Permissions of `unixsocket`. 0 is what the process' umask leaves.",
     },
     SettingSpec {
+        name: "admin-port",
+        default: "0",
+        unit: "",
+        kind: integer!(admin_port, 0, u16::MAX),
+        mutable: false,
+        doc: "HTTP port for the web console, `/metrics`, `/healthz` and `/readyz`. 0 turns it off.",
+    },
+    SettingSpec {
+        name: "admin-bind",
+        default: "127.0.0.1 -::1",
+        unit: "",
+        kind: Kind::Words {
+            get: |settings| &settings.admin_bind,
+            set: |settings, words| {
+                if words.is_empty() {
+                    return Err("at least one address is needed".into());
+                }
+                words.iter().try_for_each(|word| listen_address(word).map(drop))?;
+                settings.admin_bind = words;
+                Ok(())
+            },
+        },
+        mutable: false,
+        doc: "Addresses on which `admin-port` listens, written as for `bind`. Beyond loopback, the console and `/metrics` \
+              are served only to users with a password.",
+    },
+    SettingSpec {
         name: "dir",
         default: "./carousel-data",
         unit: "",

@@ -244,10 +244,14 @@ impl ForwardedBatch {
         if self.waits.is_empty() {
             return Progress::Done;
         }
+        let has_waited = self.deadline_ns.is_some();
         let deadline = *self.deadline_ns.get_or_insert(now_ns + commit_timeout_ns);
         let is_pending = self.waits.iter().any(|(wait, _)| shard.hold_state(*wait) == CommitWaitState::Held);
         if is_pending && now_ns < deadline {
             return Progress::Waiting;
+        }
+        if has_waited {
+            handle.note_commit_wait(deadline);
         }
         let failed: Vec<_> = self
             .waits

@@ -2,6 +2,7 @@
 
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
+use carousel_runtime::clock;
 use carousel_shard::command::OwnedCommand;
 
 use super::ShardHandle;
@@ -63,6 +64,15 @@ impl ShardHandle {
         self.metrics.took(command.entry(), spent_ns, 1, timing.distribution);
         if timing.is_long(spent_ns / 1000) {
             self.note_slow(timing, client, (command.spec, command.argv()), (self.now(), spent_ns));
+        }
+    }
+
+    /// Notes the end of a commit wait that would have timed out at `deadline_ns`.
+    pub(crate) fn note_commit_wait(&self, deadline_ns: u64) {
+        if self.timing().distribution {
+            let waited_ns = (clock::now_ns() + self.commit_timeout_ns()).saturating_sub(deadline_ns);
+            self.metrics.commit_waits.record(waited_ns, 1);
+            self.metrics.commit_wait_ns.add(waited_ns);
         }
     }
 

@@ -1,0 +1,96 @@
+// Charts of the last minute. The history is kept in the page, so it starts when the page is opened.
+
+import { fill, html, svg, swatch } from "./dom.js";
+import { UNKNOWN, compact, duration } from "./format.js";
+import { sum } from "./model.js";
+
+/** @import {Cluster} from "./model.js" */
+
+/**
+ * @typedef {object} Sample
+ * @property {number} atMs
+ * @property {Map<string, number>} requests per second, by node id
+ * @property {number | undefined} execution 99th percentile in ns
+ * @property {number | undefined} commit 99th percentile in ns
+ */
+
+const WINDOW_MS = 60_000;
+
+/** The plots' view box is this wide and high, and is stretched to fit. */
+const SIDE = 100;
+
+/** @type {Sample[]} Oldest first. */
+let samples = [];
+
+/** @param {Sample} sample */
+export function record(sample) {
+  samples = [...samples.filter(({ atMs }) => atMs > sample.atMs - WINDOW_MS - 2000), sample];
+}
+
+/**
+ * @param {Sample} sample
+ * @param {number} share of the plot's height
+ */
+function position(sample, share) {
+  const age = (samples.at(-1)?.atMs ?? 0) - sample.atMs;
+  return `${(SIDE * (1 - age / WINDOW_MS)).toFixed(2)} ${(SIDE * (1 - share)).toFixed(2)}`;
+}
+
+/**
+ * @param {string} id
+ * @param {string[]} labels of the top, the middle and the bottom
+ * @param {Element[]} shapes
+ * @param {Element[]} legend
+ */
+function draw(id, labels, shapes, legend) {
+  const grid = svg("path", { class: "grid", d: `M0 0H${SIDE}M0 ${SIDE / 2}H${SIDE}M0 ${SIDE}H${SIDE}` });
+  fill(id, [
+    html("div", "legend", ...legend),
+    html("div", "y-axis", ...labels.map((label) => html("span", "", label))),
+    svg("svg", { viewBox: `0 0 ${SIDE} ${SIDE}`, preserveAspectRatio: "none", "aria-hidden": "true" }, grid, ...shapes),
+    html("div", "x-axis", ...["60 s ago", "30 s", "now"].map((label) => html("span", "", label))),
+  ]);
+}
+
+/**
+ * Requests, stacked by node.
+ * @param {Cluster} cluster
+ */
+export function drawRequests({ sorted }) {
+  const upTo = (/** @type {Sample} */ sample, /** @type {number} */ end) =>
+    sum(sorted.slice(0, end), ({ id }) => sample.requests.get(id));
+  const most = Math.max(9, ...samples.map((sample) => upTo(sample, sorted.length))) * 1.05;
+  const magnitude = 10 ** Math.floor(Math.log10(most));
+  const top = magnitude * ([1.2, 1.6, 2, 3, 4, 6, 8].find((step) => step * magnitude >= most) ?? 10);
+  const edge = (/** @type {number} */ end) => samples.map((sample) => position(sample, upTo(sample, end) / top));
+  const areas = sorted.map(({ colour }, index) =>
+    svg("path", { class: `area ${colour}`, d: `M${[...edge(index + 1), ...edge(index).reverse()].join("L")}Z` }),
+  );
+  draw("requests", [top, top / 2, 0].map(compact), areas, [html("span", "muted", "by node")]);
+}
+
+/** Both latencies on a logarithmic scale, because they are orders of magnitude apart. */
+export function drawLatency() {
+  const series = /** @type {const} */ ([
+    ["commit", "Quorum wait"],
+    ["execution", "Execution"],
+  ]);
+  const most = Math.max(1e6, ...samples.flatMap(({ execution, commit }) => [execution ?? 0, commit ?? 0]));
+  // From 1 µs over an even number of decades, so that the middle line is a power of ten.
+  const decades = 2 * Math.ceil((Math.log10(most) - 3) / 2);
+  const lines = series.map(([kind]) => {
+    const steps = samples.map((sample, index) => {
+      const ns = sample[kind];
+      if (ns === undefined) return "";
+      const at = position(sample, Math.max(0.01, (Math.log10(ns) - 3) / decades));
+      return samples[index - 1]?.[kind] === undefined ? `M${at}h0` : `L${at}`;
+    });
+    return svg("path", { class: `line ${kind}`, d: steps.join("") });
+  });
+  const legend = series.map(([kind, name]) => {
+    const ns = samples.at(-1)?.[kind];
+    return swatch(kind, `${name} `, html("b", "", ns === undefined ? UNKNOWN : duration(ns)));
+  });
+  const labels = [decades, decades / 2, 0].map((exponent) => duration(1000 * 10 ** exponent));
+  draw("latency", labels, lines, legend);
+}

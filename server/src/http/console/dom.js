@@ -1,0 +1,59 @@
+// Builds elements. Strings always become text nodes, so no key or client name is ever read as markup.
+
+/** @typedef {Node | string} Child */
+
+/**
+ * @param {string} tag
+ * @param {string} className
+ * @param {...Child} children
+ */
+export function html(tag, className, ...children) {
+  const element = document.createElement(tag);
+  if (className) element.className = className;
+  element.append(...children);
+  return element;
+}
+
+/**
+ * @param {string} tag
+ * @param {Record<string, string | number>} attributes
+ * @param {...Child} children
+ */
+export function svg(tag, attributes, ...children) {
+  const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, String(value));
+  element.append(...children);
+  return element;
+}
+
+/** @param {string} id */
+export function byId(id) {
+  const element = document.getElementById(id);
+  if (!element) throw new Error(`the page has no element #${id}`);
+  return element;
+}
+
+/**
+ * Sets an element's children. Those that have not changed stay, and with them the user's selection.
+ * @param {string} id
+ * @param {Child[]} children
+ */
+export function fill(id, children) {
+  const parent = byId(id);
+  children.forEach((child, index) => {
+    const node = typeof child === "string" ? document.createTextNode(child) : child;
+    const old = parent.childNodes[index];
+    if (!old) parent.append(node);
+    else if (!old.isEqualNode(node)) old.replaceWith(node);
+  });
+  while (parent.childNodes.length > children.length) parent.lastChild?.remove();
+}
+
+/**
+ * A dot in a node's or a series' colour, followed by a label.
+ * @param {string} colour a class that sets `--colour`
+ * @param {...Child} label
+ */
+export function swatch(colour, ...label) {
+  return html("span", `swatch ${colour}`, ...label);
+}

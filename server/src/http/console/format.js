@@ -1,0 +1,58 @@
+// Numbers and times for people.
+
+const EXACT = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const THREE_DIGITS = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+
+/** Stands for a value that is not known. */
+export const UNKNOWN = "–";
+
+/** @param {number} value */
+export function count(value) {
+  return EXACT.format(value);
+}
+
+/** @param {number} value */
+export function compact(value) {
+  return value < 1000 ? count(value) : COMPACT.format(value);
+}
+
+/**
+ * @param {number} value
+ * @param {string} noun
+ */
+export function plural(value, noun) {
+  return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+}
+
+/**
+ * @param {number} value in the first unit
+ * @param {number} step
+ * @param {string[]} units
+ */
+function scaled(value, step, units) {
+  let unit = 0;
+  for (; value >= 999.5 && unit < units.length - 1; unit++) value /= step;
+  return `${THREE_DIGITS.format(value)} ${units[unit]}`;
+}
+
+/** @param {number} value */
+export function bytes(value) {
+  return scaled(value, 1024, ["B", "KiB", "MiB", "GiB", "TiB"]);
+}
+
+/** @param {number} ns */
+export function duration(ns) {
+  return scaled(ns / 1000, 1000, ["µs", "ms", "s"]);
+}
+
+/**
+ * The local time, with the date unless it is today.
+ * @param {number} unixMs
+ */
+export function time(unixMs) {
+  const date = new Date(unixMs);
+  const clock = date.toLocaleTimeString("en-GB");
+  if (date.toDateString() === new Date().toDateString()) return clock;
+  return `${date.toLocaleDateString("en-GB", { day: "numeric", month: "short" })} ${clock}`;
+}

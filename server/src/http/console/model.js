@@ -1,0 +1,181 @@
+// Turns the node's JSON (see ../overview.rs) into what the page shows.
+
+import { plural } from "./format.js";
+
+export const SLOTS = 16384;
+
+/** Node colours in console.css. */
+const COLOURS = 10;
+
+/**
+ * @typedef {[endNs: number, count: number][]} Histogram
+ * @typedef {{unix_s: number, micros: number, command: string, client_address: string, client_name: string}} Slow
+ * @typedef {{first: number, last: number, nodes: number[], target: number[], recovering: boolean}} Range
+ *
+ * @typedef {object} Activity
+ * @property {string} run_id
+ * @property {number} requests_per_s
+ * @property {number} clients
+ * @property {number} keys
+ * @property {number} memory_bytes
+ * @property {Histogram} execution
+ * @property {Histogram} commit
+ * @property {Slow[]} slow
+ *
+ * @typedef {object} Status The reply to CAROUSEL STATUS.
+ * @property {string | null} config_leader
+ * @property {number} replicas
+ * @property {number} write_quorum
+ * @property {{id: string, reachable: boolean, keys: number, catching_up: boolean}[]} nodes
+ * @property {{first: number, last: number, reason: string}[]} slots_down
+ * @property {{slots_total: number, slots_done: number, keys_sent: number, bytes_sent: number} | null} rebalance
+ * @property {{id: string, ms: number, slots_out_of_sync: number}[]} replica_lag
+ * @property {string[]} leaving
+ * @property {string[]} notes
+ *
+ * @typedef {object} Overview
+ * @property {string} version
+ * @property {string} me
+ * @property {string} address
+ * @property {string | null} not_ready
+ * @property {Status | null} status
+ * @property {Record<string, Activity> | null} activity
+ * @property {{id: string, address: string, zone: string, health: string}[]} members
+ * @property {Range[]} ranges
+ * @property {{unix_ms: number, level: string, text: string}[]} events
+ *
+ * @typedef {{label: string, tone: "good" | "busy" | "warning" | "error"}} Verdict
+ *
+ * @typedef {object} Member
+ * @property {string} id
+ * @property {string} address
+ * @property {string} colour
+ * @property {string[]} tags
+ * @property {Verdict} health
+ * @property {number} primaries
+ * @property {number | undefined} keys
+ * @property {number | undefined} lagMs
+ * @property {Activity | undefined} activity
+ *
+ * @typedef {object} Cluster
+ * @property {Member[]} members in the order that the ranges refer to
+ * @property {Member[]} sorted by address
+ * @property {Range[]} ranges
+ * @property {{first: number, last: number}[]} down
+ * @property {number} slotsDown
+ * @property {Verdict} verdict
+ */
+
+/** @type {Map<string, string>} A node keeps its colour while the page is open. */
+const colours = new Map();
+
+/** @param {{first: number, last: number}} range */
+export function size(range) {
+  return range.last - range.first + 1;
+}
+
+/**
+ * @template T
+ * @param {T[]} items
+ * @param {(item: T) => number | undefined} value
+ */
+export function sum(items, value) {
+  return items.reduce((total, item) => total + (value(item) ?? 0), 0);
+}
+
+/** @type {(a: {address: string}, b: {address: string}) => number} */
+const byAddress = (a, b) => a.address.localeCompare(b.address, "en", { numeric: true });
+
+/**
+ * @param {Overview} overview
+ * @returns {Cluster}
+ */
+export function describe(overview) {
+  const { status } = overview;
+  const isLone = overview.members.length === 0;
+  const listed = isLone ? [{ id: overview.me, address: overview.address, zone: "", health: "active" }] : overview.members;
+  const everything = { first: 0, last: SLOTS - 1, nodes: [0], target: [], recovering: false };
+  const ranges = isLone ? [everything] : overview.ranges;
+  for (const { id } of listed.toSorted(byAddress)) {
+    if (!colours.has(id)) colours.set(id, `node-${colours.size % COLOURS}`);
+  }
+  const members = listed.map(({ id, address, zone, health }, index) => {
+    const activity = overview.activity?.[id];
+    const node = status?.nodes.find((node) => node.id === id);
+    const isUp = node?.reachable ?? true;
+    return {
+      id,
+      address,
+      colour: colours.get(id) ?? "",
+      tags: [zone, id === status?.config_leader ? "config leader" : ""].filter(Boolean),
+      health: healthOf(overview, id, health),
+      primaries: sum(ranges, (range) => (range.nodes[0] === index ? size(range) : 0)),
+      keys: isUp ? (node?.keys ?? activity?.keys) : undefined,
+      lagMs: isUp ? status?.replica_lag.find((lag) => lag.id === id)?.ms : undefined,
+      activity,
+    };
+  });
+  const loneDown = overview.not_ready ? [everything] : [];
+  const down = isLone ? loneDown : (status?.slots_down ?? []);
+  const slotsDown = sum(down, size);
+  const verdict = verdictOf(overview, members, slotsDown);
+  return { members, sorted: members.toSorted(byAddress), ranges, down, slotsDown, verdict };
+}
+
+/**
+ * @param {Overview} overview
+ * @param {string} id
+ * @param {string} health
+ * @returns {Verdict}
+ */
+function healthOf({ status, me, not_ready }, id, health) {
+  const node = status?.nodes.find((node) => node.id === id);
+  if (node && !node.reachable) return { label: "Down", tone: "error" };
+  if (node?.catching_up) return { label: "Catching up", tone: "warning" };
+  if (id === me && not_ready) return { label: "Not ready", tone: "warning" };
+  if (status?.leaving.includes(id)) return { label: "Leaving", tone: "busy" };
+  if (health === "standby") return { label: "Standby", tone: "warning" };
+  if (health === "draining") return { label: "Drained", tone: "busy" };
+  return { label: "Up", tone: "good" };
+}
+
+/**
+ * The most important fact about the cluster.
+ * @param {Overview} overview
+ * @param {Member[]} members
+ * @param {number} slotsDown
+ * @returns {Verdict}
+ */
+function verdictOf({ status, not_ready }, members, slotsDown) {
+  const down = members.filter((member) => member.health.tone === "error").length;
+  const recovering = members.filter((member) => member.health.tone === "warning").length;
+  if (not_ready) return { label: `Not ready: ${not_ready}`, tone: "warning" };
+  if (!status) return { label: "Stopping", tone: "warning" };
+  if (slotsDown > 0) return { label: `${plural(slotsDown, "slot")} down`, tone: "error" };
+  if (down > 0) return { label: `${plural(down, "node")} down`, tone: "warning" };
+  if (recovering > 0) return { label: `${plural(recovering, "node")} recovering`, tone: "warning" };
+  if (status.rebalance) return { label: "Moving slots", tone: "busy" };
+  return { label: "Healthy", tone: "good" };
+}
+
+/**
+ * The 99th percentile, in ns, of what all nodes have timed between two overviews. Undefined if they timed nothing.
+ * @param {Overview | undefined} before
+ * @param {Overview} now
+ * @param {"execution" | "commit"} kind
+ */
+export function percentile99(before, now, kind) {
+  /** @type {Map<number, number>} */
+  const added = new Map();
+  for (const [id, activity] of Object.entries(now.activity ?? {})) {
+    const earlier = before?.activity?.[id];
+    if (earlier?.run_id !== activity.run_id) continue;
+    const counted = new Map(earlier[kind]);
+    for (const [endNs, count] of activity[kind]) {
+      added.set(endNs, (added.get(endNs) ?? 0) + count - (counted.get(endNs) ?? 0));
+    }
+  }
+  const buckets = [...added].filter(([, count]) => count > 0).sort(([a], [b]) => a - b);
+  let rank = 0.99 * sum(buckets, ([, count]) => count);
+  return buckets.find(([, count]) => (rank -= count) <= 0)?.[0];
+}

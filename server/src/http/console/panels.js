@@ -1,0 +1,165 @@
+// The parts of the page that are text: notices, totals, moves, nodes, events and the slow log.
+
+import { byId, fill, html, swatch } from "./dom.js";
+import { UNKNOWN, bytes, compact, count, duration, plural, time } from "./format.js";
+import { SLOTS, size, sum } from "./model.js";
+import { receiver } from "./ring.js";
+
+/** @import {Cluster, Member, Overview, Verdict} from "./model.js" */
+
+const NOTICES_MAX = 4;
+const FLOWS_MAX = 6;
+const SLOW_MAX = 30;
+
+/** @type {[string, (member: Member) => number | undefined, (value: number) => string][]} */
+const COLUMNS = [
+  ["Keys", (member) => member.keys, count],
+  ["Memory", (member) => member.activity?.memory_bytes, bytes],
+  ["Requests/s", (member) => member.activity?.requests_per_s, count],
+  ["Clients", (member) => member.activity?.clients, count],
+  ["Replica lag", (member) => member.lagMs, (ms) => `${count(ms)} ms`],
+];
+
+/** @param {Verdict} verdict */
+export function drawVerdict({ label, tone }) {
+  byId("verdict").className = `badge ${tone}`;
+  fill("verdict", [label]);
+  document.title = `${label} · Carousel`;
+}
+
+/**
+ * @param {Overview} overview
+ * @param {Cluster} cluster
+ */
+export function drawPanels(overview, cluster) {
+  const { status } = overview;
+  drawVerdict(cluster.verdict);
+  fill("source", [`seen from ${overview.address} · version ${overview.version}`]);
+  const quorums = status?.replicas ? `${status.replicas} per slot, a write needs ${status.write_quorum}` : "";
+  fill("quorums", [quorums && `Copies: ${quorums}`]);
+  drawNotices(overview, cluster);
+  drawTotals(cluster);
+  drawMoves(overview, cluster);
+  drawNodes(cluster);
+  drawEvents(overview);
+  drawSlowLog(cluster);
+}
+
+/**
+ * @param {Overview} overview
+ * @param {Cluster} cluster
+ */
+function drawNotices({ status }, cluster) {
+  const down = status?.slots_down ?? [];
+  const reasons = [...new Set(down.map(({ reason }) => reason))].slice(0, NOTICES_MAX).map((reason) => {
+    const slots = sum(down, (range) => (range.reason === reason ? size(range) : 0));
+    return html("li", "error", html("b", "", `${plural(slots, "slot")} down: `), `${reason}.`);
+  });
+  const tone = cluster.verdict.tone === "good" || cluster.verdict.tone === "busy" ? "busy" : "warning";
+  fill("notices", [...reasons, ...(status?.notes ?? []).map((note) => html("li", tone, note))]);
+}
+
+/** @param {Cluster} cluster */
+function drawTotals({ members }) {
+  const up = members.filter(({ health }) => health.tone !== "error").length;
+  const totals = [
+    ["Nodes up", `${up} of ${members.length}`],
+    ["Requests/s", compact(sum(members, ({ activity }) => activity?.requests_per_s))],
+    ["Keys", compact(sum(members, ({ keys }) => keys))],
+    ["Memory", bytes(sum(members, ({ activity }) => activity?.memory_bytes))],
+  ];
+  fill(
+    "totals",
+    totals.map(([name, value]) => html("div", "", html("dt", "", name), html("dd", "", value))),
+  );
+}
+
+/**
+ * @param {number} share from 0 to 1
+ * @param {string} colour
+ */
+function bar(share, colour) {
+  const filled = html("span", "");
+  filled.style.width = `${(100 * share).toFixed(1)}%`;
+  return html("span", `bar ${colour}`, filled);
+}
+
+/**
+ * @param {Overview} overview
+ * @param {Cluster} cluster
+ */
+function drawMoves({ status }, { members, ranges }) {
+  const progress = status?.rebalance;
+  if (!progress) return fill("moves", [html("p", "muted", "No slots are moving.")]);
+  /** @type {Map<string, {from: Member, to: Member, slots: number}>} */
+  const flows = new Map();
+  for (const range of ranges) {
+    const [from, to] = [members[range.nodes[0]], members[receiver(range) ?? -1]];
+    if (!to) continue;
+    const key = from.id + to.id;
+    flows.set(key, { from, to, slots: (flows.get(key)?.slots ?? 0) + size(range) });
+  }
+  const largest = [...flows.values()].sort((a, b) => b.slots - a.slots).slice(0, FLOWS_MAX);
+  const rows = largest
+    .sort((a, b) => a.from.address.localeCompare(b.from.address))
+    .map(({ from, to, slots }) => {
+      const route = html("span", "route", swatch(from.colour, from.address), "→", swatch(to.colour, to.address));
+      return html("p", "row", route, html("span", "muted", `${count(slots)} left`));
+    });
+  const done = `Moved ${count(progress.slots_done)} of ${plural(progress.slots_total, "slot")}`;
+  const sent = `${compact(progress.keys_sent)} keys, ${bytes(progress.bytes_sent)}`;
+  fill("moves", [
+    html("p", "row", html("b", "", done), html("span", "muted", sent)),
+    bar(progress.slots_done / Math.max(1, progress.slots_total), "busy"),
+    ...rows,
+    ...(flows.size > FLOWS_MAX ? [html("p", "muted", `and ${flows.size - FLOWS_MAX} more`)] : []),
+  ]);
+}
+
+/** @param {Cluster} cluster */
+function drawNodes({ sorted }) {
+  const names = ["Node", "Health", "Primary slots", ...COLUMNS.map(([name]) => name)];
+  fill("nodes-head", [html("tr", "", ...names.map((name) => html("th", "", name)))]);
+  const most = Math.min(SLOTS, Math.max(1, ...sorted.map(({ primaries }) => primaries)));
+  const rows = sorted.map((member) => {
+    const { colour, health, primaries } = member;
+    const cells = [
+      html("td", "", swatch(colour, html("b", "", member.address)), ...member.tags.map((tag) => html("span", "tag", tag))),
+      html("td", "", html("span", `badge ${health.tone}`, health.label)),
+      html("td", "", html("span", "share", html("span", "", count(primaries)), bar(primaries / most, colour))),
+      ...COLUMNS.map(([, valueOf, format]) => {
+        const value = valueOf(member);
+        return html("td", "", value === undefined ? UNKNOWN : format(value));
+      }),
+    ];
+    // A narrow screen shows these labels instead of the table's head.
+    cells.forEach((cell, index) => (cell.dataset.label = names[index]));
+    cells[0].title = member.id;
+    return html("tr", "", ...cells);
+  });
+  fill("nodes", rows);
+}
+
+/** @param {Overview} overview */
+function drawEvents({ events }) {
+  const rows = events.map(({ unix_ms, level, text }) => {
+    const short = text.replace(/\b([0-9a-f]{8})[0-9a-f]{32}\b/g, "$1");
+    return html("li", level, html("time", "", time(unix_ms)), html("span", "", short));
+  });
+  fill("events", rows.length > 0 ? rows : [html("li", "muted", "No events since this node started.")]);
+}
+
+/** @param {Cluster} cluster */
+function drawSlowLog({ sorted }) {
+  const entries = sorted.flatMap((member) => (member.activity?.slow ?? []).map((entry) => ({ member, ...entry })));
+  const rows = entries
+    .sort((a, b) => b.unix_s - a.unix_s)
+    .slice(0, SLOW_MAX)
+    .map(({ member, unix_s, micros, command, client_address, client_name }) => {
+      const client = client_name ? `${client_name} (${client_address})` : client_address;
+      const origin = html("small", "muted", swatch(member.colour, member.address), client && ` from ${client}`);
+      const what = html("span", "", html("code", "", command), origin);
+      return html("li", "", html("time", "", time(unix_s * 1000)), what, html("b", "", duration(micros * 1000)));
+    });
+  fill("slow", rows.length > 0 ? rows : [html("li", "muted", "No slow commands.")]);
+}

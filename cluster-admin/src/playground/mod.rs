@@ -2,7 +2,7 @@
 //!
 //! The process stays: it started the nodes, it stops them, and it starts one more when `playground add` asks.
 
-mod death_signal;
+pub mod death_signal;
 mod node;
 mod ports;
 mod registry;
@@ -53,7 +53,7 @@ Examples:
   cluster-admin playground add                   one node more, from a second terminal
 
 Stays in the foreground; Ctrl-C stops all nodes and removes their data (not with --keep). Each node also needs
-the port 10000 above its own, for the other nodes.
+the port 10000 above its own, for the other nodes. Its web console is at the port 400 above its own.
 
 To see a failover, stop a node by its process id. After `kill PID` it hands over its slots first; after
 `kill -9 PID` the other nodes take them in about a second. The playground prints the command that restarts it."
@@ -285,6 +285,10 @@ impl Playground {
         for node in &self.nodes {
             say(format!("  {}  pid {}  log {}", node.address(), node.pid, node.log.display()));
         }
+        match self.nodes.iter().find_map(|node| node.console_port) {
+            Some(console) => say(format!("\nweb console: http://127.0.0.1:{console}/")),
+            None => note("no web console: its ports are in use; choose others with --port"),
+        }
         say(format!(
             "\nconnect with any Redis Cluster client, or type commands at a prompt:
   {me} --node 127.0.0.1:{port} cli
@@ -367,10 +371,12 @@ Ctrl-C stops all nodes{}",
         if !death.status.as_ref().is_ok_and(std::process::ExitStatus::success) {
             self.show_log(death.port);
         }
+        let console_port =
+            self.nodes.iter().find(|node| node.port == death.port).and_then(|node| node.console_port);
         note(format!(
             "  start it again with: {} {}",
             self.launch.binary.display(),
-            self.launch.args(death.port).join(" ")
+            self.launch.args(death.port, console_port).join(" ")
         ));
         self.nodes.retain(|node| node.port != death.port);
     }

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::death_signal::ends_with_this_thread;
+use super::ports;
 
 /// A node that has not stopped this long after it was asked to is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,6 +56,8 @@ pub enum Stop {
 pub struct Node {
     /// Where it listens.
     pub port: u16,
+    /// The port of its web console.
+    pub console_port: Option<u16>,
     /// Its process, for people.
     pub pid: u32,
     /// What it writes.
@@ -65,7 +68,7 @@ pub struct Node {
 
 impl Launch {
     /// The arguments of the node at `port`.
-    pub fn args(&self, port: u16) -> Vec<String> {
+    pub fn args(&self, port: u16, console_port: Option<u16>) -> Vec<String> {
         let data = self.directory.join(port.to_string());
         let words = [
             "--port",
@@ -77,6 +80,10 @@ impl Launch {
             // Many nodes share this machine's processors: each pinning to the first would leave the others idle.
             "--pin",
             "no",
+            "--admin-port",
+            &console_port.unwrap_or(0).to_string(),
+            "--admin-bind",
+            "127.0.0.1",
         ];
         words.map(str::to_owned).to_vec()
     }
@@ -92,9 +99,10 @@ impl Launch {
         let path = self.directory.join(format!("{port}.log"));
         let cannot_log = || format!("cannot write the log {}", path.display());
         let log = File::options().create(true).append(true).open(&path).with_context(cannot_log)?;
+        let console_port = ports::console(port);
         let mut command = Command::new(&self.binary);
         command
-            .args(self.args(port))
+            .args(self.args(port, console_port))
             .stdin(Stdio::null())
             .stdout(log.try_clone().with_context(cannot_log)?)
             .stderr(log)
@@ -108,7 +116,7 @@ impl Launch {
         let pid = child.id().unwrap_or_default();
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(watch(child, port, stopped, deaths));
-        Ok(Node { port, pid, log: path, stop, task })
+        Ok(Node { port, console_port, pid, log: path, stop, task })
     }
 }
 
@@ -202,9 +210,13 @@ pub mod tests {
         let death = heard.recv().await.unwrap();
         assert_eq!((death.port, death.status.unwrap().code()), (7001, Some(7)));
         let data = directory.path().join("7001");
+        let console = format!("--admin-port {} --admin-bind 127.0.0.1", node.console_port.unwrap());
         assert_eq!(
             tail(&node.log),
-            format!("    --port 7001 --dir {} --shards 2 --pin no\n    out of luck\n", data.display())
+            format!(
+                "    --port 7001 --dir {} --shards 2 --pin no {console}\n    out of luck\n",
+                data.display()
+            )
         );
         assert!(data.is_dir());
     }

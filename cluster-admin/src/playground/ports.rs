@@ -1,4 +1,5 @@
-//! Which ports a playground takes: one per node for clients, and the one 10000 above for the other nodes.
+//! Which ports a playground takes: one per node for clients, the one 10000 above for the other nodes, and one
+//! for the web console.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -9,6 +10,10 @@ use carousel_protocol::PEER_PORT_OFFSET;
 
 /// How many ports `playground add` tries.
 const NEXT_TRIES: u16 = 100;
+
+/// A node's web console is this far above its client port, or at the first of the further distances where a port is free.
+/// They differ by more than a playground has nodes, so that nodes which start together choose different ports.
+const CONSOLE_OFFSETS: [u16; 4] = [400, 500, 600, 700];
 
 /// The ports of `nodes` nodes from `first` on.
 ///
@@ -71,6 +76,12 @@ pub fn check(port: u16) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// A free port for the web console of the node at `port`. The node runs without a console if there is none.
+pub fn console(port: u16) -> Option<u16> {
+    let mut ports = CONSOLE_OFFSETS.into_iter().filter_map(|offset| port.checked_add(offset));
+    ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
 }
 
 /// The first free port after `last`.

@@ -1,14 +1,17 @@
-"""Limits that containers and service managers set: locked memory and the cgroup's memory."""
+"""What containers and service managers impose: locked memory, the cgroup's memory, and NOTIFY_SOCKET."""
 
+import os
 import re
 import socket
 import subprocess
 import uuid
+from pathlib import Path
 
 import harness
 import pytest
 
 MIB = 1 << 20
+NO_URING = "CAROUSEL_NO_URING" in os.environ
 
 
 def info(node, field):
@@ -18,12 +21,12 @@ def info(node, field):
 
 @pytest.fixture
 def start(tmp_path):
-    """Starts a node through a wrapper, in a user namespace: there it has no capability that lifts a limit."""
+    """Prepares a node that starts through a wrapper program."""
     nodes = []
 
     def prepare(wrapper, *settings, shards=1):
         node = harness.carousel(tmp_path, shards=shards, appendonly=False)
-        node.argv = ["unshare", "--map-root-user", "--mount", *wrapper, *node.argv, *settings]
+        node.argv = [*wrapper, *node.argv, *settings]
         nodes.append(node)
         return node
 
@@ -33,20 +36,26 @@ def start(tmp_path):
             node.kill()
 
 
-def test_auto_serves_when_the_locked_memory_is_too_small_for_a_ring_per_shard(start):
-    limit = ["prlimit", f"--memlock={MIB}"]
-    node = start(limit, shards=24).start()
+@pytest.fixture
+def few_rings(tmp_path):
+    """A wrapper under which the ninth ring is refused. Not every kernel charges rings to `ulimit -l`."""
+    source, library = Path(__file__).with_name("few_rings.c"), tmp_path / "few_rings.so"
+    harness.run_tool(["cc", "-shared", "-fPIC", "-o", library, source, "-ldl"])
+    return ["env", f"LD_PRELOAD={library}"]
+
+
+def test_all_shards_use_epoll_if_one_gets_no_ring(start, few_rings):
+    node = start(few_rings, shards=2).start()
+    assert info(node, "carousel_runtime") == ("epoll" if NO_URING else "uring"), "the probe and two shards get a ring"
+
+    node = start(few_rings, shards=12).start()
     with harness.Raw(node.port) as raw:
-        for n in range(200):
-            assert raw.call("SET", n, n) == b"+OK\r\n"
-    runtime = info(node, "carousel_runtime")
-    node.stop()
-    # Older kernels do not charge rings to the limit, and some machines forbid io_uring.
-    if runtime == "uring":
-        assert "using io_uring" in node.log_tail()
-        return
-    reason = re.search(r"using epoll \((io_uring is unavailable: [^(]*)", node.log_tail())[1]
-    status, said = start(limit, "--runtime", "uring", shards=24).refuses_to_start()
+        assert all(raw.call("SET", n, n) == b"+OK\r\n" for n in range(100))
+    assert info(node, "carousel_runtime") == "epoll"
+    reason = "io_uring is unavailable: " + ("" if NO_URING else "not enough memory for a ring per shard")
+    assert f"using epoll ({reason}" in node.log_tail()
+
+    status, said = start(few_rings, "--runtime", "uring", shards=12).refuses_to_start()
     assert status == 78 and reason in said, said
 
 
@@ -58,7 +67,7 @@ def with_cgroup_limit(limit):
         f"mount -t tmpfs none {point} && echo {limit} | tee {point}/memory.max >{point}/memory.limit_in_bytes && "
         for point in found.stdout.split()
     )
-    return ["sh", "-c", script + 'exec "$@"', "sh"]
+    return ["unshare", "--map-root-user", "--mount", "sh", "-c", script + 'exec "$@"', "sh"]
 
 
 @pytest.mark.parametrize(("maxmemory", "warns"), [("0", True), ("500mb", True), ("300mb", False)])

@@ -1,0 +1,90 @@
+# A cluster of three Carousel nodes on one machine. See docs/install.md.
+#
+#   export CAROUSEL_PASSWORD=$(openssl rand -hex 16) CAROUSEL_CLUSTER_SECRET=$(openssl rand -hex 32)
+#   docker compose -f packaging/compose.yaml up --detach --build
+#   docker compose -f packaging/compose.yaml exec carousel-0 cluster-admin status
+#
+# The nodes redirect clients to their host names, so clients must be in the network carousel_default.
+name: carousel
+
+x-image: &image
+  image: carousel
+  pull_policy: never
+  environment:
+    CAROUSEL_PASSWORD: ${CAROUSEL_PASSWORD:?set it to the password for clients}
+
+x-node: &node
+  <<: *image
+  restart: unless-stopped
+  # A node hands over its slots before it stops.
+  stop_grace_period: 30s
+  configs:
+    - source: settings
+      target: /etc/carousel/carousel.conf
+  secrets:
+    - cluster-secret
+  healthcheck:
+    # The image has no HTTP client, so bash makes the request.
+    test:
+      - CMD
+      - bash
+      - -c
+      - >-
+        exec 3<>/dev/tcp/127.0.0.1/9121 &&
+        printf 'GET /readyz HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3 &&
+        head -n 1 <&3 | grep -q ' 200 '
+    interval: 5s
+    timeout: 3s
+    start_period: 10m
+
+services:
+  carousel-0:
+    <<: *node
+    build:
+      context: ..
+      dockerfile: packaging/Dockerfile
+    command: [--include, /etc/carousel/carousel.conf, --cluster-announce-ip, carousel-0]
+    volumes: [data-0:/data]
+  carousel-1:
+    <<: *node
+    command: [--include, /etc/carousel/carousel.conf, --cluster-announce-ip, carousel-1]
+    volumes: [data-1:/data]
+  carousel-2:
+    <<: *node
+    command: [--include, /etc/carousel/carousel.conf, --cluster-announce-ip, carousel-2]
+    volumes: [data-2:/data]
+
+  # Creates the cluster unless it exists, and exits.
+  create:
+    <<: *image
+    depends_on: [carousel-0, carousel-1, carousel-2]
+    healthcheck:
+      disable: true
+    entrypoint:
+      - sh
+      - -c
+      - >-
+        until cluster-admin --node carousel-0:6379 status --json | grep -q '"cluster_id": "'; do
+        cluster-admin create carousel-0:6379 carousel-1:6379 carousel-2:6379 || sleep 2;
+        done
+
+configs:
+  settings:
+    content: |
+      requirepass "${CAROUSEL_PASSWORD}"
+      cluster-secret-file /run/secrets/cluster-secret
+      join carousel-0:6379,carousel-1:6379,carousel-2:6379
+      admin-port 9121
+      admin-bind 0.0.0.0
+      # The nodes share this machine's cores.
+      shards 1
+      pin no
+
+secrets:
+  cluster-secret:
+    environment: CAROUSEL_CLUSTER_SECRET
+
+volumes:
+  data-0:
+  data-1:
+  data-2:

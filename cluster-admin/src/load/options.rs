@@ -69,20 +69,20 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", conflicts_with = "closed", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub rate: Option<u64>,
 
-    /// How often a second each thread wakes for requests that are due, at most: those in between leave together, and the wait
-    /// counts into their latency. Fewer wakes leave more processor time to a server on the same machine
+    /// Maximum wake-ups per second and thread. Requests that became due are sent together, and the wait counts as
+    /// latency. Fewer wake-ups leave more processor time to a server on the same machine
     #[arg(long, value_name = "N", default_value_t = 20_000, conflicts_with = "closed", value_parser = clap::value_parser!(u32).range(10..=1_000_000))]
     pub wakes: u32,
 
-    /// Keep no rate: each connection has as many requests under way as --pipeline says
+    /// Closed loop: keep --pipeline requests in flight on each connection, instead of a fixed rate
     #[arg(long)]
     pub closed: bool,
 
-    /// Requests that each connection has under way, on average
+    /// Average number of requests in flight per connection
     #[arg(long, value_name = "N", default_value_t = 1, requires = "closed", value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub pipeline: u16,
 
-    /// How long to go on: 30s, 5m, 1h [default: 10s; none with only --fill or --verify]
+    /// How long to run: 30s, 5m, 1h [default: 10s; none with only --fill or --verify]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub duration: Option<Duration>,
 
@@ -90,36 +90,36 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub connections: u16,
 
-    /// Threads that generate; one makes well over 100,000 requests per second
+    /// Number of threads; one sends well over 100,000 requests per second
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub threads: u16,
 
-    /// How many different keys
+    /// Number of distinct keys
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000_000))]
     pub keys: u32,
 
-    /// What each key begins with; its number in ten digits follows
+    /// Key prefix; a ten-digit number follows it
     #[arg(long, value_name = "TEXT", default_value = "load:")]
     pub key_prefix: String,
 
-    /// Types of the keys, with weights where they are not alike: hash,zset or string:8,list:2 or all
+    /// Key types, optionally with weights: hash,zset or string:8,list:2 or all
     #[arg(long, value_name = "TYPE[:WEIGHT],...", default_value = "string")]
     pub types: Types,
 
-    /// Fields, elements or members of each collection that is filled, and different ones asked for
+    /// Items per collection: how many --fill writes, and how many distinct ones are requested
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub items: u32,
 
-    /// How often each key is asked for: uniform, zipf or zipf:THETA (zipf is zipf:0.99), or hot-slot: all keys
-    /// alike and in one slot, by one hash tag
+    /// Key distribution: uniform, zipf (the same as zipf:0.99), zipf:THETA, or hot-slot, which is uniform with
+    /// all keys in one slot
     #[arg(long, value_name = "NAME", default_value = "uniform")]
     pub distribution: Distribution,
 
-    /// Bytes of each value, or the least and the most of them: 100 or 40-2000
+    /// Value size in bytes, or a range: 100 or 40-2000
     #[arg(long, value_name = "BYTES[-BYTES]", default_value = "100")]
     pub value_size: ValueSize,
 
-    /// Values carry no proof and reads are not checked: values of any size, and any key written at any time
+    /// Do not verify reads. This allows values of any size, and concurrent writes to a key
     #[arg(long, conflicts_with = "verify")]
     pub unchecked: bool,
 
@@ -127,7 +127,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "SHARE", conflicts_with = "mix", value_parser = parse_share)]
     pub get_ratio: Option<f64>,
 
-    /// The same as two weights of reads and writes, for example 80:20
+    /// Weights of reads and writes, for example 80:20
     #[arg(long, value_name = "READS:WRITES")]
     pub mix: Option<Mix>,
 
@@ -135,7 +135,7 @@ pub struct LoadArgs {
     #[arg(long)]
     pub fill: bool,
 
-    /// In the end read every key and check it
+    /// Read and verify every key at the end
     #[arg(long)]
     pub verify: bool,
 
@@ -147,29 +147,28 @@ pub struct LoadArgs {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_time)]
     pub timeout: Duration,
 
-    /// Write each request that took longer than --slower-than to this file, but for those of --fill and --verify: when it was
-    /// meant to be sent (Unix time and the system's monotonic clock), how long it took from then on, how much of that the generator
-    /// itself was late (all in microseconds), command and key
+    /// Write slow requests to this file, except those of --fill and --verify. Each line has the scheduled time (Unix and
+    /// monotonic), the latency and the generator's own delay, all in microseconds, and then the command and key
     #[arg(long, value_name = "FILE")]
     pub slow: Option<PathBuf>,
 
-    /// What --slow calls slow
+    /// Threshold for --slow
     #[arg(long, value_name = "TIME", default_value = "10ms", requires = "slow", value_parser = parse_time)]
     pub slower_than: Duration,
 
-    /// Requests that may be outstanding at once; beyond, the generator waits (and the wait is measured)
+    /// Maximum number of outstanding requests. At the limit the generator waits, and the wait counts as latency
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub max_outstanding: u32,
 
-    /// Chooses the keys and the order of reads and writes; the same seed chooses the same
+    /// Seed for the choice of keys and the order of reads and writes
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
 
-    /// Failed requests alone do not make the exit code non-zero, for tests that kill nodes
+    /// Exit with 0 even if requests fail, for tests that kill nodes
     #[arg(long)]
     pub allow_errors: bool,
 
-    /// The final report as one JSON document on standard output
+    /// Print the final report as JSON
     #[arg(long)]
     pub json: bool,
 }

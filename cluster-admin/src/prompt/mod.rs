@@ -42,15 +42,15 @@ A command whose key another node serves is sent on to that node, and those after
 are shown with types and quotes on a terminal, bare elsewhere. Exits with 1 if a reply was an error.
 The history is in $XDG_STATE_HOME/carousel/cli-history (~/.local/state), without lines that carry passwords.")]
 pub struct PromptArgs {
-    /// Show replies bare, also on a terminal
+    /// Print raw replies, even on a terminal
     #[arg(long, conflicts_with = "no_raw")]
     pub raw: bool,
 
-    /// Show replies with types and quotes, also in a pipe or file
+    /// Print replies with types and quotes, even to a pipe or file
     #[arg(long)]
     pub no_raw: bool,
 
-    /// The database that commands mean, as with SELECT
+    /// Database number, as with SELECT
     #[arg(short = 'n', value_name = "DATABASE", default_value_t = 0)]
     pub database: u32,
 
@@ -58,7 +58,7 @@ pub struct PromptArgs {
     #[arg(long)]
     pub resp3: bool,
 
-    /// Show MOVED and ASK as the errors they are and stay at the node
+    /// Print MOVED and ASK as errors instead of following them
     #[arg(long)]
     pub no_follow: bool,
 

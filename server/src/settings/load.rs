@@ -51,14 +51,17 @@ pub fn help() -> String {
     let mut out = String::from(
         "Usage: carousel-server [FILE | -] [--setting value]...\n\n\
          A sharded, replicated key-value store that speaks the Redis protocol.\n\
-         FILE, or with - the standard input, has redis.conf syntax; arguments win over it.\n\n\
+         FILE uses redis.conf syntax, and - reads it from standard input. Arguments override the file.\n\n\
          Examples:\n  \
-         carousel-server                                         for this machine, at port 6379, data in ./carousel-data\n  \
+         carousel-server                                         local clients on port 6379, data in ./carousel-data\n  \
          carousel-server --port 7000 --dir /var/lib/carousel\n  \
          carousel-server /etc/carousel/carousel.conf --port 7000\n\n\
-         To connect: cluster-admin --node 127.0.0.1:7000 cli, or any client of Redis.\n\n  \
-         -h, --help       print this\n  -v, --version    print the version\n  \
-         --include <file> read settings from another file, at this place among the arguments\n\nSettings:\n",
+         Connect with any Redis client, or with: cluster-admin --node 127.0.0.1:7000 cli\n\nOptions:\n  \
+         -h, --help             Print this help\n  \
+         -v, --version          Print the version\n  \
+         --include <file>       Read more settings from a file; later arguments override them\n  \
+         --completions <shell>  Print a completion script for bash, zsh, fish, elvish or powershell\n  \
+         --man-pages <dir>      Write the manual page to a directory\n\nSettings:\n",
     );
     for spec in TABLE {
         // Some defaults have their unit with them, or are no number.

@@ -59,6 +59,11 @@ pub fn key_slot(key: &[u8]) -> SlotId {
     SlotId(crc16_of(hash_tag(key)) % SlotId::COUNT)
 }
 
+/// Whether the key has a hash tag. Then every key that starts with it is in the same slot.
+pub fn has_hash_tag(key: &[u8]) -> bool {
+    hash_tag(key).len() < key.len()
+}
+
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr(b'{', key) else { return key };
     let rest = &key[open + 1..];
@@ -78,6 +83,9 @@ impl Database {
 
     /// The database that a connection begins in.
     pub const MAIN: Self = Self(0);
+
+    /// Where the server keeps a slot's coordination state. No client can select it, and [`Self::new`] never returns it.
+    pub const RESERVED: Self = Self(Self::COUNT_MAX);
 
     /// The database of that number, or `None` where it is not below [`Self::COUNT_MAX`].
     pub const fn new(raw: u16) -> Option<Self> {

@@ -9,7 +9,7 @@ pub mod resp;
 pub mod slot_map;
 pub mod varint;
 
-pub use ids::{Database, Epoch, Incarnation, NodeId, Position, Seq, ShardId, SlotId, key_slot};
+pub use ids::{Database, Epoch, Incarnation, NodeId, Position, Seq, ShardId, SlotId, has_hash_tag, key_slot};
 pub use slot_map::{SlotMap, SlotRun};
 
 /// What is added to a node's client port to get its peer port unless a setting says otherwise, as Redis does for its

@@ -7,6 +7,7 @@
 mod arguments;
 mod bitmaps;
 mod conditional;
+pub mod coordination;
 mod docs;
 mod entries;
 mod flags;
@@ -157,6 +158,7 @@ command_ids! {
     GeoAdd GeoPos GeoDist GeoHash GeoSearch GeoSearchStore GeoRadius GeoRadiusRo GeoRadiusByMember GeoRadiusByMemberRo
     HExpire HPExpire HExpireAt HPExpireAt HTtl HPTtl HExpireTime HPExpireTime HPersist HGetEx HSetEx HGetDel
     DelEx DelIfEq MSetEx Digest
+    CoOpen CoPing CoClose CoPut CoGet CoWatch CoExec CoLock CoUnlock
 }
 
 impl CommandId {
@@ -297,6 +299,7 @@ impl CommandSpec {
             (_, "stream") => Some("@stream"),
             (_, "hyperloglog") => Some("@hyperloglog"),
             (_, "geo") => Some("@geo"),
+            (_, "coordination") => Some("@coordination"),
             (_, "scripting") => Some("@scripting"),
             (_, "generic") => Some("@keyspace"),
             (_, "transactions") => Some("@transaction"),
@@ -454,6 +457,7 @@ const fn table() -> [CommandSpec; COMMAND_COUNT] {
         geo::ROWS,
         hash_expiry::ROWS,
         conditional::ROWS,
+        coordination::ROWS,
     ];
     let mut table = [strings::ROWS[0]; COMMAND_COUNT];
     let (mut file, mut count) = (0, 0);

@@ -58,6 +58,7 @@ fn rows_are_complete_and_consistent() {
         "geo",
         "scripting",
         "pubsub",
+        "coordination",
     ];
     for spec in all() {
         let name = spec.name;

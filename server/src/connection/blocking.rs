@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use carousel_commands::{awaited_keys, block_timeout_ms, reply_nothing};
+use carousel_commands::{awaited_keys, block_timeout_ms, must_wait, reply_still_waiting};
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::{Argv, Version};
 use carousel_protocol::{ShardId, key_slot};
@@ -161,11 +161,7 @@ impl From<Stopped> for Waited {
 
 /// Whether a blocking command's reply says that there is nothing.
 pub(super) fn is_nothing(command: &OwnedCommand, reply: &[u8], version: Version) -> bool {
-    reply == nothing(command, version)
-}
-
-fn nothing(command: &OwnedCommand, version: Version) -> Vec<u8> {
-    reply_of(version, |out| reply_nothing(command.spec, out))
+    must_wait(command.spec, reply, version)
 }
 
 /// Executes a blocking command. Waits until it is served, times out, or the client disconnects.
@@ -274,6 +270,14 @@ impl Waiting<'_> {
 
     async fn wait_until_served<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Waited, Stopped> {
         let mut event = self.event(input).await?;
+        let is_coordination = self.command.spec.id.is_coordination();
+        if let (Event::TimeOver, true, Some(&shard)) = (&event, is_coordination, self.wait.shards.first()) {
+            // The reply depends on the slot's state and waits for its commit, so the shard makes it.
+            let connection = self.connection;
+            self.timer = None;
+            self.handle.post(shard, move |handle| handle.time_out(connection));
+            event = self.event(input).await?;
+        }
         if matches!(event, Event::TimeOver | Event::Gone) && !self.wait.claim.take() {
             // A shard or `CLIENT UNBLOCK` has just claimed the client.
             event = poll_fn(|context| self.poll_ended(context)).await?;
@@ -286,6 +290,9 @@ impl Waiting<'_> {
             Event::TimeOver | Event::Unblocked(Unblock::Timeout) => {
                 Ok(Waited::Reply(match &self.condition {
                     Some(condition) => (condition.reply)(),
+                    None if is_coordination => reply_of(self.version, |out| {
+                        reply_still_waiting(self.command.spec, self.command.argv(), out)
+                    }),
                     // Also for a move, although its non-blocking nil is a null string.
                     None => reply_of(self.version, |out| out.null_array()),
                 }))

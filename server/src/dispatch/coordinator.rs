@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::Arc;
 
+use carousel_commands::CommandError;
 use carousel_protocol::command_table::Merge;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{ShardId, key_slot};
@@ -16,10 +18,10 @@ use futures::channel::oneshot;
 use futures::future::join_all;
 
 use super::each_shard::merge;
-use super::plan::{Target, first_slot, is_copy, route};
+use super::plan::{Target, first_slot, is_copy, is_write, route};
 use super::ready_keys::ReadyKeys;
 use super::split::{self, Share};
-use super::{Failure, copy, cross, hooks, view};
+use super::{Failure, copy, cross, hooks, reply_of, view};
 use crate::Now;
 use crate::worker::{Released, ScriptLock, ShardHandle, Stopped};
 
@@ -162,9 +164,13 @@ impl Coordinator {
         target: Target,
     ) -> Result<Vec<u8>, Stopped> {
         let used = copy::use_of_renamed(self, command).await?;
+        let is_stepwise = self.copies_in_steps(command).await?;
         let reply = match target {
-            _ if self.copies_in_steps(command).await? => copy::in_steps(self, command).await?,
-            Target::One(shard, ..) => self.run(shard, command.clone()).await?,
+            Target::One(shard, ..) if !is_stepwise => self.run(shard, command.clone()).await?,
+            _ if self.writes_lock(command).await? => {
+                reply_of(self.caller.version, |out| out.error(&CommandError::WrongType.to_string()))
+            }
+            _ if is_stepwise => copy::in_steps(self, command).await?,
             _ if command.spec.merge != Merge::None => self.execute_parts(command).await?,
             _ => cross::execute(self, command)
                 .await
@@ -175,6 +181,22 @@ impl Coordinator {
             copy::pass_use_on(self, command, used).await?;
         }
         Ok(reply)
+    }
+
+    /// Whether a write names a lock. Its parts or effects would find that out only after some of them were applied.
+    async fn writes_lock(&mut self, command: &OwnedCommand) -> Result<bool, Stopped> {
+        if !is_write(command.spec) {
+            return Ok(false);
+        }
+        let shards: BTreeSet<_> = command.slots().into_iter().map(|slot| self.handle.owner(slot)).collect();
+        let command = Arc::new(command.clone());
+        for shard in shards {
+            let command = command.clone();
+            if self.act(shard, move |_, core| core.is_write_of_lock(&command)).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether a command copies a collection that is too big for one event-loop iteration.

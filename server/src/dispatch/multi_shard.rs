@@ -224,7 +224,10 @@ impl<'a> States<'a> {
             && parts.shares.iter().all(|share| {
                 let core = self.of(share.shard);
                 let is_free = !share.slots.is_empty() || core.admit_to_all().is_ok();
-                is_free && core.takes_now(&share.slots, log_bytes) && core.has_memory_for(now, parts.spec)
+                is_free
+                    && !core.is_write_of_lock(&share.request)
+                    && core.takes_now(&share.slots, log_bytes)
+                    && core.has_memory_for(now, parts.spec)
             });
         if is_taken {
             self.log_bytes = log_bytes.unwrap_or(self.log_bytes);

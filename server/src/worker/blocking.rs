@@ -36,6 +36,12 @@ impl ShardHandle {
         }
     }
 
+    /// Answers a blocked `CO.LOCK` or `CO.WATCH` whose time is over.
+    pub(crate) fn time_out(&self, connection: u64) {
+        self.core.borrow_mut().time_out(self.now(), connection, &|bytes| self.reserve_log(bytes));
+        self.wake_served();
+    }
+
     /// Serves blocked clients that could not be served when their keys became ready.
     pub(crate) fn serve_blocked(&self) {
         let mut core = self.core.borrow_mut();

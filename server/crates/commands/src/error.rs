@@ -1,5 +1,6 @@
 //! What commands refuse to do, in Redis' words.
 
+use carousel_protocol::command_table::coordination::BatchError;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 
 /// What a write gets for which no room could be made in memory, in Redis' words.
@@ -11,6 +12,33 @@ pub enum CommandError {
     /// The key holds a value of another type than the command is for.
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
     WrongType,
+    /// A session that has ended, never existed, or belongs to another slot or database.
+    #[error("NOSESSION The session has ended, or does not belong to this key's slot")]
+    NoSession,
+    /// A request number that the client has acknowledged.
+    #[error("STALE The request number has already been acknowledged")]
+    Stale,
+    /// A request number that the session has used for something else.
+    #[error("ERR the request number is already used by a different request")]
+    NumberReused,
+    /// A watch's cursor that the history does not cover.
+    #[error("COMPACTED The history does not cover this cursor: read again with CO.GET")]
+    Compacted,
+    /// A limit of the coordination commands.
+    #[error("LIMIT {0}")]
+    Limit(&'static str),
+    /// A `CO.EXEC` that does not parse.
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+    /// A command that `CO.EXEC` cannot run.
+    #[error("ERR '{}' is not allowed in CO.EXEC, which takes only data commands that name their keys and do not block", .command.to_ascii_lowercase())]
+    NotInBatch {
+        /// The command's name.
+        command: &'static str,
+    },
+    /// A `CO.EXEC` on keys of several slots.
+    #[error("CROSSSLOT Keys in request don't hash to the same slot")]
+    CrossSlot,
     /// Options that do not exist, exclude each other or lack their value.
     #[error("ERR syntax error")]
     Syntax,

@@ -16,9 +16,13 @@ pub mod subcommand;
 
 pub use data::blocking::{
     Awaited, awaited_keys, block_timeout_ms, filled_keys, filled_slots, is_move, is_stream_read, may_block,
-    reply_nothing, with_awaited_keys, with_fixed_ids,
+    must_wait, reply_nothing, with_awaited_keys, with_fixed_ids,
 };
 pub use data::cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
+pub use data::coordination::{
+    CoordinationWait, end_session, loss_epoch_of, reply_still_waiting, reset_after_loss, sessions_of,
+    version_tracked_writes, writes_lock,
+};
 pub use data::database::is_flush;
 pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};
 pub use data::exec::{Exec, LogRoom, execute};
@@ -37,6 +41,7 @@ pub use event_classes::EventClasses;
 pub use events::{KeyEvent, execute_with_events, take_removal_events};
 pub use glob::{Case, glob_match};
 pub use keyspace::access::{SaidUse, Tracking};
+pub use keyspace::coordination::{CoordinationWork, SessionId, TimerChange};
 pub use keyspace::databases::{DatabaseKeys, SlotKeys, WalkPosition};
 pub use keyspace::digest::DataDigest;
 pub use keyspace::effects_of::{

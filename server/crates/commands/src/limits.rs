@@ -18,3 +18,13 @@ pub const TRANSACTION_BYTES_MAX: usize = 1 << 30;
 
 /// Bytes of a collection that is copied in steps, and their like, that one step copies: about half a millisecond.
 pub const COPY_STEP_BYTES: usize = 16 * 1024;
+
+/// The shortest and the longest ttl of a session, in milliseconds.
+pub const SESSION_TTL_MS: std::ops::RangeInclusive<u32> = 1_000..=600_000;
+
+/// A session's ephemeral keys, its lock entries, and its remembered replies: so many of each. It bounds the record that
+/// ends a session.
+pub const SESSION_ITEMS_MAX: usize = 1024;
+
+/// Bytes of remembered replies from which a session takes no new request numbers.
+pub const SESSION_REPLY_BYTES_MAX: u64 = 1 << 20;

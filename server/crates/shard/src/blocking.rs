@@ -5,6 +5,7 @@
 //! for them, as if it had been sent now. A client that waits on several shards is served by the one that *claims* it first;
 //! so is the end of its patience a claim. What a transaction over several shards has filled is served by that transaction
 //! (`dispatch/ready_keys.rs`), and a command that may bring what somebody waits to move to another shard becomes one: see `Moves`.
+//! `CO.LOCK` and `CO.WATCH` wait in the same way, on a name in the slot's coordination state.
 //! Source: `blocked.c` of Redis 7.2.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,13 +13,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use carousel_commands::{
-    Awaited, KeyPlace, Now, awaited_keys, is_move, is_stream_read, with_awaited_keys, with_fixed_ids,
+    Awaited, CoordinationWait, KeyPlace, Now, awaited_keys, is_move, is_stream_read, reply_still_waiting,
+    with_awaited_keys, with_fixed_ids,
 };
-use carousel_protocol::command_table::Flags;
+use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{SlotId, key_slot};
 
 use crate::command::OwnedCommand;
+use crate::route::TRY_AGAIN;
 use crate::slot::Serve;
 use crate::{CommitWait, LogReservation, Refusal, Shard};
 
@@ -127,8 +130,10 @@ impl Moves {
 #[derive(Default)]
 pub(crate) struct Blocked {
     waiters: BTreeMap<u64, Waiter>,
+    /// Where the connections wait whose command is `CO.LOCK` or `CO.WATCH`.
+    coordination_places: BTreeMap<u64, KeyPlace>,
     /// The connections that wait for a key, each with what it waits for there.
-    queues: BTreeMap<KeyPlace, VecDeque<(u64, Awaited)>>,
+    queues: BTreeMap<KeyPlace, VecDeque<(u64, Wanted)>>,
     /// Keys that have changed while their slot could not be used.
     postponed: Vec<KeyPlace>,
     served: Vec<Served>,
@@ -136,6 +141,18 @@ pub(crate) struct Blocked {
     on_several: usize,
     moves: Moves,
     is_serving: bool,
+}
+
+/// What a client waits for in one place.
+enum Wanted {
+    Elements(Awaited),
+    Coordination {
+        wait: CoordinationWait,
+        /// The commit of what the call did and saw before it waited.
+        executed: CommitWait,
+        /// The slot's leadership term then. In another one, what the call saw may have been lost.
+        reign: u32,
+    },
 }
 
 /// The slots that a command moves an element from and to, if it does and they are two.
@@ -182,8 +199,17 @@ impl Shard {
                 waiter.request = with_arguments(request, &args);
             }
         }
-        let awaited = waiter.request.with_argv(|argv| Awaited::of(waiter.request.spec, argv));
-        for (place, awaited) in self.places_of(&waiter.request).into_iter().zip(awaited) {
+        let (spec, argv) = (waiter.request.spec, waiter.request.argv());
+        let wanted = match CoordinationWait::new(spec, argv, waiter.request.database, &self.tables) {
+            Some(wait) => {
+                let place = wait.place(&self.tables);
+                let (executed, reign) = (self.commit_hold_of(place.0), self.slot(place.0).reign());
+                self.blocked.coordination_places.insert(waiter.connection, place);
+                vec![Wanted::Coordination { wait, executed, reign }]
+            }
+            None => Awaited::of(spec, argv).into_iter().map(Wanted::Elements).collect(),
+        };
+        for (place, awaited) in self.places_of(&waiter).into_iter().zip(wanted) {
             self.effects.change_interest(|interest| interest.await_key(place.clone()));
             let queue = self.blocked.queues.entry(place).or_default();
             if queue.iter().all(|(known, _)| *known != waiter.connection) {
@@ -200,11 +226,51 @@ impl Shard {
         self.remove_waiter(connection);
     }
 
+    /// Answers a waiting `CO.LOCK` or `CO.WATCH` whose time is over, unless it has been claimed.
+    pub fn time_out(&mut self, now: Now, connection: u64, room: &impl LogReservation) {
+        let Some((waiter, Wanted::Coordination { reign, .. })) = self.coordination_wait(connection) else {
+            return;
+        };
+        let slot = self.blocked.coordination_places[&connection].0;
+        let (reign, writes) = (*reign, waiter.request.spec.flags.contains(Flags::WRITE));
+        self.check_lease(now);
+        self.turn.news = true;
+        if self.admit(slot, writes).is_err() || reign != self.slot(slot).reign() {
+            return self.end_waiting(connection, None);
+        }
+        let Some(waiter) = self.take_waiter(connection).filter(|waiter| waiter.claim.take()) else { return };
+        let was_serving = std::mem::replace(&mut self.blocked.is_serving, true);
+        let (reply, holds) = waiter.request.reply(self, now, waiter.version, &|bytes| room(bytes));
+        self.blocked.is_serving = was_serving;
+        self.blocked.served.push(Served { connection, reply, holds });
+    }
+
+    fn coordination_wait(&self, connection: u64) -> Option<(&Waiter, &Wanted)> {
+        let queue = self.blocked.queues.get(self.blocked.coordination_places.get(&connection)?)?;
+        let (_, wanted) = queue.iter().find(|(known, _)| *known == connection)?;
+        Some((self.blocked.waiters.get(&connection)?, wanted))
+    }
+
+    /// Removes a client whose command is to be executed now.
+    fn take_waiter(&mut self, connection: u64) -> Option<Waiter> {
+        let resumed = match self.coordination_wait(connection) {
+            Some((waiter, Wanted::Coordination { wait, .. })) => wait.resumed(waiter.request.argv()),
+            _ => None,
+        };
+        let mut waiter = self.remove_waiter(connection)?;
+        if let Some(args) = resumed {
+            waiter.request = with_arguments(&waiter.request, &args);
+        }
+        Some(waiter)
+    }
+
     fn remove_waiter(&mut self, connection: u64) -> Option<Waiter> {
         let waiter = self.blocked.waiters.remove(&connection)?;
         self.blocked.on_several -= usize::from(waiter.whole.is_some());
         self.blocked.moves.remove(&waiter.request);
-        for place in self.places_of(&waiter.request) {
+        let places = self.places_of(&waiter);
+        self.blocked.coordination_places.remove(&connection);
+        for place in places {
             let Some(queue) = self.blocked.queues.get_mut(&place) else { continue };
             // It is mostly the first: one entry of a stream serves a whole queue of readers.
             if let Some(at) = queue.iter().position(|(known, _)| *known == connection) {
@@ -282,11 +348,26 @@ impl Shard {
 
     /// Ends a client's waiting with an error.
     fn fail_waiting(&mut self, connection: u64, text: &str) {
-        let Some(waiter) = self.remove_waiter(connection) else { return };
-        if waiter.claim.take() {
-            let mut reply = Vec::new();
-            ReplyWriter::new(&mut reply, waiter.version).error(text);
-            self.blocked.served.push(Served { connection, reply, holds: Vec::new() });
+        self.end_waiting(connection, Some(text));
+    }
+
+    /// Ends a client's waiting without executing its command. A `CO.LOCK` gets no error, because that would say that it
+    /// has made no entry.
+    fn end_waiting(&mut self, connection: u64, error: Option<&str>) {
+        let executed = match self.coordination_wait(connection) {
+            Some((_, Wanted::Coordination { executed, .. })) => Some(*executed),
+            _ => None,
+        };
+        let Some(Waiter { claim, request, version, .. }) = self.remove_waiter(connection) else { return };
+        if claim.take() {
+            let (mut reply, is_lock) = (Vec::new(), request.spec.id == CommandId::CoLock);
+            let mut out = ReplyWriter::new(&mut reply, version);
+            match error.filter(|_| !is_lock) {
+                Some(text) => out.error(text),
+                None => reply_still_waiting(request.spec, request.argv(), &mut out),
+            }
+            let holds = executed.filter(|_| is_lock).into_iter().collect();
+            self.blocked.served.push(Served { connection, reply, holds });
         }
     }
 
@@ -296,7 +377,10 @@ impl Shard {
         self.blocked.waiters.len()
     }
 
-    fn places_of(&self, request: &OwnedCommand) -> Vec<KeyPlace> {
+    fn places_of(&self, Waiter { connection, request, .. }: &Waiter) -> Vec<KeyPlace> {
+        if let Some(place) = self.blocked.coordination_places.get(connection) {
+            return vec![place.clone()];
+        }
         request.with_argv(|argv| {
             let keys = awaited_keys(request.spec, argv).map(|index| argv.get(index));
             keys.map(|key| (key_slot(key), request.database, key.into())).collect()
@@ -343,7 +427,7 @@ impl Shard {
                 Next::Nothing => return true,
                 Next::Later => return false,
                 Next::Serve(connection) => {
-                    let Some(waiter) = self.remove_waiter(connection) else { continue };
+                    let Some(waiter) = self.take_waiter(connection) else { continue };
                     let request = self.now_possible(waiter.request);
                     let (reply, holds) = request.reply(self, now, waiter.version, &|bytes| room(bytes));
                     self.blocked.served.push(Served { connection, reply, holds });
@@ -418,7 +502,7 @@ impl Shard {
         let next = self.claim_next(now, place, &mut 0);
         self.turn.news |= !self.blocked.served.is_empty();
         match next {
-            Next::Serve(connection) => self.remove_waiter(connection),
+            Next::Serve(connection) => self.take_waiter(connection),
             Next::Nothing | Next::Later => None,
         }
     }
@@ -427,14 +511,15 @@ impl Shard {
     ///
     /// # Errors
     /// The [`Refusal`] of a slot that it needs: that of the key, or of another one of its keys.
-    fn has_for(
-        &self,
-        waiter: &Waiter,
-        awaited: &Awaited,
-        place: &KeyPlace,
-        now: Now,
-    ) -> Result<bool, Refusal> {
+    fn has_for(&self, waiter: &Waiter, wanted: &Wanted, place: &KeyPlace, now: Now) -> Result<bool, Refusal> {
         self.admit(place.0, waiter.request.spec.flags.contains(Flags::WRITE))?;
+        let awaited = match wanted {
+            Wanted::Elements(awaited) => awaited,
+            Wanted::Coordination { reign, .. } if *reign != self.slot(place.0).reign() => {
+                return Err(Refusal::Answer(TRY_AGAIN.into()));
+            }
+            Wanted::Coordination { wait, .. } => return Ok(wait.is_over(&self.tables)),
+        };
         let at = self.tables.key_at(place.0, place.1, &place.2);
         if !awaited.is_there(&self.tables, at, &place.2, now.unix_ms) {
             return Ok(false);

@@ -197,7 +197,7 @@ impl Shard {
     fn begin_slot(&self, index: usize, checkpoint: &mut CheckpointWalk) -> Option<SlotWalk> {
         let (state, slot) = (&self.slots[index], self.slot_at(index));
         let is_staged = state.replication.is_some();
-        if !is_staged && state.last_seq == Seq(0) && self.tables.keys_of(slot) == 0 {
+        if !is_staged && state.last_seq == Seq(0) && self.tables.is_empty(slot) {
             return None;
         }
         if is_staged {

@@ -60,7 +60,10 @@ impl Shard {
         room: impl LogReservation,
     ) -> Result<CommitWait, Refusal> {
         let (slot, flags) = (request.slot, request.spec.flags);
+        // Coordination runs on the primary, and its replies wait for the commit.
+        let is_coordination = request.spec.id.is_coordination();
         if flags.contains(Flags::READONLY)
+            && !is_coordination
             && let Some(copies) = self.replica_read_quorum(slot, consistency)
             // A scan that began again at every copy would never end, so only the primary begins it again.
             && !has_foreign_cursor(request.spec.id, request.argv, self.tables.hasher())
@@ -73,7 +76,9 @@ impl Shard {
         self.admit_write_quorum(slot, copies)?;
         let hold = self.execute(now, request, out, room)?;
         // Without a lease this node may have been replaced already, and an early reply would be certain to be lost.
-        let (CommitWait::Commit { slot, seq, reign }, false) = (hold, self.lease.has_expired) else {
+        let (CommitWait::Commit { slot, seq, reign }, false) =
+            (hold, self.lease.has_expired || is_coordination)
+        else {
             return Ok(hold.at_least(Some(copies)));
         };
         let is_early = usize::from(copies) < self.copies_of(hold).1;

@@ -61,6 +61,9 @@ impl Shard {
         let write = request.spec.flags.contains(Flags::WRITE);
         self.check_lease(now);
         self.admit(request.slot, write)?;
+        if request.spec.id.is_coordination() {
+            self.admit_coordination()?;
+        }
         if write {
             let flags = request.spec.flags_for(request.argv);
             self.make_room_for(now, flags, &room)?;
@@ -299,7 +302,14 @@ impl Shard {
             && self.cluster().is_some()
             && self.serve.iter().any(|serve| matches!(serve, Serve::Frozen | Serve::Waiting));
         self.tables.set_read_only(hides_expired);
+        self.close_revisions();
+        if request.spec.id.is_coordination() {
+            self.reset_if_lossy(now, request.slot);
+        }
         self.run_command(now, request, out, room);
+        if !self.tables.coordination.timers.is_empty() {
+            self.change_timers(now);
+        }
         self.tables.set_read_only(false);
         self.confirm_without_lease(seen);
         if !self.effects.is_empty() {
@@ -441,6 +451,7 @@ impl Shard {
         let owned = |slot: SlotId| serve[local.index_of(slot)] == Serve::Leading;
         let expired =
             self.expire_cycle.step(&mut self.tables, &mut self.effects, &owned, now.unix_ms, budget);
+        self.version_writes(now);
         if !self.effects.is_empty() {
             self.record_effects();
         }

@@ -83,7 +83,7 @@ impl Shard {
             // A restarted member's copies, just read from its log, have epochs.
             let had = self.slots[index].replication.as_ref();
             if had.is_none_or(|had| had.history.last_epoch() == Epoch(0)) {
-                if self.tables.keys_of(slot) > 0 {
+                if !self.tables.is_empty(slot) {
                     self.make_copy_of_lone_keys(index);
                     // Slots may move away only after the log says that they were in the cluster.
                     self.turn.needs_sync = true;

@@ -24,6 +24,7 @@ pub mod replay;
 pub mod replication;
 mod request;
 pub mod route;
+mod sessions;
 pub mod slot;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -144,6 +145,7 @@ pub struct Shard {
     pub effects: EffectSink,
     pub(crate) locks: transaction::Locks,
     pub(crate) blocked: blocking::Blocked,
+    pub(crate) sessions: sessions::Sessions,
     /// Keyspace events whose writes are not committed yet.
     events: events::EventQueue,
     pub(crate) turn: turn::Turn,
@@ -293,6 +295,7 @@ impl Shard {
             effects,
             locks: transaction::Locks::default(),
             blocked: blocking::Blocked::default(),
+            sessions: sessions::Sessions::default(),
             events: events::EventQueue::default(),
             options,
             standing: Membership::Lone,

@@ -130,6 +130,9 @@ impl Shard {
     /// in it is whole.
     pub fn begin(&mut self, whole: bool) {
         self.begun = Some(whole);
+        if !whole {
+            self.note_lossy_start();
+        }
         for slot in &mut self.slots {
             if let Some(replication) = slot.replication.as_mut() {
                 replication.whole = whole && replication.complete;
@@ -195,7 +198,7 @@ impl Shard {
             let Some(replication) = self.slots[index].replication.as_mut() else { continue };
             replication.incoming = None;
             // A node that brought keys into a cluster may have sealed the slot before it first served it.
-            if !replication.complete && self.tables.keys_of(self.slot_at(index)) > 0 {
+            if !replication.complete && !self.tables.is_empty(self.slot_at(index)) {
                 self.make_copy_of_lone_keys(index);
             }
         }

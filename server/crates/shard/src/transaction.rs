@@ -412,7 +412,7 @@ impl Shard {
         }
         // Slots that are only watched need this too.
         self.confirm_without_lease(slots);
-        self.locks.collecting = true;
+        self.collect();
         Ok(())
     }
 
@@ -441,7 +441,16 @@ impl Shard {
 
     /// Keeps changes back from now on, until [`Self::record_collected`] or [`Self::set_collected_aside`].
     pub fn collect(&mut self) {
+        self.close_revisions();
         self.locks.collecting = true;
+    }
+
+    /// Makes the next change of coordination state take a new revision, unless it joins a record that is being collected.
+    #[inline]
+    pub(crate) fn close_revisions(&mut self) {
+        if !self.locks.collecting {
+            self.tables.coordination.close_revisions();
+        }
     }
 
     /// Stores the changes that were kept back with the transaction's lock, so that others can use the shard meanwhile.
@@ -581,6 +590,7 @@ impl Shard {
             let at = self.tables.key_at(*slot, *database, key);
             self.tables.find(at, key, now.unix_ms, &mut self.effects);
         }
+        self.version_writes(now);
         self.record_as_one();
     }
 
@@ -601,6 +611,7 @@ impl Shard {
             }
             self.tables.change(at, &effect, &mut self.effects);
         }
+        self.version_writes(now);
         self.record_as_one();
     }
 

@@ -37,8 +37,10 @@ use crate::limits::ShardLimits;
 pub struct Walk {
     /// Keys before it have been given, but for those in `inside`. `None`: all keys.
     next: Option<WalkPosition>,
-    /// The last database of which anything may have been given.
+    /// The last of the users' databases of which anything may have been given.
     reached: Database,
+    /// Whether any coordination state may have been given.
+    has_reached_reserved: bool,
     /// Big collections before `next` that have not been given whole.
     inside: Vec<Inside>,
 }
@@ -75,7 +77,12 @@ struct Given {
 impl Walk {
     /// Before all keys.
     pub fn new() -> Self {
-        Self { next: Some(WalkPosition::START), reached: Database::MAIN, inside: Vec::new() }
+        Self {
+            next: Some(WalkPosition::START),
+            reached: Database::MAIN,
+            has_reached_reserved: false,
+            inside: Vec::new(),
+        }
     }
 
     /// Everything has been given.
@@ -100,7 +107,7 @@ impl Walk {
                 self.next = None;
                 break;
             };
-            self.reached = self.reached.max(database);
+            self.reach(database);
             let mut visit = |entry: EntryRef<'_>| {
                 parts.chunk.keys += 1;
                 match whole_effect(entry, entry.key()) {
@@ -152,6 +159,9 @@ impl Walk {
                 passed.push(database, &Effect::Clear);
                 given = database.next();
             }
+            if self.has_reached_reserved {
+                passed.push(Database::RESERVED, &Effect::Clear);
+            }
             *self = Self::new();
             return;
         }
@@ -165,7 +175,7 @@ impl Walk {
         if self.is_ahead(database, key, hasher) {
             return;
         }
-        self.reached = self.reached.max(database);
+        self.reach(database);
         match self.inside.iter().position(|inside| inside.is_of(database, key)) {
             Some(at) => {
                 if self.inside[at].follow(effect, hasher, passed) {
@@ -190,7 +200,7 @@ impl Walk {
         self.inside.retain(|inside| !inside.is_of(from.0, from.1) && !inside.is_of(to.0, to.1));
         for (database, _) in [(from.0, from_ahead), (to.0, to_ahead)].into_iter().filter(|(_, ahead)| !ahead)
         {
-            self.reached = self.reached.max(database);
+            self.reach(database);
         }
         if !from_ahead && !to_ahead && !in_part {
             return passed.push(from.0, &Effect::Rename { key: from.1, database: to.0, to: to.1 });
@@ -201,6 +211,13 @@ impl Walk {
         if !to_ahead {
             passed.push(to.0, &Effect::Delete { key: to.1 });
             self.inside.push(Inside { database: to.0, key: to.1.into(), given: None });
+        }
+    }
+
+    fn reach(&mut self, database: Database) {
+        match database {
+            Database::RESERVED => self.has_reached_reserved = true,
+            _ => self.reached = self.reached.max(database),
         }
     }
 

@@ -5,10 +5,11 @@
 use std::ops::Range;
 
 use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_protocol::resp::Argv;
+use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, SlotId, key_slot};
 use carousel_store::{Stream, StreamId, Type, Value, View};
 
+use super::coordination;
 use super::double::read_c_double;
 use super::exec::{Exec, Outcome};
 use super::list::{self, End};
@@ -22,8 +23,12 @@ pub fn is_stream_read(spec: &CommandSpec) -> bool {
     matches!(spec.id, CommandId::XRead | CommandId::XReadGroup)
 }
 
-/// Whether a request of a blocking command waits if it finds nothing. A stream read does so only with `BLOCK`.
+/// Whether a request of a blocking command waits if it finds nothing. Stream reads and coordination commands do so only
+/// with `BLOCK`.
 pub fn may_block(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    if spec.id.is_coordination() {
+        return coordination::block_ms(spec, argv).is_ok_and(|ms| ms.is_some());
+    }
     !is_stream_read(spec) || ReadRequest::parse(spec, argv).is_ok_and(|request| request.block_ms.is_some())
 }
 
@@ -32,8 +37,12 @@ pub fn may_block(spec: &CommandSpec, argv: Argv<'_>) -> bool {
 /// # Errors
 /// It says no such time, or the arguments before it are wrong.
 pub fn block_timeout_ms(spec: &CommandSpec, argv: Argv<'_>) -> Result<Option<u64>, CommandError> {
-    if is_stream_read(spec) {
-        return Ok(match ReadRequest::parse(spec, argv)?.block_ms {
+    if is_stream_read(spec) || spec.id.is_coordination() {
+        let block_ms = match spec.id.is_coordination() {
+            true => coordination::block_ms(spec, argv)?,
+            false => ReadRequest::parse(spec, argv)?.block_ms,
+        };
+        return Ok(match block_ms {
             None => Some(0),
             Some(0) => None,
             Some(ms) => Some(ms),
@@ -114,6 +123,8 @@ fn lists_filled(spec: &CommandSpec) -> Range<usize> {
         | CommandId::Restore
         | CommandId::RestoreAsking
         | CommandId::Move => 0..1,
+        // All keys of a batch are in the slot of this one.
+        CommandId::CoExec => 0..1,
         CommandId::LMove
         | CommandId::RPopLPush
         | CommandId::BLMove
@@ -218,11 +229,21 @@ impl Awaited {
 }
 
 /// The nil of a blocking command that has found nothing.
-pub fn reply_nothing(spec: &CommandSpec, reply: &mut carousel_protocol::resp::ReplyWriter<'_>) {
+pub fn reply_nothing(spec: &CommandSpec, reply: &mut ReplyWriter<'_>) {
     match spec.id {
         CommandId::BLMove | CommandId::BRPopLPush => reply.null(),
         _ => reply.null_array(),
     }
+}
+
+/// Whether a blocking command's reply says that the call has to wait.
+pub fn must_wait(spec: &CommandSpec, reply: &[u8], version: Version) -> bool {
+    if spec.id.is_coordination() {
+        return coordination::is_waiting_reply(spec, reply);
+    }
+    let mut nothing = Vec::new();
+    reply_nothing(spec, &mut ReplyWriter::new(&mut nothing, version));
+    reply == nothing
 }
 
 /// Any of the blocking commands.

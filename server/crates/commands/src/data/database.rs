@@ -6,6 +6,7 @@ use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_store as store;
 use carousel_store::{EntryRef, ScanPosition};
 
+use super::coordination::{reset_for_flush, reset_for_swap};
 use super::exec::{Exec, Outcome, database_number, integer};
 use crate::error::CommandError;
 use crate::glob::{Case, glob_match};
@@ -84,11 +85,15 @@ pub(super) fn flush(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<
     if argv.len() > 2 || (argv.len() == 2 && !is_known(argv.get(1))) {
         return Err(CommandError::Syntax);
     }
-    let is_flushed = |database| spec.id == CommandId::FlushAll || database == exec.database;
+    let selected = exec.database;
+    let is_flushed = |database| spec.id == CommandId::FlushAll || database == selected;
     let slots: Vec<_> = owned_slots(exec).collect();
     let databases_of = |&slot| exec.tables.tables_of(slot).map(move |(database, _)| (slot, database));
     let flushed: Vec<_> = slots.iter().flat_map(databases_of).filter(|at| is_flushed(at.1)).collect();
     exec.room.reserve(flushed.len() * CLEAR_BYTES)?;
+    if exec.tables.has_coordination() {
+        slots.iter().for_each(|slot| reset_for_flush(exec, *slot, &is_flushed));
+    }
     store::expect_dropped(flushed.len());
     exec.effects.expect(flushed.len());
     for (slot, database) in flushed {
@@ -110,6 +115,9 @@ pub(super) fn swapdb(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let databases = [exec.database_of(argv.get(first?))?, exec.database_of(argv.get(second?))?];
     if databases[0] != databases[1] {
         for slot in exec.tables.slots() {
+            if exec.tables.has_coordination() {
+                reset_for_swap(exec, slot, databases);
+            }
             exec.tables.swap(slot, databases, exec.now.unix_ms, exec.effects);
         }
     }

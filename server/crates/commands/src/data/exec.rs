@@ -9,8 +9,8 @@ use carousel_protocol::{Database, SlotId, key_slot};
 use carousel_store::{EntryRef, View};
 
 use super::{
-    bitmap, blocking, cluster_scan, database, debug_key, geo, hash, hyperloglog, key, list, memory_usage,
-    set, sorted_set, stream, string,
+    bitmap, blocking, cluster_scan, coordination, database, debug_key, geo, hash, hyperloglog, key, list,
+    memory_usage, set, sorted_set, stream, string,
 };
 use crate::effect::{Effect, EffectSink};
 use crate::error::CommandError;
@@ -48,7 +48,7 @@ pub struct Exec<'a> {
 
 /// What a handler returns: it has written its reply, or changed nothing. (What it has written of a reply until then is
 /// taken back.)
-pub(super) type Outcome = Result<(), CommandError>;
+pub(crate) type Outcome = Result<(), CommandError>;
 
 impl Exec<'_> {
     /// The first key of a command, argument 1, and where it is.
@@ -210,9 +210,21 @@ pub(super) fn view<'t, V: View<'t>>(entry: Option<EntryRef<'t>>) -> Result<Optio
 #[inline]
 pub fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) {
     let start = exec.reply.out.len();
-    if let Err(error) = dispatch(spec, exec, argv) {
+    let writes_lock =
+        exec.tables.has_coordination() && coordination::writes_lock(exec.tables, spec, exec.database, argv);
+    let outcome = if writes_lock { Err(CommandError::WrongType) } else { dispatch(spec, exec, argv) };
+    finish(exec, start, outcome);
+}
+
+/// Ends a command whose reply begins at `start`.
+#[inline]
+pub(crate) fn finish(exec: &mut Exec<'_>, start: usize, outcome: Outcome) {
+    if let Err(error) = outcome {
         exec.reply.out.truncate(start);
         exec.reply.error(&error.to_string());
+    }
+    if exec.tables.coordination.has_writes() {
+        coordination::version_tracked_writes(exec.tables, exec.effects, exec.now);
     }
 }
 
@@ -269,6 +281,7 @@ fn dispatch_others(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'
             "sorted-set" => sorted_set::execute(spec, exec, argv),
             "stream" => stream::execute(spec, exec, argv),
             "bitmap" => bitmap::execute(spec, exec, argv),
+            "coordination" => coordination::execute(spec, exec, argv),
             "geo" => geo::execute(spec, exec, argv),
             "hyperloglog" => hyperloglog::execute(spec, exec, argv),
             // The caller runs scripts, and sends their commands here one by one.
@@ -319,6 +332,14 @@ impl<'a> LogRoom<'a> {
             return Err(CommandError::ResultTooLong { max });
         }
         (self.0)(bytes).map_err(|text| CommandError::NoRoom { text })
+    }
+
+    /// As [`Self::reserve`], with the error of [`Self::new`]: for a command that runs others.
+    pub(super) fn reserve_bytes(self, bytes: usize) -> Result<(), &'static str> {
+        if bytes > limits::WRITE_ARGUMENTS_BYTES_MAX {
+            return Err("ERR what this batch would write is too long for one record");
+        }
+        (self.0)(bytes)
     }
 }
 

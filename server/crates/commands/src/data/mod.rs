@@ -5,6 +5,7 @@ mod bitmap;
 pub(crate) mod blocking;
 pub(crate) mod cluster_scan;
 mod compare;
+pub(crate) mod coordination;
 pub(crate) mod database;
 mod debug_key;
 mod double;

@@ -250,6 +250,9 @@ impl<'a> EffectIter<'a> {
 
     fn number_of_database(&mut self) -> Result<Database, EffectError> {
         let number = self.varint()?;
+        if number == u64::from(Database::RESERVED.get()) {
+            return Ok(Database::RESERVED);
+        }
         let database = u16::try_from(number).ok().and_then(Database::new);
         database.ok_or(EffectError::Database(number))
     }

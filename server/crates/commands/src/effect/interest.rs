@@ -155,7 +155,7 @@ impl Interest {
         self.wake(place);
     }
 
-    fn wake(&mut self, place: KeyPlace) {
+    pub(super) fn wake(&mut self, place: KeyPlace) {
         if let Some(changed) = self.awaited.get_mut(&place)
             && !std::mem::replace(changed, true)
         {

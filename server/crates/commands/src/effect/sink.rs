@@ -164,6 +164,15 @@ impl EffectSink {
         result
     }
 
+    /// Wakes the calls that wait on this name in the slot's coordination state, or on any name.
+    pub(crate) fn wake_coordination(&mut self, slot: SlotId, name: Option<&[u8]>) {
+        match name {
+            _ if self.interest.is_empty() => {}
+            Some(name) => self.interest.wake((slot, Database::RESERVED, name.into())),
+            None => self.interest.tell_where(slot, |database, _| database == Database::RESERVED),
+        }
+    }
+
     /// Tells `tracker` of changes from now on, while its audience says that clients track keys.
     pub fn set_tracker(&mut self, tracker: Arc<dyn KeyTracker>) {
         self.audience = tracker.audience();
@@ -318,6 +327,8 @@ impl EffectSink {
 
     #[cold]
     fn tell(&mut self, audience: u8, slot: SlotId, database: Database, effect: &Effect<'_>) {
+        // Coordination state has no keyspace events, and no client caches it.
+        let audience = if database == Database::RESERVED { audience & Audience::WAITERS } else { audience };
         if audience & Audience::EVENTS != 0 {
             changes::note(&mut self.changes, slot, database, self.cause, effect);
         }

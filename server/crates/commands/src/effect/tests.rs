@@ -116,8 +116,8 @@ fn a_small_set_has_three_bytes_of_encoding() {
 fn damaged_effects_are_errors() {
     let error = |bytes: &[u8]| EffectIter::new(bytes).last().unwrap().unwrap_err();
     assert_eq!(error(&[99]), EffectError::UnknownKind(99));
-    assert_eq!(error(b"\x11\x80\x80\x01\x07"), EffectError::Database(16_384));
-    assert_eq!(error(b"\x12\x80\x80\x01"), EffectError::Database(16_384));
+    assert_eq!(error(b"\x11\x81\x80\x01\x07"), EffectError::Database(16_385));
+    assert_eq!(error(b"\x12\x81\x80\x01"), EffectError::Database(16_385));
     assert_eq!(error(b"\x11\x01"), EffectError::Truncated, "a switch to nothing");
     for items in [
         &b"\x0a\x03k\x01\x02"[..],

@@ -8,11 +8,12 @@ mod rules;
 
 use std::collections::BTreeSet;
 
-use carousel_protocol::command_table::{CommandSpec, Flags};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, SlotId, key_slot};
 
-use crate::data::exec::{Exec, execute};
+use crate::data::coordination::execute_batch;
+use crate::data::exec::{Exec, execute, finish};
 use crate::effect::{Aspect, Cause, Change, EffectSink};
 use crate::event_classes::{Class, EventClasses};
 use crate::keyspace::tables::Tables;
@@ -56,6 +57,15 @@ pub fn execute_with_events(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv
     if !exec.effects.event_classes().is_enabled() {
         execute(spec, exec, argv);
         return Vec::new();
+    }
+    if spec.id == CommandId::CoExec {
+        // Each command of a batch sends its own events.
+        let (start, mut events) = (exec.reply.out.len(), Vec::new());
+        let outcome = execute_batch(exec, argv, &mut |spec, exec, argv| {
+            events.extend(execute_with_events(spec, exec, argv))
+        });
+        finish(exec, start, outcome);
+        return events;
     }
     let earlier = take_removal_events(exec.effects, exec.tables);
     let (classes, database, is_write) =

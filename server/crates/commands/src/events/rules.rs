@@ -107,6 +107,9 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Rule {
             _ => Rule::Stream("xdel"),
         },
         C::XAck => Rule::Silent,
+
+        C::CoPut => Write(String, "set"),
+        _ if spec.id.is_coordination() => Rule::Silent,
         _ => Write(class_of_group(spec.group), spec.name),
     }
 }

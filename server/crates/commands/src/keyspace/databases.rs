@@ -17,6 +17,8 @@ type Group = Box<[Table; GROUP]>;
 pub(super) struct Databases {
     /// For each database from 1 on; without groups where it never had a key.
     groups: Vec<Vec<Option<Group>>>,
+    /// Of [`Database::RESERVED`]. Empty until a slot has coordination state.
+    reserved: Vec<Option<Group>>,
     /// What every table that was never made looks like; it stays empty.
     empty: Table,
     /// Of everything but what the tables count themselves.
@@ -25,12 +27,21 @@ pub(super) struct Databases {
 
 impl Databases {
     fn existing(&self, index: usize, database: Database) -> Option<&Table> {
-        let group = self.groups.get(database.index() - 1)?.get(index / GROUP)?.as_ref()?;
+        let groups = if database == Database::RESERVED {
+            &self.reserved
+        } else {
+            self.groups.get(database.index() - 1)?
+        };
+        let group = groups.get(index / GROUP)?.as_ref()?;
         Some(&group[index % GROUP])
     }
 
     fn existing_mut(&mut self, index: usize, database: Database) -> Option<&mut Table> {
-        let group = self.groups.get_mut(database.index() - 1)?.get_mut(index / GROUP)?.as_mut()?;
+        let groups = match database {
+            Database::RESERVED => &mut self.reserved,
+            _ => self.groups.get_mut(database.index() - 1)?,
+        };
+        let group = groups.get_mut(index / GROUP)?.as_mut()?;
         Some(&mut group[index % GROUP])
     }
 
@@ -52,12 +63,12 @@ impl Databases {
     /// The table to insert into, made where there is none; the shard has `slots` slots.
     pub(super) fn made(&mut self, index: usize, database: Database, slots: usize) -> &mut Table {
         let at = database.index() - 1;
-        if self.groups.len() <= at {
+        if self.groups.len() <= at && database != Database::RESERVED {
             self.own_bytes += (at + 1 - self.groups.len()) * size_of::<Vec<Option<Group>>>();
             self.groups.reserve_exact(at + 1 - self.groups.len());
             self.groups.resize_with(at + 1, Vec::new);
         }
-        let groups = &mut self.groups[at];
+        let groups = if database == Database::RESERVED { &mut self.reserved } else { &mut self.groups[at] };
         if groups.is_empty() {
             groups.reserve_exact(slots.div_ceil(GROUP));
             groups.resize_with(slots.div_ceil(GROUP), || None);
@@ -75,10 +86,24 @@ impl Databases {
         let numbers = from.index()..=self.groups.len();
         numbers
             .filter_map(|number| Database::new(u16::try_from(number).ok()?))
+            .chain([Database::RESERVED])
             .find(|&database| self.existing(index, database).is_some_and(|table| !table.is_empty()))
     }
 
-    /// Calls `visit` with all tables that were made.
+    /// Whether any slot has, or had, coordination state.
+    #[inline]
+    pub(super) fn has_reserved(&self) -> bool {
+        !self.reserved.is_empty()
+    }
+
+    /// The reserved tables that are not empty, by slot number.
+    pub(super) fn reserved(&self) -> impl Iterator<Item = (usize, &Table)> {
+        let groups = self.reserved.iter().enumerate().filter_map(|(g, group)| Some((g, group.as_ref()?)));
+        let tables = groups.flat_map(|(g, group)| (g * GROUP..).zip(group.iter()));
+        tables.filter(|(_, table)| !table.is_empty())
+    }
+
+    /// Calls `visit` with all tables of users' databases that were made.
     pub(super) fn each(&self, mut visit: impl FnMut(Database, usize, &Table)) {
         for (at, groups) in self.groups.iter().enumerate() {
             let database = Database::new(at as u16 + 1).expect("made for a database");
@@ -92,7 +117,7 @@ impl Databases {
 
     /// Calls `change` with all tables that were made.
     pub(super) fn each_mut(&mut self, change: impl FnMut(&mut Table)) {
-        let groups = self.groups.iter_mut().flatten().flatten();
+        let groups = self.groups.iter_mut().flatten().chain(&mut self.reserved).flatten();
         groups.flat_map(|group| group.iter_mut()).for_each(change);
     }
 
@@ -100,6 +125,11 @@ impl Databases {
     pub(super) fn own_bytes(&self) -> usize {
         self.own_bytes
     }
+}
+
+/// The database that follows in a walk over a slot. The reserved one is the last.
+pub(super) fn database_after(database: Database) -> Option<Database> {
+    database.next().or((database != Database::RESERVED).then_some(Database::RESERVED))
 }
 
 /// The keys of one slot apart from its shard: a copy that is being built.

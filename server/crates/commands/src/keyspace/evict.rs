@@ -3,6 +3,8 @@
 //! As Redis does, a victim is the best of a few keys that chance names, and of those that were nearly it before: a small
 //! pool of candidates makes some five samples a time about as good as knowing them all.
 //!
+//! Tracked keys and coordination state are never evicted.
+//!
 //! Chance names a table first, by the number of its keys. Those numbers are looked up rarely, see [`Weights`]: what is
 //! evicted is far less than what there is.
 
@@ -216,6 +218,9 @@ impl Evictor {
             let count = if rules.order == Order::Random { 1 } else { rules.samples };
             let (table, mut random) = (tables.table(slot, database), None);
             table.sample(key_dice, count, only_volatile, &mut |entry, stamp| {
+                if tables.is_tracked(slot, database, entry.key()) {
+                    return;
+                }
                 let worthlessness = tables.worthlessness(&entry, stamp, rules.order);
                 if rules.order == Order::Random {
                     random = Some(Candidate { slot, database, key: entry.key().to_vec(), worthlessness });
@@ -261,8 +266,9 @@ impl Evictor {
                 continue;
             };
             let now = tables.worthlessness(&entry, stamp, rules.order);
-            let may_go =
-                removal(candidate.slot) == Removal::Now && (rules.scope == Scope::All || entry.is_volatile());
+            let may_go = removal(candidate.slot) == Removal::Now
+                && (rules.scope == Scope::All || entry.is_volatile())
+                && !tables.is_tracked(candidate.slot, candidate.database, &candidate.key);
             if may_go && now >= candidate.worthlessness {
                 return Some(candidate);
             }

@@ -1,6 +1,7 @@
 //! The keys of a shard: tables by slot and database, expiry and eviction.
 
 pub(crate) mod access;
+pub(crate) mod coordination;
 pub mod databases;
 pub(crate) mod digest;
 pub(crate) mod effects_of;

@@ -4,7 +4,8 @@ use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_store::{EntryRef, KeyHasher, Packing, PrefetchDepth, ScanPosition, Stamp, Table};
 
 use super::access::{Access, SaidUse, Tracking};
-use super::databases::{DatabaseKeys, Databases, SlotKeys, WalkPosition};
+use super::coordination::{CoordinationWork, TRACKED, TrackedWrite, state_name};
+use super::databases::{DatabaseKeys, Databases, SlotKeys, WalkPosition, database_after};
 use super::evict::Order;
 use super::field_expiry::{self, FieldBudget};
 use super::slot_set::SlotSet;
@@ -131,6 +132,8 @@ pub struct Tables {
     is_read_only: bool,
     /// See [`Self::bytes_max`].
     bytes_max: usize,
+    /// What the running command has done to coordination state.
+    pub coordination: CoordinationWork,
 }
 
 impl Tables {
@@ -163,6 +166,7 @@ impl Tables {
             keeps_due: false,
             is_read_only: false,
             bytes_max: usize::MAX,
+            coordination: CoordinationWork::default(),
             hasher,
         }
     }
@@ -221,17 +225,62 @@ impl Tables {
 
     /// Where a walk over the slot's keys goes on behind those of a database; `None` where no keys follow.
     pub fn walk_behind(&self, slot: SlotId, database: Database) -> Option<WalkPosition> {
-        let database = database.next()?;
+        let database = database_after(database)?;
         self.table_from(slot, database)?;
         Some(WalkPosition { database, position: ScanPosition::START })
     }
 
-    /// All databases that have keys of the slot, and their tables.
+    /// All users' databases that have keys of the slot, and their tables.
     pub fn tables_of(&self, slot: SlotId) -> impl Iterator<Item = (Database, &Table)> {
+        self.all_tables_of(slot).filter(|(database, _)| *database != Database::RESERVED)
+    }
+
+    /// Whether the slot has neither keys nor coordination state.
+    pub fn is_empty(&self, slot: SlotId) -> bool {
+        self.table_from(slot, Database::MAIN).is_none()
+    }
+
+    /// Whether any slot has, or had, coordination state. Without it, a write pays only for this test.
+    #[inline]
+    pub fn has_coordination(&self) -> bool {
+        self.others.has_reserved()
+    }
+
+    /// The numbers of the slots that have coordination state.
+    pub fn coordinated_slots(&self) -> Vec<usize> {
+        self.others.reserved().map(|(index, _)| index).collect()
+    }
+
+    /// Whether `CO.PUT` or `CO.LOCK` has made the key a tracked one.
+    pub(super) fn is_tracked(&self, slot: SlotId, database: Database, key: &[u8]) -> bool {
+        let state = self.table(slot, Database::RESERVED);
+        !state.is_empty() && database != Database::RESERVED && {
+            let name = state_name(TRACKED, database, key);
+            state.get(self.hasher.hash(&name), &name).is_some()
+        }
+    }
+
+    /// Notes a write, in case the key is tracked.
+    #[inline]
+    fn note_write(&mut self, at: KeyAt, key: &[u8], has_expired: bool) {
+        if self.has_coordination() {
+            self.note_tracked_write(at, key, has_expired);
+        }
+    }
+
+    #[cold]
+    fn note_tracked_write(&mut self, KeyAt { slot, database, .. }: KeyAt, key: &[u8], has_expired: bool) {
+        if self.is_tracked(slot, database, key) {
+            self.coordination.writes.push(TrackedWrite { slot, database, key: key.into(), has_expired });
+        }
+    }
+
+    /// As [`Self::tables_of`], with the reserved database.
+    fn all_tables_of(&self, slot: SlotId) -> impl Iterator<Item = (Database, &Table)> {
         let mut from = Some(Database::MAIN);
         std::iter::from_fn(move || {
             let (database, table) = self.table_from(slot, from?)?;
-            from = database.next();
+            from = database_after(database);
             Some((database, table))
         })
     }
@@ -259,7 +308,7 @@ impl Tables {
     /// ones.
     #[must_use = "dropping large tables takes time"]
     pub fn replace(&mut self, slot: SlotId, keys: SlotKeys) -> SlotKeys {
-        let used: Vec<_> = self.tables_of(slot).map(|(database, _)| database).collect();
+        let used: Vec<_> = self.all_tables_of(slot).map(|(database, _)| database).collect();
         let old = used.iter().map(|&database| {
             let table = std::mem::take(self.table_mut(slot, database));
             self.table_bytes -= table.used_bytes();
@@ -319,7 +368,7 @@ impl Tables {
 
     /// Of those, the bytes of a slot's keys in all databases.
     pub fn used_bytes_of(&self, slot: SlotId) -> usize {
-        self.tables_of(slot).map(|(_, table)| table.used_bytes()).sum()
+        self.all_tables_of(slot).map(|(_, table)| table.used_bytes()).sum()
     }
 
     /// Changes a table, keeping count of its bytes.
@@ -470,6 +519,11 @@ impl Tables {
         keeps_due: bool,
         effects: &mut EffectSink,
     ) -> (Option<EntryRef<'_>>, &mut KeyCounters) {
+        if self.table(at.slot, at.database).has_expiries()
+            && self.remove_due(at, key, now_ms, keeps_due, effects)
+        {
+            return (None, &mut self.counters);
+        }
         let index = self.slots.index_of(at.slot);
         let table = if at.database.is_main() {
             &mut self.tables[index]
@@ -477,24 +531,6 @@ impl Tables {
             self.others.table_mut(index, at.database)
         };
         let counters = &mut self.counters;
-        let timed = if table.has_expiries() { table.get(at.hash, key) } else { None };
-        if timed.is_some_and(|entry| is_due(&entry, now_ms)) {
-            if keeps_due || self.is_read_only {
-                return (None, counters);
-            }
-            let before = table.used_bytes();
-            table.remove(at.hash, key);
-            self.table_bytes = self.table_bytes - before + table.used_bytes();
-            effects.by_nobody(|effects| effects.push(at.slot, at.database, Effect::Delete { key }));
-            counters.expired += 1;
-            return (None, counters);
-        }
-        // Due fields are hidden, so they can stay while the log has no room.
-        if timed.is_some_and(|entry| entry.has_expiring_fields()) && !self.keeps_due && !self.is_read_only {
-            let (before, mut budget) = (table.used_bytes(), FieldBudget::OF_LOOKUP);
-            field_expiry::remove_due(table, &self.hasher, (at, key), now_ms, &mut budget, effects);
-            self.table_bytes = self.table_bytes - before + table.used_bytes();
-        }
         if !self.access.is_noting() {
             return (table.get(at.hash, key), counters);
         }
@@ -502,6 +538,31 @@ impl Tables {
         let _ = table.get_noting(at.hash, key, |stamp| access.used(stamp));
         self.table_bytes = self.table_bytes - before + table.used_bytes();
         (table.get(at.hash, key), counters)
+    }
+
+    /// Removes the key, or fields of its hash, if their time has passed. Returns whether the key's has.
+    #[inline]
+    fn remove_due(
+        &mut self,
+        at: KeyAt,
+        key: &[u8],
+        now_ms: u64,
+        keeps_due: bool,
+        effects: &mut EffectSink,
+    ) -> bool {
+        let Some(entry) = self.table(at.slot, at.database).get(at.hash, key) else { return false };
+        if is_due(&entry, now_ms) {
+            if !keeps_due && !self.is_read_only {
+                self.remove_expired(at, key, effects);
+            }
+            return true;
+        }
+        if entry.has_expiring_fields() {
+            let mut budget = FieldBudget::OF_LOOKUP;
+            // Due fields are hidden, so they can stay while the log has no room.
+            self.expire_fields(at, key, now_ms, &mut budget, effects);
+        }
+        false
     }
 
     /// From now on keys whose time has passed are hidden, or again removed when somebody looks for them. Removing
@@ -517,11 +578,15 @@ impl Tables {
 
     /// Removes a key whose time has passed, with an effect.
     pub fn expire(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) {
-        if !self.keeps_due
-            && !self.is_read_only
-            && self.change_existing(at, |table| table.remove(at.hash, key))
-        {
+        if !self.keeps_due && !self.is_read_only {
+            self.remove_expired(at, key, effects);
+        }
+    }
+
+    fn remove_expired(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) {
+        if self.change_existing(at, |table| table.remove(at.hash, key)) {
             effects.by_nobody(|effects| effects.push(at.slot, at.database, Effect::Delete { key }));
+            self.note_write(at, key, true);
             self.counters.expired += 1;
         }
     }
@@ -538,9 +603,13 @@ impl Tables {
         if self.keeps_due || self.is_read_only {
             return 0;
         }
-        self.change_table(at.slot, at.database, |table, hasher| {
+        let removed = self.change_table(at.slot, at.database, |table, hasher| {
             field_expiry::remove_due(table, hasher, (at, key), now_ms, budget, effects)
-        })
+        });
+        if removed > 0 {
+            self.note_write(at, key, false);
+        }
+        removed
     }
 
     /// Sets a key, with an effect; returns whether it was there (due or not).
@@ -554,6 +623,7 @@ impl Tables {
         effects: &mut EffectSink,
     ) -> bool {
         effects.push(at.slot, at.database, Effect::Set { key, value, expire_at_ms });
+        self.note_write(at, key, false);
         let existed = self.change_table(at.slot, at.database, |table, hasher| {
             table.set(hasher, at.hash, key, value, expire_at_ms)
         });
@@ -603,6 +673,7 @@ impl Tables {
         let existed = self.change_existing(at, |table| table.remove(at.hash, key));
         if existed {
             effects.push(at.slot, at.database, Effect::Delete { key });
+            self.note_write(at, key, false);
         }
         existed
     }
@@ -619,6 +690,8 @@ impl Tables {
         let existed = self.move_key(at, key, (database, to));
         if existed {
             effects.push(at.slot, at.database, Effect::Rename { key, database, to });
+            self.note_write(at, key, false);
+            self.note_write(KeyAt { database, ..at }, to, false);
         }
         existed
     }
@@ -627,12 +700,14 @@ impl Tables {
     pub fn set_expire(&mut self, at: KeyAt, key: &[u8], expire_at_ms: Option<u64>, effects: &mut EffectSink) {
         if self.change_existing(at, |table| table.set_expire(at.hash, key, expire_at_ms)) {
             effects.push(at.slot, at.database, Effect::Expire { key, expire_at_ms });
+            self.note_write(at, key, false);
         }
     }
 
     /// Writes into a key's value, with an effect.
     pub fn patch(&mut self, at: KeyAt, key: &[u8], offset: usize, bytes: &[u8], effects: &mut EffectSink) {
         effects.push(at.slot, at.database, Effect::Patch { key, offset: offset as u64, bytes });
+        self.note_write(at, key, false);
         self.change_table(at.slot, at.database, |table, hasher| {
             table.patch(hasher, at.hash, key, offset, bytes);
         });
@@ -648,6 +723,9 @@ impl Tables {
             return self.rename(at, key, (database, to), effects).into();
         }
         effects.push(at.slot, at.database, *effect);
+        if let Some(key) = effect.key() {
+            self.note_write(at, key, false);
+        }
         let changed =
             self.change_table(at.slot, at.database, |table, hasher| effect.apply_at(table, hasher, at.hash));
         if self.access.tracking() != Tracking::Off
@@ -689,9 +767,10 @@ impl Tables {
         if self.access.set_tracking(tracking, now_ms) {
             self.tables.iter_mut().for_each(Table::forget_stamps);
             self.others.each_mut(Table::forget_stamps);
-            let mut bytes = self.tables.iter().map(Table::used_bytes).sum();
+            let mut bytes: usize = self.tables.iter().map(Table::used_bytes).sum();
             self.others.each(|_, _, table| bytes += table.used_bytes());
-            self.table_bytes = bytes;
+            self.table_bytes =
+                bytes + self.others.reserved().map(|(_, table)| table.used_bytes()).sum::<usize>();
         }
     }
 

@@ -65,7 +65,7 @@ impl Shard {
         }
         if follower.state == FollowerState::WaitsForTransfer {
             follower.state = FollowerState::Filling(Box::default());
-            let slot_bytes: usize = self.tables.tables_of(slot).map(|(_, table)| table.used_bytes()).sum();
+            let slot_bytes = self.tables.used_bytes_of(slot);
             follower.credit = WriteCredit::new(slot_bytes + limits.window_bytes);
             self.send_acknowledged(peer, slot, attach, 0, &ToReplica::TransferBegin { slot, attach });
         }

@@ -1,0 +1,114 @@
+//! A slot's history: the newest changes of its tracked keys, in the order of their revisions.
+
+use carousel_protocol::Database;
+use carousel_store::ListRef;
+use serde::{Deserialize, Serialize};
+
+use super::state::{HEAD, HISTORY, Head, Reader, Writer, encode};
+use crate::effect::{Effect, ItemsBuf};
+
+/// Bytes of events that a cut leaves.
+const KEPT_BYTES: u64 = 256 * 1024;
+/// The history grows by this much between two cuts, so that most records need none.
+const SLACK_BYTES: u64 = 8 * 1024;
+/// A longer string is left out of its event.
+const VALUE_BYTES_MAX: usize = 1024;
+/// What an event counts for, besides its name and value.
+const EVENT_BYTES: usize = 24;
+
+/// One change of a tracked key.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Event<'a> {
+    pub(super) revision: u64,
+    /// The counted bytes of all events up to and including this one. Only differences matter.
+    end: u64,
+    pub(super) database: Database,
+    pub(super) is_deletion: bool,
+    pub(super) name: &'a [u8],
+    #[serde(borrow)]
+    pub(super) value: Option<&'a [u8]>,
+}
+
+impl Event<'_> {
+    fn bytes(&self) -> u64 {
+        (EVENT_BYTES + self.name.len() + self.value.map_or(0, <[u8]>::len)) as u64
+    }
+}
+
+/// Calls `look` with the event at this index.
+fn at<T>(list: ListRef<'_>, index: usize, look: impl FnOnce(Event<'_>) -> T) -> Option<T> {
+    postcard::from_bytes(list.get(index)?.as_bytes()).ok().map(look)
+}
+
+impl Reader<'_> {
+    /// Whether the history has every event after `cursor`.
+    pub(super) fn covers(self, cursor: u64) -> bool {
+        let Head { revision, first, floor, .. } = self.head();
+        cursor == 0 && floor == 0 || (floor.max(first)..=revision).contains(&cursor)
+    }
+
+    /// Calls `visit` with the events after `cursor`, oldest first, until it returns false.
+    pub(super) fn events_after(self, cursor: u64, mut visit: impl FnMut(Event<'_>) -> bool) {
+        let Some(list) = self.collection::<ListRef<'_>>(HISTORY) else { return };
+        let is_new = |index| at(list, index, |event| event.revision > cursor).unwrap_or(false);
+        // Most cursors are recent, so search from the end in growing steps.
+        let (mut high, mut step) = (list.len(), 1);
+        while step <= high && is_new(high - step) {
+            (high, step) = (high - step, 2 * step);
+        }
+        let mut low = (high + 1).saturating_sub(step);
+        while low < high {
+            let middle = low.midpoint(high);
+            if is_new(middle) { high = middle } else { low = middle + 1 }
+        }
+        if low == list.len() {
+            return;
+        }
+        for item in list.iter_from(low) {
+            if !postcard::from_bytes(item.as_bytes()).is_ok_and(&mut visit) {
+                break;
+            }
+        }
+    }
+}
+
+impl Writer<'_> {
+    /// Appends an event for the key as it is now, or for its deletion.
+    pub(super) fn append_event(&mut self, name: &[u8], is_deletion: bool) {
+        let (revision, reader) = (self.revision(), self.read());
+        let list = reader.collection::<ListRef<'_>>(HISTORY);
+        let len = list.map_or(0, |list| list.len());
+        let start = list.and_then(|list| at(list, 0, |event| event.end.saturating_sub(event.bytes())));
+        let last_end = list.and_then(|list| at(list, len - 1, |event| event.end));
+        let string = reader.key(name).and_then(|entry| entry.string());
+        let value = string.filter(|value| !is_deletion && value.len() <= VALUE_BYTES_MAX);
+        let mut event = Event { revision, end: 0, database: self.database, is_deletion, name, value };
+        event.end = last_end.unwrap_or(0) + event.bytes();
+        let (end, elements) = (event.end, ItemsBuf::from_iter([&encode(&event)[..]]));
+        self.change(Effect::Splice {
+            key: HISTORY,
+            index: len as u64,
+            removed: 0,
+            elements: elements.items(),
+        });
+        if end.saturating_sub(start.unwrap_or(0)) > KEPT_BYTES + SLACK_BYTES {
+            self.cut_history(end - KEPT_BYTES);
+        }
+    }
+
+    /// Removes the revisions that have an event which ends at or before `until`.
+    fn cut_history(&mut self, until: u64) {
+        let (mut removed, mut floor) = (0, None);
+        self.read().events_after(0, |event| {
+            // The first one always goes, because it may be longer than the whole history.
+            let is_cut = event.end <= until || floor.is_none_or(|floor| floor == event.revision);
+            if is_cut {
+                (removed, floor) = (removed + 1, Some(event.revision));
+            }
+            is_cut
+        });
+        let (Some(floor), none) = (floor, ItemsBuf::new()) else { return };
+        self.change(Effect::Splice { key: HISTORY, index: 0, removed, elements: none.items() });
+        self.store(HEAD, &Head { floor, ..self.read().head() });
+    }
+}

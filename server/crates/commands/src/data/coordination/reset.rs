@@ -1,0 +1,98 @@
+//! Resets of a slot's coordination state, when its keys change in a way that no event describes.
+//!
+//! A reset ends sessions and empties the history, so holders get `NOSESSION` and watchers get `COMPACTED`. The revision
+//! stays, so versions and tokens still grow.
+
+use carousel_protocol::{Database, SlotId};
+
+use super::session::sessions_of;
+use super::state::{HEAD, HISTORY, Head, Reader, Writer};
+use crate::Now;
+use crate::data::exec::Exec;
+use crate::effect::EffectSink;
+use crate::keyspace::tables::Tables;
+
+/// The epoch of the last lossy recovery that the slot's state has been reset for. `None` if it has no state.
+pub fn loss_epoch_of(tables: &Tables, slot: SlotId) -> Option<u64> {
+    Reader { tables, slot, database: Database::MAIN }.structure::<Head>(HEAD).map(|head| head.loss_epoch)
+}
+
+/// The slot may have lost acknowledged writes, such as a grant. Its durable keys stay tracked.
+pub fn reset_after_loss(
+    tables: &mut Tables,
+    effects: &mut EffectSink,
+    now: Now,
+    slot: SlotId,
+    loss_epoch: u64,
+) {
+    let mut state = Writer { tables, effects, now, slot, database: Database::MAIN };
+    end_sessions(&mut state, &|_| true);
+    let head = Head { loss_epoch, ..head_after_reset(&mut state) };
+    empty_history(&mut state, head);
+}
+
+/// The slot's keys in the flushed databases are about to be removed.
+pub(in crate::data) fn reset_for_flush(
+    exec: &mut Exec<'_>,
+    slot: SlotId,
+    is_flushed: &dyn Fn(Database) -> bool,
+) {
+    forget(&mut Writer { slot, ..Writer::of(exec) }, is_flushed);
+}
+
+/// The slot's keys in these databases are about to change places.
+pub(in crate::data) fn reset_for_swap(exec: &mut Exec<'_>, slot: SlotId, databases: [Database; 2]) {
+    let (mut state, is_swapped) =
+        (Writer { slot, ..Writer::of(exec) }, |database| databases.contains(&database));
+    end_sessions(&mut state, &is_swapped);
+    forget(&mut state, &is_swapped);
+}
+
+fn end_sessions(state: &mut Writer<'_>, is_affected: &dyn Fn(Database) -> bool) {
+    for (id, _) in
+        sessions_of(state.tables, state.slot).into_iter().filter(|(id, _)| is_affected(id.database))
+    {
+        state.database = id.database;
+        state.end_session(id.revision);
+    }
+}
+
+/// Removes all state of some databases, without touching their keys.
+fn forget(state: &mut Writer<'_>, is_affected: &dyn Fn(Database) -> bool) {
+    let table = state.tables.table(state.slot, Database::RESERVED);
+    // `None` for the head and the history.
+    let is_hit =
+        |name: &[u8]| Some(is_affected(Database::new(u16::from_be_bytes(*name.get(1..)?.first_chunk()?))?));
+    let has_others = table.iter().any(|entry| is_hit(entry.key()) == Some(false));
+    let mut hit = table.iter().filter(|entry| is_hit(entry.key()) == Some(true)).peekable();
+    let mut has_events = false;
+    if hit.peek().is_none() {
+        state.read().events_after(0, |event| {
+            has_events = is_affected(event.database);
+            !has_events
+        });
+        if !has_events {
+            return;
+        }
+    }
+    let names: Vec<_> = hit.take_while(|_| has_others).map(|entry| entry.key().to_vec()).collect();
+    let head = head_after_reset(state);
+    if has_others {
+        names.iter().for_each(|name| state.remove(name));
+    } else {
+        state.tables.clear(state.slot, Database::RESERVED, state.effects);
+    }
+    empty_history(state, head);
+}
+
+fn head_after_reset(state: &mut Writer<'_>) -> Head {
+    Head { floor: state.unique_revision(), ..state.read().head() }
+}
+
+fn empty_history(state: &mut Writer<'_>, head: Head) {
+    state.remove(HISTORY);
+    state.store(HEAD, &head);
+    state.effects.wake_coordination(state.slot, None);
+    // A reader may get this revision as its cursor, so later events of the record need a higher one.
+    state.tables.coordination.open.remove(&state.slot);
+}

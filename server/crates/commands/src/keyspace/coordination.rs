@@ -1,0 +1,81 @@
+//! What the keyspace knows of coordination: which keys are tracked, and what the running command has done to them.
+//!
+//! The logic is in `data::coordination`. Nothing here is stored or replicated.
+
+use std::collections::BTreeMap;
+
+use carousel_protocol::{Database, SlotId};
+
+/// The first byte of the name under which a tracked key's version is stored.
+pub(crate) const TRACKED: u8 = b'k';
+
+/// The name of an item of coordination state: its kind, the database that it is about, and a key or session.
+pub(crate) fn state_name(kind: u8, database: Database, rest: &[u8]) -> Vec<u8> {
+    [&[kind][..], &database.get().to_be_bytes(), rest].concat()
+}
+
+/// A session, as the server identifies it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct SessionId {
+    /// The slot that stores it.
+    pub slot: SlotId,
+    /// The database in which it was opened. It is unknown in the others.
+    pub database: Database,
+    /// The revision that opened it.
+    pub revision: u64,
+}
+
+/// What a command asks of a session's timer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TimerChange {
+    /// The session lives for this many more milliseconds.
+    Restart(u32),
+    /// The session has ended.
+    Cancel,
+}
+
+/// A write to a tracked key that has no version and no event yet.
+pub(crate) struct TrackedWrite {
+    pub(crate) slot: SlotId,
+    pub(crate) database: Database,
+    pub(crate) key: Box<[u8]>,
+    /// The key expired. If it exists now, that is a new, untracked key.
+    pub(crate) has_expired: bool,
+}
+
+/// The revision of the record that is being made.
+#[derive(Clone, Copy)]
+pub(crate) struct OpenRevision {
+    pub(crate) revision: u64,
+    /// Number of sequential names that it has given out.
+    pub(crate) names: u16,
+}
+
+/// Coordination work of the running command or transaction.
+#[derive(Default)]
+pub struct CoordinationWork {
+    pub(crate) writes: Vec<TrackedWrite>,
+    pub(crate) open: BTreeMap<SlotId, OpenRevision>,
+    /// Whether the command is inside a `CO.EXEC ... ONCE`.
+    pub(crate) is_once: bool,
+    /// For the shard, which owns the timers.
+    pub timers: Vec<(SessionId, TimerChange)>,
+    /// The epoch of the last lossy recovery of the command's slot. The shard sets it before a `CO.*` command.
+    pub loss_epoch: u64,
+}
+
+impl CoordinationWork {
+    /// Makes the next change take a new revision. Must be called before each record's first change.
+    #[inline]
+    pub fn close_revisions(&mut self) {
+        if !self.open.is_empty() {
+            self.open.clear();
+        }
+    }
+
+    /// Whether writes to tracked keys wait for their versions.
+    #[inline]
+    pub fn has_writes(&self) -> bool {
+        !self.writes.is_empty()
+    }
+}

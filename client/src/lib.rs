@@ -9,7 +9,9 @@
 //!
 //! What a failed call means is exact: see [`ClientError`]. In particular a write whose connection broke after
 //! it may have been sent is reported as [`ClientError::OutcomeUnknown`] and not silently sent again, unless
-//! [`Options::retry_unknown_writes`] says so.
+//! [`Options::retry_unknown_writes`] says so. [`ClusterClient::with_exactly_once`] retries it without executing it twice.
+//!
+//! [`coordination`] has locks, leader election, service discovery, watches, barriers and queues.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -30,6 +32,7 @@
 mod address;
 mod cluster;
 mod connection;
+pub mod coordination;
 mod error;
 mod latency;
 #[cfg(any(test, feature = "mock"))]
@@ -40,6 +43,7 @@ mod options;
 mod pool;
 mod read_policy;
 mod replicas;
+mod request_numbers;
 mod router;
 #[cfg(test)]
 mod tests;

@@ -18,10 +18,15 @@ const PROBE_PAUSE: Duration = Duration::from_millis(500);
 /// A probe without a reply fails after this long.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Idle connections kept for calls that block.
+const DEDICATED_IDLE_MAX: usize = 32;
+
 #[derive(Debug)]
 pub(crate) struct Node {
     address: Address,
     pools: Mutex<Vec<(Session, Arc<Pool>)>>,
+    /// Idle connections for calls that block, each in a pool of one.
+    dedicated: Mutex<Vec<Pool>>,
     health: Mutex<Health>,
 }
 
@@ -36,7 +41,7 @@ struct Health {
 
 impl Node {
     pub(crate) fn new(address: Address) -> Self {
-        Self { address, pools: Mutex::default(), health: Mutex::default() }
+        Self { address, pools: Mutex::default(), dedicated: Mutex::default(), health: Mutex::default() }
     }
 
     pub(crate) fn address(&self) -> &Address {
@@ -53,6 +58,20 @@ impl Node {
         let pool = Arc::new(Pool::new(self.address.clone(), options.connect.clone(), session, size));
         pools.push((session, pool.clone()));
         pool
+    }
+
+    /// A connection that no other call uses.
+    pub(crate) fn take_dedicated(&self, options: &Options) -> Pool {
+        let idle = lock(&self.dedicated).pop();
+        idle.unwrap_or_else(|| Pool::new(self.address.clone(), options.connect.clone(), Session::Plain, 1))
+    }
+
+    /// Keeps a connection from [`Self::take_dedicated`] whose request was answered.
+    pub(crate) fn keep_dedicated(&self, pool: Pool) {
+        let mut idle = lock(&self.dedicated);
+        if idle.len() < DEDICATED_IDLE_MAX {
+            idle.push(pool);
+        }
     }
 
     pub(crate) fn latency(&self) -> Latency {

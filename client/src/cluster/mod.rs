@@ -1,6 +1,8 @@
 //! The client of a whole cluster: pools, driven by the router and one [`Operation`] per call.
 
 mod attempt;
+mod lane;
+mod once;
 mod primary;
 mod refresh;
 mod replica;
@@ -17,11 +19,12 @@ use tokio::sync::{Notify, OnceCell};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub(crate) use self::lane::Lane;
 use crate::connection::session::Session;
 use crate::node::Node;
 use crate::read_policy::suits_replicas;
 use crate::replicas::Replicas;
-use crate::{Address, ClientError, Intent, Next, Operation, Options, ReadPolicy, Router};
+use crate::{Address, ClientError, Intent, Next, Operation, Options, ReadPolicy, RetryOptions, Router};
 
 /// Asks the right node for each key and follows the cluster as it changes. Clones share everything.
 ///
@@ -36,6 +39,7 @@ pub struct ClusterClient {
     write_quorum: Option<u8>,
     read_quorum: Option<u8>,
     read_policy: ReadPolicy,
+    is_exactly_once: bool,
 }
 
 #[derive(Debug)]
@@ -52,6 +56,7 @@ struct Shared {
     /// Set by the first read that may go to a replica.
     tracks_replicas: AtomicBool,
     replicas_fetched: OnceCell<()>,
+    once: once::Sessions,
 }
 
 #[derive(Debug)]
@@ -65,6 +70,8 @@ struct State {
 
 /// What all attempts of one call have in common.
 struct Call<'a> {
+    lane: Lane,
+    retry: &'a RetryOptions,
     intent: Intent,
     slot: Option<SlotId>,
     args: &'a [&'a [u8]],
@@ -102,8 +109,15 @@ impl ClusterClient {
             map_ranks: AtomicU64::new(0),
             tracks_replicas: AtomicBool::new(false),
             replicas_fetched: OnceCell::new(),
+            once: once::Sessions::default(),
         });
-        let client = Self { shared, write_quorum: None, read_quorum: None, read_policy: ReadPolicy::Primary };
+        let client = Self {
+            shared,
+            write_quorum: None,
+            read_quorum: None,
+            read_policy: ReadPolicy::Primary,
+            is_exactly_once: false,
+        };
         // No request can be ahead of this fetch, so it needs no connection of its own.
         client.refresh_over(Session::Plain, None).await?;
         Ok(client)
@@ -241,10 +255,26 @@ impl ClusterClient {
         slot: Option<SlotId>,
         args: &[&[u8]],
     ) -> Result<(Address, Reply), ClientError> {
+        if self.is_exactly_once && intent == Intent::Write {
+            // Boxed to keep the future of an ordinary call small.
+            return Box::pin(self.write_once(slot, args)).await;
+        }
+        self.run_in(Lane::Ordinary, &self.shared.options.retry, intent, slot, args).await
+    }
+
+    async fn run_in(
+        &self,
+        lane: Lane,
+        retry: &RetryOptions,
+        intent: Intent,
+        slot: Option<SlotId>,
+        args: &[&[u8]],
+    ) -> Result<(Address, Reply), ClientError> {
         let dice = self.shared.dice.fetch_add(1, Ordering::Relaxed);
-        let call = Call { intent, slot, args, started: Instant::now(), dice };
-        let mut operation = Operation::new(intent, &self.shared.options.retry, dice);
+        let call = Call { lane, retry, intent, slot, args, started: Instant::now(), dice };
+        let mut operation = Operation::new(intent, retry, dice);
         let may_use_replicas = self.read_policy != ReadPolicy::Primary
+            && lane == Lane::Ordinary
             && intent == Intent::Read
             && args.first().is_some_and(|name| suits_replicas(name));
         loop {
@@ -328,7 +358,7 @@ impl ClusterClient {
     }
 }
 
-fn unexpected(address: Address, expected: &'static str, reply: &Reply) -> ClientError {
+pub(crate) fn unexpected(address: Address, expected: &'static str, reply: &Reply) -> ClientError {
     let mut got = format!("{reply:?}");
     if got.len() > 80 {
         got = got.chars().take(77).collect::<String>() + "...";

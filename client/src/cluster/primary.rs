@@ -5,7 +5,7 @@ use std::time::Duration;
 use carousel_protocol::resp::Reply;
 
 use super::attempt::{SUSPECT_AFTER, Stage};
-use super::{Call, ClusterClient};
+use super::{Call, ClusterClient, Lane};
 use crate::connection::session::{OpenError, Session};
 use crate::{Address, Intent, Operation, Outcome};
 
@@ -20,8 +20,12 @@ impl ClusterClient {
         call: &Call<'_>,
         operation: &Operation<'_>,
     ) -> Outcome {
-        let node = self.node(to);
-        let retry = &self.shared.options.retry;
+        let session = match call.lane {
+            Lane::Ordinary | Lane::Primary => self.primary_session(call.intent),
+            Lane::Heartbeat { .. } => Session::Heartbeat,
+            Lane::Blocking { time } => return Box::pin(self.ask_blocking(to, asking, call, time)).await,
+        };
+        let (node, retry) = (self.node(to), call.retry);
         let patience = |stage: Stage, silent: Duration| {
             let left = match stage {
                 Stage::Connect => retry.deadline.saturating_sub(call.started.elapsed()),
@@ -43,7 +47,6 @@ impl ClusterClient {
             let is_replaced = || self.primary(call.slot).is_some_and(|primary| primary != *to);
             if may_leave && is_replaced() { Duration::ZERO } else { left.min(RECHECK_PAUSE) }
         };
-        let session = self.primary_session(call.intent);
         let outcome = match self.open(&node, session, call, &patience).await {
             Ok(connection) => self.exchange((&node, session, &connection), asking, call, &patience).await,
             Err(OpenError::Failed(why)) => Outcome::NotSent { why },

@@ -15,6 +15,8 @@ pub(crate) enum Session {
     Plain,
     /// Slot maps and probes, which must not queue behind requests.
     Control,
+    /// Heartbeats of coordination sessions, which must not queue behind requests either.
+    Heartbeat,
     /// Writes with their own W.
     Write { quorum: u8 },
     /// Reads at a replica, with their own R or the default.
@@ -50,7 +52,7 @@ impl Session {
             set(&[b"CLIENT", b"QUORUM", name, copies.to_string().as_bytes()]).await
         };
         match self {
-            Self::Plain | Self::Control => Ok(()),
+            Self::Plain | Self::Control | Self::Heartbeat => Ok(()),
             Self::Write { quorum } => set_quorum(b"W", quorum).await,
             Self::ReplicaRead { quorum: None } => set(&[b"READONLY"]).await,
             Self::ReplicaRead { quorum: Some(quorum) } => {

@@ -1,5 +1,6 @@
 //! The client against scripted servers.
 
+mod coordination;
 mod failover;
 mod quorums;
 

@@ -1,0 +1,273 @@
+//! Keeps the server-side sessions of one [`Session`](super::Session) alive, one task per slot.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use carousel_protocol::{SlotId, key_slot};
+use tokio::runtime::Handle;
+use tokio::sync::{OnceCell, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::entry::SessionId;
+use super::error::{Error, RETRY_PAUSE, through_outages};
+use crate::request_numbers::{RequestNumber, RequestNumbers, WINDOW};
+use crate::{ClientError, ClusterClient};
+
+/// A request this far above the last acknowledgement sends another first. The server remembers 1024 requests.
+const UNACKNOWLEDGED_MAX: u64 = WINDOW + 256;
+
+/// What a process may assume about its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionState {
+    /// The server will keep the session for at least the margin.
+    Live,
+    /// No heartbeat was answered in time, so the session may expire at any moment. Stop relying on its locks.
+    /// It becomes live again if a later heartbeat succeeds.
+    InDoubt,
+    /// The session has expired or was closed. This is final.
+    Ended,
+}
+
+/// A cell is empty until its session is open.
+type Slots = HashMap<SlotId, Arc<OnceCell<Arc<SlotSession>>>>;
+
+#[derive(Debug)]
+pub(super) struct Keeper {
+    pub(super) client: ClusterClient,
+    /// Lets guards start their clean-up from any thread.
+    pub(super) runtime: Handle,
+    ttl: Duration,
+    margin: Duration,
+    slots: Mutex<Slots>,
+    /// Per slot, until when its session counts as live.
+    live_until: watch::Sender<HashMap<SlotId, Instant>>,
+    has_ended: watch::Sender<bool>,
+}
+
+/// The server-side session of one slot. It stays open while anything but the keeper holds it.
+#[derive(Debug)]
+pub(super) struct SlotSession {
+    /// Any key of the slot.
+    key: Vec<u8>,
+    pub(super) id: SessionId,
+    pub(super) numbers: Arc<RequestNumbers>,
+    acknowledged: AtomicU64,
+    /// Set by each use, cleared by each heartbeat.
+    was_used: AtomicBool,
+    /// The user knows the id, and may have given it keys that no guard tracks.
+    pub(super) is_pinned: AtomicBool,
+}
+
+impl Keeper {
+    pub(super) fn new(client: ClusterClient, ttl: Duration, margin: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            client,
+            runtime: Handle::current(),
+            ttl,
+            margin,
+            slots: Mutex::default(),
+            live_until: watch::Sender::default(),
+            has_ended: watch::Sender::new(false),
+        })
+    }
+
+    /// Reads the clock, so it is right also just after the process was paused.
+    pub(super) fn state(&self) -> SessionState {
+        if *self.has_ended.borrow() {
+            SessionState::Ended
+        } else if self.deadline().is_some_and(|deadline| deadline <= Instant::now()) {
+            SessionState::InDoubt
+        } else {
+            SessionState::Live
+        }
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.live_until.borrow().values().min().copied()
+    }
+
+    /// Waits until the state differs from `known`, and returns it.
+    pub(super) async fn changed_from(&self, known: SessionState) -> SessionState {
+        let mut renewals = self.live_until.subscribe();
+        loop {
+            let (deadline, state) = (self.deadline(), self.state());
+            if state != known {
+                return state;
+            }
+            match (state, deadline) {
+                (SessionState::Ended, _) => std::future::pending().await,
+                (SessionState::Live, Some(deadline)) => {
+                    let _ = self.unless_ended(timeout_at(deadline, renewals.changed())).await;
+                }
+                (SessionState::Live, None) | (SessionState::InDoubt, _) => {
+                    let _ = self.unless_ended(renewals.changed()).await;
+                }
+            }
+        }
+    }
+
+    pub(super) async fn ended(&self) {
+        let _ = self.has_ended.subscribe().wait_for(|has_ended| *has_ended).await;
+    }
+
+    /// Runs `work`, but drops it if the session ends first.
+    pub(super) async fn unless_ended<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        tokio::select! {
+            biased;
+            () = self.ended() => Err(Error::SessionEnded),
+            value = work => Ok(value),
+        }
+    }
+
+    /// Repeats `call` through outages, until it is answered or the session ends.
+    pub(super) async fn persist<T, F>(&self, call: impl FnMut() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        self.unless_ended(through_outages(call)).await?.map_err(|error| self.failed(error))
+    }
+
+    /// Converts the error of a request that named one of the sessions.
+    pub(super) fn failed(&self, error: ClientError) -> Error {
+        if error.kind() != "NOSESSION" {
+            return error.into();
+        }
+        self.end();
+        Error::SessionEnded
+    }
+
+    /// Marks the session as ended. Each slot's task closes its session after the margin, which gives the owner time to stop.
+    pub(super) fn end(&self) {
+        self.has_ended.send_replace(true);
+    }
+
+    /// Ends the session, and closes it in all slots without delay.
+    pub(super) fn close(&self) -> JoinSet<Result<bool, ClientError>> {
+        self.end();
+        let mut closes = JoinSet::new();
+        for slot in self.slots().drain().filter_map(|(_, cell)| cell.get().cloned()) {
+            let client = self.client.clone();
+            closes.spawn_on(async move { client.co_close(&slot.key, &slot.id).await }, &self.runtime);
+        }
+        closes
+    }
+
+    /// The session in the slot of `key`, opened if there is none.
+    pub(super) async fn slot(self: &Arc<Self>, key: &[u8]) -> Result<Arc<SlotSession>, Error> {
+        let cell = self.slots().entry(key_slot(key)).or_default().clone();
+        let open = || async {
+            let sent = Instant::now();
+            let slot = Arc::new(SlotSession {
+                key: key.to_vec(),
+                id: self.client.co_open(key, self.ttl).await?,
+                numbers: RequestNumbers::new(),
+                acknowledged: AtomicU64::new(0),
+                was_used: AtomicBool::new(true),
+                is_pinned: AtomicBool::new(false),
+            });
+            // An empty session protects nothing, so a slow open must not put the other slots in doubt.
+            let sent = match sent.elapsed() < self.ttl / 3 {
+                true => sent,
+                false => self.prompt_heartbeat(&slot).await?,
+            };
+            self.renewed(&slot, sent);
+            self.runtime.spawn(self.clone().keep(slot.clone(), sent));
+            Ok::<_, ClientError>(slot)
+        };
+        let slot = self.unless_ended(cell.get_or_try_init(open)).await??.clone();
+        slot.was_used.store(true, Ordering::Relaxed);
+        Ok(slot)
+    }
+
+    /// The next request number of `slot`, for which the server has room.
+    pub(super) async fn number(&self, slot: &SlotSession) -> Result<RequestNumber, Error> {
+        let number = self.unless_ended(slot.numbers.take()).await?;
+        if number.get() > slot.acknowledged.load(Ordering::Relaxed) + UNACKNOWLEDGED_MAX {
+            self.heartbeat(slot).await.map_err(|error| self.failed(error))?;
+        }
+        Ok(number)
+    }
+
+    async fn keep(self: Arc<Self>, slot: Arc<SlotSession>, mut renewed: Instant) {
+        let heartbeats = async {
+            loop {
+                sleep_until(renewed + self.ttl / 3).await;
+                if self.retire_if_idle(&slot) {
+                    return;
+                }
+                match self.heartbeat(&slot).await {
+                    Ok(sent) => {
+                        renewed = sent;
+                        self.renewed(&slot, sent);
+                    }
+                    Err(error) if error.kind() == "NOSESSION" => {
+                        self.end();
+                        return;
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, session = %slot.id, "heartbeat failed");
+                        sleep(RETRY_PAUSE).await;
+                    }
+                }
+            }
+        };
+        if self.unless_ended(heartbeats).await.is_err() {
+            sleep(self.margin).await;
+            if !self.slots().contains_key(&key_slot(&slot.key)) {
+                return;
+            }
+        }
+        // If this fails, the session expires.
+        let _ = self.client.co_close(&slot.key, &slot.id).await;
+    }
+
+    /// Pings, and returns a time before the answered request was sent.
+    async fn heartbeat(&self, slot: &SlotSession) -> Result<Instant, ClientError> {
+        let (sent, finished) = (Instant::now(), slot.numbers.finished());
+        let ack = (finished > slot.acknowledged.load(Ordering::Relaxed)).then_some(finished);
+        self.client.heartbeat(&slot.key, &slot.id, ack, self.ttl).await?;
+        slot.acknowledged.fetch_max(finished, Ordering::Relaxed);
+        Ok(sent)
+    }
+
+    /// Pings until one ping is answered within a third of the ttl.
+    async fn prompt_heartbeat(&self, slot: &SlotSession) -> Result<Instant, ClientError> {
+        loop {
+            let sent = self.heartbeat(slot).await?;
+            if sent.elapsed() < self.ttl / 3 {
+                return Ok(sent);
+            }
+        }
+    }
+
+    fn renewed(&self, slot: &SlotSession, sent: Instant) {
+        self.live_until.send_modify(|all| {
+            all.insert(key_slot(&slot.key), sent + self.ttl - self.margin);
+        });
+    }
+
+    /// Forgets a session that owns nothing and was not used since the last heartbeat. Otherwise a process that locks
+    /// many different keys would end up pinging every slot.
+    fn retire_if_idle(&self, slot: &Arc<SlotSession>) -> bool {
+        let (mut slots, id) = (self.slots(), key_slot(&slot.key));
+        // The cell and the task hold the session; the map holds the cell.
+        let is_idle = slots.get(&id).is_some_and(|cell| Arc::strong_count(cell) == 1)
+            && Arc::strong_count(slot) == 2
+            && !slot.was_used.swap(false, Ordering::Relaxed)
+            && !slot.is_pinned.load(Ordering::SeqCst);
+        if is_idle {
+            slots.remove(&id);
+            self.live_until.send_modify(|all| {
+                all.remove(&id);
+            });
+        }
+        is_idle
+    }
+
+    fn slots(&self) -> MutexGuard<'_, Slots> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -57,7 +57,8 @@ impl Target {
                 } else if text.contains("WRONGPASS") || text.contains("AUTH") {
                     "check --password or CAROUSEL_PASSWORD"
                 } else {
-                    "is the node running? Name another one with --node HOST:PORT"
+                    crate::access::tls_hint(&text)
+                        .unwrap_or("is the node running? Name another one with --node HOST:PORT")
                 };
                 bail!("{text}; {hint}")
             }

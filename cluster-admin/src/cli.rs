@@ -3,6 +3,7 @@
 use carousel_client::Address;
 use clap::{Args, Parser, Subcommand};
 
+use crate::access::AccessArgs;
 use crate::bandwidth::Rate;
 use crate::config::ConfigArgs;
 use crate::copies::{self, ReadQuorum};
@@ -38,13 +39,14 @@ Exit codes:
     after_help = AFTER_HELP
 )]
 pub struct Cli {
-    /// Address of any member, or the path of a node's Unix socket
+    /// Any member of the cluster: its address, a redis:// or rediss:// URL, or the path of its Unix socket
     #[arg(
         long,
         global = true,
         display_order = 100,
         value_name = "HOST:PORT|PATH",
         env = "CAROUSEL_NODE",
+        hide_env_values = true,
         default_value = "127.0.0.1:6379"
     )]
     pub node: Address,
@@ -52,6 +54,10 @@ pub struct Cli {
     /// Password. Prefer the environment variable CAROUSEL_PASSWORD, because other users can see arguments
     #[arg(long, global = true, display_order = 101, value_name = "PASSWORD")]
     pub password: Option<String>,
+
+    /// The user and TLS.
+    #[command(flatten)]
+    pub access: AccessArgs,
 
     /// What to do.
     #[command(subcommand)]

@@ -4,6 +4,7 @@
 //! to standard error. The nodes do the work: this program only asks (`CAROUSEL ...`, see
 //! `carousel_protocol::admin`) and shows.
 
+mod access;
 mod ask;
 mod bandwidth;
 mod check;
@@ -111,8 +112,9 @@ fn main() -> ExitCode {
 }
 
 async fn run(cli: Cli) -> anyhow::Result<Verdict> {
-    let password = cli.password.or_else(|| std::env::var("CAROUSEL_PASSWORD").ok());
-    let target = Target { node: cli.node, password };
+    let password = cli.password.or_else(|| cli.node.password().map(String::from));
+    let password = password.or_else(|| std::env::var("CAROUSEL_PASSWORD").ok());
+    let target = Target { node: cli.access.apply(cli.node)?, password };
     match cli.command {
         Command::Create(args) => membership::create(&target, &args).await,
         Command::AddNode(args) => membership::add_node(&target, &args).await,

@@ -26,8 +26,9 @@ use crate::metrics::process::memory_limit_warning;
 pub use crate::moved::boot::*;
 use crate::node::{MapView, NodeView, ProcessIdentity};
 use crate::peer::secret::Secret;
-use crate::settings::{LogLevel, Settings, SettingsError, foreign, version};
+use crate::settings::{AuthClients, LogLevel, Settings, SettingsError, foreign, version};
 use crate::shard_start::spawn_shards;
+use crate::tls::TlsConfig;
 use crate::worker::mailbox::{Mailbox, Sender, mailbox};
 use crate::worker::{Cores, ShardContext, ToShard};
 #[cfg(feature = "glommio")]
@@ -43,10 +44,13 @@ use carousel_shard::{Shard, ShardOptions};
 pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyhow::Result<()> {
     let secret = Secret::from_setting(&settings.cluster_secret_file)
         .map_err(|reason| SettingsError { place: "settings".into(), reason })?;
-    let clients = listen(&settings, settings.port, "--port").map_err(anyhow::Error::msg)?;
-    let mut doors: Vec<Door> = clients.into_iter().map(Door::Tcp).collect();
-    let readers = listen(&settings, settings.replica_port, "--replica-port").map_err(anyhow::Error::msg)?;
-    doors.extend(readers.into_iter().map(Door::Tcp));
+    let tls = TlsConfig::load(&settings, false)
+        .map_err(|reason| SettingsError { place: "settings".into(), reason })?;
+    let mut doors = Vec::new();
+    for (name, port, is_tls) in settings.client_ports() {
+        let listeners = listen(&settings, port, &format!("--{name}")).map_err(anyhow::Error::msg)?;
+        doors.extend(listeners.into_iter().map(if is_tls { Door::Tls } else { Door::Tcp }));
+    }
     doors.extend(UnixDoor::open(&settings).map_err(anyhow::Error::msg)?.map(Door::Unix));
     let peers = listen(&settings, settings.peer_port(), "--peer-port")
         .map_err(|error| anyhow!("peer port: {error}"))?;
@@ -93,6 +97,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
     };
     let view = Arc::new(NodeView::new(settings.clone(), MapView::lone(me), shard_count, process_identity));
+    view.tls.publish(tls);
     view.loading.begin(view.process.started.unix_ms);
     let (senders, mailboxes): (Vec<Sender<ToShard>>, Vec<Mailbox<ToShard>>) =
         (0..shard_count).map(|_| mailbox()).unzip();
@@ -212,9 +217,11 @@ fn stop(
 
 /// Where clients find the node.
 fn way_in(settings: &Settings) -> String {
-    match settings.port {
-        0 => settings.unixsocket.clone(),
-        port => format!("port {port}"),
+    match (settings.port, settings.tls.port) {
+        (0, 0) => settings.unixsocket.clone(),
+        (0, tls) => format!("TLS port {tls}"),
+        (port, 0) => format!("port {port}"),
+        (port, tls) => format!("port {port} and TLS port {tls}"),
     }
 }
 
@@ -235,16 +242,23 @@ fn banner(settings: &Settings, shards: u16, runtime: &str, me: NodeId, admin: &s
     // A password is not shown: without a command there is a prompt to type it at.
     let command = if settings.password().is_some() { "" } else { " SET greeting hello" };
     let host = settings.announced_host().unwrap_or_else(|| "127.0.0.1".into());
-    let node = match settings.port {
+    let node = match settings.client_port() {
         0 => settings.unixsocket.clone(),
         port if settings.cluster_announce_ip.is_empty() => host_port(&host, port),
         _ => host_port(&host, settings.announced_port()),
+    };
+    let node = match (settings.is_tls_only(), settings.tls.auth_clients) {
+        (false, _) => node,
+        (true, AuthClients::Yes) => {
+            format!("rediss://{node} --cacert CA_FILE --cert CERT_FILE --key KEY_FILE")
+        }
+        (true, AuthClients::No | AuthClients::Optional) => format!("rediss://{node} --cacert CA_FILE"),
     };
     format!(
         "{} is ready at {way_in}: {shards} shard(s), {runtime}, data in {dir} ({log}), node {me}. \
          Try: {admin} --node {node} cli{command}",
         version(),
-        way_in = match settings.port {
+        way_in = match settings.client_port() {
             0 => way_in(settings),
             _ => format!("{} of {}", way_in(settings), settings.bind.join(" ")),
         },

@@ -27,6 +27,7 @@ mod scripting;
 pub mod settings;
 mod shard_start;
 mod shard_thread;
+mod tls;
 mod worker;
 
 pub use carousel_cluster::{config, placement, planted};

@@ -29,8 +29,9 @@ fn start_client<R: Runtime>(
 ) -> std::io::Result<()> {
     let Accepted { stream, addr, laddr, place } = accepted;
     let client = handle.node.clients().register(addr, laddr, handle.id, handle.now());
-    let session = Session::new(client, &handle.node.settings());
-    let stream = R::adopt(stream)?;
+    let mut session = Session::new(client, &handle.node.settings());
+    session.is_tls = stream.is_encrypted();
+    let stream = stream.adopt::<R>()?;
     handle.metrics.connections.add(1);
     handle.metrics.connections_accepted.add(1);
     let (handle, batches) = (handle.clone(), batches.clone());

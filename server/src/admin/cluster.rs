@@ -1,7 +1,7 @@
 //! CLUSTER: the map as clients read it.
 //!
 //! Clients compare these replies between nodes and choose by vote: ranges, their order and the nodes' order are the
-//! same on all nodes that have the same map. Primaries are shown under their client port.
+//! same on all nodes that have the same map. Primaries are shown under their client port, or their TLS port if the client uses TLS.
 //! `CLUSTER SLOTS` also shows the replicas that have a `replica-port`, under that port and an id of their own, because clients
 //! break on an endpoint that is both primary and replica. A node that belongs to
 //! no cluster shows itself as the owner of all slots, at the address that the client reached it at, or of none
@@ -30,7 +30,7 @@ pub(super) fn cluster(
         return reply.error("ERR This instance has cluster support disabled");
     }
     let (map, settings) = (node.map(), node.settings());
-    let preferred = settings.cluster_preferred_endpoint_type;
+    let (preferred, is_tls) = (settings.cluster_preferred_endpoint_type, session.is_tls);
     let is_refusing = node.refusal.load().is_some();
     let has_map = map.joined() && !is_refusing || map.has_left();
     match sub.name {
@@ -38,15 +38,15 @@ pub(super) fn cluster(
         // Each node has slots of its own, so it is a shard, as Redis Cluster means that, by itself.
         "MYID" | "MYSHARDID" => reply.bulk(map.me.to_string().as_bytes()),
         "INFO" => reply.verbatim("txt", info(&map, &settings, is_refusing).as_bytes()),
-        "SLOTS" if has_map => cached(reply, &map, Cached::Slots, preferred),
+        "SLOTS" if has_map => cached(reply, &map, Cached::Slots { is_tls }, preferred),
         "SHARDS" if has_map => cached(reply, &map, Cached::Shards, preferred),
         "NODES" if has_map => {
-            let text =
-                map.rendered().nodes.get_or_init(|| nodes(&map, &endpoints(&map), &map.primary_ranges()));
+            let text = map.rendered().nodes[usize::from(is_tls)]
+                .get_or_init(|| nodes(&map, &endpoints(&map, is_tls), &map.primary_ranges()));
             reply.verbatim("txt", text.as_bytes());
         }
         "SLOTS" | "SHARDS" | "NODES" => {
-            let lone = [Endpoint::lone(&map, session, &settings)];
+            let lone = [Endpoint::lone(&map, session, &settings, is_tls && sub.name != "SHARDS")];
             let ranges = Vec::from_iter((!is_refusing).then(|| all_slots(map.me)));
             match sub.name {
                 "SLOTS" => {
@@ -71,22 +71,26 @@ struct Endpoint {
     host: String,
     /// Empty for none.
     hostname: String,
+    /// For the client that asks.
     port: u16,
+    tls_port: Option<u16>,
     peer_port: u16,
     reachable: bool,
 }
 
 impl Endpoint {
     /// This node, of no cluster: under its announced host, or else the one that the client used.
-    fn lone(map: &MapView, session: &Session, settings: &Settings) -> Self {
+    fn lone(map: &MapView, session: &Session, settings: &Settings, is_tls: bool) -> Self {
         let host = match settings.cluster_announce_ip.as_str() {
             // Who comes by a Unix socket is on this machine.
             "" => session.client.laddr.ip().unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string(),
             announced => announced.into(),
         };
-        let (port, peer_port) = (settings.announced_port(), settings.announced_peer_port());
+        let tls_port = Some(settings.announced_tls_port()).filter(|port| *port != 0);
+        let port = tls_port.filter(|_| is_tls).unwrap_or(settings.announced_port());
+        let peer_port = settings.announced_peer_port();
         let hostname = settings.cluster_announce_hostname.clone();
-        Self { id: map.me, host, hostname, port, peer_port, reachable: true }
+        Self { id: map.me, host, hostname, port, tls_port, peer_port, reachable: true }
     }
 
     fn named(&self, preferred: EndpointType) -> &str {
@@ -95,12 +99,13 @@ impl Endpoint {
 }
 
 /// All members, by id.
-fn endpoints(map: &MapView) -> Vec<Endpoint> {
+fn endpoints(map: &MapView, is_tls: bool) -> Vec<Endpoint> {
     let of = |(&id, member): (&NodeId, &crate::config::Member)| Endpoint {
         id,
         host: member.spec.host.clone(),
         hostname: map.state.hostnames.get(&id).cloned().unwrap_or_default(),
-        port: member.spec.port,
+        port: if is_tls { map.state.port_for_tls(id) } else { member.spec.port },
+        tls_port: map.state.tls_port_of(id),
         peer_port: member.spec.peer_port,
         // The members no longer answer a node that has left.
         reachable: !map.unreachable.contains(&id) || map.has_left(),
@@ -115,7 +120,7 @@ fn all_slots(primary: NodeId) -> PrimaryRange {
 
 #[derive(Clone, Copy)]
 enum Cached {
-    Slots,
+    Slots { is_tls: bool },
     Shards,
 }
 
@@ -123,15 +128,15 @@ enum Cached {
 fn cached(reply: &mut ReplyWriter<'_>, map: &MapView, which: Cached, preferred: EndpointType) {
     let version = reply.version;
     let cell = match which {
-        Cached::Slots => map.rendered().slots(version, preferred),
+        Cached::Slots { is_tls } => map.rendered().slots(version, preferred, is_tls),
         Cached::Shards => map.rendered().shards(version, preferred),
     };
     let bytes = cell.get_or_init(|| {
         let mut bytes = Vec::new();
         let mut writer = ReplyWriter::new(&mut bytes, version);
         match which {
-            Cached::Slots => slots_of_cluster(&mut writer, map, preferred),
-            Cached::Shards => shards(&mut writer, &endpoints(map), &map.primary_ranges(), preferred),
+            Cached::Slots { is_tls } => slots_of_cluster(&mut writer, map, preferred, is_tls),
+            Cached::Shards => shards(&mut writer, &endpoints(map, false), &map.primary_ranges(), preferred),
         }
         bytes
     });
@@ -139,13 +144,16 @@ fn cached(reply: &mut ReplyWriter<'_>, map: &MapView, which: Cached, preferred: 
 }
 
 /// `CLUSTER SLOTS` of a member: neighbouring runs that look the same to a client are one range.
-fn slots_of_cluster(reply: &mut ReplyWriter<'_>, map: &MapView, preferred: EndpointType) {
-    let primaries = endpoints(map);
+fn slots_of_cluster(reply: &mut ReplyWriter<'_>, map: &MapView, preferred: EndpointType, is_tls: bool) {
+    let primaries = endpoints(map, is_tls);
     let replica_endpoint = |endpoint: &Endpoint| {
         let port = map.state.health_of(endpoint.id).replica_port;
         let id = NodeId(endpoint.id.0.map(|byte| !byte));
+        // `replica-port` requires TLS on a TLS-only node, and has none on others.
+        let is_usable =
+            is_tls == (endpoint.tls_port == map.member(endpoint.id).map(|member| member.spec.port));
         // A replica that has failed is left out, so that clients do not send reads there.
-        (port != 0 && map.state.is_active(endpoint.id)).then(|| Endpoint {
+        (port != 0 && is_usable && map.state.is_active(endpoint.id)).then(|| Endpoint {
             id,
             port,
             host: endpoint.host.clone(),
@@ -197,7 +205,7 @@ fn slots(reply: &mut ReplyWriter<'_>, ranges: &[(PrimaryRange, Vec<&Endpoint>)],
     }
 }
 
-/// Per node: its ranges, and itself as the one node that clients see of them.
+/// Per node: its ranges, and itself as the one node that clients see of them. As in Redis, every client gets both ports.
 fn shards(
     reply: &mut ReplyWriter<'_>,
     endpoints: &[Endpoint],
@@ -216,14 +224,18 @@ fn shards(
         }
         reply.bulk(b"nodes");
         reply.array(1);
-        reply.map(7 + usize::from(!endpoint.hostname.is_empty()));
+        let plain_port = Some(endpoint.port).filter(|port| Some(*port) != endpoint.tls_port);
+        let ports = [plain_port.map(|port| ("port", port)), endpoint.tls_port.map(|port| ("tls-port", port))];
+        reply.map(6 + ports.iter().flatten().count() + usize::from(!endpoint.hostname.is_empty()));
         let text = |reply: &mut ReplyWriter<'_>, name: &str, value: &str| {
             reply.bulk(name.as_bytes());
             reply.bulk(value.as_bytes());
         };
         text(reply, "id", &endpoint.id.to_string());
-        reply.bulk(b"port");
-        reply.integer(endpoint.port.into());
+        for (name, port) in ports.into_iter().flatten() {
+            reply.bulk(name.as_bytes());
+            reply.integer(port.into());
+        }
         text(reply, "ip", &endpoint.host);
         text(reply, "endpoint", endpoint.named(preferred));
         if !endpoint.hostname.is_empty() {

@@ -134,7 +134,7 @@ fn server(text: &mut Text, facts: &Facts<'_>) {
     text.line("process_id", process.pid);
     text.constants(&[("process_supervised", "no")]);
     text.line("run_id", &process.run_id);
-    text.line("tcp_port", settings.port);
+    text.line("tcp_port", settings.client_port());
     text.line("server_time_usec", facts.now.unix_us());
     text.line("uptime_in_seconds", uptime_s);
     text.line("uptime_in_days", uptime_s / 86_400);
@@ -152,16 +152,18 @@ fn server(text: &mut Text, facts: &Facts<'_>) {
     text.line("carousel_shards", node.shards.len());
     text.line("carousel_node_id", node.map().me);
     text.line("carousel_peer_port", settings.peer_port());
+    if let Some(expires_s) = node.tls.load().expires_unix_s() {
+        text.line("carousel_tls_cert_expires_in_seconds", expires_s.saturating_sub(unix_s));
+    }
 }
 
 /// Where clients come in, as Redis lists it.
 fn listeners(text: &mut Text, settings: &Settings) {
-    let tcp = (settings.port != 0).then(|| {
-        let bind: String = settings.bind.iter().map(|address| format!(",bind={address}")).collect();
-        format!("name=tcp{bind},port={}", settings.port)
-    });
+    let bind: String = settings.bind.iter().map(|address| format!(",bind={address}")).collect();
+    let [tcp, tls] = [("tcp", settings.port), ("tls", settings.tls.port)]
+        .map(|(name, port)| (port != 0).then(|| format!("name={name}{bind},port={port}")));
     let unix = (!settings.unixsocket.is_empty()).then(|| format!("name=unix,bind={}", settings.unixsocket));
-    for (number, listener) in tcp.into_iter().chain(unix).enumerate() {
+    for (number, listener) in tcp.into_iter().chain(unix).chain(tls).enumerate() {
         text.line(&format!("listener{number}"), listener);
     }
 }

@@ -125,7 +125,7 @@ fn set(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut Reply
     let before = node.settings();
     let mut after = Settings::clone(&before);
     let result = change.apply(&mut after).and_then(|()| fits_process(&after, node));
-    if result.is_ok() && after.takes_work_after(&before) {
+    if result.is_ok() && (after.takes_work_after(&before) || change.tls_setting().is_some()) {
         session.settings_change = Some(change);
         return;
     }

@@ -51,6 +51,8 @@ pub struct Session {
     pub(crate) write_quorum: Option<u8>,
     /// Its own R, from `CLIENT QUORUM`.
     pub(crate) read_quorum: Option<u8>,
+    /// Its connection uses TLS.
+    pub(crate) is_tls: bool,
     /// It has said `READONLY`.
     is_readonly: bool,
     /// It came by `replica-port`.
@@ -90,6 +92,7 @@ impl Session {
             is_on_replica_port: matches!(client.laddr, ClientAddr::Tcp(local) if local.port() == settings.replica_port),
             write_quorum: None,
             read_quorum: None,
+            is_tls: false,
             is_readonly: false,
             client,
             version: Version::Resp2,

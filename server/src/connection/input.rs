@@ -9,8 +9,9 @@ use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
 use crate::limits;
+use crate::tls::ShardStream;
 
-type ReaderOf<R> = <<R as Runtime>::Stream as Stream>::Reader;
+type ReaderOf<R> = <ShardStream<<R as Runtime>::Stream> as Stream>::Reader;
 /// A read that owns its reader and buffer, and returns them.
 type Reading<R> = LocalBoxFuture<'static, (ReaderOf<R>, io::Result<usize>, Vec<u8>)>;
 

@@ -20,6 +20,7 @@ mod replicas;
 mod send;
 mod serve;
 mod sync;
+mod tls_ports;
 mod tracking;
 mod transaction;
 mod window;

@@ -18,9 +18,10 @@ use futures::future::LocalBoxFuture;
 
 use crate::clients::Client;
 use crate::limits;
+use crate::tls::ShardStream;
 use crate::worker::ShardHandle;
 
-pub(crate) type WriterOf<R> = <<R as Runtime>::Stream as Stream>::Writer;
+pub(crate) type WriterOf<R> = <ShardStream<<R as Runtime>::Stream> as Stream>::Writer;
 /// A write that owns its writer and buffer, and returns them.
 type Writing<W> = LocalBoxFuture<'static, (W, io::Result<()>, Vec<u8>)>;
 

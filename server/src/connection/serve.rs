@@ -26,6 +26,7 @@ use crate::control_request::ControlRequest;
 use crate::dispatch::multi_shard::Batches;
 use crate::dispatch::plan::View;
 use crate::dispatch::{self, execute_locked};
+use crate::tls::ShardStream;
 use crate::worker::ShardHandle;
 use crate::{Now, limits};
 
@@ -51,7 +52,7 @@ pub(super) enum Pause {
 pub async fn serve<R: Runtime>(
     handle: Rc<ShardHandle>,
     batches: Rc<Batches>,
-    stream: R::Stream,
+    stream: ShardStream<R::Stream>,
     session: Session,
 ) {
     let mut connection = Connection::new(handle.clone(), batches, session);
@@ -61,7 +62,7 @@ pub async fn serve<R: Runtime>(
     connection.multi.unwatch(&handle);
 }
 
-async fn serve_requests<R: Runtime>(connection: &mut Connection, stream: R::Stream) {
+async fn serve_requests<R: Runtime>(connection: &mut Connection, stream: ShardStream<R::Stream>) {
     let (socket, line) = (stream.as_fd().as_raw_fd(), Arc::new(HangUp::default()));
     let (reader, writer) = stream.split();
     let (mut input, mut output) = (Input::<R>::new(reader), Output::<R>::new(writer));
@@ -100,6 +101,9 @@ async fn serve_until_end<R: Runtime>(
                 return;
             }
             connection.adjust_forwarded_max(forwarded);
+        }
+        if connection.session.is_tls {
+            connection.redirect_to_tls_ports();
         }
         connection.session.client.drain_pushes(&mut connection.batch.out);
         if !connection.batch.out.is_empty() {
@@ -478,6 +482,8 @@ impl Connection {
     async fn ask_control(&mut self, request: ControlRequest) -> ControlFlow<()> {
         let (is_status, is_count) = (request.answers_status(), request.answers_count());
         let Some(answer) = self.handle.ask_control(request).await else { return ControlFlow::Break(()) };
+        let answer =
+            answer.map(|json| if self.session.is_tls { self.with_tls_addresses(json) } else { json });
         let mark = self.batch.mark();
         let mut reply = ReplyWriter::new(&mut self.batch.out, self.session.version);
         match answer {

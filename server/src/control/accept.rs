@@ -10,6 +10,7 @@ use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::door::{Door, OpenDoor, Visitor};
+use super::tls_clients::Handshakes;
 use crate::Now;
 use crate::clients::places::ClientPlaces;
 pub use crate::moved::control_accept::*;
@@ -98,12 +99,20 @@ pub(super) async fn accept_clients(
     view: Arc<NodeView>,
     places: ClientPlaces,
 ) -> io::Result<()> {
+    let mut handshakes = matches!(door, Door::Tls(_)).then(Handshakes::default);
     let door = OpenDoor::new(door)?;
     let mut spare = spare_descriptor();
     let mut warned: Option<Instant> = None;
     loop {
         match door.accept().await {
-            Ok(visitor) => receive(visitor, &shards, &view, &places),
+            Ok(visitor) => match (admit(&visitor, &view, &places), &mut handshakes) {
+                (admission, Some(handshakes)) => handshakes.start(visitor, admission, &shards, &view).await,
+                (Ok(place), None) => {
+                    let (stream, addr, laddr) = visitor;
+                    shards[place.shard].send(ToShard::Client { stream: stream.into(), addr, laddr, place });
+                }
+                (Err(text), None) => turn_away(&visitor.0, text, &view),
+            },
             Err(error) => {
                 if warned.is_none_or(|at| at.elapsed() > WARN_PAUSE) {
                     tracing::warn!(%error, "a client could not be accepted");
@@ -123,25 +132,22 @@ pub(super) async fn accept_clients(
     }
 }
 
-/// Hands a client to a shard, or turns it away.
-fn receive(
-    (stream, addr, laddr): Visitor,
-    shards: &[Sender<ToShard>],
+/// A place for a new client, or the error that turns it away.
+fn admit(
+    (stream, addr, _): &Visitor,
     view: &NodeView,
     places: &ClientPlaces,
-) {
+) -> Result<ClientPlace, &'static str> {
     let settings = view.settings();
     if addr.ip().is_some_and(|ip| settings.denies(ip) && view.is_open()) {
-        return turn_away(&stream, DENIED, view);
+        return Err(DENIED);
     }
-    let Some(place) = places.take(settings.maxclients as usize) else {
-        return turn_away(&stream, NO_PLACE, view);
-    };
+    let place = places.take(settings.maxclients as usize).ok_or(NO_PLACE)?;
     if settings.tcp_keepalive_s > 0 && addr.ip().is_some() {
         // A peer that cannot be probed is served all the same.
-        let _ = probe_when_silent(&stream, settings.tcp_keepalive_s);
+        let _ = probe_when_silent(stream, settings.tcp_keepalive_s);
     }
-    shards[place.shard].send(ToShard::Client { stream, addr, laddr, place });
+    Ok(place)
 }
 
 /// Has the kernel end a connection whose peer says nothing for so many seconds, and then answers none of three probes

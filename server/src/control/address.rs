@@ -65,7 +65,7 @@ fn own_ips_towards(settings: &Settings, other: IpAddr) -> impl Iterator<Item = I
         if other.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
     // Connecting a UDP socket selects the route and sends nothing.
     let routed = UdpSocket::bind((any, 0)).and_then(|socket| {
-        socket.connect((other, settings.port))?;
+        socket.connect((other, settings.client_port()))?;
         socket.local_addr()
     });
     let bound = settings.listen_on().into_iter().map(|address| address.ip);
@@ -81,21 +81,22 @@ impl Control {
     /// The client address under which `other` can reach this node.
     pub(super) async fn address_towards(&self, other: &HostPort) -> Result<HostPort, String> {
         let settings = self.view.settings();
-        if settings.port == 0 {
+        if settings.client_port() == 0 {
             return Err("other nodes and clients cannot reach this node: start it with a port".into());
         }
+        let (port, announced_port) = match settings.calls_over_tls() {
+            true => (settings.tls.port, settings.announced_tls_port()),
+            false => (settings.port, settings.announced_port()),
+        };
         if !settings.cluster_announce_ip.is_empty() {
-            return Ok(HostPort {
-                host: settings.cluster_announce_ip.clone(),
-                port: settings.announced_port(),
-            });
+            return Ok(HostPort { host: settings.cluster_announce_ip.clone(), port: announced_port });
         }
         let own = resolve(&other.to_string()).await?.into_iter().find_map(|other| {
             own_ips_towards(&settings, other.ip()).find(|own| other.ip().is_loopback() || !own.is_loopback())
         });
         let own =
             own.ok_or_else(|| format!("this node listens at no address that {other} can reach: set bind"))?;
-        Ok(HostPort { host: own.to_string(), port: settings.port })
+        Ok(HostPort { host: own.to_string(), port })
     }
 
     /// Learns the host to register from the other members, if the node cannot tell it: its address may be translated. A name stays.

@@ -1,11 +1,13 @@
-//! `CONFIG SET` of what takes more than new values: ports and addresses, and whether there is a log.
+//! `CONFIG SET` of what takes more than new values: ports and addresses, certificates, and whether there is a log.
 
 use super::run::Control;
 use crate::admin::NOT_BOUND;
 use crate::settings::{Settings, SettingsChange};
+use crate::tls::TlsConfig;
 
 // Redis' words: clients know them.
 const PORT_IN_USE: &str = "Unable to listen on this port. Check server logs.";
+const NO_TLS: &str = "Unable to update TLS configuration";
 const NO_LOG: &str = "Unable to turn on AOF. Check server logs.";
 
 impl Control {
@@ -22,13 +24,22 @@ impl Control {
         let changed = match () {
             () if after.appendonly != before.appendonly => "appendonly",
             () if after.port != before.port => "port",
+            () if after.tls.port != before.tls.port => "tls-port",
             () if !after.has_ports_of(&before) => "peer-port",
-            () => "bind",
+            () => change.tls_setting().unwrap_or("bind"),
         };
         let refuse = |why: &str| Err(SettingsChange::failed(changed, why));
         if reserved.is_some() && !self.is_member() {
             return refuse("this node is joining a cluster. Try again afterwards");
         }
+        // Whether `port` is 0 decides whether nodes use TLS.
+        let tls =
+            match change.tls_setting().or((after.is_tls_only() != before.is_tls_only()).then_some("port")) {
+                Some(name) => {
+                    Some(self.load_tls(&after).await.map_err(|why| SettingsChange::failed(name, &why))?)
+                }
+                None => None,
+            };
         let listens_anew = !after.listens_as(&before);
         let done = match (changed, listens_anew) {
             // Each can fail, and then the other would have to be undone.
@@ -41,9 +52,22 @@ impl Control {
         if let Err(why) = done {
             return refuse(&why);
         }
+        if let Some(tls) = tls {
+            self.view.tls.publish(tls);
+            tracing::info!("loaded the TLS configuration; it applies to new connections");
+        }
         // On what others have published meanwhile.
         self.view.settings.update(|settings| change.apply(settings))?;
         Ok("OK".into())
+    }
+
+    async fn load_tls(&self, after: &Settings) -> Result<TlsConfig, String> {
+        let (after, is_member) = (after.clone(), self.is_member());
+        let loaded = tokio::task::spawn_blocking(move || TlsConfig::load(&after, is_member)).await;
+        loaded.map_err(|error| error.to_string())?.map_err(|why| {
+            tracing::error!("the TLS configuration stays as it was: {why}");
+            format!("{NO_TLS}: {why}")
+        })
     }
 
     /// The node is part of a cluster, or its data is.
@@ -96,10 +120,16 @@ impl Control {
         }
         if let Err(error) = self.entrances.lock().await.change(before, after).await {
             tracing::error!("cannot listen on the new address, so the old one stays: {error}");
-            return Err(if after.has_ports_of(before) { NOT_BOUND } else { PORT_IN_USE }.into());
+            return Err(if after.has_ports_of(before) && after.tls.port == before.tls.port {
+                NOT_BOUND
+            } else {
+                PORT_IN_USE
+            }
+            .into());
         }
         tracing::info!(
             port = after.port,
+            tls_port = after.tls.port,
             peer_port = after.peer_port(),
             bind = after.bind.join(" "),
             "listening anew"

@@ -48,7 +48,7 @@ impl Control {
                 "ERR this node is a member of cluster {cluster} already; use add-node to grow it"
             ));
         }
-        if self.view.settings().port == 0 {
+        if self.view.settings().client_port() == 0 {
             return Err("ERR other nodes and clients cannot reach this node: start it with a port".into());
         }
         let nodes = self.probe_newcomers(&addresses).await?;
@@ -159,8 +159,8 @@ impl Control {
         let words = ["CAROUSEL", "CREATE", "REPLICAS", &replicas, "WRITE-QUORUM", &write];
         let words: Vec<_> =
             words.into_iter().chain(addresses.iter().map(String::as_str)).map(str::as_bytes).collect();
-        let (address, settings) = (&holder.address, self.view.settings());
-        let created = match call_within(address, settings.password(), &words, FORWARD_TIMEOUT).await {
+        let (address, access) = (&holder.address, self.access());
+        let created = match call_within(address, &access, &words, FORWARD_TIMEOUT).await {
             Ok(Reply::Bulk(json)) => serde_json::from_slice(&json)
                 .map_err(|error| format!("ERR the reply of {address} is not understood: {error}"))?,
             Ok(Reply::Error(text)) => return Err(text),

@@ -13,6 +13,8 @@ use crate::settings::Settings;
 pub enum Door {
     /// A port of an address.
     Tcp(std::net::TcpListener),
+    /// The same, for TLS.
+    Tls(std::net::TcpListener),
     /// A path.
     Unix(UnixDoor),
 }
@@ -83,7 +85,9 @@ impl OpenDoor {
     /// The event loop does not take the socket.
     pub(super) fn new(door: Door) -> io::Result<Self> {
         match door {
-            Door::Tcp(listener) => tokio::net::TcpListener::from_std(listener).map(Self::Tcp),
+            Door::Tcp(listener) | Door::Tls(listener) => {
+                tokio::net::TcpListener::from_std(listener).map(Self::Tcp)
+            }
             Door::Unix(door) => {
                 let listener = tokio::net::UnixListener::from_std(door.listener.try_clone()?)?;
                 Ok(Self::Unix(listener, door))

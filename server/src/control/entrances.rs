@@ -29,7 +29,7 @@ pub(super) struct Entrances {
 /// Whom a socket is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Guests {
-    Clients,
+    Clients { is_tls: bool },
     Peers,
 }
 
@@ -72,7 +72,8 @@ impl Entrances {
         let mut this = Self { shards, view, places, open: Vec::new(), for_peers: None };
         for door in doors {
             match door {
-                Door::Tcp(listener) => this.add(Guests::Clients, listener)?,
+                Door::Tcp(listener) => this.add(Guests::Clients { is_tls: false }, listener)?,
+                Door::Tls(listener) => this.add(Guests::Clients { is_tls: true }, listener)?,
                 // It stays as long as the node.
                 unix @ Door::Unix(_) => drop(this.let_clients_in(unix)),
             }
@@ -101,7 +102,10 @@ impl Entrances {
     fn add(&mut self, guests: Guests, listener: TcpListener) -> io::Result<()> {
         let address = listener.local_addr()?;
         let listening = match guests {
-            Guests::Clients => Listening::Clients(self.let_clients_in(Door::Tcp(listener))),
+            Guests::Clients { is_tls } => {
+                let door = if is_tls { Door::Tls(listener) } else { Door::Tcp(listener) };
+                Listening::Clients(self.let_clients_in(door))
+            }
             Guests::Peers => {
                 let (service, on_link) = self.for_peers.clone().expect("somebody answers other nodes");
                 Listening::Peers(PeerListener::from_std(listener)?.start(service, on_link))
@@ -121,8 +125,7 @@ impl Entrances {
         self.open = stay;
         // All addresses take the place of each, and a port for other nodes may become that for clients: then there is no
         // opening the one beside the other.
-        let ports = [after.port, after.replica_port, after.peer_port()];
-        if go.iter().any(|entrance| ports.contains(&entrance.address.port())) {
+        if go.iter().any(|entrance| ports(after).any(|(_, port, _)| port == entrance.address.port())) {
             close_all(std::mem::take(&mut go)).await;
         }
         match self.open_missing(after) {
@@ -143,11 +146,7 @@ impl Entrances {
     /// Opens what the settings name and is not open; all or nothing.
     fn open_missing(&mut self, settings: &Settings) -> Result<(), String> {
         let mut opened = Vec::new();
-        for (guests, port, chosen_by) in [
-            (Guests::Clients, settings.port, "port"),
-            (Guests::Clients, settings.replica_port, "replica-port"),
-            (Guests::Peers, settings.peer_port(), "peer-port"),
-        ] {
+        for (guests, port, chosen_by) in ports(settings) {
             let is_of = |entrance: &&Entrance| entrance.guests == guests;
             let open: Vec<_> = self.open.iter().filter(is_of).map(|entrance| entrance.address).collect();
             let listeners = listen_beside(settings, port, chosen_by, &open)?;
@@ -168,14 +167,18 @@ impl Entrances {
 
 impl Entrance {
     fn is_wanted(&self, settings: &Settings) -> bool {
-        let port = self.address.port();
-        let has_port = match self.guests {
-            Guests::Clients => port == settings.port || port == settings.replica_port,
-            Guests::Peers => port == settings.peer_port(),
-        };
+        let has_port =
+            ports(settings).any(|(guests, port, _)| (guests, port) == (self.guests, self.address.port()));
         let is_named = |ip| settings.listen_on().iter().any(|address| address.ip == ip);
         has_port && is_named(self.address.ip())
     }
+}
+
+/// Each TCP port, with whom it is for and the setting that chooses it.
+fn ports(settings: &Settings) -> impl Iterator<Item = (Guests, u16, &'static str)> {
+    let for_clients =
+        settings.client_ports().map(|(name, port, is_tls)| (Guests::Clients { is_tls }, port, name));
+    for_clients.into_iter().chain([(Guests::Peers, settings.peer_port(), "peer-port")])
 }
 
 async fn close_all(entrances: Vec<Entrance>) {

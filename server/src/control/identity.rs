@@ -135,7 +135,8 @@ impl Control {
             loaded_keys: !self.was_member && stats_here(&self.view, &self.shards).await.keys > 0,
         };
         let is_local = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
-        let is_for_this_machine = settings.port == 0 || settings.listen_on().iter().all(|at| is_local(at.ip));
+        let is_for_this_machine =
+            settings.client_port() == 0 || settings.listen_on().iter().all(|at| is_local(at.ip));
         if is_directory_new && !is_for_this_machine && settings.join.is_empty() {
             let _ =
                 tokio::time::timeout(FIRST_CALL_WAIT, self.group.called_as().wait_for(Option::is_some)).await;

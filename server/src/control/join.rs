@@ -62,11 +62,15 @@ impl Control {
             zone: spec.zone,
             process: spec.process,
             cluster_id: state.cluster_id.map(|id| id.to_string()),
-            joined: self.view.map().joined() && !self.functions.has_own() && !self.users.has_own(),
+            joined: self.view.map().joined()
+                && !self.view.map().state.lacks_tls_port(self.me, settings.announced_tls_port())
+                && !self.functions.has_own()
+                && !self.users.has_own(),
             keys: stats.keys,
             databases: settings.databases,
             announced_host: settings.cluster_announce_ip.clone(),
-            announced_port: settings.cluster_announce_port,
+            // With two ports, the one that the operator named may be the wrong one.
+            announced_port: if settings.tls.port == 0 { settings.cluster_announce_port } else { spec.port },
             bytes: stats.bytes,
             bytes_max: stats.bytes_max,
             was_member: self.was_member,
@@ -77,11 +81,11 @@ impl Control {
     /// Who is at these addresses; each must be a node without a cluster. That it is empty, only its shards know for
     /// certain: see [`Self::reserve_newcomers`].
     pub(super) async fn probe_newcomers(&self, addresses: &[String]) -> Result<Vec<Newcomer>, String> {
-        let settings = self.view.settings();
+        let (settings, access) = (self.view.settings(), self.access());
         let named: Result<Vec<HostPort>, _> = addresses.iter().map(|address| address.parse()).collect();
         let named = named.map_err(|why| format!("ERR {why}"))?;
         let addresses: Vec<_> = named.iter().map(HostPort::to_string).collect();
-        let probes = join_all(addresses.iter().map(|address| probe(address, settings.password()))).await;
+        let probes = join_all(addresses.iter().map(|address| probe(address, &access))).await;
         let mut newcomers: Vec<Newcomer> = Vec::with_capacity(addresses.len());
         for ((address, named), probed) in addresses.into_iter().zip(named).zip(probes) {
             let probed = probed.map_err(|why| format!("ERR {why}"))?;
@@ -143,7 +147,7 @@ impl Control {
         let peers = host_port(&spec.host, spec.peer_port);
         resolve(&peers).await.map_err(|why| format!("ERR {address}: {why}; see its cluster-announce-ip"))?;
         let Err(error) = self.group.ping(&peers, spec.id, PING_TIMEOUT).await else { return Ok(()) };
-        if let PeerCallError::Rpc(error @ RpcError::Secret { .. }) = &error {
+        if let PeerCallError::Rpc(error @ (RpcError::Secret { .. } | RpcError::Tls { .. })) = &error {
             return Err(format!("ERR {error}"));
         }
         tracing::warn!(node = %spec.id, %error, "no answer from a peer port");
@@ -169,7 +173,7 @@ impl Control {
         let begun = Instant::now();
         let empty = newcomers.iter().filter(|newcomer| !keeps_own_keys || newcomer.spec.id != self.me);
         let empty: Vec<_> = empty.map(|newcomer| newcomer.address.clone()).collect();
-        reserve(&empty, self.view.settings().password(), RESERVATION, self.process)
+        reserve(&empty, &self.access(), RESERVATION, self.process)
             .await
             .map_err(|why| format!("ERR {why}"))?;
         let mut outcome = Ok(());
@@ -192,7 +196,7 @@ impl Control {
     /// Gives them back to their clients.
     pub(super) async fn release_newcomers(&self, newcomers: &[Newcomer]) {
         let addresses: Vec<_> = newcomers.iter().map(|newcomer| newcomer.address.clone()).collect();
-        release(&addresses, self.view.settings().password(), self.process).await;
+        release(&addresses, &self.access(), self.process).await;
     }
 
     pub(super) async fn add_node(self: &Arc<Self>, address: String) -> Result<Added, String> {
@@ -297,9 +301,8 @@ impl Control {
     }
 
     async fn have_keys_set_aside(&self, address: &str) -> Result<(), String> {
-        let settings = self.view.settings();
-        match call_within(address, settings.password(), &[b"CAROUSEL", b"SETASIDE"], SET_ASIDE_TIMEOUT).await
-        {
+        let access = self.access();
+        match call_within(address, &access, &[b"CAROUSEL", b"SETASIDE"], SET_ASIDE_TIMEOUT).await {
             Ok(Reply::Error(text)) => {
                 Err(format!("ERR {address}: {}", text.strip_prefix("ERR ").unwrap_or(&text)))
             }
@@ -310,10 +313,10 @@ impl Control {
 
     /// Waits until the node at `address` knows itself that it is a member: from then on it redirects clients.
     pub(super) async fn wait_until_joined(&self, address: &str) -> Result<(), String> {
-        let settings = self.view.settings();
+        let access = self.access();
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         loop {
-            let joined = probe(address, settings.password()).await.is_ok_and(|probe| probe.joined);
+            let joined = probe(address, &access).await.is_ok_and(|probe| probe.joined);
             if joined {
                 return Ok(());
             }

@@ -21,7 +21,7 @@ impl Control {
     async fn meet(self: &Arc<Self>, address: &HostPort, peer_port: Option<u16>) -> Result<(), String> {
         let error = |why: String| format!("ERR {why}");
         let text = address.to_string();
-        let other = probe(&text, self.view.settings().password()).await.map_err(error)?;
+        let other = probe(&text, &self.access()).await.map_err(error)?;
         if other.id == self.me.to_string() {
             return Ok(());
         }

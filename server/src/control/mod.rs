@@ -4,6 +4,7 @@
 //! operators, and drives the pure controller of `carousel_cluster` (registration, leases, proposals, recovery).
 
 pub mod accept;
+mod access;
 mod activate;
 mod activity;
 pub(crate) mod address;
@@ -37,6 +38,7 @@ mod seeds;
 pub mod service_manager;
 mod status;
 mod stop_signals;
+mod tls_clients;
 mod upgrade;
 mod users;
 

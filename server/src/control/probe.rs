@@ -5,10 +5,10 @@ use std::time::Duration;
 use carousel_protocol::resp::{Reply, encode_request, parse_reply};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
-use super::address::resolve;
+use super::access::Access;
 use crate::limits::SHARDS_MAX;
+use crate::tls::{NEEDS_TLS, explain};
 
 /// How long a node may take to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -69,71 +69,80 @@ pub struct Probe {
 ///
 /// # Errors
 /// One line for the operator that says what is wrong with that address.
-pub(super) async fn call(address: &str, password: Option<&str>, args: &[&[u8]]) -> Result<Reply, String> {
-    call_within(address, password, args, PROBE_TIMEOUT).await
+pub(super) async fn call(address: &str, access: &Access, args: &[&[u8]]) -> Result<Reply, String> {
+    call_within(address, access, args, PROBE_TIMEOUT).await
 }
 
 /// As [`call`], for a command that may take this long.
 pub(super) async fn call_within(
     address: &str,
-    password: Option<&str>,
+    access: &Access,
     args: &[&[u8]],
     timeout: Duration,
 ) -> Result<Reply, String> {
-    let exchange = async {
-        let mut stream = TcpStream::connect(&resolve(address).await?[..]).await.map_err(|error| {
-            format!(
-                "cannot reach {address}: {error}. Is carousel-server running there, and the address right?"
-            )
-        })?;
-        let mut request = Vec::new();
-        if let Some(password) = password {
-            encode_request(&mut request, &[b"AUTH", password.as_bytes()]);
-        }
-        encode_request(&mut request, args);
-        let talk = |error: std::io::Error| format!("{address} does not answer as a Carousel node: {error}");
-        stream.write_all(&request).await.map_err(talk)?;
-        let (mut buffer, mut at) = (Vec::new(), 0);
-        let mut skip = usize::from(password.is_some());
-        loop {
-            let parsed = parse_reply(&buffer[at..])
-                .map_err(|error| format!("{address} does not answer as a Carousel node: {error}"))?;
-            if let Some((reply, used)) = parsed {
-                at += used;
-                // A node that turns us away says so once, whatever it was asked, and closes.
-                let turned_away = matches!(&reply, Reply::Error(text) if is_refusal_to_talk(text));
-                if skip == 0 || turned_away {
-                    return Ok(reply);
-                }
-                skip -= 1;
-                continue;
+    let use_tls = access.settings.calls_over_tls();
+    let call = async {
+        match exchange(address, access, use_tls, args).await? {
+            // The operator has named a TLS port. There is no such fallback from TLS to plain text.
+            Reply::Error(text) if text == NEEDS_TLS && !use_tls => {
+                exchange(address, access, true, args).await
             }
-            if buffer.len() > REPLY_BYTES_MAX {
-                return Err(format!("{address} does not answer as a Carousel node: its reply has no end"));
-            }
-            if stream.read_buf(&mut buffer).await.map_err(talk)? == 0 {
-                return Err(format!(
-                    "{address} closed the connection: it is stopping, or is not a Carousel node"
-                ));
-            }
+            reply => Ok(reply),
         }
     };
-    tokio::time::timeout(timeout, exchange)
-        .await
-        .map_err(|_| format!("{address} did not answer within {} s", timeout.as_secs()))?
+    tokio::time::timeout(timeout, call).await.map_err(|_| {
+        let hint = if use_tls { " over TLS: check that this is its tls-port" } else { "" };
+        format!("{address} did not answer within {} s{hint}", timeout.as_secs())
+    })?
+}
+
+async fn exchange(address: &str, access: &Access, use_tls: bool, args: &[&[u8]]) -> Result<Reply, String> {
+    let mut stream = access.connect(address, use_tls).await?;
+    let (mut request, mut skip) = access.login();
+    encode_request(&mut request, args);
+    let talk = |error: std::io::Error| match error.kind() {
+        // In TLS 1.3, a refusal of this node's certificate arrives after the handshake.
+        std::io::ErrorKind::InvalidData => format!("no TLS connection to {address}: {}", explain(&error)),
+        _ => format!("{address} does not answer as a Carousel node: {error}"),
+    };
+    stream.write_all(&request).await.map_err(talk)?;
+    stream.flush().await.map_err(talk)?;
+    let (mut buffer, mut at) = (Vec::new(), 0);
+    loop {
+        let parsed = parse_reply(&buffer[at..])
+            .map_err(|error| format!("{address} does not answer as a Carousel node: {error}"))?;
+        if let Some((reply, used)) = parsed {
+            at += used;
+            // A node that turns us away says so once, whatever it was asked, and closes.
+            let turned_away = matches!(&reply, Reply::Error(text) if is_refusal_to_talk(text));
+            if skip == 0 || turned_away {
+                return Ok(reply);
+            }
+            skip -= 1;
+            continue;
+        }
+        if buffer.len() > REPLY_BYTES_MAX {
+            return Err(format!("{address} does not answer as a Carousel node: its reply has no end"));
+        }
+        if stream.read_buf(&mut buffer).await.map_err(talk)? == 0 {
+            return Err(format!(
+                "{address} closed the connection: it is stopping, or is not a Carousel node"
+            ));
+        }
+    }
 }
 
 /// What a node says to a connection that it does not take, before it closes it.
 fn is_refusal_to_talk(text: &str) -> bool {
-    text.starts_with("DENIED") || text.starts_with("ERR max number of clients")
+    text.starts_with("DENIED") || text.starts_with("ERR max number of clients") || text == NEEDS_TLS
 }
 
 /// Asks the node at `address` who it is.
 ///
 /// # Errors
 /// As [`call`]; and where something else than Carousel answers.
-pub(super) async fn probe(address: &str, password: Option<&str>) -> Result<Probe, String> {
-    match call(address, password, &[b"CAROUSEL", b"PROBE"]).await? {
+pub(super) async fn probe(address: &str, access: &Access) -> Result<Probe, String> {
+    match call(address, access, &[b"CAROUSEL", b"PROBE"]).await? {
         Reply::Bulk(json) => read_probe(&json)
             .map_err(|why| format!("{address} is not a Carousel node of a compatible version: {why}")),
         Reply::Error(text) => Err(if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") {
@@ -168,13 +177,13 @@ fn read_probe(json: &[u8]) -> Result<Probe, String> {
 /// were.
 pub(super) async fn reserve(
     addresses: &[String],
-    password: Option<&str>,
+    access: &Access,
     duration: Duration,
     token: u64,
 ) -> Result<(), String> {
     for (i, address) in addresses.iter().enumerate() {
-        if let Err(why) = reserve_one(address, password, duration, token).await {
-            release(&addresses[..i], password, token).await;
+        if let Err(why) = reserve_one(address, access, duration, token).await {
+            release(&addresses[..i], access, token).await;
             return Err(why);
         }
     }
@@ -182,19 +191,14 @@ pub(super) async fn reserve(
 }
 
 /// Lets clients in again. A node that cannot be told so does it by itself when its time is over.
-pub(super) async fn release(addresses: &[String], password: Option<&str>, token: u64) {
-    let told = addresses.iter().map(|address| reserve_one(address, password, Duration::ZERO, token));
+pub(super) async fn release(addresses: &[String], access: &Access, token: u64) {
+    let told = addresses.iter().map(|address| reserve_one(address, access, Duration::ZERO, token));
     futures::future::join_all(told).await;
 }
 
-async fn reserve_one(
-    address: &str,
-    password: Option<&str>,
-    duration: Duration,
-    token: u64,
-) -> Result<(), String> {
+async fn reserve_one(address: &str, access: &Access, duration: Duration, token: u64) -> Result<(), String> {
     let (ms, token) = (duration.as_millis().to_string(), token.to_string());
-    match call(address, password, &[b"CAROUSEL", b"RESERVE", ms.as_bytes(), token.as_bytes()]).await? {
+    match call(address, access, &[b"CAROUSEL", b"RESERVE", ms.as_bytes(), token.as_bytes()]).await? {
         Reply::Bulk(_) => Ok(()),
         Reply::Error(text) => Err(format!("{address}: {}", text.strip_prefix("ERR ").unwrap_or(&text))),
         other => Err(format!("{address} is not a Carousel node: it answered {other:?}")),
@@ -219,7 +223,10 @@ mod tests {
             ),
             ("ERR unknown command", "is not a Carousel node: it answered 'ERR unknown command'"),
         ] {
-            for password in [None, Some("secret")] {
+            for password in ["", "secret"] {
+                let settings =
+                    crate::settings::Settings { requirepass: password.into(), ..Default::default() };
+                let access = Access { settings: settings.into(), ..Access::default() };
                 let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
                 let address = listener.local_addr().unwrap().to_string();
                 let serve = async {
@@ -230,7 +237,7 @@ mod tests {
                     stream.write_all(line.repeat(times).as_bytes()).await.unwrap();
                     stream
                 };
-                let (fault, _stream) = tokio::join!(probe(&address, password), serve);
+                let (fault, _stream) = tokio::join!(probe(&address, &access), serve);
                 assert_eq!(fault.unwrap_err(), format!("{address} {why}"));
             }
         }

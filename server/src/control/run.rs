@@ -145,7 +145,12 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     let Some(mut found) = loaded else { return Ok(None) };
     let stop = Arc::new(Notify::new());
     let announce = Some(peer_address_to_offer(&view.settings(), host.as_deref()));
-    let options = GroupOptions { announce, secret, ..GroupOptions::new(found.dir().config_dir(), me) };
+    let options = GroupOptions {
+        announce,
+        secret,
+        tls: view.tls.clone(),
+        ..GroupOptions::new(found.dir().config_dir(), me)
+    };
     let (to_controller, inputs) = mpsc::unbounded_channel();
     let group = ConfigGroup::open(options, node_handler(&view, &shards, &to_controller)).await?;
     crate::worker::link::give_dialer(&shards, &group.dialer());
@@ -153,7 +158,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     let has_begun = group.has_begun().await;
     let was_member = has_begun || found.holds_copies || found.dir().was_members();
     found.was_joining = group.is_invited();
-    if was_member && view.settings().port == 0 {
+    if was_member && view.settings().client_port() == 0 {
         let reason =
             "this node is a member of a cluster, whose nodes and clients must reach it: set port".into();
         return Err(SettingsError { place: "settings".into(), reason }.into());

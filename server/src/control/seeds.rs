@@ -98,9 +98,9 @@ impl Control {
 
     /// Asks every address of every seed who it is. One name may stand for all nodes, as a headless service does.
     async fn probe_seeds(&self, seeds: &[HostPort]) -> Vec<(HostPort, Result<Probe, String>)> {
-        let settings = self.view.settings();
+        let access = self.access();
         let probe_one = async |seed: HostPort| {
-            let probed = probe(&seed.to_string(), settings.password()).await;
+            let probed = probe(&seed.to_string(), &access).await;
             (seed, probed)
         };
         let probe_all = async |seed: &HostPort| match resolve(&seed.to_string()).await {
@@ -117,7 +117,7 @@ impl Control {
     pub(super) async fn ask_to_be_added(&self, member: &HostPort) -> Result<(), String> {
         let own = self.address_towards(member).await?.to_string();
         let words = ["CAROUSEL", "ADDNODE", &own].map(str::as_bytes);
-        match call_within(&member.to_string(), self.view.settings().password(), &words, ADD_TIMEOUT).await? {
+        match call_within(&member.to_string(), &self.access(), &words, ADD_TIMEOUT).await? {
             Reply::Bulk(_) => {
                 tracing::info!(
                     "joined the cluster of {member} as {own}; 'cluster-admin rebalance' gives this node its slots"

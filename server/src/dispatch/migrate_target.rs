@@ -22,6 +22,7 @@ use rustix::net::{getpeername, getsockname};
 use crate::clients::ClientAddr;
 use crate::limits;
 use crate::node::NodeView;
+use crate::tls::{ShardReader, ShardStream, ShardWriter, explain};
 use crate::worker::ShardHandle;
 use std::marker::PhantomData;
 use std::task::Context;
@@ -41,6 +42,9 @@ pub(crate) enum TargetError {
     /// The connection failed or timed out.
     #[error("IOERR error or timeout connecting to the client")]
     Connect,
+    /// The TLS handshake failed.
+    #[error("IOERR no TLS connection to the target: {0}")]
+    Tls(String),
     /// Sending failed or timed out.
     #[error("IOERR error or timeout writing to target instance")]
     Write,
@@ -99,8 +103,8 @@ impl<'c, R: Runtime> Timeouts<'c, R> {
 
 /// A connection to the target.
 pub(crate) struct Target<'c, R: Runtime> {
-    reader: <R::Stream as Stream>::Reader,
-    writer: <R::Stream as Stream>::Writer,
+    reader: ShardReader<<R::Stream as Stream>::Reader>,
+    writer: ShardWriter<<R::Stream as Stream>::Writer>,
     received: Vec<u8>,
     timeouts: Timeouts<'c, R>,
 }
@@ -112,10 +116,14 @@ impl<'c, R: Runtime> Target<'c, R> {
         node: &NodeView,
         mut timeouts: Timeouts<'c, R>,
     ) -> Result<Self, TargetError> {
-        let connected = timeouts.wait(connect::<R>(&migration.host, migration.port)).await;
+        let tls = node.tls.load();
+        let tls = tls.is_between_nodes().then(|| tls.outgoing()).transpose().map_err(TargetError::Tls)?;
+        let connected = timeouts.wait(connect::<R>(&migration.host, migration.port, tls)).await;
         let stream = connected.and_then(Result::ok).ok_or(TargetError::Connect)?;
         let ends = ends(&stream);
-        let (reader, writer) = stream.split();
+        let (mut reader, mut writer) = stream.split();
+        let handshake = timeouts.wait(reader.handshake(&mut writer)).await.ok_or(TargetError::Connect)?;
+        handshake.map_err(|error| TargetError::Tls(explain(&error)))?;
         let mut target = Self { reader, writer, received: Vec::new(), timeouts };
         let (mut requests, mut count) = (Vec::new(), 1);
         if !migration.login.is_empty() {
@@ -178,11 +186,16 @@ fn ends(stream: &impl AsFd) -> Option<(ClientAddr, ClientAddr)> {
 }
 
 /// Connects to the first address of the host that accepts.
-async fn connect<R: Runtime>(host: &[u8], port: u16) -> io::Result<R::Stream> {
+async fn connect<R: Runtime>(
+    host: &[u8],
+    port: u16,
+    tls: Option<Arc<rustls::ClientConfig>>,
+) -> io::Result<ShardStream<R::Stream>> {
     let host = std::str::from_utf8(host).map_err(io::Error::other)?;
     let mut result = Err(io::ErrorKind::NotFound.into());
     for address in addresses(host, port).await? {
-        result = R::connect(address).await;
+        result =
+            R::connect(address).await.and_then(|stream| ShardStream::outgoing(stream, address, tls.clone()));
         if result.is_ok() {
             break;
         }

@@ -9,8 +9,8 @@ use carousel_protocol::{Epoch, NodeId, SlotId, SlotRun};
 use crate::config::{ClusterState, Member};
 use crate::settings::{EndpointType, Settings};
 
-/// Forms of a reply: per protocol version and endpoint type.
-const FORMS: usize = 2 * EndpointType::ALL.len();
+/// Forms of a reply: per protocol version, endpoint type and transport.
+const FORMS: usize = 4 * EndpointType::ALL.len();
 
 /// A state of the cluster, this node in it, and whom it does not reach. Never changes: a new one is published.
 pub struct MapView {
@@ -29,14 +29,21 @@ pub struct MapView {
 #[derive(Default)]
 pub(crate) struct Rendered {
     slots: [OnceLock<Vec<u8>>; FORMS],
-    shards: [OnceLock<Vec<u8>>; FORMS],
-    pub(crate) nodes: OnceLock<String>,
+    /// The same for both transports.
+    shards: [OnceLock<Vec<u8>>; FORMS / 2],
+    /// For plain text and for TLS.
+    pub(crate) nodes: [OnceLock<String>; 2],
 }
 
 impl Rendered {
     /// `CLUSTER SLOTS`, in one of its forms.
-    pub(crate) fn slots(&self, version: Version, preferred: EndpointType) -> &OnceLock<Vec<u8>> {
-        &self.slots[index(version, preferred)]
+    pub(crate) fn slots(
+        &self,
+        version: Version,
+        preferred: EndpointType,
+        is_tls: bool,
+    ) -> &OnceLock<Vec<u8>> {
+        &self.slots[2 * index(version, preferred) + usize::from(is_tls)]
     }
 
     /// `CLUSTER SHARDS`, in one of its forms.

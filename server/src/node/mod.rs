@@ -31,6 +31,7 @@ use crate::metrics::{
 };
 use crate::scripting::Scripts;
 use crate::settings::Settings;
+use crate::tls::SharedTls;
 
 /// The version of Redis whose behaviour clients may count on.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -68,6 +69,8 @@ struct Baseline {
 pub struct NodeView {
     /// The settings in force. `CONFIG SET` publishes here; shards look at its version.
     pub settings: Published<Settings>,
+    /// The certificates in force.
+    pub(crate) tls: SharedTls,
     /// The cluster. The control thread publishes here.
     pub map: Published<MapView>,
     /// Why the node serves no data, while it waits to join a cluster or has been removed from one.
@@ -158,6 +161,7 @@ impl NodeView {
     pub fn new(settings: Settings, map: MapView, shard_count: u16, process: ProcessIdentity) -> Self {
         Self {
             settings: Published::new(settings),
+            tls: SharedTls::default(),
             map: Published::new(map),
             refusal: Published::new(None),
             shards: (0..shard_count).map(|_| Arc::default()).collect(),

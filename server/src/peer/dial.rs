@@ -17,6 +17,7 @@ use super::resolve::Resolver;
 use super::rpc::RpcError;
 use super::secret::Guard;
 use super::{ADDRESS_BYTES_MAX, CONNECT_TIMEOUT, HELLO_TIMEOUT};
+use crate::tls::{self, ControlStream, Socket};
 
 /// See the module. Clones are handles on the same one, and may be used on any thread.
 #[derive(Clone)]
@@ -64,7 +65,7 @@ impl Dialer {
         &self,
         address: &str,
         to: Option<NodeId>,
-    ) -> Result<Connection<TcpStream>, RpcError> {
+    ) -> Result<Connection<ControlStream>, RpcError> {
         let is_expected =
             address.len() <= ADDRESS_BYTES_MAX && to.is_some_and(|to| self.addresses().expects(to, address));
         let hello = RpcHello {
@@ -77,13 +78,13 @@ impl Dialer {
     }
 
     /// Opens a link to a member's shard. May be awaited in any runtime. `None` if it failed.
-    pub(crate) async fn for_link(&self, hello: ShardLinkHello) -> Option<Connection<std::net::TcpStream>> {
+    pub(crate) async fn for_link(&self, hello: ShardLinkHello) -> Option<Connection<Socket>> {
         let (dialer, address) = (self.clone(), self.addresses().current(hello.to)?);
         let hello = Hello::ShardLink(ShardLinkHello { has_secret: self.guard().secret().is_some(), ..hello });
         let (done, connected) = futures::channel::oneshot::channel();
         self.0.control_thread.spawn(async move {
             if let Ok(Connection { stream, is_proven }) = dialer.connect(&address, &hello).await
-                && let Ok(stream) = stream.into_std()
+                && let Ok(stream) = stream.into_socket()
             {
                 let _ = done.send(Connection { stream, is_proven });
             }
@@ -91,7 +92,7 @@ impl Dialer {
         connected.await.ok()
     }
 
-    async fn connect(&self, address: &str, hello: &Hello) -> Result<Connection<TcpStream>, RpcError> {
+    async fn connect(&self, address: &str, hello: &Hello) -> Result<Connection<ControlStream>, RpcError> {
         let failed = |reason: String| RpcError::Connect { address: address.into(), reason };
         let resolved = self.0.resolver.resolve(address).await.map_err(|reason| {
             if self.guard().log_limit.allows("name", address) {
@@ -116,9 +117,9 @@ impl Dialer {
         socket: SocketAddr,
         address: &str,
         hello: &Hello,
-    ) -> Result<Connection<TcpStream>, RpcError> {
+    ) -> Result<Connection<ControlStream>, RpcError> {
         let failed = |reason: String| RpcError::Connect { address: address.into(), reason };
-        let mut stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await {
+        let stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 return Err(RpcError::Refused { address: address.into() });
@@ -127,6 +128,7 @@ impl Dialer {
             Err(_) => return Err(failed(format!("no connection in {CONNECT_TIMEOUT:?}"))),
         };
         stream.set_nodelay(true).map_err(|error| failed(error.to_string()))?;
+        let mut stream = self.encrypt(stream).await.map_err(|reason| self.tls_error(address, reason))?;
         let version = self.addresses().peer_version();
         match timeout(HELLO_TIMEOUT, introduce_as(&mut stream, version, hello, self.guard())).await {
             Ok(Ok(is_proven)) => Ok(Connection { stream, is_proven }),
@@ -136,6 +138,15 @@ impl Dialer {
                     tracing::error!("{error}");
                 }
                 Err(error)
+            }
+            Ok(Err(HandshakeError::NeedsTls)) => {
+                Err(self.tls_error(address, "it requires TLS: give all nodes the same tls-cluster".into()))
+            }
+            // In TLS 1.3, a refusal of this node's certificate arrives after the handshake.
+            Ok(Err(HandshakeError::Io(error)))
+                if stream.is_encrypted() && error.kind() == io::ErrorKind::InvalidData =>
+            {
+                Err(self.tls_error(address, tls::explain(&error)))
             }
             Ok(Err(HandshakeError::WrongNode(node))) => {
                 let meant = hello.callee().unwrap_or(node);
@@ -148,6 +159,29 @@ impl Dialer {
             Ok(Err(HandshakeError::Io(error))) => Err(failed(error.to_string())),
             Err(_) => Err(failed(format!("no handshake in {HELLO_TIMEOUT:?}"))),
         }
+    }
+
+    /// Does the TLS handshake, if this node uses TLS with others.
+    async fn encrypt(&self, stream: TcpStream) -> Result<ControlStream, String> {
+        let config = self.guard().tls.load();
+        if !config.is_between_nodes() {
+            return Ok(ControlStream::Plain(stream));
+        }
+        match timeout(HELLO_TIMEOUT, tls::connect(config.outgoing()?, stream)).await {
+            Ok(connected) => connected.map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidData => tls::explain(&error),
+                _ => "it closed the connection: see its log, and give all nodes the same tls-cluster".into(),
+            }),
+            Err(_) => Err(format!("no handshake in {HELLO_TIMEOUT:?}")),
+        }
+    }
+
+    fn tls_error(&self, address: &str, reason: String) -> RpcError {
+        let error = RpcError::Tls { address: address.into(), reason };
+        if self.guard().log_limit.allows("TLS", &error) {
+            tracing::warn!("{error}");
+        }
+        error
     }
 
     /// Members that restart together may get each other's addresses.

@@ -49,6 +49,7 @@ enum Refusal {
     WrongNode(NodeId),
     SecretRequired,
     WrongSecret,
+    NeedsTls,
 }
 
 #[derive(Clone, Copy, Serialize)]
@@ -76,6 +77,8 @@ pub enum SecretMismatch {
 pub enum HandshakeError {
     /// The secrets differ.
     Secret(SecretMismatch),
+    /// The listener accepts only TLS.
+    NeedsTls,
     /// This node answered instead of the one meant.
     WrongNode(NodeId),
     /// The connection failed. The kind is [`io::ErrorKind::InvalidData`] if the other side sent garbage.
@@ -132,6 +135,7 @@ where
         (Reply::Refused(Refusal::WrongNode(node)), _) => return Err(HandshakeError::WrongNode(node)),
         (Reply::Refused(Refusal::SecretRequired), _) => return mismatch(SecretMismatch::MissingHere),
         (Reply::Refused(Refusal::WrongSecret), _) => return mismatch(SecretMismatch::Different),
+        (Reply::Refused(Refusal::NeedsTls), _) => return Err(HandshakeError::NeedsTls),
         (Reply::Challenge(_), _) => return Err(garbage().into()),
     };
     if let Some(peer) = hello.callee() {
@@ -180,6 +184,11 @@ where
     }
     send(stream, &Reply::Accepted { proof, is_complete }).await?;
     Ok(proof.is_some())
+}
+
+/// The listener's answer to a hello in plain text, if it accepts only TLS.
+pub(super) async fn demand_tls(stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    send(stream, &Reply::Refused(Refusal::NeedsTls)).await
 }
 
 /// What a proof covers. The listener's nonce comes first.

@@ -11,14 +11,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::handshake::{HandshakeError, SecretMismatch, admit};
+use super::handshake::{HandshakeError, SecretMismatch, admit, demand_tls};
 use super::hello::{Hello, HelloError, HelloReadError, ShardLinkHello, read_hello};
 use super::rpc::{RpcService, serve_calls};
+use super::secret::Guard;
 use super::{HELLO_TIMEOUT, HELLOS_MAX};
+use crate::tls::{self, ControlStream, Lane, Socket};
 
 /// Takes a connection between shards over: its handshake has been read and not a byte more; the stream is
 /// non-blocking and has `TCP_NODELAY`. Called on the control thread, so it must only hand on.
-pub type OnShardLink = Arc<dyn Fn(ShardLinkHello, std::net::TcpStream) + Send + Sync>;
+pub type OnShardLink = Arc<dyn Fn(ShardLinkHello, Socket) + Send + Sync>;
 
 /// Pause after `accept` failed, as it does while the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -96,14 +98,21 @@ async fn accept(listener: TcpListener, service: Arc<dyn RpcService>, on_link: On
 }
 
 async fn serve(
-    mut stream: TcpStream,
+    stream: TcpStream,
     from: SocketAddr,
     hello_place: OwnedSemaphorePermit,
     service: &Arc<dyn RpcService>,
     on_link: &OnShardLink,
 ) -> Result<(), Fault> {
     stream.set_nodelay(true)?;
+    let decrypted = tokio::time::timeout(HELLO_TIMEOUT, decrypt(stream, from, service.guard())).await;
+    let mut stream = decrypted.map_err(|_| HelloReadError::Timeout(HELLO_TIMEOUT))?.ok_or(Fault::Harmless)?;
     let hello = read_hello(&mut stream, HELLO_TIMEOUT).await?;
+    let is_encrypted = stream.is_encrypted();
+    if !is_encrypted && service.guard().tls.load().is_between_nodes() {
+        log_tls(from, service.guard(), "it sent plain text: give all nodes the same tls-cluster");
+        return Ok(demand_tls(&mut stream).await?);
+    }
     let note_caller = || {
         if let Hello::Rpc(hello) = &hello {
             service.note_caller(hello, from.ip());
@@ -116,11 +125,27 @@ async fn serve(
         Hello::Rpc(hello) => tokio::select! {
             biased;
             () = service.guard().revokes(is_proven) => {}
+            () = service.guard().tls.revokes(is_encrypted) => {}
             ended = serve_calls(stream, hello, service.clone()) => ended?,
         },
-        Hello::ShardLink(hello) => on_link(hello, stream.into_std()?),
+        Hello::ShardLink(hello) => on_link(hello, stream.into_socket()?),
     }
     Ok(())
+}
+
+/// Does the TLS handshake, if the other side begins one. `None` if that fails, or if the connection ends at once.
+async fn decrypt(stream: TcpStream, from: SocketAddr, guard: &Guard) -> Option<ControlStream> {
+    if !tls::begins_with_tls(&stream).await? {
+        return Some(ControlStream::Plain(stream));
+    }
+    let config = guard.tls.load().for_peers().inspect_err(|why| log_tls(from, guard, why)).ok()?;
+    tls::accept(Lane::Peers, config, stream, |error| log_tls(from, guard, &tls::explain(error))).await
+}
+
+fn log_tls(from: SocketAddr, guard: &Guard, why: &str) {
+    if guard.log_limit.allows("TLS", format!("{} {why}", from.ip())) {
+        tracing::warn!(%from, "TLS handshake on the peer port failed: {why}");
+    }
 }
 
 /// Why a connection was closed.
@@ -176,7 +201,7 @@ impl From<HandshakeError> for Fault {
     fn from(error: HandshakeError) -> Self {
         match error {
             HandshakeError::Secret(mismatch) => Self::Secret(mismatch),
-            HandshakeError::WrongNode(_) => Self::Harmless,
+            HandshakeError::WrongNode(_) | HandshakeError::NeedsTls => Self::Harmless,
             HandshakeError::Io(error) => error.into(),
         }
     }

@@ -42,7 +42,7 @@ impl LogLimit {
         if !state.overflowed.as_ref().is_some_and(is_recent) {
             state.overflowed = Some(now);
             tracing::warn!(
-                "more than {LINES_MAX} sources cause faults on the peer port ({kind}): further ones are not logged"
+                "more than {LINES_MAX} sources cause faults ({kind}): further ones are not logged"
             );
         }
         false

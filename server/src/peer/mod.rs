@@ -16,7 +16,7 @@ pub mod fuzz;
 pub mod handshake;
 pub mod hello;
 pub mod listener;
-mod log_limit;
+pub(crate) mod log_limit;
 mod resolve;
 pub mod rpc;
 pub mod secret;

@@ -12,9 +12,7 @@ use std::time::Duration;
 
 use carousel_protocol::NodeId;
 use futures::future::BoxFuture;
-use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -26,10 +24,19 @@ use super::secret::Guard;
 use super::{
     CALLS_QUEUED_MAX, CALLS_SERVED_MAX, FRAME_BYTES_MAX, IDLE_MAX, SILENCE_MAX, STRANGERS_FRAME_BYTES_MAX,
 };
+use crate::tls::ControlStream;
 
 /// Why a call has no answer. After [`Self::Closed`] and [`Self::Timeout`] the peer may have done it all the same.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RpcError {
+    /// The nodes do not accept each other's certificates, or only one of them uses TLS.
+    #[error("no TLS connection to the peer port {address}: {reason}")]
+    Tls {
+        /// The peer's address.
+        address: String,
+        /// What failed.
+        reason: String,
+    },
     /// Nobody listens there: the peer's process is gone.
     #[error("{address} refuses connections")]
     Refused {
@@ -85,6 +92,7 @@ impl RpcError {
             RpcError::Refused { .. }
             | RpcError::Connect { .. }
             | RpcError::Secret { .. }
+            | RpcError::Tls { .. }
             | RpcError::Busy { .. } => true,
             RpcError::Closed { .. } | RpcError::Timeout { .. } => false,
         }
@@ -215,8 +223,9 @@ impl Caller {
     }
 
     /// Carries calls until the connection fails (the reason) or has been idle for long (`None`).
-    async fn talk(&mut self, connection: Connection<TcpStream>, first: Call) -> Option<RpcError> {
-        let (read_half, mut write_half) = connection.stream.into_split();
+    async fn talk(&mut self, connection: Connection<ControlStream>, first: Call) -> Option<RpcError> {
+        let is_encrypted = connection.stream.is_encrypted();
+        let (read_half, mut write_half) = tokio::io::split(connection.stream);
         let guard = self.dialer.guard().clone();
         let waiting = Waiting::default();
         let heard = Arc::new(Mutex::new(Instant::now()));
@@ -244,7 +253,7 @@ impl Caller {
                     // Steady calls keep the timer below from firing. A new connection beats TCP's retransmission back-off.
                     break format!("no sign of it for {:?}", asked.elapsed());
                 }
-                match tokio::time::timeout(SILENCE_MAX, write_half.write_all(&out)).await {
+                match tokio::time::timeout(SILENCE_MAX, send(&mut write_half, &out)).await {
                     Ok(Ok(())) => out.clear(),
                     Ok(Err(error)) => break error.to_string(),
                     Err(_) => break format!("it took nothing for {SILENCE_MAX:?}"),
@@ -258,6 +267,7 @@ impl Caller {
                     None => { reader.abort(); return None }
                 },
                 () = guard.revokes(connection.is_proven) => break "the cluster secret is required now".into(),
+                () = guard.tls.revokes(is_encrypted) => break "TLS is required now".into(),
                 ended = &mut reader => {
                     break ended.unwrap_or_else(|panic| panic.to_string());
                 }
@@ -285,7 +295,11 @@ impl Caller {
 }
 
 /// Hands answers to their callers until the connection ends; returns why it did.
-async fn read_answers(read_half: OwnedReadHalf, waiting: Waiting, heard: Arc<Mutex<Instant>>) -> String {
+async fn read_answers(
+    read_half: ReadHalf<ControlStream>,
+    waiting: Waiting,
+    heard: Arc<Mutex<Instant>>,
+) -> String {
     let mut stream = tokio::io::BufReader::new(read_half);
     loop {
         match read_frame(&mut stream).await {
@@ -302,6 +316,11 @@ async fn read_answers(read_half: OwnedReadHalf, waiting: Waiting, heard: Arc<Mut
     }
 }
 
+async fn send(out: &mut WriteHalf<ControlStream>, bytes: &[u8]) -> io::Result<()> {
+    out.write_all(bytes).await?;
+    out.flush().await
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -310,8 +329,12 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 ///
 /// # Errors
 /// A frame could not be read. The kind is [`io::ErrorKind::InvalidData`] for one that is too long.
-pub async fn serve_calls(stream: TcpStream, hello: RpcHello, service: Arc<dyn RpcService>) -> io::Result<()> {
-    let (read_half, mut write_half) = stream.into_split();
+pub async fn serve_calls(
+    stream: ControlStream,
+    hello: RpcHello,
+    service: Arc<dyn RpcService>,
+) -> io::Result<()> {
+    let (read_half, mut write_half) = tokio::io::split(stream);
     let (answers, answered) = mpsc::channel::<(u64, Vec<u8>)>(CALLS_SERVED_MAX);
     let writer = async {
         if let Err(error) = write_answers(&mut write_half, answered).await {
@@ -326,7 +349,7 @@ pub async fn serve_calls(stream: TcpStream, hello: RpcHello, service: Arc<dyn Rp
 }
 
 async fn read_calls(
-    read_half: OwnedReadHalf,
+    read_half: ReadHalf<ControlStream>,
     from: NodeId,
     service: Arc<dyn RpcService>,
     answers: mpsc::Sender<(u64, Vec<u8>)>,
@@ -353,7 +376,7 @@ async fn read_calls(
 }
 
 async fn write_answers(
-    out: &mut OwnedWriteHalf,
+    out: &mut WriteHalf<ControlStream>,
     mut answered: mpsc::Receiver<(u64, Vec<u8>)>,
 ) -> io::Result<()> {
     let mut bytes = Vec::new();
@@ -364,7 +387,7 @@ async fn write_answers(
         {
             put_frame(&mut bytes, number, &answer);
         }
-        out.write_all(&bytes).await?;
+        send(out, &bytes).await?;
         bytes.clear();
         bytes.shrink_to(64 * 1024);
     }

@@ -14,6 +14,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
 use super::log_limit::LogLimit;
+use crate::tls::SharedTls;
 
 /// A longer file is not a secret but a wrong path.
 const SECRET_BYTES_MAX: usize = 4096;
@@ -93,6 +94,7 @@ pub struct Guard {
     seed: [u8; 32],
     nonces: AtomicU64,
     pub(crate) log_limit: LogLimit,
+    pub(crate) tls: SharedTls,
 }
 
 impl Guard {
@@ -106,7 +108,12 @@ impl Guard {
             seed: crate::random::random_bytes(),
             nonces: AtomicU64::new(0),
             log_limit: LogLimit::default(),
+            tls: SharedTls::default(),
         }
+    }
+
+    pub(crate) fn with_tls(self, tls: SharedTls) -> Self {
+        Self { tls, ..self }
     }
 
     pub(crate) fn secret(&self) -> Option<&Secret> {

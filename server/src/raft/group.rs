@@ -35,7 +35,8 @@ use crate::config::{ClusterState, ConfigCommand, ConfigReply, apply};
 use crate::peer::addresses::AddressBook;
 use crate::peer::dial::Dialer;
 use crate::peer::rpc::{RpcError, RpcPool, RpcService};
-use crate::peer::secret::Secret;
+use crate::peer::secret::{Guard, Secret};
+use crate::tls::SharedTls;
 
 /// Answers the calls that the config group only carries: who asks, and what. The future may outlive the caller's
 /// patience.
@@ -55,12 +56,21 @@ pub struct GroupOptions {
     pub announce: Option<String>,
     /// The cluster secret.
     pub secret: Option<Secret>,
+    /// The node's certificates.
+    pub tls: SharedTls,
 }
 
 impl GroupOptions {
     /// The usual options.
     pub fn new(dir: impl Into<PathBuf>, me: NodeId) -> Self {
-        Self { dir: dir.into(), me, snapshot_every: 1_000, announce: None, secret: None }
+        Self {
+            dir: dir.into(),
+            me,
+            snapshot_every: 1_000,
+            announce: None,
+            secret: None,
+            tls: SharedTls::default(),
+        }
     }
 }
 
@@ -160,7 +170,8 @@ impl ConfigGroup {
         let disk_thread = Mutex::new(disk.take_thread());
         let commits = disk.commits.clone();
         let invitation = Arc::new(Invitation::new(disk.clone(), &loaded));
-        let secrecy = Secrecy::open(options.secret.clone(), disk.clone(), &loaded).await;
+        let guard = Guard::new(options.secret.clone()).with_tls(options.tls.clone());
+        let secrecy = Secrecy::open(guard, disk.clone(), &loaded).await;
         let secrecy = secrecy.map_err(|error| OpenError::Start(error.to_string()))?;
         let gate = Arc::new(Gate::new(me, loaded.vote.unwrap_or_default()));
         // With its own vote committed, the library would resume as the leader of that term, on a log that may be out of date.

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::disk::{Disk, Loaded, Op};
 use crate::config::ClusterState;
-use crate::peer::secret::{Guard, Secret, Shown};
+use crate::peer::secret::{Guard, Shown};
 
 /// See the module.
 pub(super) struct Secrecy {
@@ -21,8 +21,8 @@ pub(super) struct Secrecy {
 
 impl Secrecy {
     /// Only a node that took part in a cluster before it had the secret accepts peers without it.
-    pub(super) async fn open(secret: Option<Secret>, disk: Disk, loaded: &Loaded) -> io::Result<Self> {
-        let guard = Arc::new(Guard::new(secret));
+    pub(super) async fn open(guard: Guard, disk: Disk, loaded: &Loaded) -> io::Result<Self> {
+        let guard = Arc::new(guard);
         let mut this = Self { guard, disk, is_stored: loaded.is_secret_required };
         if this.guard.secret().is_some() && (this.is_stored || !loaded.has_taken_part()) {
             this.store(true).await?;

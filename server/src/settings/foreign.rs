@@ -130,7 +130,7 @@ impl ForeignSetting {
 const INT: u64 = i32::MAX as u64;
 const LONG: u64 = i64::MAX as u64;
 
-const NO_TLS: &str = "TLS is not supported";
+const ENCRYPTED_KEY: &str = "encrypted private keys are not supported: decrypt the key with openssl pkey";
 const BY_CLUSTER: &str = "the cluster places replicas itself: use cluster-admin";
 
 /// All of them, sorted by name.
@@ -160,7 +160,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("cluster-allow-reads-when-down", "no", YesNo),
     row("cluster-allow-replica-migration", "yes", YesNo),
     row("cluster-announce-human-nodename", "", Text),
-    row("cluster-announce-tls-port", "0", Integer(0, 65535)),
     row("cluster-config-file", "nodes.conf", Text).fixed(),
     row("cluster-link-sendbuf-limit", "0", Memory(0, LONG)),
     row("cluster-migration-barrier", "1", Integer(0, INT)),
@@ -241,26 +240,9 @@ pub const FOREIGN: &[ForeignSetting] = &[
     )
     .fixed(),
     row("syslog-ident", "redis", Text).fixed(),
-    row("tls-auth-clients", "yes", OneOf(&["no", "yes", "optional"])),
-    refused("tls-ca-cert-dir", "", NO_TLS),
-    refused("tls-ca-cert-file", "", NO_TLS),
-    refused("tls-cert-file", "", NO_TLS),
-    row("tls-ciphers", "", Text),
-    row("tls-ciphersuites", "", Text),
-    refused("tls-client-cert-file", "", NO_TLS),
-    refused("tls-client-key-file", "", NO_TLS),
-    refused("tls-client-key-file-pass", "", NO_TLS),
-    refused("tls-cluster", "no", NO_TLS),
-    refused("tls-dh-params-file", "", NO_TLS),
-    refused("tls-key-file", "", NO_TLS),
-    refused("tls-key-file-pass", "", NO_TLS),
-    refused("tls-port", "0", NO_TLS),
-    row("tls-prefer-server-ciphers", "no", YesNo),
-    row("tls-protocols", "", Text),
-    refused("tls-replication", "no", NO_TLS),
-    row("tls-session-cache-size", "20480", Integer(0, INT)),
-    row("tls-session-cache-timeout", "300", Integer(0, INT)),
-    row("tls-session-caching", "yes", YesNo),
+    refused("tls-client-key-file-pass", "", ENCRYPTED_KEY),
+    row("tls-dh-params-file", "", Text),
+    refused("tls-key-file-pass", "", ENCRYPTED_KEY),
 ];
 
 /// Names that settings had in older versions of Redis, and the present ones. Both mean the same setting.
@@ -350,8 +332,8 @@ mod tests {
     #[test]
     fn what_would_be_missed_is_refused_unless_it_is_off() {
         let read = |name, text| find(name).unwrap().read(text);
-        assert_eq!(read("TLS-PORT", "0"), Ok("0".into()));
-        assert_eq!(read("tls-port", "6380"), Err(NO_TLS.into()));
+        assert_eq!(read("TLS-KEY-FILE-PASS", ""), Ok("".into()));
+        assert_eq!(read("tls-key-file-pass", "secret"), Err(ENCRYPTED_KEY.into()));
         assert_eq!(read("hz", "900"), Ok("900".into()));
         assert_eq!(read("replicaof", "No One"), Ok("".into()));
         assert_eq!(read("replicaof", "10.0.0.1 6379"), Err(BY_CLUSTER.into()));

@@ -532,7 +532,7 @@ mod tests {
             ),
             (&["--port=1"], "argument '--port=1': write '--port 1'"),
             (&["-x"], "argument '-x': expected a setting such as '--port 6379' (see --help)"),
-            (&["--tls-port", "1"], "argument '--tls-port': TLS is not supported"),
+            (&["--loadmodule", "m.so"], "argument '--loadmodule': modules are not supported"),
             (&["--databases", "0"], "argument '--databases': argument must be between 1 and 16384 inclusive"),
         ] {
             assert_eq!(run(args).unwrap_err(), error);

@@ -13,6 +13,7 @@ mod percentiles;
 mod rewrite;
 mod spec;
 pub mod table;
+mod tls;
 mod users;
 mod values;
 mod words;
@@ -36,6 +37,7 @@ pub use percentiles::Percentiles;
 pub use rewrite::{RewriteError, rewrite_file};
 pub use spec::{Kind, SettingSpec};
 pub use table::TABLE;
+pub(crate) use tls::{AuthClients, TlsSettings};
 pub use words::{quote_word, split_words};
 
 /// All values in force. Cheap enough to clone for each `CONFIG SET`; readers share it behind an `Arc`.
@@ -181,6 +183,8 @@ pub struct Settings {
     pub client_output_buffer_limit: OutputLimits,
     /// Who may use `DEBUG`.
     pub enable_debug_command: DebugCommand,
+    /// The `tls-*` settings.
+    pub tls: TlsSettings,
     /// Redis' settings that have no effect here, where they were given: what `CONFIG GET` shows.
     pub foreign: BTreeMap<&'static str, String>,
     /// The file that was read, if any; what `CONFIG REWRITE` rewrites.
@@ -260,6 +264,7 @@ impl Default for Settings {
             client_query_buffer_limit: 0,
             enable_debug_command: DebugCommand::No,
             client_output_buffer_limit: OutputLimits::default(),
+            tls: TlsSettings::default(),
             foreign: BTreeMap::new(),
             config_file: None,
         };
@@ -302,9 +307,10 @@ impl Settings {
 
     /// Port that other nodes connect to, unless it is set the client port + 10000, or - 10000 where that is none; 0 where they cannot.
     pub fn peer_port(&self) -> u16 {
+        let client_port = self.client_port();
         match self.peer_port {
-            0 if self.port == 0 => 0,
-            0 => self.port.checked_add(PEER_PORT_OFFSET).unwrap_or_else(|| self.port - PEER_PORT_OFFSET),
+            0 if client_port == 0 => 0,
+            0 => client_port.checked_add(PEER_PORT_OFFSET).unwrap_or_else(|| client_port - PEER_PORT_OFFSET),
             port => port,
         }
     }
@@ -312,6 +318,7 @@ impl Settings {
     /// Client port that clients and nodes are told.
     pub fn announced_port(&self) -> u16 {
         match self.cluster_announce_port {
+            _ if self.is_tls_only() => self.announced_tls_port(),
             0 => self.port,
             port => port,
         }
@@ -378,12 +385,13 @@ impl Settings {
 
     /// Whether the node listens at the same ports and addresses.
     pub fn listens_as(&self, other: &Self) -> bool {
-        self.has_ports_of(other) && self.bind == other.bind
+        self.has_ports_of(other) && self.bind == other.bind && self.tls.port == other.tls.port
     }
 
     /// Whether clients and other nodes find the node at the same ports.
     pub fn has_ports_of(&self, other: &Self) -> bool {
-        (self.port, self.peer_port()) == (other.port, other.peer_port())
+        let ports = |settings: &Self| (settings.port, settings.client_port(), settings.peer_port());
+        ports(self) == ports(other)
     }
 
     /// Whether the node listens at an address, given as text.
@@ -395,13 +403,19 @@ impl Settings {
 
     /// Problems between settings that are each fine alone.
     pub(crate) fn check(&self) -> Result<(), String> {
-        if self.port == 0 {
+        if self.client_port() == 0 {
             return self.check_without_port();
+        }
+        if self.tls.port != 0 && [self.port, self.peer_port(), self.replica_port].contains(&self.tls.port) {
+            return Err(format!(
+                "tls-port {} is also the port, peer-port or replica-port: choose another",
+                self.tls.port
+            ));
         }
         if self.peer_port() == self.port {
             return Err(format!("peer-port {} is the client port too: choose another", self.port));
         }
-        if [self.port, self.peer_port()].contains(&self.replica_port) {
+        if [self.client_port(), self.peer_port()].contains(&self.replica_port) {
             return Err(format!(
                 "replica-port {} is the client port or the peer port too: choose another",
                 self.replica_port

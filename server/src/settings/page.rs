@@ -10,7 +10,7 @@ pub fn markdown() -> String {
          arguments, which win; `--include FILE` reads another file at its place among them. `CONFIG GET` shows them; `CONFIG SET` changes those marked *live* at run time, and\n\
          `CONFIG REWRITE` writes them back to the file. What does not parse, or is unknown, stops the start with one\n\
          line that says so. Settings of Redis that have no meaning here are accepted with one warning; those whose\n\
-         silent absence would be a danger (TLS, renamed commands, `replicaof`) are refused. They stand [below](#settings-of-redis-that-carousel-does-not-have).\n\n\
+         silent absence would be a danger (encrypted TLS keys, renamed commands, `replicaof`) are refused. They stand [below](#settings-of-redis-that-carousel-does-not-have).\n\n\
          | setting | default | unit | values | live | meaning |\n|---|---|---|---|---|---|\n",
     );
     for spec in TABLE {

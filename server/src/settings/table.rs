@@ -8,7 +8,7 @@ pub use super::spec::{Kind, SettingSpec};
 use super::values::{any, no_space, not_empty};
 use super::{
     AppendFsync, CrossSlot, DebugCommand, EndpointType, EvictionPolicy, LogLevel, Percentiles, Pinning,
-    PubSubDefault, RuntimeChoice, listen_address,
+    PubSubDefault, RuntimeChoice, listen_address, tls,
 };
 use crate::limits::{BULK_BYTES_MAX, BULK_BYTES_MIN, SHARDS_MAX};
 
@@ -72,7 +72,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(port, 0, u16::MAX),
         mutable: true,
-        doc: "TCP port for clients. 0: clients come by `unixsocket` alone, and other nodes not at all.",
+        doc: "TCP port for clients in plain text. 0: none, so the node needs `tls-port` or `unixsocket`.",
     },
     SettingSpec {
         name: "bind",
@@ -335,6 +335,23 @@ pub const TABLE: &[SettingSpec] = &[
         mutable: true,
         doc: "The password of `masteruser`.",
     },
+    tls::PORT,
+    tls::CERT_FILE,
+    tls::KEY_FILE,
+    tls::CLIENT_CERT_FILE,
+    tls::CLIENT_KEY_FILE,
+    tls::CA_CERT_FILE,
+    tls::CA_CERT_DIR,
+    tls::AUTH_CLIENTS,
+    tls::CLUSTER,
+    tls::REPLICATION,
+    tls::PROTOCOLS,
+    tls::CIPHERS,
+    tls::CIPHERSUITES,
+    tls::PREFER_SERVER_CIPHERS,
+    tls::SESSION_CACHING,
+    tls::SESSION_CACHE_SIZE,
+    tls::SESSION_CACHE_TIMEOUT,
     SettingSpec {
         name: "maxclients",
         default: "10000",
@@ -607,6 +624,7 @@ pub const TABLE: &[SettingSpec] = &[
         mutable: false,
         doc: "Client port that others are told, for a mapped port. 0 is `port`.",
     },
+    tls::ANNOUNCE_PORT,
     SettingSpec {
         name: "cluster-announce-bus-port",
         default: "0",

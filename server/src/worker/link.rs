@@ -23,6 +23,7 @@ use crate::limits::{PEER_OUT_BYTES_MAX, PEER_READ_BYTES};
 use crate::metrics::ShardMetrics;
 use crate::peer::dial::Dialer;
 use crate::peer::hello::ShardLinkHello;
+use crate::tls::{ShardStream, Socket};
 
 /// First pause after a failed dial, and after a lost link.
 const REDIAL_FIRST: Duration = Duration::from_millis(20);
@@ -137,23 +138,35 @@ pub fn give_dialer(shards: &[Sender<ToShard>], dialer: &Dialer) {
     }
 }
 
-/// A connection to the peer, and whether the peer has proved the secret.
+/// How a link is protected.
+#[derive(Clone, Copy)]
+struct Protection {
+    /// The peer has proved the secret.
+    is_proven: bool,
+    is_encrypted: bool,
+}
+
+/// A connection to the peer.
 async fn connect<R: Runtime>(
     handle: &ShardHandle,
     node: NodeId,
     shard: ShardId,
-) -> Option<(R::Stream, bool)> {
+) -> Option<(ShardStream<R::Stream>, Protection)> {
     let connection = handle.dialer.get()?.for_link(hello_to(handle, node, shard)?).await?;
-    let stream = R::adopt(connection.stream).ok()?;
+    let protection =
+        Protection { is_proven: connection.is_proven, is_encrypted: connection.stream.is_encrypted() };
+    let stream = connection.stream.adopt::<R>().ok()?;
     notice_silence(&stream).ok()?;
-    Some((stream, connection.is_proven))
+    Some((stream, protection))
 }
 
-/// Completes when the peer is no longer a member, or has not proved a secret that is now required.
-async fn until_forbidden<R: Runtime>(handle: &ShardHandle, node: NodeId, is_proven: bool) {
+/// Completes when the peer is no longer a member, or the link lacks a protection that is now required.
+async fn until_forbidden<R: Runtime>(handle: &ShardHandle, node: NodeId, protection: Protection) {
+    let Protection { is_proven, is_encrypted } = protection;
+    let lacks_tls = || !is_encrypted && handle.node.tls.load().is_between_nodes();
     let lacks_secret =
         || !is_proven && handle.dialer.get().is_some_and(|dialer| dialer.guard().is_required());
-    while !is_gone(handle, node) && !lacks_secret() {
+    while !is_gone(handle, node) && !lacks_secret() && !lacks_tls() {
         R::sleep(REVIEW_PAUSE).await;
     }
 }
@@ -182,7 +195,7 @@ async fn read_from(reader: &mut impl Reader, metrics: &ShardMetrics, mut take: i
 pub async fn lead<R: Runtime>(handle: Rc<ShardHandle>, peer: PeerIndex, node: NodeId, shard: ShardId) {
     let mut pause = REDIAL_FIRST;
     while !is_gone(&handle, node) {
-        if let Some((stream, is_proven)) = connect::<R>(&handle, node, shard).await {
+        if let Some((stream, protection)) = connect::<R>(&handle, node, shard).await {
             let (mut reader, mut writer) = stream.split();
             let out = Rc::new(LinkOut::default());
             handle.links_out.borrow_mut().insert(peer, out.clone());
@@ -197,7 +210,7 @@ pub async fn lead<R: Runtime>(handle: Rc<ShardHandle>, peer: PeerIndex, node: No
                     .is_ok()
             });
             let traffic = either(read, out.write_to(&mut writer, &handle.metrics));
-            either(traffic, until_forbidden::<R>(&handle, node, is_proven)).await;
+            either(traffic, until_forbidden::<R>(&handle, node, protection)).await;
             handle.links_out.borrow_mut().remove(&peer);
             handle.core.borrow_mut().link_down(peer);
             handle.touch();
@@ -212,18 +225,19 @@ pub async fn follow<R: Runtime>(
     handle: Rc<ShardHandle>,
     link: LinkId,
     hello: ShardLinkHello,
-    stream: std::net::TcpStream,
+    stream: Socket,
 ) {
     if !may_follow(&handle, &hello) {
         return;
     }
-    let Ok(stream) = R::adopt(stream) else { return };
+    // If both sides have a secret, the handshake has checked it.
+    let protection = Protection { is_proven: hello.has_secret, is_encrypted: stream.is_encrypted() };
+    let Ok(stream) = stream.adopt::<R>() else { return };
     if notice_silence(&stream).is_err() {
         return; // it is closed already
     }
     let (mut reader, mut writer) = stream.split();
-    // If both sides have a secret, the handshake has checked it.
-    let (from, is_proven) = (hello.from, hello.has_secret);
+    let from = hello.from;
     let inbound = Rc::new(LinkIn { dialler: hello, out: LinkOut::default() });
     for older in handle.links_in.borrow().values().filter(|older| replaces(&inbound.dialler, &older.dialler))
     {
@@ -237,7 +251,7 @@ pub async fn follow<R: Runtime>(
             result.inspect_err(|error| tracing::error!(%from, %error, "closing a peer link")).is_ok()
         });
         let traffic = either(read, inbound.out.write_to(&mut writer, &handle.metrics));
-        either(traffic, until_forbidden::<R>(&handle, from, is_proven)).await;
+        either(traffic, until_forbidden::<R>(&handle, from, protection)).await;
         handle.core.borrow_mut().inbound_down(link);
         handle.touch();
     }

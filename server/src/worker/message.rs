@@ -45,7 +45,7 @@ pub enum ToShard {
     /// A client was accepted.
     Client {
         /// Its socket, TCP or Unix.
-        stream: std::net::TcpStream,
+        stream: crate::tls::Socket,
         /// The client's address.
         addr: ClientAddr,
         /// The local address.
@@ -58,7 +58,7 @@ pub enum ToShard {
         /// Its hello.
         hello: ShardLinkHello,
         /// Its socket.
-        stream: std::net::TcpStream,
+        stream: crate::tls::Socket,
     },
     /// The agreed state has changed.
     Map {

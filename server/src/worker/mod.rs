@@ -143,7 +143,7 @@ pub struct ShardContext {
 
 /// A client's socket, on its way to the shard that serves it.
 pub(crate) struct Accepted {
-    pub(crate) stream: std::net::TcpStream,
+    pub(crate) stream: crate::tls::Socket,
     pub(crate) addr: ClientAddr,
     pub(crate) laddr: ClientAddr,
     pub(crate) place: ClientPlace,

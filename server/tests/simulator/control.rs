@@ -36,6 +36,7 @@ impl World {
             spec,
             lease_ms,
             replica_port: 0,
+            tls_port: 0,
             hostname: String::new(),
             repair_delay_ms,
             failed_shards,

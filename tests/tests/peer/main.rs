@@ -1,8 +1,9 @@
-//! The peer port of real nodes: the cluster secret, garbage, and the recovery of the config group.
+//! The peer port of real nodes: the cluster secret, TLS, garbage, and the recovery of the config group.
 
 mod garbage;
 mod recovery;
 mod secret;
+mod tls;
 
 use carousel_tests::Server;
 

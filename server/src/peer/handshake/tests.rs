@@ -30,7 +30,7 @@ type Outcome = Result<bool, Option<SecretMismatch>>;
 fn outcome(result: Result<bool, HandshakeError>) -> Outcome {
     result.map_err(|error| match error {
         HandshakeError::Secret(mismatch) => Some(mismatch),
-        HandshakeError::WrongNode(_) | HandshakeError::Io(_) => None,
+        HandshakeError::WrongNode(_) | HandshakeError::NeedsTls | HandshakeError::Io(_) => None,
     })
 }
 

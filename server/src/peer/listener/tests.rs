@@ -65,8 +65,10 @@ async fn server_at(address: &str) -> Server {
     let guard = Guard::new(Some(Secret::new(b"not required at first")));
     let echo = Arc::new(Echo { guard, let_go: Notify::new(), is_alone: AtomicBool::new(false) });
     let (sender, links) = mpsc::channel();
-    let handle =
-        listener.start(echo.clone(), Arc::new(move |hello, stream| sender.send((hello, stream)).unwrap()));
+    let handle = listener.start(
+        echo.clone(),
+        Arc::new(move |hello, stream: Socket| sender.send((hello, stream.into_tcp())).unwrap()),
+    );
     Server { address, echo, links, handle }
 }
 

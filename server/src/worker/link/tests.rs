@@ -137,7 +137,7 @@ impl Follower {
 
     fn dial(&self, hello: ShardLinkHello) -> TcpStream {
         let (ours, theirs) = socket_pair();
-        self.shard.send(ToShard::Link { hello, stream: theirs });
+        self.shard.send(ToShard::Link { hello, stream: theirs.into() });
         ours
     }
 

@@ -65,6 +65,9 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
         ConfigCommand::SetHostname { node, incarnation, hostname } => {
             set_hostname(state, *node, *incarnation, hostname)
         }
+        &ConfigCommand::SetTlsPort { node, incarnation, port } => {
+            update_health(state, node, incarnation, |_| {}).inspect(|_| state.set_tls_port(node, port))
+        }
         ConfigCommand::ChangeMembers { change, replaces, targets } => {
             membership::change_members(state, change, *replaces, targets)
         }

@@ -66,7 +66,9 @@ impl ClusterState {
         let is_named = |id: &NodeId| {
             let spec = &self.members[id].spec;
             let mut hosts = std::iter::once(&spec.host).chain(self.hostnames.get(id));
-            id.to_string() == name || hosts.any(|host| Some((host.as_str(), spec.port)) == address)
+            let ports = [spec.port, self.port_for_tls(*id)];
+            id.to_string() == name
+                || hosts.any(|host| ports.iter().any(|port| Some((host.as_str(), *port)) == address))
         };
         self.members.keys().copied().filter(is_named).min_by_key(|id| self.leaving.contains(id))
     }
@@ -163,6 +165,7 @@ pub(super) fn finish_removals(state: &mut ClusterState) {
         state.health.remove(&node);
         state.weights.remove(&node);
         state.hostnames.remove(&node);
+        state.tls_ports.remove(&node);
         state.removed.insert(node);
     }
 }

@@ -14,6 +14,7 @@ mod slot_table;
 mod state;
 #[cfg(test)]
 pub(crate) mod testing;
+mod tls_ports;
 mod users;
 mod version;
 

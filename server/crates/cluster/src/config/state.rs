@@ -66,6 +66,8 @@ pub struct ClusterState {
     pub users: Users,
     /// Unset while the cluster uses the oldest protocol; see [`Self::peer_version`].
     pub raised_peer_version: Option<u16>,
+    /// The TLS port of each member that has one. On a TLS-only member it equals [`MemberSpec::port`].
+    pub tls_ports: BTreeMap<NodeId, u16>,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -75,7 +77,7 @@ pub struct MemberSpec {
     pub id: NodeId,
     /// Host that clients and peers use.
     pub host: String,
-    /// Client port.
+    /// Client port: the plain one, unless it has only a TLS port.
     pub port: u16,
     /// Peer port.
     pub peer_port: u16,
@@ -325,6 +327,15 @@ pub enum ConfigCommand {
     RaisePeerVersion(u16),
     /// Changes the users. Replies [`ConfigReply::Applied`].
     ChangeUsers(UserChange),
+    /// A member publishes its TLS port. Refused if it has restarted since.
+    SetTlsPort {
+        /// The member.
+        node: NodeId,
+        /// Its process.
+        incarnation: Incarnation,
+        /// 0 for none.
+        port: u16,
+    },
 }
 
 /// What applying a command answers to its proposer.

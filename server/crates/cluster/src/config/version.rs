@@ -119,6 +119,7 @@ impl ConfigCommand {
             | Self::SetHashSeed(_)
             | Self::ChangeLibraries(_) => None,
             Self::ChangeUsers(_) => Some(Feature::Users),
+            Self::SetTlsPort { .. } => Some(Feature::TlsPorts),
             // Their proposer has asked every member for its version.
             Self::CreateVersioned { .. } | Self::RaisePeerVersion(_) => None,
         }

@@ -44,6 +44,8 @@ pub struct LocalNode {
     pub lease_ms: u32,
     /// Its `replica-port`.
     pub replica_port: u16,
+    /// The TLS port that it announces; 0 for none.
+    pub tls_port: u16,
     /// Its `cluster-announce-hostname`.
     pub hostname: String,
     /// Its `replica-repair-delay`; 0 for never.

@@ -27,7 +27,8 @@ impl Registration {
             (health.lease_ms, health.replica_port) == (local.lease_ms, local.replica_port)
         });
         let is_named = step.state.hostnames.get(&node).map_or("", String::as_str) == local.hostname;
-        if is_registered && is_announced && is_named
+        let lacks_tls_port = step.state.lacks_tls_port(node, local.tls_port);
+        if is_registered && is_announced && is_named && !lacks_tls_port
             || self.is_proposing
             || !step.has_reached(self.not_before_ns)
         {
@@ -35,6 +36,10 @@ impl Registration {
         }
         self.is_proposing = true;
         let incarnation = member.incarnation;
+        if is_registered && is_announced && lacks_tls_port {
+            let command = ConfigCommand::SetTlsPort { node, incarnation, port: local.tls_port };
+            return step.propose(Purpose::Registration, command);
+        }
         if is_registered && is_announced {
             let command = ConfigCommand::SetHostname { node, incarnation, hostname: local.hostname.clone() };
             return step.propose(Purpose::Registration, command);

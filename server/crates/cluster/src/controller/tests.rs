@@ -36,6 +36,7 @@ impl Rig {
             spec: spec(3, 1),
             lease_ms: 600,
             replica_port: 0,
+            tls_port: 0,
             hostname: String::new(),
             repair_delay_ms: 0,
             failed_shards: Vec::new(),

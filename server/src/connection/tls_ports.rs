@@ -1,0 +1,97 @@
+//! Names members by their TLS ports in what a TLS client is sent.
+//!
+//! A cluster knows a member that has both ports by the plain one, and so do the shards that write redirections. The
+//! connection translates the port, so that no request has to carry its client's transport.
+
+use std::ops::Range;
+
+use carousel_protocol::{NodeId, SlotId};
+
+use super::serve::Connection;
+use crate::config::{ClusterState, host_port};
+use crate::settings::EndpointType;
+
+impl Connection {
+    /// Translates the `MOVED` and `ASK` errors among the batch's replies.
+    pub(super) fn redirect_to_tls_ports(&mut self) {
+        let found = redirections(&self.batch.out);
+        if !found.is_empty() {
+            let (map, settings) = (self.handle.node.map(), self.handle.node.settings());
+            translate(&mut self.batch.out, found, &map.state, settings.cluster_preferred_endpoint_type);
+        }
+    }
+
+    /// Translates the members' addresses in the JSON reply to a `CAROUSEL` command.
+    pub(super) fn with_tls_addresses(&self, mut json: String) -> String {
+        let state = &self.handle.node.map().state;
+        for (id, member) in &state.members {
+            let (host, port, tls_port) = (&member.spec.host, member.spec.port, state.port_for_tls(*id));
+            if tls_port != port {
+                let [plain, tls] = [port, tls_port].map(|port| format!("\"{}\"", host_port(host, port)));
+                json = json.replace(&plain, &tls);
+            }
+        }
+        json
+    }
+}
+
+/// The lines of the redirections in complete replies, without their ends. Payloads are skipped, whatever they contain.
+fn redirections(replies: &[u8]) -> Vec<Range<usize>> {
+    let (mut found, mut at) = (Vec::new(), 0);
+    while let Some(len) = replies.get(at..).and_then(|rest| rest.iter().position(|byte| *byte == b'\r')) {
+        let line = &replies[at..at + len];
+        match line {
+            [b'$' | b'=' | b'!', digits @ ..] if digits != b"-1" => {
+                at += 2 + digits.iter().fold(0, |bytes, digit| 10 * bytes + usize::from(digit & 15));
+            }
+            [b'-', ..] if line.starts_with(b"-MOVED ") || line.starts_with(b"-ASK ") => {
+                found.push(at..at + len)
+            }
+            _ => {}
+        }
+        at += len + 2;
+    }
+    found
+}
+
+#[cold]
+fn translate(replies: &mut Vec<u8>, lines: Vec<Range<usize>>, state: &ClusterState, preferred: EndpointType) {
+    let (mut out, mut done) = (Vec::with_capacity(replies.len() + 4 * lines.len()), 0);
+    for line in lines {
+        let Ok(text) = std::str::from_utf8(&replies[line.clone()]) else { continue };
+        let Some((before_port, port)) = text.rsplit_once(':') else { continue };
+        let Some(node) = target(before_port, port, state, preferred) else { continue };
+        out.extend_from_slice(&replies[done..line.end - port.len()]);
+        out.extend_from_slice(state.port_for_tls(node).to_string().as_bytes());
+        done = line.end;
+    }
+    out.extend_from_slice(&replies[done..]);
+    *replies = out;
+}
+
+/// The member that `-MOVED slot host` and `port` name.
+fn target(before_port: &str, port: &str, state: &ClusterState, preferred: EndpointType) -> Option<NodeId> {
+    let mut words = before_port.splitn(3, ' ').skip(1);
+    let (slot, host, port) =
+        (SlotId::new(words.next()?.parse().ok()?)?, words.next()?, port.parse::<u16>().ok()?);
+    // Without hosts in redirections several members may fit, so the slot's own nodes come first.
+    let planned = state.plan.as_ref().and_then(|plan| plan.targets.run_of(slot));
+    let primaries = state.slots.run_of(slot).into_iter().chain(planned).map(|run| run.primary());
+    primaries.chain(state.members.keys().copied()).find(|node| {
+        let hostname = state.hostnames.get(node).map_or("", String::as_str);
+        let spec = state.members.get(node).map(|member| &member.spec);
+        spec.is_some_and(|spec| spec.port == port && preferred.endpoint(&spec.host, hostname) == host)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn redirections_are_found_at_any_depth_but_not_in_values() {
+        let replies = b"$-1\r\n$16\r\n\r\n-MOVED 1 a:1\r\n\r\n-MOVED 2 b:2\r\n*2\r\n-ERR no\r\n-ASK 3 c:3\r\n$0\r\n\r\n";
+        let found: Vec<_> = redirections(replies).into_iter().map(|line| &replies[line]).collect();
+        assert_eq!(found, [&b"-MOVED 2 b:2"[..], b"-ASK 3 c:3"]);
+    }
+}

@@ -382,6 +382,11 @@ impl Client {
         self.waiter.register(waker);
     }
 
+    /// Makes a blocked client check its permissions again.
+    pub(crate) fn wake(&self) {
+        self.waiter.wake();
+    }
+
     /// How many commands MULTI has queued, and how many bytes they take; `None` without MULTI.
     pub fn set_queued(&self, queued: Option<(usize, usize)>) {
         let count = queued.map_or(-1, |(count, _)| i32::try_from(count).unwrap_or(i32::MAX));

@@ -140,9 +140,8 @@ impl Connection {
             }
             Work::Block(block) => {
                 let (command, looked_ns) = (block.command.clone(), block.looked_ns);
-                let Waited::Reply(reply) =
-                    blocking::wait::<R>(&handle, &self.session.client, caller, block, input).await
-                else {
+                let waiting = blocking::wait::<R>(&handle, &self.session.client, caller, block, input);
+                let Waited::Reply(reply) = self.wait_while_permitted(&command, waiting).await else {
                     // Logs a warning if the client has sent too much meanwhile.
                     let _ = self.may_keep_input(input.early_bytes());
                     return ControlFlow::Break(());

@@ -189,6 +189,7 @@ impl NodeView {
                 if is_gone || serial == 0 && closes_default {
                     client.kill();
                 }
+                client.wake();
             }
             self.close_subscribers_without_access(&table, None);
         }

@@ -280,14 +280,17 @@ impl UserStore {
     }
 
     async fn follow_cluster(self: Arc<Self>) {
-        let mut states = self.group.state();
+        let (mut states, mut logged) = (self.group.state(), String::new());
         loop {
             states.mark_unchanged();
             let changing = self.changing.lock().await;
             let result = self.catch_up().await;
             drop(changing);
             if let Err(why) = result {
-                tracing::warn!("cannot store this node's users yet: {why}");
+                if why != logged {
+                    tracing::warn!("cannot store this node's users yet: {why}");
+                    logged = why;
+                }
                 sleep(RETRY_PAUSE).await;
             } else if states.changed().await.is_err() {
                 return;

@@ -1,0 +1,132 @@
+"""Users are stored once for the cluster, and `cluster-admin config` covers all nodes."""
+
+import json
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import harness
+import pytest
+import redis
+from harness import Raw
+from test_acl import OK, is_closed, loaded, login, start, user
+
+
+def users_of(node, name="default", password="any"):
+    with login(node, name, password) as raw:
+        return raw.call("ACL", "LIST")
+
+
+def cluster_admin(node, *arguments):
+    argv = [harness.BIN_DIR / "cluster-admin", "--node", node.address, *arguments]
+    return subprocess.run(argv, capture_output=True, text=True, timeout=60, check=False)
+
+
+def test_one_command_reaches_every_node(trio):
+    first, second, third = trio.nodes
+    user(first, "app", "+@all -@dangerous ~app:* &news").__exit__()
+    with redis.RedisCluster(harness.HOST, third.port, username="app", password="pw") as client:
+        for n in range(20):
+            assert client.set(f"app:{n}", n)
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                client.get(f"other:{n}")
+    with login(third, "app", "pw") as idle, login(first, "app", "pw") as subscriber, Raw(second.port) as admin:
+        assert idle.call("CAROUSEL", "STATUS").startswith(b"-NOPERM")
+        subscriber.call("SUBSCRIBE", "news")
+        assert admin.call("ACL", "SETUSER", "app", "resetchannels", "-ping") == OK
+        assert idle.call("PING").startswith(b"-NOPERM") and is_closed(subscriber)
+        assert admin.call("ACL", "DELUSER", "app") == b":1\r\n"
+        assert is_closed(idle)
+
+
+def test_a_command_that_is_sent_to_every_node_counts_once(trio):
+    user(trio.nodes[0], "repeated", "").__exit__()
+    for node in trio.nodes:
+        with Raw(node.port) as raw:
+            assert raw.call("ACL", "SETUSER", "repeated", "<pw", ">new", "(+get ~a)") == OK
+    assert all(users_of(node).count(b"(~a ") == 1 for node in trio.nodes)
+
+
+def test_changes_through_several_nodes_at_once_are_all_kept(trio):
+    def add_patterns(node):
+        with Raw(node.port) as raw:
+            return [raw.call("ACL", "SETUSER", "shared", f"~{node.port}:{n}") for n in range(5)]
+
+    with ThreadPoolExecutor(3) as pool:
+        assert list(pool.map(add_patterns, trio.nodes)) == [[OK] * 5] * 3
+    for node in trio.nodes:
+        with Raw(node.port) as raw:
+            assert raw.call("ACL", "GETUSER", "shared").count(b"~") == 15
+
+
+def test_config_covers_all_nodes_and_shows_differences(trio):
+    first, second, third = trio.nodes
+    assert harness.admin(first, "config", "set", "timeout", "500", "acllog-max-len", "7") == "set timeout, acllog-max-len on 3 nodes\n"
+    assert harness.admin(second, "config", "get", "timeout") == "timeout  500\n"
+    with Raw(third.port) as raw:
+        raw.call("CONFIG", "SET", "timeout", 600, "masterauth", "hunter2")
+    assert f"600 on {third.address}" in harness.admin(first, "config", "get", "timeout")
+    found = json.loads(harness.admin(first, "config", "get", "--diff", "--json"))["settings"]
+    assert found["timeout"] == [
+        {"value": "500", "nodes": sorted([first.address, second.address])},
+        {"value": "600", "nodes": [third.address]},
+    ]
+    assert "acllog-max-len" not in found and [one["value"] for one in found["masterauth"]] == ["", "(redacted)"]
+    for bad in (["set", "timeout", "soon"], ["set", "timeout", "1", "port"], ["get", "nope"]):
+        assert cluster_admin(first, "config", *bad).returncode == 1
+    third.kill()
+    assert cluster_admin(first, "config", "get", "timeout").returncode == 3
+    assert "nothing was changed" in cluster_admin(first, "config", "set", "timeout", "0").stderr
+    assert cluster_admin(first, "config", "get", "timeout").stdout == "timeout  500\n"
+    assert cluster_admin(first, "config", "set", "timeout", "0", "--force").stdout == "set timeout on 2 nodes\n"
+    third.start()
+
+
+@pytest.fixture
+def nodes():
+    with harness.Workspace() as path:
+        nodes = [harness.carousel(path, port) for port in harness.free_ports(4)]
+        yield nodes
+        for node in nodes:
+            if node.child:
+                node.kill()
+
+
+def test_founders_bring_their_users_and_later_nodes_take_the_clusters(nodes):
+    *founders, late = (node.start() for node in nodes)
+    user(founders[1], "admin", "+@all ~* &*").__exit__()
+    stranger, anonymous = user(late, "stranger", "+@all"), Raw(late.port)
+    harness.admin(founders[0], "create", *(node.address for node in founders))
+    with login(founders[2], "admin", "pw") as admin, stranger, anonymous:
+        for node in founders:
+            with Raw(node.port) as raw:
+                raw.call("CONFIG", "SET", "masteruser", "admin", "masterauth", "pw")
+        assert admin.call("ACL", "SETUSER", "default", "off") == OK
+        assert admin.call("CAROUSEL", "ADDNODE", late.address).startswith(b"$")
+        assert is_closed(stranger) and is_closed(anonymous)
+        expected = admin.call("ACL", "LIST")
+    assert b"stranger" not in expected and users_of(late, "admin", "pw") == expected
+    assert "user stranger on" in (late.directory / "users-not-merged").read_text()
+
+    # A node that is down misses a change, and gets it when it is back.
+    late.kill()
+    with login(founders[0], "admin", "pw") as admin:
+        assert admin.call("ACL", "SETUSER", "missed", "on") == OK
+        expected = admin.call("ACL", "LIST")
+    start(late)
+    harness.eventually("the node has the new user", lambda: users_of(late, "admin", "pw") == expected)
+
+    # A node enforces the users from its first moment, without the others.
+    for node in nodes:
+        harness.eventually("the copy is written", lambda node=node: b"missed" in (node.directory / "users").read_bytes())
+        node.kill()
+    with Raw(start(late).port) as raw:
+        assert raw.call("CONFIG", "GET", "port").startswith(b"-NOAUTH")
+    assert users_of(late, "admin", "pw") == expected
+
+    # A new line in one node's settings reaches all.
+    founders[0].argv += ["--user", "rescue", "on", ">pw", "+@all"]
+    for node in founders:
+        start(node)
+    harness.eventually("the line is applied", lambda: b"user missed" in users_of(late, "rescue", "pw"))
+    with login(late, "rescue", "pw") as raw:
+        assert loaded(raw).call("ACL", "DELUSER", "missed") == b":1\r\n"

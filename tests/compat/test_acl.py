@@ -3,9 +3,10 @@
 import hashlib
 import signal
 
-import harness
 import pytest
 import redis
+
+import harness
 from harness import Raw
 
 OK = b"+OK\r\n"
@@ -13,10 +14,15 @@ OK = b"+OK\r\n"
 WITHOUT_AUTH = {"auth", "hello", "quit", "reset"}
 
 
-def user(node, name, rules):
-    """Defines a user anew, and returns a connection of it."""
+def define(node, name, rules):
+    """Defines a user anew, with the password `pw`."""
     with Raw(node.port) as raw:
         assert raw.call("ACL", "SETUSER", name, "reset", "on", ">pw", *rules.split()) == OK
+
+
+def user(node, name, rules):
+    """A connection of a new user."""
+    define(node, name, rules)
     return login(node, name, "pw")
 
 
@@ -60,7 +66,7 @@ def lone(workspace):
 
 
 def command_table(node):
-    """Each command and subcommand: its name, a request with the right number of arguments, its flags and its first key."""
+    """Each command and subcommand: its name, a request of the right length, its flags and its first key."""
     with redis.Redis(harness.HOST, node.port, protocol=2, decode_responses=True) as client:
         client.response_callbacks.clear()
         rows = client.execute_command("COMMAND")
@@ -134,6 +140,30 @@ def test_a_function_runs_with_the_permissions_of_its_caller(node):
             assert b"No permissions to access a key" in raw.call("FCALL", "peek", 1, f"mine{n}", "theirs")
 
 
+def test_coordination_commands_are_checked_for_all_that_they_reach(node):
+    with user(node, "co", "+@all -del ~{a}own/* ~{a}one ~{a}x\\* %W~{a}drop/* %R~{a}seen/*") as raw:
+        for request, is_allowed in [
+            ("CO.GET {a}one", True),
+            ("CO.GET {a}one PREFIX", False),
+            ("CO.GET {a}x* PREFIX", False),
+            ("CO.GET {a}own/ PREFIX", True),
+            ("CO.GET {a}drop/ PREFIX", False),
+            ("CO.WATCH {a}one 0 COUNT 1 PREFIX", False),
+            ("CO.WATCH {a}seen/ 0 PREFIX", True),
+            ("CO.PUT {a}one VALUE sequential", True),
+            ("CO.PUT {a}one VALUE v SEQUENTIAL", False),
+            ("CO.PUT {a}seen/ VALUE v", False),
+            ("CO.EXEC {a}one IF {a}seen/1 VERSION 0 DO 3 SET {a}drop/1 v", True),
+            ("CO.EXEC {a}one IF {a}drop/1 VALUE v", False),
+            ("CO.EXEC {a}one DO 3 SET {a}own/1 v DO 2 GET {a}other", False),
+            ("CO.EXEC {a}one DO 2 DEL {a}one", False),
+            ("CO.EXEC {a}one DO 3 CO.GET {a}one PREFIX", False),
+            ("CO.EXEC {a}one DO 6 CO.EXEC {a}one DO 2 GET {a}other", False),
+        ]:
+            assert raw.call(*request.split()).startswith(b"-NOPERM") != is_allowed, request
+        assert raw.call("EXISTS", "{a}own/1") == b":0\r\n"
+
+
 def test_exec_checks_queued_commands_again(node):
     with user(node, "queuer", "+@all ~q*") as raw, Raw(node.port) as admin:
         raw.call("MULTI")
@@ -146,7 +176,11 @@ def test_exec_checks_queued_commands_again(node):
 
 
 def test_a_deleted_user_loses_its_connections(node):
-    with user(node, "gone", "+@all ~*") as idle, login(node, "gone", "pw") as blocked, login(node, "gone", "pw") as deleter:
+    with (
+        user(node, "gone", "+@all ~*") as idle,
+        login(node, "gone", "pw") as blocked,
+        login(node, "gone", "pw") as deleter,
+    ):
         blocked.socket.sendall(harness.encode(["BLPOP", "nothing", 0]))
         harness.eventually("a client blocks", lambda: b"cmd=blpop user=gone" in deleter.call("CLIENT", "LIST"))
         assert deleter.call("ACL", "DELUSER", "gone") == b":1\r\n"
@@ -169,7 +203,11 @@ def test_a_blocked_command_ends_when_its_permission_does(node):
 
 @pytest.mark.parametrize(("command", "name"), [("SUBSCRIBE", "b1"), ("SSUBSCRIBE", "b1"), ("PSUBSCRIBE", "b*")])
 def test_a_subscriber_that_loses_a_channel_is_disconnected(node, command, name):
-    with user(node, "listener", "+@all &a* &b*") as stays, login(node, "listener", "pw") as goes, Raw(node.port) as admin:
+    with (
+        user(node, "listener", "+@all &a* &b*") as stays,
+        login(node, "listener", "pw") as goes,
+        Raw(node.port) as admin,
+    ):
         stays.call("SUBSCRIBE", "a1")
         assert goes.call(command, name).startswith(b"*3")
         admin.call("ACL", "SETUSER", "listener", "resetchannels", "&a*")
@@ -268,7 +306,10 @@ def test_user_lines_apply_when_they_change(lone):
 
 
 def test_the_log_groups_entries_and_keeps_its_length(lone):
-    with user(lone.start(), "noisy", "+get") as raw, redis.Redis(harness.HOST, lone.port, decode_responses=True) as admin:
+    with (
+        user(lone.start(), "noisy", "+get") as raw,
+        redis.Redis(harness.HOST, lone.port, decode_responses=True) as admin,
+    ):
         admin.config_set("acllog-max-len", 3)
         for key in "abcdd":
             raw.call("GET", key)

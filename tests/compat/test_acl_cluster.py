@@ -4,11 +4,12 @@ import json
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
-import harness
 import pytest
 import redis
+
+import harness
 from harness import Raw
-from test_acl import OK, is_closed, loaded, login, start, user
+from test_acl import OK, define, is_closed, loaded, login, start, user
 
 
 def users_of(node, name="default", password="any"):
@@ -23,7 +24,7 @@ def cluster_admin(node, *arguments):
 
 def test_one_command_reaches_every_node(trio):
     first, second, third = trio.nodes
-    user(first, "app", "+@all -@dangerous ~app:* &news").__exit__()
+    define(first, "app", "+@all -@dangerous ~app:* &news")
     with redis.RedisCluster(harness.HOST, third.port, username="app", password="pw") as client:
         for n in range(20):
             assert client.set(f"app:{n}", n)
@@ -39,7 +40,7 @@ def test_one_command_reaches_every_node(trio):
 
 
 def test_a_command_that_is_sent_to_every_node_counts_once(trio):
-    user(trio.nodes[0], "repeated", "").__exit__()
+    define(trio.nodes[0], "repeated", "")
     for node in trio.nodes:
         with Raw(node.port) as raw:
             assert raw.call("ACL", "SETUSER", "repeated", "<pw", ">new", "(+get ~a)") == OK
@@ -60,7 +61,10 @@ def test_changes_through_several_nodes_at_once_are_all_kept(trio):
 
 def test_config_covers_all_nodes_and_shows_differences(trio):
     first, second, third = trio.nodes
-    assert harness.admin(first, "config", "set", "timeout", "500", "acllog-max-len", "7") == "set timeout, acllog-max-len on 3 nodes\n"
+    assert (
+        harness.admin(first, "config", "set", "timeout", "500", "acllog-max-len", "7")
+        == "set timeout, acllog-max-len on 3 nodes\n"
+    )
     assert harness.admin(second, "config", "get", "timeout") == "timeout  500\n"
     with Raw(third.port) as raw:
         raw.call("CONFIG", "SET", "timeout", 600, "masterauth", "hunter2")
@@ -93,7 +97,7 @@ def nodes():
 
 def test_founders_bring_their_users_and_later_nodes_take_the_clusters(nodes):
     *founders, late = (node.start() for node in nodes)
-    user(founders[1], "admin", "+@all ~* &*").__exit__()
+    define(founders[1], "admin", "+@all ~* &*")
     stranger, anonymous = user(late, "stranger", "+@all"), Raw(late.port)
     harness.admin(founders[0], "create", *(node.address for node in founders))
     with login(founders[2], "admin", "pw") as admin, stranger, anonymous:
@@ -117,7 +121,9 @@ def test_founders_bring_their_users_and_later_nodes_take_the_clusters(nodes):
 
     # A node enforces the users from its first moment, without the others.
     for node in nodes:
-        harness.eventually("the copy is written", lambda node=node: b"missed" in (node.directory / "users").read_bytes())
+        harness.eventually(
+            "the copy is written", lambda node=node: b"missed" in (node.directory / "users").read_bytes()
+        )
         node.kill()
     with Raw(start(late).port) as raw:
         assert raw.call("CONFIG", "GET", "port").startswith(b"-NOAUTH")

@@ -5,34 +5,38 @@ import random
 import re
 import shlex
 
-import harness
 import pytest
+
+import harness
 
 SEED = int(os.environ.get("ACL_SEED", "1"))
 USERS = int(os.environ.get("ACL_USERS", "100"))
 HASH = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b"
 
 PERMISSIONS = """
-    +@all -@all allcommands nocommands +@read -@read +@write -@write +@string +@LIST -@list +@hash +@set +@sortedset +@pubsub
-    -@dangerous +@admin +@keyspace +@fast -@slow +@stream +@scripting +@geo +@bitmap +@connection +@blocking +@hyperloglog
-    +get -get +SET -set +del +config -config +config|get -config|set +client|id +select|0 +select|1 -select +object|encoding
-    +xgroup -xgroup|create ~a* ~b ~[ab]? %R~a* %W~a* %R~b* %w~b* %RW~c* ~* allkeys resetkeys &a* &b &a? &* allchannels
-    resetchannels
-""".split()
-USER_RULES = f"on off nopass resetpass >secret >other #{HASH} <secret !{HASH} clearselectors reset skip-sanitize-payload".split()
-BAD_RULES = "+nope -@nope +config|nope +config|get|x -select|0 +select| %~a %X~a what (+get (on) #12 get".split()
+    +@all -@all allcommands nocommands +@read -@read +@write -@write +@string +@LIST -@list +@hash +@set +@sortedset
+    +@pubsub -@dangerous +@admin +@keyspace +@fast -@slow +@stream +@scripting +@geo +@bitmap +@connection
+    +@blocking +@hyperloglog +get -get +SET -set +del +config -config +config|get -config|set +client|id +select|0
+    +select|1 -select +object|encoding +xgroup -xgroup|create ~a* ~b ~[ab]? %R~a* %W~a* %R~b* %w~b* %RW~c* ~*
+    allkeys resetkeys &a* &b &a? &* allchannels resetchannels
+"""
+USER_RULES = (
+    f"on off nopass resetpass >secret >other #{HASH} <secret !{HASH} clearselectors reset skip-sanitize-payload"
+)
+BAD_RULES = "+nope -@nope +config|nope +config|get|x -select|0 +select| %~a %X~a what (+get (on) #12 get"
 
 #: K is a key, C a channel.
 REQUESTS = """
-    GET K; SET K v; SET K get; SET K v GET; MSET K 1 K 2; MGET K K; DEL K K; EXISTS K; STRLEN K; TYPE K; TTL K; EXPIRE K 1; INCR K;
-    APPEND K v; GETDEL K; GETEX K; SETNX K v; RENAME K K; COPY K K; DUMP K; RESTORE K 0 v; LPUSH K v; LPOP K; LLEN K; LREM K 0 v;
-    LMOVE K K LEFT LEFT; BLPOP K K 0; LMPOP 2 K K LEFT; HSET K f v; HGET K f; HDEL K f; SADD K m; SMOVE K K m; SINTERSTORE K K K;
-    ZADD K 1 m; ZUNIONSTORE K 2 K K; ZRANGESTORE K K 0 1; BITOP AND K K; BITFIELD K GET u8 0; BITFIELD K SET u8 0 1; PFADD K v;
-    PFCOUNT K; PFMERGE K K; XADD K * f v; XREAD STREAMS K K 0 0; XGROUP CREATE K g 0; XINFO STREAM K; GEORADIUS K 0 0 1 m STORE K;
-    SORT K STORE K; SORT_RO K; OBJECT ENCODING K; MEMORY USAGE K; MIGRATE h 1 K 0 1; EVAL x 1 K; EVAL_RO x 2 K K; WATCH K;
-    PUBLISH C m; SPUBLISH C m; SUBSCRIBE C C; SSUBSCRIBE C; PSUBSCRIBE C; UNSUBSCRIBE C; SELECT 0; SELECT 2; CONFIG GET x;
-    CONFIG SET x y; CLIENT ID; FLUSHALL; KEYS *; PING; AUTH x; MULTI; COMMAND; ACL WHOAMI
-""".split(";")
+    GET K; SET K v; SET K get; SET K v GET; MSET K 1 K 2; MGET K K; DEL K K; EXISTS K; STRLEN K; TYPE K; TTL K;
+    EXPIRE K 1; INCR K; APPEND K v; GETDEL K; GETEX K; SETNX K v; RENAME K K; COPY K K; DUMP K; RESTORE K 0 v; LPUSH
+    K v; LPOP K; LLEN K; LREM K 0 v; LMOVE K K LEFT LEFT; BLPOP K K 0; LMPOP 2 K K LEFT; HSET K f v; HGET K f; HDEL
+    K f; SADD K m; SMOVE K K m; SINTERSTORE K K K; ZADD K 1 m; ZUNIONSTORE K 2 K K; ZRANGESTORE K K 0 1; BITOP AND K
+    K; BITFIELD K GET u8 0; BITFIELD K SET u8 0 1; PFADD K v; PFCOUNT K; PFMERGE K K; XADD K * f v; XREAD STREAMS K
+    K 0 0; XGROUP CREATE K g 0; XINFO STREAM K; GEORADIUS K 0 0 1 m STORE K; SORT K STORE K; SORT_RO K; OBJECT
+    ENCODING K; MEMORY USAGE K; MIGRATE h 1 K 0 1; EVAL x 1 K; EVAL_RO x 2 K K; WATCH K; PUBLISH C m; SPUBLISH C m;
+    SUBSCRIBE C C; SSUBSCRIBE C; PSUBSCRIBE C; UNSUBSCRIBE C; SELECT 0; SELECT 2; CONFIG GET x; CONFIG SET x y;
+    CLIENT ID; FLUSHALL; KEYS *; PING; AUTH x; MULTI; COMMAND; ACL WHOAMI
+"""
 
 SESSION = """
     ACL SETUSER u on >pw ~a* %R~r* %W~w* &news.* +@all -flushall -config|set (+flushall)
@@ -137,13 +141,13 @@ def generated_rules(dice):
     for _ in range(dice.randint(1, 7)):
         chance = dice.random()
         if chance < 0.02:
-            rules.append(dice.choice(BAD_RULES))
+            rules.append(dice.choice(BAD_RULES.split()))
         elif chance < 0.15:
-            rules.append(dice.choice(USER_RULES))
+            rules.append(dice.choice(USER_RULES.split()))
         elif chance < 0.3:
-            rules.append(f"({' '.join(dice.choices(PERMISSIONS, k=dice.randint(0, 5)))})")
+            rules.append(f"({' '.join(dice.choices(PERMISSIONS.split(), k=dice.randint(0, 5)))})")
         else:
-            rules.append(dice.choice(PERMISSIONS))
+            rules.append(dice.choice(PERMISSIONS.split()))
     return rules
 
 
@@ -160,7 +164,9 @@ def test_generated_rules_allow_what_they_allow_in_redis(both):
             assert reply == without_secret(theirs.call("ACL", "SETUSER", "u", *rules)), history
             assert words_of(ours.call("ACL", "GETUSER", "u")) == words_of(theirs.call("ACL", "GETUSER", "u")), history
             outcomes.add(reply[:4])
-        requests = [[dice.choice(names.get(word, [word])) for word in request.split()] for request in REQUESTS]
+        requests = [
+            [dice.choice(names.get(word, [word])) for word in request.split()] for request in REQUESTS.split(";")
+        ]
         for raw in both:
             raw.socket.sendall(b"".join(harness.encode(["ACL", "DRYRUN", "u", *request]) for request in requests))
         for request in requests:

@@ -1,9 +1,11 @@
 //! Checks a command against a user's selectors.
 
 use carousel_commands::{Case, glob_match, looks_up_keys};
+use carousel_protocol::command_table::coordination::Batch;
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Flags};
 use carousel_protocol::resp::Argv;
 
+use super::coordination::{has_open_end, uses_prefix};
 use super::log::Reason;
 use super::selector::{READ, Selector, WRITE};
 use super::user::User;
@@ -65,12 +67,25 @@ impl User {
         let mut closest = (0, Denial::Command(spec.entry_for(argv)));
         for selector in &self.selectors {
             match selector.check(spec, argv) {
+                Ok(()) if spec.id == CommandId::CoExec => return self.check_batch(argv),
                 Ok(()) => return Ok(()),
                 Err(failure) if failure.0 > closest.0 => closest = failure,
                 Err(_) => {}
             }
         }
         Err(closest.1)
+    }
+
+    /// Checks the commands of a `CO.EXEC`. As in a script, each may use another selector. The handler refuses a batch that
+    /// does not parse.
+    fn check_batch<'a>(&self, argv: Argv<'a>) -> Result<(), Denial<'a>> {
+        Batch::parse(argv).into_iter().flat_map(|batch| batch.commands).try_for_each(|(spec, command)| {
+            match spec.id {
+                // Nobody may nest batches, and the recursion must be bounded.
+                CommandId::CoExec => Err(Denial::Command(spec.id.into())),
+                _ => self.check(spec, command),
+            }
+        })
     }
 
     /// Whether the user may keep a subscription.
@@ -118,6 +133,20 @@ impl Selector {
             }
             if !self.has_key(argv.get(at), access) {
                 return Err((at, Denial::Key(argv.get(at))));
+            }
+        }
+        if spec.id.is_coordination() {
+            let covers = |(pattern, granted): &(Vec<u8>, u8)| {
+                granted & access == access && has_open_end(pattern) && matches(pattern, argv.get(1))
+            };
+            if uses_prefix(spec.id, argv) && !self.keys.iter().any(covers) {
+                return Err((1, Denial::Key(argv.get(1))));
+            }
+            if spec.id == CommandId::CoExec
+                && let Ok(batch) = Batch::parse(argv)
+                && let Some((key, _)) = batch.conditions.iter().find(|(key, _)| !self.has_key(key, READ))
+            {
+                return Err((2, Denial::Key(key)));
             }
         }
         if matches!(spec.id, CommandId::Sort | CommandId::SortRo)

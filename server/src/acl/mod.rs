@@ -4,6 +4,7 @@
 //! commands of a client whose user has any restriction.
 
 mod check;
+mod coordination;
 pub(crate) mod file;
 mod log;
 mod selector;

@@ -1,5 +1,7 @@
 //! Requests that a connection awaits between two batches, because they need other shards or time.
 
+mod revocation;
+
 use std::ops::ControlFlow;
 use std::task::Context;
 

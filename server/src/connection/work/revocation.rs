@@ -5,10 +5,10 @@ use std::pin::pin;
 
 use carousel_shard::command::OwnedCommand;
 
-use super::blocking::Waited;
-use super::serve::Connection;
 use crate::acl::Context;
 use crate::clients::Unblock;
+use crate::connection::blocking::Waited;
+use crate::connection::serve::Connection;
 use crate::dispatch::plan::is_permitted;
 use crate::dispatch::reply_of;
 
@@ -30,7 +30,13 @@ impl Connection {
                     Some(account) if !is_permitted(Some(account), request.0, request.1) => {
                         // This fails if the client has just been served, or is not blocked yet.
                         if client.unblock(Unblock::Error) {
-                            error = Some(node.deny(account, request, Context::TopLevel, client.id, self.handle.now()));
+                            error = Some(node.deny(
+                                account,
+                                request,
+                                Context::TopLevel,
+                                client.id,
+                                self.handle.now(),
+                            ));
                         }
                     }
                     _ => checked = version,
@@ -40,7 +46,9 @@ impl Connection {
         })
         .await;
         match (waited, error) {
-            (Waited::Reply(_), Some(text)) => Waited::Reply(reply_of(self.session.version, |out| out.error(&text))),
+            (Waited::Reply(_), Some(text)) => {
+                Waited::Reply(reply_of(self.session.version, |out| out.error(&text)))
+            }
             (waited, _) => waited,
         }
     }

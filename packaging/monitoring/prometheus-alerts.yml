@@ -1,0 +1,106 @@
+# Alert rules for Carousel. They expect one scrape job per cluster, with a name that starts with "carousel". See docs/monitoring.md.
+groups:
+  - name: carousel
+    rules:
+      - alert: CarouselNodeDown
+        expr: up{job=~"carousel.*"} == 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped."
+          description: Restart the node with its data directory. If it runs, check admin-port and the scrape's password.
+
+      - alert: CarouselSlotsDown
+        expr: min by (job) (carousel_slots_down) > 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} slots of {{ $labels.job }} have no primary or no write quorum."
+          description: Run 'cluster-admin status' for the reason.
+
+      - alert: CarouselNoLease
+        expr: carousel_lease_remaining_seconds == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} gets no lease from the config group."
+          description: The node is cut off, or most voters are down. Without a majority of voters there is no failover.
+
+      - alert: CarouselPossibleDataLoss
+        expr: max by (job) (increase(carousel_data_loss_events_total[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Slots of {{ $labels.job }} were recovered from too few intact copies."
+          description: Acknowledged writes may be lost. 'cluster-admin status' gives the number of slots.
+
+      - alert: CarouselLogFailing
+        expr: redis_aof_last_write_status{job=~"carousel.*"} == 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its log, and refuses writes."
+          description: Check the free space and the health of its disk.
+
+      - alert: CarouselCheckpointFailing
+        expr: redis_rdb_last_bgsave_status{job=~"carousel.*"} == 0 or redis_aof_last_bgrewrite_status{job=~"carousel.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last checkpoint of {{ $labels.instance }} failed."
+          description: The node's log gives the reason. Check the free space of its disk.
+
+      - alert: CarouselSlotsUnderReplicated
+        expr: max by (job) (carousel_slots_under_replicated) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} slots of {{ $labels.job }} have too few reachable copies."
+          description: Restart or replace the missing nodes, or check the network between the nodes.
+
+      - alert: CarouselFailover
+        expr: max by (job) (increase(carousel_failovers_total[10m])) > 0
+        labels: {severity: info}
+        annotations:
+          summary: "A node of {{ $labels.job }} has failed over in the last 10 minutes."
+          description: The web console and the nodes' logs name the node.
+
+      - alert: CarouselReplicaLagging
+        expr: max by (job, replica) (carousel_replica_lag_seconds) > 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.replica }} is {{ $value | humanizeDuration }} behind its primaries."
+          description: Check its processor load, disk and network.
+
+      - alert: CarouselSlowCommits
+        expr: histogram_quantile(0.99, rate(carousel_commit_wait_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "1 % of the commits on {{ $labels.instance }} take {{ $value | humanizeDuration }} or more."
+          description: Check the disks of the node and its replicas, and the network between them.
+
+      - alert: CarouselMoveStuck
+        expr: max by (job) (carousel_move_slots_remaining > 0 and changes(carousel_move_slots_remaining[15m]) == 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "No slot of {{ $labels.job }} has moved for 20 minutes, and {{ $value }} remain."
+          description: Run 'cluster-admin status', and check for nodes that are down and for a low bandwidth limit.
+
+      - alert: CarouselMemoryNearlyFull
+        expr: >-
+          redis_memory_used_dataset_bytes / (carousel_memory_data_max_bytes > 0) > 0.9
+          and on (job, instance) redis_instance_info{maxmemory_policy="noeviction"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory for data."
+          description: At 100 % it refuses writes. Raise maxmemory or add a node.
+
+      - alert: CarouselRejectingClients
+        expr: increase(redis_rejected_connections_total{job=~"carousel.*"}[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused connections."
+          description: Check maxclients, the limit of open files and protected-mode.

@@ -20,6 +20,9 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 const SLOW_ENTRIES: usize = 10;
 const SLOW_CHARACTERS_MAX: usize = 200;
 
+/// Bytes that are shown of an argument that is not text.
+const BINARY_BYTES_MAX: usize = 8;
+
 /// What a node is doing.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Activity {
@@ -99,8 +102,19 @@ fn slow_command(entry: &SlowEntry) -> SlowCommand {
     SlowCommand {
         unix_s: entry.unix_s,
         micros: entry.micros,
-        command: shorten(&String::from_utf8_lossy(&entry.args.join(&b' '))),
+        command: shorten(&entry.args.iter().map(|arg| readable(arg)).collect::<Vec<_>>().join(" ")),
         client_address: entry.addr.clone(),
         client_name: shorten(&entry.name),
+    }
+}
+
+/// Text as it is, or else the first bytes with escapes.
+fn readable(arg: &[u8]) -> String {
+    match str::from_utf8(arg) {
+        Ok(text) if !text.contains(|c: char| c.is_control() && !c.is_whitespace()) => text.to_owned(),
+        _ => {
+            let (shown, rest) = arg.split_at(arg.len().min(BINARY_BYTES_MAX));
+            format!("\"{}{}\"", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
+        }
     }
 }

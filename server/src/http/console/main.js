@@ -1,10 +1,10 @@
 // Polls the node and redraws the page.
 
 import { drawLatency, drawRequests, record } from "./charts.js";
-import { fill, html } from "./dom.js";
+import { html } from "./dom.js";
 import { time } from "./format.js";
 import { describe, percentile99 } from "./model.js";
-import { drawPanels, drawVerdict } from "./panels.js";
+import { drawPanels, drawVerdict, showNotices } from "./panels.js";
 import { drawRing } from "./ring.js";
 
 /** @import {Overview} from "./model.js" */
@@ -49,7 +49,7 @@ function show(overview) {
 function showFailure(error) {
   const age = last ? ` The figures below are from ${time(last.atMs)}.` : "";
   drawVerdict({ label: "No connection", tone: "error" });
-  fill("notices", [html("li", "error", `${error instanceof Error ? error.message : error}${age}`)]);
+  showNotices([html("li", "error", `${error instanceof Error ? error.message : error}${age}`)]);
   if (last) document.body.className = "stale";
 }
 

@@ -7,7 +7,8 @@ import { receiver } from "./ring.js";
 
 /** @import {Cluster, Member, Overview, Verdict} from "./model.js" */
 
-const NOTICES_MAX = 4;
+const NOTICES_OPEN = 2;
+const REASONS_MAX = 20;
 const FLOWS_MAX = 6;
 const SLOW_MAX = 30;
 
@@ -35,8 +36,8 @@ export function drawPanels(overview, cluster) {
   const { status } = overview;
   drawVerdict(cluster.verdict);
   fill("source", [`seen from ${overview.address} · version ${overview.version}`]);
-  const quorums = status?.replicas ? `${status.replicas} per slot, a write needs ${status.write_quorum}` : "";
-  fill("quorums", [quorums && `Copies: ${quorums}`]);
+  const copies = Math.min(status?.replicas ?? 0, cluster.members.length);
+  fill("quorums", [status && copies > 1 ? `${copies} copies each; a write needs ${Math.min(status.write_quorum, copies)}` : ""]);
   drawNotices(overview, cluster);
   drawTotals(cluster);
   drawMoves(overview, cluster);
@@ -51,12 +52,24 @@ export function drawPanels(overview, cluster) {
  */
 function drawNotices({ status }, cluster) {
   const down = status?.slots_down ?? [];
-  const reasons = [...new Set(down.map(({ reason }) => reason))].slice(0, NOTICES_MAX).map((reason) => {
+  const reasons = [...new Set(down.map(({ reason }) => reason))].slice(0, REASONS_MAX).map((reason) => {
     const slots = sum(down, (range) => (range.reason === reason ? size(range) : 0));
     return html("li", "error", html("b", "", `${plural(slots, "slot")} down: `), `${reason}.`);
   });
   const tone = cluster.verdict.tone === "good" || cluster.verdict.tone === "busy" ? "busy" : "warning";
-  fill("notices", [...reasons, ...(status?.notes ?? []).map((note) => html("li", tone, note))]);
+  showNotices([...reasons, ...(status?.notes ?? []).map((note) => html("li", tone, note))]);
+}
+
+/**
+ * Shows the first notices, and folds the others away so that the ring stays in view.
+ * @param {Element[]} notices
+ */
+export function showNotices(notices) {
+  const more = notices.slice(NOTICES_OPEN);
+  fill("notices", notices.slice(0, NOTICES_OPEN));
+  fill("more-notices", more);
+  fill("more-count", [plural(more.length, "more notice")]);
+  byId("more").hidden = more.length === 0;
 }
 
 /** @param {Cluster} cluster */
@@ -159,6 +172,7 @@ function drawSlowLog({ sorted }) {
       const client = client_name ? `${client_name} (${client_address})` : client_address;
       const origin = html("small", "muted", swatch(member.colour, member.address), client && ` from ${client}`);
       const what = html("span", "", html("code", "", command), origin);
+      what.title = command;
       return html("li", "", html("time", "", time(unix_s * 1000)), what, html("b", "", duration(micros * 1000)));
     });
   fill("slow", rows.length > 0 ? rows : [html("li", "muted", "No slow commands.")]);

@@ -37,7 +37,7 @@ function point(slot, radius) {
  * @param {string} className
  */
 function arcs(spans, radius, className) {
-  const parts = spans.map(({ first, last }) => {
+  const parts = merged(spans).map(({ first, last }) => {
     const gap = last - first > 8 * GAP && last - first < SLOTS - 1 ? GAP : 0;
     const [from, to] = [first + gap, last + 1 - gap];
     const [a, b, c] = [point(from, radius), point((from + to) / 2, radius), point(to, radius)];
@@ -45,6 +45,21 @@ function arcs(spans, radius, className) {
     return `M${a.x} ${a.y}${arc} ${b.x} ${b.y}${arc} ${c.x} ${c.y}`;
   });
   return svg("path", { d: parts.join(""), class: className });
+}
+
+/**
+ * Joins the spans that touch.
+ * @param {Span[]} spans in order
+ */
+function merged(spans) {
+  /** @type {Span[]} */
+  const joined = [];
+  for (const { first, last } of spans) {
+    const previous = joined.at(-1);
+    if (previous?.last === first - 1) previous.last = last;
+    else joined.push({ first, last });
+  }
+  return joined;
 }
 
 /**
@@ -57,12 +72,7 @@ function arcs(spans, radius, className) {
 function band(cluster, radius, className, nodeOf) {
   /** @type {Span[][]} */
   const spans = cluster.members.map(() => []);
-  for (const range of cluster.ranges) {
-    const own = spans[nodeOf(range) ?? -1];
-    const previous = own?.at(-1);
-    if (previous?.last === range.first - 1) previous.last = range.last;
-    else own?.push({ first: range.first, last: range.last });
-  }
+  for (const range of cluster.ranges) spans[nodeOf(range) ?? -1]?.push(range);
   return cluster.members.flatMap(({ colour, health }, node) => {
     const classes = `${className} ${colour}${health.tone === "error" ? " lost" : ""}`;
     return spans[node].length > 0 ? [arcs(spans[node], radius, classes)] : [];
@@ -91,7 +101,7 @@ export function drawRing(cluster) {
     ...band(cluster, PRIMARY, "primary", (range) => range.nodes[0]),
     ...REPLICAS.flatMap((radius, index) => band(cluster, radius, "replica", (range) => range.nodes[index + 1])),
     ...band(cluster, TARGET, "target", receiver),
-    ...(isWhole ? [] : [arcs(cluster.down, PRIMARY, "down")]),
+    ...(isWhole ? [] : ["blank", "down"].map((className) => arcs(cluster.down, PRIMARY, className))),
     ...labels,
     svg("text", { class: isWhole ? "figure" : "figure error", y: -8 }, count(isWhole ? SLOTS : cluster.slotsDown)),
     svg("text", { class: "unit", y: 22 }, isWhole ? "slots served" : "slots down"),

@@ -11,6 +11,9 @@ use carousel_protocol::PEER_PORT_OFFSET;
 const FIRST: u16 = 11_000;
 const COUNT: u16 = 10_000;
 
+/// A playground has the web consoles of its nodes this far above their client ports.
+const CONSOLE_OFFSET: u16 = 400;
+
 /// A client port that is free on 127.0.0.1 together with its peer port, and that no other test of this process gets.
 ///
 /// Taken at random, so that test processes that run side by side do not meet.
@@ -23,15 +26,16 @@ pub fn free_port() -> u16 {
 /// # Panics
 /// If they do not fit.
 pub fn free_ports(count: u16) -> u16 {
-    assert!(count < COUNT, "fewer than there are");
+    assert!(count < COUNT - CONSOLE_OFFSET, "fewer than there are");
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut given = GIVEN.lock().expect("nothing panics while it is held");
-    let any = || FIRST + (RandomState::new().hash_one(0) % u64::from(COUNT - count)) as u16;
+    let any = || FIRST + (RandomState::new().hash_one(0) % u64::from(COUNT - CONSOLE_OFFSET - count)) as u16;
     let is_good = |port: u16| !given.contains(&port) && is_free(port) && is_free(port + PEER_PORT_OFFSET);
+    let with_consoles = |first: u16| (first..first + count).flat_map(|port| [port, port + CONSOLE_OFFSET]);
     let first = std::iter::repeat_with(any)
-        .find(|first| (*first..first + count).all(is_good))
+        .find(|first| with_consoles(*first).all(is_good))
         .expect("the iterator has no end");
-    given.extend(first..first + count);
+    given.extend(with_consoles(first));
     first
 }
 

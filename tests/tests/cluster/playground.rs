@@ -5,7 +5,8 @@ use std::process::Stdio;
 use carousel_tests::cluster::{Said, run_admin};
 use carousel_tests::{Raw, binary, bulk, eventually, free_ports, within};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
 struct Playground {
@@ -85,7 +86,15 @@ async fn the_tour_through_a_playground_works() {
     assert_eq!(status.nodes.iter().map(|node| node.primaries).collect::<Vec<_>>(), [4_096; 4]);
     playground.admin("load --verify --keys 3000").await;
 
-    playground.stop().await;
+    let console = port + 400;
+    let mut stream = TcpStream::connect(("127.0.0.1", console)).await.expect("the console listens");
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.expect("it reads");
+    let mut page = String::new();
+    within("the console's page", stream.read_to_string(&mut page)).await.expect("text");
+    assert!(page.contains("<title>Carousel</title>"), "{page}");
+
+    let printed = playground.stop().await;
+    assert!(printed.contains(&format!("web console: http://127.0.0.1:{console}/")), "{printed}");
     for port in port..port + 4 {
         assert!(Raw::connect(port).await.is_err(), "port {port} is free again");
     }

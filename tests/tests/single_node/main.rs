@@ -9,6 +9,7 @@ mod fred;
 mod greedy;
 mod groups;
 mod health;
+mod http;
 mod keyspace;
 mod listening;
 mod load;

@@ -1,0 +1,100 @@
+"""The web console in headless Chromium. With CONSOLE_SCREENSHOTS set to a directory, the tests leave pictures there."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+import harness
+import monitoring
+from harness import eventually
+
+pytestmark = pytest.mark.long
+
+MARKUP = "<script>window.ran=1</script><img/src=x/onerror=window.ran=1>"
+SCREENS = {"phone": (360, 740), "desktop": (1280, 900)}
+
+
+@pytest.fixture
+def browser():
+    monitoring.install("chromium", "chromedriver")
+    with harness.Workspace() as path, monitoring.Browser(path) as browser:
+        browser.emulate(*SCREENS["desktop"], "light")
+        yield browser
+
+
+def look(browser, moment):
+    """The page must fit each screen, and must have had no errors."""
+    for screen, (width, height) in SCREENS.items():
+        for scheme in ("dark", "light"):
+            browser.emulate(width, height, scheme)
+            if directory := os.environ.get("CONSOLE_SCREENSHOTS"):
+                browser.screenshot(Path(directory) / f"{moment}-{screen}-{scheme}.png")
+            assert browser.evaluate("document.documentElement.scrollWidth") <= width
+    assert browser.problems() == []
+
+
+def test_the_console_follows_a_rebalance_and_a_failover(browser):
+    with monitoring.cluster_of(3) as cluster:
+        first = cluster.nodes[0]
+        monitoring.start_load(cluster, keys=20_000)
+        browser.open(f"http://{first.admin_address}/")
+        browser.await_text("#verdict", "Healthy")
+        browser.await_text("#totals", "Keys20K")
+        assert len(browser.texts("#ring .primary")) == 3 and len(browser.texts("#ring .replica")) >= 3
+        browser.await_text("#latency .commit b", "s")
+        rates = '#nodes [data-label="Requests/s"]'
+        eventually("each node has requests", lambda: sum(rate[0] in "123456789" for rate in browser.texts(rates)) == 3)
+
+        added = cluster.add()
+        harness.admin(first, "rebalance", "--max-bandwidth", "16kb")
+        browser.await_text("#moves", f"→{added.address}")
+        browser.await_text("#verdict", "Moving slots")
+        assert browser.texts("#ring .target")
+        look(browser, "rebalance")
+        with harness.Raw(first.port) as raw:
+            raw.call("CAROUSEL", "BANDWIDTH", 0)
+        browser.await_text("#events", "is done")
+        browser.await_text("#moves", "No slots are moving")
+        slots = '#nodes [data-label="Primary slots"]'
+        eventually("equal shares", lambda: browser.texts(slots) == ["4,096"] * 4)
+
+        lost = cluster.nodes[1]
+        lost.kill()
+        browser.await_text("#events", f"slots of {lost.address} are now served by")
+        browser.await_text("#verdict", "1 node down")
+        browser.await_text("#nodes tr:has(.badge.error)", lost.address)
+        assert len(browser.texts("#ring .primary")) == 3
+        look(browser, "failover")
+
+        cluster.nodes[2].kill()
+        browser.await_text("#verdict", "slots down")
+        assert browser.texts("#ring .down") and browser.texts("#notices .error")
+        look(browser, "outage")
+
+        first.child.send_signal(signal.SIGSTOP)
+        browser.await_text("#verdict", "No connection")
+        first.child.send_signal(signal.SIGCONT)
+        browser.await_text("#verdict", "slots down")
+
+
+def test_names_stay_text_and_passwords_stay_hidden(browser):
+    with harness.Workspace() as path:
+        node = monitoring.with_admin_port(path).start()
+        try:
+            with harness.Raw(node.port) as raw:
+                raw.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+                raw.call("CONFIG", "SET", "requirepass", "sesame")
+                raw.call("AUTH", "sesame")
+                assert raw.call("CLIENT", "SETNAME", MARKUP) == b"+OK\r\n"
+                raw.call("SET", MARKUP, b"\xff" + b"x" * 1000)
+            browser.open(f"http://default:sesame@{node.admin_address}/")
+            browser.await_text("#slow code", f'SET {MARKUP} "\\xffxxxxxxx..."')
+            browser.await_text("#slow small", f"from {MARKUP}")
+            browser.await_text("#slow code", "requirepass (redacted)")
+            assert browser.texts("main script, main img") == [] and browser.evaluate("window.ran") is None
+            assert "sesame" not in browser.evaluate("document.documentElement.outerHTML")
+            look(browser, "lone")
+        finally:
+            node.kill()

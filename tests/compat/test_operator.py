@@ -364,7 +364,7 @@ def test_without_a_port_there_must_be_a_socket_and_no_cluster(tmp_path):
     node.stop()
     node.argv = [*usual, "--port", "0", "--unixsocket", str(tmp_path / "c.sock")]
     status, said = node.refuses_to_start()
-    assert status != 0 and "this node is a member of a cluster, whose nodes and clients must reach it: set port" in said
+    assert status != 0 and "a member of a cluster needs a TCP port. Set port" in said
     node.argv = usual
     node.start()
     node.stop()

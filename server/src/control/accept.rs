@@ -115,7 +115,7 @@ pub(super) async fn accept_clients(
             },
             Err(error) => {
                 if warned.is_none_or(|at| at.elapsed() > WARN_PAUSE) {
-                    tracing::warn!(%error, "a client could not be accepted");
+                    tracing::warn!(%error, "cannot accept a client");
                     warned = Some(Instant::now());
                 }
                 if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) {

@@ -94,7 +94,7 @@ impl Control {
         tokio::spawn(async move {
             this.hand_over_for_stop().await;
             if let Err(error) = this.save_and_stop(None, false).await {
-                tracing::error!("{error} The node goes on; SHUTDOWN NOSAVE stops it nevertheless");
+                tracing::error!("{error} The node keeps running. Use SHUTDOWN NOSAVE to stop it anyway");
             }
         });
     }

@@ -99,12 +99,11 @@ impl Control {
                 let own = self.group.state().borrow().cluster_id;
                 if own.is_some_and(|own| own.to_string() == *cluster) {
                     return Err(format!(
-                        "ERR {address} is a member of cluster {cluster} already, which is this one: 'rebalance' gives it its part"
+                        "ERR {address} is a member of cluster {cluster} already, which is this one. Run 'rebalance' to give it slots"
                     ));
                 }
                 return Err(format!(
-                    "ERR {address} is a member of cluster {cluster} already; a node joins only one: start it with an \
-                     empty data directory"
+                    "ERR {address} is a member of cluster {cluster} already. To add it here, restart it with an empty data directory"
                 ));
             }
             check_newcomer(&self.group.state().borrow(), &address, &probed)?;
@@ -182,10 +181,8 @@ impl Control {
         }
         if outcome.is_ok() && begun.elapsed() + PROPOSE_TIMEOUT >= RESERVATION {
             // This process stood still.
-            outcome = Err(
-                "ERR it took too long to begin: the nodes that are to join are on their own again. Try again"
-                    .into(),
-            );
+            outcome =
+                Err("ERR the reservation of the new nodes expired before they joined. Try again".into());
         }
         if outcome.is_err() {
             self.release_newcomers(newcomers).await;
@@ -322,8 +319,8 @@ impl Control {
             }
             if Instant::now() >= deadline {
                 return Err(format!(
-                    "ERR {address} is a member now but does not follow the config group yet: see that the other nodes reach its peer \
-                     port, and repeat this if 'status' still shows it as unreachable"
+                    "ERR {address} is a member now but does not follow the config group yet. Check that the other nodes reach \
+                     its peer port, and repeat this if 'status' still shows it as unreachable"
                 ));
             }
             tokio::time::sleep(JOIN_POLL).await;

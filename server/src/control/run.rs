@@ -159,8 +159,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     let was_member = has_begun || found.holds_copies || found.dir().was_members();
     found.was_joining = group.is_invited();
     if was_member && view.settings().client_port() == 0 {
-        let reason =
-            "this node is a member of a cluster, whose nodes and clients must reach it: set port".into();
+        let reason = "a member of a cluster needs a TCP port. Set port".into();
         return Err(SettingsError { place: "settings".into(), reason }.into());
     }
     let functions = FunctionStore::open(me, view.clone(), group.clone(), was_member).await?;
@@ -169,8 +168,8 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         if !has_begun {
             group.follow_again().await?;
             tracing::warn!(
-                "this node is a member of a cluster and has forgotten which: it waits for the other nodes, which fill it again. To \
-                 begin a new node instead, stop this one and empty its data directory"
+                "this member has lost its cluster configuration, and waits for the other nodes to restore it. To start a new \
+                 node instead, stop this one and empty its data directory"
             );
         }
         // Nobody is served, and nothing dropped, until the state names this process.

@@ -129,7 +129,11 @@ async fn a_member_whose_directory_is_lost_is_filled_again_where_its_identity_was
         let mut client = cluster.nodes[1].client().await;
         let refused = redis::cmd("SET").arg("key").arg("stray").exec_async(&mut client).await.unwrap_err();
         assert_eq!(refused.code(), Some("CLUSTERDOWN"), "{refused}");
-        assert!(cluster.nodes[1].log().contains("has forgotten which: it waits for the other nodes"));
+        assert!(
+            cluster.nodes[1]
+                .log()
+                .contains("has lost its cluster configuration, and waits for the other nodes")
+        );
         assert!(carousel_tests::cluster::status_at(&cluster.nodes[1]).await.waits);
         cluster.nodes[1].kill();
     }

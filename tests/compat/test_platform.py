@@ -7,8 +7,9 @@ import subprocess
 import uuid
 from pathlib import Path
 
-import harness
 import pytest
+
+import harness
 
 MIB = 1 << 20
 NO_URING = "CAROUSEL_NO_URING" in os.environ

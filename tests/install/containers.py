@@ -101,6 +101,11 @@ class Kubernetes:
         return True
 
 
+def has_members(admin, count):
+    reply = subprocess.run([*admin, "cli", "SCARD", "networks"], capture_output=True, text=True, timeout=30)
+    return reply.stdout == f"{count}\n"
+
+
 def start(deployment, n, address, root):
     def local(text):
         return re.sub(r"(^| )(/data|/etc/|/run/)", rf"\1{root}\2", text).replace("0.0.0.0", address)
@@ -126,9 +131,11 @@ def check(deployment, directory, hosts, networks):
         for n, address in enumerate(addresses):
             eventually(f"node {n} is ready", lambda n=n, address=address: deployment.is_ready(n, address))
         eventually("the cluster is healthy", lambda: succeeds(*admin, "status"))
-        members = {node["address"] for node in json.loads(run(*admin, "status", "--json"))["nodes"]}
+        members = {node["address"] for node in json.loads(run(*admin, "cli", "CAROUSEL", "STATUS"))["nodes"]}
         assert members == {f"{deployment.names(n)[0]}:6379" for n in range(NODES)}, members
-        assert run(*admin, "cli", "INCR", "starts") == f"{generation + 1}\n"
+        # Slots are still being handed back after a restart, so a request may have to be repeated.
+        eventually("a write succeeds", lambda network=network: succeeds(*admin, "cli", "SADD", "networks", network))
+        eventually("all writes are there", lambda count=generation + 1: has_members(admin, count))
         for node in nodes:
             node.terminate()
         assert [node.wait(timeout=60) for node in nodes] == [0] * NODES

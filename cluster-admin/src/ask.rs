@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use carousel_client::{Address, ConnectOptions, Connection, Reply};
+use carousel_client::{Address, ClusterClient, ConnectOptions, Connection, Options, Reply};
 use serde::de::DeserializeOwned;
 
 /// The node that the user named, and what it takes to talk to it.
@@ -32,6 +32,18 @@ impl Target {
     /// One line with the address, the fault and what to try.
     pub async fn connect(&self) -> Result<Connection> {
         self.connect_with(&self.connect_options()).await
+    }
+
+    /// A client for the node's whole cluster.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub async fn cluster_client(&self) -> Result<ClusterClient> {
+        // Its errors say what to try.
+        self.connect().await?;
+        let options =
+            Options { connect: self.connect_options(), connections_per_node: 1, ..Options::default() };
+        Ok(ClusterClient::connect(vec![self.node.clone()], options).await?)
     }
 
     /// Connects with options that began as [`Self::connect_options`].

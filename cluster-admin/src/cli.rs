@@ -8,12 +8,14 @@ use crate::bandwidth::Rate;
 use crate::config::ConfigArgs;
 use crate::copies::{self, ReadQuorum};
 use crate::load::LoadArgs;
+use crate::lock::LockArgs;
 use crate::manual::{CompletionsArgs, ManPagesArgs};
 use crate::membership::{AddNodeArgs, CreateArgs, RemoveNodeArgs};
 use crate::node_name::NodeName;
 use crate::playground::PlaygroundArgs;
 use crate::prompt::PromptArgs;
 use crate::rebalance::{MigrateArgs, RebalanceArgs, SetWeightArgs};
+use crate::watch::WatchArgs;
 
 const AFTER_HELP: &str = "\
 Start here:
@@ -28,7 +30,8 @@ Exit codes:
   1  the command failed, or `cli` got an error reply
   2  the command line is invalid
   3  the command found a problem: slots or nodes are down (status), a check failed (check),
-     or requests failed or returned wrong values (load)";
+     or requests failed or returned wrong values (load)
+`lock` passes on the exit code of its command; see `lock --help`.";
 
 /// Carousel's operators' command line.
 #[derive(Debug, Parser)]
@@ -224,6 +227,12 @@ Exits with 3 if it finds a problem.")]
 
     /// Send commands to a node, from the arguments, a file or a prompt
     Cli(PromptArgs),
+
+    /// Run a command while holding a lock, and stop it if the lock is lost
+    Lock(LockArgs),
+
+    /// Print the changes of a key, a lock or a prefix as they happen
+    Watch(WatchArgs),
 
     /// Print a shell completion script
     Completions(CompletionsArgs),

@@ -15,6 +15,7 @@ mod failover;
 mod follow;
 mod human;
 mod load;
+mod lock;
 mod manual;
 mod membership;
 mod moves;
@@ -28,6 +29,7 @@ mod recover_config;
 mod ring;
 mod status;
 mod wait;
+mod watch;
 
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
@@ -47,6 +49,8 @@ pub enum Verdict {
     Bad,
     /// A node refused a command of the user's, in words that were shown: exit code 1.
     Refused,
+    /// `lock` ends with this exit code, usually that of its command.
+    Exit(u8),
 }
 
 /// What goes to standard output.
@@ -107,6 +111,7 @@ fn main() -> ExitCode {
         Ok(Verdict::Good) => ExitCode::SUCCESS,
         Ok(Verdict::Bad) => ExitCode::from(3),
         Ok(Verdict::Refused) => ExitCode::FAILURE,
+        Ok(Verdict::Exit(code)) => ExitCode::from(code),
         Err(error) => failed(&error),
     }
 }
@@ -132,6 +137,8 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Playground(args) => playground::run(args).await,
         Command::Load(args) => load::run(&target, args).await,
         Command::Cli(args) => prompt::run(target, args).await,
+        Command::Lock(args) => lock::run(&target, &args).await,
+        Command::Watch(args) => watch::run(&target, &args).await,
         Command::Completions(args) => Ok(manual::completions(&args)),
         Command::ManPages(args) => manual::man_pages(&args),
     }

@@ -26,7 +26,7 @@ fn help_names_every_command_and_exit_code() {
     assert_eq!((output.status.code(), err.as_str()), (Some(0), ""));
     for part in
         "create,add-node,remove-node,set-weight,rebalance,migrate,quorum,failover,recover-config,status,ring,\
-                 check,playground,load,cli,Exit codes,--node"
+                 check,playground,load,cli,lock,watch,Exit codes,--node"
             .split(',')
     {
         assert!(out.contains(part), "{part} is missing:\n{out}");

@@ -312,7 +312,7 @@ impl LoadArgs {
 }
 
 /// `500ms`, `30s`, `5m`, `1h`; a bare number is seconds.
-fn parse_time(text: &str) -> Result<Duration, String> {
+pub fn parse_time(text: &str) -> Result<Duration, String> {
     let wrong = || format!("'{text}' is not a time, for example 30s, 5m or 500ms");
     let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(text.len());
     let (number, unit) = text.split_at(split);

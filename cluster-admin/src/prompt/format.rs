@@ -183,7 +183,7 @@ fn boolean(value: bool) -> &'static str {
 }
 
 /// In double quotes, so that the prompt reads it back as the same bytes.
-fn quoted(bytes: &[u8]) -> String {
+pub fn quoted(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');
     for &byte in bytes {

@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use crate::ask::Target;
 use crate::{Verdict, show};
 use format::Form;
+pub use format::quoted;
 use session::{Answer, Manners, Session};
 
 /// Pushes that wait to be shown; a node that sends more of them is read no further until some were.

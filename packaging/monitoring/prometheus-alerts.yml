@@ -104,3 +104,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has refused connections."
           description: Check maxclients, the limit of open files and protected-mode.
+
+      - alert: CarouselCertificateExpiring
+        expr: carousel_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          description: Replace its files, and reload them with CONFIG SET tls-cert-file.

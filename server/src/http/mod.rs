@@ -64,10 +64,12 @@ pub(crate) fn start(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     {
         let _context = runtime.enter();
-        let server = connections::Server::new(router(view, control));
+        let tls = view.settings().admin_tls.then(|| view.tls.clone());
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let server = connections::Server::new(router(view, control), tls);
         for listener in listeners {
             let address = listener.local_addr()?;
-            tracing::info!("the web console and /metrics are at http://{address}/");
+            tracing::info!("the web console and /metrics are at {scheme}://{address}/");
             let is_loopback = address.ip().to_canonical().is_loopback();
             if !is_loopback && view.is_open() {
                 tracing::warn!(

@@ -151,6 +151,8 @@ pub struct Settings {
     pub admin_port: u16,
     /// Addresses on which that port listens, as written.
     pub admin_bind: Vec<String>,
+    /// That port serves HTTPS.
+    pub admin_tls: bool,
     /// Length of this node's lease.
     pub failover_timeout_ms: u32,
     /// `cluster_state` is `fail` while any slot is down.
@@ -248,6 +250,7 @@ impl Default for Settings {
             replica_port: 0,
             admin_port: 0,
             admin_bind: Vec::new(),
+            admin_tls: false,
             failover_timeout_ms: 0,
             cluster_require_full_coverage: false,
             zone: String::new(),

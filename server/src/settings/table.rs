@@ -153,6 +153,14 @@ pub const TABLE: &[SettingSpec] = &[
               are served only to users with a password.",
     },
     SettingSpec {
+        name: "admin-tls",
+        default: "no",
+        unit: "",
+        kind: yes_no!(admin_tls),
+        mutable: false,
+        doc: "Serve HTTPS instead of HTTP on `admin-port`, with `tls-cert-file` and `tls-key-file`.",
+    },
+    SettingSpec {
         name: "dir",
         default: "./carousel-data",
         unit: "",

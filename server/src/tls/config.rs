@@ -22,6 +22,8 @@ const NO_CA: &str = "neither tls-ca-cert-file nor tls-ca-cert-dir is set";
 #[derive(Debug, Default)]
 pub struct TlsConfig {
     for_clients: Option<Arc<ServerConfig>>,
+    /// For `admin-port`.
+    for_http: Option<Arc<ServerConfig>>,
     /// Both are `None` without a CA, because nodes always verify each other.
     for_peers: Option<Arc<ServerConfig>>,
     outgoing: Option<Arc<ClientConfig>>,
@@ -37,13 +39,18 @@ impl TlsConfig {
     pub(crate) fn load(settings: &Settings, is_member: bool) -> Result<Self, String> {
         let tls = &settings.tls;
         let is_between_nodes = settings.has_tls_between_nodes();
-        if tls.port == 0 && !is_between_nodes {
+        let is_only_for_http = tls.port == 0 && !is_between_nodes;
+        if is_only_for_http && !settings.admin_tls {
             return Ok(Self::default());
         }
         let (provider, versions) = suites::choose(tls)?;
         let builder = Builder { provider: Arc::new(provider), versions };
         let provider = &builder.provider;
         let own = Identity::read(provider, "tls", &tls.cert_file, &tls.key_file)?;
+        let for_http = Some(Arc::new(builder.server(&own.key, Arc::new(rustls::server::NoClientAuth))?));
+        if is_only_for_http {
+            return Ok(Self { for_http, expires_unix_s: own.expires_unix_s, ..Self::default() });
+        }
         let as_client = match (&*tls.client_cert_file, &*tls.client_key_file) {
             ("", "") => own.clone(),
             (cert, key) => Identity::read(provider, "tls-client", cert, key)?,
@@ -76,6 +83,7 @@ impl TlsConfig {
         let outgoing = trust.map(|trust| builder.client(&as_client.key, trust)).transpose()?;
         Ok(Self {
             for_clients: Some(Arc::new(for_clients)),
+            for_http,
             for_peers: for_peers.map(Arc::new),
             outgoing: outgoing.map(Arc::new),
             is_between_nodes,
@@ -95,6 +103,11 @@ impl TlsConfig {
 
     pub(crate) fn for_clients(&self) -> Result<Arc<ServerConfig>, String> {
         self.for_clients.clone().ok_or_else(|| self.why_missing())
+    }
+
+    /// Asks for no client certificate, which probes and browsers do not have.
+    pub(crate) fn for_http(&self) -> Option<Arc<ServerConfig>> {
+        self.for_http.clone()
     }
 
     pub(crate) fn for_peers(&self) -> Result<Arc<ServerConfig>, String> {

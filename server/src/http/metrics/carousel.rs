@@ -56,6 +56,13 @@ fn node(out: &mut Exposition, view: &NodeView, map: &MapView, totals: &Totals) {
     out.gauges("carousel_node_info", "The node's identity.").sample(&labels, 1);
     out.flag("carousel_ready", "1 if the node is loaded, registered and caught up.", readiness(view).is_ok());
     out.gauge("carousel_keys", "Keys in all copies on this node, including replicas.", totals.keys);
+    if let Some(unix_s) = view.tls.load().expires_unix_s() {
+        out.gauge(
+            "carousel_tls_certificate_expiry_timestamp_seconds",
+            "When the node's certificate expires.",
+            unix_s,
+        );
+    }
     let data_max = view.bytes_for_data();
     out.gauge(
         "carousel_memory_data_max_bytes",

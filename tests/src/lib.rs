@@ -27,4 +27,4 @@ pub use ports::{free_port, free_ports};
 pub use raw::{Raw, bulk};
 pub use screen::Screen;
 pub use server::Server;
-pub use wait::{LIMIT, eventually, within};
+pub use wait::{LIMIT, eventually, same, within};

@@ -3,6 +3,7 @@
 mod checkpoints;
 mod commands;
 mod connections;
+mod coordination;
 mod copies;
 mod durability;
 mod fred;

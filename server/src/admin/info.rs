@@ -185,6 +185,7 @@ fn clients(text: &mut Text, facts: &Facts<'_>) {
     text.constants(&[("clients_in_timeout_table", "0")]);
     text.line("total_blocking_keys", facts.totals.blocking_keys);
     text.constants(&[("total_blocking_keys_on_nokey", "0")]);
+    text.line("carousel_sessions", facts.totals.sessions);
 }
 
 fn memory(text: &mut Text, facts: &Facts<'_>) {
@@ -402,6 +403,7 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
         "instantaneous_eventloop_duration_usec",
         (rates.turn_ns / rates.turns.max(1.0) / 1000.0) as u64,
     );
+    text.line("carousel_shards_with_lease", totals.has_lease);
     text.line("carousel_transfer_keys", totals.transfer_keys);
     text.line("carousel_transfer_bytes", totals.transfer_bytes);
     let of_each_shard = |nanos: fn(&ShardMetrics) -> u64| {

@@ -192,6 +192,10 @@ metrics! {
         blocked_clients,
         /// Keys that clients wait for.
         blocking_keys,
+        /// Coordination sessions that are timed here.
+        sessions,
+        /// 1 while the shard's lease is valid.
+        has_lease,
         /// Keys sent in transfers since the rebalance in progress began.
         plan_keys,
         /// Bytes sent in transfers since the rebalance in progress began.

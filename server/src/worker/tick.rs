@@ -64,6 +64,8 @@ impl ShardHandle {
         self.metrics.turns.set(turns);
         self.metrics.turn_ns.set(took.as_nanos() as u64);
         self.metrics.blocking_keys.set(core.blocking_keys() as u64);
+        self.metrics.sessions.set(core.session_count() as u64);
+        self.metrics.has_lease.set(core.has_lease(self.now()).into());
         self.metrics.longest_turn.note(turns::take_longest().as_nanos() as u64);
         self.metrics.busiest_turn.note(turns::take_busiest().as_nanos() as u64);
         self.metrics.changes.set(core.changes());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{ShardId, key_slot};
-use carousel_tests::{Cluster, Raw, Server, eventually};
+use carousel_tests::{Cluster, Raw, Server, eventually, same};
 
 /// What a node answers to a write of each key: the value of those acknowledged, the error of the others.
 async fn write(raw: &mut Raw, keys: &[String], value: &str) -> BTreeMap<String, Result<(), String>> {
@@ -169,6 +169,9 @@ async fn assert_transactions_without_a_quorum(lease_ms: &str, is_expected: fn(&R
     let mut raw = cluster.nodes[0].raw().await;
     let keys: Vec<_> = (0..200).map(|n| format!("quorum:{n}")).collect();
     let answers = write(&mut raw, &keys, "before").await;
+    // Writes need no lease, so they do not show that there is one.
+    let leased = async || same(cluster.nodes[0].info("carousel_shards_with_lease").await, "2".into());
+    eventually("both shards have a lease", leased).await;
     for away in [1, 2] {
         cluster.nodes[away].kill();
     }

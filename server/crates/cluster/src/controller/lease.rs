@@ -13,18 +13,23 @@ use crate::config::ClusterState;
 
 /// Renewals per lease period.
 const RENEWALS: u64 = 4;
+/// With a long lease, a renewal that brings no grant is repeated after this time, and then at doubling intervals.
+const RETRY_NS: u64 = 250 * MS;
 
 /// The holder's end.
 #[derive(Default)]
 pub(super) struct Renewer {
     leader: Option<NodeId>,
+    /// When the next regular renewal is due.
     next_ns: u64,
+    /// Until a renewal is granted: when it is repeated, and the wait before that.
+    retry: Option<(u64, u64)>,
 }
 
 impl Renewer {
     pub(super) fn follow(&mut self, leader: Option<NodeId>) {
         if leader != self.leader {
-            (self.leader, self.next_ns) = (leader, 0);
+            *self = Self { leader, ..Self::default() };
         }
     }
 
@@ -35,20 +40,28 @@ impl Renewer {
         else {
             return;
         };
-        if step.has_reached(self.next_ns) {
+        if step.has_reached(self.due_ns()) {
             let renewal = Renewal { node, incarnation, failed_shards: local.failed_shards.clone() };
             step.actions.push(Action::Renew { to, sent_ns: step.now_ns, renewal });
             let lease_ms = step.state.health_of(node).lease_ms.min(local.lease_ms);
             self.next_ns = step.now_ns + u64::from(lease_ms) * MS / RENEWALS;
-            step.has_reached(self.next_ns);
+            let wait_ns =
+                self.retry.map_or(RETRY_NS, |(_, wait_ns)| 2 * wait_ns).min(self.next_ns - step.now_ns);
+            self.retry = Some((step.now_ns + wait_ns, wait_ns));
+            step.has_reached(self.due_ns());
         }
     }
-}
 
-/// Passes a grant on to the shards.
-pub(super) fn granted(sent_ns: u64, grant: Grant, step: &mut Step<'_>) {
-    let until_ns = sent_ns + u64::from(grant.lease_ms) * MS;
-    step.actions.push(Action::Lease { version: grant.version, until_ns, except: grant.except });
+    fn due_ns(&self) -> u64 {
+        self.retry.map_or(self.next_ns, |(at_ns, _)| at_ns)
+    }
+
+    /// Passes a grant on to the shards.
+    pub(super) fn granted(&mut self, sent_ns: u64, grant: Grant, step: &mut Step<'_>) {
+        self.retry = None;
+        let until_ns = sent_ns + u64::from(grant.lease_ms) * MS;
+        step.actions.push(Action::Lease { version: grant.version, until_ns, except: grant.except });
+    }
 }
 
 /// How long the leader waits for a lease to end: a tenth longer, for clock drift.

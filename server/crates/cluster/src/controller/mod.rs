@@ -146,7 +146,7 @@ impl Controller {
                     }
                 }
             }
-            (Event::Granted { sent_ns, grant }, _) => lease::granted(sent_ns, grant, step),
+            (Event::Granted { sent_ns, grant }, _) => self.renewer.granted(sent_ns, grant, step),
             (Event::Changes(ready), _) => self.proposer.add(ready),
             (Event::QuorumHeld { change, slots }, _) => {
                 step.propose(Purpose::ConfirmQuorum, ConfigCommand::ConfirmQuorum { change, slots });

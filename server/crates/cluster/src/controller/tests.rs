@@ -20,6 +20,18 @@ struct Rig {
     lease_until_ms: u64,
 }
 
+fn local_node() -> LocalNode {
+    LocalNode {
+        spec: spec(3, 1),
+        lease_ms: 600,
+        replica_port: 0,
+        tls_port: 0,
+        hostname: String::new(),
+        repair_delay_ms: 0,
+        failed_shards: Vec::new(),
+    }
+}
+
 impl Rig {
     fn new(write_quorum: u8) -> Self {
         let state = cluster_of_three(write_quorum);
@@ -32,15 +44,7 @@ impl Rig {
     }
 
     fn send(&mut self, event: Event) {
-        let local = LocalNode {
-            spec: spec(3, 1),
-            lease_ms: 600,
-            replica_port: 0,
-            tls_port: 0,
-            hostname: String::new(),
-            repair_delay_ms: 0,
-            failed_shards: Vec::new(),
-        };
+        let local = local_node();
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             let mut actions = Vec::new();
@@ -172,4 +176,23 @@ fn a_node_that_keeps_failing_waits_longer_each_time_until_it_has_run_stably() {
     assert_eq!([(); 3].map(|()| fail_and_return(&mut rig)), [2, 4, 8]);
     rig.run(31_000);
     assert_eq!(fail_and_return(&mut rig), 2);
+}
+
+#[test]
+fn a_renewal_of_a_long_lease_is_repeated_until_it_is_granted() {
+    const LEASE_MS: u32 = 3_600_000;
+    let mut state = cluster_of_three(2);
+    state.health.entry(node(3)).or_default().lease_ms = LEASE_MS;
+    let mut controller = Controller::new(Arc::new(state));
+    let mut renews = |now_ms: u64, event| {
+        let mut actions = Vec::new();
+        controller.step(now_ms * MS, &LocalNode { lease_ms: LEASE_MS, ..local_node() }, event, &mut actions);
+        actions.iter().any(|action| matches!(action, Action::Renew { .. }))
+    };
+    assert!(renews(0, Event::Leader(Some(node(1)))));
+    let repeated: Vec<_> = (1..2_000).filter(|ms| renews(*ms, Event::Tick)).collect();
+    assert_eq!(repeated, [250, 750, 1_750]);
+    let grant = Grant { version: 1, lease_ms: LEASE_MS, except: Vec::new() };
+    assert!(!renews(2_000, Event::Granted { sent_ns: 1_750 * MS, grant }));
+    assert!(!renews(901_749, Event::Tick) && renews(901_750, Event::Tick));
 }

@@ -57,8 +57,8 @@ impl Target {
                 let text = error.to_string();
                 if text.contains("DENIED") {
                     bail!(
-                        "{} is in protected mode and takes no connection from other machines: set requirepass, the same \
-                         on all nodes, or protected-mode no",
+                        "{} is in protected mode and refuses other machines: set requirepass, the same on all nodes, or \
+                         protected-mode no",
                         self.node
                     );
                 }
@@ -86,8 +86,7 @@ impl Target {
         let connection = self.connect().await?;
         let Some(reply) = self.request(&connection, words, timeout).await? else {
             bail!(
-                "{} did not answer CAROUSEL {} within {} s; whether it took effect is not known: \
-                 look with `cluster-admin --node {} status`",
+                "{} did not answer CAROUSEL {} within {} s; the outcome is unknown. Check with `cluster-admin --node {} status`",
                 self.node,
                 words.join(" "),
                 timeout.as_secs(),
@@ -132,7 +131,7 @@ impl Target {
                 )
             }
             Reply::Error(text) if text.starts_with("LOADING") => {
-                bail!("{} is reading what it holds and serves nothing yet: try again in a moment", self.node)
+                bail!("{} is still loading its data. Try again in a moment", self.node)
             }
             Reply::Error(text) => bail!("{}", text.strip_prefix("ERR ").unwrap_or(&text)),
             reply => {

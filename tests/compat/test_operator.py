@@ -357,7 +357,7 @@ def test_without_a_port_there_must_be_a_socket_and_no_cluster(tmp_path):
     usual = list(node.argv)
     node.argv = [*usual, "--port", "0"]
     status, said = node.refuses_to_start()
-    assert status != 0 and "port 0 without unixsocket leaves no way in" in said
+    assert status != 0 and "clients cannot connect with port 0 and no unixsocket" in said
     node.argv = usual
     node.start()
     harness.admin(node, "create", node.address)

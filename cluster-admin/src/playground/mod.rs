@@ -116,7 +116,7 @@ fn add(port: Option<u16>) -> Result<Verdict> {
     let record = registry.find(port)?;
     match registry.ask(record.port, &Request::Add)? {
         Answer::Added { address, member, notes } => {
-            say(format!("{address} runs and is a member; it leads no slot yet"));
+            say(format!("{address} has joined the cluster; it leads no slot yet"));
             notes.iter().for_each(|note| say(format!("note: {note}")));
             say(format!("next: {} --node {member} rebalance --wait", me()));
             Ok(Verdict::Good)
@@ -176,7 +176,7 @@ fn find_server() -> Result<PathBuf> {
     match find_in(&folders, "carousel-server") {
         Some(found) => Ok(found),
         None => bail!(
-            "carousel-server is neither beside this program{} nor in PATH; build both with `cargo build --release`",
+            "carousel-server is neither beside this program{} nor in PATH. Install it, or build both with `cargo build --release`",
             beside.map(|folder| format!(" ({})", folder.display())).unwrap_or_default()
         ),
     }
@@ -257,7 +257,7 @@ impl Playground {
         loop {
             tokio::select! {
                 accepted = entry.listener.accept() => {
-                    let (stream, _) = accepted.context("cannot hear `playground add`")?;
+                    let (stream, _) = accepted.context("cannot accept a request of `playground add`")?;
                     self.hear(stream).await;
                 }
                 death = self.deaths.recv() => {
@@ -268,7 +268,7 @@ impl Playground {
                         note(format!("  see which nodes serve its slots: {} --node {} status", me(), node.address()));
                     } else {
                         // Not an end: what a crash of all leaves is there to be started again.
-                        note("no node is left; the commands above start them again, Ctrl-C ends the playground");
+                        note("no node is left. Restart them with the commands above, or press Ctrl-C to end the playground");
                     }
                 }
             }
@@ -353,7 +353,7 @@ Ctrl-C stops all nodes{}",
             tokio::select! {
                 Some(death) = self.deaths.recv() => {
                     self.report(&death);
-                    bail!("the node at port {} ended while the cluster was being made", death.port);
+                    bail!("the node at port {} ended while the cluster was being created", death.port);
                 }
                 () = tokio::time::sleep(LOOK_PAUSE) => {}
             }

@@ -304,11 +304,11 @@ pub(super) fn markdown() -> String {
     let old_names: Vec<_> = OLD_NAMES.iter().map(|(old, present)| format!("`{old}` ({present})")).collect();
     format!(
         "\n## Settings of Redis that Carousel does not have\n\n\
-         Each with the value that `CONFIG GET` shows until another is given. That value is always accepted.\n\n\
-         Other values are refused:\n\n| setting | why |\n|---|---|\n{}\n\
-         Other values are accepted, and the log warns that they have no effect:\n\n| setting | why |\n|---|---|\n{}\n\
-         Other values are accepted, and the log warns that they have no meaning here: {}.\n\n\
-         Old names mean the same settings: {}.\n",
+         Each is listed with its default value, which is always accepted.\n\n\
+         For these settings, any other value is refused:\n\n| setting | why |\n|---|---|\n{}\n\
+         For these, any other value has no effect, and the node logs a warning:\n\n| setting | why |\n|---|---|\n{}\n\
+         These have no meaning in Carousel, and the node logs a warning for any other value: {}.\n\n\
+         These old names are accepted as aliases: {}.\n",
         rows(refused),
         rows(not_done),
         without_meaning.join(", "),

@@ -430,16 +430,13 @@ impl Settings {
     /// Without a port the node is for clients of this machine, and no other node reaches it.
     fn check_without_port(&self) -> Result<(), String> {
         if self.unixsocket.is_empty() {
-            return Err("port 0 without unixsocket leaves no way in: set one of them".into());
+            return Err("clients cannot connect with port 0 and no unixsocket. Set one of them".into());
         }
         if !self.join.is_empty() {
             return Err("a node without a port cannot join a cluster: set port".into());
         }
         if self.peer_port != 0 {
-            return Err(format!(
-                "peer-port {} without a port for clients is of no use: set port",
-                self.peer_port
-            ));
+            return Err(format!("peer-port {} needs a client port: set port", self.peer_port));
         }
         Ok(())
     }
@@ -647,7 +644,7 @@ mod tests {
     #[test]
     fn without_a_port_there_is_a_unix_socket_and_no_peer() {
         let mut settings = Settings { port: 0, ..Settings::default() };
-        assert!(settings.check().unwrap_err().contains("set one of them"));
+        assert!(settings.check().unwrap_err().contains("Set one of them"));
         settings.unixsocket = "/run/c.sock".into();
         assert_eq!((settings.peer_port(), settings.check()), (0, Ok(())));
         settings.peer_port = 17_000;

@@ -6,11 +6,11 @@ use super::TABLE;
 pub fn markdown() -> String {
     let mut out = String::from(
         "# Settings\n\n\
-         `carousel-server [FILE] [--setting value]...`: settings come from a file in redis.conf syntax, then from\n\
-         arguments, which win; `--include FILE` reads another file at its place among them. `CONFIG GET` shows them; `CONFIG SET` changes those marked *live* at run time, and\n\
-         `CONFIG REWRITE` writes them back to the file. What does not parse, or is unknown, stops the start with one\n\
-         line that says so. Settings of Redis that have no meaning here are accepted with one warning; those whose\n\
-         silent absence would be a danger (encrypted TLS keys, renamed commands, `replicaof`) are refused. They stand [below](#settings-of-redis-that-carousel-does-not-have).\n\n\
+         ```\ncarousel-server [FILE] [--setting value]...\n```\n\n\
+         The file uses redis.conf syntax, and arguments override it. `--include FILE` reads another file at that position.\n\
+         An unknown setting or an invalid value stops the start with an error.\n\n\
+         `CONFIG GET` shows the settings. `CONFIG SET` changes those marked *live*, and `CONFIG REWRITE` saves them to the file.\n\
+         Most [other settings of Redis](#settings-of-redis-that-carousel-does-not-have) are accepted with a warning.\n\n\
          | setting | default | unit | values | live | meaning |\n|---|---|---|---|---|---|\n",
     );
     for spec in TABLE {

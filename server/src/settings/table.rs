@@ -72,7 +72,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(port, 0, u16::MAX),
         mutable: true,
-        doc: "TCP port for clients in plain text. 0: none, so the node needs `tls-port` or `unixsocket`.",
+        doc: "TCP port for clients in plain text. 0 turns it off; the node then needs `tls-port` or `unixsocket`.",
     },
     SettingSpec {
         name: "bind",
@@ -90,8 +90,9 @@ pub const TABLE: &[SettingSpec] = &[
             },
         },
         mutable: true,
-        doc: "Addresses to listen on, for clients and for other nodes. `*` and `::*` are all addresses of IPv4 and IPv6; \
-              one with `-` before it may be missing on the machine. A cluster over several machines needs more than the default.",
+        doc: "Addresses on which the client and peer ports listen. `*` means all IPv4 addresses, and `::*` all IPv6 \
+              addresses. An address that starts with `-` is skipped if the machine does not have it. A cluster of \
+              several machines needs more than the default.",
     },
     SettingSpec {
         name: "protected-mode",
@@ -99,7 +100,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: yes_no!(protected_mode),
         mutable: true,
-        doc: "While no password is set, accept clients from this machine only.",
+        doc: "Refuse clients from other machines while no password is set.",
     },
     SettingSpec {
         name: "unixsocket",
@@ -107,7 +108,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: text!(unixsocket, any),
         mutable: false,
-        doc: "Path, as seen from `dir`, of a Unix socket for clients on this machine, besides TCP. Empty: none.",
+        doc: "Path of a Unix socket for local clients, relative to `dir`. Empty means none.",
     },
     SettingSpec {
         name: "unixsocketperm",
@@ -123,7 +124,7 @@ pub const TABLE: &[SettingSpec] = &[
             },
         },
         mutable: false,
-        doc: "Permissions of `unixsocket`. 0 is what the process' umask leaves.",
+        doc: "Permissions of `unixsocket`. With 0, the umask decides.",
     },
     SettingSpec {
         name: "admin-port",
@@ -173,7 +174,8 @@ pub const TABLE: &[SettingSpec] = &[
             },
         },
         mutable: false,
-        doc: "Data directory: log, the node's id, the config group's state. Made where it is missing; one process at a time.",
+        doc: "Data directory. It holds the logs, the node's id and the config group's state. It is created if it is \
+              missing, and only one process can use it.",
     },
     SettingSpec {
         name: "shards",
@@ -181,7 +183,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(shards, 0, SHARDS_MAX),
         mutable: false,
-        doc: "Shards, each one thread that owns its slots. 0 is one per core that the process may use.",
+        doc: "Number of shards. Each has one thread and its own slots. 0 means one per core that the process may use.",
     },
     SettingSpec {
         name: "pin",
@@ -189,8 +191,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: choice!(pin, Pinning),
         mutable: false,
-        doc: "Pin each shard's thread to a core of its own. `auto` does, unless a quota (`docker run --cpus`, `CPUQuota=`) gives the \
-              process fewer cores than it may run on. Say no where several nodes share a machine.",
+        doc: "Pin each shard's thread to its own core. `auto` pins unless a quota (`docker run --cpus`, `CPUQuota=`) \
+              allows fewer cores than the process may run on. Use `no` if several nodes share a machine.",
     },
     SettingSpec {
         name: "runtime",
@@ -198,8 +200,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: choice!(runtime, RuntimeChoice),
         mutable: false,
-        doc: "How shards wait for the kernel. `auto` is io_uring where it works, else epoll; the log says which and why. `glommio` is \
-              there in a program built with `--features glommio`.",
+        doc: "The shards' event loop. `auto` uses io_uring if it works, and otherwise uses epoll and logs why. \
+              `glommio` needs a build with `--features glommio`.",
     },
     SettingSpec {
         name: "appendonly",
@@ -207,8 +209,9 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: yes_no!(appendonly),
         mutable: true,
-        doc: "Write a log of all changes, from which a restart recovers. Without it a restart finds the last checkpoint, if one was \
-              taken (see `save`, which a change at run time leaves as it is), or is empty. Not live on members of a cluster.",
+        doc: "Log every change, so that a restart recovers it. Without a log, a restart loads the last checkpoint, if \
+              there is one; see `save`. Changing this at run time does not change `save`, and is refused on a member \
+              of a cluster.",
     },
     SettingSpec {
         name: "appendfsync",
@@ -216,8 +219,9 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: choice!(appendfsync, AppendFsync),
         mutable: true,
-        doc: "When the log is synced: before each acknowledgement, within a second, or when the kernel likes. \
-              The end of the process alone loses nothing under any of them; a power loss takes at most a second of writes under `everysec`, and more under `no`.",
+        doc: "When the log is synced to disk. `always` syncs before each acknowledgement, `everysec` within a second, \
+              and `no` leaves it to the kernel. A crash of the process loses nothing in any mode. A power loss loses \
+              up to a second of writes with `everysec`, and more with `no`.",
     },
     SettingSpec {
         name: "cross-slot",
@@ -225,8 +229,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: choice!(cross_slot, CrossSlot),
         mutable: true,
-        doc: "Commands and transactions on keys of several slots: `auto` allows them while the cluster has one node, \
-              `strict` refuses them as a larger one does.",
+        doc: "Whether a command or transaction may use keys of several slots. `auto` allows it while the cluster has \
+              one node. `strict` refuses it, as a larger cluster does.",
     },
     SettingSpec {
         name: "save",
@@ -241,10 +245,10 @@ pub const TABLE: &[SettingSpec] = &[
             },
         },
         mutable: true,
-        doc: "Take a checkpoint when so many seconds have passed since the last and there were so many changes: pairs of numbers, \
-              as in `save 3600 1 300 100`. With a log none is needed at set times; without one (`appendonly no`) this is what a \
-              restart finds, an orderly stop takes one too, and the default is Redis': `3600 1 300 100 60 10000`. Lines of a file add \
-              up, and an empty value takes all away.",
+        doc: "Schedule of checkpoints, as pairs of seconds and changes. `save 3600 1 300 100` takes one after an hour \
+              with 1 change, or after 5 minutes with 100. A node with a log needs no schedule. With `appendonly no`, \
+              the default is `3600 1 300 100 60 10000`, and a clean stop takes a checkpoint too. Several `save` lines \
+              add up, and an empty value clears them.",
     },
     SettingSpec {
         name: "stop-writes-on-bgsave-error",
@@ -252,8 +256,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: yes_no!(stop_writes_on_save_error),
         mutable: true,
-        doc: "Without a log and with points in `save`: refuse writes after a checkpoint has failed, until one succeeds, which is \
-              tried again by itself.",
+        doc: "Refuse writes after a failed checkpoint, until a retry succeeds. This applies only with `appendonly no` \
+              and a `save` schedule.",
     },
     SettingSpec {
         name: "auto-aof-rewrite-percentage",
@@ -261,9 +265,9 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "%",
         kind: integer!(auto_checkpoint_percentage, 0, i32::MAX),
         mutable: true,
-        doc: "Take a checkpoint, behind which the log is cut, when the log since the last one is so much of that one's size, and a \
-              good part of it was replaced since: long values that are only added to are not written again. 0: only when one is \
-              asked for.",
+        doc: "Take a checkpoint and trim the log when the log has grown by this percentage of the last checkpoint's \
+              size. The node waits longer if the log holds mostly large values that are still current. 0 turns this \
+              off.",
     },
     SettingSpec {
         name: "auto-aof-rewrite-min-size",
@@ -276,8 +280,8 @@ pub const TABLE: &[SettingSpec] = &[
             set: |settings, value| settings.auto_checkpoint_min_bytes = value,
         },
         mutable: true,
-        doc: "But not before checkpoint and log have so many bytes together, over all shards; of long values, which a restart \
-              reads fast, up to four times as many.",
+        doc: "Minimum size of the checkpoints and logs of all shards together for an automatic checkpoint. With large \
+              values, which load faster, the minimum is up to four times as high.",
     },
     SettingSpec {
         name: "log-retention",
@@ -290,8 +294,8 @@ pub const TABLE: &[SettingSpec] = &[
             set: |settings, value| settings.log_retention_bytes = value,
         },
         mutable: true,
-        doc: "So much of each shard's log is kept when a checkpoint cuts it, so that the last records of a slot can be read. Nothing \
-              does yet: a copy that lacks more than is in memory is filled anew.",
+        doc: "How much of each shard's log is kept after a checkpoint. Nothing reads this part yet: a replica that \
+              needs records which are no longer in memory gets a full copy.",
     },
     SettingSpec {
         name: "requirepass",
@@ -299,7 +303,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: text!(requirepass, any),
         mutable: true,
-        doc: "Password of the user `default`. Empty: clients need none. All nodes of a cluster should have the same.",
+        doc: "Password of the user `default`. If it is empty, clients need none. Set the same on all nodes.",
     },
     SettingSpec {
         name: "aclfile",
@@ -366,7 +370,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "clients",
         kind: integer!(maxclients, 1, u32::MAX),
         mutable: true,
-        doc: "Clients connected at a time; further ones get an error. Fewer where the limit of open files is not enough.",
+        doc: "Maximum number of connected clients. Further clients get an error. The node lowers this if the limit of \
+              open files is too low.",
     },
     SettingSpec {
         name: "timeout",
@@ -374,7 +379,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "s",
         kind: integer!(timeout_s, 0, i32::MAX),
         mutable: true,
-        doc: "Disconnect a client that was idle so long. 0 is never.",
+        doc: "Disconnect a client that has been idle for this long. 0 means never.",
     },
     SettingSpec {
         name: "tcp-keepalive",
@@ -382,7 +387,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "s",
         kind: integer!(tcp_keepalive_s, 0, i32::MAX),
         mutable: true,
-        doc: "Silence after which new connections are probed (TCP keepalive): three times, a third of that apart. 0 is never.",
+        doc: "Idle time before TCP keepalive probes start. Three probes are sent, a third of this time apart. A change \
+              applies to new connections. 0 turns them off.",
     },
     SettingSpec {
         name: "tcp-backlog",
@@ -390,7 +396,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "connections",
         kind: integer!(tcp_backlog, 1, i32::MAX),
         mutable: false,
-        doc: "Connections that may wait to be accepted.",
+        doc: "Maximum number of connections that wait to be accepted.",
     },
     SettingSpec {
         name: "databases",
@@ -398,8 +404,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(databases, 1, Database::COUNT_MAX),
         mutable: false,
-        doc: "Number of databases, which SELECT counts from 0. All nodes of a cluster should have the same. A start that finds \
-              keys of a database beyond it is refused.",
+        doc: "Number of databases. `SELECT` numbers them from 0. Set the same on all nodes. A node does not start if \
+              it has keys in a database beyond this number.",
     },
     SettingSpec {
         name: "maxmemory",
@@ -412,7 +418,9 @@ pub const TABLE: &[SettingSpec] = &[
             set: |settings, value| settings.maxmemory = value,
         },
         mutable: true,
-        doc: "Memory that the process may use, keys and everything else, beyond what it needs when it is empty (`mem_not_counted_for_evict` in `INFO`: some 4 MB for each shard). Above it `maxmemory-policy` decides. The shards share it. 0 is no limit.",
+        doc: "Memory limit for the whole process, shared by all shards. Above it, `maxmemory-policy` applies. The \
+              memory of an empty process, about 4 MB per shard, does not count (`mem_not_counted_for_evict` in \
+              `INFO`). 0 means no limit.",
     },
     SettingSpec {
         name: "maxmemory-policy",
@@ -420,7 +428,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: choice!(maxmemory_policy, EvictionPolicy),
         mutable: true,
-        doc: "Which keys go where memory is short. `*-lru` and `*-lfu` need to know how keys are used: 3 to 4 bytes per key, also while `maxmemory` is 0.",
+        doc: "Which keys are evicted at `maxmemory`. The `*-lru` and `*-lfu` policies cost 3 to 4 bytes per key, even \
+              while `maxmemory` is 0.",
     },
     SettingSpec {
         name: "maxmemory-samples",
@@ -428,7 +437,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "keys",
         kind: integer!(maxmemory_samples, 1, i32::MAX),
         mutable: true,
-        doc: "Keys that are compared to find one that goes. More choose better and take longer; more than 64 are 64.",
+        doc: "Number of keys compared for each eviction. More samples choose better and take longer. Values above 64 \
+              act as 64.",
     },
     SettingSpec {
         name: "maxmemory-eviction-tenacity",
@@ -436,7 +446,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(maxmemory_eviction_tenacity, 0, 100),
         mutable: true,
-        doc: "Has no effect: a command evicts 128 keys at most, and the rest follows between commands.",
+        doc: "Has no effect. A command evicts at most 128 keys, and the rest are evicted between commands.",
     },
     SettingSpec {
         name: "lfu-log-factor",
@@ -444,7 +454,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(lfu_log_factor, 0, i32::MAX),
         mutable: true,
-        doc: "How slowly the counters of uses grow under `*-lfu`. 0 is with each use.",
+        doc: "How slowly the access counters of the `*-lfu` policies grow. With 0, every access counts.",
     },
     SettingSpec {
         name: "lfu-decay-time",
@@ -452,7 +462,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "min",
         kind: integer!(lfu_decay_time_min, 0, i32::MAX),
         mutable: true,
-        doc: "Time without use after which a counter of uses shrinks by one under `*-lfu`. 0 is never.",
+        doc: "Idle time after which an access counter of the `*-lfu` policies drops by one. 0 means never.",
     },
     SettingSpec {
         name: "hash-max-listpack-entries",
@@ -460,7 +470,9 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "fields",
         kind: packing!(Integer hash_fields),
         mutable: true,
-        doc: "Fields of a hash that is packed: smaller, and slower the longer it is. A hash that gets more becomes a table, and stays one. More than 32767 are 32767. Also `hash-max-ziplist-entries`.",
+        doc: "Maximum number of fields in a packed hash. The packed form is smaller, but gets slower as it grows. A \
+              larger hash becomes a table for good. Values above 32767 act as 32767. Alias: \
+              `hash-max-ziplist-entries`.",
     },
     SettingSpec {
         name: "hash-max-listpack-value",
@@ -468,7 +480,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "bytes",
         kind: packing!(Memory hash_item_bytes),
         mutable: true,
-        doc: "Longest field or value of a hash that is packed. More than 32 KiB are 32 KiB. Also `hash-max-ziplist-value`.",
+        doc: "Maximum length of a field or value in a packed hash. Values above 32 KiB act as 32 KiB. Alias: \
+              `hash-max-ziplist-value`.",
     },
     SettingSpec {
         name: "list-max-listpack-size",
@@ -481,7 +494,9 @@ pub const TABLE: &[SettingSpec] = &[
             set: |settings, value| settings.list_max_listpack_size = value,
         },
         mutable: true,
-        doc: "Largest list that is packed in one piece: -1 to -5 are 4, 8, 16, 32 and 64 KiB (as is any number below), a positive number is elements (of 8 KiB together, and 65535, at most). A longer one is a sequence of pieces of up to 8 KiB, whatever is set. Also `list-max-ziplist-size`.",
+        doc: "Maximum size of a list that is packed in one piece. -1 to -5 mean 4, 8, 16, 32 and 64 KiB, and lower \
+              values act as -5. A positive value counts elements, up to 65535 and 8 KiB in total. A longer list is \
+              stored in pieces of up to 8 KiB. Alias: `list-max-ziplist-size`.",
     },
     SettingSpec {
         name: "set-max-intset-entries",
@@ -489,7 +504,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "members",
         kind: packing!(Integer set_integers),
         mutable: true,
-        doc: "Members of a set of integers that is packed. More than 65535 are 65535.",
+        doc: "Maximum number of members in a packed set of integers. Values above 65535 act as 65535.",
     },
     SettingSpec {
         name: "set-max-listpack-entries",
@@ -497,7 +512,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "members",
         kind: packing!(Integer set_members),
         mutable: true,
-        doc: "Members of another set that is packed. More than 65535 are 65535.",
+        doc: "Maximum number of members in any other packed set. Values above 65535 act as 65535.",
     },
     SettingSpec {
         name: "set-max-listpack-value",
@@ -505,7 +520,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "bytes",
         kind: packing!(Memory set_item_bytes),
         mutable: true,
-        doc: "Longest member of a set that is packed. More than 32 KiB are 32 KiB.",
+        doc: "Maximum length of a member of a packed set. Values above 32 KiB act as 32 KiB.",
     },
     SettingSpec {
         name: "zset-max-listpack-entries",
@@ -513,7 +528,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "members",
         kind: packing!(Integer sorted_set_members),
         mutable: true,
-        doc: "Members of a sorted set that is packed. More than 32767 are 32767. Also `zset-max-ziplist-entries`.",
+        doc: "Maximum number of members in a packed sorted set. Values above 32767 act as 32767. Alias: \
+              `zset-max-ziplist-entries`.",
     },
     SettingSpec {
         name: "zset-max-listpack-value",
@@ -521,7 +537,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "bytes",
         kind: packing!(Memory sorted_set_item_bytes),
         mutable: true,
-        doc: "Longest member of a sorted set that is packed. More than 32 KiB are 32 KiB. Also `zset-max-ziplist-value`.",
+        doc: "Maximum length of a member of a packed sorted set. Values above 32 KiB act as 32 KiB. Alias: \
+              `zset-max-ziplist-value`.",
     },
     SettingSpec {
         name: "loglevel",
@@ -529,7 +546,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: choice!(loglevel, LogLevel),
         mutable: true,
-        doc: "Least level that is logged.",
+        doc: "Lowest level of the messages that are logged.",
     },
     SettingSpec {
         name: "logfile",
@@ -537,7 +554,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: text!(logfile, any),
         mutable: false,
-        doc: "File that the log lines go to, as seen from `dir`. Empty: standard output.",
+        doc: "File for log messages, relative to `dir`. Empty means standard output.",
     },
     SettingSpec {
         name: "handover-timeout",
@@ -545,8 +562,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "ms",
         kind: integer!(handover_timeout_ms, 1, 60_000),
         mutable: true,
-        doc: "How long a request for a slot that is being handed over is parked, on the old primary (then ASK or TRYAGAIN) \
-              and on the new one (then TRYAGAIN).",
+        doc: "How long a request waits for a slot that is being handed over. After that, the old primary answers `ASK` \
+              or `TRYAGAIN`, and the new one answers `TRYAGAIN`.",
     },
     SettingSpec {
         name: "write-timeout",
@@ -554,7 +571,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "ms",
         kind: integer!(write_timeout_ms, 1, 600_000),
         mutable: true,
-        doc: "How long a write waits for its quorum before it gets NOQUORUM: its outcome is then unknown.",
+        doc: "How long a write waits for its quorum. After that, the client gets `NOQUORUM` and the outcome is \
+              unknown.",
     },
     SettingSpec {
         name: "failover-timeout",
@@ -571,8 +589,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "s",
         kind: integer!(replica_repair_delay_s, 0, i32::MAX),
         mutable: true,
-        doc: "How long a node must be dead before its copies are rebuilt on other nodes. 0 is never. The config leader's value \
-              applies, so set the same on all nodes.",
+        doc: "How long a node must be dead before its copies are rebuilt on other nodes. 0 means never. The config \
+              leader's value applies, so set the same on all nodes.",
     },
     SettingSpec {
         name: "cluster-require-full-coverage",
@@ -588,8 +606,9 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: yes_no!(cluster_enabled),
         mutable: false,
-        doc: "Whether a node that belongs to no cluster tells clients that it is one of a cluster. With `no` it says `standalone`, and \
-              refuses CLUSTER, as some clients want it to use other databases than 0. It can join a cluster all the same, and says so then.",
+        doc: "Whether a lone node presents itself as a cluster. With `no`, it reports `standalone` and refuses \
+              `CLUSTER`; some clients need that to use databases other than 0. The node can still join a cluster, and \
+              then reports cluster mode.",
     },
     SettingSpec {
         name: "join",
@@ -621,8 +640,9 @@ pub const TABLE: &[SettingSpec] = &[
             },
         },
         mutable: false,
-        doc: "Host name or IP address that clients and other nodes are told to connect to. Empty: the host that the node was \
-              named by in `create` or `add-node`, or its new address if that one has left the machine.",
+        doc: "Host name or IP address at which clients and other nodes reach this node. If empty, the node announces \
+              the host that `create` or `add-node` was given, or its new address if the machine no longer has that \
+              one.",
     },
     SettingSpec {
         name: "cluster-announce-port",
@@ -630,7 +650,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(cluster_announce_port, 0, u16::MAX),
         mutable: false,
-        doc: "Client port that others are told, for a mapped port. 0 is `port`.",
+        doc: "Client port to announce, if the port is mapped. 0 means `port`.",
     },
     tls::ANNOUNCE_PORT,
     SettingSpec {
@@ -639,7 +659,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(cluster_announce_bus_port, 0, u16::MAX),
         mutable: true,
-        doc: "Peer port that other nodes are told, for a mapped port. 0 is `peer-port`. A member announces a change at its next start.",
+        doc: "Peer port to announce, if the port is mapped. 0 means `peer-port`. A member announces a change at its \
+              next start.",
     },
     SettingSpec {
         name: "cluster-announce-hostname",
@@ -647,7 +668,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: text!(cluster_announce_hostname, check_host_name),
         mutable: true,
-        doc: "Host name that clients are told besides the address. Other nodes do not use it.",
+        doc: "Host name to announce to clients, in addition to the address. Other nodes do not use it.",
     },
     SettingSpec {
         name: "cluster-preferred-endpoint-type",
@@ -655,8 +676,9 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: choice!(cluster_preferred_endpoint_type, EndpointType),
         mutable: true,
-        doc: "How this node names nodes in `MOVED`, `ASK`, `CLUSTER SLOTS` and `CLUSTER SHARDS`: by their address, by their \
-              `cluster-announce-hostname` (`?` if they have no name), or by port only, so that a client keeps its host.",
+        doc: "How nodes are named in `MOVED`, `ASK`, `CLUSTER SLOTS` and `CLUSTER SHARDS`. `ip` gives their address. \
+              `hostname` gives their `cluster-announce-hostname`, or `?` if they have none. `unknown-endpoint` gives \
+              only the port, so that the client keeps its host.",
     },
     SettingSpec {
         name: "cluster-secret-file",
@@ -672,7 +694,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(peer_port, 0, u16::MAX),
         mutable: true,
-        doc: "TCP port for other nodes. 0 is `port` + 10000, or - 10000 above 55535.",
+        doc: "TCP port for other nodes. 0 means `port` + 10000, or `port` - 10000 if `port` is above 55535.",
     },
     SettingSpec {
         name: "replica-port",
@@ -680,8 +702,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(replica_port, 0, u16::MAX),
         mutable: false,
-        doc: "A second TCP port for clients, under which `CLUSTER SLOTS` lists this node as a replica. Reads there are eventually \
-              consistent unless the connection sets its own R. 0 is none.",
+        doc: "A second TCP port for clients, under which `CLUSTER SLOTS` lists this node as a replica. Reads there are \
+              eventually consistent unless the connection sets its own R. 0 means none.",
     },
     SettingSpec {
         name: "zone",
@@ -689,7 +711,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: text!(zone, no_space),
         mutable: false,
-        doc: "Failure zone, such as a rack. Copies of a slot go to distinct zones while there are enough.",
+        doc: "Failure zone, such as a rack. The copies of a slot go to different zones if there are enough zones.",
     },
     SettingSpec {
         name: "weight",
@@ -697,7 +719,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: integer!(weight, 0, 1_000_000),
         mutable: false,
-        doc: "Share of the slots that the node gets, relative to other nodes. 0 is its number of shards.",
+        doc: "This node's share of the slots, relative to other nodes. 0 means its number of shards.",
     },
     SettingSpec {
         name: "proto-max-bulk-len",
@@ -710,7 +732,7 @@ pub const TABLE: &[SettingSpec] = &[
             set: |settings, value| settings.proto_max_bulk_len = value,
         },
         mutable: true,
-        doc: "Longest argument of a request, and longest string that a command makes.",
+        doc: "Maximum length of an argument, and of a string that a command creates.",
     },
     SettingSpec {
         name: "client-query-buffer-limit",
@@ -723,9 +745,9 @@ pub const TABLE: &[SettingSpec] = &[
             set: |settings, value| settings.client_query_buffer_limit = value,
         },
         mutable: true,
-        doc: "Requests of a client that are read and not executed yet. Whose request is longer is disconnected, and who sends \
-              more while it waits in a blocking command. While a client does not read its replies, no more than this is read \
-              from it.",
+        doc: "Maximum size of a client's requests that are read but not yet executed. A client is disconnected if one \
+              request exceeds this limit, or if it sends more than this while it is blocked. If a client does not read \
+              its replies, the node stops reading from it at this limit.",
     },
     SettingSpec {
         name: "client-output-buffer-limit",
@@ -737,12 +759,12 @@ pub const TABLE: &[SettingSpec] = &[
             set: |settings, text| settings.client_output_buffer_limit.change(text),
         },
         mutable: true,
-        doc: "Replies that a client of a class lets wait: one that has more than the hard limit, or more than the soft limit \
-              for so many seconds, is disconnected. 0 is no limit, but replies \
-              of more than about 1 GiB are never made. The class `pubsub` is for clients with a subscription, and `slave` has no effect. Without a hard limit \
-              nothing more is executed for a client that does not read its replies, so that of many about 1 MiB is made at a \
-              time; with one its next requests are executed, as in Redis, and their replies wait. For the soft limit what the \
-              system keeps for the connection counts too, which is 4 MiB at most unless `tcp_wmem` is changed.",
+        doc: "Limits on a client's unread replies, per class. A client is disconnected if it exceeds the hard limit, \
+              or the soft limit for that many seconds. 0 means no limit, but one reply never exceeds about 1 GiB. \
+              `pubsub` applies to subscribed clients, and `slave` has no effect. Without a hard limit, the node pauses \
+              a client that has about 1 MiB of unread replies. With one, it keeps executing the client's requests, as \
+              Redis does. The soft limit includes the kernel's send buffer, which is at most 4 MiB unless `tcp_wmem` \
+              is changed.",
     },
     SettingSpec {
         name: "notify-keyspace-events",
@@ -756,7 +778,8 @@ pub const TABLE: &[SettingSpec] = &[
             },
         },
         mutable: true,
-        doc: "Which [keyspace notifications](pubsub.md#keyspace-notifications) this node publishes, as letters. `KEA` is nearly all; empty is none.",
+        doc: "Which [keyspace notifications](pubsub.md#keyspace-notifications) this node publishes, as letters. `KEA` \
+              selects nearly all, and an empty value none.",
     },
     SettingSpec {
         name: "busy-reply-threshold",
@@ -764,7 +787,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "ms",
         kind: integer!(busy_reply_threshold_ms, 0, i64::MAX),
         mutable: true,
-        doc: "After a script has run for this long, other commands get BUSY and SCRIPT KILL can stop it. 0 is never. Also `lua-time-limit`.",
+        doc: "After a script has run for this long, other commands get `BUSY` and `SCRIPT KILL` can stop it. 0 means \
+              never. Alias: `lua-time-limit`.",
     },
     SettingSpec {
         name: "slowlog-log-slower-than",
@@ -777,8 +801,9 @@ pub const TABLE: &[SettingSpec] = &[
             set: |settings, value| settings.slowlog_log_slower_than = value,
         },
         mutable: true,
-        doc: "Commands that execute for at least so long are in SLOWLOG; 0 is all, -1 none. From 1000 on, the simplest commands of a \
-              pipeline are timed together, and the longest request stands for all of them.",
+        doc: "Commands that run for at least this long are recorded in `SLOWLOG`. 0 records all, and -1 none. At 1000 \
+              or more, the simplest commands of a pipeline are timed together, and the longest request is recorded for \
+              them.",
     },
     SettingSpec {
         name: "slowlog-max-len",
@@ -786,7 +811,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "entries",
         kind: integer!(slowlog_max_len, 0, i64::MAX),
         mutable: true,
-        doc: "Entries that SLOWLOG keeps.",
+        doc: "Number of entries that `SLOWLOG` keeps.",
     },
     SettingSpec {
         name: "latency-monitor-threshold",
@@ -794,7 +819,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "ms",
         kind: integer!(latency_monitor_threshold_ms, 0, i64::MAX),
         mutable: true,
-        doc: "What takes at least so long is shown by LATENCY; 0 is nothing.",
+        doc: "Events that take at least this long are recorded for `LATENCY`. 0 turns this off.",
     },
     SettingSpec {
         name: "latency-tracking",
@@ -802,7 +827,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: yes_no!(latency_tracking),
         mutable: true,
-        doc: "Keep for each command how its times are distributed: for INFO latencystats and LATENCY HISTOGRAM.",
+        doc: "Keep a latency histogram per command, for `INFO latencystats` and `LATENCY HISTOGRAM`.",
     },
     SettingSpec {
         name: "latency-tracking-info-percentiles",
@@ -817,7 +842,7 @@ pub const TABLE: &[SettingSpec] = &[
             },
         },
         mutable: true,
-        doc: "Percentiles that INFO latencystats shows.",
+        doc: "Percentiles that `INFO latencystats` shows.",
     },
     SettingSpec {
         name: "tracking-table-max-keys",
@@ -825,7 +850,8 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "keys",
         kind: integer!(tracking_table_max_keys, 0, i64::MAX),
         mutable: true,
-        doc: "Keys of which the node notes that clients keep copies (CLIENT TRACKING). With more, it tells them that some have changed, and forgets these. 0 is any number.",
+        doc: "Maximum number of keys tracked for client-side caching (`CLIENT TRACKING`). Above it, the node \
+              invalidates some keys and stops tracking them. 0 means no limit.",
     },
     SettingSpec {
         name: "enable-debug-command",
@@ -833,7 +859,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: choice!(enable_debug_command, DebugCommand),
         mutable: false,
-        doc: "Who may use DEBUG: nobody, everybody, or clients on this machine.",
+        doc: "Who may use `DEBUG`. `local` allows only clients on this machine.",
     },
 ];
 

@@ -45,7 +45,7 @@ async fn settings_that_do_not_parse_are_named() {
     let mut server = Server::new(&[("port", "0")]);
     assert_eq!(
         fault(&mut server, REFUSED).await,
-        "settings: port 0 without unixsocket leaves no way in: set one of them"
+        "settings: clients cannot connect with port 0 and no unixsocket. Set one of them"
     );
 }
 

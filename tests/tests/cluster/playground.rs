@@ -72,7 +72,7 @@ async fn the_tour_through_a_playground_works() {
     playground.admin("load --fill --keys 3000").await;
     let added = run_admin(&["playground", "add", "--port", &port.to_string()]).await;
     assert_eq!(added.code, 0, "{added:?}");
-    assert!(added.out.contains(&format!("127.0.0.1:{} runs and is a member", port + 3)), "{added:?}");
+    assert!(added.out.contains(&format!("127.0.0.1:{} has joined the cluster", port + 3)), "{added:?}");
 
     // Every value read is checked, every failed request counts: either would be another exit code.
     let load = playground.admin("load --rate 2000 --duration 3s --keys 3000 --verify --json");

@@ -72,7 +72,7 @@ async fn a_port_or_an_address_that_cannot_be_had_changes_nothing() {
     assert_eq!(set(&mut raw, &["bind", "* 192.0.2.1"]).await, not_bound);
     assert!(set(&mut raw, &["bind", "999.9.9.9"]).await.starts_with(&not_bound));
     let no_way_in = set(&mut raw, &["port", "0"]).await;
-    assert!(no_way_in.contains("port 0 without unixsocket leaves no way in"), "{no_way_in}");
+    assert!(no_way_in.contains("clients cannot connect with port 0 and no unixsocket"), "{no_way_in}");
     let mut another = server.raw().await;
     let info = server_info(&mut another).await;
     assert!(info.contains(&format!("\ntcp_port:{}\r", server.port())), "{info}");

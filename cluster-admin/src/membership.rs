@@ -179,7 +179,11 @@ async fn check_newcomer(target: &Target, new: &Address) -> Result<()> {
     if *new == target.node {
         bail!("{new} cannot be added to itself; name a member of the cluster with --node HOST:PORT");
     }
-    target.at(new.clone()).connect().await.map(drop)
+    match target.at(new.clone()).connect().await {
+        // It gets the cluster's users only when it joins.
+        Err(error) if target.node.user().is_some() && error.to_string().contains("WRONGPASS") => Ok(()),
+        result => result.map(drop),
+    }
 }
 
 async fn add_and_move(target: &Target, args: &AddNodeArgs) -> Result<Verdict> {

@@ -95,17 +95,38 @@ def nodes():
                 node.kill()
 
 
+@pytest.mark.long
+def test_nodes_join_as_their_own_user_when_default_is_off(nodes):
+    seeds = ",".join(node.address for node in nodes[:3])
+    for node in nodes:
+        node.argv += ["--join", seeds, "--masteruser", "node", "--masterauth", "pw", "--user", "default", "off"]
+        node.argv += ["--user", "node", "on", ">pw", "+carousel", "+acl", "+cluster"]
+
+    def ask(node, *request):
+        with login(node, "node", "pw") as raw:
+            return raw.call(*request)
+
+    for node in nodes[:3]:
+        start(node)
+        harness.eventually("the node has started", lambda node=node: ask(node, "CAROUSEL", "PROBE").startswith(b"$"))
+    harness.admin(nodes[0], "--user", "node", "--password", "pw", "create", *seeds.split(","))
+    start(nodes[3])
+    harness.eventually("the fourth node joins", lambda: b"cluster_known_nodes:4" in ask(nodes[3], "CLUSTER", "INFO"))
+    with login(nodes[3], "node", "pw") as raw:
+        assert raw.call("ACL", "SETUSER", "app") == OK
+    for node in nodes:
+        assert b"user app off" in users_of(node, "node", "pw") and b"user default off" in users_of(node, "node", "pw")
+        assert not (node.directory / "users-not-merged").exists()
+
+
 def test_founders_bring_their_users_and_later_nodes_take_the_clusters(nodes):
     *founders, late = (node.start() for node in nodes)
     define(founders[1], "admin", "+@all ~* &*")
     stranger, anonymous = user(late, "stranger", "+@all"), Raw(late.port)
     harness.admin(founders[0], "create", *(node.address for node in founders))
     with login(founders[2], "admin", "pw") as admin, stranger, anonymous:
-        for node in founders:
-            with Raw(node.port) as raw:
-                raw.call("CONFIG", "SET", "masteruser", "admin", "masterauth", "pw")
         assert admin.call("ACL", "SETUSER", "default", "off") == OK
-        assert admin.call("CAROUSEL", "ADDNODE", late.address).startswith(b"$")
+        harness.admin(founders[0], "--user", "admin", "--password", "pw", "add-node", late.address)
         assert is_closed(stranger) and is_closed(anonymous)
         expected = admin.call("ACL", "LIST")
     assert b"stranger" not in expected and users_of(late, "admin", "pw") == expected

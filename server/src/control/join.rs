@@ -14,7 +14,7 @@ use super::address::resolve;
 use super::admin::{OUTCOME_UNKNOWN, PROPOSE_TIMEOUT};
 use super::moves::member_named;
 use super::node_rpc::stats_here;
-use super::probe::{Probe, call_within, probe, release, reserve};
+use super::probe::{Probe, call_within, has_joined, probe, release, reserve};
 use super::reservation::RESERVATION;
 use super::run::Control;
 use super::status::notes;
@@ -313,8 +313,7 @@ impl Control {
         let access = self.access();
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         loop {
-            let joined = probe(address, &access).await.is_ok_and(|probe| probe.joined);
-            if joined {
+            if has_joined(address, &access).await {
                 return Ok(());
             }
             if Instant::now() >= deadline {

@@ -145,8 +145,10 @@ pub(super) async fn probe(address: &str, access: &Access) -> Result<Probe, Strin
     match call(address, access, &[b"CAROUSEL", b"PROBE"]).await? {
         Reply::Bulk(json) => read_probe(&json)
             .map_err(|why| format!("{address} is not a Carousel node of a compatible version: {why}")),
-        Reply::Error(text) => Err(if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") {
-            format!("{address} rejected the password. Set the same requirepass on all nodes")
+        Reply::Error(text) => Err(if is_login_refused(&text) {
+            format!(
+                "{address} rejected the password. Set the same requirepass on all nodes, or set masteruser to a user with +carousel"
+            )
         } else if text.starts_with("DENIED") {
             format!(
                 "{address} is in protected mode: set requirepass, the same on all nodes, or protected-mode no"
@@ -160,6 +162,20 @@ pub(super) async fn probe(address: &str, access: &Access) -> Result<Probe, Strin
         }),
         other => Err(format!("{address} is not a Carousel node: it answered {other:?}")),
     }
+}
+
+/// Whether a node that has just been made a member knows that. It may then refuse the login that it accepted before,
+/// because it has taken the cluster's users.
+pub(super) async fn has_joined(address: &str, access: &Access) -> bool {
+    match call(address, access, &[b"CAROUSEL", b"PROBE"]).await {
+        Ok(Reply::Bulk(json)) => read_probe(&json).is_ok_and(|probe| probe.joined),
+        Ok(Reply::Error(text)) => is_login_refused(&text),
+        _ => false,
+    }
+}
+
+fn is_login_refused(text: &str) -> bool {
+    ["NOAUTH", "WRONGPASS", "NOPERM"].iter().any(|code| text.starts_with(code))
 }
 
 fn read_probe(json: &[u8]) -> Result<Probe, String> {
@@ -219,7 +235,7 @@ mod tests {
             ("ERR max number of clients reached", "has reached maxclients. Raise it, or try again"),
             (
                 "NOAUTH Authentication required.",
-                "rejected the password. Set the same requirepass on all nodes",
+                "rejected the password. Set the same requirepass on all nodes, or set masteruser to a user with +carousel",
             ),
             ("ERR unknown command", "is not a Carousel node: it answered 'ERR unknown command'"),
         ] {

@@ -86,6 +86,9 @@ pub enum Event {
     /// A client waits no longer.
     OutOfTime { client: usize, attempt: u64 },
 
+    /// Something happens in the coordination workload.
+    Coordination(super::coordination::Step),
+
     /// The next fault.
     Fault,
     /// Something that was waiting for a moment of a move.

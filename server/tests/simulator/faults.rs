@@ -7,7 +7,7 @@ use carousel_server::shard::slot::Change;
 use super::disk::Disk;
 use super::events::{At, Event};
 use super::node::CrashPoint;
-use super::scenario::{CLOCK_SKEW_MS, Fault, Logging, MS};
+use super::scenario::{Fault, Logging, MS};
 use super::world::World;
 
 /// A step of a move at which something may go wrong.
@@ -149,7 +149,7 @@ impl World {
                 }
             }
             Fault::SetClock => {
-                self.nodes[node].skew_ms = self.rng.below(CLOCK_SKEW_MS);
+                self.nodes[node].skew_ms = self.rng.below(self.scenario.clock_skew_ms);
                 self.checks.counts.clock_jumps += 1;
                 self.say(format_args!("n{node}'s clock is set to {} ms ahead", self.nodes[node].skew_ms));
             }

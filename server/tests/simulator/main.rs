@@ -8,12 +8,13 @@
 //! ```
 //!
 //! `CAROUSEL_SIM_SEEDS=5000` runs that many seeds, `CAROUSEL_SIM_FIRST` says from which on, and `CAROUSEL_SIM_STEPS`
-//! how many steps each takes.
+//! how many steps each takes. The `CO.*` commands have their own workload and seeds, in `coordination`.
 
 mod checks;
 mod client;
 mod clock;
 mod control;
+mod coordination;
 mod disk;
 mod election;
 mod events;
@@ -56,6 +57,16 @@ fn report(seed: u64, violation: &Violation) -> String {
 
 /// Runs seeds on all processors; returns what went wrong, by seed.
 fn run_seeds(first: u64, count: u64, steps: u64, plant: Plant, enough: usize) -> Vec<(u64, Violation)> {
+    run_each(first, count, enough, |seed| run(seed, steps, plant, false).map(drop))
+}
+
+/// As [`run_seeds`], for any kind of run. Stops after `enough` failures.
+fn run_each(
+    first: u64,
+    count: u64,
+    enough: usize,
+    run_one: impl Fn(u64) -> Result<(), Violation> + Sync,
+) -> Vec<(u64, Violation)> {
     let next = AtomicU64::new(first);
     let failed = std::sync::Mutex::new(Vec::new());
     let threads = std::thread::available_parallelism().map_or(2, usize::from);
@@ -67,7 +78,7 @@ fn run_seeds(first: u64, count: u64, steps: u64, plant: Plant, enough: usize) ->
                     if seed >= first + count || failed.lock().unwrap().len() >= enough {
                         return;
                     }
-                    if let Err(violation) = run(seed, steps, plant, false) {
+                    if let Err(violation) = run_one(seed) {
                         failed.lock().unwrap().push((seed, violation));
                     }
                 }

@@ -156,7 +156,7 @@ impl World {
     pub fn add_node(&mut self) -> usize {
         let index = self.nodes.len();
         let shards = if self.scenario.resharding { self.rng.pick(&[1024, 512]) } else { 1024 };
-        let skew_ms = self.rng.below(super::scenario::CLOCK_SKEW_MS);
+        let skew_ms = self.rng.below(self.scenario.clock_skew_ms);
         self.nodes.push(Node {
             id: NodeId([index as u8 + 1; 20]),
             shards,
@@ -458,6 +458,7 @@ impl World {
         let has_log = !process.seats[at.seat].core.has_lost_log();
         let seat = &mut process.seats[at.seat];
         seat.core.expire(now, 100);
+        while seat.core.expire_sessions(now) {}
         seat.core.tick_replication(now);
         store::sweep(100);
         let output = seat.core.has_output();
@@ -595,6 +596,7 @@ impl World {
             let (client, attempt) = waiting.who();
             self.after(delay, Event::Broken { client, attempt, executed: waiting.executed() });
         }
+        self.break_calls(node);
         let (least, most) = if self.healed { (MS, 50 * MS) } else { self.scenario.down_ns };
         let delay = self.rng.between(least, most);
         self.after(delay, Event::Restart { node });

@@ -94,6 +94,12 @@ impl Plant {
             Self::Core(Bug::CheckpointNameUnsynced) => {
                 unreachable!("storage is not simulated here")
             }
+            Self::Core(
+                Bug::GrantBeforeCommit
+                | Bug::TokenReusedAfterFailover
+                | Bug::ForgottenRequestNumber
+                | Bug::GrantAfterSessionEnd,
+            ) => unreachable!("the coordination workload has its own scenarios"),
             Self::RestartReusesEpoch => &[(Kill, 10)],
             // The lease must outlast the 300 ms for which a recovery waits for a late report anyway.
             Self::Core(Bug::NoLeaseWait) => {

@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use carousel_server::config::LEASE_MS_DEFAULT;
+use carousel_server::planted::Bug;
 
 use super::checks::Counts;
 use super::events::Event;
@@ -39,13 +40,18 @@ pub struct Violation {
 
 /// Runs a seed with faults for that many steps, then without until everything is at rest.
 pub fn run(seed: u64, steps: u64, plant: Plant, print: bool) -> Result<Outcome, Violation> {
-    PROGRESS.set((0, 0));
     let core = match plant {
         Plant::Core(bug) => Some(bug),
         _ => None,
     };
-    carousel_server::planted::plant(core);
-    let result = catch_unwind(AssertUnwindSafe(|| run_world(seed, steps, plant, print)));
+    catch_violation(core, || run_world(seed, steps, plant, print))
+}
+
+/// Runs a simulation with the bug planted, and turns a panic into a violation.
+pub fn catch_violation<T>(bug: Option<Bug>, simulate: impl FnOnce() -> T) -> Result<T, Violation> {
+    PROGRESS.set((0, 0));
+    carousel_server::planted::plant(bug);
+    let result = catch_unwind(AssertUnwindSafe(simulate));
     carousel_server::planted::plant(None);
     result.map_err(|panic| {
         let what = panic
@@ -69,27 +75,7 @@ fn run_world(seed: u64, steps: u64, plant: Plant, print: bool) -> Outcome {
         taken += 1;
     }
     world.heal();
-    let deadline = world.now + REST_WITHIN;
-    world.after(100 * MS, Event::CheckRest);
-    let mut finishing = false;
-    loop {
-        let event = world.next().expect("ticks never end");
-        taken += 1;
-        if !matches!(event, Event::CheckRest) {
-            world.happen(event);
-            continue;
-        }
-        if !finishing {
-            finishing = true;
-            world.finish_clients();
-        }
-        world.restart_drained();
-        match world.at_rest() {
-            Ok(()) => break,
-            Err(why) => assert!(world.now < deadline, "no rest after all faults have ended: {why}"),
-        }
-        world.after(50 * MS, Event::CheckRest);
-    }
+    taken += world.come_to_rest();
     world.check_content();
     let last = world.rng.next();
     world.trace.fold(&[last, world.checks.counts.requests]);
@@ -123,7 +109,43 @@ pub fn time_failover(seed: u64) -> (u64, bool) {
 }
 
 impl World {
-    fn begin_cluster(&mut self) {
+    /// Runs without faults until everything is at rest. Returns the number of steps.
+    pub fn come_to_rest(&mut self) -> u64 {
+        let mut taken = 0;
+        let deadline = self.now + REST_WITHIN;
+        self.after(100 * MS, Event::CheckRest);
+        let mut finishing = false;
+        loop {
+            let event = self.next().expect("ticks never end");
+            taken += 1;
+            if !matches!(event, Event::CheckRest) {
+                self.happen(event);
+                continue;
+            }
+            if !finishing {
+                finishing = true;
+                self.finish_clients();
+            }
+            self.restart_drained();
+            match self.at_rest() {
+                Ok(()) => return taken,
+                Err(why) => assert!(self.now < deadline, "no rest after all faults have ended: {why}"),
+            }
+            self.after(50 * MS, Event::CheckRest);
+        }
+    }
+
+    /// Runs for so many virtual nanoseconds.
+    pub fn run_for(&mut self, duration_ns: u64) {
+        let until = self.now + duration_ns;
+        while self.now < until {
+            let event = self.next().expect("ticks never end");
+            self.happen(event);
+        }
+    }
+
+    /// Starts the nodes, their cluster and the clients.
+    pub fn begin_cluster(&mut self) {
         self.say(format_args!("{:?}", self.scenario));
         for _ in 0..self.scenario.nodes {
             let node = self.add_node();
@@ -153,6 +175,7 @@ impl World {
             | Event::Confirmed { node, .. }
             | Event::Request { node, .. } => Some(*node),
             Event::RenewAsked { call, .. } | Event::SealAsked { call, .. } => Some(call.to),
+            Event::Coordination(step) => step.node(),
             Event::Apply { .. }
             | Event::Answer { .. }
             | Event::GiveUp { .. }
@@ -210,6 +233,7 @@ impl World {
             Event::Broken { client, attempt, executed } => self.broken(client, attempt, executed),
             Event::Resend { client, attempt, node } => self.resend(client, attempt, node),
             Event::OutOfTime { client, attempt } => self.out_of_time(client, attempt),
+            Event::Coordination(step) => self.coordinate(step),
             Event::Fault => self.fault(),
             Event::Strike { strike, node } => self.strike(strike, node),
             Event::Kill { node } if self.healed => self.say(format_args!("n{node} is spared")),

@@ -114,6 +114,8 @@ pub struct Scenario {
     pub peeks: u64,
     /// Mean pause of a client between two requests.
     pub think_ns: u64,
+    /// Most that a wall clock is ahead. The models of `client` allow for [`CLOCK_SKEW_MS`].
+    pub clock_skew_ms: u64,
     /// Mean time between faults.
     pub fault_ns: u64,
     /// How long a crashed node stays down, at least and at most.
@@ -169,6 +171,7 @@ impl Scenario {
             lease_ms: rng.pick(&[300, 300, 600]),
             repair_delay_ms: rng.pick(&[0, 50, 300]),
             own_quorums: 8,
+            clock_skew_ms: CLOCK_SKEW_MS,
             replicas,
             write_quorum,
             logging,

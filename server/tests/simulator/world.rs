@@ -11,6 +11,7 @@ use carousel_server::Now;
 use super::checks::Checks;
 use super::client::Client;
 use super::control::Call;
+use super::coordination::Coordination;
 use super::election::Election;
 use super::events::{Event, Life};
 use super::faults::Ambush;
@@ -78,6 +79,8 @@ pub struct World {
     pub counters: Vec<Counter>,
     /// Streams that all clients use.
     pub queues: Vec<Queue>,
+    /// Empty, except in the runs of the coordination workload.
+    pub coordination: Coordination,
     pub checks: Checks,
     /// No fault happens any more, and what was cut is joined again.
     pub healed: bool,
@@ -113,6 +116,7 @@ impl World {
             cells: Vec::new(),
             counters: Vec::new(),
             queues: Vec::new(),
+            coordination: Coordination::default(),
             checks: Checks::new(&scenario),
             healed: false,
             ambush: None,

@@ -48,6 +48,14 @@ pub enum Bug {
     CommitByConnectionQuorum,
     /// A replica answers a strong read without asking the primary.
     ReplicaReadWithoutProbe,
+    /// The reply of `CO.LOCK` does not wait for its commit.
+    GrantBeforeCommit,
+    /// A new primary goes on from an older revision than its predecessor's last.
+    TokenReusedAfterFailover,
+    /// A new primary does not know the request numbers that its predecessor has answered.
+    ForgottenRequestNumber,
+    /// The end of a session leaves its waiting entries in their queues.
+    GrantAfterSessionEnd,
 }
 
 #[cfg(feature = "planted")]

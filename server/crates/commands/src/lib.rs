@@ -20,8 +20,8 @@ pub use data::blocking::{
 };
 pub use data::cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
 pub use data::coordination::{
-    CoordinationWait, end_session, loss_epoch_of, reply_still_waiting, reset_after_loss, sessions_of,
-    version_tracked_writes, writes_lock,
+    CoordinationWait, Forgotten, end_session, forget_planted, loss_epoch_of, reply_still_waiting,
+    reset_after_loss, sessions_of, version_tracked_writes, writes_lock,
 };
 pub use data::database::is_flush;
 pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};

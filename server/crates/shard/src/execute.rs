@@ -1,5 +1,6 @@
 //! Executing requests, and when their replies may leave.
 
+use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{Exec, KeyAt, LogRoom, Now, execute, execute_with_events, filled_slots, is_flush};
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::ReplyWriter;
@@ -320,6 +321,9 @@ impl Shard {
             self.record_as_one();
         }
         self.keep_memory_posted();
+        if is_planted(Bug::GrantBeforeCommit) && request.spec.id == CommandId::CoLock {
+            return CommitWait::None;
+        }
         match self.standing {
             // What their patterns name may be anywhere.
             Membership::Lone | Membership::Reserved { .. }

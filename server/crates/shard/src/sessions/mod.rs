@@ -12,9 +12,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_cluster::config::Feature;
+use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
-    Now, SessionId, TimerChange, end_session, loss_epoch_of, reset_after_loss, sessions_of,
-    version_tracked_writes, writes_lock,
+    Forgotten, Now, SessionId, TimerChange, end_session, forget_planted, loss_epoch_of, reset_after_loss,
+    sessions_of, version_tracked_writes, writes_lock,
 };
 use carousel_protocol::SlotId;
 
@@ -110,6 +111,7 @@ impl Shard {
                 continue;
             }
             self.tables.coordination.close_revisions();
+            self.plant(Bug::GrantAfterSessionEnd, now, id.slot, Forgotten::WaitingEntries(id.revision));
             end_session(&mut self.tables, &mut self.effects, now, id);
             self.record_as_one();
             self.change_timers(now);
@@ -143,6 +145,8 @@ impl Shard {
             Some(Ok(())) => {
                 self.tables.coordination.close_revisions();
                 self.reset_if_lossy(now, slot);
+                self.plant(Bug::TokenReusedAfterFailover, now, slot, Forgotten::Revisions);
+                self.plant(Bug::ForgottenRequestNumber, now, slot, Forgotten::Replies);
                 self.record_as_one();
                 self.change_timers(now);
                 for (id, ttl_ms) in sessions_of(&self.tables, slot) {
@@ -151,6 +155,12 @@ impl Shard {
                 self.sessions.timed_in[index] = Some(reign);
             }
             _ => self.sessions.timed_in[index] = None,
+        }
+    }
+
+    fn plant(&mut self, bug: Bug, now: Now, slot: SlotId, what: Forgotten) {
+        if is_planted(bug) {
+            forget_planted(&mut self.tables, &mut self.effects, now, slot, what);
         }
     }
 

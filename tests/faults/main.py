@@ -8,6 +8,7 @@ import traceback
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 
+import coordination
 import moves
 import scenarios
 from cluster import Setup
@@ -21,7 +22,9 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--faults", type=int, default=5, help="number of random faults (default 5)")
     parser.add_argument("--seed", type=int, default=1, help="chooses the faults and their order (default 1)")
     parser.add_argument(
-        "--only", choices=[*USUAL, "moves"], help="run one scenario (default: all but moves, which kills during moves)"
+        "--only",
+        choices=[*USUAL, "moves", "coordination"],
+        help="run one scenario (default: all but moves and coordination)",
     )
     # Set by tests/faults/run.
     for name in ("--binaries", "--checker", "--work"):
@@ -40,6 +43,7 @@ def main() -> int:
         "stale-read": lambda path: scenarios.stale_read(setup, path),
         "voters-down": lambda path: scenarios.voters_down(setup, path, arguments.seed),
         "moves": lambda path: moves.kills_during_moves(setup, path, arguments.seed, arguments.faults),
+        "coordination": lambda path: coordination.coordination(setup, path, arguments.seed, arguments.faults),
     }
     names = [arguments.only] if arguments.only else USUAL
     failed = 0

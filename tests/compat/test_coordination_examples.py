@@ -1,0 +1,127 @@
+"""Runs the programs in `examples/` against a lone node and a cluster, and wakes one of many waiters."""
+
+import json
+import re
+import resource
+import select
+import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import harness
+
+EXAMPLES = Path(__file__).parents[2] / "examples"
+LANGUAGES = ["python", "javascript"]
+
+
+@pytest.fixture(scope="module")
+def lone(workspace):
+    node = harness.carousel(workspace, shards=2).start()
+    yield node
+    node.kill()
+
+
+@pytest.fixture(params=["lone node", "cluster"])
+def nodes(request):
+    return request.getfixturevalue("trio").nodes if request.param == "cluster" else [request.getfixturevalue("lone")]
+
+
+@pytest.fixture
+def start(nodes, tmp_path):
+    """Starts an example. Returns its process and the file that has its output."""
+    node, is_cluster = nodes[0], len(nodes) > 1
+    scripts = shutil.copytree(EXAMPLES / "ioredis", tmp_path / "ioredis", ignore=lambda *_: ["node_modules"])
+    (scripts / "node_modules").symlink_to(Path(__file__).parent / "javascript/node_modules")
+    children = []
+
+    def start(language, name, *arguments):
+        argv = [sys.executable, "-B", EXAMPLES / f"redis-py/{name}.py"]
+        if language == "javascript":
+            argv = ["node", scripts / f"{name}.mjs"]
+        argv += ["--url", f"redis://{node.address}", *(["--cluster"] if is_cluster else []), *arguments]
+        output = tmp_path / f"{len(children)}.txt"
+        with output.open("wb") as file:
+            children.append(subprocess.Popen(argv, stdout=file, preexec_fn=harness.die_with_parent))
+        return children[-1], output
+
+    yield start
+    for child in children:
+        child.kill()
+        child.wait()
+
+
+def await_blocked(raw, count):
+    line = b"\nblocked_clients:%d\r" % count
+    harness.eventually(f"{count} clients are blocked", lambda: line in raw.call("INFO", "clients"))
+
+
+def test_the_lock_examples_book_each_seat_once(nodes, start):
+    seats, lock = 25, "{concert}lock"
+    with harness.Raw(nodes[0].port) as raw:
+        reply = raw.call("CO.GET", lock)
+    # The test holds the lock until all four wait for it, so that they really compete.
+    with harness.Raw(int(reply.rpartition(b":")[2]) if reply.startswith(b"-MOVED") else nodes[0].port) as raw:
+        session = raw.call("CO.OPEN", lock, 600_000).split()[1]
+        assert int(raw.call("CO.LOCK", lock, session, 1)[1:]) > 0
+        runs = [start(language, "lock", "--seats", str(seats)) for language in LANGUAGES * 2]
+        await_blocked(raw, len(runs))
+        assert raw.call("CO.CLOSE", lock, session) == b":1\r\n"
+    bookings = []
+    for child, output in runs:
+        assert child.wait(timeout=60) == 0
+        found = re.findall(r"seat (\d+) with token (\d+)", output.read_text())
+        bookings += [(int(token), int(seat)) for seat, token in found]
+    assert [seat for _, seat in sorted(bookings)] == list(range(1, 4 * seats + 1))
+    assert len({token for token, _ in bookings}) == 4 * seats
+
+
+def test_the_discovery_examples_see_instances_come_and_die(start):
+    def join(role):
+        instances = {f"{role}-{language}": f"{language}.{role}.example:80" for language in LANGUAGES}
+        runs = [
+            start(language, "discovery", "--ttl-ms", "2000", *instance)
+            for language, instance in zip(LANGUAGES, instances.items(), strict=True)
+        ]
+        return instances, runs
+
+    def await_view(runs, expected):
+        def last_views():
+            views = [output.read_text().split("\n")[-2:-1] for _, output in runs]
+            assert all(view and json.loads(view[0]) == expected for view in views), views
+            return True
+
+        harness.eventually(f"all see {sorted(expected)}", last_views, 30)
+
+    staying, survivors = join("staying")
+    await_view(survivors, staying)
+    dying, victims = join("dying")
+    await_view(survivors + victims, staying | dying)
+    for child, _ in victims:
+        child.kill()
+    await_view(survivors, staying)
+
+
+def test_one_release_wakes_one_of_a_thousand_waiters(lone):
+    waiters = 1000
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 2 * waiters)), hard))
+    with ExitStack() as stack:
+        control, *clients = (stack.enter_context(harness.Raw(lone.port)) for _ in range(waiters + 1))
+        holder, *sessions = (control.call("CO.OPEN", "busy", 600_000).split()[1] for _ in range(waiters + 1))
+        token = int(control.call("CO.LOCK", "busy", holder, 1)[1:])
+        readable = select.poll()
+        for client, session in zip(clients, sessions, strict=True):
+            assert control.call("CO.LOCK", "busy", session, 1, "QUEUE") == b":0\r\n"
+            client.socket.sendall(harness.encode(["CO.LOCK", "busy", session, 1, "BLOCK", 0]))
+            readable.register(client.socket, select.POLLIN)
+        await_blocked(control, waiters)
+        for woken, (client, session) in enumerate(zip(clients[:20], sessions, strict=False), 1):
+            assert control.call("CO.UNLOCK", "busy", holder, 1) == b":1\r\n"
+            previous, token, holder = token, int(client.reply()[1:]), session
+            assert token > previous
+            await_blocked(control, waiters - woken)
+            assert readable.poll(0) == [], "another waiter got a reply"

@@ -327,7 +327,7 @@ impl World {
                 } else {
                     let replication = core.slot(slot).replication.as_ref();
                     assert!(
-                        core.tables.keys_of(slot) == 0 && replication.is_none_or(|r| !r.complete),
+                        core.tables.is_empty(slot) && replication.is_none_or(|r| !r.complete),
                         "slot {slot}: n{node} is no member and has a copy"
                     );
                     assert_eq!(core.serve(slot), Serve::Elsewhere, "slot {slot}: n{node} is no member");
@@ -380,7 +380,8 @@ fn is_serving(serve: Serve) -> bool {
 
 fn content_of(core: &Shard, slot: SlotId) -> Content {
     let mut content = Content::new();
-    for (database, table) in core.tables.tables_of(slot) {
+    let coordination = (Database::RESERVED, core.tables.table(slot, Database::RESERVED));
+    for (database, table) in core.tables.tables_of(slot).chain([coordination]) {
         for entry in table.iter() {
             let value = (entry.value().content(), entry.expire_at_ms());
             content.insert((database, entry.key().to_vec()), value);

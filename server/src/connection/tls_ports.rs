@@ -86,7 +86,47 @@ fn target(before_port: &str, port: &str, state: &ClusterState, preferred: Endpoi
 
 #[cfg(test)]
 mod tests {
+    use carousel_protocol::{Epoch, Incarnation, SlotMap, SlotRun};
+
     use super::*;
+    use crate::config::{Member, MemberSpec};
+
+    #[test]
+    fn members_on_the_same_plain_port_are_told_apart_by_host_or_else_by_slot() {
+        let mut state = ClusterState::default();
+        for n in 1..=2u8 {
+            let (id, host) = (NodeId([n; 20]), format!("fd00::{n}"));
+            let spec = MemberSpec {
+                id,
+                host,
+                port: 7000,
+                peer_port: 17_000,
+                shards: 1,
+                weight: 1,
+                zone: String::new(),
+                process: 1,
+            };
+            state.members.insert(id, Member { spec, incarnation: Incarnation(1) });
+            state.tls_ports.insert(id, 440 + u16::from(n));
+        }
+        let [first, last] = [0, SlotId::COUNT - 1].map(|slot| SlotId::new(slot).unwrap());
+        let replicas = vec![NodeId([2; 20])];
+        state.slots =
+            SlotMap::new(vec![SlotRun { first, last, replicas, epoch: Epoch(1), recovering: false }]);
+        let translated = |replies: &str, preferred| {
+            let mut bytes = replies.as_bytes().to_vec();
+            translate(&mut bytes, redirections(replies.as_bytes()), &state, preferred);
+            String::from_utf8(bytes).unwrap()
+        };
+        assert_eq!(
+            translated(
+                "-ASK 5 fd00::1:7000\r\n-MOVED 5 x:1\r\n-MOVED 5 fd00::2:7000\r\n+OK\r\n",
+                EndpointType::Ip
+            ),
+            "-ASK 5 fd00::1:441\r\n-MOVED 5 x:1\r\n-MOVED 5 fd00::2:442\r\n+OK\r\n"
+        );
+        assert_eq!(translated("-MOVED 5 :7000\r\n", EndpointType::Unknown), "-MOVED 5 :442\r\n");
+    }
 
     #[test]
     fn redirections_are_found_at_any_depth_but_not_in_values() {

@@ -59,6 +59,11 @@ impl Settings {
         self.tls.cluster || self.tls.replication || self.is_tls_only()
     }
 
+    /// Whether the node needs certificates. Without that, the other `tls-*` settings are only stored.
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.tls.port != 0 || self.has_tls_between_nodes() || self.admin_tls
+    }
+
     /// Whether this node uses TLS when it calls another node's client port.
     pub(crate) fn calls_over_tls(&self) -> bool {
         self.has_tls_between_nodes() && self.tls.port != 0
@@ -226,12 +231,9 @@ pub(super) const SESSION_CACHE_TIMEOUT: SettingSpec = SettingSpec {
         "How long a session can be resumed.",
     )
 };
-pub(super) const ANNOUNCE_PORT: SettingSpec = SettingSpec {
-    mutable: false,
-    ..live(
-        "cluster-announce-tls-port",
-        "0",
-        kind!(integer announce_port, u16::MAX),
-        "The TLS port that clients and other nodes are told, where ports are translated. 0: `tls-port`.",
-    )
-};
+pub(super) const ANNOUNCE_PORT: SettingSpec = live(
+    "cluster-announce-tls-port",
+    "0",
+    kind!(integer announce_port, u16::MAX),
+    "The TLS port that clients and other nodes are told, where ports are translated. 0: `tls-port`.",
+);

@@ -140,6 +140,17 @@ async fn a_client_beyond_maxclients_is_told_so_over_tls() {
 }
 
 #[tokio::test]
+async fn the_replica_port_requires_tls_once_the_plain_port_is_closed() {
+    let (ca, port) = (Authority::new(), free_port());
+    let node = TlsNode::start(&ca, &[("replica-port", &port.to_string())]).await;
+    let address: Address = format!("127.0.0.1:{port}").parse().unwrap();
+    assert_eq!(text(&connect(&address).await.unwrap(), "CONFIG SET port 0").await, "OK");
+    assert_contains(&connect(&address).await.unwrap_err(), "requires TLS");
+    connect(&address.with_tls(ca.client())).await.unwrap();
+    node.connect(&ca.client()).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_url_carries_user_and_password() {
     let ca = Authority::new();
     let settings =
@@ -152,5 +163,25 @@ async fn a_url_carries_user_and_password() {
     assert_contains(&ping("default:p%40ss").await.out, "PONG");
     assert_contains(ping("default:wrong").await.fault(), "WRONGPASS");
     assert_contains(ping("nobody:p%40ss").await.fault(), "WRONGPASS");
+    let admin = node.address(&ca.trusted().build().unwrap());
+    let options =
+        ConnectOptions { password: Some("p@ss".into()), connect_timeout: LIMIT, ..Default::default() };
+    let admin = Connection::connect(&admin, &options).await.unwrap();
+    assert_eq!(text(&admin, "ACL SETUSER app on >word +acl").await, "OK");
+    let address = node.tls_address();
+    let words = [
+        "--node",
+        &address,
+        "--cacert",
+        &ca.file,
+        "--user",
+        "app",
+        "--password",
+        "word",
+        "cli",
+        "ACL",
+        "WHOAMI",
+    ];
+    assert_contains(&run_admin(&words).await.out, "app");
     assert!(TcpStream::connect(node.server.address()).await.is_err(), "there is no plain port");
 }

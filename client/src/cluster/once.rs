@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use carousel_protocol::command_table::{self, Flags, Place};
+use carousel_protocol::command_table::{self, CommandId, Flags, Place};
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{SlotId, key_slot};
 use tokio::time::Instant;
@@ -39,8 +39,8 @@ struct OnceSession {
 impl ClusterClient {
     /// A handle that retries a write after a broken connection or a failover, without executing it twice.
     ///
-    /// This covers commands whose keys are in one slot and that do not block. Other writes are never sent again
-    /// after an attempt of unknown outcome. The replies of covered writes are in RESP2 form.
+    /// This covers commands whose keys are in one slot and that do not block, except scripts. Other writes are never
+    /// sent again after an attempt of unknown outcome. The replies of covered writes are in RESP2 form.
     ///
     /// A write can still end in [`ClientError::OutcomeUnknown`]: at the deadline, or if the server has ended the
     /// session that remembered it. It has then happened once or not at all.
@@ -59,12 +59,18 @@ impl ClusterClient {
         slot: Option<SlotId>,
         args: &[&[u8]],
     ) -> Result<(Address, Reply), ClientError> {
-        let Some(key) = batch_key(args) else {
-            let retry = RetryOptions { retry_unknown_writes: false, ..self.shared.options.retry.clone() };
-            return self.run_in(Lane::Ordinary, &retry, Intent::Write, slot, args).await;
-        };
+        let at_most_once = RetryOptions { retry_unknown_writes: false, ..self.shared.options.retry.clone() };
+        let send_plain = || self.run_in(Lane::Ordinary, &at_most_once, Intent::Write, slot, args);
+        let Some((key, flags)) = batchable(args) else { return send_plain().await };
         let count = args.len().to_string();
-        let (address, reply) = self.exec_once(key, &[&[&b"DO"[..], count.as_bytes()], args].concat()).await?;
+        let clauses = [&[&b"DO"[..], count.as_bytes()], args].concat();
+        let (address, reply) = match self.exec_once(key, &clauses).await {
+            // A full server stores no replies, but commands such as DEL must still be able to free memory.
+            Err(error) if error.kind() == "OOM" && !flags.contains(Flags::DENYOOM) => {
+                return send_plain().await;
+            }
+            answer => answer?,
+        };
         match reply.as_array() {
             Some([Reply::Integer(1), _, Reply::Array(replies)]) => match replies.as_slice() {
                 [Reply::Error(text)] => Err(ClientError::Refused { address, text: text.clone() }),
@@ -100,7 +106,8 @@ impl ClusterClient {
                 return Err(ClientError::Deadline { waited: started.elapsed(), attempts, last });
             };
             let (session, number) = numbered?;
-            let (n, ack) = (number.get().to_string(), session.numbers.finished().to_string());
+            let finished = session.numbers.finished();
+            let (n, ack) = (number.get().to_string(), finished.to_string());
             let head: [&[u8]; 7] =
                 [b"CO.EXEC", key, b"ONCE", &session.id, n.as_bytes(), b"ACK", ack.as_bytes()];
             let deadline = retry.deadline.saturating_sub(started.elapsed());
@@ -115,7 +122,7 @@ impl ClusterClient {
                     last = error.to_string();
                 }
                 // The stored replies are too large. The next request acknowledges more of them.
-                Err(error) if error.kind() == "LIMIT" && session.numbers.finished() + 1 < number.get() => {
+                Err(error) if error.kind() == "LIMIT" && finished + 1 < number.get() => {
                     last = error.to_string();
                 }
                 result => return result,
@@ -164,18 +171,17 @@ impl ClusterClient {
     }
 }
 
-/// The first key of a command that `CO.EXEC` can run.
-fn batch_key<'a>(args: &[&'a [u8]]) -> Option<&'a [u8]> {
-    let spec = command_table::lookup(args.first()?)?;
-    let is_coordination = spec.name.starts_with("CO.") && spec.name != "CO.PUT";
-    if spec.place != Place::Key
-        || spec.flags.contains(Flags::BLOCKING)
-        || is_coordination
-        || !spec.arity_ok(args.len())
-    {
-        return None;
-    }
+/// The first key and the flags of a write that `CO.EXEC` can run.
+fn batchable<'a>(args: &[&'a [u8]]) -> Option<(&'a [u8], Flags)> {
+    let spec = command_table::lookup(args.first()?).filter(|spec| spec.arity_ok(args.len()))?;
+    let (place, flags) =
+        spec.subcommand(args.get(1)?).map_or((spec.place, spec.flags), |sub| (sub.place, sub.flags));
+    let is_allowed = match spec.id {
+        CommandId::XReadGroup => !args.iter().any(|arg| arg.eq_ignore_ascii_case(b"BLOCK")),
+        id if id.is_coordination() => id == CommandId::CoPut,
+        _ => place == Place::Key && flags.contains(Flags::WRITE) && spec.group != "scripting",
+    };
     let mut keys = spec.keys.indices(args.len(), |index| args[index]).filter_map(|index| args.get(index));
     let first = keys.next()?;
-    keys.all(|key| key_slot(key) == key_slot(first)).then_some(first)
+    (is_allowed && keys.all(|key| key_slot(key) == key_slot(first))).then_some((first, flags))
 }

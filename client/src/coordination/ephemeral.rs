@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use carousel_protocol::key_slot;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
@@ -16,7 +17,7 @@ use super::keeper::{Keeper, SlotSession};
 use super::session::Session;
 use super::wire::parse;
 use crate::cluster::Lane;
-use crate::{ClientError, Reply};
+use crate::{ClientError, Intent, Reply};
 
 /// A key that is deleted when this guard is dropped or its session ends.
 ///
@@ -43,7 +44,7 @@ impl Session {
     /// Sets `key` to `value` until the guard is dropped or the session ends. Takes the key from an earlier owner.
     ///
     /// # Errors
-    /// If the session ends, or the server refuses the write.
+    /// If the session ends, the server refuses the write, or the slot is unavailable when the call starts.
     pub async fn put_ephemeral(
         &self,
         key: impl AsRef<[u8]>,
@@ -153,7 +154,12 @@ async fn write(
     let once = Once { session: &slot.id, number: number.get(), ack: Some(slot.numbers.finished()) };
     let put = put.owned_by(&slot.id);
     let args = exec_args(&put.key, Some(once), conditions.put(&put).clauses());
-    let (address, reply) = keeper.persist(|| keeper.client.repeat(Lane::Primary, &args)).await?;
+    let words = args.slices();
+    let send = || keeper.client.run_repeatable(Intent::Write, Lane::Primary, key_slot(&put.key), &words);
+    let (address, reply) = match keeper.unless_ended(send()).await? {
+        Err(error) if error.outcome_unknown() => keeper.persist(send).await?,
+        answer => answer.map_err(|error| keeper.failed(error))?,
+    };
     let outcome = parse((address.clone(), reply), "the result of a batch", BatchOutcome::from_reply)?;
     match outcome.replies().first().cloned() {
         None => Ok(None),

@@ -41,8 +41,8 @@ pub(super) fn is_outage(error: &ClientError) -> bool {
         | ClientError::NoNode { .. }
         | ClientError::OutcomeUnknown { .. }
         | ClientError::Deadline { .. } => true,
-        // A script occupies the node.
-        ClientError::Refused { .. } => error.kind() == "BUSY",
+        // A script occupies the node, or it is above `maxmemory` and refuses even the repeat of a request.
+        ClientError::Refused { .. } => matches!(error.kind(), "BUSY" | "OOM"),
         ClientError::UnexpectedReply { .. } => false,
     }
 }

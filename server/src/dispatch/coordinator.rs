@@ -184,7 +184,7 @@ impl Coordinator {
     }
 
     /// Whether a write names a lock. Its parts or effects would find that out only after some of them were applied.
-    async fn writes_lock(&mut self, command: &OwnedCommand) -> Result<bool, Stopped> {
+    pub(super) async fn writes_lock(&mut self, command: &OwnedCommand) -> Result<bool, Stopped> {
         if !is_write(command.spec) {
             return Ok(false);
         }

@@ -68,7 +68,7 @@ pub(crate) async fn execute<R: Runtime>(
         Err(error) => return Ok(reply_of(version, |out| out.error(&error.to_string()))),
     };
     let mut coordinator = Coordinator::lock_for(handle, caller, command).await?;
-    let reply = move_keys(&mut coordinator, &migration, command.database, &mut target).await?;
+    let reply = move_keys(&mut coordinator, command, &migration, &mut target).await?;
     Ok(coordinator.finish().await?.err().unwrap_or(reply))
 }
 
@@ -111,7 +111,7 @@ async fn execute_within<R: Runtime>(
     }
     let timeouts = Timeouts::<R>::new(migration.timeout_ms, &c.handle, client);
     match Target::<R>::open(&migration, &c.handle.node, timeouts).await {
-        Ok(mut target) => move_keys(c, &migration, command.database, &mut target).await,
+        Ok(mut target) => move_keys(c, command, &migration, &mut target).await,
         Err(error) => Ok(reply_of(c.caller.version, |out| out.error(&error.to_string()))),
     }
 }
@@ -130,10 +130,14 @@ async fn is_any_there(c: &mut Coordinator, command: &OwnedCommand) -> Result<boo
 /// key does not stop the others, and the first error is the reply.
 async fn move_keys<R: Runtime>(
     c: &mut Coordinator,
+    command: &OwnedCommand,
     migration: &Migration,
-    database: Database,
     target: &mut Target<'_, R>,
 ) -> Result<Vec<u8>, Stopped> {
+    if c.writes_lock(command).await? {
+        return Ok(reply_of(c.caller.version, |out| out.error(&CommandError::WrongType.to_string())));
+    }
+    let database = command.database;
     // A target that is importing the slot accepts only `RESTORE-ASKING`.
     let restore = if c.handle.core.borrow().cluster().is_some() { "RESTORE-ASKING" } else { "RESTORE" };
     let (mut keys, mut error, mut count) = (migration.keys.iter(), None, 0);

@@ -100,7 +100,10 @@ impl Coordinator {
                     // Drop its other keys: they were empty, and the transaction has not locked them.
                     let database = command.database;
                     let is_ready = |key: &[u8]| ready.contains(&(key_slot(key), database, key.into()));
-                    let command = command.waiting_on(is_ready);
+                    let command = match command.spec.id.is_coordination() {
+                        true => command.clone(),
+                        false => command.waiting_on(is_ready),
+                    };
                     self.caller.version = waiter.version;
                     let reply = self.execute(&command).await?;
                     self.ready.note_keys_of(&command);

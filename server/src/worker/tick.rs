@@ -231,7 +231,10 @@ pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
         let expires = || handle.node.expires_actively.load(Ordering::Relaxed);
         let expire = |core: &mut Shard, now| expires() && core.expire(now, limits::EXPIRE_KEYS_PER_STEP);
         remove::<R>(&handle, event::EXPIRE_CYCLE, expire).await;
-        remove::<R>(&handle, event::EXPIRE_CYCLE, Shard::expire_sessions).await;
+        // Sessions are not timed while their heartbeats are refused.
+        if !handle.node.cannot_save() && !handle.node.scripts.running.is_busy() {
+            remove::<R>(&handle, event::EXPIRE_CYCLE, Shard::expire_sessions).await;
+        }
         handle.refresh_settings();
         handle.refresh_memory_rules();
         let evict = |core: &mut Shard, now| core.evict(now) == Evicted::Some;

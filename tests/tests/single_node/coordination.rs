@@ -60,6 +60,22 @@ async fn blocked_locks_and_watches_are_served_and_time_out_on_every_shard() {
 }
 
 #[tokio::test]
+async fn a_transaction_that_serves_a_multi_shard_pop_also_grants_a_lock() {
+    let server = Server::start_new(&[("shards", "4")]).await;
+    let (mut raw, mut waiter, mut popper) = (server.raw().await, server.raw().await, server.raw().await);
+    let session = open(&mut raw, "a", 60_000).await;
+    let token = integer(raw.call(&format!("CO.LOCK a {session} 1")).await);
+    waiter.send(format!("CO.LOCK a {session} 2 BLOCK 0\r\n").as_bytes()).await;
+    popper.send(b"BLPOP {a}list b c d 0\r\n").await;
+    await_blocked(&server, 2).await;
+    for command in ["MULTI", &format!("CO.UNLOCK a {session} 1"), "RPUSH {a}list x", "MGET b c d", "EXEC"] {
+        raw.call(command).await;
+    }
+    assert!(integer(waiter.reply().await) > token);
+    assert_eq!(items(popper.reply().await).len(), 2);
+}
+
+#[tokio::test]
 async fn a_write_over_several_shards_that_names_a_lock_changes_nothing() {
     for server in each_kind().await {
         let mut raw = server.raw().await;

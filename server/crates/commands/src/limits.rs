@@ -28,3 +28,6 @@ pub const SESSION_ITEMS_MAX: usize = 1024;
 
 /// Bytes of remembered replies from which a session takes no new request numbers.
 pub const SESSION_REPLY_BYTES_MAX: u64 = 1 << 20;
+
+/// Bytes of the name of an ephemeral key or a lock. With [`SESSION_ITEMS_MAX`], it bounds the record that ends a session.
+pub const SESSION_NAME_BYTES_MAX: usize = 4096;

@@ -240,7 +240,9 @@ impl Shard {
         }
         let Some(waiter) = self.take_waiter(connection).filter(|waiter| waiter.claim.take()) else { return };
         let was_serving = std::mem::replace(&mut self.blocked.is_serving, true);
-        let (reply, holds) = waiter.request.reply(self, now, waiter.version, &|bytes| room(bytes));
+        let (reply, holds) = waiter
+            .request
+            .reply(self, now, waiter.version, &|bytes| if writes { Ok(()) } else { room(bytes) });
         self.blocked.is_serving = was_serving;
         self.blocked.served.push(Served { connection, reply, holds });
     }
@@ -429,7 +431,10 @@ impl Shard {
                 Next::Serve(connection) => {
                     let Some(waiter) = self.take_waiter(connection) else { continue };
                     let request = self.now_possible(waiter.request);
-                    let (reply, holds) = request.reply(self, now, waiter.version, &|bytes| room(bytes));
+                    // A lock that is granted writes nothing more, and a full log must not hide the grant.
+                    let is_grant = request.spec.id == CommandId::CoLock;
+                    let room = |bytes| if is_grant { Ok(()) } else { room(bytes) };
+                    let (reply, holds) = request.reply(self, now, waiter.version, &room);
                     self.blocked.served.push(Served { connection, reply, holds });
                 }
             }

@@ -20,6 +20,8 @@ const POOL_MAX: usize = 16;
 const WEIGHTS_MS: u64 = 100;
 /// Draws without a victim after which a step gives up.
 const DRAWS_MAX: usize = 64;
+/// Keys that a repeated draw looks at in a slot whose keys may be mostly tracked ones.
+const SAMPLES_AMONG_TRACKED: usize = 128;
 
 /// Which keys are removed where memory is limited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -125,6 +127,8 @@ impl Weights {
                     Scope::All => table.len(),
                 };
                 if keys > 0 {
+                    // Nearly every item of coordination state stands for a tracked key, which cannot go.
+                    let keys = keys.saturating_sub(tables.table(slot, Database::RESERVED).len()).max(1);
                     sum += keys as u64;
                     self.sums.push((sum, slot, database));
                 }
@@ -215,7 +219,10 @@ impl Evictor {
                 }
                 Removal::Never => continue,
             }
-            let count = if rules.order == Order::Random { 1 } else { rules.samples };
+            let mut count = if rules.order == Order::Random { 1 } else { rules.samples };
+            if draw > 0 && !tables.table(slot, Database::RESERVED).is_empty() {
+                count = count.max(SAMPLES_AMONG_TRACKED);
+            }
             let (table, mut random) = (tables.table(slot, database), None);
             table.sample(key_dice, count, only_volatile, &mut |entry, stamp| {
                 if tables.is_tracked(slot, database, entry.key()) {

@@ -260,7 +260,7 @@ impl Tables {
         }
     }
 
-    /// Notes a write, in case the key is tracked.
+    /// Notes a write, in case the key is tracked. It comes before the change, unless that is an expiry.
     #[inline]
     fn note_write(&mut self, at: KeyAt, key: &[u8], has_expired: bool) {
         if self.has_coordination() {
@@ -271,6 +271,9 @@ impl Tables {
     #[cold]
     fn note_tracked_write(&mut self, KeyAt { slot, database, .. }: KeyAt, key: &[u8], has_expired: bool) {
         if self.is_tracked(slot, database, key) {
+            // A command that overwrites a key does not look whether it has expired.
+            let entry = self.table(slot, database).get(self.hasher.hash(key), key);
+            let has_expired = has_expired || entry.is_some_and(|entry| is_due(&entry, self.access.now_ms));
             self.coordination.writes.push(TrackedWrite { slot, database, key: key.into(), has_expired });
         }
     }
@@ -670,10 +673,10 @@ impl Tables {
 
     /// Removes a key, with an effect if it was there; returns whether it was.
     pub fn remove(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) -> bool {
+        self.note_write(at, key, false);
         let existed = self.change_existing(at, |table| table.remove(at.hash, key));
         if existed {
             effects.push(at.slot, at.database, Effect::Delete { key });
-            self.note_write(at, key, false);
         }
         existed
     }
@@ -687,11 +690,13 @@ impl Tables {
         (database, to): (Database, &[u8]),
         effects: &mut EffectSink,
     ) -> bool {
+        if self.has_coordination() && self.table(at.slot, at.database).get(at.hash, key).is_some() {
+            self.note_write(at, key, false);
+            self.note_write(KeyAt { database, ..at }, to, false);
+        }
         let existed = self.move_key(at, key, (database, to));
         if existed {
             effects.push(at.slot, at.database, Effect::Rename { key, database, to });
-            self.note_write(at, key, false);
-            self.note_write(KeyAt { database, ..at }, to, false);
         }
         existed
     }

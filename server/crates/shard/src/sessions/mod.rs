@@ -26,6 +26,8 @@ use crate::{Refusal, Shard};
 const STEP_NS_MAX: u64 = 250_000_000;
 /// Sessions that one step ends.
 const ENDED_PER_STEP: usize = 64;
+/// Bytes of records after which a step ends no further session.
+const LOG_BYTES_PER_STEP: usize = 64 * 1024;
 
 /// See the module.
 #[derive(Default)]
@@ -39,6 +41,8 @@ pub(crate) struct Sessions {
     queue: BTreeSet<(u64, SessionId)>,
     /// By slot index: the leadership term in which the slot's timers were started. `None` while they do not run.
     timed_in: Vec<Option<u32>>,
+    /// By slot index: since when every step has found the slot locked, on `clock_ns`.
+    locked_since_ns: BTreeMap<usize, u64>,
     /// The slots of a lone node whose log may have lost writes, until they are reset.
     lossy: BTreeSet<SlotId>,
 }
@@ -99,7 +103,11 @@ impl Shard {
         for index in self.tables.coordinated_slots() {
             self.review_timers(now, index);
         }
+        let log_bytes_max = self.turn_log_bytes() + LOG_BYTES_PER_STEP;
         for _ in 0..ENDED_PER_STEP {
+            if self.turn_log_bytes() > log_bytes_max {
+                break;
+            }
             let Some(id) = self.sessions.pop_due() else { return false };
             let reign = self.slot(id.slot).reign();
             if self.sessions.timed_in[self.index(id.slot)] != Some(reign) || !self.leads(id.slot) {
@@ -140,8 +148,17 @@ impl Shard {
     fn review_timers(&mut self, now: Now, index: usize) {
         let (slot, reign) = (self.slot_at(index), self.slots[index].reign());
         let is_timed = self.sessions.timed_in[index] == Some(reign);
+        let locked_since_ns = self.sessions.locked_since_ns.remove(&index);
         match self.leads(slot).then(|| self.admit(slot, true)) {
-            Some(Ok(()) | Err(Refusal::Locked)) if is_timed => {}
+            Some(Ok(())) if is_timed => {}
+            Some(Err(Refusal::Locked)) if is_timed => {
+                // Heartbeats wait for the lock too. A short one must not restart the timers, or no session would end.
+                let since_ns = locked_since_ns.unwrap_or(self.sessions.clock_ns);
+                match self.sessions.clock_ns - since_ns < STEP_NS_MAX {
+                    true => _ = self.sessions.locked_since_ns.insert(index, since_ns),
+                    false => self.sessions.timed_in[index] = None,
+                }
+            }
             Some(Ok(())) => {
                 self.tables.coordination.close_revisions();
                 self.reset_if_lossy(now, slot);

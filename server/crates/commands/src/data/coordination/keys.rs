@@ -15,7 +15,7 @@ use crate::effect::{Effect, EffectSink, ItemsBuf, encode_score};
 use crate::error::CommandError;
 use crate::keyspace::coordination::{TRACKED, TrackedWrite};
 use crate::keyspace::tables::Tables;
-use crate::limits::SESSION_ITEMS_MAX;
+use crate::limits::{SESSION_ITEMS_MAX, SESSION_NAME_BYTES_MAX};
 
 /// The version that an untracked key shows. No condition matches it.
 const UNTRACKED: i64 = -1;
@@ -96,6 +96,11 @@ pub(super) fn refresh(exec: &mut Exec<'_>, key: &[u8]) -> bool {
     exists
 }
 
+/// A read returns the slot's revision as a cursor. So later writes of the same record must take a higher one.
+pub(super) fn close_revision(exec: &mut Exec<'_>) {
+    exec.tables.coordination.open.remove(&exec.slot);
+}
+
 /// The version of a key that exists or not.
 fn version_of(exists: bool, tracked: Option<Tracked>) -> i64 {
     if exists { tracked.map_or(UNTRACKED, |tracked| tracked.version as i64) } else { 0 }
@@ -113,6 +118,9 @@ pub(super) fn put(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         Options::parse(argv.skip(2), ["VALUE ", "IFVERSION ", "SESSION ", "SEQUENTIAL"])?.values;
     let wanted = wanted.map(integer).transpose()?;
     let owner = owner.map(|id| session::find(Reader::of(exec), id)).transpose()?.map(|(id, _)| id);
+    if owner.is_some() && argv.get(1).len() > SESSION_NAME_BYTES_MAX {
+        return Err(CommandError::Limit("the name of an ephemeral key has at most 4096 bytes"));
+    }
     reserve(exec, [argv.get(1)])?;
     let name = match sequential {
         Some(_) => Cow::Owned(sequential_name(exec, argv.get(1))?),
@@ -161,7 +169,7 @@ fn sequential_name(exec: &mut Exec<'_>, prefix: &[u8]) -> Result<Vec<u8>, Comman
     if !exec.tables.coordination.is_once {
         return Err(CommandError::Argument("SEQUENTIAL is allowed only inside CO.EXEC with ONCE"));
     }
-    // The batch takes this revision anyway, to store its reply.
+    // The batch takes a revision anyway, to store its reply.
     Writer::of(exec).revision();
     let open = exec.tables.coordination.open.get_mut(&exec.slot).expect("just taken");
     if open.names == NAMES_PER_REVISION {
@@ -184,6 +192,7 @@ pub(super) fn get(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         version_tracked_writes(exec.tables, exec.effects, exec.now);
     }
     let count = count_of(count)?;
+    close_revision(exec);
     let (tables, now_ms) = (&*exec.tables, exec.now.unix_ms);
     let reader = Reader { tables, slot: exec.slot, database: exec.database };
     let live = |name: &[u8]| tables.peek(tables.key_at(at.slot, at.database, name), name, now_ms);

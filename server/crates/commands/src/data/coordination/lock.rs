@@ -16,7 +16,7 @@ use crate::data::exec::{Exec, Outcome};
 use crate::effect::{Effect, ItemsBuf, encode_score};
 use crate::error::CommandError;
 use crate::keyspace::tables::Tables;
-use crate::limits::SESSION_ITEMS_MAX;
+use crate::limits::{SESSION_ITEMS_MAX, SESSION_NAME_BYTES_MAX};
 
 const LABEL_BYTES_MAX: usize = 1024;
 
@@ -252,6 +252,9 @@ impl<'a> Request<'a> {
         }
         if label.is_some_and(|label| label.len() > LABEL_BYTES_MAX) {
             return Err(CommandError::Limit("a label has at most 1024 bytes"));
+        }
+        if argv.get(1).len() > SESSION_NAME_BYTES_MAX {
+            return Err(CommandError::Limit("the name of a lock has at most 4096 bytes"));
         }
         Ok(Self {
             entry: Entry { session: argv.get(2), number: number_from(argv.get(3), 1)?, mode, label },

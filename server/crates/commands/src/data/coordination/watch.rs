@@ -5,7 +5,7 @@ use carousel_protocol::resp::{Argv, ReplyWriter};
 
 use super::history::Event;
 use super::state::Reader;
-use super::{Options, check_prefix, count_of, number_from};
+use super::{Options, check_prefix, count_of, keys, number_from};
 use crate::data::exec::{Exec, Outcome};
 use crate::error::CommandError;
 
@@ -47,6 +47,7 @@ impl<'a> Request<'a> {
 /// `CO.WATCH key cursor [PREFIX] [COUNT n] [BLOCK ms]`
 pub(super) fn watch(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let Request { filter, cursor, count, .. } = Request::parse(argv)?;
+    keys::close_revision(exec);
     let reader = Reader::of(exec);
     if !reader.covers(cursor) {
         return Err(CommandError::Compacted);

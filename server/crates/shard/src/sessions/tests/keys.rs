@@ -142,3 +142,37 @@ fn eviction_spares_tracked_keys_and_locks() {
     node.check("DBSIZE => 2\nEXISTS {a}l {a}k => 2\nCO.PING {a} $s ACK 1 => 9000\nCO.OPEN {a} 9000 => -OOM");
     node.check("CO.UNLOCK {a}l $s 1 => 1\nCO.CLOSE {a} $s => 1");
 }
+
+#[test]
+fn a_watch_from_a_read_inside_a_batch_gets_the_later_writes() {
+    let mut node = Node::new();
+    node.check(
+        "CO.EXEC {a} DO 4 CO.PUT {a}x VALUE 1 DO 2 CO.GET {a}y DO 4 CO.PUT {a}y VALUE 1 => [ 1 $y [ [ 1 $x _ ] [ $x [ ] ] [ 1 $y _ ] ] ]
+         CO.WATCH {a} $x PREFIX => [ $y [ [ $y put {a}y 1 ] ] ]",
+    );
+}
+
+#[test]
+fn a_value_that_replaces_an_expired_ephemeral_key_outlives_the_session() {
+    for write in ["SET {a}k new", "MSET {a}k new", "RENAME {a}other {a}k", "SUNIONSTORE {a}k {a}set"] {
+        let mut node = Node::new();
+        node.check(
+            "CO.OPEN {a} 9000 => $s\nCO.PUT {a}k VALUE v SESSION $s => [ 1 _ _ ]\nPEXPIRE {a}k 10 => 1",
+        );
+        node.check("SET {a}other new => OK\nSADD {a}set x => 1");
+        node.now.unix_ms += 11;
+        node.run(write);
+        node.check("CO.CLOSE {a} $s => 1\nCO.GET {a}k => [ _ [ [ {a}k -1 -1 nil _ ] ] ]");
+    }
+}
+
+#[test]
+fn eviction_finds_the_few_keys_that_are_not_tracked() {
+    let mut node = Node::new();
+    (0..2000).for_each(|n| drop(node.run(&format!("CO.PUT {{a}}{n} VALUE v"))));
+    (0..10).for_each(|n| drop(node.run(&format!("MSET {{a}}plain{n} v other{n} v"))));
+    let eviction = EvictionRules { scope: Scope::All, order: Order::Random, samples: 5 };
+    node.shard.set_memory(node.now, MemoryRules { limit_bytes: Some(1), eviction, ..MemoryRules::default() });
+    while node.shard.evict(node.now) == carousel_commands::Evicted::Some {}
+    assert!(node.run("DBSIZE").parse::<usize>().unwrap() <= 2002);
+}

@@ -177,6 +177,19 @@ fn a_stall_or_a_restart_ends_no_session() {
 }
 
 #[test]
+fn a_session_is_not_timed_while_a_transaction_keeps_its_heartbeats_waiting() {
+    let mut node = Node::new();
+    node.check("CO.OPEN {a} 1000 => $s");
+    node.pass(50);
+    let id = node.shard.new_transaction();
+    assert_eq!(node.shard.try_lock(id, &crate::LockRequest::All, true), Ok(true));
+    node.pass(3000);
+    node.shard.unlock(id);
+    node.pass(500);
+    node.check("CO.PING {a} $s => 1000");
+}
+
+#[test]
 fn a_start_that_may_have_lost_writes_ends_sessions_and_empties_the_history() {
     for is_tick_first in [true, false] {
         let mut node = Node::new();

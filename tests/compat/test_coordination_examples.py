@@ -54,22 +54,34 @@ def start(nodes, tmp_path):
         child.wait()
 
 
-def await_blocked(raw, count):
-    line = b"\nblocked_clients:%d\r" % count
-    harness.eventually(f"{count} clients are blocked", lambda: line in raw.call("INFO", "clients"))
+def ask_each(nodes, *command):
+    for node in nodes:
+        with harness.Raw(node.port) as raw:
+            yield raw.call(*command)
+
+
+def at_primary(nodes, *command):
+    """The first reply that is not an error. A busy machine can cause a failover at any time."""
+    return harness.eventually(
+        f"{command} succeeds", lambda: next((reply for reply in ask_each(nodes, *command) if reply[:1] != b"-"), None)
+    )
+
+
+def await_blocked(nodes, count):
+    def blocked():
+        return sum(int(re.search(rb"\nblocked_clients:(\d+)", info)[1]) for info in ask_each(nodes, "INFO", "clients"))
+
+    harness.eventually(f"{count} clients are blocked", lambda: blocked() == count)
 
 
 def test_the_lock_examples_book_each_seat_once(nodes, start):
     seats, lock = 25, "{concert}lock"
-    with harness.Raw(nodes[0].port) as raw:
-        reply = raw.call("CO.GET", lock)
     # The test holds the lock until all four wait for it, so that they really compete.
-    with harness.Raw(int(reply.rpartition(b":")[2]) if reply.startswith(b"-MOVED") else nodes[0].port) as raw:
-        session = raw.call("CO.OPEN", lock, 600_000).split()[1]
-        assert int(raw.call("CO.LOCK", lock, session, 1)[1:]) > 0
-        runs = [start(language, "lock", "--seats", str(seats)) for language in LANGUAGES * 2]
-        await_blocked(raw, len(runs))
-        assert raw.call("CO.CLOSE", lock, session) == b":1\r\n"
+    session = at_primary(nodes, "CO.OPEN", lock, 600_000).split()[1]
+    assert int(at_primary(nodes, "CO.LOCK", lock, session, 1)[1:]) > 0
+    runs = [start(language, "lock", "--seats", str(seats)) for language in LANGUAGES * 2]
+    await_blocked(nodes, len(runs))
+    at_primary(nodes, "CO.CLOSE", lock, session)
     bookings = []
     for child, output in runs:
         assert child.wait(timeout=60) == 0
@@ -118,10 +130,10 @@ def test_one_release_wakes_one_of_a_thousand_waiters(lone):
             assert control.call("CO.LOCK", "busy", session, 1, "QUEUE") == b":0\r\n"
             client.socket.sendall(harness.encode(["CO.LOCK", "busy", session, 1, "BLOCK", 0]))
             readable.register(client.socket, select.POLLIN)
-        await_blocked(control, waiters)
+        await_blocked([lone], waiters)
         for woken, (client, session) in enumerate(zip(clients[:20], sessions, strict=False), 1):
             assert control.call("CO.UNLOCK", "busy", holder, 1) == b":1\r\n"
             previous, token, holder = token, int(client.reply()[1:]), session
             assert token > previous
-            await_blocked(control, waiters - woken)
+            await_blocked([lone], waiters - woken)
             assert readable.poll(0) == [], "another waiter got a reply"

@@ -117,7 +117,9 @@ async def disturbed(cluster: Cluster, site: Site, name: str) -> AsyncIterator[No
     """The slot has lost its primary during the block. The cluster is healthy after it."""
     hosts = next(entry.hosts for entry in await cluster.ranges() if site.slot in entry.slots)
     if name == "move":
-        target = (cluster.others(*hosts) or hosts[1:])[0]
+        # A node without primary slots has failed lately, and a move to it can wait a minute for it to become active.
+        members, candidates = await cluster.members(), cluster.others(*hosts) + hosts[1:]
+        target = next((host for host in candidates if members[host]["primaries"]), candidates[0])
         await begin(cluster, ["migrate", "--slots", str(site.slot), "--to", f"{target}:{PORT}"])
         await await_end(cluster)
         assert any(site.slot in entry.slots and target in entry.hosts for entry in await cluster.ranges())

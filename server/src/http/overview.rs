@@ -101,6 +101,7 @@ async fn build(view: &NodeView, control: &WeakUnboundedSender<ToControl>) -> Val
         "version": CAROUSEL_VERSION,
         "me": map.me.to_string(),
         "address": address,
+        "built_unix_ms": crate::control::accept::now().unix_ms,
         "not_ready": probes::readiness(view).err(),
         "status": status,
         "activity": activity,

@@ -30,12 +30,15 @@ async function load() {
 function show(overview) {
   const atMs = Date.now();
   const activities = Object.entries(overview.activity ?? {});
-  record({
-    atMs,
-    requests: new Map(activities.map(([id, activity]) => [id, activity.requests_per_s])),
-    execution: percentile99(last?.overview, overview, "execution"),
-    commit: percentile99(last?.overview, overview, "commit"),
-  });
+  // The node may serve the same document twice, which would look like a second without requests.
+  if (overview.built_unix_ms !== last?.overview.built_unix_ms) {
+    record({
+      atMs,
+      requests: new Map(activities.map(([id, activity]) => [id, activity.requests_per_s])),
+      execution: percentile99(last?.overview, overview, "execution"),
+      commit: percentile99(last?.overview, overview, "commit"),
+    });
+  }
   last = { overview, atMs };
   const cluster = describe(overview);
   drawPanels(overview, cluster);

@@ -37,6 +37,7 @@ const COLOURS = 10;
  * @property {string} version
  * @property {string} me
  * @property {string} address
+ * @property {number} built_unix_ms
  * @property {string | null} not_ready
  * @property {Status | null} status
  * @property {Record<string, Activity> | null} activity

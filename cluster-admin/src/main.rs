@@ -35,7 +35,7 @@ use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 
 use ask::Target;
 use cli::{Cli, Command};
@@ -139,8 +139,8 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Cli(args) => prompt::run(target, args).await,
         Command::Lock(args) => lock::run(&target, &args).await,
         Command::Watch(args) => watch::run(&target, &args).await,
-        Command::Completions(args) => Ok(manual::completions(&args)),
-        Command::ManPages(args) => manual::man_pages(&args),
+        Command::Completions(args) => Ok(manual::completions(&args, Cli::command())),
+        Command::ManPages(args) => manual::man_pages(&args, Cli::command()),
     }
 }
 

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
-use clap::{Args, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::Shell;
 
-use crate::cli::Cli;
 use crate::{Verdict, show};
 
 /// `completions`.
@@ -31,17 +30,17 @@ pub struct ManPagesArgs {
 }
 
 /// Prints the completion script.
-pub fn completions(args: &CompletionsArgs) -> Verdict {
+pub fn completions(args: &CompletionsArgs, mut command: Command) -> Verdict {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "cluster-admin", &mut script);
+    clap_complete::generate(args.shell, &mut command, "cluster-admin", &mut script);
     // `show` reports a failure itself.
     let _ = show(&script);
     Verdict::Good
 }
 
 /// Writes the manual pages.
-pub fn man_pages(ManPagesArgs { dir }: &ManPagesArgs) -> Result<Verdict> {
-    let written = std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
+pub fn man_pages(ManPagesArgs { dir }: &ManPagesArgs, command: Command) -> Result<Verdict> {
+    let written = std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(command, dir));
     written.with_context(|| format!("cannot write to {}", dir.display()))?;
     Ok(Verdict::Good)
 }

@@ -51,6 +51,7 @@ LEFT_OUT = {
     "ACL|SAVE": "as ACL LOAD",
     "CLUSTERSCAN": "Redis does not have it; in the Rust tests",
     "CAROUSEL": "Redis has none of it; in the Rust tests",
+    **{f"CO.{name}": "Redis does not have it; in the Rust tests" for name in "OPEN PING CLOSE PUT GET WATCH EXEC LOCK UNLOCK".split()},
     "CLIENT|QUORUM": "Redis does not have it; in the Rust tests",
 }
 
@@ -152,6 +153,7 @@ COMMAND_INFO = [
 
 #: Commands of ours alone.
 OWN_COMMANDS = {"CAROUSEL": "for Carousel's operators", "CLUSTERSCAN": "as in Valkey 9.1"}
+OWN_COMMANDS.update({name: "for coordination" for name in LEFT_OUT if name.startswith("CO.")})
 
 
 def ends_transaction(name, args):

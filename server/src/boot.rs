@@ -99,6 +99,9 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     let view = Arc::new(NodeView::new(settings.clone(), MapView::lone(me), shard_count, process_identity));
     view.tls.publish(tls);
     view.loading.begin(view.process.started.unix_ms);
+    if !admin_listeners.is_empty() {
+        crate::control::users::enforce_stored_users(&view)?;
+    }
     let (senders, mailboxes): (Vec<Sender<ToShard>>, Vec<Mailbox<ToShard>>) =
         (0..shard_count).map(|_| mailbox()).unzip();
     let (to_control, from_shards) = mpsc::unbounded_channel();

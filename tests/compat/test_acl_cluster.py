@@ -157,3 +157,19 @@ def test_founders_bring_their_users_and_later_nodes_take_the_clusters(nodes):
     harness.eventually("the line is applied", lambda: b"user missed" in users_of(late, "rescue", "pw"))
     with login(late, "rescue", "pw") as raw:
         assert loaded(raw).call("ACL", "DELUSER", "missed") == b":1\r\n"
+
+
+def test_removing_lines_of_one_member_neither_opens_the_cluster_nor_deletes_its_users(nodes):
+    first, second = nodes[:2]
+    plain = list(second.argv)
+    second.argv += ["--user", "app", "on", ">own"]
+    define(first.start(), "app", "+@all ~* &*")
+    harness.admin(first, "create", first.address)
+    harness.admin(first, "add-node", second.start().address)
+    harness.eventually("the user is set aside", lambda: (second.directory / "users-not-merged").exists())
+    for step, lines in enumerate((["--user", "app", "on", ">own", "--user", "default", "off"], [])):
+        second.kill()
+        second.argv = [*plain, *lines, "--user", f"step{step}", "off"]
+        start(second)
+        harness.eventually("the lines are applied", lambda step=step: b"step%d" % step in users_of(first, "app", "pw"))
+    assert b"user default off" in users_of(first, "app", "pw")

@@ -125,6 +125,10 @@ fn set(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut Reply
     let before = node.settings();
     let mut after = Settings::clone(&before);
     let result = change.apply(&mut after).and_then(|()| fits_process(&after, node));
+    let result = result.and_then(|()| match after.password() == before.password() {
+        true => Ok(()),
+        false => after.check_password().map_err(|why| SettingsChange::failed("requirepass", &why)),
+    });
     let reloads_tls = change.tls_setting().is_some() && (before.uses_tls() || after.uses_tls());
     if result.is_ok() && (after.takes_work_after(&before) || reloads_tls) {
         session.settings_change = Some(change);

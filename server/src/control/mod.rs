@@ -40,7 +40,7 @@ mod status;
 mod stop_signals;
 mod tls_clients;
 mod upgrade;
-mod users;
+pub(crate) mod users;
 
 pub use activate::FoundOnDisk;
 pub use node_rpc::{NodeReply, NodeRequest};

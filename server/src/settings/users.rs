@@ -45,6 +45,11 @@ impl Settings {
         Ok(())
     }
 
+    /// Checks that the node would start with this `requirepass` and its `user` lines.
+    pub(crate) fn check_password(&self) -> Result<(), String> {
+        self.clone().check_users()
+    }
+
     fn is_only_requirepass(&self, user: &User) -> Result<bool, &'static str> {
         let has_same_login = match self.password() {
             None => user.needs_no_password,

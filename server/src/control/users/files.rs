@@ -1,5 +1,6 @@
 //! The files with users: `users` in the data directory, and the operator's `aclfile`.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -24,6 +25,8 @@ pub(super) struct Local {
     pub(super) is_copy: bool,
     /// What the `user` lines or `aclfile` said when they were last applied.
     pub(super) declared: Definitions,
+    /// The users whose definitions the cluster did not take when this node joined.
+    pub(super) not_added: BTreeSet<String>,
 }
 
 impl Local {
@@ -43,8 +46,9 @@ impl Local {
         read.map_err(|why| SettingsError {
             place: path.display().to_string(),
             reason: format!(
-                "cannot read the users: {why}. Restore the file from a backup. If you remove it, a member gets the users \
-                 from its cluster, and a lone node starts without them"
+                "cannot read the users: {why}. Restore the file from a backup. If you remove it, set requirepass first: \
+                 the node starts without users, until a member gets those of its cluster. A member then applies all its \
+                 `user` lines again"
             ),
         })
     }

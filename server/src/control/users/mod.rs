@@ -9,6 +9,7 @@
 mod edits;
 mod files;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -63,9 +64,29 @@ impl OnDisk {
     }
 
     fn with_declared(&self, mut users: Users) -> Users {
-        users.edit(&edits::between(&users, &self.local.declared, &self.declared));
+        users.edit(&self.edits_of_declared(&users));
         users
     }
+
+    /// The edits for the lines that have changed since the previous start.
+    ///
+    /// On a member, a removed line does not delete a user that the cluster has from elsewhere. Nor does it reset `default`,
+    /// which would open every node that has no `requirepass`.
+    fn edits_of_declared(&self, users: &Users) -> UserEdits {
+        let is_kept =
+            |name: &str| self.local.is_copy && (name == DEFAULT_USER || self.local.not_added.contains(name));
+        let mut edits = edits::between(users, &self.local.declared, &self.declared);
+        edits.retain(|name, new| new.is_some() || !is_kept(name));
+        edits
+    }
+}
+
+/// Puts the users of the node's files in force, for a port that opens before the control thread starts.
+///
+/// # Errors
+/// As [`OnDisk::load`].
+pub(crate) fn enforce_stored_users(view: &NodeView) -> Result<(), SettingsError> {
+    OnDisk::load(view).map(drop)
 }
 
 pub(super) struct UserStore {
@@ -93,7 +114,9 @@ impl UserStore {
         was_member: bool,
     ) -> Result<Arc<Self>, SettingsError> {
         on_disk.local.is_copy = was_member && (on_disk.local.is_copy || on_disk.local.users.revision == 0);
-        let (is_lone, changing) = (AtomicBool::new(!on_disk.local.is_copy), Default::default());
+        // A member without the file has started with `default` alone, like a lone node.
+        let is_lone = AtomicBool::new(!on_disk.local.is_copy || on_disk.local.users.revision == 0);
+        let changing = Default::default();
         let on_disk = Mutex::new(on_disk);
         let store = Arc::new(Self { me, process, view, group, was_member, on_disk, is_lone, changing });
         if !store.is_member() {
@@ -262,7 +285,9 @@ impl UserStore {
 
     /// Records that the stored users include what the file says.
     async fn note_declared(&self, declared: Definitions) -> Result<(), String> {
-        let local = Local { declared: declared.clone(), ..self.on_disk.lock().local.clone() };
+        let mut local = self.on_disk.lock().local.clone();
+        local.not_added.retain(|name| declared.get(name) == local.declared.get(name));
+        local.declared = declared.clone();
         local.write(&self.view.settings().dir).await?;
         *self.on_disk.lock() = OnDisk { local, declared };
         self.publish();
@@ -271,12 +296,19 @@ impl UserStore {
 
     /// Stores what has changed in the `user` lines or `aclfile` since the previous start.
     async fn store_declared(&self) -> Result<(), String> {
-        let OnDisk { local, declared } = self.on_disk.lock().clone();
-        if declared == local.declared {
+        let on_disk = self.on_disk.lock().clone();
+        let OnDisk { local, declared } = &on_disk;
+        if *declared == local.declared {
             return Ok(());
         }
-        self.change(None, |users| Ok(edits::between(users, &local.declared, &declared))).await?;
-        self.note_declared(declared).await
+        if local.is_copy && local.declared.contains_key(DEFAULT_USER) && !declared.contains_key(DEFAULT_USER)
+        {
+            tracing::warn!(
+                "this node no longer defines the user default. The cluster keeps it; use ACL SETUSER to change it"
+            );
+        }
+        self.change(None, |users| Ok(on_disk.edits_of_declared(users))).await?;
+        self.note_declared(declared.clone()).await
     }
 
     async fn follow_cluster(self: Arc<Self>) {
@@ -300,19 +332,20 @@ impl UserStore {
 
     /// On a member: gives the cluster what this node has to add, and copies the cluster's users to the file.
     async fn catch_up(&self) -> Result<(), String> {
-        let local = self.on_disk.lock().local.clone();
+        let mut local = self.on_disk.lock().local.clone();
         if !self.is_current(&self.state(), &local) {
             return Ok(());
         }
         if self.has_own() {
-            self.merge(&local.users).await?;
+            local.not_added = self.merge(&local.users).await?;
         }
         self.save(Local { users: self.state().users.clone(), is_copy: true, ..local }).await?;
         self.store_declared().await
     }
 
-    /// Adds a founder's users to the cluster's. Those that the cluster does not get are set aside in a file.
-    async fn merge(&self, own: &Users) -> Result<(), String> {
+    /// Adds a founder's users to the cluster's. Those that the cluster does not get are set aside in a file, and their
+    /// names are returned.
+    async fn merge(&self, own: &Users) -> Result<BTreeSet<String>, String> {
         if self.state().users.founders.contains(&self.me) {
             self.change(Some(self.me), |users| Ok(edits::merge(users, own))).await?;
         }
@@ -321,13 +354,13 @@ impl UserStore {
         if !left_out.is_empty() {
             let path = self.view.settings().dir.join(files::NOT_MERGED_FILE);
             files::replace(path.clone(), file::format(&left_out)).await?;
-            let names: Vec<_> = left_out.into_keys().collect();
+            let names: Vec<_> = left_out.keys().cloned().collect();
             tracing::warn!(
                 "this node now has the cluster's users. Its own definitions of {} were not added; they are in {}",
                 names.join(", "),
                 path.display()
             );
         }
-        Ok(())
+        Ok(left_out.into_keys().collect())
     }
 }

@@ -44,7 +44,7 @@ pub struct WatchArgs {
     #[arg(long, value_name = "REVISION")]
     after: Option<u64>,
 
-    /// Exit after this many changes, or after the snapshot if 0; a later snapshot counts as one
+    /// Exit after this many changes and the rest of their batch, or after the snapshot if 0; a later snapshot counts as one
     #[arg(long, value_name = "N")]
     count: Option<u64>,
 
@@ -73,13 +73,25 @@ pub async fn run(target: &Target, args: &WatchArgs) -> Result<Verdict> {
                     note("cluster-admin: the server no longer has the next changes; a new snapshot follows");
                     left -= 1;
                 }
+                if snapshot.entries.iter().any(|entry| entry.version == Version::Untracked) {
+                    let key = &args.key;
+                    note(format!(
+                        "cluster-admin: {key} is not tracked, so it has no changes; run CO.PUT {key}"
+                    ));
+                }
                 snapshot_text(format, &snapshot)
             }
             Ok(Update::Events(events)) => {
                 let mut text = String::new();
-                for event in events.iter().take(left.try_into().unwrap_or(usize::MAX)) {
-                    text += &event_text(format, event, &value_of(&client, event).await);
-                    left -= 1;
+                // A revision is printed in full, so that `--after` can continue from it.
+                for revision in events.chunk_by(|a, b| a.revision == b.revision) {
+                    if left == 0 {
+                        break;
+                    }
+                    for event in revision {
+                        text += &event_text(format, event, &value_of(&client, event).await);
+                    }
+                    left = left.saturating_sub(revision.len() as u64);
                 }
                 text
             }

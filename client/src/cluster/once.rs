@@ -62,7 +62,7 @@ impl ClusterClient {
         let at_most_once = RetryOptions { retry_unknown_writes: false, ..self.shared.options.retry.clone() };
         let send_plain = || self.run_in(Lane::Ordinary, &at_most_once, Intent::Write, slot, args);
         let Some((key, flags)) = batchable(args) else { return send_plain().await };
-        let count = args.len().to_string();
+        let (started, count) = (Instant::now(), args.len().to_string());
         let clauses = [&[&b"DO"[..], count.as_bytes()], args].concat();
         let (address, reply) = match self.exec_once(key, &clauses).await {
             // A full server stores no replies, but commands such as DEL must still be able to free memory.
@@ -73,6 +73,10 @@ impl ClusterClient {
         };
         match reply.as_array() {
             Some([Reply::Integer(1), _, Reply::Array(replies)]) => match replies.as_slice() {
+                // Its reply was too large to store. `Refused` would invite the caller to repeat it.
+                [Reply::Error(text)] if text.starts_with("ERR the command was executed") => {
+                    Err(ClientError::OutcomeUnknown { address, why: text.clone(), waited: started.elapsed() })
+                }
                 [Reply::Error(text)] => Err(ClientError::Refused { address, text: text.clone() }),
                 [reply] => Ok((address, reply.clone())),
                 _ => Err(unexpected(address, "one reply", &reply)),

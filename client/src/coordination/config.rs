@@ -9,6 +9,7 @@ use crate::{ClientError, ClusterClient};
 /// A string that processes read, watch and update without losing each other's changes.
 ///
 /// Create it with [`Self::set`] or `CO.PUT`. After that, watchers see the writes of any command, such as `SET`.
+/// A deletion ends that: watchers do not see a key that a plain `SET` creates.
 #[derive(Clone, Debug)]
 pub struct ConfigValue {
     client: ClusterClient,
@@ -53,8 +54,13 @@ impl ConfigValue {
         }
     }
 
-    /// Reads the value, and keeps it current in the background.
+    /// Reads the value, and keeps it current in the background. A key that `SET` created is made tracked first,
+    /// which is a write.
     pub async fn watch(&self) -> Result<Watched<Option<Vec<u8>>>, ClientError> {
+        let entry = self.client.co_get(&self.key).await?.entries.pop();
+        if entry.is_some_and(|entry| entry.version == Version::Untracked) {
+            self.client.co_put(&Put::track(&self.key)).await?;
+        }
         Watched::start(&self.client, Scope::key(&self.key), |keys| {
             keys.values().next()?.value.as_bytes().map(<[u8]>::to_vec)
         })

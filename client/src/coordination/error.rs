@@ -14,6 +14,9 @@ pub enum Error {
     /// The session has expired or was closed. Its locks and ephemeral keys are gone.
     #[error("the session has ended, and its locks and ephemeral keys are gone; start a new session")]
     SessionEnded,
+    /// A call that does not wait found the session in doubt, and took no lock.
+    #[error("the session is in doubt, because its heartbeats are not answered; no lock was taken")]
+    InDoubt,
     /// The lock, job or ephemeral key is no longer the caller's. Nothing was written.
     #[error("{key} is no longer held by this session; nothing was written")]
     NotHeld {

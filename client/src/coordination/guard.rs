@@ -58,7 +58,7 @@ impl Session {
     /// Takes the lock `key` if that needs no waiting.
     ///
     /// # Errors
-    /// As [`Self::lock`].
+    /// As [`Self::lock`], and [`Error::InDoubt`] if the session is in doubt.
     pub async fn try_lock(
         &self,
         key: impl AsRef<[u8]>,
@@ -100,8 +100,17 @@ impl Session {
             }
         };
         // The grant may have been delayed until the session's time was up.
-        self.live().await?;
+        self.require_live(wait).await?;
         Ok(Some(LockGuard { entry: Arc::new(entry), token }))
+    }
+
+    /// Waits while the session is in doubt, unless the call is a try.
+    pub(super) async fn require_live(&self, wait: LockWait) -> Result<(), Error> {
+        match self.state() {
+            SessionState::Live => Ok(()),
+            SessionState::InDoubt if wait == LockWait::Try => Err(Error::InDoubt),
+            SessionState::InDoubt | SessionState::Ended => self.live().await,
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use carousel_protocol::{SlotId, key_slot};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 use tokio::sync::{OnceCell, watch};
 use tokio::task::JoinSet;
@@ -18,6 +19,9 @@ use crate::{ClientError, ClusterClient};
 
 /// A request this far above the last acknowledgement sends another first. The server remembers 1024 requests.
 const UNACKNOWLEDGED_MAX: u64 = WINDOW + 256;
+
+/// Timers stand still while the machine is suspended, so a wait for doubt reads the clock at least this often.
+const CLOCK_CHECK_PAUSE: Duration = Duration::from_millis(250);
 
 /// What a process may assume about its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +46,8 @@ pub(super) struct Keeper {
     ttl: Duration,
     margin: Duration,
     slots: Mutex<Slots>,
-    /// Per slot, until when its session counts as live.
-    live_until: watch::Sender<HashMap<SlotId, Instant>>,
+    /// Per slot, when the last answered heartbeat was sent.
+    renewals: watch::Sender<HashMap<SlotId, Moment>>,
     has_ended: watch::Sender<bool>,
 }
 
@@ -61,6 +65,29 @@ pub(super) struct SlotSession {
     pub(super) is_pinned: AtomicBool,
 }
 
+/// A point in time on two clocks. Tokio's does not count the time for which the machine was suspended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Moment {
+    instant: Instant,
+    since_boot: Duration,
+}
+
+impl Moment {
+    fn now() -> Self {
+        #[cfg(target_os = "linux")]
+        let time = clock_gettime(ClockId::Boottime);
+        #[cfg(not(target_os = "linux"))]
+        let time = clock_gettime(ClockId::Monotonic);
+        Self { instant: Instant::now(), since_boot: Duration::new(time.tv_sec as u64, time.tv_nsec as u32) }
+    }
+
+    /// When `time` will have passed on either clock.
+    fn plus(self, time: Duration) -> Instant {
+        let now = Self::now();
+        (self.instant + time).min(now.instant + (self.since_boot + time).saturating_sub(now.since_boot))
+    }
+}
+
 impl Keeper {
     pub(super) fn new(client: ClusterClient, ttl: Duration, margin: Duration) -> Arc<Self> {
         Arc::new(Self {
@@ -69,7 +96,7 @@ impl Keeper {
             ttl,
             margin,
             slots: Mutex::default(),
-            live_until: watch::Sender::default(),
+            renewals: watch::Sender::default(),
             has_ended: watch::Sender::new(false),
         })
     }
@@ -86,12 +113,13 @@ impl Keeper {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.live_until.borrow().values().min().copied()
+        let oldest = self.renewals.borrow().values().copied().min()?;
+        Some(oldest.plus(self.ttl - self.margin))
     }
 
     /// Waits until the state differs from `known`, and returns it.
     pub(super) async fn changed_from(&self, known: SessionState) -> SessionState {
-        let mut renewals = self.live_until.subscribe();
+        let mut renewals = self.renewals.subscribe();
         loop {
             let (deadline, state) = (self.deadline(), self.state());
             if state != known {
@@ -100,6 +128,7 @@ impl Keeper {
             match (state, deadline) {
                 (SessionState::Ended, _) => std::future::pending().await,
                 (SessionState::Live, Some(deadline)) => {
+                    let deadline = deadline.min(Instant::now() + CLOCK_CHECK_PAUSE);
                     let _ = self.unless_ended(timeout_at(deadline, renewals.changed())).await;
                 }
                 (SessionState::Live, None) | (SessionState::InDoubt, _) => {
@@ -159,7 +188,7 @@ impl Keeper {
     pub(super) async fn slot(self: &Arc<Self>, key: &[u8]) -> Result<Arc<SlotSession>, Error> {
         let cell = self.slots().entry(key_slot(key)).or_default().clone();
         let open = || async {
-            let sent = Instant::now();
+            let sent = Moment::now();
             let slot = Arc::new(SlotSession {
                 key: key.to_vec(),
                 id: self.client.co_open(key, self.ttl).await?,
@@ -169,7 +198,7 @@ impl Keeper {
                 is_pinned: AtomicBool::new(false),
             });
             // An empty session protects nothing, so a slow open must not put the other slots in doubt.
-            let sent = match sent.elapsed() < self.ttl / 3 {
+            let sent = match Instant::now() < sent.plus(self.ttl / 3) {
                 true => sent,
                 false => self.prompt_heartbeat(&slot).await?,
             };
@@ -191,10 +220,10 @@ impl Keeper {
         Ok(number)
     }
 
-    async fn keep(self: Arc<Self>, slot: Arc<SlotSession>, mut renewed: Instant) {
+    async fn keep(self: Arc<Self>, slot: Arc<SlotSession>, mut renewed: Moment) {
         let heartbeats = async {
             loop {
-                sleep_until(renewed + self.ttl / 3).await;
+                sleep_until(renewed.plus(self.ttl / 3)).await;
                 if self.retire_if_idle(&slot) {
                     return;
                 }
@@ -225,8 +254,8 @@ impl Keeper {
     }
 
     /// Pings, and returns a time before the answered request was sent.
-    async fn heartbeat(&self, slot: &SlotSession) -> Result<Instant, ClientError> {
-        let (sent, finished) = (Instant::now(), slot.numbers.finished());
+    async fn heartbeat(&self, slot: &SlotSession) -> Result<Moment, ClientError> {
+        let (sent, finished) = (Moment::now(), slot.numbers.finished());
         let ack = (finished > slot.acknowledged.load(Ordering::Relaxed)).then_some(finished);
         self.client.heartbeat(&slot.key, &slot.id, ack, self.ttl).await?;
         slot.acknowledged.fetch_max(finished, Ordering::Relaxed);
@@ -234,18 +263,18 @@ impl Keeper {
     }
 
     /// Pings until one ping is answered within a third of the ttl.
-    async fn prompt_heartbeat(&self, slot: &SlotSession) -> Result<Instant, ClientError> {
+    async fn prompt_heartbeat(&self, slot: &SlotSession) -> Result<Moment, ClientError> {
         loop {
             let sent = self.heartbeat(slot).await?;
-            if sent.elapsed() < self.ttl / 3 {
+            if Instant::now() < sent.plus(self.ttl / 3) {
                 return Ok(sent);
             }
         }
     }
 
-    fn renewed(&self, slot: &SlotSession, sent: Instant) {
-        self.live_until.send_modify(|all| {
-            all.insert(key_slot(&slot.key), sent + self.ttl - self.margin);
+    fn renewed(&self, slot: &SlotSession, sent: Moment) {
+        self.renewals.send_modify(|all| {
+            all.insert(key_slot(&slot.key), sent);
         });
     }
 
@@ -260,7 +289,7 @@ impl Keeper {
             && !slot.is_pinned.load(Ordering::SeqCst);
         if is_idle {
             slots.remove(&id);
-            self.live_until.send_modify(|all| {
+            self.renewals.send_modify(|all| {
                 all.remove(&id);
             });
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::commands::LockRequest;
+use super::commands::{LockRequest, LockWait};
 use super::error::Error;
 use super::guard::{LockGuard, WeakGuard};
 use super::session::Session;
@@ -133,7 +133,7 @@ impl ReentrantLock {
     /// As [`Self::lock`], but returns `None` instead of waiting, also for another call of this owner.
     pub async fn try_lock(&self) -> Result<Option<LockGuard>, Error> {
         let Ok(mut held) = self.held.try_lock() else { return Ok(None) };
-        if let Some(guard) = self.reenter(held.as_ref(), &LockRequest::exclusive()).await? {
+        if let Some(guard) = self.reenter(held.as_ref(), &LockRequest::exclusive(), LockWait::Try).await? {
             return Ok(Some(guard));
         }
         let guard = self.lock.try_lock().await?;
@@ -143,7 +143,7 @@ impl ReentrantLock {
 
     async fn enter(&self, request: LockRequest) -> Result<LockGuard, Error> {
         let mut held = self.held.lock().await;
-        if let Some(guard) = self.reenter(held.as_ref(), &request).await? {
+        if let Some(guard) = self.reenter(held.as_ref(), &request, LockWait::Queue).await? {
             return Ok(guard);
         }
         let guard = self.lock.session.lock(&self.lock.key, &request).await?;
@@ -152,13 +152,18 @@ impl ReentrantLock {
     }
 
     /// Another guard for the owner's entry, if it still has one.
-    async fn reenter(&self, held: Option<&Held>, request: &LockRequest) -> Result<Option<LockGuard>, Error> {
+    async fn reenter(
+        &self,
+        held: Option<&Held>,
+        request: &LockRequest,
+        wait: LockWait,
+    ) -> Result<Option<LockGuard>, Error> {
         let Some(held) = held else { return Ok(None) };
         let Some(guard) = held.guard.upgrade() else { return Ok(None) };
         if held.is_shared && !request.is_shared {
             return Err(Error::Upgrade);
         }
-        self.lock.session.live().await?;
+        self.lock.session.require_live(wait).await?;
         Ok(Some(guard))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::process::ExitStatus;
+use std::process::{ExitStatus, Stdio};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -19,16 +19,22 @@ const FORWARDED: [Signal; 6] =
 /// No event announces that a process group is empty.
 const EMPTY_POLL_PAUSE: Duration = Duration::from_millis(5);
 
-/// A command and the processes that it starts.
+/// Stops the group `$1` when its input ends, which happens if this process is killed. `$2` is the grace time.
+const WATCHDOG_SCRIPT: &str = r#"read -r line; kill -s TERM -- "-$1" && sleep "$2"; kill -s KILL -- "-$1""#;
+
+/// A command and the processes that it starts, except those that move to another group.
 pub struct ProcessGroup {
     leader: Child,
     id: Pid,
+    grace: Duration,
+    /// Killed when dropped. `None` if there is no shell to run it.
+    _watchdog: Option<Child>,
     _foreground: Option<Foreground>,
 }
 
 impl ProcessGroup {
-    /// Starts `words` as the leader of a new group. The leader gets SIGTERM if this process is killed.
-    pub fn spawn(words: &[OsString], environment: &[(&str, &str)]) -> io::Result<Self> {
+    /// Starts `words` as the leader of a new group. `grace` is the time between SIGTERM and SIGKILL.
+    pub fn spawn(words: &[OsString], environment: &[(&str, &str)], grace: Duration) -> io::Result<Self> {
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).envs(environment.iter().copied()).process_group(0);
         ends_with_this_thread(&mut command);
@@ -36,7 +42,11 @@ impl ProcessGroup {
         let foreground = Foreground::give_to(&mut command);
         let leader = command.spawn()?;
         let id = leader.id().and_then(|id| Pid::from_raw(id as i32)).expect("a new child has an id");
-        Ok(Self { leader, id, _foreground: foreground })
+        let mut watchdog = Command::new("/bin/sh");
+        let arguments = [id.as_raw_nonzero().to_string(), format!("{:.3}", grace.as_secs_f64())];
+        watchdog.args(["-c", WATCHDOG_SCRIPT, "lock-watchdog"]).args(arguments).process_group(0);
+        watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+        Ok(Self { leader, id, grace, _watchdog: watchdog.spawn().ok(), _foreground: foreground })
     }
 
     /// Waits for the leader.
@@ -48,20 +58,20 @@ impl ProcessGroup {
     pub fn signal(&self, signal: Signal) {
         // Fails if none is left.
         let _ = kill_process_group(self.id, signal);
+        // A process that was stopped, for example for reading the terminal, handles it only when it runs again.
+        let _ = kill_process_group(self.id, Signal::CONT);
     }
 
-    /// Sends SIGTERM to the processes that are left, and SIGKILL to those that outlast `grace`.
-    pub async fn stop(mut self, grace: Duration) {
+    /// Sends SIGTERM to the processes that are left, and SIGKILL to those that outlast the grace time.
+    pub async fn stop(mut self) {
         self.signal(Signal::TERM);
-        // A stopped process handles SIGTERM only when it runs again.
-        self.signal(Signal::CONT);
         let empty = async {
             let _ = self.leader.wait().await;
             while test_kill_process_group(self.id).is_ok() {
                 tokio::time::sleep(EMPTY_POLL_PAUSE).await;
             }
         };
-        if tokio::time::timeout(grace, empty).await.is_err() {
+        if tokio::time::timeout(self.grace, empty).await.is_err() {
             self.signal(Signal::KILL);
             // The leader may have moved to another group.
             let _ = self.leader.kill().await;

@@ -38,13 +38,14 @@ Examples:
 The command gets CAROUSEL_LOCK_NAME and CAROUSEL_LOCK_TOKEN, a fencing token that grows with each holder.
 It runs in its own process group, and signals are forwarded to that group. If the lock may be lost, the group
 gets SIGTERM, and SIGKILL before the lock can pass on. Processes that the command leaves in the group are
-stopped the same way before the lock is released.
+stopped the same way before the lock is released, and so is the group if cluster-admin is killed. Processes in
+another group, such as daemons, containers and the remote side of ssh, are not stopped: fence them with the token.
 
 Exit codes:
   the command's own, or 128 plus the signal that ended it
   1         the cluster could not be reached, or refused
   75        the lock was not free in time; the command did not run
-  76        the lock was lost or in doubt; the command was stopped
+  76        the lock was lost or in doubt; the command's process group was stopped
   126, 127  the command could not be started, or was not found";
 
 /// `lock`.
@@ -164,7 +165,7 @@ async fn supervise(
 ) -> Result<u8> {
     let token = guard.token().to_string();
     let environment = [("CAROUSEL_LOCK_NAME", args.name.as_str()), ("CAROUSEL_LOCK_TOKEN", &token)];
-    let mut group = match ProcessGroup::spawn(&args.command, &environment) {
+    let mut group = match ProcessGroup::spawn(&args.command, &environment, args.kill_after()) {
         Ok(group) => group,
         Err(error) => {
             note(format!("cluster-admin: cannot run {}: {error}", args.command[0].display()));
@@ -185,9 +186,12 @@ async fn supervise(
         SessionState::Live | SessionState::InDoubt => "the cluster did not confirm it in time",
     };
     // Before any output, which could block.
-    group.stop(args.kill_after()).await;
+    group.stop().await;
     let Some(status) = status else {
-        note(format!("cluster-admin: lost the lock {}, because {why}; the command was stopped", args.name));
+        note(format!(
+            "cluster-admin: lost the lock {}, because {why}; the command's process group was stopped",
+            args.name
+        ));
         return Ok(EXIT_LOST);
     };
     let status = status.context("cannot wait for the command")?;

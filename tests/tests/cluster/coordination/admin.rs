@@ -108,7 +108,7 @@ async fn lock_forwards_signals_and_stops_the_whole_group_when_the_lock_is_lost_o
     assert_eq!(running.line().await.as_deref(), Some("stopping"));
     assert_eq!((running.code().await, running.line().await), (Some(76), None));
 
-    let mut running = start("echo started; exec sleep 100").await;
+    let mut running = start("trap '' TERM; sleep 100 & echo started; wait").await;
     running.signal(Signal::KILL);
     assert_eq!(running.line().await, None);
 

@@ -1,4 +1,4 @@
-"""Runs the programs in `examples/` against a lone node and a cluster, and wakes one of many waiters."""
+"""Runs the programs in `docs/examples/` against a lone node and a cluster, and wakes one of many waiters."""
 
 import json
 import re
@@ -14,7 +14,7 @@ import pytest
 
 import harness
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+EXAMPLES = Path(__file__).parents[2] / "docs" / "examples"
 LANGUAGES = ["python", "javascript"]
 
 

@@ -99,3 +99,13 @@ pub fn tls_hint(error: &str) -> Option<&'static str> {
     ];
     HINTS.iter().find(|(words, _)| error.contains(words)).map(|(_, hint)| *hint)
 }
+
+/// The text of an error about a value, without the user and password if the value is a URL.
+pub fn without_login(error: &clap::Error) -> String {
+    let value =
+        error.get(clap::error::ContextKind::InvalidValue).map(ToString::to_string).unwrap_or_default();
+    match value.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@')) {
+        Some((login, _)) => error.to_string().replace(&format!("://{login}@"), "://...@"),
+        None => error.to_string(),
+    }
+}

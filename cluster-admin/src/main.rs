@@ -97,7 +97,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         // The first line names the option, the value and what was expected.
         Err(error) if error.kind() == clap::error::ErrorKind::ValueValidation => {
-            note(error.to_string().lines().next().unwrap_or_default());
+            note(access::without_login(&error).lines().next().unwrap_or_default());
             return ExitCode::from(2);
         }
         Err(error) => error.exit(),

@@ -197,6 +197,8 @@ def test_openssl_negotiates_what_the_settings_allow(workspace, certificates, ver
     context.minimum_version = context.maximum_version = version
     with Nodes(workspace, certificates) as cluster:
         node = cluster.start()
+        assert not greet(greet()[0])[1], "a client certificate is verified each time"
+        configure("tls-auth-clients", "no")
         session, _, cipher = greet()
         assert "CHACHA20" not in cipher
         assert greet(session)[1]

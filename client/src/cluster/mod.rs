@@ -234,9 +234,10 @@ impl ClusterClient {
         Ok(self.run(intent, slot, args).await?.1)
     }
 
-    /// The nodes that the map names.
+    /// The nodes that the map names, with the TLS options and the login of the seeds.
     pub fn nodes(&self) -> Vec<Address> {
-        self.state().router.nodes().to_vec()
+        let with_access = |node: &Address| node.clone().with_access_of(&self.shared.seeds[0]);
+        self.state().router.nodes().iter().map(with_access).collect()
     }
 
     /// Is this one server without cluster support?

@@ -10,7 +10,7 @@ use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::door::{Door, OpenDoor, Visitor};
-use super::tls_clients::Handshakes;
+use super::tls_clients;
 use crate::Now;
 use crate::clients::places::ClientPlaces;
 pub use crate::moved::control_accept::*;
@@ -99,19 +99,19 @@ pub(super) async fn accept_clients(
     view: Arc<NodeView>,
     places: ClientPlaces,
 ) -> io::Result<()> {
-    let mut handshakes = matches!(door, Door::Tls(_)).then(Handshakes::default);
+    let is_tls = matches!(door, Door::Tls(_));
     let door = OpenDoor::new(door)?;
     let mut spare = spare_descriptor();
     let mut warned: Option<Instant> = None;
     loop {
         match door.accept().await {
-            Ok(visitor) => match (admit(&visitor, &view, &places), &mut handshakes) {
-                (admission, Some(handshakes)) => handshakes.start(visitor, admission, &shards, &view).await,
-                (Ok(place), None) => {
+            Ok(visitor) => match admit(&visitor, &view, &places) {
+                admission if is_tls => tls_clients::start(visitor, admission, &shards, view.clone()),
+                Ok(place) => {
                     let (stream, addr, laddr) = visitor;
                     shards[place.shard].send(ToShard::Client { stream: stream.into(), addr, laddr, place });
                 }
-                (Err(text), None) => turn_away(&visitor.0, text, &view),
+                Err(text) => turn_away(&visitor.0, text, &view),
             },
             Err(error) => {
                 if warned.is_none_or(|at| at.elapsed() > WARN_PAUSE) {

@@ -82,13 +82,11 @@ pub(super) async fn call_within(
 ) -> Result<Reply, String> {
     let use_tls = access.settings.calls_over_tls();
     let call = async {
-        match exchange(address, access, use_tls, args).await? {
-            // The operator has named a TLS port. There is no such fallback from TLS to plain text.
-            Reply::Error(text) if text == NEEDS_TLS && !use_tls => {
-                exchange(address, access, true, args).await
-            }
-            reply => Ok(reply),
-        }
+        // The operator may have named a TLS port. Ask without a login, so that no password goes there in clear.
+        let is_tls_port = !use_tls
+            && access.tls.outgoing().is_ok()
+            && exchange(address, &Access::default(), false, &[b"PING"]).await?.as_error() == Some(NEEDS_TLS);
+        exchange(address, access, use_tls || is_tls_port, args).await
     };
     tokio::time::timeout(timeout, call).await.map_err(|_| {
         let hint = if use_tls { " over TLS: check that this is its tls-port" } else { "" };
@@ -155,6 +153,8 @@ pub(super) async fn probe(address: &str, access: &Access) -> Result<Probe, Strin
             )
         } else if text.starts_with("LOADING") {
             format!("{address} is still loading its data. Try again later")
+        } else if text == NEEDS_TLS {
+            format!("{address} requires TLS. Give this node a certificate, a CA and a tls-port")
         } else if is_refusal_to_talk(&text) {
             format!("{address} has reached maxclients. Raise it, or try again")
         } else {

@@ -1,14 +1,12 @@
-//! The handshakes of clients on one TLS port: bounded in time and number.
+//! The handshakes of TLS clients: bounded in time and number.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::door::Visitor;
 use crate::clients::ClientAddr;
@@ -21,68 +19,53 @@ use crate::worker::mailbox::Sender;
 
 /// How long a client may take for its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Handshakes in progress. Further clients wait in the listen queue.
-const HANDSHAKES_MAX: usize = 256;
-/// While clients wait, a handshake that has lasted this long gives way. So silent connections cannot block the port.
+/// While all places are taken, a handshake that has lasted this long gives way. So stalled ones cannot block the port.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a full port looks for finished handshakes.
-const CROWDED_POLL: Duration = Duration::from_millis(2);
+/// How often such a handshake checks whether all places are taken.
+const CROWDED_POLL: Duration = Duration::from_millis(100);
 
+/// Places for handshakes in progress. A connection needs one from its first byte on.
+static HANDSHAKES: Semaphore = Semaphore::const_new(256);
 /// Clients that are refused need a handshake to learn why, and have no descriptor reserved. Further ones are just closed.
 static REFUSALS: Semaphore = Semaphore::const_new(16);
 static LOG_LIMIT: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 
-/// The handshakes in progress, oldest first.
-#[derive(Default)]
-pub(super) struct Handshakes(VecDeque<(Instant, JoinHandle<()>)>);
-
-impl Handshakes {
-    /// Starts a handshake, as soon as there is room for one. Then the client goes to its shard, or gets its refusal.
-    pub(super) async fn start(
-        &mut self,
-        (stream, addr, laddr): Visitor,
-        admission: Result<ClientPlace, &'static str>,
-        shards: &[Sender<ToShard>],
-        view: &Arc<NodeView>,
-    ) {
-        self.make_room().await;
-        let view = view.clone();
-        let task = match admission {
-            Ok(place) => {
-                let shard = shards[place.shard].clone();
-                tokio::spawn(async move {
-                    if let Some(Ok(stream)) =
-                        shake_hands(stream, &addr, &view).await.map(ControlStream::into_socket)
-                    {
-                        shard.send(ToShard::Client { stream, addr, laddr, place });
-                    }
-                })
-            }
-            Err(text) => {
-                view.reject_client();
-                let Ok(permit) = REFUSALS.try_acquire() else { return };
-                tokio::spawn(async move {
-                    if let Some(stream) = shake_hands(stream, &addr, &view).await {
-                        tls::refuse(stream, format!("-{text}\r\n").as_bytes()).await;
-                    }
-                    drop(permit);
-                })
-            }
-        };
-        self.0.push_back((Instant::now(), task));
-    }
-
-    async fn make_room(&mut self) {
-        loop {
-            self.0.retain(|(_, task)| !task.is_finished());
-            if self.0.len() < HANDSHAKES_MAX {
-                return;
-            }
-            if let Some((_, task)) = self.0.pop_front_if(|(began, _)| began.elapsed() >= CROWDED_TIMEOUT) {
-                return task.abort();
-            }
-            tokio::time::sleep(CROWDED_POLL).await;
+/// Starts a handshake. Then the client goes to its shard, or gets its refusal.
+pub(super) fn start(
+    (stream, addr, laddr): Visitor,
+    admission: Result<ClientPlace, &'static str>,
+    shards: &[Sender<ToShard>],
+    view: Arc<NodeView>,
+) {
+    match admission {
+        Ok(place) => {
+            let shard = shards[place.shard].clone();
+            tokio::spawn(async move {
+                if let Some(Ok(stream)) =
+                    shake_hands(stream, &addr, &view).await.map(ControlStream::into_socket)
+                {
+                    shard.send(ToShard::Client { stream, addr, laddr, place });
+                }
+            });
         }
+        Err(text) => {
+            view.reject_client();
+            let Ok(permit) = REFUSALS.try_acquire() else { return };
+            tokio::spawn(async move {
+                if let Some(stream) = shake_hands(stream, &addr, &view).await {
+                    tls::refuse(stream, format!("-{text}\r\n").as_bytes()).await;
+                }
+                drop(permit);
+            });
+        }
+    }
+}
+
+/// Completes when a handshake that begins now must give up its place.
+async fn crowded_out() {
+    sleep(CROWDED_TIMEOUT).await;
+    while HANDSHAKES.available_permits() > 0 {
+        sleep(CROWDED_POLL).await;
     }
 }
 
@@ -107,7 +90,15 @@ async fn shake_hands(
             return None;
         }
         let config = view.tls.load().for_clients().inspect_err(|why| log(why)).ok()?;
-        tls::accept(Lane::Clients, config, stream, |error: &io::Error| log(&tls::explain(error))).await
+        let _place = HANDSHAKES.acquire().await.expect("never closed");
+        tokio::select! {
+            biased;
+            stream = tls::accept(Lane::Clients, config, stream, |error: &io::Error| log(&tls::explain(error))) => stream,
+            () = crowded_out() => {
+                log("it was slow while many handshakes were in progress");
+                None
+            }
+        }
     };
     timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|_| {
         log(&format!("it took longer than {} s", HANDSHAKE_TIMEOUT.as_secs()));

@@ -75,7 +75,8 @@ impl TlsConfig {
         };
         let mut for_clients = builder.server(&own.key, verifier)?;
         for_clients.ignore_client_order = tls.prefer_server_ciphers;
-        if tls.session_caching {
+        // A resumed session skips verification, so a client could outlast its certificate by resuming again and again.
+        if tls.session_caching && tls.auth_clients == AuthClients::No {
             for_clients.session_storage = Arc::new(Sessions::new(tls));
             for_clients.send_tls13_tickets = 2;
         }

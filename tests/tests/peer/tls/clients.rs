@@ -118,17 +118,18 @@ async fn a_self_signed_ca_certificate_serves_as_its_own_identity_until_it_expire
 }
 
 #[tokio::test]
-async fn silent_connections_give_way_to_real_clients() {
+async fn stalled_handshakes_give_way_to_real_clients() {
     let ca = Authority::new();
     let node = TlsNode::start(&ca, &[]).await;
-    let mut silent = Vec::new();
+    let mut stalled = Vec::new();
     for _ in 0..300 {
-        silent.push(TcpStream::connect(node.tls_address()).await.unwrap());
+        let mut stream = TcpStream::connect(node.tls_address()).await.unwrap();
+        stream.write_all(&[22]).await.unwrap();
+        stalled.push(stream);
     }
     let client = node.connect(&ca.client()).await.unwrap();
     assert_eq!(text(&client, "PING").await, "PONG");
-    assert_eq!(within("the oldest is closed", silent[0].read(&mut [0])).await.unwrap(), 0);
-    assert!(!node.server.log().contains("took longer than"), "it made room before its time was up");
+    node.await_log("while many handshakes were in progress").await;
 }
 
 #[tokio::test]

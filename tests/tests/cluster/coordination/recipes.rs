@@ -109,7 +109,7 @@ async fn no_party_passes_either_side_of_a_double_barrier_early() {
         assert_eq!((entered.get(), left.get()), (2, 0));
         inside.leave().await.unwrap();
     };
-    within("all parties leave", async { tokio::join!(fast(), fast(), slow) }).await;
+    within("all parties leave", Box::pin(async { tokio::join!(fast(), fast(), slow) })).await;
     within("an open round stays open", barrier.wait(1)).await.unwrap();
     barrier.clear(1).await.unwrap();
     assert_eq!(client.co_get_prefix("{b}", None, 10).await.unwrap().entries, []);

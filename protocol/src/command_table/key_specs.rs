@@ -216,7 +216,9 @@ mod tests {
                 assert!(reads || spec.flags.contains(Flags::WRITE), "{} {key:?}", spec.name);
             }
             let writes = spec.key_specs().any(|key| !matches!(key.access, Read | Look));
-            let has_keys = spec.keys != Keys::NONE && !spec.is_container();
+            // The key of these only chooses the slot whose state they write.
+            let only_routes = ["CO.OPEN", "CO.PING", "CO.EXEC"].contains(&spec.name);
+            let has_keys = spec.keys != Keys::NONE && !spec.is_container() && !only_routes;
             assert!(writes || !has_keys || !spec.flags.contains(Flags::WRITE), "{}", spec.name);
         }
     }

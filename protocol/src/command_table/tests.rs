@@ -229,7 +229,8 @@ fn while_a_node_loads_its_control_can_only_be_told_to_stop() {
             (place == Place::Control && flags.contains(Flags::LOADING)).then_some(name)
         }));
     }
-    assert_eq!(names, ["SHUTDOWN"]);
+    // The ACL subcommands have Redis' flags, and the control thread answers them with `LOADING` itself.
+    assert_eq!(names, ["SHUTDOWN", "DELUSER", "LOAD", "SAVE", "SETUSER"]);
 }
 
 #[test]

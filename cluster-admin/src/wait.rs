@@ -336,7 +336,7 @@ pub mod tests {
         assert_eq!(line(&meter, &status(vec![up.clone()], running(0))), meter.line());
         let down = NodeStatus { reachable: false, ..node("h:2", 0, 0) };
         let shown = line(&meter, &status(vec![up, down], running(0)));
-        assert!(shown.starts_with(&meter.line()) && shown.ends_with("waited for: h:2"), "{shown}");
+        assert!(shown.starts_with(&meter.line()) && shown.ends_with("that are down: h:2"), "{shown}");
     }
 
     async fn scripted(answers: Vec<Act>) -> (MockServer, Target) {

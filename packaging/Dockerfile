@@ -16,7 +16,7 @@
 # Docker's default seccomp profile forbids io_uring: the server then says so in its log and runs on epoll. With
 # `--security-opt seccomp=PROFILE`, a profile that allows io_uring_setup, io_uring_enter and io_uring_register, it takes io_uring.
 
-FROM rust:1.93-bookworm AS build
+FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
 # The cache mounts keep what earlier builds fetched and compiled. Cargo tells by its time whether a file has changed, and one that is copied

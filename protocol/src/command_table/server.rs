@@ -306,4 +306,10 @@ const CAROUSEL: &[SubcommandSpec] = &[
     SubcommandSpec::new("DIGEST", Exactly(4), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Returns digests of this node's copies of a range of slots."),
+    SubcommandSpec::new("READSLOT", Exactly(4), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Reads a slot in steps, for a backup."),
+    SubcommandSpec::new("REVISION", Exactly(4), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Raises a slot's revision above a number, after a restore."),
 ];

@@ -25,11 +25,7 @@ COMMANDS = {
 ABSENT = [
     (r"PFDEBUG|PFSELFTEST", "for the developers of Redis"),
     (r"MODULE(\|.*)?", "no modules"),
-    (
-        r"CLUSTER\|((ADD|DEL)SLOTS(RANGE)?|FLUSHSLOTS|SETSLOT|FORGET|RESET|REPLICATE|REPLICAS|SLAVES|FAILOVER|SAVECONFIG"
-        r"|BUMPEPOCH|SET-CONFIG-EPOCH|COUNT-FAILURE-REPORTS)",
-        "slots, members and copies are the config group's: CAROUSEL",
-    ),
+    (r"CLUSTER\|(REPLICAS|SLAVES|FAILOVER|COUNT-FAILURE-REPORTS)", "replicas belong to slots, not to nodes: cluster-admin"),
     (r"P?SYNC|REPLCONF", "no replication from or to Redis"),
 ]
 
@@ -148,7 +144,8 @@ COMMAND_INFO = [
     (r"WAITAOF", r"flags: \+noscript -blocking|categories: -@blocking", "as in 7.2; compared with Redis 8"),
     (r"RANDOMKEY|SCAN", r"tips: \+response_policy:special", "since 7.2"),
     (r"CLIENT", r"subcommands: (\+\S+( |$))+", "NO-TOUCH and SETINFO, since 7.2; QUORUM is Carousel's own"),
-    (r"CLUSTER", r"subcommands: \+cluster\|myshardid (-\S+( |$))+", "MYSHARDID since 7.2; slots and members are the config group's: CAROUSEL"),
+    (r"CLUSTER", r"subcommands: (\+cluster\|(myshardid|slot-stats|\w*migrat\w*) )+(-\S+( |$))+", "those of later versions; see ABSENT"),
+    (r"CLUSTER\|SLOT-STATS", r"flags: -loading", "the control thread answers it, once the data is loaded"),
 ]
 
 #: Commands of ours alone.

@@ -13,6 +13,7 @@ const FAST_ALWAYS: &[Flags] = &[Flags::LOADING, Flags::STALE, Flags::FAST];
 const NOSCRIPT_ALWAYS: &[Flags] = &[Flags::NOSCRIPT, Flags::LOADING, Flags::STALE];
 const ADMIN: &[Flags] = &[Flags::ADMIN, Flags::NOSCRIPT];
 const ADMIN_ALWAYS: &[Flags] = &[Flags::ADMIN, Flags::NOSCRIPT, Flags::LOADING, Flags::STALE];
+const CLUSTER_ADMIN: &[Flags] = &[Flags::ADMIN, Flags::STALE, Flags::NO_ASYNC_LOADING];
 const BEFORE_AUTH: &[Flags] =
     &[Flags::NOSCRIPT, Flags::LOADING, Flags::STALE, Flags::FAST, Flags::NOAUTH, Flags::ALLOW_BUSY];
 const INFO_FLAGS: &[Flags] = &[Flags::LOADING, Flags::STALE, Flags::DANGEROUS];
@@ -240,7 +241,7 @@ const CLUSTER: &[SubcommandSpec] = &[
         .flags(STALE)
         .docs("7.0.0", "Replies with an empty list, because Carousel has no Redis cluster bus."),
     SubcommandSpec::new("MEET", AtLeast(4), Place::Control)
-        .flags(&[Flags::ADMIN, Flags::STALE, Flags::NO_ASYNC_LOADING])
+        .flags(CLUSTER_ADMIN)
         .docs("3.0.0", "Connects this node with another one."),
     SubcommandSpec::new("MYID", Exactly(2), Place::Connection)
         .flags(STALE)
@@ -261,6 +262,56 @@ const CLUSTER: &[SubcommandSpec] = &[
         .tips(&[NondeterministicOutput])
         .flags(ALWAYS)
         .docs("3.0.0", "Lists slot ranges with the addresses that serve them."),
+    SubcommandSpec::new("ADDSLOTS", AtLeast(3), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("3.0.0", "Notes slots that this node will lead when it forms a cluster."),
+    SubcommandSpec::new("ADDSLOTSRANGE", AtLeast(4), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("7.0.0", "Notes ranges of slots that this node will lead when it forms a cluster."),
+    SubcommandSpec::new("BUMPEPOCH", Exactly(2), Place::Control)
+        .tips(&[NondeterministicOutput])
+        .flags(CLUSTER_ADMIN)
+        .docs("3.0.0", "Reports this node's epoch, which only the config group raises."),
+    SubcommandSpec::new("CANCELSLOTMIGRATIONS", Exactly(2), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("9.0.0", "Cancels the slot migrations from this node."),
+    SubcommandSpec::new("DELSLOTS", AtLeast(3), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("3.0.0", "Takes back slots that CLUSTER ADDSLOTS has noted."),
+    SubcommandSpec::new("DELSLOTSRANGE", AtLeast(4), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("7.0.0", "Takes back ranges of slots that CLUSTER ADDSLOTS has noted."),
+    SubcommandSpec::new("FLUSHSLOTS", Exactly(2), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("3.0.0", "Takes back all slots that CLUSTER ADDSLOTS has noted."),
+    SubcommandSpec::new("FORGET", Exactly(3), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("3.0.0", "Moves the copies of a node that leads no slot, then removes it."),
+    SubcommandSpec::new("GETSLOTMIGRATIONS", Exactly(2), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("9.0.0", "Lists the running and recent slot migrations from this node."),
+    SubcommandSpec::new("MIGRATESLOTS", AtLeast(4), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("9.0.0", "Starts to hand ranges of this node's slots to other nodes."),
+    SubcommandSpec::new("REPLICATE", Exactly(3), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("3.0.0", "Gives this node a copy of every slot that another node leads."),
+    SubcommandSpec::new("RESET", AtLeast(2), Place::Control)
+        .flags(&[Flags::ADMIN, Flags::NOSCRIPT, Flags::STALE])
+        .docs("3.0.0", "Confirms that this node is in no cluster, and takes back its noted slots."),
+    SubcommandSpec::new("SAVECONFIG", Exactly(2), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("3.0.0", "Replies OK, because every change of the cluster is stored at once."),
+    SubcommandSpec::new("SET-CONFIG-EPOCH", Exactly(3), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("3.0.0", "Replies OK on a lone node. The config group assigns the epochs."),
+    SubcommandSpec::new("SETSLOT", AtLeast(4), Place::Control)
+        .flags(CLUSTER_ADMIN)
+        .docs("3.0.0", "Hands a slot to another node."),
+    SubcommandSpec::new("SLOT-STATS", AtLeast(4), Place::Control)
+        .tips(&[NondeterministicOutput, ToAllShards])
+        .flags(STALE)
+        .docs("8.2.0", "Counts the keys of each slot that this node leads."),
     SubcommandSpec::new("HELP", Exactly(2), Place::Connection)
         .flags(ALWAYS)
         .docs("5.0.0", "Explains how to use CLUSTER."),

@@ -24,7 +24,7 @@ impl JoinRequest {
         {
             return Ok(Some(Self(Kind::SetAside)));
         }
-        if spec.id != CommandId::Cluster {
+        if spec.id != CommandId::Cluster || !argv.get(1).eq_ignore_ascii_case(b"MEET") {
             return Ok(None);
         }
         let words: Vec<_> = argv.iter().skip(2).map(String::from_utf8_lossy).collect();

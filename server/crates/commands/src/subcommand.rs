@@ -1,6 +1,6 @@
 //! Subcommands: finding the one that a request names, and HELP replies.
 
-use carousel_protocol::command_table::{CommandSpec, Place, SubcommandSpec};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Place, SubcommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 
 /// The subcommand that a request names; answers with an error where it is unknown or its arity is wrong.
@@ -13,7 +13,9 @@ pub fn subcommand(
         let given = &argv.get(1)[..argv.get(1).len().min(128)];
         let mut text = b"ERR unknown subcommand '".to_vec();
         text.extend_from_slice(given);
-        text.extend_from_slice(format!("'. Try {} HELP.", spec.name).as_bytes());
+        let advice =
+            alternative(spec, given).map_or_else(|| format!("Try {} HELP.", spec.name), String::from);
+        text.extend_from_slice(format!("'. {advice}").as_bytes());
         reply.error_bytes(&text);
         return None;
     };
@@ -23,6 +25,25 @@ pub fn subcommand(
         return None;
     }
     Some(sub)
+}
+
+/// What to use in place of a `CLUSTER` subcommand of Redis or Valkey that has no meaning here.
+fn alternative(spec: &CommandSpec, name: &[u8]) -> Option<&'static str> {
+    match (spec.id, &name.to_ascii_uppercase()[..]) {
+        (CommandId::Cluster, b"FAILOVER") => {
+            Some("Use 'cluster-admin failover NODE' to move a node's primary slots to their replicas.")
+        }
+        (CommandId::Cluster, b"REPLICAS" | b"SLAVES") => {
+            Some("Replicas belong to slots, not to nodes. Use 'cluster-admin ring' to see them.")
+        }
+        (CommandId::Cluster, b"COUNT-FAILURE-REPORTS") => {
+            Some("Use 'cluster-admin status' to see which nodes are down.")
+        }
+        (CommandId::Cluster, b"MIGRATION" | b"SYNCSLOTS") => {
+            Some("Use 'cluster-admin migrate' or CLUSTER MIGRATESLOTS to move slots.")
+        }
+        _ => None,
+    }
 }
 
 /// The error reply to a request whose subcommand is unknown or has another number of arguments, if it is such a one.

@@ -7,6 +7,7 @@ pub mod ids;
 mod key_crc;
 pub mod resp;
 pub mod slot_map;
+pub mod text;
 pub mod varint;
 
 pub use ids::{Database, Epoch, Incarnation, NodeId, Position, Seq, ShardId, SlotId, has_hash_tag, key_slot};

@@ -122,6 +122,17 @@ impl<'a> Batch<'a> {
     /// # Errors
     /// The request is malformed.
     pub fn parse(argv: Argv<'a>) -> Result<Self, BatchError> {
+        Self::parse_with(argv, lookup)
+    }
+
+    /// As [`Self::parse`], for a server whose commands have other names. `lookup` finds the command of a `DO` clause.
+    ///
+    /// # Errors
+    /// The request is malformed.
+    pub fn parse_with(
+        argv: Argv<'a>,
+        lookup: impl Fn(&[u8]) -> Option<&'static CommandSpec>,
+    ) -> Result<Self, BatchError> {
         let mut words = Words { argv, at: 2 };
         let mut once = None;
         if words.take("ONCE") {

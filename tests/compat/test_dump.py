@@ -214,7 +214,6 @@ def test_payloads_that_are_none_are_refused_in_the_same_words(pair):
     assert theirs.call("CONFIG", "SET", "sanitize-dump-payload", "yes") == b"+OK\r\n"
     good = rdb.payload(rdb.STRING, b"\x01a", 10)
     for name, args in {
-        "version": ["k", 0, rdb.payload(rdb.STRING, b"\x01a", 99)],
         "checksum": ["k", 0, good[:-1] + bytes([good[-1] ^ 1])],
         "cut": ["k", 0, good[:9]],
         "empty": ["k", 0, b""],

@@ -3,6 +3,7 @@
 //! `fuzz/fuzz_targets` hands them to libFuzzer, `tests/corpus.rs` plays the corpora, and mutates them, on a stable toolchain.
 
 mod commands;
+mod dump_file;
 mod peer;
 mod records;
 mod requests;
@@ -14,6 +15,7 @@ mod streams;
 pub use carousel_commands::exercise_hyperloglog as hyperloglog;
 pub use carousel_script::fuzz::{cjson, cmsgpack, pattern, structs};
 pub use commands::commands;
+pub use dump_file::dump_file;
 pub use peer::peer;
 pub use records::records;
 pub use requests::requests;
@@ -37,6 +39,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "requests", run: requests, words: requests::WORDS },
     Target { name: "records", run: records, words: records::WORDS },
     Target { name: "restore", run: restore, words: restore::WORDS },
+    Target { name: "dump_file", run: dump_file, words: dump_file::WORDS },
     Target { name: "commands", run: commands, words: commands::WORDS },
     Target { name: "settings", run: settings, words: settings::WORDS },
     Target { name: "peer", run: peer, words: peer::WORDS },

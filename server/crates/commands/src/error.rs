@@ -315,6 +315,9 @@ pub enum CommandError {
         /// Both numbers, with a comma between them.
         pair: String,
     },
+    /// RESTORE of an intact value of a type that Carousel lacks.
+    #[error("ERR Bad data format: {0}, which Carousel does not support")]
+    UnsupportedType(Box<str>),
     /// GEOSEARCH without a centre or without a shape.
     #[error("ERR exactly one of {options} can be specified for {command}")]
     GeoSearchLacks {

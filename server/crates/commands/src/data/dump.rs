@@ -210,6 +210,9 @@ pub(super) fn restore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     Ok(())
 }
 
+/// An error shows this much of a key.
+const KEY_SHOWN_BYTES_MAX: usize = 128;
+
 const BAD_DATA: CommandError = CommandError::Argument("Bad data format");
 
 /// A payload as the effects that make its key.
@@ -243,7 +246,10 @@ impl Restored {
             LoadError::VersionOrChecksum => {
                 CommandError::Argument("DUMP payload version or checksum are wrong")
             }
-            LoadError::Format => BAD_DATA,
+            LoadError::Format => rdb::unsupported_type(payload).map_or(BAD_DATA, |name| {
+                let key = key[..key.len().min(KEY_SHOWN_BYTES_MAX)].escape_ascii();
+                CommandError::UnsupportedType(format!("key '{key}' has the type {name}").into())
+            }),
             LoadError::TooLong if memory_bytes < limits::WRITE_ARGUMENTS_BYTES_MAX => {
                 CommandError::NoRoom { text: OUT_OF_MEMORY }
             }

@@ -4,12 +4,12 @@ use carousel_protocol::resp::number::{Decimal, parse_i64};
 
 use super::read::{Reader, Text, score};
 use super::stream::{self, StreamPart};
-use super::{FOOTER_BYTES, VALKEY_VERSION, VERSION_MAX, checksum, kind, listpack, ziplist};
+use super::{FOOTER_BYTES, checksum, kind, listpack, skip, template, ziplist};
 
 /// Why a payload is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LoadError {
-    /// Of a later version, damaged, or no payload at all.
+    /// Damaged, or not a payload.
     #[error("the payload's version or checksum are wrong")]
     VersionOrChecksum,
     /// Of a type or an encoding that is not known, or one that contradicts itself.
@@ -41,7 +41,7 @@ pub enum Part<'a> {
 }
 
 /// Takes the parts of a value, all of the same kind.
-type Put<'p> = dyn FnMut(Part<'_>) -> Result<(), LoadError> + 'p;
+pub(super) type Put<'p> = dyn FnMut(Part<'_>) -> Result<(), LoadError> + 'p;
 
 /// Gives `put` the parts of the value in `payload`, at least one.
 ///
@@ -49,12 +49,9 @@ type Put<'p> = dyn FnMut(Part<'_>) -> Result<(), LoadError> + 'p;
 /// The payload is no value; `put` may have got parts until that was seen. Or `put` did not take a part.
 pub fn load(payload: &[u8], put: &mut Put<'_>) -> Result<(), LoadError> {
     let (version, bytes) = checked(payload)?;
-    let mut from = Reader::new(bytes);
+    let mut from = Reader::new(skip::without_key_metadata(version, bytes).ok_or(LoadError::Format)?);
     let kind = from.byte()?;
-    // From this kind on, Redis and Valkey give the same numbers different meanings.
-    if kind >= kind::VALKEY_HASH_EXPIRING
-        && (version == VALKEY_VERSION) != (kind == kind::VALKEY_HASH_EXPIRING)
-    {
+    if !kind::has_meaning(kind, version) {
         return Err(LoadError::Format);
     }
     let mut parts = 0u64;
@@ -66,16 +63,14 @@ pub fn load(payload: &[u8], put: &mut Put<'_>) -> Result<(), LoadError> {
     if parts > 0 && from.is_at_end() { Ok(()) } else { Err(LoadError::Format) }
 }
 
-/// The version, and type and value, of a payload whose version is known and whose checksum is right.
-fn checked(payload: &[u8]) -> Result<(u16, &[u8]), LoadError> {
+/// The version, and type and value, of a payload whose checksum is right.
+pub(super) fn checked(payload: &[u8]) -> Result<(u16, &[u8]), LoadError> {
     let wrong = LoadError::VersionOrChecksum;
     let (value, footer) = payload.split_last_chunk::<FOOTER_BYTES>().ok_or(wrong)?;
     let (version, sum) = footer.split_at(2);
     let version = u16::from_le_bytes(version.try_into().expect("split there"));
     let sum = u64::from_le_bytes(sum.try_into().expect("split there"));
-    let is_whole = (version <= VERSION_MAX || version == VALKEY_VERSION)
-        && checksum(&payload[..payload.len() - 8]) == sum;
-    if is_whole { Ok((version, value)) } else { Err(wrong) }
+    if checksum(&payload[..payload.len() - 8]) == sum { Ok((version, value)) } else { Err(wrong) }
 }
 
 fn value(kind: u8, from: &mut Reader<'_>, put: &mut Put<'_>) -> Result<(), LoadError> {
@@ -157,7 +152,7 @@ fn value(kind: u8, from: &mut Reader<'_>, put: &mut Put<'_>) -> Result<(), LoadE
             }
             Ok(())
         }
-        // Modules, and what there is not.
+        kind::HASH_TEMPLATE_LISTPACK | kind::HASH_TEMPLATE => template::load(kind, from, put),
         _ => Err(LoadError::Format),
     }
 }

@@ -1,21 +1,25 @@
-//! Values as Redis writes them: the payloads of DUMP and RESTORE, which are those of its RDB files.
+//! The RDB format of Redis and Valkey: the payloads of DUMP and RESTORE, and [dump files](file).
 //!
 //! ```text
-//! kind u8 | value | version u16 LE | CRC-64 of all before (u64 LE)
+//! payload: kind u8 | value | version u16 LE | CRC-64 of all before (u64 LE)
 //! ```
 //!
-//! [`load`] takes the encodings of strings, lists, hashes, sets, sorted sets and streams from version 1 of the format up to
-//! those of Redis 8.8 and Valkey 9. It trusts none of it: lengths are compared with what is there before anything is made
-//! of them, so that a payload takes no more memory than its own bytes can stand for. [`save`] writes the oldest version
-//! from 10 (Redis 7.0) on that can hold the value.
+//! [`load`] takes every encoding of strings, lists, hashes, sets, sorted sets and streams up to version 15 (Redis 8) and
+//! version 80 (Valkey 9). It refuses by kind, not by version, because neither project changes the layout of a kind. Lengths
+//! are checked against the input before memory is allocated. [`save`] writes the oldest version from 10 (Redis 7.0) on that
+//! can hold the value.
 
+pub mod file;
 pub mod functions;
+mod input;
 mod listpack;
 mod load;
 mod lzf;
 mod read;
 mod save;
+mod skip;
 mod stream;
+mod template;
 #[cfg(test)]
 mod tests;
 mod ziplist;
@@ -24,12 +28,13 @@ use crc_fast::CrcAlgorithm;
 
 pub use load::{LoadError, Part, load};
 pub use save::{Seal, save, save_expiring_field, save_head, save_part, save_value};
+pub use skip::unsupported_type;
 pub use stream::{StreamPart, StreamSavePosition, save_stream_piece};
 
-/// The latest version of the format that [`load`] takes: that of Redis 8.8.
-pub const VERSION_MAX: u16 = 14;
+/// The latest version of Redis' format whose kinds are all known.
+pub const VERSION_MAX: u16 = 15;
 
-/// The version of Valkey 9, which [`load`] takes too.
+/// The version of Valkey 9. Versions from this one on use Valkey's numbers for kinds.
 const VALKEY_VERSION: u16 = 80;
 
 /// The version that [`save`] writes unless the value needs a later one: that of Redis 7.0.
@@ -48,6 +53,7 @@ mod kind {
     pub(super) const HASH: u8 = 4;
     /// Scores as doubles.
     pub(super) const SORTED_SET: u8 = 5;
+    pub(super) const MODULE: u8 = 7;
     pub(super) const HASH_ZIPMAP: u8 = 9;
     pub(super) const LIST_ZIPLIST: u8 = 10;
     pub(super) const SET_INTEGERS: u8 = 11;
@@ -75,6 +81,26 @@ mod kind {
     pub(super) const STREAM_4: u8 = 26;
     /// With entries that were given back.
     pub(super) const STREAM_5: u8 = 27;
+    pub(super) const ARRAY: u8 = 28;
+    /// This and the next three are described in `template.rs`.
+    pub(super) const HASH_TEMPLATE_LISTPACK: u8 = 29;
+    /// Only in files: a listpack of the template's id and the values.
+    pub(super) const HASH_TEMPLATE_LISTPACK_BY_ID: u8 = 30;
+    pub(super) const HASH_TEMPLATE: u8 = 31;
+    /// Only in files: the template's id, then the values.
+    pub(super) const HASH_TEMPLATE_BY_ID: u8 = 32;
+    /// Not a kind: in Redis' format, data of modules that precedes the kind.
+    pub(super) const KEY_METADATA: u8 = 243;
+
+    /// Whether the names above apply to this number in this version. From 22 on, Redis and Valkey number differently.
+    pub(super) fn has_meaning(kind: u8, version: u16) -> bool {
+        kind < VALKEY_HASH_EXPIRING || (version >= super::VALKEY_VERSION) == (kind == VALKEY_HASH_EXPIRING)
+    }
+
+    /// Whether Carousel can hold every value of this kind.
+    pub(super) fn is_always_supported(kind: u8, version: u16) -> bool {
+        has_meaning(kind, version) && matches!(kind, STRING..=SORTED_SET | HASH_ZIPMAP..STREAM_4)
+    }
 }
 
 /// The checksum of a payload.

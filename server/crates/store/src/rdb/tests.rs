@@ -5,13 +5,13 @@ use crate::{KeyHasher, NewValue, Table};
 /// below).
 const PAYLOADS: &str = include_str!("payloads.txt");
 
-struct Sample {
+pub(super) struct Sample {
     value: &'static str,
     encoding: &'static str,
-    payload: Vec<u8>,
+    pub(super) payload: Vec<u8>,
 }
 
-fn samples() -> Vec<Sample> {
+pub(super) fn samples() -> Vec<Sample> {
     let sample = |line: &'static str| {
         let (name, hex) = line.split_once(": ").expect("name: payload");
         let (value, encoding) = name.split_once(", ").expect("value, encoding");
@@ -22,7 +22,7 @@ fn samples() -> Vec<Sample> {
 }
 
 /// The parts as text, in an order that does not depend on the encoding.
-fn parts(payload: &[u8]) -> Result<Vec<String>, LoadError> {
+pub(super) fn parts(payload: &[u8]) -> Result<Vec<String>, LoadError> {
     let (mut parts, mut is_ordered) = (Vec::new(), false);
     load(payload, &mut |part| {
         is_ordered |= matches!(part, Part::Element(_));
@@ -43,7 +43,11 @@ fn parts(payload: &[u8]) -> Result<Vec<String>, LoadError> {
 
 /// A payload with that type and value, as they are, and a right checksum.
 fn sealed(value: &[u8]) -> Vec<u8> {
-    let mut payload = [value, &VERSION.to_le_bytes()].concat();
+    sealed_as(value, VERSION)
+}
+
+pub(super) fn sealed_as(value: &[u8], version: u16) -> Vec<u8> {
+    let mut payload = [value, &version.to_le_bytes()].concat();
     let sum = checksum(&payload);
     payload.extend_from_slice(&sum.to_le_bytes());
     payload
@@ -110,7 +114,7 @@ fn what_is_saved_is_loaded() {
 }
 
 #[test]
-fn a_payload_of_another_version_or_with_another_checksum_is_refused() {
+fn a_wrong_checksum_is_refused_and_a_later_version_is_not() {
     for sample in samples() {
         let mut payload = sample.payload;
         for at in 0..payload.len() {
@@ -122,10 +126,9 @@ fn a_payload_of_another_version_or_with_another_checksum_is_refused() {
             assert_eq!(parts(&payload[..len]), Err(LoadError::VersionOrChecksum), "{len} bytes");
         }
         let end = payload.len() - 10;
-        payload[end..end + 2].copy_from_slice(&15u16.to_le_bytes());
-        let sum = checksum(&payload[..end + 2]);
-        payload[end + 2..].copy_from_slice(&sum.to_le_bytes());
-        assert_eq!(parts(&payload), Err(LoadError::VersionOrChecksum), "version 15");
+        for version in [15, 16, 80, 81] {
+            assert_eq!(parts(&sealed_as(&payload[..end], version)), parts(&payload), "version {version}");
+        }
     }
 }
 
@@ -204,4 +207,43 @@ fn who_takes_the_parts_can_stop() {
     for sample in samples() {
         assert_eq!(load(&sample.payload, &mut |_| Err(LoadError::TooLong)), Err(LoadError::TooLong));
     }
+}
+
+#[test]
+fn hashes_with_templates_are_plain_hashes() {
+    let packed_names = [&[0, 13][..], &[13, 0, 0, 0, 2, 0, 0x81, b'a', 2, 0x81, b'b', 2, 0xff]].concat();
+    let plain_names = vec![1, 2, 1, b'a', 1, b'b'];
+    let packed_values = [13, 13, 0, 0, 0, 3, 0, 9, 1, 1, 1, 2, 1, 0xff];
+    for names in [packed_names, plain_names] {
+        for (kind, values) in [(29, &packed_values[..]), (31, &[0xc0, 1, 1, b'2'])] {
+            let value = [&[kind][..], &names, values].concat();
+            assert_eq!(parts(&sealed_as(&value, 15)).unwrap(), ["a = 1", "b = 2"]);
+            assert_eq!(unsupported_type(&sealed_as(&value, 15)), None);
+            assert_eq!(parts(&sealed_as(&value, 80)), Err(LoadError::Format));
+            for len in 0..value.len() {
+                assert_eq!(parts(&sealed_as(&value[..len], 15)), Err(LoadError::Format));
+            }
+        }
+    }
+    let one_name = [&[29, 1, 1, 1, b'a'][..], &packed_values].concat();
+    assert_eq!(parts(&sealed_as(&one_name, 15)), Err(LoadError::Format));
+}
+
+#[test]
+fn metadata_of_modules_is_dropped() {
+    let value = [243, 1, b'n', b'a', b'm', b'e', 2, 7, 5, 1, b'x', 0, 0, 1, b'v'];
+    assert_eq!(parts(&sealed_as(&value, 13)).unwrap(), ["v"]);
+}
+
+#[test]
+fn a_type_that_is_lacking_is_named() {
+    let name = |value: &[u8], version| unsupported_type(&sealed_as(value, version));
+    let module = [7, 0x81, 0xbd, 0xe7, 0x2d, 0xa2, 0xbb, 0x1e, 0xb4, 0, 2, 2, 5, 1, b'e', 0];
+    assert_eq!(name(&module, 12).unwrap(), "vectorset (module)");
+    assert_eq!(name(&module[..module.len() - 1], 12), None);
+    assert_eq!(name(&[28, 1, 1, 0, 0, 3, 1, b'x'], 14).unwrap(), "array");
+    assert_eq!(name(&[40, 0], 17).unwrap(), "number 40 of RDB version 17");
+    assert_eq!(name(&[23, 0], 81).unwrap(), "number 23 of RDB version 81");
+    assert_eq!(name(&[40, 0], 14), None, "that is damage");
+    assert!(samples().iter().all(|sample| unsupported_type(&sample.payload).is_none()));
 }

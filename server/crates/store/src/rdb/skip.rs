@@ -1,0 +1,165 @@
+//! Finds the end of a value without decoding it, and names the types that Carousel lacks.
+
+use std::io::BufRead;
+
+use super::input::{Fault, Input};
+use super::load::checked;
+use super::{VALKEY_VERSION, VERSION_MAX, kind, template};
+
+/// The characters of a module type's name, by their six bits.
+const MODULE_NAME_CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+/// The name of the type in a DUMP payload, if the payload is intact and Carousel lacks that type.
+pub fn unsupported_type(payload: &[u8]) -> Option<String> {
+    let (version, bytes) = checked(payload).ok()?;
+    let (&kind, value) = without_key_metadata(version, bytes)?.split_first()?;
+    if kind::is_always_supported(kind, version) {
+        return None;
+    }
+    let mut input = Input::new(value);
+    match skip_value(kind, version, &mut input) {
+        Ok(name) => name.filter(|_| input.stream.is_empty()),
+        // In a version that is known, an unknown type is damage.
+        Err(Fault::UnknownType(_)) if version > VERSION_MAX && version != VALKEY_VERSION => {
+            Some(format!("number {kind} of RDB version {version}"))
+        }
+        Err(_) => None,
+    }
+}
+
+/// A payload's type and value. Redis writes the metadata that modules attach to a key before them.
+pub(super) fn without_key_metadata(version: u16, bytes: &[u8]) -> Option<&[u8]> {
+    match bytes {
+        [kind::KEY_METADATA, rest @ ..] if version < VALKEY_VERSION => {
+            let mut input = Input::new(rest);
+            skip_key_metadata(&mut input).ok()?;
+            Some(input.stream)
+        }
+        _ => Some(bytes),
+    }
+}
+
+pub(super) fn skip_key_metadata(input: &mut Input<impl BufRead>) -> Result<(), Fault> {
+    let class = |input: &mut Input<_>| input.take(4).and_then(|_| skip_module_items(input));
+    input.each(class).map(drop)
+}
+
+/// Passes a value of this kind, other than one that refers to a template. Returns its type's name if Carousel lacks it.
+pub(super) fn skip_value(
+    kind: u8,
+    version: u16,
+    input: &mut Input<impl BufRead>,
+) -> Result<Option<String>, Fault> {
+    if !kind::has_meaning(kind, version) {
+        return Err(Fault::UnknownType(kind));
+    }
+    let pair = |input: &mut Input<_>| input.string().and_then(|_| input.string());
+    match kind {
+        kind::STRING
+        | kind::HASH_ZIPMAP
+        | kind::LIST_ZIPLIST
+        | kind::SET_INTEGERS
+        | kind::SORTED_SET_ZIPLIST
+        | kind::HASH_ZIPLIST
+        | kind::HASH_LISTPACK
+        | kind::SORTED_SET_LISTPACK
+        | kind::SET_LISTPACK => _ = input.string()?,
+        kind::LIST | kind::SET | kind::QUICKLIST => _ = input.each(Input::string)?,
+        kind::HASH => _ = input.each(pair)?,
+        kind::SORTED_SET => _ = input.each(|input| input.string().and_then(|_| input.take(8)))?,
+        kind::SORTED_SET_TEXT => {
+            _ = input.each(|input| {
+                input.string()?;
+                let len = input.byte()?;
+                input.take(if len >= 253 { 0 } else { len.into() })
+            })?
+        }
+        kind::QUICKLIST_2 => _ = input.each(|input| input.count().and_then(|_| input.string()))?,
+        kind::VALKEY_HASH_EXPIRING => _ = input.each(|input| pair(input).and_then(|_| input.take(8)))?,
+        kind::HASH_EXPIRING => {
+            input.take(8)?;
+            input.each(|input| input.count().and_then(|_| pair(input)))?;
+        }
+        kind::HASH_EXPIRING_LISTPACK => _ = input.take(8).and_then(|_| input.string())?,
+        kind::HASH_TEMPLATE_LISTPACK | kind::HASH_TEMPLATE => template::skip(kind, input)?,
+        kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
+            return Ok(skip_stream(kind, input)?.map(String::from));
+        }
+        kind::MODULE => return skip_module(input).map(Some),
+        kind::ARRAY => return skip_array(input).map(|()| Some("array".into())),
+        _ => return Err(Fault::UnknownType(kind)),
+    }
+    Ok(None)
+}
+
+/// Passes a module's value or auxiliary data, and names the module's type.
+pub(super) fn skip_module(input: &mut Input<impl BufRead>) -> Result<String, Fault> {
+    // Nine characters of six bits, and ten bits for the version of the encoding.
+    let id = input.count()?;
+    let character = |at: u32| char::from(MODULE_NAME_CHARACTERS[(id >> (58 - 6 * at)) as usize & 0x3f]);
+    skip_module_items(input)?;
+    Ok(format!("{} (module)", (0..9).map(character).collect::<String>()))
+}
+
+fn skip_module_items(input: &mut Input<impl BufRead>) -> Result<(), Fault> {
+    loop {
+        match input.count()? {
+            0 => return Ok(()),
+            1 | 2 => _ = input.count()?,
+            3 => _ = input.take(4)?,
+            4 => _ = input.take(8)?,
+            5 => _ = input.string()?,
+            _ => return Err(Fault::Invalid("a module's data has an item of an unknown kind")),
+        }
+    }
+}
+
+/// `count | has cursor | [cursor] | (index | tag | value)...`
+fn skip_array(input: &mut Input<impl BufRead>) -> Result<(), Fault> {
+    let count = input.count()?;
+    if input.count()? != 0 {
+        input.count()?;
+    }
+    for _ in 0..count {
+        input.count()?;
+        match input.count()? {
+            0 | 3 => input.string()?,
+            1 | 2 => input.take(8)?,
+            _ => return Err(Fault::Invalid("an array has an element of an unknown kind")),
+        };
+    }
+    Ok(())
+}
+
+/// The layout is in [`super::stream`].
+fn skip_stream(kind: u8, input: &mut Input<impl BufRead>) -> Result<Option<&'static str>, Fault> {
+    let mut lacking = None;
+    input.each(|input| input.string().and_then(|_| input.string()))?;
+    input.counts(if kind >= kind::STREAM_2 { 8 } else { 3 })?;
+    input.each(|input| {
+        input.string()?;
+        input.counts(if kind >= kind::STREAM_2 { 3 } else { 2 })?;
+        input.each(|input| input.take(24).and_then(|_| input.count()))?;
+        input.each(|input| {
+            input.string()?;
+            input.take(if kind >= kind::STREAM_3 { 16 } else { 8 })?;
+            input.each(|input| input.take(16))
+        })?;
+        if kind >= kind::STREAM_5 && input.each(|input| input.take(16))? > 0 {
+            lacking = Some("stream with entries released by XNACK");
+        }
+        Ok(())
+    })?;
+    if kind >= kind::STREAM_4 {
+        input.counts(2)?;
+        let producers = input.each(|input| {
+            input.string()?;
+            input.each(|input| input.string().and_then(|_| input.counts(2)))
+        })?;
+        if producers > 0 {
+            lacking = Some("stream with idempotent producers");
+        }
+        input.counts(2)?;
+    }
+    Ok(lacking)
+}

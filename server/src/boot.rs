@@ -46,6 +46,9 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         .map_err(|reason| SettingsError { place: "settings".into(), reason })?;
     let tls = TlsConfig::load(&settings, false)
         .map_err(|reason| SettingsError { place: "settings".into(), reason })?;
+    let shard_count = if settings.shards == 0 { default_shards() as u16 } else { settings.shards };
+    settings.shard_ports.count = shard_count;
+    settings.check().map_err(|reason| SettingsError { place: "settings".into(), reason })?;
     let mut doors = Vec::new();
     for (name, port, is_tls) in settings.client_ports() {
         let listeners = listen(&settings, port, &format!("--{name}")).map_err(anyhow::Error::msg)?;
@@ -55,7 +58,6 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     let peers = listen(&settings, settings.peer_port(), "--peer-port")
         .map_err(|error| anyhow!("peer port: {error}"))?;
     let admin_listeners = crate::http::listen(&settings).map_err(anyhow::Error::msg)?;
-    let shard_count = if settings.shards == 0 { default_shards() as u16 } else { settings.shards };
     let (selected, waiting) = spawn_shards(&settings, shard_count)?;
     let for_http = if admin_listeners.is_empty() { 0 } else { crate::http::CONNECTIONS_MAX };
     let clients_possible = clients_possible(shard_count).saturating_sub(for_http).max(1);
@@ -130,6 +132,9 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         move || {
             tracing::info!("{}", banner(&settings, shard_count, &reason, me, &admin()));
             tell_ready(&format!("ready at {} with {shard_count} shard(s), {reason}", way_in(&settings)));
+            for (name, port, ..) in settings.ports_of_shards().filter(|found| found.3 == ShardId(0)) {
+                tracing::info!("the shards listen on ports {port} to {} ({name})", port + (shard_count - 1));
+            }
             if let Some(warning) = ephemeral_port_warning(settings.peer_port()) {
                 tracing::warn!("{warning}");
             }

@@ -31,6 +31,10 @@ fn start_client<R: Runtime>(
     let client = handle.node.clients().register(addr, laddr, handle.id, handle.now());
     let mut session = Session::new(client, &handle.node.settings());
     session.is_tls = stream.is_encrypted();
+    if place.is_on_shard_port {
+        session.only_shard = Some(handle.id);
+        session.client.set_on_shard_port();
+    }
     let stream = stream.adopt::<R>()?;
     handle.metrics.connections.add(1);
     handle.metrics.connections_accepted.add(1);

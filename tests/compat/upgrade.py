@@ -107,6 +107,8 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
         writers.await_progress()
         # Settings whose config entries must wait for the last member.
         tls_port = add_tls_port(second, tmp_path)
+        shard_port = harness.free_ports(1)[0]
+        third.argv += ["--announce-shards", "yes", "--shard-port", str(shard_port)]
         second.argv += ["--user", "declared", "on", ">secret", "+get", "~*"]
         start(second, CURRENT)
         await_healthy(cluster)
@@ -118,12 +120,14 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
         writers.await_progress()
         assert all(NEEDS_UPGRADE in reply for reply in try_new_commands(first))
         assert tls_port not in call(first, "CLUSTER", "SHARDS")
+        assert b":%d@" % shard_port not in call(first, "CLUSTER", "NODES")
         start(older, CURRENT)
         await_healthy(cluster)
         for node in cluster.nodes:
-            harness.eventually(f"{node.name} uses protocol 3", lambda node=node: not upgrade_note(cluster, node))
+            harness.eventually(f"{node.name} uses protocol 4", lambda node=node: not upgrade_note(cluster, node))
         assert not any(b"-ERR" in reply for reply in try_new_commands(first))
         harness.eventually("the TLS port is published", lambda: tls_port in call(first, "CLUSTER", "SHARDS"))
+        harness.eventually("the shard is listed", lambda: b":%d@" % shard_port in call(first, "CLUSTER", "NODES"))
         writers.await_progress()
     assert writers.violations(cluster.nodes) == []
     for node in cluster.nodes:
@@ -137,7 +141,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
 
     # From now on the older build can neither join nor restart, even from a backup.
     stranger = start(harness.carousel(tmp_path), BEFORE)
-    with pytest.raises(AssertionError, match="speaks peer protocol 2, but the cluster needs 3"):
+    with pytest.raises(AssertionError, match="speaks peer protocol 2, but the cluster needs 4"):
         harness.admin(first, "add-node", stranger.address)
     older.stop()
     older.argv[0] = str(BEFORE / "carousel-server")
@@ -146,7 +150,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
     shutil.rmtree(older.directory)
     backup.rename(older.directory)
     start(older, BEFORE)
-    harness.eventually("it logs the reason", lambda: "speaks peer protocol version 3" in older.log_tail())
+    harness.eventually("it logs the reason", lambda: "speaks peer protocol version 4" in older.log_tail())
     older.kill()
     start(older, CURRENT)
     await_healthy(cluster)

@@ -1,22 +1,13 @@
-//! CLUSTER: the map as clients read it.
-//!
-//! Clients compare these replies between nodes and choose by vote: ranges, their order and the nodes' order are the
-//! same on all nodes that have the same map. Primaries are shown under their client port, or their TLS port if the client uses TLS.
-//! `CLUSTER SLOTS` also shows the replicas that have a `replica-port`, under that port and an id of their own, because clients
-//! break on an endpoint that is both primary and replica. A node that belongs to
-//! no cluster shows itself as the owner of all slots, at the address that the client reached it at, or of none
-//! while it refuses data commands.
-
-use std::net::Ipv4Addr;
+//! CLUSTER: what clients ask about the cluster. [`super::slot_map`] writes the map.
 
 use carousel_commands::subcommand::{help, subcommand};
 use carousel_protocol::command_table::CommandSpec;
+use carousel_protocol::key_slot;
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_protocol::{NodeId, SlotId, key_slot};
 
+use super::slot_map::SlotMapReplies;
 use crate::clients::session::Session;
-use crate::node::{Coverage, MapView, NodeView, PrimaryRange};
-use crate::settings::{EndpointType, Settings};
+use crate::node::{Coverage, MapView, NodeView};
 
 pub(super) fn cluster(
     spec: &'static CommandSpec,
@@ -30,33 +21,22 @@ pub(super) fn cluster(
         return reply.error("ERR This instance has cluster support disabled");
     }
     let (map, settings) = (node.map(), node.settings());
-    let (preferred, is_tls) = (settings.cluster_preferred_endpoint_type, session.is_tls);
     let is_refusing = node.refusal.load().is_some();
-    let has_map = map.joined() && !is_refusing || map.has_left();
+    let slot_map = SlotMapReplies { map: &map, settings: &settings, session, is_refusing };
     match sub.name {
         "KEYSLOT" => reply.integer(key_slot(argv.get(2)).get().into()),
-        // Each node has slots of its own, so it is a shard, as Redis Cluster means that, by itself.
-        "MYID" | "MYSHARDID" => reply.bulk(map.me.to_string().as_bytes()),
-        "INFO" => reply.verbatim("txt", info(&map, &settings, is_refusing).as_bytes()),
-        "SLOTS" if has_map => cached(reply, &map, Cached::Slots { is_tls }, preferred),
-        "SHARDS" if has_map => cached(reply, &map, Cached::Shards, preferred),
-        "NODES" if has_map => {
-            let text = map.rendered().nodes[usize::from(is_tls)]
-                .get_or_init(|| nodes(&map, &endpoints(&map, is_tls), &map.primary_ranges()));
-            reply.verbatim("txt", text.as_bytes());
-        }
-        "SLOTS" | "SHARDS" | "NODES" => {
-            let lone = [Endpoint::lone(&map, session, &settings, is_tls && sub.name != "SHARDS")];
-            let ranges = Vec::from_iter((!is_refusing).then(|| all_slots(map.me)));
-            match sub.name {
-                "SLOTS" => {
-                    let ranges: Vec<_> = ranges.iter().map(|range| (*range, vec![&lone[0]])).collect();
-                    slots(reply, &ranges, preferred);
-                }
-                "SHARDS" => shards(reply, &lone, &ranges, preferred),
-                _ => reply.verbatim("txt", nodes(&map, &lone, &ranges).as_bytes()),
+        // Each endpoint has slots of its own, so it is a shard, as Redis Cluster means that, by itself.
+        "MYID" | "MYSHARDID" => reply.bulk(slot_map.my_id().to_string().as_bytes()),
+        "INFO" => {
+            let mut coverage = map.coverage(&settings, is_refusing);
+            if session.only_shard.is_some() {
+                (coverage.members, coverage.primaries) = slot_map.count_endpoints();
             }
+            reply.verbatim("txt", info(&map, coverage).as_bytes());
         }
+        "SLOTS" => slot_map.slots(reply),
+        "SHARDS" => slot_map.shards(reply),
+        "NODES" => reply.verbatim("txt", slot_map.nodes().as_bytes()),
         // The links between nodes are not those of Redis' bus.
         "LINKS" => reply.array(0),
         "HELP" => help(reply, HELP),
@@ -64,221 +44,9 @@ pub(super) fn cluster(
     }
 }
 
-/// A node as clients reach it.
-#[derive(PartialEq)]
-struct Endpoint {
-    id: NodeId,
-    host: String,
-    /// Empty for none.
-    hostname: String,
-    /// For the client that asks.
-    port: u16,
-    tls_port: Option<u16>,
-    peer_port: u16,
-    reachable: bool,
-}
-
-impl Endpoint {
-    /// This node, of no cluster: under its announced host, or else the one that the client used.
-    fn lone(map: &MapView, session: &Session, settings: &Settings, is_tls: bool) -> Self {
-        let host = match settings.cluster_announce_ip.as_str() {
-            // Who comes by a Unix socket is on this machine.
-            "" => session.client.laddr.ip().unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string(),
-            announced => announced.into(),
-        };
-        let tls_port = Some(settings.announced_tls_port()).filter(|port| *port != 0);
-        let port = tls_port.filter(|_| is_tls).unwrap_or(settings.announced_port());
-        let peer_port = settings.announced_peer_port();
-        let hostname = settings.cluster_announce_hostname.clone();
-        Self { id: map.me, host, hostname, port, tls_port, peer_port, reachable: true }
-    }
-
-    fn named(&self, preferred: EndpointType) -> &str {
-        preferred.endpoint(&self.host, &self.hostname)
-    }
-}
-
-/// All members, by id.
-fn endpoints(map: &MapView, is_tls: bool) -> Vec<Endpoint> {
-    let of = |(&id, member): (&NodeId, &crate::config::Member)| Endpoint {
-        id,
-        host: member.spec.host.clone(),
-        hostname: map.state.hostnames.get(&id).cloned().unwrap_or_default(),
-        port: if is_tls { map.state.port_for_tls(id) } else { member.spec.port },
-        tls_port: map.state.tls_port_of(id),
-        peer_port: member.spec.peer_port,
-        // The members no longer answer a node that has left.
-        reachable: !map.unreachable.contains(&id) || map.has_left(),
-    };
-    map.state.members.iter().map(of).collect()
-}
-
-fn all_slots(primary: NodeId) -> PrimaryRange {
-    let [first, last] = [0, SlotId::COUNT - 1].map(|slot| SlotId::new(slot).expect("first and last slot"));
-    PrimaryRange { first, last, primary }
-}
-
-#[derive(Clone, Copy)]
-enum Cached {
-    Slots { is_tls: bool },
-    Shards,
-}
-
-/// Appends a reply that is made once per map and protocol version.
-fn cached(reply: &mut ReplyWriter<'_>, map: &MapView, which: Cached, preferred: EndpointType) {
-    let version = reply.version;
-    let cell = match which {
-        Cached::Slots { is_tls } => map.rendered().slots(version, preferred, is_tls),
-        Cached::Shards => map.rendered().shards(version, preferred),
-    };
-    let bytes = cell.get_or_init(|| {
-        let mut bytes = Vec::new();
-        let mut writer = ReplyWriter::new(&mut bytes, version);
-        match which {
-            Cached::Slots { is_tls } => slots_of_cluster(&mut writer, map, preferred, is_tls),
-            Cached::Shards => shards(&mut writer, &endpoints(map, false), &map.primary_ranges(), preferred),
-        }
-        bytes
-    });
-    reply.out.extend_from_slice(bytes);
-}
-
-/// `CLUSTER SLOTS` of a member: neighbouring runs that look the same to a client are one range.
-fn slots_of_cluster(reply: &mut ReplyWriter<'_>, map: &MapView, preferred: EndpointType, is_tls: bool) {
-    let primaries = endpoints(map, is_tls);
-    let replica_endpoint = |endpoint: &Endpoint| {
-        let port = map.state.health_of(endpoint.id).replica_port;
-        let id = NodeId(endpoint.id.0.map(|byte| !byte));
-        // `replica-port` requires TLS on a TLS-only node, and has none on others.
-        let is_usable =
-            is_tls == (endpoint.tls_port == map.member(endpoint.id).map(|member| member.spec.port));
-        // A replica that has failed is left out, so that clients do not send reads there.
-        (port != 0 && is_usable && map.state.is_active(endpoint.id)).then(|| Endpoint {
-            id,
-            port,
-            host: endpoint.host.clone(),
-            hostname: endpoint.hostname.clone(),
-            ..*endpoint
-        })
-    };
-    let replicas: Vec<_> = primaries.iter().map(replica_endpoint).collect();
-    let index = |node: &NodeId| {
-        primaries.binary_search_by_key(node, |endpoint| endpoint.id).expect("only members hold slots")
-    };
-    let mut ranges: Vec<(PrimaryRange, Vec<&Endpoint>)> = Vec::new();
-    for run in map.state.slots.runs() {
-        let mut nodes = vec![&primaries[index(&run.primary())]];
-        nodes.extend(run.replicas[1..].iter().filter_map(|node| replicas[index(node)].as_ref()));
-        nodes[1..].sort_by_key(|endpoint| endpoint.id);
-        match ranges.last_mut() {
-            Some((range, same)) if range.last.get() + 1 == run.first.get() && *same == nodes => {
-                range.last = run.last
-            }
-            _ => ranges
-                .push((PrimaryRange { first: run.first, last: run.last, primary: run.primary() }, nodes)),
-        }
-    }
-    slots(reply, &ranges, preferred);
-}
-
-/// Per range: first and last slot, then its primary and replicas, each as host, port, id and further names.
-fn slots(reply: &mut ReplyWriter<'_>, ranges: &[(PrimaryRange, Vec<&Endpoint>)], preferred: EndpointType) {
-    reply.array(ranges.len());
-    for (range, nodes) in ranges {
-        reply.array(2 + nodes.len());
-        reply.integer(range.first.get().into());
-        reply.integer(range.last.get().into());
-        for node in nodes {
-            reply.array(4);
-            match preferred {
-                EndpointType::Unknown => reply.null(),
-                EndpointType::Ip | EndpointType::Hostname => reply.bulk(node.named(preferred).as_bytes()),
-            }
-            reply.integer(node.port.into());
-            reply.bulk(node.id.to_string().as_bytes());
-            let ip = (preferred != EndpointType::Ip).then_some(["ip", &node.host]);
-            let has_hostname = preferred != EndpointType::Hostname && !node.hostname.is_empty();
-            let others = [ip, has_hostname.then_some(["hostname", &node.hostname])];
-            reply.map(others.iter().flatten().count());
-            others.iter().flatten().flatten().for_each(|text| reply.bulk(text.as_bytes()));
-        }
-    }
-}
-
-/// Per node: its ranges, and itself as the one node that clients see of them. As in Redis, every client gets both ports.
-fn shards(
-    reply: &mut ReplyWriter<'_>,
-    endpoints: &[Endpoint],
-    ranges: &[PrimaryRange],
-    preferred: EndpointType,
-) {
-    reply.array(endpoints.len());
-    for endpoint in endpoints {
-        let led: Vec<_> = ranges.iter().filter(|range| range.primary == endpoint.id).collect();
-        reply.map(2);
-        reply.bulk(b"slots");
-        reply.array(2 * led.len());
-        for range in led {
-            reply.integer(range.first.get().into());
-            reply.integer(range.last.get().into());
-        }
-        reply.bulk(b"nodes");
-        reply.array(1);
-        let plain_port = Some(endpoint.port).filter(|port| Some(*port) != endpoint.tls_port);
-        let ports = [plain_port.map(|port| ("port", port)), endpoint.tls_port.map(|port| ("tls-port", port))];
-        reply.map(6 + ports.iter().flatten().count() + usize::from(!endpoint.hostname.is_empty()));
-        let text = |reply: &mut ReplyWriter<'_>, name: &str, value: &str| {
-            reply.bulk(name.as_bytes());
-            reply.bulk(value.as_bytes());
-        };
-        text(reply, "id", &endpoint.id.to_string());
-        for (name, port) in ports.into_iter().flatten() {
-            reply.bulk(name.as_bytes());
-            reply.integer(port.into());
-        }
-        text(reply, "ip", &endpoint.host);
-        text(reply, "endpoint", endpoint.named(preferred));
-        if !endpoint.hostname.is_empty() {
-            text(reply, "hostname", &endpoint.hostname);
-        }
-        text(reply, "role", "master");
-        reply.bulk(b"replication-offset");
-        reply.integer(0);
-        text(reply, "health", if endpoint.reachable { "online" } else { "fail" });
-    }
-}
-
-/// Per node a line of `id ip:port@peer-port[,hostname] flags primary ping pong epoch link` and its ranges.
-fn nodes(map: &MapView, endpoints: &[Endpoint], ranges: &[PrimaryRange]) -> String {
-    let mut text = String::new();
-    for endpoint in endpoints {
-        let flags = match (endpoint.id == map.me, endpoint.reachable) {
-            (true, _) => "myself,master",
-            (false, true) => "master",
-            (false, false) => "master,fail?",
-        };
-        let link = if endpoint.reachable { "connected" } else { "disconnected" };
-        let Endpoint { id, host, hostname, port, peer_port, .. } = endpoint;
-        let comma = if hostname.is_empty() { "" } else { "," };
-        let epoch = map.epoch_of(*id);
-        text.push_str(&format!(
-            "{id} {host}:{port}@{peer_port}{comma}{hostname} {flags} - 0 0 {epoch} {link}"
-        ));
-        for range in ranges.iter().filter(|range| range.primary == *id) {
-            if range.first == range.last {
-                text.push_str(&format!(" {}", range.first));
-            } else {
-                text.push_str(&format!(" {}-{}", range.first, range.last));
-            }
-        }
-        text.push('\n');
-    }
-    text
-}
-
-fn info(map: &MapView, settings: &Settings, is_refusing: bool) -> String {
+fn info(map: &MapView, coverage: Coverage) -> String {
     let Coverage { assigned, ok, suspect, recovering: failed, members: known, primaries: size, is_ok } =
-        map.coverage(settings, is_refusing);
+        coverage;
     let state = if is_ok { "ok" } else { "fail" };
     let (current_epoch, my_epoch) = (map.state.last_epoch, map.epoch_of(map.me));
     format!(
@@ -322,11 +90,11 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
     use std::sync::Arc;
 
-    use carousel_protocol::{Epoch, Incarnation, SlotMap, SlotRun};
+    use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId, SlotMap, SlotRun};
 
     use super::*;
     use crate::admin::commands::testing::{Tester, check};
-    use crate::config::{ClusterState, Member, MemberSpec};
+    use crate::config::{ClusterState, Member, MemberSpec, ShardPorts};
 
     fn id(n: u8) -> NodeId {
         NodeId([n; 20])
@@ -569,6 +337,38 @@ mod tests {
             nodes.contains(" 10.0.0.1:7001@17001,kv-1 myself")
                 && nodes.contains(" fd00::2:7002@17002 master")
         );
+    }
+
+    #[test]
+    fn announced_shards_are_listed_in_place_of_their_node() {
+        let mut state = state();
+        state.slots = SlotMap::new(vec![run(0, 9, &[1], 1), run(10, 50, &[2], 2), run(51, 16_383, &[1], 1)]);
+        state.members.retain(|node, _| *node <= id(2));
+        state.shard_ports.insert(id(2), ShardPorts { count: 2, port: 8000, tls_port: 0 });
+        let shard_id = |last: &str| "02".repeat(19) + last;
+        let listed = format!(
+            "{} 10.0.0.1:7001@17001 master - 0 0 1 connected 0-9 51-16383\n\
+             {} 10.0.0.2:8000@17002 master - 0 0 2 connected 10-15 32-47\n\
+             {} 10.0.0.2:8001@17002 master - 0 0 2 connected 16-31 48-50\n",
+            id(1),
+            shard_id("03"),
+            shard_id("00")
+        );
+        let own_line = format!("{} 10.0.0.2:7002@17002 myself,noflags - 0 0 2 connected\n", id(2));
+        for (me, shard, my_id, nodes) in [
+            (1, None, id(1).to_string(), listed.replace("17001 ", "17001 myself,")),
+            (2, None, id(2).to_string(), listed.clone() + &own_line),
+            (2, Some(ShardId(1)), shard_id("00"), listed.replace("8001@17002 ", "8001@17002 myself,")),
+        ] {
+            let mut tester = tester(me, state.clone(), &[]);
+            tester.session.only_shard = shard;
+            assert_eq!(tester.run("CLUSTER NODES").split("\r\n").nth(1).unwrap(), nodes);
+            check(&mut tester, &[("CLUSTER MYID", &format!("$40|{my_id}|"))]);
+            let slots = tester.run("CLUSTER SLOTS").replace("\r\n", "|");
+            let last =
+                format!("|:48|:50|*4|$8|10.0.0.2|:8001|$40|{}|*2|$9|node-port|$4|7002|", shard_id("00"));
+            assert!(slots.starts_with("*6|") && slots.contains(&last), "{slots}");
+        }
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub fn run_connection_command(
         CommandId::Client => client::client(spec, argv, session, node, reply, now),
         CommandId::Command => introspect::command(spec, argv, reply),
         CommandId::Config => server::config(spec, argv, session, node, reply),
-        CommandId::Info => info::info(argv, node, reply, now),
+        CommandId::Info => info::info(argv, session, node, reply, now),
         CommandId::Time => server::time(reply, now),
         CommandId::LastSave => reply.integer(node.persistence.last_unix_s() as i64),
         CommandId::ReadOnly | CommandId::ReadWrite => {

@@ -5,6 +5,7 @@ use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering;
 
 use carousel_commands::keyspace::databases::DatabaseKeys;
+use carousel_protocol::ShardId;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_shard::replication::progress::Lag;
 
@@ -13,6 +14,7 @@ use crate::Now;
 use crate::acl::Reason;
 use crate::clients::pubsub::Kind;
 use crate::clients::registry::ClientBuffers;
+use crate::clients::session::Session;
 use crate::metrics::{CheckpointKind, ShardMetrics, Totals, process};
 use crate::node::{CAROUSEL_VERSION, NodeView, REDIS_VERSION};
 use crate::settings::{RuntimeChoice, Settings};
@@ -45,6 +47,8 @@ const SECTIONS: &[Section] = &[
 pub(super) struct Facts<'a> {
     pub(super) node: &'a NodeView,
     now: Now,
+    /// The shard whose own port the client is on.
+    only_shard: Option<ShardId>,
     pub(super) totals: Totals,
     usage: process::ProcessUsage,
     peak_bytes: u64,
@@ -59,7 +63,13 @@ impl Facts<'_> {
 }
 
 /// `INFO [section...]`: the sections asked for, in the order of [`SECTIONS`]; unknown ones are left out.
-pub(super) fn info(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>, now: Now) {
+pub(super) fn info(
+    argv: Argv<'_>,
+    session: &Session,
+    node: &NodeView,
+    reply: &mut ReplyWriter<'_>,
+    now: Now,
+) {
     let asked: Vec<String> =
         argv.skip(1).iter().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).collect();
     let is_asked = |section: &Section| {
@@ -72,7 +82,11 @@ pub(super) fn info(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>,
             })
     };
     let (usage, peak_bytes) = node.usage();
-    let facts = Facts { node, now, totals: node.totals(), usage, peak_bytes, buffers: OnceCell::new() };
+    let (only_shard, mut totals) = (session.only_shard, node.totals());
+    if let Some(shard) = only_shard {
+        totals.databases = Totals::of(&node.shards[shard.index()..=shard.index()]).databases;
+    }
+    let facts = Facts { node, now, only_shard, totals, usage, peak_bytes, buffers: OnceCell::new() };
     let mut text = Text(String::with_capacity(4096));
     for section in SECTIONS.iter().filter(|section| is_asked(section)) {
         if !text.0.is_empty() {
@@ -134,7 +148,8 @@ fn server(text: &mut Text, facts: &Facts<'_>) {
     text.line("process_id", process.pid);
     text.constants(&[("process_supervised", "no")]);
     text.line("run_id", &process.run_id);
-    text.line("tcp_port", settings.client_port());
+    let shard_port = settings.ports_of_shards().find(|found| Some(found.3) == facts.only_shard);
+    text.line("tcp_port", shard_port.map_or(settings.client_port(), |found| found.1));
     text.line("server_time_usec", facts.now.unix_us());
     text.line("uptime_in_seconds", uptime_s);
     text.line("uptime_in_days", uptime_s / 86_400);
@@ -150,6 +165,9 @@ fn server(text: &mut Text, facts: &Facts<'_>) {
     listeners(text, &settings);
     text.line("carousel_runtime", process.runtime);
     text.line("carousel_shards", node.shards.len());
+    if let Some(shard) = facts.only_shard {
+        text.line("carousel_shard", shard.0);
+    }
     text.line("carousel_node_id", node.map().me);
     text.line("carousel_peer_port", settings.peer_port());
     if let Some(expires_s) = node.tls.load().expires_unix_s() {

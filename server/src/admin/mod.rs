@@ -16,6 +16,7 @@ pub(crate) mod pubsub;
 mod quorum;
 mod scripting;
 mod server;
+mod slot_map;
 mod slowlog;
 mod standalone;
 mod tracking;

@@ -31,7 +31,7 @@ pub(super) fn execute(
         CommandId::Unsubscribe => unsubscribe(Kind::Channel, "unsubscribe", argv, session, reply),
         CommandId::PUnsubscribe => unsubscribe(Kind::Pattern, "punsubscribe", argv, session, reply),
         CommandId::SUnsubscribe => unsubscribe(Kind::ShardChannel, "sunsubscribe", argv, session, reply),
-        CommandId::PubSub => pubsub(spec, argv, node, reply),
+        CommandId::PubSub => pubsub(spec, argv, session, node, reply),
         other => unreachable!("{other:?} is not a publish/subscribe command"),
     }
 }
@@ -120,16 +120,22 @@ fn redirect(slot: SlotId, map: &MapView, node: &NodeView) -> String {
     };
     let hostname = map.state.hostnames.get(&member.spec.id).map_or("", String::as_str);
     let host = node.settings().cluster_preferred_endpoint_type.endpoint(&member.spec.host, hostname);
-    format!("MOVED {slot} {host}:{}", member.spec.port)
+    format!("MOVED {slot} {host}:{}", map.state.port_for_slot(member.spec.id, slot, false))
 }
 
-fn pubsub(spec: &'static CommandSpec, argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>) {
+fn pubsub(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    session: &Session,
+    node: &NodeView,
+    reply: &mut ReplyWriter<'_>,
+) {
     let Some(sub) = subcommand(spec, argv, reply) else { return };
     let kind = if sub.name.starts_with("SHARD") { Kind::ShardChannel } else { Kind::Channel };
     match sub.name {
         "CHANNELS" | "SHARDCHANNELS" if argv.len() > 3 => subcommand_syntax_error(argv, reply),
         "CHANNELS" | "SHARDCHANNELS" => {
-            let names = node.pubsub.names(kind, argv.iter().nth(2));
+            let names = node.pubsub.names(kind, argv.iter().nth(2), session.only_shard);
             reply.array(names.len());
             names.iter().for_each(|name| reply.bulk(name));
         }
@@ -137,8 +143,11 @@ fn pubsub(spec: &'static CommandSpec, argv: Argv<'_>, node: &NodeView, reply: &m
             reply.array(2 * (argv.len() - 2));
             for channel in argv.iter().skip(2) {
                 reply.bulk(channel);
-                reply.integer(node.pubsub.subscriber_count(kind, channel) as i64);
+                reply.integer(node.pubsub.subscriber_count(kind, channel, session.only_shard) as i64);
             }
+        }
+        "NUMPAT" if session.only_shard.is_some() => {
+            reply.integer(node.pubsub.names(Kind::Pattern, None, session.only_shard).len() as i64);
         }
         "NUMPAT" => reply.integer(node.pubsub.name_count(Kind::Pattern) as i64),
         "HELP" => help(reply, HELP),

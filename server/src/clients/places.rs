@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use carousel_protocol::ShardId;
+
 /// How many clients are connected or on their way to a shard; clones count the same ones.
 #[derive(Clone)]
 pub(crate) struct ClientPlaces {
@@ -20,6 +22,8 @@ struct Taken {
 pub struct ClientPlace {
     taken: Arc<Taken>,
     pub(crate) shard: usize,
+    /// The client came by that shard's own port.
+    pub(crate) is_on_shard_port: bool,
 }
 
 impl ClientPlaces {
@@ -33,10 +37,19 @@ impl ClientPlaces {
     pub(crate) fn take(&self, most: usize) -> Option<ClientPlace> {
         let counts = self.taken.by_shard.iter().map(|count| count.load(Ordering::Relaxed)).enumerate();
         let (shard, _) = counts.min_by_key(|(_, count)| *count).expect("a node has a shard");
+        self.place(shard, false, most)
+    }
+
+    /// As [`Self::take`], for a client that came by the port of `shard`.
+    pub(crate) fn take_on(&self, shard: ShardId, most: usize) -> Option<ClientPlace> {
+        self.place(shard.index(), true, most)
+    }
+
+    fn place(&self, shard: usize, is_on_shard_port: bool, most: usize) -> Option<ClientPlace> {
         let total = self.taken.total.fetch_add(1, Ordering::Relaxed);
         self.taken.by_shard[shard].fetch_add(1, Ordering::Relaxed);
         // Gives the place back at once where there was none.
-        let place = ClientPlace { taken: self.taken.clone(), shard };
+        let place = ClientPlace { taken: self.taken.clone(), shard, is_on_shard_port };
         (total < most.min(self.possible)).then_some(place)
     }
 }

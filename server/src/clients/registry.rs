@@ -88,6 +88,7 @@ pub struct Client {
     resp3: AtomicBool,
     database: AtomicU16,
     readonly: AtomicBool,
+    is_on_shard_port: AtomicBool,
     no_evict: AtomicBool,
     no_touch: AtomicBool,
     monitors: AtomicBool,
@@ -277,6 +278,15 @@ impl Client {
 
     pub(crate) fn set_readonly(&self, on: bool) {
         self.readonly.store(on, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_on_shard_port(&self) {
+        self.is_on_shard_port.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the endpoint that it is connected to covers the keys of `shard`.
+    pub(crate) fn sees_shard(&self, shard: ShardId) -> bool {
+        self.shard == shard || !self.is_on_shard_port.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_readonly(&self) -> bool {
@@ -516,6 +526,7 @@ impl ClientRegistry {
             resp3: AtomicBool::new(false),
             database: AtomicU16::new(Database::MAIN.get()),
             readonly: AtomicBool::new(false),
+            is_on_shard_port: AtomicBool::new(false),
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
             monitors: AtomicBool::new(false),

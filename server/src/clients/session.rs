@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Version;
+use carousel_protocol::{Database, ShardId};
 use carousel_shard::Consistency;
 use carousel_shard::command::User;
 
@@ -53,6 +53,8 @@ pub struct Session {
     pub(crate) read_quorum: Option<u8>,
     /// Its connection uses TLS.
     pub(crate) is_tls: bool,
+    /// It came by this shard's own port. Commands on the whole keyspace then cover only that shard.
+    pub(crate) only_shard: Option<ShardId>,
     /// It has said `READONLY`.
     is_readonly: bool,
     /// It came by `replica-port`.
@@ -93,6 +95,7 @@ impl Session {
             write_quorum: None,
             read_quorum: None,
             is_tls: false,
+            only_shard: None,
             is_readonly: false,
             client,
             version: Version::Resp2,

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use carousel_protocol::{NodeId, SlotId};
+use carousel_protocol::SlotId;
 
 use super::serve::Connection;
 use crate::config::{ClusterState, host_port};
@@ -60,33 +60,35 @@ fn translate(replies: &mut Vec<u8>, lines: Vec<Range<usize>>, state: &ClusterSta
     for line in lines {
         let Ok(text) = std::str::from_utf8(&replies[line.clone()]) else { continue };
         let Some((before_port, port)) = text.rsplit_once(':') else { continue };
-        let Some(node) = target(before_port, port, state, preferred) else { continue };
+        let Some(tls_port) = tls_port_of(before_port, port, state, preferred) else { continue };
         out.extend_from_slice(&replies[done..line.end - port.len()]);
-        out.extend_from_slice(state.port_for_tls(node).to_string().as_bytes());
+        out.extend_from_slice(tls_port.to_string().as_bytes());
         done = line.end;
     }
     out.extend_from_slice(&replies[done..]);
     *replies = out;
 }
 
-/// The member that `-MOVED slot host` and `port` name.
-fn target(before_port: &str, port: &str, state: &ClusterState, preferred: EndpointType) -> Option<NodeId> {
+/// The TLS port of the endpoint that `-MOVED slot host` and `port` name.
+fn tls_port_of(before_port: &str, port: &str, state: &ClusterState, preferred: EndpointType) -> Option<u16> {
     let mut words = before_port.splitn(3, ' ').skip(1);
     let (slot, host, port) =
         (SlotId::new(words.next()?.parse().ok()?)?, words.next()?, port.parse::<u16>().ok()?);
     // Without hosts in redirections several members may fit, so the slot's own nodes come first.
     let planned = state.plan.as_ref().and_then(|plan| plan.targets.run_of(slot));
     let primaries = state.slots.run_of(slot).into_iter().chain(planned).map(|run| run.primary());
-    primaries.chain(state.members.keys().copied()).find(|node| {
+    let node = primaries.chain(state.members.keys().copied()).find(|node| {
         let hostname = state.hostnames.get(node).map_or("", String::as_str);
         let spec = state.members.get(node).map(|member| &member.spec);
-        spec.is_some_and(|spec| spec.port == port && preferred.endpoint(&spec.host, hostname) == host)
-    })
+        spec.is_some_and(|spec| preferred.endpoint(&spec.host, hostname) == host)
+            && state.port_for_slot(*node, slot, false) == port
+    })?;
+    Some(state.port_for_slot(node, slot, true))
 }
 
 #[cfg(test)]
 mod tests {
-    use carousel_protocol::{Epoch, Incarnation, SlotMap, SlotRun};
+    use carousel_protocol::{Epoch, Incarnation, NodeId, SlotMap, SlotRun};
 
     use super::*;
     use crate::config::{Member, MemberSpec};

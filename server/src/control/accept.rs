@@ -1,10 +1,11 @@
-//! Listening for clients and handing them to the shards, each to the one that has the fewest.
+//! Listening for clients and handing them to the shards: to the one whose port it is, or else to the one that has the fewest.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use carousel_protocol::ShardId;
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -92,9 +93,10 @@ fn spare_descriptor() -> Option<std::fs::File> {
     std::fs::File::open("/dev/null").ok()
 }
 
-/// Accepts clients until the listener fails for good.
+/// Accepts clients until the listener fails for good. `shard` is the shard whose own port this is.
 pub(super) async fn accept_clients(
     door: Door,
+    shard: Option<ShardId>,
     shards: Vec<Sender<ToShard>>,
     view: Arc<NodeView>,
     places: ClientPlaces,
@@ -105,7 +107,7 @@ pub(super) async fn accept_clients(
     let mut warned: Option<Instant> = None;
     loop {
         match door.accept().await {
-            Ok(visitor) => match admit(&visitor, &view, &places) {
+            Ok(visitor) => match admit(&visitor, shard, &view, &places) {
                 admission if is_tls => tls_clients::start(visitor, admission, &shards, view.clone()),
                 Ok(place) => {
                     let (stream, addr, laddr) = visitor;
@@ -135,6 +137,7 @@ pub(super) async fn accept_clients(
 /// A place for a new client, or the error that turns it away.
 fn admit(
     (stream, addr, _): &Visitor,
+    shard: Option<ShardId>,
     view: &NodeView,
     places: &ClientPlaces,
 ) -> Result<ClientPlace, &'static str> {
@@ -142,7 +145,9 @@ fn admit(
     if addr.ip().is_some_and(|ip| settings.denies(ip) && view.is_open()) {
         return Err(DENIED);
     }
-    let place = places.take(settings.maxclients as usize).ok_or(NO_PLACE)?;
+    let most = settings.maxclients as usize;
+    let place =
+        shard.map_or_else(|| places.take(most), |shard| places.take_on(shard, most)).ok_or(NO_PLACE)?;
     if settings.tcp_keepalive_s > 0 && addr.ip().is_some() {
         // A peer that cannot be probed is served all the same.
         let _ = probe_when_silent(stream, settings.tcp_keepalive_s);

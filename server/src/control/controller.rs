@@ -115,6 +115,7 @@ impl Driver {
             lease_ms: settings.failover_timeout_ms,
             replica_port: settings.replica_port,
             tls_port: settings.announced_tls_port(),
+            shard_ports: settings.announced_shard_ports(),
             hostname: settings.cluster_announce_hostname.clone(),
             repair_delay_ms: u64::from(settings.replica_repair_delay_s) * 1000,
             failed_shards: self.failed_shards(now),

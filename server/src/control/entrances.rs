@@ -4,6 +4,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use carousel_protocol::ShardId;
 use tokio::task::JoinHandle;
 
 use super::accept::{accept_clients, listen_beside};
@@ -29,7 +30,11 @@ pub(super) struct Entrances {
 /// Whom a socket is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Guests {
-    Clients { is_tls: bool },
+    /// With a shard, this is that shard's own port.
+    Clients {
+        is_tls: bool,
+        shard: Option<ShardId>,
+    },
     Peers,
 }
 
@@ -70,12 +75,18 @@ impl Entrances {
         places: ClientPlaces,
     ) -> io::Result<Self> {
         let mut this = Self { shards, view, places, open: Vec::new(), for_peers: None };
+        let settings = this.view.settings();
+        let clients = |is_tls, listener: &TcpListener| {
+            listener
+                .local_addr()
+                .map(|address| Guests::Clients { is_tls, shard: settings.shard_at(address.port()) })
+        };
         for door in doors {
             match door {
-                Door::Tcp(listener) => this.add(Guests::Clients { is_tls: false }, listener)?,
-                Door::Tls(listener) => this.add(Guests::Clients { is_tls: true }, listener)?,
+                Door::Tcp(listener) => this.add(clients(false, &listener)?, listener)?,
+                Door::Tls(listener) => this.add(clients(true, &listener)?, listener)?,
                 // It stays as long as the node.
-                unix @ Door::Unix(_) => drop(this.let_clients_in(unix)),
+                unix @ Door::Unix(_) => drop(this.let_clients_in(unix, None)),
             }
         }
         Ok(this)
@@ -95,16 +106,16 @@ impl Entrances {
         listeners.into_iter().try_for_each(|listener| self.add(Guests::Peers, listener))
     }
 
-    fn let_clients_in(&self, door: Door) -> JoinHandle<io::Result<()>> {
-        tokio::spawn(accept_clients(door, self.shards.clone(), self.view.clone(), self.places.clone()))
+    fn let_clients_in(&self, door: Door, shard: Option<ShardId>) -> JoinHandle<io::Result<()>> {
+        tokio::spawn(accept_clients(door, shard, self.shards.clone(), self.view.clone(), self.places.clone()))
     }
 
     fn add(&mut self, guests: Guests, listener: TcpListener) -> io::Result<()> {
         let address = listener.local_addr()?;
         let listening = match guests {
-            Guests::Clients { is_tls } => {
+            Guests::Clients { is_tls, shard } => {
                 let door = if is_tls { Door::Tls(listener) } else { Door::Tcp(listener) };
-                Listening::Clients(self.let_clients_in(door))
+                Listening::Clients(self.let_clients_in(door, shard))
             }
             Guests::Peers => {
                 let (service, on_link) = self.for_peers.clone().expect("somebody answers other nodes");
@@ -176,9 +187,10 @@ impl Entrance {
 
 /// Each TCP port, with whom it is for and the setting that chooses it.
 fn ports(settings: &Settings) -> impl Iterator<Item = (Guests, u16, &'static str)> {
-    let for_clients =
-        settings.client_ports().map(|(name, port, is_tls)| (Guests::Clients { is_tls }, port, name));
-    for_clients.into_iter().chain([(Guests::Peers, settings.peer_port(), "peer-port")])
+    let for_clients = settings
+        .client_ports()
+        .map(|(name, port, is_tls)| (Guests::Clients { is_tls, shard: settings.shard_at(port) }, port, name));
+    for_clients.chain([(Guests::Peers, settings.peer_port(), "peer-port")])
 }
 
 async fn close_all(entrances: Vec<Entrance>) {

@@ -64,13 +64,18 @@ impl Control {
             cluster_id: state.cluster_id.map(|id| id.to_string()),
             joined: self.view.map().joined()
                 && !self.view.map().state.lacks_tls_port(self.me, settings.announced_tls_port())
+                && !self.view.map().state.lacks_shard_ports(self.me, settings.announced_shard_ports())
                 && !self.functions.has_own()
                 && !self.users.has_own(),
             keys: stats.keys,
             databases: settings.databases,
             announced_host: settings.cluster_announce_ip.clone(),
-            // With two ports, the one that the operator named may be the wrong one.
-            announced_port: if settings.tls.port == 0 { settings.cluster_announce_port } else { spec.port },
+            // With several ports, the one that the operator named may be the wrong one.
+            announced_port: if settings.tls.port == 0 && !settings.shard_ports.is_on {
+                settings.cluster_announce_port
+            } else {
+                spec.port
+            },
             bytes: stats.bytes,
             bytes_max: stats.bytes_max,
             was_member: self.was_member,

@@ -87,6 +87,7 @@ pub(crate) fn view(handle: &ShardHandle) -> View {
         may_cross_slots: handle.may_cross_slots(),
         is_loading: handle.is_loading(),
         is_busy: handle.node.scripts.running.is_busy(),
+        only_shard: None,
     }
 }
 

@@ -25,6 +25,8 @@ pub(crate) struct View {
     pub(crate) is_loading: bool,
     /// A script has run for longer than `busy-reply-threshold`.
     pub(crate) is_busy: bool,
+    /// The client is on this shard's own port. Commands on the whole keyspace cover only that shard.
+    pub(crate) only_shard: Option<ShardId>,
 }
 
 /// How a command is executed.
@@ -138,6 +140,12 @@ fn route_other(
     view: &View,
 ) -> Plan {
     let is_spread = view.shard_count > 1;
+    if let Some(shard) = view.only_shard
+        && matches!(place, Place::Slot | Place::AllShards)
+        && spec.id != CommandId::Debug
+    {
+        return Plan::Data(Target::One(shard, Scope::Shard, view.own_slot));
+    }
     match place {
         Place::Connection if is_debug_on_all_keys(spec, argv) => Plan::Debug,
         Place::Connection if is_report(spec, argv) => Plan::Report,
@@ -300,7 +308,14 @@ mod tests {
 
     fn lone() -> View {
         let own_slot = SlotId::new(0).unwrap();
-        View { own_slot, shard_count: 2, may_cross_slots: true, is_loading: false, is_busy: false }
+        View {
+            own_slot,
+            shard_count: 2,
+            may_cross_slots: true,
+            is_loading: false,
+            is_busy: false,
+            only_shard: None,
+        }
     }
 
     fn planned(line: &str, user: Option<User>, view: View) -> Plan {

@@ -31,7 +31,7 @@ pub(crate) struct Rendered {
     slots: [OnceLock<Vec<u8>>; FORMS],
     /// The same for both transports.
     shards: [OnceLock<Vec<u8>>; FORMS / 2],
-    /// For plain text and for TLS.
+    /// For plain text and for TLS, without the flag `myself`.
     pub(crate) nodes: [OnceLock<String>; 2],
 }
 

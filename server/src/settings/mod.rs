@@ -11,6 +11,7 @@ mod output_limits;
 mod page;
 mod percentiles;
 mod rewrite;
+mod shard_ports;
 mod spec;
 pub mod table;
 mod tls;
@@ -35,6 +36,7 @@ pub use output_limits::{OutputLimit, OutputLimits};
 pub use page::markdown;
 pub use percentiles::Percentiles;
 pub use rewrite::{RewriteError, rewrite_file};
+pub(crate) use shard_ports::ShardPortSettings;
 pub use spec::{Kind, SettingSpec};
 pub use table::TABLE;
 pub(crate) use tls::{AuthClients, TlsSettings};
@@ -187,6 +189,8 @@ pub struct Settings {
     pub enable_debug_command: DebugCommand,
     /// The `tls-*` settings.
     pub tls: TlsSettings,
+    /// `announce-shards` and its ports.
+    pub shard_ports: ShardPortSettings,
     /// Redis' settings that have no effect here, where they were given: what `CONFIG GET` shows.
     pub foreign: BTreeMap<&'static str, String>,
     /// The file that was read, if any; what `CONFIG REWRITE` rewrites.
@@ -268,6 +272,7 @@ impl Default for Settings {
             enable_debug_command: DebugCommand::No,
             client_output_buffer_limit: OutputLimits::default(),
             tls: TlsSettings::default(),
+            shard_ports: ShardPortSettings::default(),
             foreign: BTreeMap::new(),
             config_file: None,
         };
@@ -406,6 +411,7 @@ impl Settings {
 
     /// Problems between settings that are each fine alone.
     pub(crate) fn check(&self) -> Result<(), String> {
+        self.check_shard_ports()?;
         if self.client_port() == 0 {
             return self.check_without_port();
         }

@@ -8,7 +8,7 @@ pub use super::spec::{Kind, SettingSpec};
 use super::values::{any, no_space, not_empty};
 use super::{
     AppendFsync, CrossSlot, DebugCommand, EndpointType, EvictionPolicy, LogLevel, Percentiles, Pinning,
-    PubSubDefault, RuntimeChoice, listen_address, tls,
+    PubSubDefault, RuntimeChoice, listen_address, shard_ports, tls,
 };
 use crate::limits::{BULK_BYTES_MAX, BULK_BYTES_MIN, SHARDS_MAX};
 
@@ -705,6 +705,11 @@ pub const TABLE: &[SettingSpec] = &[
         doc: "A second TCP port for clients, under which `CLUSTER SLOTS` lists this node as a replica. Reads there are \
               eventually consistent unless the connection sets its own R. 0 means none.",
     },
+    shard_ports::ANNOUNCE_SHARDS,
+    shard_ports::PORT,
+    shard_ports::TLS_PORT,
+    shard_ports::ANNOUNCE_PORT,
+    shard_ports::ANNOUNCE_TLS_PORT,
     SettingSpec {
         name: "zone",
         default: "",

@@ -41,12 +41,13 @@ impl Settings {
     }
 
     /// The TCP ports for clients: the setting, its value, and whether the port requires TLS.
-    pub(crate) fn client_ports(&self) -> [(&'static str, u16, bool); 3] {
-        [
+    pub(crate) fn client_ports(&self) -> impl Iterator<Item = (&'static str, u16, bool)> {
+        let of_node = [
             ("port", self.port, false),
             ("tls-port", self.tls.port, true),
             ("replica-port", self.replica_port, self.is_tls_only()),
-        ]
+        ];
+        of_node.into_iter().chain(self.ports_of_shards().map(|(name, port, is_tls, _)| (name, port, is_tls)))
     }
 
     /// Whether no TCP port takes plain text. This covers `replica-port` and the peer port.

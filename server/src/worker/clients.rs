@@ -19,7 +19,7 @@ impl ShardHandle {
         }
         for event in events {
             event.messages(classes, |channel, payload| {
-                self.node.publish(Message { is_sharded: false, channel, payload }, Forward::Nowhere);
+                self.node.publish(Message { is_sharded: false, channel, payload }, Forward::EventOf(self.id));
             });
         }
     }

@@ -37,6 +37,7 @@ impl World {
             lease_ms,
             replica_port: 0,
             tls_port: 0,
+            shard_ports: None,
             hostname: String::new(),
             repair_delay_ms,
             failed_shards,

@@ -253,6 +253,10 @@ impl Shard {
         let (serve, slots, local) = (&self.serve, &self.slots, self.tables.local_slots());
         let has_lease = !self.lease.has_expired;
         let owned = |slot: SlotId| {
+            // A client on this shard's own port may ask about any slot.
+            if !local.has(slot) {
+                return false;
+            }
             let index = local.index_of(slot);
             let (serve, slot) = (serve[index], &slots[index]);
             match request.spec.id {

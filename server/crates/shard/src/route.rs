@@ -88,18 +88,18 @@ impl Shard {
         let state = self.cluster().expect("only a member freezes a slot");
         let known = |node: &NodeId| state.slots.runs().iter().any(|run| run.primary() == *node);
         Refusal::Park(match to.filter(known).filter(|node| state.members.contains_key(node)) {
-            Some(node) => format!("ASK {slot} {}", self.endpoint_of(state, node)).into(),
+            Some(node) => format!("ASK {slot} {}", self.endpoint_of(state, node, slot)).into(),
             None => TRY_AGAIN.into(),
         })
     }
 
-    /// A member as redirections name it. Clients split at the last colon, so an IPv6 address has no brackets.
-    fn endpoint_of(&self, state: &ClusterState, node: NodeId) -> String {
+    /// A member's endpoint for a slot, as redirections name it. Clients split at the last colon, so an IPv6 address has no brackets.
+    fn endpoint_of(&self, state: &ClusterState, node: NodeId, slot: SlotId) -> String {
         let (spec, hostname) = (&state.members[&node].spec, state.hostnames.get(&node));
         format!(
             "{}:{}",
             self.refusals.endpoint_type.endpoint(&spec.host, hostname.map_or("", String::as_str)),
-            spec.port
+            state.port_for_slot(node, slot, false)
         )
     }
 
@@ -109,7 +109,7 @@ impl Shard {
         let planned = state.plan.as_ref().and_then(|plan| plan.targets.run_of(slot));
         let primaries = state.slots.run_of(slot).into_iter().chain(planned).map(|run| run.primary());
         let node = primaries.chain(state.members.keys().copied()).find(|node| *node != self.options.me)?;
-        Some(format!("MOVED {slot} {}", self.endpoint_of(state, node)))
+        Some(format!("MOVED {slot} {}", self.endpoint_of(state, node, slot)))
     }
 
     pub(crate) fn moved(&self, slot: SlotId) -> Refusal {
@@ -142,6 +142,6 @@ impl Shard {
                 "CLUSTERDOWN Hash slot {slot} is led by {address}, which is down"
             ));
         }
-        Refusal::Answer(format!("MOVED {slot} {}", self.endpoint_of(state, primary)))
+        Refusal::Answer(format!("MOVED {slot} {}", self.endpoint_of(state, primary, slot)))
     }
 }

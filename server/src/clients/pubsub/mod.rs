@@ -47,6 +47,8 @@ pub(crate) struct Message<'a> {
 #[derive(Clone, Copy)]
 pub(crate) enum Forward<'a> {
     Nowhere,
+    /// None, because it is a keyspace event of this shard. Clients on the ports of other shards do not get it either.
+    EventOf(ShardId),
     ToAll,
     To(&'a [NodeId]),
 }
@@ -99,7 +101,7 @@ impl PubSub {
         let state = self.state.read();
         for (node, outbox) in &state.outboxes {
             let is_wanted = match forward {
-                Forward::Nowhere => break,
+                Forward::Nowhere | Forward::EventOf(_) => break,
                 Forward::ToAll => true,
                 Forward::To(nodes) => nodes.contains(node),
             };
@@ -117,24 +119,33 @@ impl PubSub {
             if is_sharded { (Kind::ShardChannel, b"smessage") } else { (Kind::Channel, b"message") };
         let mut count = 0;
         if let Some(clients) = state.names[kind as usize].get(channel) {
-            count += self.deliver(clients, &[word, channel, payload], bytes_max);
+            count += self.deliver(clients, forward, &[word, channel, payload], bytes_max);
         }
         if !is_sharded {
             for (pattern, clients) in &state.names[Kind::Pattern as usize] {
                 if glob_match(pattern, channel, Case::Sensitive) {
-                    count += self.deliver(clients, &[b"pmessage", pattern, channel, payload], bytes_max);
+                    count +=
+                        self.deliver(clients, forward, &[b"pmessage", pattern, channel, payload], bytes_max);
                 }
             }
         }
         count
     }
 
-    fn deliver(&self, clients: &[Arc<Client>], parts: &[&[u8]], bytes_max: usize) -> usize {
+    fn deliver(
+        &self,
+        clients: &[Arc<Client>],
+        forward: Forward<'_>,
+        parts: &[&[u8]],
+        bytes_max: usize,
+    ) -> usize {
+        let is_for =
+            |client: &&Arc<Client>| !matches!(forward, Forward::EventOf(shard) if !client.sees_shard(shard));
         ENCODED.with_borrow_mut(|encoded| {
             let mut out = ReplyWriter::new(encoded, Version::Resp2);
             out.array(parts.len());
             parts.iter().for_each(|part| out.bulk(part));
-            clients.iter().for_each(|client| self.push(client, encoded, bytes_max));
+            clients.iter().filter(is_for).for_each(|client| self.push(client, encoded, bytes_max));
             encoded.clear();
             encoded.shrink_to(limits::CONNECTION_BUFFER_BYTES_KEPT);
         });
@@ -147,11 +158,21 @@ impl PubSub {
         }
     }
 
-    /// The names of one kind that have subscribers and match `pattern`, sorted.
-    pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
+    /// The names of one kind that have subscribers and match `pattern`, sorted. With `only_shard`, only the clients of that
+    /// shard's thread count.
+    pub(crate) fn names(
+        &self,
+        kind: Kind,
+        pattern: Option<&[u8]>,
+        only_shard: Option<ShardId>,
+    ) -> Vec<Box<[u8]>> {
         let matches = |name: &[u8]| pattern.is_none_or(|pattern| glob_match(pattern, name, Case::Sensitive));
-        let mut names: Vec<_> =
-            self.state.read().names[kind as usize].keys().filter(|name| matches(name)).cloned().collect();
+        let counts = |client: &Arc<Client>| only_shard.is_none_or(|shard| client.shard == shard);
+        let mut names: Vec<_> = self.state.read().names[kind as usize]
+            .iter()
+            .filter(|(name, clients)| matches(name) && clients.iter().any(counts))
+            .map(|(name, _)| name.clone())
+            .collect();
         names.sort_unstable();
         names
     }
@@ -161,9 +182,12 @@ impl PubSub {
         self.state.read().names[kind as usize].len()
     }
 
-    /// How many clients are subscribed to one name.
-    pub(crate) fn subscriber_count(&self, kind: Kind, name: &[u8]) -> usize {
-        self.state.read().names[kind as usize].get(name).map_or(0, Vec::len)
+    /// How many clients are subscribed to one name. `only_shard` is as in [`Self::names`].
+    pub(crate) fn subscriber_count(&self, kind: Kind, name: &[u8], only_shard: Option<ShardId>) -> usize {
+        self.state.read().names[kind as usize].get(name).map_or(0, |clients| match only_shard {
+            None => clients.len(),
+            Some(shard) => clients.iter().filter(|client| client.shard == shard).count(),
+        })
     }
 
     /// How many clients have any subscription.

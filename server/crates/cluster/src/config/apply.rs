@@ -11,7 +11,7 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use super::failover::{self, update_health};
 use super::{
     ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, MemberStatus, PlanState,
-    SlotChange, host_port, membership, quorums,
+    SlotChange, host_port, membership, quorums, shard_ports,
 };
 use crate::limits::{REPLICAS_MAX, SHARDS_MAX};
 
@@ -67,6 +67,9 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
         }
         &ConfigCommand::SetTlsPort { node, incarnation, port } => {
             update_health(state, node, incarnation, |_| {}).inspect(|_| state.set_tls_port(node, port))
+        }
+        &ConfigCommand::SetShardPorts { node, incarnation, ports } => {
+            shard_ports::set_shard_ports(state, node, incarnation, ports)
         }
         ConfigCommand::ChangeMembers { change, replaces, targets } => {
             membership::change_members(state, change, *replaces, targets)

@@ -10,6 +10,7 @@ mod libraries;
 mod membership;
 mod old_formats;
 mod quorums;
+mod shard_ports;
 mod slot_table;
 mod state;
 #[cfg(test)]
@@ -24,6 +25,7 @@ pub use failover::{Health, LEASE_MS_DEFAULT, MemberStatus, host_port};
 pub use libraries::{IfExists, Libraries, LibraryChange, StoredFunction, StoredLibrary};
 pub use membership::{MemberChange, StoppedPlan};
 pub use quorums::{QuorumChange, Quorums};
+pub use shard_ports::ShardPorts;
 pub use slot_table::{SlotRange, SlotTable};
 pub use state::{
     ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, PlanState, SlotChange,

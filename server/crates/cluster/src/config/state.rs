@@ -6,8 +6,8 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Health, Libraries, LibraryChange, MemberChange, QuorumChange, Quorums, SlotRange, SlotTable, StoppedPlan,
-    UserChange, Users,
+    Health, Libraries, LibraryChange, MemberChange, QuorumChange, Quorums, ShardPorts, SlotRange, SlotTable,
+    StoppedPlan, UserChange, Users,
 };
 
 /// What the config group agrees on. Equal on every node that applied the same commands.
@@ -68,6 +68,8 @@ pub struct ClusterState {
     pub raised_peer_version: Option<u16>,
     /// The TLS port of each member that has one. On a TLS-only member it equals [`MemberSpec::port`].
     pub tls_ports: BTreeMap<NodeId, u16>,
+    /// The shard ports of each member that has `announce-shards yes`.
+    pub shard_ports: BTreeMap<NodeId, ShardPorts>,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -335,6 +337,15 @@ pub enum ConfigCommand {
         incarnation: Incarnation,
         /// 0 for none.
         port: u16,
+    },
+    /// A member publishes the ports of its shards. Refused if it has restarted since.
+    SetShardPorts {
+        /// The member.
+        node: NodeId,
+        /// Its process.
+        incarnation: Incarnation,
+        /// `None` if it no longer announces its shards.
+        ports: Option<ShardPorts>,
     },
 }
 

@@ -8,7 +8,7 @@ use std::fmt;
 use super::{ClusterState, ConfigCommand};
 
 /// The newest peer protocol that this build speaks.
-pub const PEER_VERSION: u16 = 3;
+pub const PEER_VERSION: u16 = 4;
 /// The oldest one. A cluster that has stored no version uses it.
 pub const PEER_VERSION_MIN: u16 = 2;
 
@@ -21,6 +21,8 @@ pub enum Feature {
     Users,
     /// Members' TLS ports in the agreed state.
     TlsPorts,
+    /// The ports of members' shards in the agreed state.
+    ShardPorts,
 }
 
 impl Feature {
@@ -28,6 +30,7 @@ impl Feature {
     pub fn since(self) -> u16 {
         match self {
             Self::Coordination | Self::Users | Self::TlsPorts => 3,
+            Self::ShardPorts => 4,
         }
     }
 
@@ -36,6 +39,7 @@ impl Feature {
             Self::Coordination => "CO.* commands",
             Self::Users => "ACL users",
             Self::TlsPorts => "TLS ports",
+            Self::ShardPorts => "Shard ports",
         }
     }
 }
@@ -120,6 +124,7 @@ impl ConfigCommand {
             | Self::ChangeLibraries(_) => None,
             Self::ChangeUsers(_) => Some(Feature::Users),
             Self::SetTlsPort { .. } => Some(Feature::TlsPorts),
+            Self::SetShardPorts { .. } => Some(Feature::ShardPorts),
             // Their proposer has asked every member for its version.
             Self::CreateVersioned { .. } | Self::RaisePeerVersion(_) => None,
         }

@@ -46,6 +46,8 @@ pub struct LocalNode {
     pub replica_port: u16,
     /// The TLS port that it announces; 0 for none.
     pub tls_port: u16,
+    /// The shard ports that it announces.
+    pub shard_ports: Option<crate::config::ShardPorts>,
     /// Its `cluster-announce-hostname`.
     pub hostname: String,
     /// Its `replica-repair-delay`; 0 for never.

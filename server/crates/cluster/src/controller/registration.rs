@@ -28,7 +28,8 @@ impl Registration {
         });
         let is_named = step.state.hostnames.get(&node).map_or("", String::as_str) == local.hostname;
         let lacks_tls_port = step.state.lacks_tls_port(node, local.tls_port);
-        if is_registered && is_announced && is_named && !lacks_tls_port
+        let lacks_shard_ports = step.state.lacks_shard_ports(node, local.shard_ports);
+        if is_registered && is_announced && is_named && !lacks_tls_port && !lacks_shard_ports
             || self.is_proposing
             || !step.has_reached(self.not_before_ns)
         {
@@ -36,6 +37,11 @@ impl Registration {
         }
         self.is_proposing = true;
         let incarnation = member.incarnation;
+        // First, because clients are sent to the ports of the last run until then.
+        if is_registered && lacks_shard_ports {
+            let command = ConfigCommand::SetShardPorts { node, incarnation, ports: local.shard_ports };
+            return step.propose(Purpose::Registration, command);
+        }
         if is_registered && is_announced && lacks_tls_port {
             let command = ConfigCommand::SetTlsPort { node, incarnation, port: local.tls_port };
             return step.propose(Purpose::Registration, command);

@@ -26,6 +26,7 @@ fn local_node() -> LocalNode {
         lease_ms: 600,
         replica_port: 0,
         tls_port: 0,
+        shard_ports: None,
         hostname: String::new(),
         repair_delay_ms: 0,
         failed_shards: Vec::new(),

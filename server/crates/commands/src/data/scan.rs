@@ -11,6 +11,9 @@
 //! table's memory, so every key that is there from the first call to the last is returned, however the tables
 //! grow; each exactly once, unless its slot moves.
 //!
+//! A client on a shard's own port sends every cursor to that shard. An earlier cursor begins at the shard's first slot, and a later
+//! one ends the scan.
+//!
 //! HSCAN, SSCAN and ZSCAN use the upper 14 bits for the fingerprint of the hash seed instead. A cursor of another seed begins
 //! the collection again, which repeats items and skips none.
 
@@ -200,8 +203,11 @@ pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 
     let slots = exec.tables.local_slots();
     let first_ordinal = first_ordinal(&slots);
-    let mut from = Some(position_of(cursor));
-    let mut local_index = (cursor >> POSITION_BITS).checked_sub(first_ordinal).unwrap_or(u64::MAX);
+    let (mut local_index, mut from) = match (cursor >> POSITION_BITS).checked_sub(first_ordinal) {
+        Some(index) => (index, Some(position_of(cursor))),
+        None => (0, None),
+    };
+    let is_past_shard = local_index >= slots.len() as u64;
 
     let mut elements = Vec::new();
     let mut keys = ReplyWriter::new(&mut elements, exec.reply.version);
@@ -230,7 +236,7 @@ pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     }
     let is_shard_done = local_index >= slots.len() as u64;
     let is_node_done = is_shard_done && slots.shard().0 + 1 >= slots.shard_count();
-    let next_cursor = if is_node_done {
+    let next_cursor = if is_node_done || is_past_shard {
         0
     } else {
         let ordinal = first_ordinal + local_index.min(slots.len() as u64);

@@ -5,6 +5,7 @@
 
 use carousel_protocol::SlotId;
 
+use crate::topology::ShardEndpoints;
 use crate::{Address, SlotRange};
 
 const UNKNOWN: u16 = u16::MAX;
@@ -19,6 +20,10 @@ pub struct Router {
     /// Index into `nodes` per slot, or [`UNKNOWN`].
     slots: Vec<u16>,
     single: bool,
+    /// Those of `nodes` that are shards.
+    shards: ShardEndpoints,
+    /// If there are such: the nodes of the last map, each once and by its own port.
+    whole_nodes: Vec<Address>,
 }
 
 impl Router {
@@ -31,7 +36,13 @@ impl Router {
                 nodes.push(seed);
             }
         }
-        Self { nodes, slots: vec![UNKNOWN; SlotId::COUNT as usize], single: false }
+        Self {
+            nodes,
+            slots: vec![UNKNOWN; SlotId::COUNT as usize],
+            single: false,
+            shards: ShardEndpoints::new(),
+            whole_nodes: Vec::new(),
+        }
     }
 
     /// A server that knows no cluster: all slots are its own.
@@ -39,6 +50,7 @@ impl Router {
         self.nodes = vec![address];
         self.slots.fill(0);
         self.single = true;
+        self.shards.clear();
     }
 
     /// All slots are with one server that knows no cluster.
@@ -49,12 +61,41 @@ impl Router {
     /// Replaces the map by what a node told. Slots that no range covers become unknown.
     pub fn learn(&mut self, ranges: &[SlotRange]) {
         self.nodes.clear();
+        self.shards.clear();
         self.slots.fill(UNKNOWN);
         for range in ranges {
             let Some(node) = self.intern(&range.primary) else { continue };
             self.slots[range.first.index()..=range.last.index()].fill(node);
         }
         self.single = false;
+    }
+
+    /// Notes which endpoints of the map just learnt are shards.
+    #[allow(clippy::mutable_key_type, reason = "an address is hashed by its text, which never changes")]
+    pub(crate) fn learn_shards(&mut self, shards: ShardEndpoints) {
+        self.shards = shards;
+        self.whole_nodes.clear();
+        for endpoint in &self.nodes {
+            let node = self.shards.get(endpoint).unwrap_or(endpoint);
+            if !self.whole_nodes.contains(node) {
+                self.whole_nodes.push(node.clone());
+            }
+        }
+    }
+
+    /// Whether the map names shards.
+    pub(crate) fn has_shards(&self) -> bool {
+        !self.shards.is_empty()
+    }
+
+    /// The node that an endpoint belongs to.
+    pub(crate) fn node_of<'a>(&'a self, endpoint: &'a Address) -> &'a Address {
+        self.shards.get(endpoint).unwrap_or(endpoint)
+    }
+
+    /// As [`Self::nodes`], with each node in place of its shards.
+    pub(crate) fn whole_nodes(&self) -> &[Address] {
+        if self.has_shards() { &self.whole_nodes } else { &self.nodes }
     }
 
     /// A node said that `slot` is at `to`: believed at once.
@@ -74,10 +115,12 @@ impl Router {
                 return Some(&self.nodes[node as usize]);
             }
         }
-        if self.nodes.is_empty() {
+        // At a shard's port, a command without keys would cover only that shard.
+        let nodes = self.whole_nodes();
+        if nodes.is_empty() {
             return None;
         }
-        Some(&self.nodes[(dice % self.nodes.len() as u64) as usize])
+        Some(&nodes[(dice % nodes.len() as u64) as usize])
     }
 
     /// The node known to serve `slot`.

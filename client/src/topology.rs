@@ -1,5 +1,7 @@
 //! The reply of `CLUSTER SLOTS`.
 
+use std::collections::HashMap;
+
 use carousel_protocol::SlotId;
 use carousel_protocol::resp::Reply;
 
@@ -45,6 +47,17 @@ impl TopologyError {
 /// Entries are `[first, last, [host, port, ...], replicas...]`. A null or empty host means the host that was
 /// asked (as in the Redis documentation), `?` an unknown one; ranges of the latter are left out.
 pub fn parse_cluster_slots(reply: &Reply, asked: &Address) -> Result<Vec<SlotRange>, TopologyError> {
+    parse_with_shards(reply, asked).map(|(ranges, _)| ranges)
+}
+
+/// For each endpoint that is one shard of a node, the address of that node.
+pub(crate) type ShardEndpoints = HashMap<Address, Address>;
+
+/// As [`parse_cluster_slots`], and finds the endpoints of nodes with `announce-shards`.
+pub(crate) fn parse_with_shards(
+    reply: &Reply,
+    asked: &Address,
+) -> Result<(Vec<SlotRange>, ShardEndpoints), TopologyError> {
     let entries = match reply {
         Reply::Array(entries) => entries,
         Reply::Error(text) => return Err(TopologyError::Refused(text.to_string())),
@@ -80,10 +93,11 @@ pub fn parse_cluster_slots(reply: &Reply, asked: &Address) -> Result<Vec<SlotRan
         }
         let host = if host.is_empty() { asked.host() } else { host };
         ranges.push((first, last));
-        nodes.push((host, *port));
+        nodes.push((host, *port, node.get(3).and_then(node_port)));
     }
     // Whoever asks the only node by its socket goes on to do so: it need not listen elsewhere.
-    let is_alone = asked.unix_path().is_some() && nodes.iter().all(|node| *node == nodes[0]);
+    let whole = |index: usize| (nodes[index].0, nodes[index].2.unwrap_or(nodes[index].1));
+    let is_alone = asked.unix_path().is_some() && (0..nodes.len()).all(|index| whole(index) == whole(0));
     let primary = |(host, port): (&str, i64)| match u16::try_from(port) {
         _ if is_alone => Ok(asked.clone()),
         Ok(0) => {
@@ -94,8 +108,26 @@ pub fn parse_cluster_slots(reply: &Reply, asked: &Address) -> Result<Vec<SlotRan
             .and_then(|port| Address::new(host, port))
             .ok_or(TopologyError::Shape("a node's address is not one")),
     };
-    let with_primary = |((first, last), node)| Ok(SlotRange { first, last, primary: primary(node)? });
-    ranges.into_iter().zip(nodes).map(with_primary).collect()
+    let (mut found, mut shards) = (Vec::with_capacity(ranges.len()), ShardEndpoints::new());
+    for ((first, last), (host, port, node_port)) in ranges.into_iter().zip(nodes) {
+        let endpoint = primary((host, port))?;
+        if let Some(port) = node_port {
+            shards.insert(endpoint.clone(), primary((host, port))?);
+        }
+        found.push(SlotRange { first, last, primary: endpoint });
+    }
+    Ok((found, shards))
+}
+
+/// The `node-port` among an endpoint's further names.
+fn node_port(names: &Reply) -> Option<i64> {
+    let is_it = |name: &Reply| name.as_bytes() == Some(b"node-port".as_slice());
+    let port = match names {
+        Reply::Array(flat) => &flat.chunks_exact(2).find(|pair| is_it(&pair[0]))?[1],
+        Reply::Map(pairs) => &pairs.iter().find(|pair| is_it(&pair.0))?.1,
+        _ => return None,
+    };
+    port.as_str()?.parse().ok()
 }
 
 fn slot(reply: &Reply) -> Option<SlotId> {
@@ -139,6 +171,21 @@ mod tests {
         let several = of(&format!("*2\r\n{}{}", node(0, 7000), node(10, 7001))).unwrap();
         assert_eq!(several[1].primary.as_str(), "a:7001");
         assert!(of(&format!("*2\r\n{}{}", node(0, 0), node(10, 7001))).is_err());
+    }
+
+    #[test]
+    fn the_endpoints_of_shards_name_their_node() {
+        let shard = |first, port| {
+            format!(
+                "*3\r\n:{first}\r\n:{first}\r\n*4\r\n$1\r\na\r\n:{port}\r\n$2\r\nid\r\n*2\r\n$9\r\nnode-port\r\n$4\r\n7000\r\n"
+            )
+        };
+        let (reply, _) =
+            parse_reply(format!("*2\r\n{}{}", shard(0, 7001), shard(1, 7002)).as_bytes()).unwrap().unwrap();
+        let (ranges, shards) = parse_with_shards(&reply, &"a:7000".parse().unwrap()).unwrap();
+        assert_eq!((ranges[1].primary.as_str(), shards[&ranges[1].primary].as_str()), ("a:7002", "a:7000"));
+        let by_socket = parse_cluster_slots(&reply, &"/run/a.sock".parse().unwrap()).unwrap();
+        assert_eq!(by_socket[1].primary.unix_path(), Some("/run/a.sock"));
     }
 
     #[test]

@@ -161,7 +161,8 @@ impl ClusterClient {
             let replicas = self.state().replicas.nodes().to_vec();
             wanted.extend(replicas.into_iter().map(|address| (address, self.replica_session())));
         }
-        for address in self.nodes() {
+        let endpoints = self.state().router.nodes().to_vec();
+        for address in endpoints {
             wanted.extend(sessions.iter().map(|session| (address.clone(), *session)));
         }
         let places = self.shared.options.connections_per_node as u64;
@@ -234,10 +235,11 @@ impl ClusterClient {
         Ok(self.run(intent, slot, args).await?.1)
     }
 
-    /// The nodes that the map names, with the TLS options and the login of the seeds.
+    /// The nodes that the map names, with the TLS options and the login of the seeds. A node with `announce-shards` is
+    /// listed once, by its own port.
     pub fn nodes(&self) -> Vec<Address> {
         let with_access = |node: &Address| node.clone().with_access_of(&self.shared.seeds[0]);
-        self.state().router.nodes().iter().map(with_access).collect()
+        self.state().router.whole_nodes().iter().map(with_access).collect()
     }
 
     /// Is this one server without cluster support?
@@ -285,10 +287,13 @@ impl ClusterClient {
             {
                 return match answer {
                     (address, Reply::Error(text)) => Err(ClientError::Refused { address, text }),
-                    answer => Ok(answer),
+                    (address, reply) => Ok((self.node_of(&address), reply)),
                 };
             }
-            let node = self.state().router.route(slot, dice).cloned();
+            let (node, has_shards) = {
+                let router = &self.state().router;
+                (router.route(slot, dice).cloned(), router.has_shards())
+            };
             let mut next = operation.route(call.started.elapsed(), node.as_ref());
             let pause: Duration = loop {
                 let (to, asking) = match next {
@@ -299,6 +304,7 @@ impl ClusterClient {
                 };
                 let outcome = self.ask_primary(&to, asking, &call, &operation).await;
                 next = match operation.on_outcome(call.started.elapsed(), &to, outcome) {
+                    Next::Return(reply) if has_shards => return Ok((self.node_of(&to), reply)),
                     Next::Return(reply) => return Ok((to, reply)),
                     next => next,
                 };
@@ -334,10 +340,15 @@ impl ClusterClient {
         self.state().router.primary(slot?).cloned()
     }
 
+    /// The node that an endpoint belongs to.
+    fn node_of(&self, endpoint: &Address) -> Address {
+        self.state().router.node_of(endpoint).clone()
+    }
+
     /// All known primaries and replicas.
     fn members(&self) -> Vec<Address> {
         let state = self.state();
-        let primaries = state.router.nodes();
+        let primaries = state.router.whole_nodes();
         let others = state.replicas.nodes().iter().filter(|replica| !primaries.contains(replica));
         others.chain(primaries).cloned().collect()
     }

@@ -16,7 +16,8 @@ use super::{ClusterClient, State};
 use crate::connection::session::Session;
 use crate::node::Node;
 use crate::replicas::Replicas;
-use crate::{Address, ClientError, SlotRange, parse_cluster_slots};
+use crate::topology::{ShardEndpoints, parse_with_shards};
+use crate::{Address, ClientError, SlotRange};
 
 /// If a node has not sent the map after this long, the next node is asked too.
 const NEXT_NODE_AFTER: Duration = Duration::from_millis(50);
@@ -39,6 +40,7 @@ enum Map {
     Single(Address),
     Cluster {
         ranges: Vec<SlotRange>,
+        shards: ShardEndpoints,
         /// `None` if they were not requested.
         replicas: Option<Replicas>,
     },
@@ -117,7 +119,13 @@ impl ClusterClient {
 
     /// Moves `node` to the end of the order in which nodes are asked for the map.
     pub(super) fn ask_last_for_map(&self, node: &Node) {
-        node.set_map_rank(1 + self.shared.map_ranks.fetch_add(1, Ordering::Relaxed));
+        let rank = 1 + self.shared.map_ranks.fetch_add(1, Ordering::Relaxed);
+        node.set_map_rank(rank);
+        // The map is fetched from a node's own port, also if its shards have ports.
+        let state = self.state();
+        if let Some(whole) = state.nodes.get(state.router.node_of(node.address())) {
+            whole.set_map_rank(rank);
+        }
     }
 
     pub(super) async fn refresh_over(
@@ -190,12 +198,12 @@ impl ClusterClient {
                 return Err(format!("{address}: no answer to CLUSTER SLOTS within {timeout:?}"));
             }
         };
-        match parse_cluster_slots(&reply, &address) {
+        match parse_with_shards(&reply, &address) {
             // A node that is starting may know no slots yet. Its map would make the client forget all members.
-            Ok(ranges) if ranges.is_empty() && self.state().router.knows_slots() => {
+            Ok((ranges, _)) if ranges.is_empty() && self.state().router.knows_slots() => {
                 Err(format!("{address}: its slot map is empty"))
             }
-            Ok(ranges) => Ok(Map::Cluster { ranges, replicas }),
+            Ok((ranges, shards)) => Ok(Map::Cluster { ranges, shards, replicas }),
             // One member of several that knows no cluster is lost, not the only one.
             Err(error) if error.is_single_server() && self.shared.seeds.len() == 1 => {
                 Ok(Map::Single(address))
@@ -212,8 +220,9 @@ impl ClusterClient {
                 router.set_single(address);
                 Some(Replicas::default())
             }
-            Map::Cluster { ranges, replicas } => {
+            Map::Cluster { ranges, shards, replicas } => {
                 router.learn(&ranges);
+                router.learn_shards(shards);
                 replicas
             }
         };
@@ -221,7 +230,11 @@ impl ClusterClient {
             (*replicas, *replicas_at) = (fetched, Some(Instant::now()));
         }
         // Requests in flight keep their connection open until they are answered.
-        nodes.retain(|address, _| router.nodes().contains(address) || replicas.nodes().contains(address));
+        nodes.retain(|address, _| {
+            [router.nodes(), router.whole_nodes(), replicas.nodes()]
+                .iter()
+                .any(|known| known.contains(address))
+        });
         drop(state);
         self.shared.refreshed.notify_waiters();
     }

@@ -67,7 +67,8 @@ impl ClusterClient {
         let addresses: Vec<Address> = {
             let state = self.state();
             let primary = state.router.primary(slot)?;
-            let replicas = state.replicas.of(slot).iter().filter(|replica| *replica != primary);
+            let replicas =
+                state.replicas.of(slot).iter().filter(|replica| *replica != state.router.node_of(primary));
             std::iter::once(primary).chain(replicas).cloned().collect()
         };
         (addresses.len() > 1).then(|| addresses.iter().map(|address| self.node(address)).collect())

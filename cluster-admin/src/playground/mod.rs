@@ -71,6 +71,10 @@ pub struct PlaygroundArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub shards: u16,
 
+    /// Give each shard its own port, from 1000 above the first node's on, so that cluster clients reach a key's core directly
+    #[arg(long)]
+    pub announce_shards: bool,
+
     /// Keep data and logs in this directory, instead of in a private one that is removed in the end; the nodes that it
     /// holds already are started again
     #[arg(long, value_name = "DIR")]
@@ -147,7 +151,8 @@ async fn start(args: PlaygroundArgs) -> Result<Verdict> {
     };
     let mut signals = Signals::new()?;
     let (tell, deaths) = mpsc::unbounded_channel();
-    let launch = Launch { binary, directory, shards: args.shards };
+    let shard_ports_after = ports.iter().copied().min().filter(|_| args.announce_shards);
+    let launch = Launch { binary, directory, shards: args.shards, shard_ports_after };
     let mut playground = Playground { launch, private, nodes: Vec::new(), tell, deaths };
     let outcome = tokio::select! {
         outcome = playground.serve(&ports, &registry) => outcome,
@@ -284,6 +289,12 @@ impl Playground {
         ));
         for node in &self.nodes {
             say(format!("  {}  pid {}  log {}", node.address(), node.pid, node.log.display()));
+            if let Some(first) = self.launch.shard_port(node.port) {
+                say(format!(
+                    "    its shards are at the ports {first} to {}",
+                    first + u32::from(self.launch.shards) - 1
+                ));
+            }
         }
         match self.nodes.iter().find_map(|node| node.console_port) {
             Some(console) => say(format!("\nweb console: http://127.0.0.1:{console}/")),

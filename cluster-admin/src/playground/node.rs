@@ -31,6 +31,8 @@ pub struct Launch {
     pub directory: PathBuf,
     /// Shards of each node.
     pub shards: u16,
+    /// The lowest port of the nodes, if they announce their shards.
+    pub shard_ports_after: Option<u16>,
 }
 
 /// A node ended by itself.
@@ -67,6 +69,11 @@ pub struct Node {
 }
 
 impl Launch {
+    /// The port of the first shard of the node at `port`, if shards are announced. The server refuses one that is too high.
+    pub fn shard_port(&self, port: u16) -> Option<u32> {
+        self.shard_ports_after.map(|lowest| ports::first_of_shards(lowest, port, self.shards))
+    }
+
     /// The arguments of the node at `port`.
     pub fn args(&self, port: u16, console_port: Option<u16>) -> Vec<String> {
         let data = self.directory.join(port.to_string());
@@ -85,7 +92,11 @@ impl Launch {
             "--admin-bind",
             "127.0.0.1",
         ];
-        words.map(str::to_owned).to_vec()
+        let mut args = words.map(str::to_owned).to_vec();
+        if let Some(first) = self.shard_port(port) {
+            args.extend(["--announce-shards", "yes", "--shard-port", &first.to_string()].map(str::to_owned));
+        }
+        args
     }
 
     /// Starts the node at `port`; its unbidden end is told to `deaths`.
@@ -198,7 +209,7 @@ pub mod tests {
         let mut shell = std::process::Command::new("/bin/sh");
         let status = shell.args(["-c", write, "sh"]).arg(&binary).arg(script).status().unwrap();
         assert!(status.success());
-        Launch { binary, directory: directory.to_owned(), shards: 2 }
+        Launch { binary, directory: directory.to_owned(), shards: 2, shard_ports_after: None }
     }
 
     #[tokio::test]

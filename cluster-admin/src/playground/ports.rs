@@ -15,6 +15,14 @@ const NEXT_TRIES: u16 = 100;
 /// They differ by more than a playground has nodes, so that nodes which start together choose different ports.
 const CONSOLE_OFFSETS: [u16; 4] = [400, 500, 600, 700];
 
+/// The shards' ports begin this far above the lowest client port, which leaves room for the consoles.
+const SHARDS_OFFSET: u32 = 1000;
+
+/// The first of the `shards` ports of the node at `port`, where the nodes' ports begin at `lowest`.
+pub fn first_of_shards(lowest: u16, port: u16, shards: u16) -> u32 {
+    u32::from(lowest) + SHARDS_OFFSET + u32::from(port.saturating_sub(lowest)) * u32::from(shards)
+}
+
 /// The ports of `nodes` nodes from `first` on.
 ///
 /// # Errors

@@ -7,6 +7,7 @@ use carousel_commands::{cluster_scan_without_slot, is_flush};
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId};
+use carousel_shard::backup::slot_of_backup_request;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::{CommitWait, Consistency, Refusal};
 use futures::future::Either;
@@ -93,6 +94,14 @@ impl Connection {
             }
             Plan::Session => return self.run_in_session(now, spec, argv),
             Plan::Control => {
+                if let Some(named) = slot_of_backup_request(spec, argv) {
+                    return match named {
+                        Ok(slot) => {
+                            self.run_on(now, (self.handle.owner(slot), Scope::Backup, slot), spec, argv)
+                        }
+                        Err(text) => self.refuse(spec, text),
+                    };
+                }
                 return match ControlRequest::parse(spec, argv) {
                     Ok(request) => ControlFlow::Break(Pause::Control(request)),
                     Err(text) => self.refuse(spec, &text),

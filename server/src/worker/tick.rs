@@ -246,6 +246,7 @@ pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
         handle.complete_doubtful();
         handle.core.borrow_mut().tick_replication(now);
         handle.core.borrow_mut().tick_flushes(now);
+        handle.core.borrow_mut().end_idle_slot_reads(now);
         handle.drop_slow_replica(now);
         handle.metrics.ticks.add(1);
         if now.mono_ns >= keys_counted_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {

@@ -19,6 +19,9 @@ pub use data::blocking::{
     must_wait, reply_nothing, with_awaited_keys, with_fixed_ids,
 };
 pub use data::cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
+pub use data::coordination::backup::{
+    KeyRole, REVISION_FLOOR_MAX, backup_subject, key_role, raise_revision, revision_of,
+};
 pub use data::coordination::{
     CoordinationWait, Forgotten, end_session, forget_planted, loss_epoch_of, reply_still_waiting,
     reset_after_loss, sessions_of, version_tracked_writes, writes_lock,

@@ -24,8 +24,8 @@ use carousel_protocol::{Epoch, Seq, SlotId};
 pub use carousel_wal::extent::{CheckpointExtent, SlotStart};
 use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record, append_record_with};
 
+use crate::Shard;
 use crate::transfer::Walk;
-use crate::{Membership, Shard};
 
 /// Slots without keys that one step passes over at most.
 const SLOTS_PER_STEP: usize = 64;
@@ -106,8 +106,7 @@ impl Shard {
     /// Gives up the checkpoint under way, if there is one.
     pub fn end_checkpoint(&mut self) {
         self.checkpoint = None;
-        let in_cluster = matches!(self.standing, Membership::Member { .. });
-        self.effects.set_recording(self.options.log || in_cluster);
+        self.refresh_recording();
     }
 
     /// Bytes of the checkpoint under way that were not fetched: they grow with what writers do.

@@ -65,6 +65,8 @@ pub enum Scope {
     Slots,
     /// Any slot, as `SCAN` does.
     Shard,
+    /// The slot that a request of a [backup or restore](crate::backup) names.
+    Backup,
 }
 
 impl Shard {
@@ -89,6 +91,7 @@ impl Shard {
         let reserve_log: &ReserveLog<'_> = &reserve_log;
         let waits = match scope {
             Scope::Slot => return self.execute_with(now, request, consistency, out, reserve_log).map(wait),
+            Scope::Backup => return self.execute_for_backup(now, request, out, reserve_log).map(wait),
             Scope::Slots => {
                 match self.execute_across(
                     now,

@@ -6,6 +6,7 @@
 //! [`adopt`], streams in `replication`, copies in `transfer`.
 
 pub mod adopt;
+pub mod backup;
 pub mod blocking;
 pub mod checkpoint;
 pub mod command;
@@ -191,6 +192,8 @@ pub struct Shard {
     pub(crate) nothing_to_evict: bool,
     /// The checkpoint under way.
     pub(crate) checkpoint: Option<Box<checkpoint::CheckpointWalk>>,
+    /// The slots that backups are reading.
+    pub(crate) slot_reads: backup::SlotReads,
     /// Counted since the start, for progress and INFO.
     pub counters: Counters,
 }
@@ -328,6 +331,7 @@ impl Shard {
             evictor: Evictor::default(),
             nothing_to_evict: false,
             checkpoint: None,
+            slot_reads: backup::SlotReads::default(),
             counters: Counters::default(),
         }
     }
@@ -345,6 +349,13 @@ impl Shard {
     /// This process is a registered member.
     pub(crate) fn active(&self) -> bool {
         matches!(self.standing, Membership::Member { incarnation: Some(_), .. })
+    }
+
+    /// Records changes if anything needs them: the log, replicas, a checkpoint or a backup.
+    pub(crate) fn refresh_recording(&mut self) {
+        let in_cluster = matches!(self.standing, Membership::Member { .. });
+        let is_walked = self.checkpoint.is_some() || !self.slot_reads.is_empty();
+        self.effects.set_recording(self.options.log || in_cluster || is_walked);
     }
 
     pub(crate) fn index(&self, slot: SlotId) -> usize {

@@ -134,13 +134,16 @@ impl Shard {
 
     /// Makes a record of a slot that is led here, logs it and sends it to the followers in step.
     pub(crate) fn make_record(&mut self, slot: SlotId, kind: RecordKind, payload: &[u8]) {
+        if !self.slot_reads.is_empty() {
+            self.follow_slot_reads(slot, if kind == RecordKind::Effects { payload } else { &[] });
+        }
         let index = self.index(slot);
         let state = &mut self.slots[index];
         let is_settled = state.last_seq <= state.commit;
         state.last_seq = state.last_seq.next();
         let seq = state.last_seq;
         if !self.options.log && state.replication.is_none() && is_settled && kind == RecordKind::Effects {
-            // Only a checkpoint wants it, and no reply waits for that.
+            // Only a checkpoint or a backup wants it, and no reply waits for that.
             state.commit = seq;
             return self.follow_checkpoint(index, payload);
         }

@@ -89,7 +89,7 @@ fn head_after_reset(state: &mut Writer<'_>) -> Head {
     Head { floor: state.unique_revision(), ..state.read().head() }
 }
 
-fn empty_history(state: &mut Writer<'_>, head: Head) {
+pub(super) fn empty_history(state: &mut Writer<'_>, head: Head) {
     state.remove(HISTORY);
     state.store(HEAD, &head);
     state.effects.wake_coordination(state.slot, None);

@@ -39,7 +39,7 @@ pub(super) const REPLIES: u8 = b'n';
 pub(super) const GRANT: u8 = b'w';
 
 /// A later clock is ignored, so that revisions stay below 2^53 and any client can hold them in a double.
-const CLOCK_US_MAX: u64 = 1 << 52;
+pub(super) const CLOCK_US_MAX: u64 = 1 << 52;
 
 /// What a slot has once. It exists from the slot's first revision on, and no flush removes it.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]

@@ -1,0 +1,233 @@
+//! The requests of `cluster-admin backup` and `restore`.
+//!
+//! `CAROUSEL READSLOT slot cursor` reads a slot with the [walk](crate::walk) of a transfer. Each reply has the changes to
+//! the part that was already read, and then the next part. A client that applies all replies in order has the slot as it
+//! was at the last step. That step's reply waits for the commit, as any read does.
+//!
+//! Writers never wait for a read. Instead a read is dropped if its client is idle or too far behind, or if the slot changes
+//! its primary. The client then gets null, and starts that slot again. A cursor is valid once, so a request that is
+//! repeated after a lost reply gets null too, and cannot skip a part.
+//!
+//! `CAROUSEL REVISION slot floor` raises the slot's revision, from which versions and fencing tokens are taken.
+
+#[cfg(test)]
+mod tests;
+
+use carousel_commands::{EffectIter, EffectsBuf, Now, REVISION_FLOOR_MAX, raise_revision};
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::number::parse_i64;
+use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_protocol::{Seq, SlotId};
+
+use crate::walk::Walk;
+use crate::{CommitWait, LogReservation, Membership, Refusal, Request, Shard};
+
+/// What a step reads, in transfer chunks: about a millisecond of work.
+const STEP_CHUNKS: usize = 4;
+/// A step reads this many more bytes for each byte written since the last one, so that it outruns a growing list.
+const CATCH_UP_FACTOR: usize = 8;
+/// The most that a step reads, in transfer chunks.
+const STEP_CHUNKS_MAX: usize = 64;
+/// Bytes of changes that all reads of a shard may have waiting, besides one record each.
+const BACKLOG_BYTES_MAX: usize = 32 << 20;
+/// Unfinished reads of a shard. One backup has at most 8.
+const READS_MAX: usize = 64;
+/// A read is dropped after this time without a request.
+const IDLE_NS: u64 = 10_000_000_000;
+/// Each byte of a reply extends that time, so that a long value can cross a link of 1 MB/s.
+const IDLE_NS_PER_BYTE: u64 = 1_000;
+/// Log space for a record of `REVISION`.
+const REVISION_LOG_BYTES: usize = 1024;
+
+/// The unfinished reads of a shard.
+#[derive(Default)]
+pub(crate) struct SlotReads {
+    reads: Vec<SlotRead>,
+    cursors_given: u64,
+}
+
+impl SlotReads {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+}
+
+struct SlotRead {
+    slot: SlotId,
+    /// What the next request must name.
+    cursor: u64,
+    /// The leadership term in which it began; `None` outside a cluster.
+    term: Option<u32>,
+    /// The last record that it has followed.
+    seq: Seq,
+    walk: Walk,
+    /// Changes to the part that was already read, for the next reply.
+    backlog: EffectsBuf,
+    /// Bytes of all changes to the slot since the last step.
+    written_bytes: usize,
+    deadline_ns: u64,
+}
+
+/// The slot of a `CAROUSEL READSLOT` or `CAROUSEL REVISION`, or the error reply if it is malformed. `None` for any other
+/// request.
+pub fn slot_of_backup_request(spec: &CommandSpec, argv: Argv<'_>) -> Option<Result<SlotId, &'static str>> {
+    let is_one =
+        spec.id == CommandId::Carousel && argv.len() == 4 && (is(argv, "READSLOT") || is(argv, "REVISION"));
+    is_one.then(|| {
+        let slot = parse_i64(argv.get(2)).and_then(|slot| SlotId::new(u16::try_from(slot).ok()?));
+        slot.ok_or("ERR Invalid or out of range slot")
+    })
+}
+
+fn is(argv: Argv<'_>, subcommand: &str) -> bool {
+    argv.get(1).eq_ignore_ascii_case(subcommand.as_bytes())
+}
+
+impl Shard {
+    /// Executes a request that [`slot_of_backup_request`] has accepted.
+    #[cold]
+    pub(crate) fn execute_for_backup(
+        &mut self,
+        now: Now,
+        request: Request<'_>,
+        out: &mut Vec<u8>,
+        room: impl LogReservation,
+    ) -> Result<CommitWait, Refusal> {
+        let Request { slot, argv, version, .. } = request;
+        let writes = is(argv, "REVISION");
+        let number = parse_i64(argv.get(3)).and_then(|number| u64::try_from(number).ok());
+        let number = number.filter(|number| !writes || *number <= REVISION_FLOOR_MAX);
+        let number =
+            number.ok_or_else(|| Refusal::Answer("ERR value is not an integer or out of range".into()))?;
+        self.check_lease(now);
+        self.admit(slot, writes)?;
+        let mut reply = ReplyWriter::new(out, version);
+        if writes {
+            self.admit_coordination()?;
+            room(self.turn_log_bytes() + REVISION_LOG_BYTES).map_err(|text| Refusal::Answer(text.into()))?;
+            reply.integer(self.raise_revision(now, slot, number) as i64);
+        } else if !self.read_slot(now, slot, number, &mut reply) {
+            return Ok(CommitWait::None);
+        }
+        self.confirm_without_lease(&[slot]);
+        Ok(match self.standing {
+            Membership::Member { .. } => self.hold_of(slot),
+            Membership::Lone | Membership::Reserved { .. } => self.hold_of_seen(&[slot]),
+        })
+    }
+
+    fn raise_revision(&mut self, now: Now, slot: SlotId, floor: u64) -> u64 {
+        self.close_revisions();
+        self.reset_if_lossy(now, slot);
+        let revision = raise_revision(&mut self.tables, &mut self.effects, now, slot, floor);
+        self.record_as_one();
+        self.change_timers(now);
+        revision
+    }
+
+    /// Replies with one step: `[next cursor, effects...]`, or null. Returns whether the read is complete.
+    fn read_slot(&mut self, now: Now, slot: SlotId, cursor: u64, reply: &mut ReplyWriter<'_>) -> bool {
+        let was_empty = self.slot_reads.is_empty();
+        let is_complete = match self.take_read(slot, cursor) {
+            Some(read) => self.step_read(now, read, reply),
+            None => {
+                reply.null();
+                false
+            }
+        };
+        if was_empty != self.slot_reads.is_empty() {
+            self.refresh_recording();
+        }
+        is_complete
+    }
+
+    /// The read that a cursor names, if it has seen every change. A new one for cursor 0.
+    fn take_read(&mut self, slot: SlotId, cursor: u64) -> Option<SlotRead> {
+        let state = self.slot(slot);
+        let (term, seq) = (state.replication.as_ref().map(|replication| replication.reign), state.last_seq);
+        if cursor == 0 {
+            let (walk, backlog) = (Walk::new(), EffectsBuf::default());
+            return Some(SlotRead {
+                slot,
+                cursor,
+                term,
+                seq,
+                walk,
+                backlog,
+                written_bytes: 0,
+                deadline_ns: 0,
+            });
+        }
+        let reads = &mut self.slot_reads.reads;
+        let at = reads.iter().position(|read| read.slot == slot && read.cursor == cursor)?;
+        Some(reads.remove(at)).filter(|read| (read.term, read.seq) == (term, seq))
+    }
+
+    fn step_read(&mut self, now: Now, mut read: SlotRead, reply: &mut ReplyWriter<'_>) -> bool {
+        let limits = self.options.limits;
+        let catch_up = std::mem::take(&mut read.written_bytes).saturating_mul(CATCH_UP_FACTOR);
+        let budget = catch_up.saturating_add(STEP_CHUNKS * limits.chunk_bytes);
+        let budget = budget.min(STEP_CHUNKS_MAX * limits.chunk_bytes);
+        let mut parts = vec![read.backlog.take()];
+        parts.retain(|backlog| !backlog.is_empty());
+        let mut cost = 0;
+        while cost < budget && !read.walk.is_done() {
+            let chunk = read.walk.step(&self.tables, read.slot, limits);
+            cost += chunk.cost;
+            parts.extend(chunk.parts);
+        }
+        let is_complete = read.walk.is_done();
+        read.cursor = if is_complete { 0 } else { self.new_cursor() };
+        reply.array(1 + parts.len());
+        reply.integer(read.cursor as i64);
+        parts.iter().for_each(|part| reply.bulk(part));
+        if !is_complete {
+            let bytes: usize = parts.iter().map(Vec::len).sum();
+            read.deadline_ns = now.mono_ns + IDLE_NS + bytes as u64 * IDLE_NS_PER_BYTE;
+            let reads = &mut self.slot_reads.reads;
+            if reads.len() == READS_MAX {
+                // The first one has been idle the longest.
+                reads.remove(0);
+            }
+            reads.push(read);
+        }
+        is_complete
+    }
+
+    /// A positive number that no other process is likely to use, because a client may carry it to another node.
+    fn new_cursor(&mut self) -> u64 {
+        self.slot_reads.cursors_given += 1;
+        self.tables.process_number().wrapping_add(self.slot_reads.cursors_given) % (1 << 62) + 1
+    }
+
+    /// Tells the slot's reads of its next record, which has these effects.
+    #[cold]
+    pub(crate) fn follow_slot_reads(&mut self, slot: SlotId, effects: &[u8]) {
+        let reads = &mut self.slot_reads.reads;
+        if reads.iter().all(|read| read.slot != slot) {
+            return;
+        }
+        // The limit is checked first, so that one long value does not end a read.
+        while reads.iter().map(|read| read.backlog.len_bytes()).sum::<usize>() > BACKLOG_BYTES_MAX {
+            let longest = (0..reads.len()).max_by_key(|at| reads[*at].backlog.len_bytes());
+            reads.remove(longest.expect("the sum is not 0"));
+        }
+        for read in reads.iter_mut().filter(|read| read.slot == slot) {
+            read.seq = read.seq.next();
+            read.written_bytes = read.written_bytes.saturating_add(effects.len());
+            let passed = read.walk.follow(effects, self.tables.hasher());
+            for effect in EffectIter::new(&passed) {
+                let (database, effect) = effect.expect("a walk makes valid effects");
+                read.backlog.push(database, &effect);
+            }
+        }
+    }
+
+    /// Drops the reads of backups that have stopped asking; to be called on each tick.
+    pub fn end_idle_slot_reads(&mut self, now: Now) {
+        self.slot_reads.reads.retain(|read| now.mono_ns < read.deadline_ns);
+        // Also after a read was dropped for its backlog, in the middle of recording a command.
+        self.refresh_recording();
+    }
+}

@@ -49,6 +49,7 @@ mod router;
 mod tests;
 mod tls;
 mod topology;
+mod transport;
 
 pub use address::{Address, AddressError};
 pub use carousel_protocol::resp::Reply;
@@ -61,3 +62,4 @@ pub use read_policy::ReadPolicy;
 pub use router::Router;
 pub use tls::{Tls, TlsBuilder, TlsError};
 pub use topology::{SlotRange, TopologyError, parse_cluster_slots};
+pub use transport::Transport;

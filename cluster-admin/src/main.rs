@@ -15,6 +15,8 @@ mod failover;
 mod follow;
 mod human;
 mod load;
+#[allow(dead_code, unused_imports, reason = "its commands follow")]
+mod loader;
 mod lock;
 mod manual;
 mod membership;

@@ -7,6 +7,7 @@ use crate::access::AccessArgs;
 use crate::bandwidth::Rate;
 use crate::config::ConfigArgs;
 use crate::copies::{self, ReadQuorum};
+use crate::import::ImportArgs;
 use crate::load::LoadArgs;
 use crate::lock::LockArgs;
 use crate::manual::{CompletionsArgs, ManPagesArgs};
@@ -30,7 +31,7 @@ Exit codes:
   1  the command failed, or `cli` got an error reply
   2  the command line is invalid
   3  the command found a problem: slots or nodes are down (status), a check failed (check),
-     or requests failed or returned wrong values (load)
+     requests failed or returned wrong values (load), or a copy is incomplete (import)
 `lock` passes on the exit code of its command; see `lock --help`.";
 
 /// Carousel's operators' command line.
@@ -218,6 +219,9 @@ Exits with 3 if it finds a problem.")]
 
     /// Show or change the settings of all nodes
     Config(ConfigArgs),
+
+    /// Copy a dump file, or a running Redis or Valkey, into the cluster
+    Import(Box<ImportArgs>),
 
     /// Run a local cluster for experiments
     Playground(PlaygroundArgs),

@@ -14,8 +14,8 @@ mod copies;
 mod failover;
 mod follow;
 mod human;
+mod import;
 mod load;
-#[allow(dead_code, unused_imports, reason = "its commands follow")]
 mod loader;
 mod lock;
 mod manual;
@@ -136,6 +136,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Status(args) => status::run(&target, &args).await,
         Command::Check(args) => check::run(&target, &args).await,
         Command::Config(args) => config::run(&target, args).await,
+        Command::Import(args) => Box::pin(import::run(&target, &args)).await,
         Command::Playground(args) => playground::run(args).await,
         Command::Load(args) => load::run(&target, args).await,
         Command::Cli(args) => prompt::run(target, args).await,

@@ -25,14 +25,16 @@ const REQUEST_BYTES_DEFAULT: usize = 512 << 20;
 
 /// The target of a load. Clones share the slot map and the counts.
 #[derive(Clone)]
-pub struct Destination(Arc<Shared>);
+pub struct Destination {
+    shared: Arc<Shared>,
+    patience: Duration,
+}
 
 struct Shared {
     seed: Target,
     routes: Mutex<Arc<Routes>>,
     tally: Mutex<Tally>,
     request_bytes_max: usize,
-    patience: Duration,
 }
 
 impl Destination {
@@ -41,14 +43,6 @@ impl Destination {
     /// # Errors
     /// The node cannot be reached, or is not a Carousel node.
     pub async fn connect(target: &Target) -> Result<Self> {
-        Self::connect_with_patience(target, PATIENCE).await
-    }
-
-    /// As [`Self::connect`]. A request is retried for `patience` before the load fails.
-    ///
-    /// # Errors
-    /// As [`Self::connect`].
-    pub async fn connect_with_patience(target: &Target, patience: Duration) -> Result<Self> {
         let connection = target.connect().await?;
         let info = connection.request(&[b"INFO", b"server"]).await?;
         if let Reply::Error(text) = &info {
@@ -67,7 +61,14 @@ impl Destination {
         }
         let routes = Mutex::new(Arc::new(Routes::ask(target).await?));
         let seed = target.clone();
-        Ok(Self(Arc::new(Shared { seed, routes, tally: Mutex::default(), request_bytes_max, patience })))
+        let shared = Arc::new(Shared { seed, routes, tally: Mutex::default(), request_bytes_max });
+        Ok(Self { shared, patience: PATIENCE })
+    }
+
+    /// The same target. A request is retried for `patience` before the load fails.
+    #[must_use]
+    pub fn with_patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
     }
 
     /// Whether the target has neither keys nor function libraries. Deletes nothing.
@@ -85,7 +86,7 @@ impl Destination {
             bail!(
                 "the target {} is not empty: it has {held}. Nothing was written. Use --replace to delete its \
                  keys and function libraries first",
-                self.0.seed.node
+                self.shared.seed.node
             );
         }
         Ok(false)
@@ -221,29 +222,29 @@ impl Destination {
     /// Reads the slot map again, from the first node that answers.
     pub async fn refresh(&self) {
         let known = self.routes();
-        for node in std::iter::once(&self.0.seed.node).chain(&known.primaries) {
+        for node in std::iter::once(&self.shared.seed.node).chain(&known.primaries) {
             if let Ok(routes) = Routes::ask(&self.at(node)).await {
-                *self.0.routes.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(routes);
+                *self.shared.routes.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(routes);
                 return;
             }
         }
     }
 
     pub(super) fn counts(&self) -> MutexGuard<'_, Tally> {
-        self.0.tally.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn routes(&self) -> Arc<Routes> {
-        self.0.routes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.routes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(super) fn at(&self, node: &Address) -> Target {
-        self.0.seed.at(node.clone())
+        self.shared.seed.at(node.clone())
     }
 
     /// The longest request that the nodes take, in bytes.
     pub fn request_bytes_max(&self) -> usize {
-        self.0.request_bytes_max
+        self.shared.request_bytes_max
     }
 }
 
@@ -267,7 +268,7 @@ impl<'a> Retry<'a> {
 
     /// Waits and reads the slot map again. Fails with `fault` if the operation has been failing for too long.
     pub(super) async fn pause(&mut self, fault: &str) -> Result<()> {
-        let patience = self.destination.0.patience;
+        let patience = self.destination.patience;
         if self.failing_since.get_or_insert_with(Instant::now).elapsed() >= patience {
             bail!("the target has been unavailable for {} s: {fault}", patience.as_secs());
         }

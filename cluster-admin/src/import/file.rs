@@ -1,0 +1,125 @@
+//! `--rdb FILE`.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail, ensure};
+use carousel_store::rdb::file::{FileReader, Record};
+use crc_fast::{CrcAlgorithm, Digest};
+
+use super::shared::Import;
+use super::snapshot::{Progress, Snapshot};
+use crate::human;
+
+const READ_BYTES: usize = 256 * 1024;
+
+/// `redis-cli --rdb -` leaves the end mark of a diskless transfer after the dump.
+const MARK_BYTES: usize = 40;
+
+pub(super) type Reader = FileReader<BufReader<File>>;
+
+#[derive(Clone)]
+pub(super) struct DumpFile {
+    path: PathBuf,
+    /// `None` for a pipe, which can be read only once.
+    pub(super) bytes: Option<u64>,
+}
+
+impl DumpFile {
+    pub(super) fn new(path: &Path, must_verify: bool) -> Result<Self> {
+        let path = if path == Path::new("-") { "/dev/stdin".into() } else { path.to_owned() };
+        let metadata = std::fs::metadata(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        ensure!(!metadata.is_dir(), "{} is a directory. Name the dump file in it", path.display());
+        ensure!(
+            metadata.is_file() || !must_verify,
+            "verifying needs a regular file, and {} is not one",
+            path.display()
+        );
+        Ok(Self { path, bytes: metadata.is_file().then_some(metadata.len()) })
+    }
+
+    pub(super) fn name(&self) -> String {
+        self.path.display().to_string()
+    }
+
+    /// Opens the file and reads its header. This blocks.
+    pub(super) fn open(&self) -> Result<Reader> {
+        Ok(FileReader::new(BufReader::with_capacity(READ_BYTES, File::open(&self.path)?))?)
+    }
+
+    pub(super) async fn import(&self, import: &Import) -> Result<()> {
+        let Import { destination, view, .. } = import;
+        let (file, is_thorough) = (self.clone(), !import.was_empty);
+        let checked = on_thread(move || Ok((file.check(is_thorough)?, file.open()?)));
+        let checked = view.during(checked, || (None, format!("checking {}", self.name()))).await;
+        let (database_max, mut reader) = checked.with_context(|| self.name())?;
+        import.prepare(database_max).await?;
+
+        let progress = Arc::new(Progress::default());
+        progress.restart(self.bytes.unwrap_or(0));
+        let (snapshot, name) = (Snapshot { progress: progress.clone(), ..Snapshot::default() }, self.name());
+        let load = destination.load(move |sink| {
+            let copied = snapshot.copy(&mut reader, sink);
+            copied.and_then(|_| check_end(reader)).context(name)
+        });
+        let state = || {
+            (progress.fraction(), format!("{} written", human::plural(destination.tally().written, "key")))
+        };
+        view.during(load, state).await
+    }
+
+    /// Finds damage before anything is written. Returns the highest database if it has read every record, and 0 otherwise.
+    fn check(&self, is_thorough: bool) -> Result<u64> {
+        let Some(bytes) = self.bytes else { return Ok(0) };
+        if !is_thorough && self.has_right_checksum(bytes)? {
+            return Ok(0);
+        }
+        let (mut reader, mut database_max) = (self.open()?, 0);
+        while let Some(record) = reader.next_record()? {
+            if let Record::Key(entry) = record {
+                database_max = database_max.max(entry.database);
+            }
+        }
+        check_end(reader).map(|()| database_max)
+    }
+
+    fn has_right_checksum(&self, bytes: u64) -> Result<bool> {
+        let Some(summed) = bytes.checked_sub(8) else { return Ok(false) };
+        let (file, mut stored) = (File::open(&self.path)?, [0; 8]);
+        file.read_exact_at(&mut stored, summed)?;
+        if stored == [0; 8] {
+            return Ok(false);
+        }
+        let mut input = BufReader::with_capacity(READ_BYTES, file.take(summed));
+        let mut sum = Digest::new(CrcAlgorithm::Crc64Redis);
+        while let chunk @ [_, ..] = input.fill_buf()? {
+            sum.update(chunk);
+            let read = chunk.len();
+            input.consume(read);
+        }
+        Ok(sum.finalize() == u64::from_le_bytes(stored))
+    }
+}
+
+/// Fails if anything follows the dump.
+pub(super) fn check_end(reader: Reader) -> Result<()> {
+    let (offset, mut rest) = (reader.offset(), Vec::new());
+    reader.into_inner().take(MARK_BYTES as u64 + 1).read_to_end(&mut rest)?;
+    if rest.is_empty() || (rest.len() == MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit)) {
+        return Ok(());
+    }
+    bail!(
+        "at offset {offset}: more data follows the end of the dump. If this is an append-only file, load it in Redis, \
+         and import from there"
+    )
+}
+
+/// Runs blocking work on a thread that does not keep the process from ending.
+async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let (done, result) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || drop(done.send(work())));
+    result.await.context("the reading thread failed")?
+}

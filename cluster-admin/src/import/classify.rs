@@ -126,7 +126,7 @@ fn write<'a>(spec: &CommandSpec, database: u64, args: &[&'a [u8]]) -> Option<Wri
         | Id::ZInterStore
         | Id::ZDiffStore => 0..1,
         Id::ZRangeStore | Id::GeoSearchStore | Id::BitOp | Id::PfMerge => 0..1,
-        Id::Copy => 1..2,
+        Id::Copy | Id::Sort | Id::GeoRadius | Id::GeoRadiusByMember => keys.len() - 1..keys.len(),
         _ => 0..keys.len(),
     };
     let options = match spec.id {

@@ -112,7 +112,7 @@ async fn interruption(import: &Import) -> anyhow::Error {
             _ = terminate.recv() => {}
         }
         if !import.can_finish.get() || import.finish_at.get().is_some() {
-            return anyhow!("interrupted");
+            return anyhow!("interrupted, possibly with further writes in flight");
         }
         import.finish_at.set(Some(Instant::now()));
         import.view.event("finishing: applying the source's last writes. Interrupt again to stop at once");

@@ -342,7 +342,11 @@ def test_a_snapshot_that_breaks_off_is_an_error_with_its_offset(origin, target):
 
 
 @pytest.mark.parametrize(
-    "settings", [["--rename-command", "PSYNC", ""], pytest.param(["--user", "default", "on", "nopass", "~*", "+@all", "-psync"], marks=long)]
+    "settings",
+    [
+        ["--rename-command", "PSYNC", ""],
+        pytest.param(["--user", "default", "on", "nopass", "~*", "+@all", "-psync"], marks=long),
+    ],
 )
 def test_without_psync_it_scans_and_says_what_that_loses(place, target, settings):
     origin = source(place, "redis 7", *settings).start()

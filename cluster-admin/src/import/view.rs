@@ -21,7 +21,10 @@ pub(super) struct View {
 impl View {
     pub(super) fn new(format: Format) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| ProgressBar::new(BAR_STEPS));
-        Self { format, bar, next_line: Cell::new(Instant::now() + LINE_PAUSE) }
+        let view = Self { format, bar, next_line: Cell::new(Instant::now() + LINE_PAUSE) };
+        // Replaces the bar's default style.
+        view.show(None, String::new());
+        view
     }
 
     /// The present state. `fraction` is from 0 to 1, if the total is known.

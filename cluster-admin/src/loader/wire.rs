@@ -141,15 +141,16 @@ impl Input {
         let parsed = parsed.context("the server does not speak the Redis protocol")?;
         Ok(parsed.map(|(reply, consumed)| {
             self.start += consumed;
+            if consumed > BUFFER_KEPT_BYTES_MAX {
+                self.bytes = self.bytes[std::mem::take(&mut self.start)..].to_vec();
+            }
             reply
         }))
     }
 
     async fn fill(&mut self) -> Result<()> {
         self.bytes.drain(..std::mem::take(&mut self.start));
-        if self.bytes.is_empty() && self.bytes.capacity() > BUFFER_KEPT_BYTES_MAX {
-            self.bytes = Vec::new();
-        }
+
         self.bytes.reserve(READ_BYTES);
         match timeout(SILENCE_MAX, self.reader.read_buf(&mut self.bytes)).await {
             Ok(Ok(0)) => bail!("the server closed the connection"),

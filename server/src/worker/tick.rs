@@ -18,6 +18,9 @@ use super::journal::Journal;
 use crate::metrics::{ShardMetrics, event};
 use crate::{Now, limits};
 
+/// A shard that has been idle for this many periods of [`limits::KEYS_COUNTED_EVERY`] counts its keys once in as many.
+const IDLE_COUNT_PERIODS: u64 = 5;
+
 impl ShardHandle {
     /// Publishes the state machine's counters.
     pub(crate) fn publish_metrics(&self) {
@@ -29,6 +32,7 @@ impl ShardHandle {
     fn publish_key_counts(&self) {
         let core = self.core.borrow();
         let keys = core.key_counts();
+        self.metrics.copies_not_whole.set(core.copies_not_whole() as u64);
         self.metrics.keys.set(keys.held);
         self.metrics.keys_led.set(keys.led);
         self.metrics.set_databases(core.keys_by_database());
@@ -42,12 +46,28 @@ impl ShardHandle {
         }
     }
 
+    /// Figures that change whenever the key counts or the replicas' lag may have changed.
+    fn activity(&self) -> [u64; 6] {
+        let core = self.core.borrow();
+        [
+            core.changes(),
+            core.tables.used_bytes() as u64,
+            core.cluster().map_or(0, |state| state.version),
+            self.metrics.peer_in_bytes.get(),
+            self.metrics.peer_out_bytes.get(),
+            self.links_out.borrow().len() as u64,
+        ]
+    }
+
     fn publish_counters(&self) {
         let core = self.core.borrow();
         let counted = core.tables.counters();
         self.metrics.keyspace_hits.set(counted.hits);
         self.metrics.keyspace_misses.set(counted.misses);
-        self.metrics.copies_not_whole.set(core.copies_not_whole() as u64);
+        // This reads every slot, so only a shard that is catching up repeats it on every tick.
+        if self.metrics.copies_not_whole.get() > 0 {
+            self.metrics.copies_not_whole.set(core.copies_not_whole() as u64);
+        }
         self.metrics.plan_keys.set(core.counters.plan_keys_sent);
         self.metrics.plan_bytes.set(core.counters.plan_bytes_sent);
         self.metrics.used_bytes.set(core.tables.used_bytes() as u64);
@@ -223,6 +243,7 @@ async fn remove<R: Runtime>(
 /// Ticks until the shard stops.
 pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
     let mut keys_counted_ns = 0;
+    let (mut activity, mut idle_periods) = (handle.activity(), 0_u64);
     while handle.is_running.get() {
         R::sleep(limits::TICK).await;
         handle.set_wall_clock();
@@ -256,7 +277,11 @@ pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
                 core.tidy_memory();
                 core.adopt_hash_seed();
             }
-            handle.publish_key_counts();
+            let before = std::mem::replace(&mut activity, handle.activity());
+            idle_periods = if before == activity { idle_periods + 1 } else { 0 };
+            if idle_periods < IDLE_COUNT_PERIODS || idle_periods.is_multiple_of(IDLE_COUNT_PERIODS) {
+                handle.publish_key_counts();
+            }
         }
         handle.publish_counters();
         handle.wake_waiting();

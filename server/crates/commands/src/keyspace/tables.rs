@@ -322,8 +322,9 @@ impl Tables {
             self.table_bytes += table.used_bytes();
             *self.made_table(slot, database).0 = table;
         }
-        // Whatever they are: the next look will tell.
+        // Expiry reviews only the slots that it leads, and would pass over the others on every tick.
         self.volatile.insert(self.slots.index_of(slot));
+        self.review_volatile(slot);
         old
     }
 

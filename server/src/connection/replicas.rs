@@ -75,7 +75,12 @@ async fn count_replicas(
     let slots = Arc::new(slots);
     let marking = (0..handle.shard_count).map(ShardId).map(|shard| {
         let slots = slots.clone();
-        handle.on_shard(shard, move |handle| (shard, Arc::new(slots.marks_on(&handle.core.borrow()))))
+        handle.on_shard(shard, move |handle| {
+            let marks = slots.marks_on(&handle.core.borrow());
+            // The marked records may have been deferred.
+            handle.end_batch();
+            (shard, Arc::new(marks))
+        })
     });
     let marks: Vec<_> =
         join_all(marking).await.into_iter().flatten().filter(|(_, marks)| !marks.is_empty()).collect();

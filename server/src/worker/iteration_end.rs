@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use carousel_cluster::controller::{Event, SealReply};
 use carousel_protocol::{Epoch, ShardId, SlotId};
@@ -22,11 +23,16 @@ use crate::settings::AppendFsync;
 /// While a link has this much queued, replica lag is checked in every iteration instead of every tick.
 const LAG_CHECKED_BYTES: usize = 256 * 1024;
 
+/// The longest that a frame is deferred; see [`carousel_shard::Shard::release_deferred`].
+const DEFERRAL_MAX: Duration = Duration::from_millis(2);
+
 /// What waits for an iteration to end or to become durable.
 #[derive(Default)]
 pub(super) struct IterationEnd {
     /// Set when the iteration has output.
     pub(super) asked: LocalNotify,
+    /// Set when frames for replicas have been deferred.
+    has_deferred_frames: LocalNotify,
     /// Iterations that wait for `fdatasync`, each with the messages to send afterwards.
     unsynced: RefCell<VecDeque<Unsynced>>,
     /// Replies to this iteration's seals.
@@ -217,6 +223,9 @@ impl ShardHandle {
                 out.send(bytes);
             }
         }
+        if self.core.borrow().has_deferred() {
+            self.iteration_end.has_deferred_frames.set();
+        }
     }
 
     fn tell_controller(&self, event: Event) {
@@ -343,5 +352,15 @@ pub(super) async fn flush_loop<R: Runtime>(handle: Rc<ShardHandle>) {
             handle.touch();
             R::yield_now().await;
         }
+    }
+}
+
+/// Sends deferred frames when they have waited long enough.
+pub(super) async fn release_loop<R: Runtime>(handle: Rc<ShardHandle>) {
+    loop {
+        handle.iteration_end.has_deferred_frames.wait().await;
+        R::sleep(DEFERRAL_MAX).await;
+        handle.core.borrow_mut().release_deferred();
+        handle.end_batch();
     }
 }

@@ -202,6 +202,7 @@ pub(crate) fn start<R: Runtime>(context: ShardContext) -> (Rc<ShardHandle>, Mail
         turns::at_end(move || worker.upgrade().into_iter().for_each(|handle| handle.core.let_go()));
     }
     handle.spawn_freezable(iteration_end::flush_loop::<R>(handle.clone()));
+    handle.spawn_freezable(iteration_end::release_loop::<R>(handle.clone()));
     handle.spawn_freezable(tick::tick_loop::<R>(handle.clone()));
     R::spawn(tick::free_loop::<R>(handle.clone()));
     R::spawn(transactions::grant_loop::<R>(handle.clone()));

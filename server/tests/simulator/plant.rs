@@ -50,7 +50,7 @@ impl Plant {
                     turn_bytes: 1,
                     window_bytes: 1,
                     changes_active: 4,
-                    log_removals_bytes: 0,
+                    ..scenario.limits
                 };
                 &[(Plan, 20), (Kill, 4), (ResetLink, 5), (AddNode, 2)]
             }

@@ -198,6 +198,7 @@ impl Scenario {
             turn_bytes: rng.pick(&[100, 1_000, 100_000]),
             window_bytes: rng.pick(&[1, 500, 5_000, 100_000]),
             changes_active: rng.between(1, 8) as usize,
+            busy_records: usize::MAX,
             log_removals_bytes: 0,
         }
     }

@@ -55,6 +55,7 @@ pub use turn::{ReadyChange, TurnOutput};
 
 use crate::limits::ShardLimits;
 use crate::replication::Frames;
+use crate::replication::batching::{Batching, LinkBatching};
 use crate::replication::recent::RecentRecords;
 use crate::slot::{LinkId, PeerIndex, Serve, Slot};
 use crate::transfer::pacing::Pacing;
@@ -175,6 +176,7 @@ pub struct Shard {
     /// Changes begun and not ended.
     pub(crate) changes_active: usize,
     pub(crate) pacing: Pacing,
+    pub(crate) batching: Batching,
     pub(crate) flushes: crate::replication::flush::FlushHolds,
     pub(crate) expire_cycle: ExpireCycle,
     pub(crate) memory: MemoryRules,
@@ -226,6 +228,7 @@ pub struct Counters {
 pub(crate) struct Peer {
     pub(crate) up: bool,
     pub(crate) out: Vec<u8>,
+    pub(crate) batching: LinkBatching,
     pub(crate) frames: Frames,
     /// Acknowledged frames sent on this link.
     pub(crate) sent: u64,
@@ -320,6 +323,7 @@ impl Shard {
             changes_queued: VecDeque::new(),
             changes_active: 0,
             pacing: Pacing::default(),
+            batching: Batching::default(),
             flushes: Default::default(),
             expire_cycle: ExpireCycle::new(),
             memory: MemoryRules::default(),
@@ -412,6 +416,7 @@ impl Shard {
         self.peers.push(Peer {
             up: false,
             out: Vec::new(),
+            batching: LinkBatching::default(),
             frames: Frames::default(),
             sent: 0,
             in_flight: VecDeque::new(),

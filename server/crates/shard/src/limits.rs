@@ -51,6 +51,9 @@ pub const TRANSFER_WINDOW_BYTES: usize = 4 * 1024 * 1024;
 /// Slots of a shard whose set is being changed at a time.
 pub const CHANGES_ACTIVE_MAX: usize = 512;
 
+/// A shard that makes this many records between two ticks batches the frames that no reply waits for.
+pub const BUSY_RECORDS: usize = 64;
+
 /// Bytes of the longest frame between shards: one record, which may carry the longest key and value.
 pub const PEER_FRAME_BYTES_MAX: usize = 7 << 29;
 
@@ -82,6 +85,8 @@ pub struct ShardLimits {
     pub window_bytes: usize,
     /// See [`CHANGES_ACTIVE_MAX`].
     pub changes_active: usize,
+    /// See [`BUSY_RECORDS`].
+    pub busy_records: usize,
     /// See [`LOG_REMOVALS_BYTES`].
     pub log_removals_bytes: usize,
 }
@@ -95,6 +100,7 @@ impl Default for ShardLimits {
             turn_bytes: TRANSFER_TURN_BYTES,
             window_bytes: TRANSFER_WINDOW_BYTES,
             changes_active: CHANGES_ACTIVE_MAX,
+            busy_records: BUSY_RECORDS,
             log_removals_bytes: LOG_REMOVALS_BYTES,
         }
     }

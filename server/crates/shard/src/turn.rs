@@ -116,7 +116,7 @@ impl Shard {
             || turn.more
             || turn.news
             || self.effects.has_changes()
-            || self.peers.iter().any(|peer| !peer.out.is_empty())
+            || (0..self.peers.len()).any(|peer| self.is_urgent(peer))
             || self.links.values().any(|link| !link.out.is_empty() || link.acked < link.received)
     }
 
@@ -155,17 +155,24 @@ impl Shard {
         if kind == RecordKind::Effects {
             self.follow_checkpoint(index, payload);
         }
-        let Some(lead) = self.slots[index].lead_mut() else { return };
+        let Some(lead) = self.slots[index].lead() else { return };
+        let deferrable = if kind == RecordKind::Effects { self.deferrable_followers(lead) } else { 0 };
+        self.batching.count_record();
+        let lead = self.slots[index].lead_mut().expect("seen above");
         self.turn.tails.push((index, seq, start..end));
         if kind == RecordKind::Effects {
             lead.effect_seq = seq;
         }
         let mut parts = Vec::new();
-        for follower in &mut lead.followers {
+        for (position, follower) in lead.followers.iter_mut().enumerate() {
             match &mut follower.state {
                 FollowerState::InStep => {
                     let peer = &mut self.peers[follower.peer];
+                    let before = peer.out.len();
                     encode_record(&mut peer.out, &self.turn.log[start..end]);
+                    if deferrable >> position & 1 == 1 {
+                        peer.batching.deferred_bytes += peer.out.len() - before;
+                    }
                     peer.sent += 1;
                     peer.in_flight.push_back(InFlight {
                         count: peer.sent,
@@ -207,6 +214,10 @@ impl Shard {
         // A slice keeps all of the buffer, where the records of others are too, and only the slices are counted.
         let tail_bytes: usize = tails.iter().map(|(_, _, place)| place.len()).sum();
         let copies = tail_bytes < buffer_bytes / TAIL_COPIED_BELOW;
+        if in_cluster && !copies {
+            // The tails keep this buffer, so it is not recycled.
+            self.turn.log = self.batching.next_buffer(log.len());
+        }
         for (index, seq, place) in tails.drain(..) {
             if in_cluster && self.slots[index].lead().is_some() {
                 let record = if copies { Bytes::copy_from_slice(&log[place]) } else { log.slice(place) };
@@ -273,11 +284,17 @@ impl Shard {
     pub fn take_sends(&mut self) -> Vec<(PeerIndex, Vec<u8>)> {
         self.tell_commits();
         self.tell_growth();
-        let peers = self.peers.iter_mut().enumerate();
-        peers
-            .filter(|(_, peer)| !peer.out.is_empty())
-            .map(|(i, peer)| (i, std::mem::take(&mut peer.out)))
-            .collect()
+        self.end_race();
+        let mut sends = Vec::new();
+        for peer in 0..self.peers.len() {
+            if self.is_urgent(peer) {
+                let link = &mut self.peers[peer];
+                link.batching.deferred_bytes = 0;
+                let next = self.batching.next_buffer(link.out.len());
+                sends.push((peer, std::mem::replace(&mut link.out, next)));
+            }
+        }
+        sends
     }
 
     /// The log holds everything of the turns up to `turn` as firmly as `appendfsync` says.
@@ -320,7 +337,8 @@ impl Shard {
     }
 
     fn tell_commits(&mut self) {
-        for index in std::mem::take(&mut self.turn.commits) {
+        let mut commits = std::mem::take(&mut self.turn.commits);
+        for index in commits.drain(..) {
             let slot = self.slot_at(index);
             let seq = self.slots[index].commit;
             let Some(lead) = self.slots[index].lead() else { continue };
@@ -329,9 +347,13 @@ impl Shard {
             }
             let epoch = lead.epoch;
             for follower in lead.followers.iter().filter(|f| f.state == FollowerState::InStep) {
-                ToReplica::Commit { slot, epoch, seq }.encode(&mut self.peers[follower.peer].out);
+                let peer = &mut self.peers[follower.peer];
+                let before = peer.out.len();
+                ToReplica::Commit { slot, epoch, seq }.encode(&mut peer.out);
+                peer.batching.deferred_bytes += peer.out.len() - before;
             }
         }
+        self.turn.commits = commits;
     }
 }
 

@@ -229,6 +229,18 @@ pub fn decode_record(input: &[u8]) -> Result<Option<DecodedRecord<'_>>, RecordEr
     Ok(Some((header, &record[RECORD_HEADER_BYTES..], bytes)))
 }
 
+/// The slot that a record names, without any check of the record.
+#[inline]
+pub fn peek_slot(record: &[u8]) -> Option<SlotId> {
+    record.first_chunk::<12>().and_then(|header| SlotId::new(u16::from_le_bytes([header[10], header[11]])))
+}
+
+/// The effects of a record that [`decode_record`] has accepted before. `None` for other kinds of records.
+#[inline]
+pub fn effects_of_checked(record: &[u8]) -> Option<&[u8]> {
+    (record[9] == RecordKind::Effects as u8).then(|| &record[RECORD_HEADER_BYTES..])
+}
+
 /// Kind, slot and offset of each of the records, whole ones, that this process has just made.
 #[inline]
 pub(super) fn peek_records(records: &[u8]) -> impl Iterator<Item = (RecordKind, u16, usize)> {

@@ -1,12 +1,14 @@
 //! How a slot's copies stay alike: the streams from a primary to its replicas, what a replica accepts,
 //! and reads at replicas. `docs/replication.md` tells the protocol; `shard` drives it.
 
+pub(crate) mod batching;
 pub(crate) mod confirm;
 pub mod digest;
 pub mod flush;
 mod hash_seed;
 #[cfg(test)]
 mod pair_tests;
+mod prefetching;
 pub mod primary;
 pub mod progress;
 pub(crate) mod recent;

@@ -4,6 +4,8 @@ use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::Now;
 use carousel_protocol::{Epoch, Incarnation, NodeId, Position, Seq, SlotId};
 
+use super::batching::LinkBatching;
+use super::prefetching::GROUP_FRAMES;
 use super::{Frames, ToPrimary, ToReplica, quorum};
 use crate::message::encode_record;
 use crate::slot::{Change, FollowerState, Lead, PeerIndex, Serve};
@@ -29,6 +31,7 @@ impl Shard {
         let link = &mut self.peers[peer];
         link.up = false;
         link.out.clear();
+        link.batching = LinkBatching::default();
         link.frames = Frames::default();
         link.sent = 0;
         link.in_flight.clear();
@@ -177,7 +180,12 @@ impl Shard {
 
     fn follower_acked(&mut self, peer: PeerIndex, count: u64) {
         self.turn.news |= self.acks_watched_ticks.get() > 0;
+        let mut handled = 0_usize;
         while self.peers[peer].in_flight.front().is_some_and(|sent| sent.count <= count) {
+            if handled.is_multiple_of(GROUP_FRAMES) {
+                self.prefetch_acked(peer, count);
+            }
+            handled += 1;
             let sent = self.peers[peer].in_flight.pop_front().expect("has a front");
             self.peers[peer].transfer_bytes -= sent.transfer_bytes;
             let Some(seq) = sent.seq else {
@@ -190,7 +198,14 @@ impl Shard {
             // An ack of an earlier attachment says nothing about this one's records.
             if follower.attach == sent.attach && follower.state == FollowerState::InStep {
                 follower.acked = follower.acked.max(seq);
-                self.recompute_commit(index);
+                let commit = self.slots[index].commit;
+                // An ack of committed records, usually the third copy's, cannot advance the commit position.
+                if seq > commit {
+                    self.recompute_commit(index);
+                }
+                if self.slots[index].commit > commit {
+                    self.prefer_link(peer);
+                }
                 self.advance_change(index);
             }
         }

@@ -54,6 +54,7 @@ impl Shard {
     /// Marks the present end of the slots led here, or only of those that were `written`. A written slot that has got
     /// another primary since is marked where it ended here.
     pub fn mark_writes(&self, written: Option<&dyn Fn(SlotId) -> bool>) -> Vec<WriteMark> {
+        self.watch_acks();
         let mark = |slot: SlotId| {
             let state = self.slot(slot);
             let copy = state.replication.as_ref()?;
@@ -122,13 +123,14 @@ impl Shard {
         lags
     }
 
-    /// Makes the next acknowledgements wake waiting requests, even if they commit nothing.
+    /// Makes the next acknowledgements wake waiting requests, even if they commit nothing, and suspends batching.
     pub(crate) fn watch_acks(&self) {
         self.acks_watched_ticks.set(2);
     }
 
     /// Periodic work of replication; to be called every few dozen milliseconds.
     pub fn tick_replication(&mut self, now: Now) {
+        self.tick_batching();
         let Some(state) = self.cluster().filter(|_| self.active()).cloned() else { return };
         self.check_lease(now);
         self.tick_pacing(now);

@@ -8,8 +8,9 @@ use carousel_cluster::controller::SlotReport;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::EffectIter;
 use carousel_protocol::{Epoch, NodeId, Position, Seq, SlotId};
-use carousel_wal::record::{RecordHeader, RecordKind, decode_record};
+use carousel_wal::record::{RecordHeader, RecordKind, decode_record, effects_of_checked};
 
+use super::prefetching::GROUP_FRAMES;
 use super::{EpochHistory, Frames, ToPrimary, ToReplica};
 use crate::limits::TRANSFER_PART_BYTES_MAX;
 use crate::message::MessageError;
@@ -54,16 +55,25 @@ impl Shard {
     pub fn from_primary(&mut self, link: LinkId, bytes: Bytes) -> Result<(), MessageError> {
         let Some(inbound) = self.links.get_mut(&link) else { return Ok(()) };
         inbound.frames.push(bytes);
+        let (mut group, mut keys) = (Vec::with_capacity(GROUP_FRAMES), Vec::new());
         loop {
             let inbound = self.links.get_mut(&link).expect("links end only by inbound_down");
-            let Some(message) = inbound.frames.next_to_replica()? else {
+            while group.len() < GROUP_FRAMES
+                && let Some(message) = inbound.frames.next_to_replica()?
+            {
+                group.push(message);
+            }
+            if group.is_empty() {
                 self.keep_memory_posted();
                 return Ok(());
-            };
-            if message.acknowledged() {
-                inbound.received += 1;
             }
-            self.handle_to_replica(link, message)?;
+            self.prefetch_frames(&group, &mut keys);
+            let mut received = 0;
+            for message in group.drain(..) {
+                received += u64::from(message.acknowledged());
+                self.handle_to_replica(link, message)?;
+            }
+            self.links.get_mut(&link).expect("links end only by inbound_down").received += received;
         }
     }
 
@@ -77,7 +87,7 @@ impl Shard {
                 if total != record.len() || !well_formed(header.kind, payload) {
                     return Err(MessageError::Malformed(2));
                 }
-                self.record_arrived(link, header, record.clone());
+                self.record_arrived(link, header, record);
             }
             ToReplica::Commit { slot, epoch, seq } => {
                 if let Some(index) = self.attached_index(link, slot)
@@ -249,10 +259,12 @@ impl Shard {
         if begins {
             replication.history.begin(header.epoch, header.seq);
         }
-        replication.pending.push_back((header.seq, record.clone()));
-        self.slots[index].last_seq = header.seq;
-        self.turn.log.extend_from_slice(&record);
+        if self.options.log {
+            self.turn.log.extend_from_slice(&record);
+        }
         self.recent.push(&record, self.options.limits.tail_bytes);
+        replication.pending.push_back((header.seq, record));
+        self.slots[index].last_seq = header.seq;
     }
 
     /// Applies what is pending up to `seq`.
@@ -261,8 +273,7 @@ impl Shard {
         while let Some((next, record)) =
             self.slots[index].replication_mut().pending.pop_front_if(|p| p.0 <= seq)
         {
-            let (header, payload, _) = decode_record(&record).ok().flatten().expect("checked on arrival");
-            if header.kind == RecordKind::Effects {
+            if let Some(payload) = effects_of_checked(&record) {
                 self.apply_effects(slot, payload);
             }
             self.slots[index].commit = next;

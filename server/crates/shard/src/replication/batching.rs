@@ -1,0 +1,258 @@
+//! Under load, frames that no reply waits for are sent in batches.
+//!
+//! A send and a wake-up cost more than the write that they carry. Two kinds of frames can wait: commit positions, and
+//! records for the replicas beyond those that the write quorum needs. They stay in the link's buffer, in order, until an
+//! urgent frame follows, the buffer is large, or the driver calls [`Shard::release_deferred`]. To the protocol this is a
+//! slower network.
+//!
+//! The quorum's records go to the replicas whose acks have most recently committed a record. After each tick, one iteration
+//! sends to all replicas at once, so that a faster one can take over.
+
+use crate::Shard;
+use crate::slot::{Change, Lead, PeerIndex};
+
+/// Deferred frames of a link are sent once they have this many bytes.
+const DEFERRED_BYTES_MAX: usize = 64 * 1024;
+
+/// The shard's state.
+#[derive(Default)]
+pub(crate) struct Batching {
+    /// Records made since the last tick.
+    records: usize,
+    /// Enough records were made between the last two ticks.
+    is_busy: bool,
+    /// The next records go to all replicas at once.
+    is_racing: bool,
+    /// The highest rank of any link.
+    top_rank: u64,
+}
+
+/// A link's state.
+#[derive(Default)]
+pub(crate) struct LinkBatching {
+    /// How many of the buffered bytes may wait. All others are urgent.
+    pub(crate) deferred_bytes: usize,
+    /// Higher for a link whose ack has more recently committed a record.
+    rank: u64,
+}
+
+impl Batching {
+    pub(crate) fn count_record(&mut self) {
+        self.records += 1;
+    }
+
+    /// The buffer that follows one of `len` bytes. Under load it has room for as many, so that it need not grow in steps.
+    pub(crate) fn next_buffer(&self, len: usize) -> Vec<u8> {
+        Vec::with_capacity(if self.is_busy { (len + len / 4).min(DEFERRED_BYTES_MAX) } else { 0 })
+    }
+}
+
+impl Shard {
+    /// Whether frames wait for [`Self::release_deferred`]. The driver should call that within a few milliseconds.
+    pub fn has_deferred(&self) -> bool {
+        self.peers.iter().any(|peer| peer.batching.deferred_bytes > 0)
+    }
+
+    /// Lets the deferred frames go with the next output.
+    pub fn release_deferred(&mut self) {
+        self.peers.iter_mut().for_each(|peer| peer.batching.deferred_bytes = 0);
+    }
+
+    pub(crate) fn tick_batching(&mut self) {
+        self.release_deferred();
+        self.batching.is_busy =
+            std::mem::take(&mut self.batching.records) >= self.options.limits.busy_records;
+        self.batching.is_racing = true;
+        if !self.batching.is_busy {
+            self.peers.iter_mut().for_each(|peer| peer.out.shrink_to_fit());
+        }
+    }
+
+    /// Whether a link's buffer must be sent now. Nothing waits while a client asks for more copies than the quorum.
+    pub(crate) fn is_urgent(&self, peer: PeerIndex) -> bool {
+        let link = &self.peers[peer];
+        let may_wait = self.batching.is_busy && self.acks_watched_ticks.get() == 0;
+        let waiting_max = if may_wait { link.batching.deferred_bytes.min(DEFERRED_BYTES_MAX) } else { 0 };
+        link.out.len() > waiting_max
+    }
+
+    /// The followers of a slot whose next record may wait, as bits by their position.
+    pub(crate) fn deferrable_followers(&self, lead: &Lead) -> u64 {
+        if !self.batching.is_busy || self.batching.is_racing || !matches!(lead.change, Change::None) {
+            return 0;
+        }
+        // At W = 1 no ack is needed, but a write that has left the node survives the death of its process.
+        let needed = self.write_quorum_of(lead.set.len()).max(2) - 1;
+        let order = |peer: PeerIndex| (self.peers[peer].batching.rank, peer);
+        let mut deferrable = 0;
+        for (position, follower) in lead.followers.iter().enumerate() {
+            let better = lead.in_step().filter(|other| order(other.peer) > order(follower.peer)).count();
+            deferrable |= u64::from(better >= needed) << position;
+        }
+        deferrable
+    }
+
+    /// Ends the race after a tick, once an iteration's records have gone to all replicas.
+    pub(crate) fn end_race(&mut self) {
+        self.batching.is_racing &= self.batching.records == 0;
+    }
+
+    /// An ack on this link has committed a record.
+    pub(crate) fn prefer_link(&mut self, peer: PeerIndex) {
+        self.batching.top_rank += 1;
+        self.peers[peer].batching.rank = self.batching.top_rank;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use carousel_cluster::config::{ClusterState, ConfigCommand, MemberSpec, apply};
+    use carousel_protocol::{Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRun};
+
+    use super::*;
+    use crate::limits::BUSY_RECORDS;
+    use crate::slot::LinkId;
+    use crate::testing::{NOW, one_of_shards, run};
+
+    const NODES: [NodeId; 3] = [NodeId([1; 20]), NodeId([2; 20]), NodeId([3; 20])];
+    const SHARDS: u16 = 64;
+    const LINK: LinkId = LinkId(1);
+    const SLOT: SlotId = SlotId::new(0).unwrap();
+
+    /// A busy primary and its two replicas.
+    struct Trio {
+        primary: Shard,
+        replicas: [Shard; 2],
+        /// Bytes that the primary has sent, and that have not arrived.
+        sent: [Vec<u8>; 2],
+    }
+
+    impl Trio {
+        fn new(write_quorum: u8) -> Self {
+            let member = |n: usize| MemberSpec {
+                id: NODES[n],
+                host: "127.0.0.1".into(),
+                port: 7000 + n as u16,
+                peer_port: 17000 + n as u16,
+                shards: SHARDS,
+                weight: 1,
+                zone: String::new(),
+                process: 1,
+            };
+            let last = SlotId::new(SlotId::COUNT - 1).unwrap();
+            let all =
+                SlotRun { first: SLOT, last, replicas: NODES.into(), epoch: Epoch(0), recovering: false };
+            let (mut state, members) = (ClusterState::default(), (0..3).map(member).collect());
+            let cluster_id = NodeId([9; 20]);
+            apply(
+                &mut state,
+                &ConfigCommand::Create { cluster_id, members, slots: vec![all], replicas: 3, write_quorum },
+            );
+            let [primary, first, second] = NODES.map(|node| {
+                let mut shard = one_of_shards(node, ShardId(0), SHARDS);
+                shard.apply_map(Arc::new(state.clone()), Some(Incarnation(1)));
+                shard.grant_lease(1, u64::MAX);
+                shard
+            });
+            let mut trio = Self { primary, replicas: [first, second], sent: Default::default() };
+            for peer in 0..2 {
+                assert!(trio.replicas[peer].inbound_up(LINK, NODES[0]));
+                trio.primary.link_up(peer);
+            }
+            trio.settle();
+            (0..BUSY_RECORDS).for_each(|_| _ = trio.write());
+            trio.settle();
+            trio.primary.tick_replication(NOW);
+            trio
+        }
+
+        /// Ends the primary's iteration. Returns the replicas to which it has sent something.
+        fn send(&mut self) -> Vec<PeerIndex> {
+            let output = self.primary.end_turn();
+            self.primary.durable(output.turn);
+            output.to_replicas.iter().for_each(|(peer, bytes)| self.sent[*peer].extend(bytes));
+            output.to_replicas.iter().map(|(peer, _)| *peer).collect()
+        }
+
+        fn write(&mut self) -> Vec<PeerIndex> {
+            assert_eq!(run(&mut self.primary, "SET {06S} v"), "+OK|");
+            self.send()
+        }
+
+        fn answer(&mut self, peer: PeerIndex) {
+            self.replicas[peer].from_primary(LINK, std::mem::take(&mut self.sent[peer]).into()).unwrap();
+            for (_, bytes) in self.replicas[peer].end_turn().to_primaries {
+                self.primary.from_replica(NOW, peer, bytes.into()).unwrap();
+            }
+        }
+
+        fn settle(&mut self) {
+            for _ in 0..5 {
+                self.send();
+                (0..2).for_each(|peer| self.answer(peer));
+            }
+        }
+
+        fn is_committed(&self) -> bool {
+            self.primary.slot(SLOT).commit == self.primary.slot(SLOT).last_seq
+        }
+    }
+
+    #[test]
+    fn a_write_costs_one_send_to_the_faster_replica_and_the_other_catches_up() {
+        for faster in 0..2 {
+            let mut trio = Trio::new(2);
+            assert_eq!(trio.write(), [0, 1], "the race after a tick");
+            trio.answer(faster);
+            trio.answer(1 - faster);
+            for _ in 0..10 {
+                assert_eq!(trio.write(), [faster]);
+                trio.answer(faster);
+                assert!(trio.is_committed() && trio.send().is_empty(), "the commit position waits");
+            }
+            assert!(trio.primary.has_deferred());
+            trio.primary.release_deferred();
+            assert!(trio.primary.has_output());
+            trio.settle();
+            let last_seq = trio.primary.slot(SLOT).last_seq;
+            assert!(trio.replicas.iter().all(|replica| replica.slot(SLOT).commit == last_seq));
+        }
+    }
+
+    #[test]
+    fn the_other_replica_takes_over_from_one_that_stalls() {
+        let mut trio = Trio::new(2);
+        trio.write();
+        trio.answer(0);
+        assert_eq!(trio.write(), [0]);
+        trio.primary.release_deferred();
+        trio.send();
+        trio.answer(1);
+        assert!(trio.is_committed());
+        assert_eq!(trio.write(), [1]);
+    }
+
+    #[test]
+    fn at_least_one_replica_and_the_whole_quorum_get_a_record_at_once() {
+        for (write_quorum, receivers) in [(1, 1), (2, 1), (3, 2)] {
+            let mut trio = Trio::new(write_quorum);
+            trio.write();
+            trio.settle();
+            assert_eq!(trio.write().len(), receivers, "W = {write_quorum}");
+        }
+    }
+
+    #[test]
+    fn nothing_waits_on_a_quiet_shard_or_while_a_client_waits_for_replicas() {
+        let mut trio = Trio::new(2);
+        trio.write();
+        assert_eq!(trio.write().len(), 1);
+        trio.primary.mark_writes(None);
+        assert_eq!(trio.send().len(), 1);
+        assert_eq!(trio.write(), [0, 1]);
+        (0..3).for_each(|_| trio.primary.tick_replication(NOW));
+        assert_eq!([trio.write(), trio.write()], [[0, 1]; 2]);
+    }
+}

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::{fmt, io};
 
+use carousel_protocol::text;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{AlertDescription as Alert, CertificateError, ClientConfig, Error};
@@ -140,8 +141,8 @@ impl TlsBuilder {
             return Ok(Arc::new(builder.with_no_client_auth()));
         };
         let chain = certificates(cert_path)?;
-        let key = PrivateKeyDer::from_pem_file(key_path)
-            .map_err(|error| unreadable(key_path, "unencrypted private key", &error))?;
+        let key = PrivateKeyDer::from_pem_slice(&read_pem(key_path)?)
+            .map_err(|_| missing(key_path, "unencrypted private key"))?;
         let (cert_path, key_path) = (cert_path.display(), key_path.display());
         builder.with_client_auth_cert(chain, key).map(Arc::new).map_err(|error| {
             TlsError(match error {
@@ -162,7 +163,13 @@ impl TlsBuilder {
             found.extend(certificates(path)?);
         }
         for dir in &self.ca_dirs {
-            let in_dir = rustls_native_certs::load_certs_from_paths(None, Some(dir)).certs;
+            // Files without certificates are skipped. Opening a pipe could block for ever.
+            let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+            let in_dir: Vec<_> = paths
+                .filter(|path| path.is_file())
+                .filter_map(|path| certificates(&path).ok())
+                .flatten()
+                .collect();
             if in_dir.is_empty() {
                 return Err(TlsError(format!(
                     "{} is not a directory with certificates in PEM format",
@@ -181,16 +188,19 @@ fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let read = CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>();
     read.and_then(|found| if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) })
-        .map_err(|error| unreadable(path, "certificate", &error))
+        .map_err(|_| missing(path, "certificate"))
 }
 
-fn unreadable(path: &Path, expected: &str, error: &pem::Error) -> TlsError {
-    TlsError(match error {
-        pem::Error::Io(error) => format!("cannot read {}: {error}", path.display()),
-        _ => format!("{} has no {expected} in PEM format", path.display()),
-    })
+fn read_pem(path: &Path) -> Result<Vec<u8>, TlsError> {
+    let shown = path.display();
+    let bytes = std::fs::read(path).map_err(|error| TlsError(format!("cannot read {shown}: {error}")))?;
+    text::normalize(&bytes).map_err(|error| TlsError(format!("{shown} {error}")))
+}
+
+fn missing(path: &Path, expected: &str) -> TlsError {
+    TlsError(format!("{} has no {expected} in PEM format", path.display()))
 }
 
 /// Describes an error of TLS. `None` for other errors.

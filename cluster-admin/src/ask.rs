@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use carousel_client::{Address, ClusterClient, ConnectOptions, Connection, Options, Reply};
+use carousel_protocol::text::odd_space_name;
 use serde::de::DeserializeOwned;
 
 /// The node that the user named, and what it takes to talk to it.
@@ -66,6 +67,13 @@ impl Target {
                     "give its password with --password or CAROUSEL_PASSWORD"
                 } else if text.contains("max number of clients") {
                     "raise its maxclients, or name another node with --node HOST:PORT"
+                } else if text.contains("unknown command") {
+                    // The reply quotes the password.
+                    bail!("cannot log in to {}: rename-command has renamed or disabled AUTH there", self.node)
+                } else if text.contains("WRONGPASS")
+                    && self.password.as_deref().is_some_and(has_invisible_part)
+                {
+                    "the password contains a carriage return, a byte order mark or a no-break space: check the file that it came from"
                 } else if text.contains("WRONGPASS") || text.contains("AUTH") {
                     "check --password or CAROUSEL_PASSWORD"
                 } else {
@@ -122,7 +130,10 @@ impl Target {
     fn read<T: DeserializeOwned>(&self, reply: Reply) -> Result<T> {
         match reply {
             Reply::Error(text) if text.to_lowercase().starts_with("err unknown command") => {
-                bail!("{} is not a Carousel node: it answers '{text}'", self.node)
+                bail!(
+                    "{} is not a Carousel node, or rename-command has disabled CAROUSEL there: it answers '{text}'",
+                    self.node
+                )
             }
             Reply::Error(text) if text.starts_with("ERR unknown subcommand") => {
                 bail!(
@@ -144,6 +155,10 @@ impl Target {
     }
 }
 
+fn has_invisible_part(password: &str) -> bool {
+    password.contains(|c| c == '\r' || odd_space_name(c).is_some())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -162,7 +177,7 @@ mod tests {
         assert_eq!(fault(Act::error("ERR a rebalance runs already")).await, "a rebalance runs already");
         assert_eq!(
             fault(Act::error("ERR unknown command 'CAROUSEL', with args beginning with:")).await,
-            "NODE is not a Carousel node: it answers 'ERR unknown command 'CAROUSEL', with args beginning with:'"
+            "NODE is not a Carousel node, or rename-command has disabled CAROUSEL there: it answers 'ERR unknown command 'CAROUSEL', with args beginning with:'"
         );
         assert!(
             fault(Act::bulk(b"{}")).await.starts_with("NODE answers in a way that this version does not")

@@ -18,7 +18,8 @@ const SET_TIMEOUT: Duration = Duration::from_secs(300);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Their values are shown only if they are asked for by name.
-const SECRETS: [&str; 4] = ["requirepass", "masterauth", "tls-key-file-pass", "tls-client-key-file-pass"];
+const SECRETS: [&str; 5] =
+    ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
 
 /// `config`.
 #[derive(Debug, Args)]
@@ -224,6 +225,11 @@ async fn config(
     let words: Vec<&[u8]> = words.map(str::as_bytes).collect();
     let reply = tokio::time::timeout(timeout, connection.request(&words)).await;
     match reply.ok().with_context(|| format!("no answer within {} s", timeout.as_secs()))?? {
+        Reply::Error(text) if text.starts_with("ERR unknown command") => {
+            bail!(
+                "CONFIG is renamed or disabled there. Remove the rename-command line, or change the node's settings file"
+            )
+        }
         Reply::Error(text) => bail!("{}", text.strip_prefix("ERR ").unwrap_or(&text)),
         reply => Ok(reply),
     }

@@ -64,9 +64,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     let clients_wanted = settings.maxclients;
     settings.maxclients = clients_wanted.min(clients_possible);
     let dir = DataDir::open(DiskStorage, &settings.dir, LogOptions::of_process(settings.appendonly))?;
-    if dir.layout().generation == 0 {
-        warn_of_redis_files(&settings);
-    }
+    warn_of_redis_files(&settings);
     let me = dir.node_id();
     let hash_seed = u64::from_le_bytes(random_bytes());
     let options: Vec<_> = (0..shard_count)
@@ -171,19 +169,27 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     stop(ran, &senders, threads, &view)
 }
 
-/// Whoever starts a node on Redis' settings may take its data for read: only a directory without data of a node is asked about.
+/// An operator who starts a node in Redis' directory may believe that its data was loaded. The warning comes at every start,
+/// because the log of the first one may be gone, as in a container that has restarted.
 fn warn_of_redis_files(settings: &Settings) {
-    let names = ["dbfilename", "appenddirname", "appendfilename"]
+    let [dump, logs, log] = ["dbfilename", "appenddirname", "appendfilename"]
         .map(|name| foreign::find(name).expect("a setting of Redis").value(settings));
-    let found: Vec<_> =
-        names.into_iter().filter(|name| !name.is_empty() && settings.dir.join(name).exists()).collect();
-    if !found.is_empty() {
-        tracing::warn!(
-            "{} contains {} from Redis. Carousel does not read these files and starts empty. Copy the keys with MIGRATE, or DUMP and RESTORE",
-            settings.dir.display(),
-            found.join(" and ")
-        );
-    }
+    let found: Vec<_> = [dump, logs, log]
+        .into_iter()
+        .filter(|name| !name.is_empty() && settings.dir.join(name).exists())
+        .collect();
+    let first = match found[..] {
+        [] => return,
+        [only] if only == dump => "",
+        _ => "first run SAVE in Redis, because its append-only files may be newer than its dump. Then ",
+    };
+    tracing::warn!(
+        "{} contains {} from Redis. Carousel has not loaded this data and does not update these files. To load it, {first}run \
+         `cluster-admin import --rdb {}`. Move the files away to end this warning",
+        settings.dir.display(),
+        found.join(" and "),
+        settings.dir.join(dump).display()
+    );
 }
 
 /// Closes the logs and the data directory.

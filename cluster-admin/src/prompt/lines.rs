@@ -1,12 +1,15 @@
 //! Commands from a pipe or a file, one per line.
 
-use std::io::{self, BufRead as _};
+use std::collections::BTreeSet;
+use std::io;
 
 use anyhow::{Context as _, Result, bail};
+use carousel_protocol::text::{Quotes, find_odd_space};
 
 use super::format::Form;
+use super::input::Input;
 use super::session::Session;
-use super::{Line, monitor, show, show_answer, verdict};
+use super::{Line, monitor, show, show_answer, verdict, without_indent};
 use crate::{Verdict, note};
 
 /// Sends line after line and shows each reply; goes on after an error reply, and stops where a node is lost: what
@@ -16,11 +19,20 @@ use crate::{Verdict, note};
 /// One line, with the number of the line at which it stopped.
 pub async fn run(mut session: Session, form: Form) -> Result<Verdict> {
     let mut worst = Verdict::Good;
+    let mut input = read(|| Input::open(io::stdin())).await?;
+    let mut doubts = BTreeSet::new();
     for number in 1_u64.. {
-        // On another thread: the connection is looked after while the pipe has nothing to give.
-        let line = tokio::task::spawn_blocking(read).await.context("reading panicked")?;
-        let Some(line) = line.context("cannot read standard input")? else { break };
-        let shown = match Line::read(&line) {
+        let line;
+        (line, input) = read(move || Ok((input.next_line()?, input))).await?;
+        let Some(line) = line else { break };
+        let parsed = Line::read(&line);
+        if parsed.is_ok()
+            && let Some(doubt) = doubt(&line)
+            && doubts.insert(doubt.clone())
+        {
+            note(format!("cluster-admin: line {number}: {doubt}. This is reported only once"));
+        }
+        let shown = match parsed {
             Ok(Line::Empty) => Ok(()),
             Ok(Line::Leave(_)) => break,
             Ok(Line::Help(text)) => show(text.as_bytes()),
@@ -55,10 +67,20 @@ pub async fn run(mut session: Session, form: Form) -> Result<Verdict> {
     Ok(worst)
 }
 
-/// The next line without its end; `None` after the last.
-fn read() -> io::Result<Option<Vec<u8>>> {
-    let mut line = Vec::new();
-    // Buffered by the standard library across calls.
-    let bytes = io::stdin().lock().read_until(b'\n', &mut line)?;
-    Ok((bytes > 0).then_some(line))
+/// Reads on another thread, so that the connection is served while the pipe is empty.
+async fn read<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(read).await.context("reading panicked")?.context("cannot read standard input")
+}
+
+/// What an editor may have changed in a line's arguments. They are still sent unchanged, because a value may be any bytes.
+fn doubt(line: &[u8]) -> Option<String> {
+    if line.is_ascii() {
+        return None;
+    }
+    match find_odd_space(without_indent(line), Quotes::Respect) {
+        Some(space) => Some(format!("{space} outside quotes is sent as a part of its argument")),
+        None => {
+            std::str::from_utf8(line).is_err().then(|| "bytes that are not UTF-8 are sent unchanged".into())
+        }
+    }
 }

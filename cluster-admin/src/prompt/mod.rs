@@ -5,6 +5,7 @@
 
 mod format;
 mod history;
+mod input;
 mod lines;
 mod monitor;
 mod names;
@@ -18,6 +19,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use anyhow::{Context as _, Result};
 use carousel_client::Reply;
 use carousel_protocol::resp::split_words;
+use carousel_protocol::text::{Quotes, find_odd_space, odd_space_name};
 use clap::Args;
 use tokio::sync::mpsc;
 
@@ -131,12 +133,17 @@ impl Line {
     /// Splits `line` as a server splits an inline request.
     ///
     /// # Errors
-    /// Quotes that do not match.
+    /// Quotes that do not match, or a command name with a no-break space.
     fn read(line: &[u8]) -> Result<Self> {
-        let words = split_words(line).ok().context(
+        let words = split_words(without_indent(line)).ok().context(
             "a quote is not closed, or closed in the middle of a word; nothing was sent. A quote that is meant as such \
              is written \\\" inside of \"...\"",
         )?;
+        if let Some(space) = words.first().and_then(|name| find_odd_space(name, Quotes::Ignore)) {
+            anyhow::bail!(
+                "the command's name contains {space}; nothing was sent. Separate words with ordinary spaces"
+            );
+        }
         Ok(Self::of(words))
     }
 
@@ -153,6 +160,13 @@ impl Line {
             Self::Command(words)
         }
     }
+}
+
+/// The line without leading spaces of any kind, such as the byte order mark of a second file in the same pipe.
+fn without_indent(line: &[u8]) -> &[u8] {
+    let start = line.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    let rest = start.trim_start_matches(|c: char| c.is_ascii_whitespace() || odd_space_name(c).is_some());
+    &line[start.len() - rest.len()..]
 }
 
 fn verdict(answer: &Answer) -> Verdict {

@@ -2,10 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use carousel_protocol::text::{self, Quotes, find_odd_space, replace_odd_spaces};
+
 use super::user::{User, user_name};
 
 /// Users by name, each with its rules as [`User::describe`] gives them.
 pub(crate) type Definitions = BTreeMap<String, Vec<u8>>;
+
+/// The number of a line, and a warning or an error about it.
+pub(crate) type Remark = (usize, String);
 
 /// Adds the user that the words after `user` define. `all_channels` is `acl-pubsub-default`.
 ///
@@ -19,27 +24,54 @@ pub(crate) fn define<'a>(
     let mut words = words.into_iter();
     let name = user_name(words.next().ok_or("the user's name is missing")?)?;
     let user = User::new(all_channels).with_rules(words, all_channels).map_err(|error| error.in_file())?;
-    match users.insert(name.into(), user.describe()) {
-        Some(_) => Err(format!("Duplicate user '{name}' found")),
-        None => Ok(()),
+    if users.contains_key(name) {
+        return Err(format!("Duplicate user '{name}' found"));
     }
+    users.insert(name.into(), user.describe());
+    Ok(())
 }
 
-/// Reads a file. Empty lines and lines that start with `#` are skipped.
+/// Reads a decoded file, and returns its users and warnings. Empty lines and lines that start with `#` are skipped.
+///
+/// The format has no quotes, and a pattern or password may contain a no-break space. So such a space separates words only if
+/// the line is otherwise invalid.
 ///
 /// # Errors
 /// The number of the first bad line, and what is wrong with it.
-pub(crate) fn parse(text: &[u8], all_channels: bool) -> Result<Definitions, (usize, String)> {
-    let mut users = Definitions::new();
-    for (line, number) in text.split(|byte| *byte == b'\n').zip(1..) {
-        let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-        match words.next() {
-            None | Some([b'#', ..]) => {}
-            Some(b"user") => define(&mut users, words, all_channels).map_err(|why| (number, why))?,
-            Some(_) => return Err((number, "the line should start with user keyword".into())),
+pub(crate) fn parse(text: &[u8], all_channels: bool) -> Result<(Definitions, Vec<Remark>), Remark> {
+    let (mut users, mut warnings) = (Definitions::new(), Vec::new());
+    for (line, number) in text::lines(text).zip(1..) {
+        let space = find_odd_space(line, Quotes::Ignore);
+        match (parse_line(&mut users, line, all_channels), space) {
+            (Ok(true), Some(space)) => warnings.push((
+                number,
+                format!("{space} is taken as a part of a name, password or pattern. If it separates rules, replace it"),
+            )),
+            (Ok(true), None) if std::str::from_utf8(line).is_err() => {
+                warnings.push((number, "the line is not in UTF-8, so its bytes are taken as they are".into()));
+            }
+            (Ok(_), _) => {}
+            (Err(_), Some(space)) => {
+                parse_line(&mut users, &replace_odd_spaces(line, Quotes::Ignore), all_channels)
+                    .map_err(|why| (number, format!("{why}; the line contains {space}")))?;
+            }
+            (Err(why), None) if line.contains(&0) || std::str::from_utf8(line).is_err() => {
+                return Err((number, format!("{why}; the line is not in UTF-8")));
+            }
+            (Err(why), None) => return Err((number, why)),
         }
     }
-    Ok(users)
+    Ok((users, warnings))
+}
+
+/// Returns whether the line defines a user.
+fn parse_line(users: &mut Definitions, line: &[u8], all_channels: bool) -> Result<bool, String> {
+    let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    match words.next() {
+        None | Some([b'#', ..]) => Ok(false),
+        Some(b"user") => define(users, words, all_channels).map(|()| true),
+        Some(_) => Err("the line should start with user keyword".into()),
+    }
 }
 
 /// A user's line, without its ending.

@@ -13,6 +13,7 @@ use crate::acl::{self, Account, DEFAULT_USER, Selector, User};
 use crate::clients::session::Session;
 use crate::node::NodeView;
 use crate::random::random_bytes;
+use crate::settings::{Renames, Resolved};
 
 const GENPASS_BITS_MAX: usize = 4096;
 
@@ -48,7 +49,7 @@ pub(super) fn acl(
             None => reply.null(),
         },
         "DRYRUN" => match table.named(argv.get(2)) {
-            Some(account) => dry_run(account, argv.skip(3), reply),
+            Some(account) => dry_run(account, argv.skip(3), &node.renames, reply),
             None => quoted_error("ERR User", argv.get(2), " not found", reply),
         },
         "CAT" => categories(argument, reply),
@@ -93,9 +94,15 @@ fn describe(user: &User, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-fn dry_run(account: &Account, command: Argv<'_>, reply: &mut ReplyWriter<'_>) {
+fn dry_run(account: &Account, command: Argv<'_>, renames: &Renames, reply: &mut ReplyWriter<'_>) {
     let not_found =
         |reply: &mut ReplyWriter<'_>| quoted_error("ERR Command", command.get(0), " not found", reply);
+    let resolved = renames.resolve(command);
+    let command = match &resolved {
+        Resolved::Unchanged => command,
+        Resolved::Unknown => return not_found(reply),
+        Resolved::Translated(translated) => translated.argv(),
+    };
     let Some(spec) = command_table::lookup(command.get(0)) else { return not_found(reply) };
     let fits = match command.iter().nth(1).filter(|_| !spec.shown_subcommands().is_empty()) {
         Some(name) => match spec.subcommand(name) {

@@ -51,7 +51,7 @@ pub fn run_connection_command(
         CommandId::Auth => connection::auth(argv, session, node, reply, now),
         CommandId::Select => connection::select(argv, session, &node.settings(), reply),
         CommandId::Client => client::client(spec, argv, session, node, reply, now),
-        CommandId::Command => introspect::command(spec, argv, reply),
+        CommandId::Command => introspect::command(spec, argv, &node.renames, reply),
         CommandId::Config => server::config(spec, argv, session, node, reply),
         CommandId::Info => info::info(argv, session, node, reply, now),
         CommandId::Time => server::time(reply, now),

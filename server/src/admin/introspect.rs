@@ -3,40 +3,48 @@
 use carousel_commands::glob::{Case, glob_match};
 use carousel_commands::subcommand::{help, subcommand, syntax_error};
 use carousel_protocol::command_table::{
-    self, Argument, CommandId, CommandSpec, Flags, KeyDescription, Keys, SearchStep, SearchValue,
-    SubcommandSpec, Times, Tip, arguments_of, complexity_of, deprecation_of, doc_flags_of, history_of,
+    Argument, CommandId, CommandSpec, Flags, KeyDescription, Keys, SearchStep, SearchValue, SubcommandSpec,
+    Times, Tip, arguments_of, complexity_of, deprecation_of, doc_flags_of, history_of,
 };
 use carousel_protocol::resp::{Argv, ReplyWriter};
 
-pub(super) fn command(spec: &'static CommandSpec, argv: Argv<'_>, reply: &mut ReplyWriter<'_>) {
+use crate::settings::Renames;
+
+/// A renamed command is found by its new name, but shown with its original name, because the new one is a secret.
+pub(super) fn command(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    renames: &Renames,
+    reply: &mut ReplyWriter<'_>,
+) {
     if argv.len() == 1 {
-        return entries(reply);
+        return entries(renames, reply);
     }
     let Some(sub) = subcommand(spec, argv, reply) else { return };
     match sub.name {
-        "COUNT" => reply.integer(command_table::all().len() as i64),
-        "INFO" if argv.len() == 2 => entries(reply),
+        "COUNT" => reply.integer(renames.enabled().count() as i64),
+        "INFO" if argv.len() == 2 => entries(renames, reply),
         "INFO" => {
             reply.array(argv.len() - 2);
             for name in argv.skip(2) {
-                match Entry::find(name) {
+                match Entry::find(name, renames) {
                     Some(entry) => entry.write(reply),
                     None => reply.null(),
                 }
             }
         }
-        "DOCS" => docs(argv, reply),
-        "LIST" => list(argv, reply),
-        "GETKEYS" => get_keys(argv.skip(2), reply, Shown::Keys),
-        "GETKEYSANDFLAGS" => get_keys(argv.skip(2), reply, Shown::KeysAndFlags),
+        "DOCS" => docs(argv, renames, reply),
+        "LIST" => list(argv, renames, reply),
+        "GETKEYS" => get_keys(argv.skip(2), renames, reply, Shown::Keys),
+        "GETKEYSANDFLAGS" => get_keys(argv.skip(2), renames, reply, Shown::KeysAndFlags),
         "HELP" => help(reply, HELP),
         other => unreachable!("COMMAND {other} is in the table and has no handler"),
     }
 }
 
-fn entries(reply: &mut ReplyWriter<'_>) {
-    reply.array(command_table::all().len());
-    command_table::all().iter().for_each(|spec| Entry::Command(spec).write(reply));
+fn entries(renames: &Renames, reply: &mut ReplyWriter<'_>) {
+    reply.array(renames.enabled().count());
+    renames.enabled().for_each(|spec| Entry::Command(spec).write(reply));
 }
 
 /// A command or a subcommand, which `COMMAND` describes alike.
@@ -48,19 +56,19 @@ enum Entry {
 
 impl Entry {
     /// Every command, each followed by its subcommands.
-    fn all() -> impl Iterator<Item = Self> {
-        command_table::all().iter().flat_map(|spec| {
+    fn all(renames: &Renames) -> impl Iterator<Item = Self> {
+        renames.enabled().flat_map(|spec| {
             let subcommands = spec.shown_subcommands().iter().map(move |sub| Self::Subcommand(spec, sub));
             std::iter::once(Self::Command(spec)).chain(subcommands)
         })
     }
 
     /// By its name: `get`, or `config|get`.
-    fn find(name: &[u8]) -> Option<Self> {
+    fn find(name: &[u8], renames: &Renames) -> Option<Self> {
         let Some(bar) = name.iter().position(|&byte| byte == b'|') else {
-            return command_table::lookup(name).map(Self::Command);
+            return renames.lookup(name).map(Self::Command);
         };
-        let spec = command_table::lookup(&name[..bar])?;
+        let spec = renames.lookup(&name[..bar])?;
         let sub = spec.subcommand(&name[bar + 1..])?;
         (!spec.shown_subcommands().is_empty()).then_some(Self::Subcommand(spec, sub))
     }
@@ -267,21 +275,21 @@ fn search_step(reply: &mut ReplyWriter<'_>, step: &SearchStep) {
     }
 }
 
-fn docs(argv: Argv<'_>, reply: &mut ReplyWriter<'_>) {
+fn docs(argv: Argv<'_>, renames: &Renames, reply: &mut ReplyWriter<'_>) {
     let found: Vec<Entry> = match argv.len() {
-        2 => command_table::all().iter().map(Entry::Command).collect(),
-        _ => argv.skip(2).iter().filter_map(Entry::find).collect(),
+        2 => renames.enabled().map(Entry::Command).collect(),
+        _ => argv.skip(2).iter().filter_map(|name| Entry::find(name, renames)).collect(),
     };
     reply.map(found.len());
     found.into_iter().for_each(|entry| entry.write_docs(reply));
 }
 
 /// `COMMAND LIST [FILTERBY (MODULE name | ACLCAT category | PATTERN pattern)]`, with subcommands.
-fn list(argv: Argv<'_>, reply: &mut ReplyWriter<'_>) {
+fn list(argv: Argv<'_>, renames: &Renames, reply: &mut ReplyWriter<'_>) {
     let is = |i: usize, word: &str| argv.get(i).eq_ignore_ascii_case(word.as_bytes());
     let mut names: Vec<String> = Vec::new();
     if argv.len() == 2 {
-        names.extend(Entry::all().map(Entry::name));
+        names.extend(Entry::all(renames).map(Entry::name));
     } else if argv.len() == 5 && is(2, "FILTERBY") && (is(3, "MODULE") || is(3, "ACLCAT") || is(3, "PATTERN"))
     {
         let given = argv.get(4).to_ascii_lowercase();
@@ -293,7 +301,7 @@ fn list(argv: Argv<'_>, reply: &mut ReplyWriter<'_>) {
                 is(3, "ACLCAT") && entry.categories().iter().any(|name| name.as_bytes() == category)
             }
         };
-        names.extend(Entry::all().filter(|entry| wanted(*entry)).map(Entry::name));
+        names.extend(Entry::all(renames).filter(|entry| wanted(*entry)).map(Entry::name));
     } else {
         return syntax_error(reply);
     }
@@ -308,8 +316,8 @@ enum Shown {
 }
 
 /// The keys of the request that follows, which must be a whole one.
-fn get_keys(request: Argv<'_>, reply: &mut ReplyWriter<'_>, shown: Shown) {
-    let Some(spec) = command_table::lookup(request.get(0)) else {
+fn get_keys(request: Argv<'_>, renames: &Renames, reply: &mut ReplyWriter<'_>, shown: Shown) {
+    let Some(spec) = renames.lookup(request.get(0)) else {
         return reply.error("ERR Invalid command specified");
     };
     let sub = if request.len() > 1 { spec.subcommand(request.get(1)) } else { None };

@@ -348,6 +348,9 @@ impl Connection {
             parser.set_authenticated(self.caller().user.is_some());
             self.meter.next_window();
             let end = window.parse(parser, input, self.done, self.caller().user.is_none());
+            if !self.handle.node.renames.is_empty() {
+                window.translate(&self.handle.node.renames, parser, input);
+            }
             {
                 let core = self.handle.core.borrow();
                 window.prefetch(input, &core, self.session.database, |slot| {

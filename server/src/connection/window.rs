@@ -8,9 +8,11 @@ use carousel_protocol::command_table::{self, CommandSpec, Place};
 use carousel_protocol::resp::{ArgRange, Argv, Parsed, ProtocolError, RequestParser};
 use carousel_protocol::{Database, SlotId};
 use carousel_shard::Shard;
+use carousel_shard::command::OwnedCommand;
 
 use super::bounds::reuse;
 use crate::dispatch::plan::first_slot;
+use crate::settings::{Renames, Resolved};
 
 /// Requests parsed ahead.
 const REQUESTS_MAX: usize = 16;
@@ -21,6 +23,8 @@ pub(super) struct Window {
     requests: Vec<Ahead>,
     args: Vec<Vec<ArgRange>>,
     keys: Vec<KeyAt>,
+    /// The requests that use renamed commands, with the original names.
+    translated: Vec<OwnedCommand>,
     /// Index in `args` of the request that is only partly parsed.
     begun: usize,
 }
@@ -36,7 +40,17 @@ pub(super) struct Ahead {
     pub(super) spec: Option<&'static CommandSpec>,
     /// The slot of its first key.
     pub(super) slot: Option<SlotId>,
-    inline: bool,
+    source: Source,
+}
+
+/// Where the arguments of a request are.
+#[derive(Clone, Copy)]
+enum Source {
+    Input,
+    /// The request is inline, so they may be in the parser.
+    Parser,
+    /// At this index of [`Window::translated`].
+    Translated(u8),
 }
 
 impl Ahead {
@@ -85,7 +99,8 @@ impl Window {
                     };
                     let spec = if argv.is_empty() { None } else { command_table::lookup(argv.get(0)) };
                     let slot = spec.and_then(|spec| first_slot(spec, argv));
-                    self.requests.push(Ahead { start: at, end: at + consumed, spec, slot, inline });
+                    let source = if inline { Source::Parser } else { Source::Input };
+                    self.requests.push(Ahead { start: at, end: at + consumed, spec, slot, source });
                     at += consumed;
                     if inline {
                         return WindowEnd::Full;
@@ -101,10 +116,34 @@ impl Window {
         WindowEnd::Full
     }
 
+    /// Applies `rename-command` to the parsed requests.
+    #[inline(never)]
+    pub(super) fn translate(&mut self, renames: &Renames, parser: &RequestParser, input: &[u8]) {
+        for n in 0..self.len() {
+            let (_, argv) = self.get(parser, input, n);
+            if argv.is_empty() {
+                continue;
+            }
+            let resolved = renames.resolve(argv);
+            let request = &mut self.requests[n];
+            match resolved {
+                Resolved::Unchanged => {}
+                Resolved::Unknown => (request.spec, request.slot) = (None, None),
+                Resolved::Translated(command) => {
+                    request.spec = Some(command.spec);
+                    request.slot = first_slot(command.spec, command.argv());
+                    request.source = Source::Translated(self.translated.len() as u8);
+                    self.translated.push(command);
+                }
+            }
+        }
+    }
+
     /// Discards the executed requests, and keeps the partly parsed one.
     pub(super) fn end(&mut self) {
         self.args[..self.requests.len()].iter_mut().for_each(reuse);
         self.requests.clear();
+        self.translated.clear();
     }
 
     /// The arguments of the partly parsed request.
@@ -138,7 +177,12 @@ impl Window {
     ) -> (Ahead, Argv<'a>) {
         let request = self.requests[n];
         let (bytes, args) = (&input[request.start..request.end], &self.args[n][..]);
-        (request, if request.inline { parser.argv(bytes, args) } else { Argv::new(bytes, args) })
+        let argv = match request.source {
+            Source::Input => Argv::new(bytes, args),
+            Source::Parser => parser.argv(bytes, args),
+            Source::Translated(index) => self.translated[usize::from(index)].argv(),
+        };
+        (request, argv)
     }
 
     /// Prefetches the table memory for the window's keys in slots that are `mine`.

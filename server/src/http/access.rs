@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
 use base64::Engine;
+use carousel_protocol::command_table::lookup;
 
 use super::plain;
 use crate::node::NodeView;
@@ -38,6 +39,8 @@ enum Denial {
     Unauthenticated,
     /// The user may not run this command.
     Forbidden(&'static [&'static str]),
+    /// `rename-command` has renamed or disabled this command.
+    Disabled(&'static str),
 }
 
 /// Passes a request on if its user may run the commands.
@@ -62,6 +65,10 @@ pub(super) async fn guard(
         Err(Denial::Forbidden(command)) => plain(
             StatusCode::FORBIDDEN,
             &format!("This page needs the permission to run {}.", command.join(" ")),
+        ),
+        Err(Denial::Disabled(name)) => plain(
+            StatusCode::FORBIDDEN,
+            &format!("This page needs the command {name}, which rename-command has renamed or disabled."),
         ),
     }
 }
@@ -88,7 +95,11 @@ fn check(view: &NodeView, listener: Listener, commands: Commands, headers: &Head
         view.authorize(credentials, command).map_err(|error| match error {
             AccessError::Unauthenticated => Denial::Unauthenticated,
             AccessError::Forbidden => Denial::Forbidden(command),
-        })
+        })?;
+        match lookup(command[0].as_bytes()) {
+            Some(spec) if view.renames.is_changed(spec) => Err(Denial::Disabled(spec.name)),
+            _ => Ok(()),
+        }
     })
 }
 

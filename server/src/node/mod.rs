@@ -30,7 +30,7 @@ use crate::metrics::{
     Totals, process,
 };
 use crate::scripting::Scripts;
-use crate::settings::Settings;
+use crate::settings::{Renames, Settings};
 use crate::tls::SharedTls;
 
 /// The version of Redis whose behaviour clients may count on.
@@ -69,6 +69,8 @@ struct Baseline {
 pub struct NodeView {
     /// The settings in force. `CONFIG SET` publishes here; shards look at its version.
     pub settings: Published<Settings>,
+    /// The commands that are renamed or disabled.
+    pub(crate) renames: Renames,
     /// The certificates in force.
     pub(crate) tls: SharedTls,
     /// The cluster. The control thread publishes here.
@@ -160,6 +162,7 @@ impl NodeView {
     /// The view of a node of `shard_count` shards that starts.
     pub fn new(settings: Settings, map: MapView, shard_count: u16, process: ProcessIdentity) -> Self {
         Self {
+            renames: settings.renames.clone(),
             settings: Published::new(settings),
             tls: SharedTls::default(),
             map: Published::new(map),

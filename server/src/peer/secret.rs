@@ -9,6 +9,7 @@ use std::io::Read;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use carousel_protocol::NodeId;
+use carousel_protocol::text::{Quotes, find_odd_space};
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
@@ -50,6 +51,13 @@ impl Secret {
         if bytes.trim_ascii().is_empty() {
             return Err(format!("cluster-secret-file {path} is empty: write the cluster's secret into it"));
         }
+        // Removing it would change the secret of a cluster whose members all have this file.
+        if let Some(extra) = added_by_editor(&bytes) {
+            tracing::warn!(
+                "cluster-secret-file {path} contains {extra}, which is a part of the secret. Members whose file lacks it \
+                 cannot connect: give all members the same bytes"
+            );
+        }
         Ok(Some(Self::new(&bytes)))
     }
 
@@ -64,6 +72,20 @@ impl Secret {
     /// Compares in constant time.
     pub(super) fn verifies(&self, message: &[u8], proof: &Proof) -> bool {
         self.0.clone().chain_update(message).verify_slice(proof).is_ok()
+    }
+}
+
+/// Names what is in a secret but invisible in an editor.
+fn added_by_editor(secret: &[u8]) -> Option<String> {
+    match secret {
+        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => Some("the byte order mark of UTF-16".into()),
+        [1..0x80, 0, 1..0x80, 0, ..] | [0, 1..0x80, 0, 1..0x80, ..] => {
+            Some("NUL bytes, as UTF-16 does".into())
+        }
+        // Random bytes are a good secret.
+        _ if std::str::from_utf8(secret).is_err() => None,
+        _ if secret.contains(&b'\r') => Some("a carriage return between its lines".into()),
+        _ => find_odd_space(secret, Quotes::Ignore),
     }
 }
 

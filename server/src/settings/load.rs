@@ -4,11 +4,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use carousel_commands::{Case, glob_match};
+use carousel_protocol::text::{self, Quotes, find_odd_space};
 
-use super::foreign::{self, Verdict};
 use super::users::shown_line;
 use super::values::{NOT_AN_INTEGER, NOT_MEMORY};
-use super::{Kind, Settings, TABLE, split_words, table};
+use super::{Kind, Settings, TABLE, foreign, line, modules, renames, split_words, table};
 use crate::limits::INCLUDE_DEPTH_MAX;
 
 /// What the arguments ask for.
@@ -108,6 +108,7 @@ fn read(
         let path = absolute(Path::new(file))?;
         loader.file(&path, 0)?;
         loader.settings.config_file = Some(path);
+        loader.settings.renames.end_file();
         rest = &rest[1..];
     }
     // As in Redis: in the place of a file, or behind everything.
@@ -125,6 +126,7 @@ fn read(
         rest = others;
     }
     loader.arguments(rest)?;
+    loader.warnings.extend(foreign::warnings(&loader.settings));
     if !loader.names_save {
         loader.settings.save = table::default_save(loader.settings.appendonly);
     }
@@ -170,33 +172,31 @@ impl Loader {
         self.text(&shown.to_string(), &text, depth)
     }
 
-    /// Takes lines, of what errors call `shown`.
-    fn text(&mut self, shown: &str, text: &[u8], depth: u8) -> Result<(), SettingsError> {
-        let fail = |place: String, reason: String| SettingsError { place, reason };
-        for (i, line) in lines(text).enumerate() {
-            let place = || format!("{shown} line {}", i + 1);
-            let line = match std::str::from_utf8(line) {
-                Ok(line) => line,
-                Err(_) if line.trim_ascii_start().starts_with(b"#") => continue,
-                Err(_) => {
-                    return Err(fail(
-                        place(),
-                        format!(
-                            "'{}' {NOT_UTF_8}",
-                            shown_line(&line.trim_ascii().escape_ascii().to_string())
-                        ),
-                    ));
+    /// Takes the content of a file, which errors call `shown`.
+    fn text(&mut self, shown: &str, file: &[u8], depth: u8) -> Result<(), SettingsError> {
+        let text = text::decode(file)
+            .map_err(|error| SettingsError { place: shown.into(), reason: format!("the file {error}") })?;
+        for (bytes, number) in text::lines(&text).zip(1..) {
+            let place = format!("{shown} line {number}");
+            let fail = |reason| SettingsError { place: place.clone(), reason: line::explain(bytes, reason) };
+            let mut take = |words: Result<Vec<String>, String>| {
+                let words = words.map_err(fail)?;
+                let Some((name, values)) = words.split_first() else { return Ok(false) };
+                let fail = |reason| fail(format!("'{}': {reason}", line::shown(bytes)));
+                self.directive_or_include(name, values, depth + 1, fail).map(|()| true)
+            };
+            let warning = match (take(line::words(bytes)), find_odd_space(bytes, Quotes::Respect)) {
+                (Ok(true), _) if line::has_curly_quote(bytes) => {
+                    "a curly quote is taken as a part of the value. To quote a value, use \" or '".into()
                 }
+                (Ok(_), _) => continue,
+                // A password or a path may contain one.
+                (Err(_), Some(space)) if take(line::literal_words(bytes)).is_ok() => {
+                    format!("{space} is taken as a part of the value. If that is intended, quote the value")
+                }
+                (Err(error), _) => return Err(error),
             };
-            let Some(words) = directive_words(line)
-                .ok_or_else(|| fail(place(), format!("'{}': unbalanced quotes", shown_line(line.trim()))))?
-            else {
-                continue;
-            };
-            let (name, values) = words.split_first().expect("a directive has a name");
-            self.directive_or_include(name, values, depth + 1, |reason| {
-                fail(place(), format!("'{}': {reason}", shown_line(line.trim())))
-            })?;
+            self.warnings.push(format!("{place}: {warning}"));
         }
         Ok(())
     }
@@ -244,7 +244,8 @@ impl Loader {
             return self.directive(name, values).map_err(fail);
         }
         let [target] = values else { return Err(fail("include takes one file".into())) };
-        for path in included(&absolute(Path::new(target))?).map_err(fail)? {
+        let path = absolute(Path::new(target))?;
+        for path in included(&path, &mut self.warnings).map_err(fail)? {
             self.file(&path, depth)?;
         }
         Ok(())
@@ -274,36 +275,37 @@ impl Loader {
         if name.eq_ignore_ascii_case("user") {
             return self.settings.add_user(values);
         }
+        if name.eq_ignore_ascii_case(renames::DIRECTIVE) {
+            self.warnings.extend(self.settings.renames.add(values)?);
+            return Ok(());
+        }
+        if let Some(warning) = modules::skipped(name, values) {
+            self.warnings.push(warning);
+            return Ok(());
+        }
         let setting = foreign::find(name).ok_or("unknown setting (see --help)")?;
         if values.is_empty() {
             return Err("wrong number of arguments".into());
         }
         let value = values.join(" ");
         let value = setting.read(&value)?;
-        let why = match setting.verdict {
-            Verdict::NotDone(why) => Some(format!("has no effect, {why}")),
-            Verdict::NoMeaning => Some("has no meaning here".into()),
-            Verdict::Refused(_) => None,
-        };
-        if let Some(why) = why.filter(|_| value != setting.shown)
-            && !self.settings.foreign.contains_key(setting.name)
-        {
-            let shown = if foreign::is_secret(setting.name.as_bytes()) { "(redacted)" } else { &value };
-            self.warnings.push(format!("{} {shown}: {why}", setting.name));
-        }
         self.settings.foreign.insert(setting.name, value);
         Ok(())
     }
 }
 
 /// The files that an `include` names: its last part may be a pattern, which may match none.
-fn included(target: &Path) -> Result<Vec<PathBuf>, String> {
+fn included(target: &Path, warnings: &mut Vec<String>) -> Result<Vec<PathBuf>, String> {
     let (Some(folder), Some(pattern)) = (target.parent(), target.file_name()) else {
         return Err(format!("include: '{}' is no file", target.display()));
     };
     let pattern = pattern.as_encoded_bytes();
     if !pattern.iter().any(|byte| b"*?[".contains(byte)) {
         return Ok(vec![target.into()]);
+    }
+    if matches!(folder.try_exists(), Ok(false)) {
+        warnings.push(format!("include {}: has no effect, the directory does not exist", target.display()));
+        return Ok(Vec::new());
     }
     let unreadable = |error: std::io::Error| format!("include: cannot read {}: {error}", folder.display());
     let mut found = Vec::new();
@@ -315,20 +317,6 @@ fn included(target: &Path) -> Result<Vec<PathBuf>, String> {
     }
     found.sort();
     Ok(found)
-}
-
-/// The lines of a file, without their ends.
-pub(super) fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.split_inclusive(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\n").unwrap_or(line))
-}
-
-/// The words of a line: `Some(None)` for a blank line or a comment, `None` where quotes do not balance.
-pub(super) fn directive_words(line: &str) -> Option<Option<Vec<String>>> {
-    let line = line.trim();
-    if line.is_empty() || line.starts_with('#') {
-        return Some(None);
-    }
-    split_words(line).map(|words| (!words.is_empty()).then_some(words))
 }
 
 #[cfg(test)]
@@ -499,6 +487,15 @@ mod tests {
         assert_eq!(loaded.warnings, ["daemonize yes: has no effect, the process stays in the foreground"]);
         assert_eq!(loaded.settings.foreign["daemonize"], "yes");
         assert_eq!(loaded.settings.databases, 32);
+    }
+
+    #[test]
+    fn the_last_value_of_a_setting_of_redis_decides_about_its_warning() {
+        let warnings = |first, last| {
+            run(&["--min-replicas-to-write", first, "--min-slaves-to-write", last]).unwrap().warnings
+        };
+        assert!(warnings("0", "1")[0].starts_with("min-replicas-to-write 1: has no effect"));
+        assert_eq!(warnings("1", "0"), [""; 0]);
     }
 
     #[test]

@@ -6,10 +6,13 @@
 
 pub mod foreign;
 mod host;
+mod line;
 mod load;
+mod modules;
 mod output_limits;
 mod page;
 mod percentiles;
+mod renames;
 mod rewrite;
 mod shard_ports;
 mod spec;
@@ -35,6 +38,7 @@ pub use load::{Invocation, Loaded, SettingsError, help, invoke, version};
 pub use output_limits::{OutputLimit, OutputLimits};
 pub use page::markdown;
 pub use percentiles::Percentiles;
+pub(crate) use renames::{Renames, Resolved};
 pub use rewrite::{RewriteError, rewrite_file};
 pub(crate) use shard_ports::ShardPortSettings;
 pub use spec::{Kind, SettingSpec};
@@ -191,6 +195,8 @@ pub struct Settings {
     pub tls: TlsSettings,
     /// `announce-shards` and its ports.
     pub shard_ports: ShardPortSettings,
+    /// The `rename-command` lines.
+    pub renames: Renames,
     /// Redis' settings that have no effect here, where they were given: what `CONFIG GET` shows.
     pub foreign: BTreeMap<&'static str, String>,
     /// The file that was read, if any; what `CONFIG REWRITE` rewrites.
@@ -273,6 +279,7 @@ impl Default for Settings {
             client_output_buffer_limit: OutputLimits::default(),
             tls: TlsSettings::default(),
             shard_ports: ShardPortSettings::default(),
+            renames: Renames::default(),
             foreign: BTreeMap::new(),
             config_file: None,
         };

@@ -10,7 +10,11 @@ pub fn markdown() -> String {
          The file uses redis.conf syntax, and arguments override it. `--include FILE` reads another file at that position.\n\
          An unknown setting or an invalid value stops the start with an error.\n\n\
          `CONFIG GET` shows the settings. `CONFIG SET` changes those marked *live*, and `CONFIG REWRITE` saves them to the file.\n\
-         Most [other settings of Redis](#settings-of-redis-that-carousel-does-not-have) are accepted with a warning.\n\n\
+         Most [other settings of Redis](#settings-of-redis-that-carousel-does-not-have) are accepted with a warning.\n\
+         The file may also have [`user` lines](security.md) and [`rename-command` lines](security.md#renaming-and-disabling-commands).\n\
+         Valkey's `primaryauth`, `primaryuser`, `commandlog-execution-slower-than` and `commandlog-slow-execution-max-len` are\n\
+         aliases of `masterauth`, `masteruser`, `slowlog-log-slower-than` and `slowlog-max-len`.\n\
+         See [text files](operating.md#text-files) for encodings and line ends.\n\n\
          | setting | default | unit | values | live | meaning |\n|---|---|---|---|---|---|\n",
     );
     for spec in TABLE {

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 
-use super::load::{directive_words, lines};
-use super::{Kind, SettingSpec, Settings, TABLE, foreign, quote_word, split_words, table};
+use carousel_protocol::text::{self, Encoding, TextError, lines};
+
+use super::{Kind, SettingSpec, Settings, TABLE, foreign, line, quote_word, renames, split_words, table};
 
 /// Why the file was not rewritten; the file is as it was.
 #[derive(Debug, thiserror::Error)]
@@ -20,11 +21,26 @@ pub enum RewriteError {
 
 /// Writes the values in force into the file that they came from. Blocks on the disk.
 ///
-/// Comments, order and unknown lines stay. The new file replaces the old one as a whole.
+/// Comments, order, unknown lines, the encoding and the kind of line end stay. The new file replaces the old one as a whole.
 pub fn rewrite_file(settings: &Settings) -> Result<(), RewriteError> {
     let path = settings.config_file.as_deref().ok_or(RewriteError::NoFile)?;
-    replace(path, &rewrite(&std::fs::read(path)?, settings))?;
+    let content = rewrite_encoded(&std::fs::read(path)?, settings)
+        .map_err(|error| std::io::Error::other(format!("the file {error}")))?;
+    replace(path, &content)?;
     Ok(())
+}
+
+/// As [`rewrite`], in the encoding of the file and with the line end of its first line.
+fn rewrite_encoded(file: &[u8], settings: &Settings) -> Result<Vec<u8>, TextError> {
+    let text = text::decode(file)?;
+    let line_end: &[u8] = match &text[lines(&text).next().map_or(0, <[u8]>::len)..] {
+        [b'\r', b'\n', ..] => b"\r\n",
+        [b'\r', ..] => b"\r",
+        _ => b"\n",
+    };
+    let rewritten = rewrite(&text, settings);
+    let ended: Vec<_> = lines(&rewritten).flat_map(|line| [line, line_end]).collect();
+    Ok(Encoding::detect(file)?.encode(&ended.concat()))
 }
 
 fn replace(path: &Path, content: &[u8]) -> std::io::Result<()> {
@@ -88,6 +104,13 @@ fn rewrite(text: &[u8], settings: &Settings) -> Vec<u8> {
         out.extend(foreign_directive(name, value).bytes());
         out.push(b'\n');
     }
+    let is_rename = |words: &Vec<String>| words[0].eq_ignore_ascii_case(renames::DIRECTIVE);
+    let in_file: Vec<_> =
+        lines(text).filter_map(words_of).filter(is_rename).map(|words| words[1..].to_vec()).collect();
+    for line in settings.renames.missing_lines(&in_file) {
+        out.extend(line.bytes());
+        out.push(b'\n');
+    }
     out
 }
 
@@ -99,8 +122,8 @@ fn is_dropped_user(line: &[u8], settings: &Settings) -> bool {
 }
 
 /// The words of a directive; `None` for whatever is none, such as a comment in an old encoding.
-fn words_of(line: &[u8]) -> Option<Vec<String>> {
-    directive_words(std::str::from_utf8(line).ok()?).flatten()
+fn words_of(bytes: &[u8]) -> Option<Vec<String>> {
+    line::words(bytes).ok().filter(|words| !words.is_empty())
 }
 
 /// What the last line about a setting of Redis says.
@@ -117,7 +140,8 @@ fn as_remembered(name: &str, value: &str) -> String {
 
 fn foreign_directive(name: &str, value: &str) -> String {
     // Some are several words, which Redis wants as such.
-    let is_words = !value.is_empty() && split_words(value).is_some_and(|words| words.join(" ") == value);
+    let is_words = value.is_ascii()
+        && split_words(value).is_some_and(|words| !words.is_empty() && words.join(" ") == value);
     if is_words { format!("{name} {value}") } else { format!("{name} {}", quote_word(value)) }
 }
 

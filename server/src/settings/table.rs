@@ -868,12 +868,16 @@ pub const TABLE: &[SettingSpec] = &[
     },
 ];
 
-/// Names that settings had in older versions of Redis, and the present ones.
+/// Names that settings have in older versions of Redis or in Valkey, and the names used here.
 pub const OLD_NAMES: &[(&str, &str)] = &[
+    ("commandlog-execution-slower-than", "slowlog-log-slower-than"),
+    ("commandlog-slow-execution-max-len", "slowlog-max-len"),
     ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
     ("hash-max-ziplist-value", "hash-max-listpack-value"),
     ("list-max-ziplist-size", "list-max-listpack-size"),
     ("lua-time-limit", "busy-reply-threshold"),
+    ("primaryauth", "masterauth"),
+    ("primaryuser", "masteruser"),
     ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];

@@ -1,5 +1,6 @@
 //! The `user` lines of the settings.
 
+use super::renames::DIRECTIVE;
 use super::{PubSubDefault, Settings};
 use crate::acl::file::{Definitions, define};
 use crate::acl::{DEFAULT_USER, User};
@@ -78,11 +79,11 @@ impl Settings {
     }
 }
 
-/// A line or argument as an error shows it: without the rules of a user, and without a password.
+/// A line or argument as an error shows it: without the rules of a user, a password or a command's new name.
 pub(super) fn shown_line(line: &str) -> String {
     let words: Vec<_> = line.split_ascii_whitespace().collect();
     let kept = match words.first().map(|name| name.trim_start_matches('-')) {
-        Some(name) if name.eq_ignore_ascii_case("user") => 2,
+        Some(name) if name.eq_ignore_ascii_case("user") || name.eq_ignore_ascii_case(DIRECTIVE) => 2,
         Some(name) if super::foreign::is_secret(name.as_bytes()) => 1,
         _ => words.len(),
     };

@@ -1,5 +1,9 @@
 //! Words of a line, quoted as in redis.conf.
 
+use carousel_protocol::text::odd_space_name;
+
+use super::line::CURLY_QUOTES;
+
 /// Splits a line at spaces. `"..."` takes `\n`, `\r`, `\t`, `\b`, `\a`, `\xHH` and `\` before any other character;
 /// `'...'` takes only `\'`. `None` where quotes do not balance, or a closing one is followed by more than a space.
 ///
@@ -78,7 +82,8 @@ fn escape(text: &str) -> Option<(Vec<u8>, usize)> {
 
 /// The word as it must be written in a file to be read back by [`split_words`].
 pub fn quote_word(word: &str) -> String {
-    let plain = |c: char| !c.is_whitespace() && !c.is_control() && !matches!(c, '"' | '\'' | '\\' | '#');
+    let is_blank = |c: char| c.is_whitespace() || c.is_control() || odd_space_name(c).is_some();
+    let plain = |c: char| !is_blank(c) && !matches!(c, '"' | '\'' | '\\' | '#') && !CURLY_QUOTES.contains(&c);
     if !word.is_empty() && word.chars().all(plain) {
         return word.into();
     }

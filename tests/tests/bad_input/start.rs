@@ -134,7 +134,7 @@ async fn a_data_directory_must_be_one() {
 }
 
 #[tokio::test]
-async fn files_of_redis_are_not_read_and_that_is_said_until_there_is_data() {
+async fn files_of_redis_are_not_read_and_that_is_said_at_every_start() {
     let mut server = Server::new(&[]);
     fs::create_dir(server.data_dir()).unwrap();
     fs::write(server.data_dir().join("dump.rdb"), "REDIS0011").unwrap();
@@ -142,7 +142,7 @@ async fn files_of_redis_are_not_read_and_that_is_said_until_there_is_data() {
     server.raw().await.call("SET a 1").await;
     server.restart().await;
     assert_eq!(server.raw().await.call("GET a").await.as_str(), Some("1"));
-    assert_eq!(server.log().matches("contains dump.rdb from Redis").count(), 1, "{}", server.log());
+    assert_eq!(server.log().matches("contains dump.rdb from Redis").count(), 2, "{}", server.log());
     assert_eq!(fs::read_to_string(server.data_dir().join("dump.rdb")).unwrap(), "REDIS0011");
 }
 

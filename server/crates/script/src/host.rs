@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use carousel_protocol::command_table::{self, CommandSpec};
 use carousel_protocol::resp::{Argv, Version};
 
 /// The server's side of a running script.
@@ -23,6 +24,11 @@ pub trait Host {
     /// Handles `redis.acl_check_cmd`: whether the caller may run this command, which exists and has the right arity.
     fn permits(&mut self, _argv: Argv<'_>) -> bool {
         true
+    }
+
+    /// The command that `redis.call` reaches by this name. A host that renames commands overrides it.
+    fn lookup(&mut self, name: &[u8]) -> Option<&'static CommandSpec> {
+        command_table::lookup(name)
     }
 }
 

@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use carousel_cluster::config::Users;
+use carousel_protocol::text;
 use serde::{Deserialize, Serialize};
 
 use crate::acl::file::{self, Definitions};
@@ -71,12 +72,16 @@ pub(super) fn declared(settings: &Settings) -> Result<Definitions, SettingsError
             .declared_users()
             .map_err(|reason| SettingsError { place: "settings".into(), reason });
     }
-    let place = settings.aclfile.clone();
-    match fs::read(&settings.aclfile) {
-        Ok(text) => file::parse(&text, settings.new_users_have_all_channels())
-            .map_err(|(line, reason)| SettingsError { place: format!("{place}:{line}"), reason }),
-        Err(error) => Err(SettingsError { place, reason: format!("cannot read aclfile: {error}") }),
+    let place = &settings.aclfile;
+    let fail = |reason| SettingsError { place: place.clone(), reason };
+    let bytes = fs::read(place).map_err(|error| fail(format!("cannot read aclfile: {error}")))?;
+    let text = text::decode(&bytes).map_err(|error| fail(format!("aclfile {error}")))?;
+    let (users, warnings) = file::parse(&text, settings.new_users_have_all_channels())
+        .map_err(|(line, reason)| SettingsError { place: format!("{place}:{line}"), reason })?;
+    for (line, warning) in warnings {
+        tracing::warn!("{place}:{line}: {warning}");
     }
+    Ok(users)
 }
 
 /// Replaces a file atomically and durably. Only its owner can read it.

@@ -31,6 +31,7 @@ use crate::dispatch::transaction::Transaction;
 use crate::dispatch::{CANNOT_SAVE, Failure, hooks, view};
 use crate::limits;
 use crate::scripting::RunGuard;
+use crate::settings::Resolved;
 use crate::worker::ShardHandle;
 
 /// A script that ends sooner cannot be killed or listed, which saves it the node's registry.
@@ -38,6 +39,7 @@ const REGISTERED_AFTER: Duration = Duration::from_millis(1);
 /// How long a script runs between two chances for other clients, where it gives them any.
 const SLICE: Duration = Duration::from_millis(5);
 
+const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 const OTHER_NODE: &str = "ERR Script attempted to access a non local key in a cluster node";
@@ -212,11 +214,11 @@ impl Host<'_> {
 
     /// Executes one command. An error is the text of its reply.
     fn execute(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
-        let spec = lookup(argv.get(0)).ok_or("ERR Unknown Redis command called from script")?;
+        let spec = lookup(argv.get(0)).ok_or(UNKNOWN)?;
         let plan = plan(spec, argv, first_slot(spec, argv), self.caller, self.limits.as_deref(), &self.view);
         let flags = match plan {
             Plan::Reject(Rejection::Subcommand) if spec.subcommand(argv.get(1)).is_none() => {
-                return Err("ERR Unknown Redis command called from script".into());
+                return Err(UNKNOWN.into());
             }
             Plan::Reject(Rejection::Arity | Rejection::Subcommand) => {
                 return Err("ERR Wrong number of args calling Redis command from script".into());
@@ -438,13 +440,27 @@ fn execute_on_neighbour(c: &mut Coordinator, command: &OwnedCommand, target: Tar
 impl carousel_script::Host for Host<'_> {
     fn call(&mut self, argv: Argv<'_>, version: Version, out: &mut Vec<u8>) {
         self.caller.version = version;
-        if let Err(text) = self.execute(argv, out) {
+        let executed = match self.handle.node.renames.resolve(argv) {
+            Resolved::Unchanged => self.execute(argv, out),
+            Resolved::Unknown => Err(UNKNOWN.into()),
+            Resolved::Translated(command) => self.execute(command.argv(), out),
+        };
+        if let Err(text) = executed {
             ReplyWriter::new(out, version).error(&text);
         }
     }
 
     fn permits(&mut self, argv: Argv<'_>) -> bool {
-        lookup(argv.get(0)).is_some_and(|spec| is_permitted(self.limits.as_deref(), spec, argv))
+        let permits = |spec: &CommandSpec, argv: Argv<'_>| is_permitted(self.limits.as_deref(), spec, argv);
+        match self.handle.node.renames.resolve(argv) {
+            Resolved::Unchanged => lookup(argv.get(0)).is_some_and(|spec| permits(spec, argv)),
+            Resolved::Unknown => false,
+            Resolved::Translated(command) => permits(command.spec, command.argv()),
+        }
+    }
+
+    fn lookup(&mut self, name: &[u8]) -> Option<&'static CommandSpec> {
+        self.handle.node.renames.lookup(name)
     }
 
     fn poll(&mut self) -> ControlFlow<()> {

@@ -1,6 +1,5 @@
 //! The `redis` table, also called `server`.
 
-use carousel_protocol::command_table;
 use carousel_protocol::resp::number::write_i64;
 use carousel_protocol::resp::{ArgRange, Argv, Version, double_text};
 
@@ -118,7 +117,7 @@ fn check_permission(lua: &mut Lua<'_>) -> Result<Return> {
     let buffers = &mut *lua.session().buffers.borrow_mut();
     collect_command(lua, buffers).map_err(|text| raise(lua, text))?;
     let argv = Argv::new(&buffers.arguments, &buffers.ranges);
-    match command_table::lookup(argv.get(0)) {
+    match lua.with_host(|host| host.lookup(argv.get(0))).flatten() {
         None => Err(raise(lua, "Invalid command passed to redis.acl_check_cmd()")),
         Some(command) if !command.arity_ok(argv.len()) => {
             Err(raise(lua, "Wrong number of args for redis.acl_check_cmd()"))

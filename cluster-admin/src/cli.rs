@@ -4,6 +4,9 @@ use carousel_client::Address;
 use clap::{Args, Parser, Subcommand};
 
 use crate::access::AccessArgs;
+use crate::backup::create::BackupArgs;
+use crate::backup::export::ExportArgs;
+use crate::backup::restore::RestoreArgs;
 use crate::bandwidth::Rate;
 use crate::config::ConfigArgs;
 use crate::copies::{self, ReadQuorum};
@@ -222,6 +225,36 @@ Exits with 3 if it finds a problem.")]
 
     /// Copy a dump file, or a running Redis or Valkey, into the cluster
     Import(Box<ImportArgs>),
+
+    /// Copy all keys and function libraries of a running cluster or lone node into a directory
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 backup /var/backups/carousel/monday
+  cluster-admin --node 10.0.0.1:6379 backup backups/tuesday --max-bandwidth 50mb --json
+
+The cluster keeps serving. Each slot is saved as of one moment, and the backup has every write that was
+acknowledged before it began. Locks, sessions, ephemeral keys, users and settings are not saved.")]
+    Backup(BackupArgs),
+
+    /// Load a backup into a lone node or a cluster of any size
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.1.1:6379 restore backups/monday
+  cluster-admin --node 10.0.1.1:6379 restore backups/monday --replace      delete the target's data first
+  cluster-admin restore --check backups/monday                            only check the files
+
+The whole backup is checked before anything is written. Keep applications away from the target until the
+command has finished. Exits with 3 if the target has refused some keys.")]
+    Restore(RestoreArgs),
+
+    /// Write all keys and function libraries to an RDB file that Redis loads
+    #[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 export --rdb dump.rdb
+
+The cluster keeps serving, and each slot is saved as of one moment. Locks and ephemeral keys are left out.
+Redis loads the file from its directory when it starts with `appendonly no`.")]
+    Export(ExportArgs),
 
     /// Run a local cluster for experiments
     Playground(PlaygroundArgs),

@@ -6,6 +6,7 @@
 
 mod access;
 mod ask;
+mod backup;
 mod bandwidth;
 mod check;
 mod cli;
@@ -137,6 +138,9 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Check(args) => check::run(&target, &args).await,
         Command::Config(args) => config::run(&target, args).await,
         Command::Import(args) => Box::pin(import::run(&target, &args)).await,
+        Command::Backup(args) => backup::create::run(&target, &args).await,
+        Command::Restore(args) => backup::restore::run(&target, &args).await,
+        Command::Export(args) => backup::export::run(&target, &args).await,
         Command::Playground(args) => playground::run(args).await,
         Command::Load(args) => load::run(&target, args).await,
         Command::Cli(args) => prompt::run(target, args).await,

@@ -2,6 +2,7 @@
 //!
 //! `tests/fixtures/write_format.py` writes the archives. A new format needs one more row in `formats!`.
 
+mod backup;
 mod fixture;
 mod manifest;
 mod nodes;

@@ -1,0 +1,88 @@
+//! `export`: all keys and function libraries in one RDB file, for Redis or Valkey.
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, bail};
+use clap::Args;
+use serde::Serialize;
+
+use super::manifest::Contents;
+use super::partial::Partial;
+use super::snapshot::{self, SnapshotArgs};
+use crate::ask::Target;
+use crate::{Format, Verdict, human};
+
+/// Arguments of `export`.
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// The file to write. An existing one is replaced when the export is complete
+    #[arg(long, value_name = "FILE")]
+    rdb: PathBuf,
+
+    #[command(flatten)]
+    snapshot: SnapshotArgs,
+}
+
+#[derive(Serialize)]
+struct Report {
+    file: String,
+    #[serde(flatten)]
+    contents: Contents,
+    bytes: u64,
+    rdb_version: u16,
+    slots_restarted: u64,
+    seconds: f64,
+}
+
+/// Writes the file.
+///
+/// # Errors
+/// The cluster or the disk fails. An earlier file of that name is then unchanged.
+pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
+    let (format, started) = (Format::of(args.snapshot.json), Instant::now());
+    let destination = destination(&args.rdb)?;
+    let client = snapshot::connect(target, &args.snapshot).await?;
+    let file = Partial::create(&destination)?;
+    let taken = snapshot::take(client, &args.snapshot, &file, None).await;
+    let taken = taken.with_context(|| format!("{} was not written", args.rdb.display()))?;
+    let bytes = file.file().metadata().with_context(|| file.cannot_write())?.len();
+    file.publish()?;
+    format.text(format!(
+        "exported {} to {}: {} in {}",
+        taken.contents.describe(),
+        args.rdb.display(),
+        human::bytes(bytes),
+        human::duration(started.elapsed())
+    ));
+    format.text(format!("RDB version {}: {}", taken.rdb_version, readers_of(taken.rdb_version)));
+    format.notes(taken.contents.left_out().as_slice());
+    format.json(&Report {
+        file: args.rdb.display().to_string(),
+        contents: taken.contents,
+        bytes,
+        rdb_version: taken.rdb_version,
+        slots_restarted: taken.restarts,
+        seconds: started.elapsed().as_secs_f64(),
+    })?;
+    Ok(Verdict::Good)
+}
+
+/// The path to rename the finished file to. A rename would replace a link or a device, not write to it.
+fn destination(path: &Path) -> Result<PathBuf> {
+    match path.metadata() {
+        Ok(metadata) if !metadata.is_file() => {
+            bail!("{} is not a regular file; name a file such as dump.rdb", path.display())
+        }
+        Ok(_) => path.canonicalize().with_context(|| format!("cannot resolve {}", path.display())),
+        Err(_) => Ok(path.to_owned()),
+    }
+}
+
+fn readers_of(rdb_version: u16) -> &'static str {
+    match rdb_version {
+        ..=10 => "for Redis 7.0 or later, or Valkey",
+        11 => "for Redis 7.2 or later, or Valkey, because it has streams",
+        _ => "for Redis 7.4 or later, because hash fields have expiry times",
+    }
+}

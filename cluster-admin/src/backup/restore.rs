@@ -1,0 +1,215 @@
+//! `restore`: loads a backup into a lone node or a cluster of any size.
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use carousel_client::Reply;
+use carousel_protocol::SlotId;
+use carousel_store::rdb::file::Record;
+use clap::Args;
+use serde::Serialize;
+
+use super::manifest::Manifest;
+use super::meter::Meter;
+use super::signal::unless_stopped;
+use super::verify::{Backup, BackupFile};
+use crate::ask::Target;
+use crate::loader::{Batch, Destination, Outcome, Pipeline, REPLACE_HELP, Sink, Tally, Value};
+use crate::{Format, Verdict, human};
+
+const PROGRESS_PAUSE: Duration = Duration::from_millis(100);
+/// Refused keys that the text report names.
+const REFUSALS_SHOWN: usize = 20;
+
+/// Arguments of `restore`.
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// The directory that `backup` has written
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+
+    #[arg(long, help = REPLACE_HELP)]
+    replace: bool,
+
+    /// Only check the backup's files; no node is contacted
+    #[arg(long, conflicts_with = "replace")]
+    check: bool,
+
+    /// Print the report as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    directory: String,
+    /// Missing after `--check`.
+    #[serde(flatten)]
+    tally: Option<&'a Tally>,
+    seconds: f64,
+    backup: &'a Manifest,
+}
+
+/// Checks the backup, and then loads it. The verdict is bad if the target has refused some keys.
+///
+/// # Errors
+/// The backup is bad, or the target is not empty or fails. The error says what was already written.
+pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
+    let (format, started, shown) = (Format::of(args.json), Instant::now(), args.directory.display());
+    let report = |backup, tally| Report {
+        directory: shown.to_string(),
+        tally,
+        seconds: started.elapsed().as_secs_f64(),
+        backup,
+    };
+    if args.check {
+        let manifest = Backup::verify(&args.directory)?.manifest;
+        format.text(format!("{shown} is a complete backup of {}", manifest.contents.describe()));
+        format.json(&report(&manifest, None))?;
+        return Ok(Verdict::Good);
+    }
+    // The quick checks come first, because reading a big backup takes minutes.
+    Manifest::read(&args.directory).map_err(nothing_written)?;
+    let destination = Destination::connect(target).await?;
+    destination.check_empty(args.replace).await?;
+    let Backup { manifest, data, coordination, revisions, last_database } =
+        Backup::verify(&args.directory).map_err(nothing_written)?;
+    check_databases(&destination, last_database).await.map_err(nothing_written)?;
+    let is_empty = destination.check_empty(args.replace).await?;
+
+    let write = async {
+        if !is_empty {
+            destination.clear().await.context("cannot empty the target")?;
+        }
+        raise_revisions(&destination, &revisions).await.context("cannot raise the slots' revisions")?;
+        load_keys(&destination, data, manifest.contents.keys).await?;
+        give_versions(&destination, &coordination).await.context("cannot give the keys their versions")
+    };
+    if let Err(error) = unless_stopped(Box::pin(write)).await {
+        let deleted = if is_empty { "" } else { "the target's earlier keys may be deleted, and " };
+        bail!(
+            "{error:#}. The restore is incomplete: {deleted}{}. Run it again with --replace",
+            destination.tally().statement()
+        );
+    }
+
+    let tally = destination.tally();
+    let libraries = match tally.libraries {
+        0 => String::new(),
+        1 => " and 1 function library".into(),
+        count => format!(" and {count} function libraries"),
+    };
+    let (keys, time) = (human::plural(tally.written, "key"), human::duration(started.elapsed()));
+    format.text(format!("restored {keys}{libraries} from {shown} in {time}"));
+    if tally.expired > 0 {
+        format.notes(&[format!("left out {} that had expired", human::plural(tally.expired, "key"))]);
+    }
+    if tally.refused > 0 {
+        format
+            .text(format!("NOT restored: {}, which the target refused", human::plural(tally.refused, "key")));
+        tally.refusals.iter().take(REFUSALS_SHOWN).for_each(|refusal| format.text(format!("  {refusal}")));
+    }
+    format.json(&report(&manifest, Some(&tally)))?;
+    Ok(if tally.refused == 0 { Verdict::Good } else { Verdict::Bad })
+}
+
+fn nothing_written(error: anyhow::Error) -> anyhow::Error {
+    anyhow!("{error:#}. Nothing was written")
+}
+
+/// Fails if a node lacks a database that the backup uses.
+async fn check_databases(destination: &Destination, last: u64) -> Result<()> {
+    if last > 0 {
+        let selected = destination.on_each_primary(&[b"SELECT", last.to_string().as_bytes()]).await;
+        selected.with_context(|| {
+            format!(
+                "the backup has keys in database {last}, so every node needs `databases {}` or more",
+                last + 1
+            )
+        })?;
+    }
+    Ok(())
+}
+
+/// Makes new fencing tokens and versions higher than any that the backup's slots had given out, whatever the clocks say.
+async fn raise_revisions(destination: &Destination, revisions: &[(SlotId, u64)]) -> Result<()> {
+    let mut pipeline = Pipeline::new(destination);
+    for some in revisions.chunks(1024) {
+        let mut batch = Batch::default();
+        for (slot, revision) in some {
+            let (slot_text, revision) = (slot.to_string(), revision.to_string());
+            batch.push_to_slot(
+                0,
+                *slot,
+                &[b"CAROUSEL", b"REVISION", slot_text.as_bytes(), revision.as_bytes()],
+            );
+        }
+        if let Some(text) = pipeline.send(&batch).await?.iter().find_map(Outcome::error) {
+            bail!("the target refuses CAROUSEL REVISION: {text}");
+        }
+    }
+    Ok(())
+}
+
+async fn load_keys(destination: &Destination, data: BackupFile, keys: u64) -> Result<()> {
+    let mut load = pin!(destination.load(move |sink| feed(&data, sink)));
+    let (mut meter, mut ticks) = (Meter::new(keys), tokio::time::interval(PROGRESS_PAUSE));
+    loop {
+        tokio::select! {
+            result = &mut load => return result,
+            _ = ticks.tick() => {
+                let Tally { written, expired, refused, .. } = destination.tally();
+                meter.show(written + expired + refused, || format!("{} written", human::plural(written, "key")));
+            }
+        }
+    }
+}
+
+fn feed(data: &BackupFile, sink: &mut Sink) -> Result<()> {
+    let (mut records, mut payload) = (data.records()?, Vec::new());
+    while let Some(record) = records.next_record()? {
+        match record {
+            Record::Library(source) => sink.library(source)?,
+            Record::Key(entry) => {
+                let value = match entry.string() {
+                    Some(bytes) => Value::String(bytes),
+                    None => {
+                        payload.clear();
+                        entry.payload(&mut payload);
+                        Value::Payload(&payload)
+                    }
+                };
+                sink.put(entry.database, entry.key, entry.expires_at_ms, value)?;
+            }
+            Record::Aux { .. } => {}
+            Record::Unsupported { .. } => bail!("the backup has changed since it was checked"),
+        }
+    }
+    Ok(())
+}
+
+/// Makes the keys tracked that were. Otherwise prefix reads and watches would miss them.
+async fn give_versions(destination: &Destination, coordination: &BackupFile) -> Result<()> {
+    let (mut pipeline, mut records) = (Pipeline::new(destination), coordination.records()?);
+    let (mut batch, mut is_at_end) = (Batch::default(), false);
+    while !is_at_end {
+        match records.next_record()? {
+            Some(Record::Key(entry)) => batch.push(entry.database, entry.key, &[b"CO.PUT", entry.key]),
+            Some(_) => {}
+            None => is_at_end = true,
+        }
+        if batch.is_full() || is_at_end && !batch.is_empty() {
+            for outcome in pipeline.send(&std::mem::take(&mut batch)).await? {
+                // A key that is missing has expired or was refused.
+                if let Outcome::Reply(Reply::Error(text)) = outcome
+                    && text != "ERR no such key"
+                {
+                    bail!("the target refuses CO.PUT: {text}");
+                }
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,17 @@
+//! Turns SIGINT and SIGTERM into errors, so that a command can clean up and say what it leaves.
+
+use anyhow::{Result, bail};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The result of `work`, which is dropped if a signal comes first.
+///
+/// # Errors
+/// That of `work`, or the signal.
+pub async fn unless_stopped<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        result = work => result,
+        _ = interrupt.recv() => bail!("interrupted"),
+        _ = terminate.recv() => bail!("terminated"),
+    }
+}

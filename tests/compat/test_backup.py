@@ -122,6 +122,7 @@ def test_the_steps_of_the_manual_restore_every_type_and_export_it_to_redis_8(tmp
         assert (backup / name).stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("program", "streams", "version"), [("redis-server", False, 10), (harness.VALKEY, True, 11)], ids=["redis", "valkey"]
 )

@@ -124,7 +124,9 @@ def test_the_steps_of_the_manual_restore_every_type_and_export_it_to_redis_8(tmp
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("program", "streams", "version"), [("redis-server", False, 10), (harness.VALKEY, True, 11)], ids=["redis", "valkey"]
+    ("program", "streams", "version"),
+    [("redis-server", False, 10), (harness.VALKEY, True, 11)],
+    ids=["redis", "valkey"],
 )
 def test_an_export_has_the_oldest_version_that_holds_the_data(tmp_path, program, streams, version):
     source, dump = lone(tmp_path), tmp_path / "dump.rdb"
@@ -246,7 +248,9 @@ def test_a_backup_under_load_and_during_a_rebalance_restores_into_another_size(t
         report = report_of(backup)
     source.stop()
     target.create(2)
-    assert report_of(start_admin(target.nodes[0], "restore", tmp_path / "b", "--json"))["keys_written"] == report["keys"]
+    assert (
+        report_of(start_admin(target.nodes[0], "restore", tmp_path / "b", "--json"))["keys_written"] == report["keys"]
+    )
     ledgers.check(target.nodes, acknowledged)
 
 

@@ -165,8 +165,10 @@ mod tests {
 
     use super::*;
 
+    type Keys = BTreeMap<(u16, Vec<u8>), Vec<u8>>;
+
     /// The keys that a long, fixed history of writes leaves, and the number of partitions.
-    fn keys_after_history(partition_bytes: usize) -> (BTreeMap<(u16, Vec<u8>), Vec<u8>>, usize) {
+    fn keys_after_history(partition_bytes: usize) -> (Keys, usize) {
         let directory = tempfile::tempdir().unwrap();
         let mut spool = Spool::new(directory.path(), partition_bytes);
         let databases = [Database::MAIN, Database::new(3).unwrap()];

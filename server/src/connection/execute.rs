@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use carousel_commands::subcommand::wrong_subcommand;
 use carousel_commands::{cluster_scan_without_slot, is_flush};
-use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId};
+use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Place};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId};
 use carousel_shard::backup::slot_of_backup_request;
@@ -67,7 +67,15 @@ impl Connection {
         spec: &'static CommandSpec,
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
+        if self.session.only_shard.is_some()
+            && let Some(flow) = self.redirect_to_shard(now, plan, spec)
+        {
+            return flow;
+        }
         let work = match plan {
+            Plan::Data(Target::One(..)) if spec.place == Place::AllShards => {
+                return self.run_on_all(now, spec, argv);
+            }
             Plan::Copy(Target::One(shard, ..)) if self.copy_takes_steps(shard, argv) => {
                 return self.run_locked(spec, argv);
             }
@@ -94,6 +102,9 @@ impl Connection {
             }
             Plan::Session => return self.run_in_session(now, spec, argv),
             Plan::Control => {
+                if let Some(text) = self.shard_endpoint_refusal(spec, argv) {
+                    return self.refuse(spec, text);
+                }
                 if let Some(named) = slot_of_backup_request(spec, argv) {
                     return match named {
                         Ok(slot) => {
@@ -126,6 +137,12 @@ impl Connection {
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
         if shard != self.handle.id {
+            if self.session.only_shard.is_some()
+                && let Some(flow) =
+                    self.redirect_to_shard(now, Plan::Data(Target::One(shard, scope, slot)), spec)
+            {
+                return flow;
+            }
             self.forward((shard, scope, slot), spec, argv);
             return ControlFlow::Continue(());
         }
@@ -194,7 +211,7 @@ impl Connection {
                 return self.run_locked(spec, argv);
             }
         }
-        if self.view.shard_count > 1 {
+        if self.view.shard_count > 1 && self.session.only_shard.is_none() {
             return self.run_on_several(now, spec, argv);
         }
         let flow = self.run_on(now, (self.handle.id, Scope::Shard, self.view.own_slot), spec, argv);

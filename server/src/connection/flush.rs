@@ -28,10 +28,11 @@ pub(super) enum FlushMemory {
 }
 
 impl Connection {
-    /// Before a flush in a cluster, makes all shards pause the hand-overs that would delay it.
+    /// Before a flush in a cluster, makes its shards pause the hand-overs that would delay it.
     pub(super) fn make_way_for_flush(&self, spec: &CommandSpec) {
         if is_flush(spec) && self.handle.is_member() {
-            for shard in (0..self.handle.shard_count).map(ShardId) {
+            let shards = (0..self.handle.shard_count).map(ShardId);
+            for shard in shards.filter(|shard| self.session.only_shard.is_none_or(|only| only == *shard)) {
                 self.handle.post(shard, |handle| handle.core.borrow_mut().make_way_for_flush(handle.now()));
             }
         }

@@ -16,7 +16,7 @@ use crate::clients::PauseKind;
 use crate::clients::session::Replies;
 use crate::dispatch::CANNOT_SAVE;
 use crate::dispatch::hooks::tell_monitors;
-use crate::dispatch::plan::{View, is_permitted, is_write, may_write};
+use crate::dispatch::plan::{is_permitted, is_write, may_write};
 use crate::metrics::CheckpointKind;
 use crate::worker::timing::TimingSettings;
 
@@ -79,7 +79,7 @@ impl Connection {
     /// this connection that may change either.
     #[inline]
     pub(super) fn refresh_hooks(&mut self, now: Now) {
-        self.view = View { only_shard: self.session.only_shard, ..crate::dispatch::view(&self.handle) };
+        self.view = crate::dispatch::view(&self.handle);
         let node = &self.handle.node;
         node.refresh_login(&mut self.session);
         self.is_plain = self.session.replies == Replies::On

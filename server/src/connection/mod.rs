@@ -19,6 +19,7 @@ mod push;
 mod replicas;
 mod send;
 mod serve;
+mod shard_port;
 mod sync;
 mod tls_ports;
 mod tracking;

@@ -154,7 +154,8 @@ impl Connection {
             self.handle.metrics.command_not_executed(spec.id.into());
             return self.abort(spec, &text);
         }
-        let Some(mut exec) = Exec::plan(commands, self.multi.watches(), &self.view) else {
+        let Some(mut exec) = Exec::plan(commands, self.multi.watches(), self.session.only_shard, &self.view)
+        else {
             self.multi.unwatch(&self.handle);
             return self.fail(spec, CROSS_SLOT);
         };

@@ -153,7 +153,7 @@ impl Coordinator {
     /// Executes any command on keys, wherever they are, and returns its reply.
     pub(crate) async fn execute(&mut self, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
         let (spec, argv, view) = (command.spec, command.argv(), view(&self.handle));
-        let target = route(spec, argv, first_slot(spec, argv), &view).target(&view);
+        let target = route(spec, argv, first_slot(spec, argv), self.caller.only_shard, &view).target(&view);
         self.execute_at(command, target.unwrap_or(Target::Several)).await
     }
 

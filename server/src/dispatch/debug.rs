@@ -76,7 +76,7 @@ async fn populate(
         let view = view(handle);
         let part = |command: OwnedCommand| {
             let slot = first_slot(command.spec, command.argv());
-            let plan = route(command.spec, command.argv(), slot, &view);
+            let plan = route(command.spec, command.argv(), slot, None, &view);
             (handle.owner(slot.expect("it has a key")), Part { command, plan, caller })
         };
         let replies = execute_parts(&mut coordinator, commands.into_iter().map(part).collect(), 0).await?;

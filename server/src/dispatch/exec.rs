@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use carousel_commands::{DirtyFlag, KeyPlace, OUT_OF_MEMORY, filled_slots};
-use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, EntryId, Flags};
 use carousel_protocol::resp::ReplyWriter;
+use carousel_protocol::{ShardId, SlotId};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::{CommitWait, Refusal, Shard};
 use futures::FutureExt as _;
@@ -65,17 +65,23 @@ impl Exec {
     pub(crate) fn plan(
         commands: Vec<OwnedCommand>,
         watched: &HashSet<KeyPlace>,
+        only_shard: Option<ShardId>,
         view: &View,
     ) -> Option<Self> {
         let slots: BTreeSet<_> =
             commands.iter().flat_map(OwnedCommand::slots).chain(watched.iter().map(|key| key.0)).collect();
         let is_all = commands.iter().any(|command| uses_all_slots(command.spec, command.argv()));
         let step = |command: OwnedCommand| {
-            let plan =
-                match route(command.spec, command.argv(), first_slot(command.spec, command.argv()), view) {
-                    Plan::Script(None) if !view.may_cross_slots => Plan::Script(slots.first().copied()),
-                    plan => plan,
-                };
+            let plan = match route(
+                command.spec,
+                command.argv(),
+                first_slot(command.spec, command.argv()),
+                only_shard,
+                view,
+            ) {
+                Plan::Script(None) if !view.may_cross_slots => Plan::Script(slots.first().copied()),
+                plan => plan,
+            };
             (command, plan)
         };
         let steps = commands.into_iter().map(step).collect();

@@ -87,16 +87,15 @@ pub(crate) fn view(handle: &ShardHandle) -> View {
         may_cross_slots: handle.may_cross_slots(),
         is_loading: handle.is_loading(),
         is_busy: handle.node.scripts.running.is_busy(),
-        only_shard: None,
     }
 }
 
 /// The caller of a session's next command.
 #[inline]
 pub(crate) fn caller(handle: &ShardHandle, session: &Session) -> Caller {
-    let Session { database, version, counts_as_use, id: client, .. } = *session;
+    let Session { database, version, counts_as_use, id: client, only_shard, .. } = *session;
     // The password may have been removed since the client connected.
     let is_in = session.authenticated || session.login.is_open && !handle.has_password();
     let user = is_in.then_some(session.login.user);
-    Caller { user, database, version, counts_as_use, client }
+    Caller { user, database, version, counts_as_use, client, only_shard }
 }

@@ -25,8 +25,6 @@ pub(crate) struct View {
     pub(crate) is_loading: bool,
     /// A script has run for longer than `busy-reply-threshold`.
     pub(crate) is_busy: bool,
-    /// The client is on this shard's own port. Commands on the whole keyspace cover only that shard.
-    pub(crate) only_shard: Option<ShardId>,
 }
 
 /// How a command is executed.
@@ -106,7 +104,7 @@ pub(crate) fn plan(
     } else if view.is_busy && !spec.flags_for(argv).contains(Flags::ALLOW_BUSY) {
         Rejection::Busy
     } else {
-        return route(spec, argv, slot, view);
+        return route(spec, argv, slot, caller.only_shard, view);
     })
 }
 
@@ -116,9 +114,15 @@ pub(crate) fn is_permitted(limits: Option<&Account>, spec: &CommandSpec, argv: A
     limits.is_none_or(|account| account.user.check(spec, argv).is_ok())
 }
 
-/// The routing half of [`plan`], for a command that has passed its checks.
+/// The routing half of [`plan`], for a command that has passed its checks. `only_shard` is [`Caller::only_shard`].
 #[inline]
-pub(crate) fn route(spec: &'static CommandSpec, argv: Argv<'_>, slot: Option<SlotId>, view: &View) -> Plan {
+pub(crate) fn route(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    slot: Option<SlotId>,
+    only_shard: Option<ShardId>,
+    view: &View,
+) -> Plan {
     let place = spec.place_for(argv);
     match slot {
         Some(slot)
@@ -128,7 +132,7 @@ pub(crate) fn route(spec: &'static CommandSpec, argv: Argv<'_>, slot: Option<Slo
         {
             Plan::Data(Target::One(view.owner(slot), Scope::Slot, slot))
         }
-        _ => route_other(spec, argv, slot, place, view),
+        _ => route_other(spec, argv, slot, place, only_shard, view),
     }
 }
 
@@ -137,10 +141,11 @@ fn route_other(
     argv: Argv<'_>,
     slot: Option<SlotId>,
     place: Place,
+    only_shard: Option<ShardId>,
     view: &View,
 ) -> Plan {
     let is_spread = view.shard_count > 1;
-    if let Some(shard) = view.only_shard
+    if let Some(shard) = only_shard
         && matches!(place, Place::Slot | Place::AllShards)
         && spec.id != CommandId::Debug
     {
@@ -308,14 +313,7 @@ mod tests {
 
     fn lone() -> View {
         let own_slot = SlotId::new(0).unwrap();
-        View {
-            own_slot,
-            shard_count: 2,
-            may_cross_slots: true,
-            is_loading: false,
-            is_busy: false,
-            only_shard: None,
-        }
+        View { own_slot, shard_count: 2, may_cross_slots: true, is_loading: false, is_busy: false }
     }
 
     fn planned(line: &str, user: Option<User>, view: View) -> Plan {
@@ -327,6 +325,7 @@ mod tests {
             version: Version::Resp2,
             counts_as_use: true,
             client: 1,
+            only_shard: None,
         };
         plan(command.spec, command.argv(), first_slot(command.spec, command.argv()), caller, None, &view)
     }

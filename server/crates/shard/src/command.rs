@@ -45,6 +45,8 @@ pub struct Caller {
     pub counts_as_use: bool,
     /// The client's id, or 0 for the server itself.
     pub client: u64,
+    /// The shard whose own port the client is on. Commands on the whole keyspace cover only that shard.
+    pub only_shard: Option<carousel_protocol::ShardId>,
 }
 
 impl Caller {

@@ -159,6 +159,7 @@ async fn interpret(handle: &ShardHandle, mut run: Box<Run>) -> Box<Run> {
     let ((run, interpreter), stack) = stack
         .run(move |suspender| {
             let Interpreter { engine, session } = &mut *interpreter;
+            session.only_shard = run.caller.only_shard;
             (Host::run(run, engine, session, suspender), interpreter)
         })
         .await;

@@ -161,8 +161,7 @@ impl ClusterClient {
             let replicas = self.state().replicas.nodes().to_vec();
             wanted.extend(replicas.into_iter().map(|address| (address, self.replica_session())));
         }
-        let endpoints = self.state().router.nodes().to_vec();
-        for address in endpoints {
+        for address in self.endpoints() {
             wanted.extend(sessions.iter().map(|session| (address.clone(), *session)));
         }
         let places = self.shared.options.connections_per_node as u64;
@@ -240,6 +239,12 @@ impl ClusterClient {
     pub fn nodes(&self) -> Vec<Address> {
         let with_access = |node: &Address| node.clone().with_access_of(&self.shared.seeds[0]);
         self.state().router.whole_nodes().iter().map(with_access).collect()
+    }
+
+    /// As [`Self::nodes`], with the shards of a node with `announce-shards` in its place. Each has its own connections.
+    pub fn endpoints(&self) -> Vec<Address> {
+        let with_access = |endpoint: &Address| endpoint.clone().with_access_of(&self.shared.seeds[0]);
+        self.state().router.nodes().iter().map(with_access).collect()
     }
 
     /// Is this one server without cluster support?

@@ -86,7 +86,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub duration: Option<Duration>,
 
-    /// Connections to each node, over all threads
+    /// Connections to each node, or to each announced shard, over all threads
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub connections: u16,
 

@@ -167,6 +167,18 @@ mod tests {
     }
 
     #[test]
+    fn keys_go_to_shards_and_commands_without_keys_to_whole_nodes() {
+        let mut router = Router::new(vec![address(10)]);
+        router.learn(&[range(0, 15, 11), range(16, 31, 12), range(32, 16383, 20)]);
+        router.learn_shards([11, 12].map(|port| (address(port), address(10))).into());
+        // This may be a shard too. The next map will tell.
+        router.moved(slot(40), &address(31));
+        assert_eq!(router.route(Some(slot(16)), 0), Some(&address(12)));
+        assert_eq!(router.whole_nodes(), [address(10), address(20)]);
+        assert!((0..8).all(|dice| [10, 20].contains(&router.route(None, dice).unwrap().port())));
+    }
+
+    #[test]
     fn each_slot_goes_to_the_node_that_was_told() {
         let mut router = Router::new(vec![address(1)]);
         router.learn(&[range(0, 99, 1), range(100, 16383, 2)]);

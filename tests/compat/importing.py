@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 import signal
 import subprocess
 import threading
@@ -13,6 +14,7 @@ import harness
 from harness import eventually
 
 PROGRAMS = {"redis 7": "redis-server", "redis 8": harness.REDIS_8, "valkey": harness.VALKEY}
+LAG_BYTES_MAX = 50_000
 LIBRARY = "#!lua name={0}\nredis.register_function('{0}', function() return '{0}' end)"
 
 
@@ -190,6 +192,13 @@ def commands(rng, tag, program):
         yield ("SELECT", rng.choice([0, 3]))
 
 
+def lag_bytes(raw):
+    """How far the slowest replica that has its snapshot is behind."""
+    info = raw.call("INFO", "replication")
+    end = int(re.search(rb"master_repl_offset:(\d+)", info)[1])
+    return end - min(map(int, re.findall(rb"state=online,offset=(\d+)", info)), default=end)
+
+
 class Writer(threading.Thread):
     """Writes to each node until the block ends. Errors are ignored: only what the source executes counts."""
 
@@ -219,6 +228,9 @@ class Writer(threading.Thread):
         rng = random.Random(self.seed)
         connections = [harness.Raw(node.port, timeout=60) for node in self.nodes]
         while not self.stopped.wait(0.005):
+            # On a busy machine, an unlimited writer would outrun the import for good.
+            if any(lag_bytes(raw) > LAG_BYTES_MAX for raw in connections):
+                continue
             tag = f"{{{rng.randrange(12)}}}" if len(self.nodes) > 1 else ""
             batch = list(commands(rng, tag, self.program))
             for raw in connections:

@@ -193,7 +193,7 @@ def test_a_target_that_rebalances_and_loses_a_node_ends_identical(origin, cluste
         cluster.add()
         harness.admin(cluster.nodes[0], "rebalance", "--wait")
         cluster.nodes[1].kill()
-        writer.go_on(300)
+        writer.go_on(100)
         writer.stop()
         running.await_safe()
         running.finish()

@@ -36,7 +36,10 @@ pub(super) fn cluster(
         }
         "SLOTS" => slot_map.slots(reply),
         "SHARDS" => slot_map.shards(reply),
-        "NODES" => reply.verbatim("txt", slot_map.nodes().as_bytes()),
+        "NODES" => {
+            let open_slots = node.slot_moves.lock().open_slots(&map);
+            reply.verbatim("txt", slot_map.nodes(&open_slots).as_bytes());
+        }
         // The links between nodes are not those of Redis' bus.
         "LINKS" => reply.array(0),
         "HELP" => help(reply, HELP),
@@ -82,6 +85,33 @@ SHARDS
     List each node as a shard, with the slots that it leads.
 LINKS
     Reply with an empty list: Carousel has no Redis cluster bus.
+SLOT-STATS (SLOTSRANGE <first> <last> | ORDERBY KEY-COUNT [LIMIT <count>] [ASC | DESC])
+    Count the keys of each slot that this node leads.
+ADDSLOTS <slot> [<slot> ...]
+ADDSLOTSRANGE <first> <last> [<first> <last> ...]
+    On a lone node, note slots that it will lead after MEET.
+DELSLOTS <slot> [<slot> ...]
+DELSLOTSRANGE <first> <last> [<first> <last> ...]
+FLUSHSLOTS
+    On a lone node, take back noted slots.
+SETSLOT <slot> (IMPORTING <node-id> | MIGRATING <node-id> | NODE <node-id> | STABLE)
+    Hand a slot to another node. MIGRATING moves the whole slot before it replies.
+MIGRATESLOTS SLOTSRANGE <first> <last> [<first> <last> ...] NODE <node-id> [SLOTSRANGE ...]
+    Start to hand ranges of this node's slots to other nodes.
+GETSLOTMIGRATIONS
+    List the running and recent migrations from this node.
+CANCELSLOTMIGRATIONS
+    Cancel the running ones. Slots that have moved stay where they are.
+REPLICATE <node-id>
+    Give this node a copy of every slot that the other node leads.
+FORGET <node-id>
+    Move the copies of a node that leads no slot, then remove it from the cluster.
+RESET [SOFT | HARD]
+    Confirm that this node is in no cluster, and take back its noted slots.
+BUMPEPOCH
+SAVECONFIG
+SET-CONFIG-EPOCH <epoch>
+    Change nothing: the config group assigns the epochs and stores every change.
 HELP
     Show this list.";
 

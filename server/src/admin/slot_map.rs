@@ -65,8 +65,8 @@ impl SlotMapReplies<'_> {
         }
     }
 
-    /// `CLUSTER NODES`.
-    pub(super) fn nodes(&self) -> String {
+    /// `CLUSTER NODES`. `open_slots` ends the line of `myself`.
+    pub(super) fn nodes(&self, open_slots: &str) -> String {
         let is_tls = self.session.is_tls;
         let render = || {
             let (listing, mut text) = (self.listing(is_tls), String::new());
@@ -84,6 +84,7 @@ impl SlotMapReplies<'_> {
         };
         if let Some(line) = text.find(&format!("{} ", self.my_id())) {
             let flags = line + text[line..].find(" master").expect("each line has this flag");
+            text.insert_str(flags + text[flags..].find('\n').expect("each line has an end"), open_slots);
             text.insert_str(flags + 1, "myself,");
         } else if let Some(own) = self.own_endpoint(is_tls) {
             // The client is on the node's port, and only the shards are listed. Clients need a line for `myself`. Without the

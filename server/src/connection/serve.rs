@@ -482,7 +482,8 @@ impl Connection {
 
     /// Replies with the control thread's answer. A stopping node closes the connection without a reply, as Redis does
     /// for `SHUTDOWN`.
-    async fn ask_control(&mut self, request: ControlRequest) -> ControlFlow<()> {
+    async fn ask_control(&mut self, mut request: ControlRequest) -> ControlFlow<()> {
+        let is_encoded = request.encode_answer_in(self.session.version);
         let (is_status, is_count) = (request.answers_status(), request.answers_count());
         let Some(answer) = self.handle.ask_control(request).await else { return ControlFlow::Break(()) };
         let answer =
@@ -490,6 +491,7 @@ impl Connection {
         let mark = self.batch.mark();
         let mut reply = ReplyWriter::new(&mut self.batch.out, self.session.version);
         match answer {
+            Ok(encoded) if is_encoded => reply.out.extend_from_slice(encoded.as_bytes()),
             Ok(count) if is_count => reply.integer(count.parse().expect("the answer is a number")),
             Ok(status) if is_status => reply.simple(&status),
             Ok(json) => reply.bulk(json.as_bytes()),

@@ -54,6 +54,7 @@ impl Control {
                 self.reserve_here(Duration::from_millis(ms), token).await.and_then(json)
             }
             ControlRequest::Join(request) => self.answer_join(request).await,
+            ControlRequest::Cluster(request) => self.answer_cluster(request).await,
             ControlRequest::Save(request) => self.checkpoints.answer(request).await,
             ControlRequest::Configure(change) => self.configure(&change).await,
             ControlRequest::Acl(request) => self.users.answer(request).await,

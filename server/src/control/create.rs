@@ -11,7 +11,7 @@ use std::time::Duration;
 use carousel_cluster::moves;
 use carousel_protocol::admin::Created;
 use carousel_protocol::resp::Reply;
-use carousel_protocol::{Epoch, NodeId};
+use carousel_protocol::{Epoch, NodeId, SlotRun};
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -58,8 +58,10 @@ impl Control {
             );
         }
         match nodes.iter().filter(|node| node.probe.keys > 0).collect::<Vec<_>>()[..] {
-            [] => self.create_here(&nodes, quorums, None).await,
-            [holder] if holder.spec.id == self.me => self.create_here(&nodes, quorums, Some(holder)).await,
+            [] => self.create_here(&nodes, quorums, None, None).await,
+            [holder] if holder.spec.id == self.me => {
+                self.create_here(&nodes, quorums, Some(holder), None).await
+            }
             [holder] => {
                 drop(one_at_a_time);
                 self.create_at(holder, &addresses, quorums).await
@@ -72,12 +74,13 @@ impl Control {
         }
     }
 
-    /// `holder` is this node, if it holds keys.
-    async fn create_here(
+    /// `holder` is this node, if it holds keys. `slots` replaces the ring's placement.
+    pub(super) async fn create_here(
         self: &Arc<Self>,
         nodes: &[Newcomer],
         Quorums { replicas, write: write_quorum, .. }: Quorums,
         holder: Option<&Newcomer>,
+        slots: Option<Vec<SlotRun>>,
     ) -> Result<Created, String> {
         let cluster_id = NodeId(crate::random::random_bytes());
         let placed_on = holder.map_or(nodes, std::slice::from_ref);
@@ -87,7 +90,7 @@ impl Control {
             hash_seed: self.view.hash_seed(),
             cluster_id,
             members: nodes.iter().map(|node| node.spec.clone()).collect(),
-            slots: initial_placement(&placement, replicas),
+            slots: slots.unwrap_or_else(|| initial_placement(&placement, replicas)),
             replicas,
             write_quorum,
         };

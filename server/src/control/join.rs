@@ -80,6 +80,9 @@ impl Control {
             bytes_max: stats.bytes_max,
             was_member: self.was_member,
             has_wrong_identity: self.has_wrong_identity(),
+            claimed_slots: self.claimed_slots(),
+            unclaimed_slots: self.unclaimed_slots(),
+            is_removed: self.is_removed(),
         }
     }
 

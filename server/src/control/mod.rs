@@ -10,6 +10,7 @@ mod activity;
 pub(crate) mod address;
 mod admin;
 mod checkpoint;
+mod cluster_tools;
 mod configure;
 mod controller;
 mod create;

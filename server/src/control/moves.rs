@@ -158,7 +158,7 @@ impl Control {
     }
 
     /// Makes a plan and, unless it is empty or a dry run, commits it.
-    async fn set_plan(
+    pub(super) async fn set_plan(
         &self,
         dry_run: bool,
         make: impl Fn(&ClusterState) -> Result<placement::Plan, String>,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::access::Access;
+use crate::config::SlotRange;
 use crate::limits::SHARDS_MAX;
 use crate::tls::{NEEDS_TLS, explain};
 
@@ -63,6 +64,15 @@ pub struct Probe {
     /// A cluster has called it as one of its members, which it is not.
     #[serde(default)]
     pub(super) has_wrong_identity: bool,
+    /// The slots that it got from `CLUSTER ADDSLOTS` as a lone node.
+    #[serde(default)]
+    pub(super) claimed_slots: Vec<SlotRange>,
+    /// The slots that it leads beyond those, if it got any.
+    #[serde(default)]
+    pub(super) unclaimed_slots: Vec<SlotRange>,
+    /// It has been removed from its cluster.
+    #[serde(default)]
+    pub(super) is_removed: bool,
 }
 
 /// Sends one command to a node's client port and returns its reply; an `-ERR` reply is [`Reply::Error`].

@@ -1,6 +1,7 @@
 //! What connections and shards ask of the control thread.
 
 pub(crate) mod acl;
+pub(crate) mod cluster;
 pub(crate) mod function;
 pub(crate) mod meet;
 
@@ -8,10 +9,11 @@ use carousel_cluster::controller::Event;
 use carousel_cluster::limits::{BANDWIDTH_MIN, REPLICAS_SETTING_MAX, WEIGHT_MAX};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_protocol::resp::Argv;
+use carousel_protocol::resp::{Argv, Version};
 use futures::channel::oneshot;
 
 pub use acl::AclRequest;
+pub use cluster::ClusterRequest;
 pub use function::FunctionRequest;
 pub use meet::JoinRequest;
 
@@ -111,6 +113,8 @@ pub enum ControlRequest {
     },
     /// `CLUSTER MEET`, `CAROUSEL SETASIDE`
     Join(JoinRequest),
+    /// The other `CLUSTER` subcommands that change or inspect the placement of slots
+    Cluster(ClusterRequest),
     /// `SAVE`, `BGSAVE`, `BGREWRITEAOF`
     Save(SaveRequest),
     /// `CONFIG SET` of what takes more than new values
@@ -209,6 +213,13 @@ impl ControlRequest {
         matches!(self, Self::Acl(AclRequest::DeleteUsers(_)))
     }
 
+    /// Sets the client's protocol, if the answer is an encoded reply. Returns whether it is.
+    pub(crate) fn encode_answer_in(&mut self, version: Version) -> bool {
+        let Self::Cluster(request) = self else { return false };
+        request.version = version;
+        true
+    }
+
     /// What a request of a client means.
     ///
     /// # Errors
@@ -219,6 +230,7 @@ impl ControlRequest {
         }
         match spec.id {
             CommandId::Acl => return AclRequest::parse(argv).map(Self::Acl),
+            CommandId::Cluster => return ClusterRequest::parse(argv).map(Self::Cluster),
             CommandId::Function => return FunctionRequest::parse(argv).map(Self::Function),
             CommandId::Shutdown => return parse_shutdown(argv),
             CommandId::Save => return Ok(Self::Save(SaveRequest::Save)),

@@ -6,6 +6,7 @@ mod budget;
 mod map_view;
 mod published;
 mod pubsub;
+pub(crate) mod slot_moves;
 pub(crate) mod users;
 
 use std::collections::VecDeque;
@@ -77,6 +78,8 @@ pub struct NodeView {
     pub map: Published<MapView>,
     /// Why the node serves no data, while it waits to join a cluster or has been removed from one.
     pub refusal: Published<Option<String>>,
+    /// What Redis' cluster tools have told this node.
+    pub(crate) slot_moves: slot_moves::SharedSlotMoves,
     /// One per shard, each written by its shard's thread alone.
     pub shards: Box<[Arc<ShardMetrics>]>,
     /// The connected clients.
@@ -167,6 +170,7 @@ impl NodeView {
             tls: SharedTls::default(),
             map: Published::new(map),
             refusal: Published::new(None),
+            slot_moves: slot_moves::SharedSlotMoves::default(),
             shards: (0..shard_count).map(|_| Arc::default()).collect(),
             clients: Arc::default(),
             process,

@@ -319,7 +319,14 @@ impl World {
                 }
             })
             .collect();
-        self.operate(ConfigCommand::SetPlan { expected_version: state.version, targets: targets.clone() });
+        if self.moves_by_request {
+            targets.iter().for_each(|target| self.request_hand_over(target.first, Some(target.primary())));
+        } else {
+            self.operate(ConfigCommand::SetPlan {
+                expected_version: state.version,
+                targets: targets.clone(),
+            });
+        }
         targets
     }
 

@@ -111,6 +111,20 @@ fn no_seed_breaks_an_invariant() {
 }
 
 #[test]
+fn requested_hand_overs_break_no_invariant() {
+    silence_panics();
+    let (count, hand_overs) = (setting("CAROUSEL_SIM_SEEDS").unwrap_or(30), AtomicU64::new(0));
+    let failed = run_each(1, count, 1, |seed| {
+        hand_overs.fetch_add(run::run_with_requests(seed, STEPS)?.counts.hand_overs, Ordering::Relaxed);
+        Ok(())
+    });
+    assert!(failed.is_empty(), "by seed: {failed:?}");
+    let hand_overs = hand_overs.into_inner();
+    eprintln!("{hand_overs} hand-overs in {count} seeds");
+    assert!(hand_overs >= 6 * count, "{hand_overs} hand-overs in {count} seeds");
+}
+
+#[test]
 fn one_seed() {
     let Some(seed) = setting("CAROUSEL_SIM_SEED") else { return };
     let steps = setting("CAROUSEL_SIM_STEPS").unwrap_or(STEPS);

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use carousel_cluster::moves;
+use carousel_protocol::{NodeId, SlotId};
 use carousel_server::config::{ConfigCommand, MemberChange};
 
-use super::events::Event;
+use super::events::{At, Event};
 use super::faults::Strike;
 use super::group::ELSEWHERE;
 use super::scenario::MS;
@@ -42,8 +43,24 @@ impl World {
         }
     }
 
-    /// Cancels the plan in progress.
+    /// Asks whichever node leads the slot for a hand-over, or withdraws the request.
+    pub fn request_hand_over(&mut self, slot: SlotId, to: Option<NodeId>) {
+        for node in 0..self.nodes.len() {
+            let Some(seat) = self.seat_of(node, slot) else { continue };
+            let life = self.nodes[node].process.as_ref().expect("it has a seat").life;
+            if self.live_seat(node, seat).core.slot(slot).lead().is_some() && to != Some(self.nodes[node].id)
+            {
+                self.live_seat(node, seat).core.request_hand_over(&[slot], to);
+                self.touch(At { node, life, seat });
+            }
+        }
+    }
+
+    /// Cancels the plan in progress, and all requested hand-overs.
     pub fn cancel_plan(&mut self) {
+        if self.moves_by_request {
+            self.slots().into_iter().for_each(|slot| self.request_hand_over(slot, None));
+        }
         if let Some(plan) = &self.group.latest().plan {
             self.operate(ConfigCommand::CancelPlan { id: plan.id, reason: "cancelled".into() });
         }

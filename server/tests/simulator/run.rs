@@ -44,7 +44,16 @@ pub fn run(seed: u64, steps: u64, plant: Plant, print: bool) -> Result<Outcome, 
         Plant::Core(bug) => Some(bug),
         _ => None,
     };
-    catch_violation(core, || run_world(seed, steps, plant, print))
+    catch_violation(core, || run_world(World::new(seed, plant, print), steps))
+}
+
+/// As [`run`], with hand-overs that are asked of primaries in the place of operators' plans.
+pub fn run_with_requests(seed: u64, steps: u64) -> Result<Outcome, Violation> {
+    catch_violation(None, || {
+        let mut world = World::new(seed, Plant::Nothing, false);
+        world.moves_by_request = true;
+        run_world(world, steps)
+    })
 }
 
 /// Runs a simulation with the bug planted, and turns a panic into a violation.
@@ -64,8 +73,7 @@ pub fn catch_violation<T>(bug: Option<Bug>, simulate: impl FnOnce() -> T) -> Res
     })
 }
 
-fn run_world(seed: u64, steps: u64, plant: Plant, print: bool) -> Outcome {
-    let mut world = World::new(seed, plant, print);
+fn run_world(mut world: World, steps: u64) -> Outcome {
     world.begin_cluster();
     world.after(100 * MS, Event::Fault);
     let mut taken = 0;

@@ -84,6 +84,8 @@ pub struct World {
     pub checks: Checks,
     /// No fault happens any more, and what was cut is joined again.
     pub healed: bool,
+    /// Operators ask primaries for hand-overs, as `CLUSTER SETSLOT` does, where they would store a plan.
+    pub moves_by_request: bool,
     /// What happens at some step of a move.
     pub ambush: Option<Ambush>,
     /// A node that is not restarted until all faults have ended.
@@ -119,6 +121,7 @@ impl World {
             coordination: Coordination::default(),
             checks: Checks::new(&scenario),
             healed: false,
+            moves_by_request: false,
             ambush: None,
             lost_node: None,
             queue: BinaryHeap::new(),

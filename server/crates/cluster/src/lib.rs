@@ -12,6 +12,7 @@ pub mod config;
 pub mod controller;
 pub mod limits;
 pub mod moves;
+pub mod pinned;
 pub mod placement;
 pub mod planted;
 pub mod quorum;

@@ -60,6 +60,10 @@ pub fn for_change(
                 // Only a primary can make a copy.
                 set.clone_from(&run.replicas);
             } else if *set != run.replicas {
+                // An operator may have chosen the primary, unless a failover has.
+                if !excluded.contains(&run.primary()) && !state.preferred.contains(slot) {
+                    make_primary(state, set, run.primary());
+                }
                 // A repair does not wait for a node that is drained or on standby.
                 let first = set.iter().position(|node| state.is_active(*node)).unwrap_or(0);
                 set[..=first].rotate_right(1);
@@ -69,22 +73,44 @@ pub fn for_change(
     Ok(sets.plan_from(&next))
 }
 
-/// Makes `to` the primary of some slots. Where it has no copy, it takes the place of the copy in its zone, or else of the
-/// primary's.
+/// Makes `to` the primary of some slots, as [`make_primary`] does.
 pub fn migrate(state: &ClusterState, slots: &[SlotRange], to: NodeId) -> Plan {
-    let zone = |node: &NodeId| state.members.get(node).map(|m| &m.spec.zone).filter(|zone| !zone.is_empty());
     let mut sets = Sets::of(&state.slots);
     for slot in slots.iter().flat_map(|range| range.slots()) {
-        let set = &mut sets.0[slot.index()];
-        if !set.contains(&to) && set.len() < state.replicas.into() {
-            set.push(to);
-        }
-        let in_zone = || set.iter().position(|node| zone(node).is_some() && zone(node) == zone(&to));
-        let place = set.iter().position(|node| *node == to).or_else(in_zone).unwrap_or(0);
-        set[place] = to;
-        set[..=place].rotate_right(1);
+        make_primary(state, &mut sets.0[slot.index()], to);
     }
     sets.plan_from(state)
+}
+
+/// Puts `to` first in a replica set. If the set is full without it, it takes the place of the copy in its zone, or else of
+/// the primary's.
+pub fn make_primary(state: &ClusterState, set: &mut Vec<NodeId>, to: NodeId) {
+    if !set.contains(&to) && set.len() < state.replicas.into() {
+        set.push(to);
+    }
+    let in_zone = || set.iter().position(|node| state.share_zone(*node, to));
+    let place = set.iter().position(|node| *node == to).or_else(in_zone).unwrap_or(0);
+    set[place] = to;
+    set[..=place].rotate_right(1);
+}
+
+impl ClusterState {
+    /// A slot's primary; `None` before the cluster exists.
+    pub fn primary_of(&self, slot: SlotId) -> Option<NodeId> {
+        self.slots.run_of(slot).map(SlotRun::primary)
+    }
+
+    /// The slots whose primary is `node`, in order.
+    pub fn slots_led_by(&self, node: NodeId) -> impl Iterator<Item = SlotId> + '_ {
+        self.slots.runs().iter().filter(move |run| run.primary() == node).flat_map(SlotRun::slots)
+    }
+
+    /// Whether two members name the same zone.
+    pub(crate) fn share_zone(&self, a: NodeId, b: NodeId) -> bool {
+        let zone =
+            |node| self.members.get(&node).map(|member| &member.spec.zone).filter(|zone| !zone.is_empty());
+        zone(a).is_some() && zone(a) == zone(b)
+    }
 }
 
 fn placement_members(state: &ClusterState, excluded: &BTreeSet<NodeId>) -> Vec<PlacementMember> {
@@ -96,10 +122,10 @@ fn placement_members(state: &ClusterState, excluded: &BTreeSet<NodeId>) -> Vec<P
 }
 
 /// The replica set of every slot.
-struct Sets(Vec<Vec<NodeId>>);
+pub(crate) struct Sets(pub(crate) Vec<Vec<NodeId>>);
 
 impl Sets {
-    fn of(map: &SlotMap) -> Self {
+    pub(crate) fn of(map: &SlotMap) -> Self {
         Self(map.runs().iter().flat_map(|run| run.slots().map(|_| run.replicas.clone())).collect())
     }
 
@@ -118,7 +144,7 @@ impl Sets {
     }
 
     /// The plan that leads from the state's map to these sets.
-    fn plan_from(&self, state: &ClusterState) -> Plan {
+    pub(crate) fn plan_from(&self, state: &ClusterState) -> Plan {
         let empty =
             |id| NodeShare { id, primaries_before: 0, primaries_after: 0, slots_before: 0, slots_after: 0 };
         let mut nodes: BTreeMap<_, _> = state.members.keys().map(|id| (*id, empty(*id))).collect();

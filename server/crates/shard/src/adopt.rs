@@ -157,6 +157,7 @@ impl Shard {
             followers: Vec::new(),
             change: Change::None,
             had_newcomers: false,
+            request: None,
             round: 0,
             probes: Vec::new(),
         });

@@ -178,10 +178,21 @@ pub struct Lead {
     pub change: Change,
     /// A node outside the set may have got a copy in this epoch. It keeps that copy until the next one.
     pub(crate) had_newcomers: bool,
+    /// The hand-over that an operator has asked this primary for.
+    pub(crate) request: Option<HandOverRequest>,
     /// The latest confirmation round.
     pub(crate) round: u64,
     /// Probes that wait for a round.
     pub(crate) probes: Vec<PendingProbe>,
+}
+
+/// See [`crate::Shard::request_hand_over`].
+#[derive(Debug)]
+pub(crate) struct HandOverRequest {
+    /// The next primary.
+    pub(crate) to: NodeId,
+    /// Transfers that have begun for it.
+    pub(crate) transfers: u8,
 }
 
 impl Lead {

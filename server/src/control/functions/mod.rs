@@ -180,7 +180,7 @@ impl FunctionStore {
     }
 
     /// Gives the reachable members time to use this node's state, so that the client's next `FCALL` works on any.
-    async fn wait_for_members(&self) {
+    pub(super) async fn wait_for_members(&self) {
         let state = self.group.state().borrow().clone();
         let unreachable = self.group.unreachable().borrow().clone();
         let others = state.members.keys().filter(|node| **node != self.me && !unreachable.contains(node));

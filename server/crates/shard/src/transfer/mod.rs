@@ -8,6 +8,7 @@
 
 pub mod change;
 pub(crate) mod pacing;
+mod request;
 pub mod source;
 pub mod target;
 mod target_set;

@@ -13,6 +13,9 @@ impl Shard {
     pub(crate) fn queue_transfer(&mut self, slot: SlotId, peer: PeerIndex, attach: u64) {
         let index = self.index(slot);
         let member = self.slots[index].replication_mut().follower_mut(peer).is_some_and(|f| f.member);
+        if !member {
+            self.count_requested_transfer(index);
+        }
         let queue = &mut self.peers[peer].transfers;
         if member && !queue.is_empty() {
             queue.insert(1, (slot, attach)); // the first is under way

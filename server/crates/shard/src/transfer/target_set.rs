@@ -1,5 +1,5 @@
-//! Which replica set a primary works towards: away from a draining node, as the plan says, or back to the primary that
-//! a failover displaced.
+//! Which replica set a primary works towards: away from a draining node, as the plan or an operator's request says, or
+//! back to the primary that a failover displaced.
 
 use carousel_cluster::config::{ClusterState, MemberStatus};
 use carousel_protocol::{NodeId, SlotId};
@@ -33,6 +33,8 @@ impl Shard {
                 // The plan waits for a failed node.
                 (planned[0] == self.options.me || is_available(&planned[0])).then(|| planned.clone())?
             }
+        } else if let Some(requested) = self.requested_set(state, lead) {
+            requested
         } else {
             let home =
                 state.preferred.get(slot).filter(|home| is_available(home) && lead.set.contains(home))?;

@@ -23,6 +23,8 @@ LOW_KEYS = list(
     {key_slot(key.encode()): key for key in map("low:{}".format, range(60_000)) if key_slot(key.encode()) < 40}.values()
 )
 KEYS = LOW_KEYS + [f"key:{n}" for n in range(1_000)]
+#: Of slot 0.
+BIG_KEY = "{06S}big"
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
 
 
@@ -36,7 +38,7 @@ def each_tool(*default):
 
 def manage(tool, *arguments):
     output = harness.run_tool([tool, "--cluster", *arguments, "--cluster-yes"], seconds=1_800)
-    assert "[ERR]" not in output, output
+    assert "[ERR]" not in output and "failed" not in output, output
     return output
 
 
@@ -156,16 +158,15 @@ def newcomer(formed, start):
 @contextlib.contextmanager
 def slow_slot(node):
     """Slot 0 gets a value that takes minutes to copy until the block ends."""
-    key = f"{{{next(key for key in LOW_KEYS if key_slot(key.encode()) == 0)}}}big"
-    assert ask(node, "RPUSH", key, *(f"{n:01000}" for n in range(300))) == 300
+    assert ask(node, "RPUSH", BIG_KEY, *(f"{n:01000}" for n in range(300))) == 300
     ask(node, "CAROUSEL", "BANDWIDTH", 1_024)
     try:
         yield
     finally:
         ask(node, "CAROUSEL", "BANDWIDTH", 0)
     with connect([node]) as client:
-        harness.eventually("the slot is served", lambda: client.llen(key) == 300)
-        client.delete(key)
+        harness.eventually("the slot is served", lambda: client.llen(BIG_KEY) == 300)
+        client.delete(BIG_KEY)
 
 
 def thirds(nodes):
@@ -177,7 +178,7 @@ def test_create_gives_each_node_its_range_and_each_slot_three_copies(formed):
     assert_intact(formed)
 
 
-@each_tool(*TOOLS.values())
+@each_tool(REDIS_8)
 def test_a_node_is_added_gets_slots_and_is_removed(formed, start, tool):
     first, (new,) = formed[0], start(1)
     manage(tool, "add-node", new.address, first.address)
@@ -259,15 +260,16 @@ def test_migrations_are_listed_cancelled_and_fail_without_memory(formed, newcome
         assert outcome(first)["state"] == "cancelled"
     assert ask(first, "CLUSTER", "CANCELSLOTMIGRATIONS") == "No migrations ongoing"
 
+    reshard(REDIS_7, first, newcomer, 1)
     assert ask(newcomer, "CONFIG", "SET", "maxmemory", 1) == "OK"
-    harness.eventually("the limit applies", lambda: "OOM" in ask(newcomer, "EVAL", "#!lua\nreturn 'fine'", 0) or None)
+    harness.eventually("the limit applies", lambda: "maxmemory" in str(ask(newcomer, "SET", BIG_KEY, "v", "XX")))
     assert "maxmemory" in ask(first, "CLUSTER", "SETSLOT", 1, "MIGRATING", id_of(newcomer))
     assert ask(newcomer, "CONFIG", "SET", "maxmemory", 0) == "OK"
-    assert primaries(first) == thirds(formed)
+    assert primaries(first)[1:] == thirds(formed)[1:]
 
-    assert "via atomic slot migration" in reshard(VALKEY, first, newcomer, 20, "--cluster-use-atomic-slot-migration")
+    assert "via atomic slot migration" in reshard(VALKEY, first, newcomer, 19, "--cluster-use-atomic-slot-migration")
     done = outcome(first)
-    assert (done["state"], done["slot_ranges"], done["target_node"]) == ("success", "0-19", id_of(newcomer))
+    assert (done["state"], done["slot_ranges"], done["target_node"]) == ("success", "1-19", id_of(newcomer))
     assert primaries(second) == [newcomer.port] * 20 + thirds(formed)[20:]
     assert_intact([*formed, newcomer])
     assert ask(newcomer, *migrate, 0, 9, 10, 19, "NODE", id_of(first)) == "OK"

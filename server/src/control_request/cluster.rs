@@ -93,8 +93,9 @@ fn parse(words: &[&str]) -> Result<Command, String> {
     })
 }
 
+/// valkey-cli 9.1 sends `SLOTSRANGE` with a zero byte at its end.
 fn is(word: &str, name: &str) -> bool {
-    word.eq_ignore_ascii_case(name)
+    word.trim_end_matches('\0').eq_ignore_ascii_case(name)
 }
 
 fn slot(word: &str) -> Result<SlotId, String> {
@@ -206,7 +207,7 @@ mod tests {
         let of = |first, last| range(first, last).unwrap();
         let groups = vec![(vec![of("9", "9"), of("0", "5")], "a".into()), (vec![of("6", "7")], "b".into())];
         assert_eq!(
-            parsed("MIGRATESLOTS slotsrange 9 9 0 5 node a SLOTSRANGE 6 7 NODE b"),
+            parsed("MIGRATESLOTS slotsrange 9 9 0 5 node a SLOTSRANGE\0 6 7 NODE b"),
             Ok(Command::MigrateSlots(groups))
         );
         assert_eq!(

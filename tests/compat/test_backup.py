@@ -11,11 +11,12 @@ import threading
 import time
 from pathlib import Path
 
-import harness
 import pytest
 import redis
-from harness import admin, eventually
 from redis.crc import key_slot
+
+import harness
+from harness import admin, eventually
 
 MANUAL = Path(__file__).parents[2] / "docs/backup.md"
 LIBRARY = "#!lua name=greetings\nredis.register_function('hello', function() return 'hello' end)"

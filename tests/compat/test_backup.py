@@ -229,7 +229,7 @@ def bytes_sent(node):
 def start_and_suspend(node, *arguments, reading_from, after_bytes):
     """Starts a slow backup or export, and suspends it once a node has sent that much."""
     until = bytes_sent(reading_from) + after_bytes
-    process = start_admin(node, *arguments, "--max-bandwidth", "4mb", "--json")
+    process = start_admin(node, *arguments, "--max-bandwidth", "2mb", "--json")
     eventually("the command has read a part", lambda: bytes_sent(reading_from) > until)
     process.send_signal(signal.SIGSTOP)
     assert process.poll() is None
@@ -255,7 +255,8 @@ def test_a_backup_under_load_and_during_a_rebalance_restores_into_another_size(t
     ledgers.check(target.nodes, acknowledged)
 
 
-@pytest.mark.parametrize("event", ["crash", pytest.param("move", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("event", ["crash", "move"])
 def test_a_slot_that_changes_its_primary_while_it_is_read_is_read_again(tmp_path, event):
     source = harness.Cluster(tmp_path)
     source.create(3)
@@ -398,6 +399,15 @@ def test_an_interrupted_backup_or_export_is_not_complete_and_destroys_nothing(tm
     assert re.search(f"dump.rdb was not written: cannot read slot .*{source.address}", fault_of(export))
     assert files() == ["b/coordination.rdb", "b/data.rdb", "b/manifest.json", "dump.rdb"]
     assert (out / "dump.rdb").read_bytes() == b"an earlier export"
+
+
+@pytest.mark.long
+def test_a_string_above_the_default_limit_is_restored(tmp_path):
+    node = lone(tmp_path, "--proto-max-bulk-len", "1gb", appendonly=False)
+    length = call(node, "SETRANGE", "long", 513 << 20, "end")
+    admin(node, "backup", tmp_path / "b")
+    admin(node, "restore", tmp_path / "b", "--replace")
+    assert call(node, "STRLEN", "long") == length and call(node, "GETRANGE", "long", -3, -1) == b"end"
 
 
 @pytest.mark.long

@@ -62,5 +62,5 @@ pub use structures::stream::{
 };
 pub use structures::table::{PrefetchDepth, Table, TableIter, TakenKey};
 
-/// Most bytes of a string that is read from a dump, and of what is kept to compare two: 512 MiB.
+/// Most bytes that a compressed string of a dump may stand for, and of what is kept to compare two: 512 MiB.
 pub const VALUE_BYTES_MAX: usize = 512 << 20;

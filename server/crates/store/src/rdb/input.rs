@@ -99,7 +99,7 @@ impl<R: BufRead> Input<R> {
             first => self.count_after(first)?,
         };
         if len > STRING_BYTES_MAX as u64 {
-            return Err(Fault::Invalid("a string is longer than 512 MiB"));
+            return Err(Fault::Invalid("a string is longer than 1 GiB"));
         }
         Ok(start..self.take(len as usize)?.end)
     }

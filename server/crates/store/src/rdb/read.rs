@@ -4,8 +4,8 @@ use carousel_protocol::resp::number::Decimal;
 
 use super::{LoadError, lzf};
 
-/// Longest string.
-pub(super) const STRING_BYTES_MAX: usize = crate::VALUE_BYTES_MAX;
+/// The longest string that a node can hold, and so the longest in a backup.
+pub(super) const STRING_BYTES_MAX: usize = 1 << 30;
 
 /// A string as it was written: as it is, as an integer, or compressed.
 pub(super) enum Text<'a> {
@@ -107,7 +107,7 @@ impl<'a> Reader<'a> {
             Length::Encoded(3) => {
                 let (packed_len, len) = (self.bytes_count()?, self.bytes_count()?);
                 let packed = self.take(packed_len)?;
-                if len > STRING_BYTES_MAX {
+                if len > crate::VALUE_BYTES_MAX {
                     return Err(LoadError::Format);
                 }
                 Text::Inflated(lzf::inflate(packed, len).ok_or(LoadError::Format)?)

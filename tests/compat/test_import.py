@@ -52,6 +52,22 @@ def origin(place):
     return source(place).start()
 
 
+@pytest.fixture(scope="module")
+def trio(workspace):
+    """With long leases, so that a busy machine causes no failovers."""
+    cluster = harness.Cluster(workspace)
+    try:
+        for port in harness.free_ports(3):
+            cluster.nodes.append(harness.carousel(workspace, port))
+            cluster.nodes[-1].argv += ["--failover-timeout", "20000"]
+            cluster.nodes[-1].start()
+        harness.admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
+        cluster.await_service()
+        yield cluster
+    finally:
+        cluster.stop()
+
+
 def libraries(server):
     return sorted(library[1] for library in call(server, "FUNCTION", "LIST"))
 

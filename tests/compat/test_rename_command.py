@@ -122,6 +122,14 @@ def test_the_console_and_cluster_admin_name_the_command_that_they_lack(renamed):
     assert done.returncode != 0 and "CONFIG is renamed or disabled" in done.stdout + done.stderr
 
 
+def test_replace_is_refused_without_flushall_and_deletes_nothing(renamed, raw, tmp_path):
+    assert raw.call("put", "old", "v") == OK
+    harness.admin(renamed, "export", "--rdb", tmp_path / "dump.rdb")
+    done = admin(renamed, "import", "--rdb", tmp_path / "dump.rdb", "--replace")
+    assert done.returncode == 1 and "--replace needs FLUSHALL" in done.stderr and "data was deleted" not in done.stderr
+    assert raw.call("EXISTS", "old") == b":1\r\n"
+
+
 def test_cluster_admin_explains_a_disabled_carousel_or_auth(workspace):
     node = harness.carousel(workspace)
     node.argv += ["--rename-command", "CAROUSEL", "", "--rename-command", "AUTH", "login"]

@@ -74,7 +74,7 @@ impl Destination {
     /// Whether the target has neither keys nor function libraries. Deletes nothing.
     ///
     /// # Errors
-    /// It has some, and `may_replace` is false.
+    /// It has some, and `may_replace` is false or the target has no `FLUSHALL`.
     pub async fn check_empty(&self, may_replace: bool) -> Result<bool> {
         let keys: u64 = self.databases().await?.values().sum();
         let libraries = self.library_names().await?.len();
@@ -87,6 +87,14 @@ impl Destination {
                 "the target {} is not empty: it has {held}. Nothing was written. Use --replace to delete its \
                  keys and function libraries first",
                 self.shared.seed.node
+            );
+        }
+        // Helm charts disable it by default.
+        let flush = self.call(&[b"COMMAND", b"INFO", b"FLUSHALL"]).await?;
+        if matches!(flush.as_array(), Some([Reply::Null])) {
+            bail!(
+                "--replace needs FLUSHALL, which rename-command has renamed or disabled on the target. Nothing was \
+                 written or deleted. Remove that line, or use an empty target"
             );
         }
         Ok(false)

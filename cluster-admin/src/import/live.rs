@@ -89,9 +89,12 @@ pub(super) async fn run(import: &Rc<Import>, source: &Rc<Source>) -> Result<Meth
 
 /// Refuses to copy the target onto itself, and warns of clocks that differ.
 async fn check(import: &Import, source: &Source, primaries: &[Primary]) -> Result<()> {
+    let began_ms = unix_ms();
     let check_clock = |whose: &str, info: &Reply| {
+        // The server read its clock at some time since the check began.
+        let expected = began_ms.saturating_sub(CLOCK_DIFFERENCE_MS_MAX)..=unix_ms() + CLOCK_DIFFERENCE_MS_MAX;
         let time_us = info_field(info, "server_time_usec").and_then(|text| text.parse::<u64>().ok());
-        if time_us.is_some_and(|time_us| (time_us / 1000).abs_diff(unix_ms()) > CLOCK_DIFFERENCE_MS_MAX) {
+        if time_us.is_some_and(|time_us| !expected.contains(&(time_us / 1000))) {
             import.note(format!(
                 "the clock of the {whose} differs from this machine's, so keys may expire early or late"
             ));

@@ -1,5 +1,6 @@
 """`cluster-admin import` from running Redis and Valkey servers, and its handling of bad input."""
 
+import itertools
 import json
 import random
 import re
@@ -286,6 +287,63 @@ def test_a_new_snapshot_never_deletes_what_clients_wrote_after_the_switch(origin
 
 
 @long
+def test_a_flush_after_the_switch_is_not_followed_even_after_more_writes(origin, target):
+    fill(origin, 10)
+    with following(target, origin) as running:
+        running.expect("safe to switch")
+        call(target, "SET", "new", 1)
+
+        def polls():
+            return int(re.search(rb"cmdstat_info:calls=(\d+)", call(origin, "INFO", "commandstats"))[1])
+
+        # Each look adds one call. The others are the import's, which has then looked at the target as well.
+        looks, first = itertools.count(1), polls()
+        eventually("the import has polled", lambda: polls() - next(looks) >= first + 5)
+        call(origin, "SET", "late", 1)
+        call(origin, "FLUSHALL")
+        assert running.wait() == 1
+        running.expect("would delete what clients have written")
+    assert call(target, "DBSIZE") == 12
+
+
+def test_a_source_that_restarts_from_an_older_dump_does_not_roll_the_target_back(origin, target):
+    fill(origin, 10)
+    with following(target, origin) as running:
+        running.expect("in sync")
+        call(origin, "SAVE")
+        call(origin, "SET", "unsaved", 1)
+        catch_up(origin)
+        origin.kill()
+        origin.start()
+        assert running.wait() == 1
+        running.expect("has restarted")
+    assert call(target, "EXISTS", "unsaved") == 1
+
+
+def test_a_termination_under_writes_is_not_called_complete(origin, target):
+    with following(target, origin) as running, Writer([origin], "redis 8"):
+        running.expect("in sync")
+        running.child.send_signal(signal.SIGTERM)
+        assert running.wait() == 3
+
+
+def test_a_replica_is_not_followed(place, origin, target):
+    replica = source(place, "redis 8", "--replicaof", harness.HOST, origin.port).start()
+    code, _, error = run_import(target, "--from", replica.address, "--follow")
+    assert (code, f"needs its primary, {origin.address}" in error) == (1, True)
+
+
+def test_unreadable_libraries_are_a_gap_and_no_error_shows_the_password(place, target):
+    origin = source(place, "redis 8", "--rename-command", "AUTH", "").start()
+    code, _, error = run_import(target, "--from", origin.address, "--from-password", "hunter2")
+    assert (code, "AUTH" in error, "hunter2" in error) == (1, True, False)
+    call(origin, "FUNCTION", "LOAD", LIBRARY.format("hidden"))
+    call(origin, "ACL", "SETUSER", "default", "-function|dump")
+    code, output, _ = run_import(target, "--from", origin.address, "--scan")
+    assert (code, "libraries could not be read" in output) == (3, True)
+
+
+@long
 def test_swapping_databases_is_followed_into_a_cluster_and_idleness_ends_the_import(origin, trio):
     fill(origin, 100)
     with following(trio.nodes[0], origin, "--replace", "--until-idle", 3) as running:
@@ -375,7 +433,11 @@ def test_without_psync_it_scans_and_says_what_that_loses(place, target, settings
     assert "during and after the copy may be missing" in output
     assert_identical([origin], [target])
     assert libraries(target) == [b"copied"]
-    code, output, _ = run_import(target, "--from", origin.address, "--follow", "--replace")
+    code, _, error = run_import(target, "--from", origin.address, "--follow", "--replace")
+    assert (code, "--follow needs PSYNC" in error, "deleted" in error) == (1, True, False)
+    call(target, "FLUSHALL")
+    call(target, "FUNCTION", "FLUSH")
+    code, output, _ = run_import(target, "--from", origin.address, "--follow")
     assert code == 3
     assert "--follow needs PSYNC" in output
     assert "safe to switch" not in output

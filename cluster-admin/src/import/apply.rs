@@ -256,6 +256,7 @@ impl Applier {
 
     async fn flush(&mut self, database: Option<u64>, offset: u64) -> Result<(), Fault> {
         self.send().await?;
+        self.import.check_unused("the source was flushed").await?;
         // Keys that were copied with a later value are deleted too.
         self.resume(offset - 1)?;
         self.count_write();

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use carousel_client::Address;
 use carousel_protocol::resp::{Limits, Parsed, RequestParser};
 use carousel_store::rdb::file::{FileError, FileFault, FileReader};
 use tokio::sync::Semaphore;
@@ -83,6 +84,7 @@ pub(super) struct Follower {
     has_keys: bool,
     /// The process that the last snapshot came from.
     run_id: Option<String>,
+    copied_from: Option<Address>,
     snapshots_in_a_row: u32,
     failing_since: Option<Instant>,
 }
@@ -100,6 +102,7 @@ impl Follower {
             position,
             has_keys,
             run_id,
+            copied_from: None,
             snapshots_in_a_row: 0,
             failing_since,
         }
@@ -166,6 +169,12 @@ impl Follower {
         let (link, mut feed, answer) = connected.map_err(Fault::Source)?;
         match answer {
             Answer::Forbidden(text) if self.position.is_some() => return Err(Fault::Source(anyhow!(text))),
+            Answer::Forbidden(text) if import.options.follow && !import.was_empty => {
+                return Err(Fault::Fatal(anyhow!(
+                    "--follow needs PSYNC, which {} refuses ({text}). Import without --follow",
+                    node.node
+                )));
+            }
             Answer::Forbidden(text) => {
                 import
                     .view
@@ -225,7 +234,15 @@ impl Follower {
             )
             .into());
         }
-        self.run_id = run_id;
+        let has_restarted = is_other_process && self.copied_from.as_ref() == Some(&node);
+        if has_restarted && self.status.synced_at.get().is_some() {
+            return Err(Fault::Fatal(anyhow!(
+                "the source {node} has restarted, and may have lost writes that the target has. Nothing was deleted. \
+                 Compare both with --verify-only, or import again with --replace"
+            )));
+        }
+        (self.run_id, self.copied_from) = (run_id, Some(node.clone()));
+        self.failing_since = None;
         self.snapshots_in_a_row += 1;
         if self.snapshots_in_a_row > SNAPSHOTS_MAX {
             return Err(Fault::Fatal(anyhow!(
@@ -235,7 +252,7 @@ impl Follower {
         }
         import.prepare(databases.iter().map(|(database, _)| *database).max().unwrap_or(0)).await?;
         if self.has_keys {
-            import.check_unused().await?;
+            import.check_unused("a full resynchronization is needed").await?;
             import.view.event(&format!("{node}: copying its keys again (full resync)"));
             import.counts.borrow_mut().full_resyncs += 1;
             import.functions_changed.set(true);

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::filter::{Expiring, LARGE_BITS};
 use super::follower::{End, Follower, Phase, Status, Team};
 use super::report::Method;
-use super::shared::Import;
+use super::shared::{Import, Signal};
 use super::slots::Role;
 use super::source::{Primary, Source, library_name};
 use crate::human;
@@ -106,6 +106,14 @@ async fn check(import: &Import, source: &Source, primaries: &[Primary]) -> Resul
         let asked = async { source.client(node).await?.ask(&[b"INFO", b"server"]).await };
         let info = asked.await.with_context(|| format!("the source's primary {node}"))?;
         check_clock("source", &info);
+        if import.options.follow && !source.is_cluster {
+            let role = source.client(node).await?.ask(&[b"INFO", b"replication"]).await?;
+            if let (Some(host), Some(port)) =
+                (info_field(&role, "master_host"), info_field(&role, "master_port"))
+            {
+                bail!("the source {node} is a replica, and --follow needs its primary, {host}:{port}");
+            }
+        }
         let is_target =
             targets.iter().any(|target| info_field(target, "run_id") == info_field(&info, "run_id"));
         ensure!(!is_target, "{node} is both the source and the target");
@@ -217,10 +225,16 @@ impl Supervisor {
         let read = async {
             let mut libraries = BTreeSet::new();
             for primary in source.primaries().await? {
-                match source.client(&primary.node).await?.libraries().await? {
+                let mut client = source.client(&primary.node).await?;
+                match client.libraries().await? {
                     Ok(found) => libraries.extend(found),
                     Err(text) if text.starts_with("LOADING") || text.starts_with("BUSY") => bail!(text),
-                    Err(text) => return Ok(Err(text)),
+                    Err(text) => {
+                        if client.has_libraries().await? {
+                            import.problem("the source's function libraries could not be read");
+                        }
+                        return Ok(Err(text));
+                    }
                 }
             }
             Ok(Ok(libraries))
@@ -268,6 +282,7 @@ impl Supervisor {
         import.can_finish.set(import.options.follow && is_connected);
         let synced_at = self.synced_at();
         import.synced_at.set(synced_at);
+        import.watch_target().await?;
         let (fraction, text) = self.state(is_copying, synced_at);
         import.view.show(fraction, text);
         if !import.options.follow || import.finish_at.get().is_some() {
@@ -354,13 +369,19 @@ impl Supervisor {
                     .push("--follow needs PSYNC, so later writes were not copied".to_owned());
             }
         } else if import.options.follow
-            && import.options.until_idle.is_none()
+            && let Some(signal) = import.ended_by.get()
             && self.synced_at().is_none_or(|at| at < import.last_write.get() + IDLE)
         {
-            notes.push(format!(
+            let text = format!(
                 "the source was written to in the last {} s. If its clients still run, the target lacks their later writes",
                 IDLE.as_secs()
-            ));
+            );
+            // A script would switch on exit code 0. The person who presses Ctrl-C reads the note.
+            if signal == Signal::Terminate || import.options.until_idle.is_some() {
+                import.problem(&text);
+            } else {
+                notes.push(text);
+            }
         }
     }
 }

@@ -107,13 +107,14 @@ async fn interruption(import: &Import) -> anyhow::Error {
         return anyhow!("cannot handle signals");
     };
     loop {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
+        let received = tokio::select! {
+            _ = interrupt.recv() => shared::Signal::Interrupt,
+            _ = terminate.recv() => shared::Signal::Terminate,
+        };
         if !import.can_finish.get() || import.finish_at.get().is_some() {
             return anyhow!("interrupted, possibly with further writes in flight");
         }
+        import.ended_by.set(Some(received));
         import.finish_at.set(Some(Instant::now()));
         import.view.event("finishing: applying the source's last writes. Interrupt again to stop at once");
     }

@@ -32,6 +32,21 @@ pub(super) struct Counts {
     pub(super) commands_skipped: BTreeMap<String, u64>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Signal {
+    Interrupt,
+    Terminate,
+}
+
+/// Whether clients have written to the target since switching was declared safe.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TargetUse {
+    Unseen,
+    /// The target had new writes at this time. They may be the import's own.
+    Suspected(Instant),
+    Seen,
+}
+
 pub(super) struct Import {
     pub(super) destination: Destination,
     pub(super) options: Options,
@@ -44,6 +59,8 @@ pub(super) struct Import {
     pub(super) can_finish: Cell<bool>,
     /// Following ends once the target has every write up to this time.
     pub(super) finish_at: Cell<Option<Instant>>,
+    /// The signal that has set `finish_at`.
+    pub(super) ended_by: Cell<Option<Signal>>,
     /// When a write of the source last arrived.
     pub(super) last_write: Cell<Instant>,
     /// The last time at which the target was known to have all writes.
@@ -52,6 +69,7 @@ pub(super) struct Import {
     pub(super) functions_changed: Cell<bool>,
     /// When switching was declared safe, and how many writes the target had executed by then.
     safe_mark: Cell<Option<(Instant, u64)>>,
+    target_use: Cell<TargetUse>,
     pub(super) was_empty: bool,
     /// Whether the target's own data has been deleted, or its deletion has begun.
     is_cleared: Cell<bool>,
@@ -101,6 +119,8 @@ impl Import {
             synced_at: Cell::new(None),
             functions_changed: Cell::new(false),
             safe_mark: Cell::new(None),
+            target_use: Cell::new(TargetUse::Unseen),
+            ended_by: Cell::new(None),
             was_empty,
             is_cleared: Cell::new(false),
             prepared: OnceCell::new(),
@@ -129,6 +149,14 @@ impl Import {
         if !self.notes.borrow().contains(&text) {
             self.view.event(&format!("note: {text}"));
             self.notes.borrow_mut().push(text);
+        }
+    }
+
+    /// Records a way in which the copy is incomplete.
+    pub(super) fn problem(&self, text: &str) {
+        let mut problems = self.problems.borrow_mut();
+        if !problems.iter().any(|known| known == text) {
+            problems.push(text.to_owned());
         }
     }
 
@@ -174,20 +202,42 @@ impl Import {
 
     /// Records that clients may write to the target from now on.
     pub(super) async fn mark_safe(&self) -> Result<()> {
+        if self.has_foreign_writes().await? {
+            self.target_use.set(TargetUse::Seen);
+        }
         let now = Instant::now();
         self.safe_mark.set(Some((now, self.target_writes().await?)));
         Ok(())
     }
 
-    /// Fails if clients have switched to the target, because a new snapshot would delete what they wrote.
-    pub(super) async fn check_unused(&self) -> Result<()> {
-        let Some((at, writes)) = self.safe_mark.get() else { return Ok(()) };
-        if self.target_writes().await? > writes && self.last_write.get() < at {
-            bail!(
-                "a full resynchronization is needed, but it would delete what clients have written to the target"
-            );
+    /// Looks for clients' writes while the source is idle. Later they cannot be told from the import's own.
+    pub(super) async fn watch_target(&self) -> Result<()> {
+        let found = match self.target_use.get() {
+            TargetUse::Seen => return Ok(()),
+            _ if !self.has_foreign_writes().await? => TargetUse::Unseen,
+            TargetUse::Unseen => TargetUse::Suspected(Instant::now()),
+            TargetUse::Suspected(at) if self.synced_at.get() > Some(at) => TargetUse::Seen,
+            suspected @ TargetUse::Suspected(_) => suspected,
+        };
+        self.target_use.set(found);
+        Ok(())
+    }
+
+    /// Fails if clients have switched to the target, because `event` would delete what they wrote.
+    pub(super) async fn check_unused(&self, event: &str) -> Result<()> {
+        if self.target_use.get() == TargetUse::Seen || self.has_foreign_writes().await? {
+            bail!("{event}, but it would delete what clients have written to the target");
         }
         Ok(())
+    }
+
+    /// Whether the target has executed writes since the mark, although the source has sent none.
+    async fn has_foreign_writes(&self) -> Result<bool> {
+        let is_idle_since = |at: Instant| self.last_write.get() < at;
+        let Some((at, writes)) = self.safe_mark.get().filter(|(at, _)| is_idle_since(*at)) else {
+            return Ok(false);
+        };
+        Ok(self.target_writes().await? > writes && is_idle_since(at))
     }
 
     /// Deletions are not counted, because the source sends them when keys expire.

@@ -168,12 +168,18 @@ impl Client {
     /// The end of its replication stream.
     pub(super) async fn offset(&mut self) -> Result<u64> {
         let info = self.ask(&[b"INFO", b"replication"]).await?;
-        // Such a replica stands still whatever its primary does, and would look like an idle source.
-        ensure!(
-            info_field(&info, "master_link_status") != Some("down"),
-            "it is a replica that has lost its primary"
-        );
+        // A replica that is paused or cut off would look like an idle source, whatever its primary does.
+        if let (Some(host), Some(port)) = (info_field(&info, "master_host"), info_field(&info, "master_port"))
+        {
+            bail!("it is a replica, and --follow needs its primary, {host}:{port}");
+        }
         offset_in(&info)
+    }
+
+    /// Whether `INFO` counts any function libraries.
+    pub(super) async fn has_libraries(&mut self) -> Result<bool> {
+        let info = self.ask(&[b"INFO", b"memory"]).await?;
+        Ok(info_field(&info, "number_of_libraries").is_some_and(|count| count != "0"))
     }
 
     /// Each database that has keys, and how many.

@@ -131,6 +131,9 @@ pub(super) async fn against_server(import: &Import, source: &Source) -> Result<V
                         "function libraries were not compared, because FUNCTION DUMP failed: {text}"
                     ));
                     libraries = None;
+                    if client.has_libraries().await? {
+                        import.problem("the source's function libraries could not be read");
+                    }
                 }
             }
         }

@@ -60,6 +60,10 @@ impl Wire {
             (None, None) => wire.call(&[b"PING"]).await?,
         };
         match reply {
+            // This reply quotes the password.
+            Reply::Error(text) if password.is_some() && text.contains("unknown command") => {
+                bail!("rename-command has renamed or disabled AUTH there")
+            }
             Reply::Error(text) if !text.starts_with("LOADING") && !text.starts_with("NOPERM") => bail!(text),
             _ => Ok(wire),
         }

@@ -41,6 +41,13 @@ pub(crate) fn define<'a>(
 pub(crate) fn parse(text: &[u8], all_channels: bool) -> Result<(Definitions, Vec<Remark>), Remark> {
     let (mut users, mut warnings) = (Definitions::new(), Vec::new());
     for (line, number) in text::lines(text).zip(1..) {
+        // Otherwise `user default<no-break space>off` would define another user, and leave the default one open.
+        let plain = replace_odd_spaces(line, Quotes::Ignore);
+        let line = if name_in(&plain) == Some(b"default") && name_in(line) != Some(b"default") {
+            &plain
+        } else {
+            line
+        };
         let space = find_odd_space(line, Quotes::Ignore);
         match (parse_line(&mut users, line, all_channels), space) {
             (Ok(true), Some(space)) => warnings.push((
@@ -64,6 +71,10 @@ pub(crate) fn parse(text: &[u8], all_channels: bool) -> Result<(Definitions, Vec
     Ok((users, warnings))
 }
 
+fn name_in(line: &[u8]) -> Option<&[u8]> {
+    line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).nth(1)
+}
+
 /// Returns whether the line defines a user.
 fn parse_line(users: &mut Definitions, line: &[u8], all_channels: bool) -> Result<bool, String> {
     let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
@@ -81,4 +92,15 @@ pub(crate) fn line(name: &str, rules: &[u8]) -> Vec<u8> {
 
 pub(crate) fn format(users: &Definitions) -> Vec<u8> {
     users.iter().flat_map(|(name, rules)| [line(name, rules), b"\n".into()]).flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_no_break_space_after_the_default_user_ends_its_name() {
+        let users = |line: &str| parse(line.as_bytes(), false).unwrap().0;
+        assert_eq!(users("user default\u{a0}off"), users("user default off"));
+    }
 }

@@ -368,6 +368,10 @@ def test_a_restore_that_fails_says_what_it_has_written(tmp_path):
     call(target, "CONFIG", "SET", "maxmemory", used + 10_000_000)
     fault = fault_of(start_admin(target, "restore", tmp_path / "b"))
     assert "OOM" in fault and f"incomplete: {call(target, 'DBSIZE'):,} keys were already written" in fault
+    call(target, "CONFIG", "SET", "maxmemory-policy", "allkeys-random")
+    restore = start_admin(target, "restore", tmp_path / "b", "--replace")
+    assert "the target evicted" in restore.communicate(timeout=300)[0]
+    assert restore.returncode == 3
 
 
 def test_an_interrupted_backup_or_export_is_not_complete_and_destroys_nothing(tmp_path):

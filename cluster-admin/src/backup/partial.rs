@@ -1,7 +1,7 @@
 //! A file that gets its name only when it is complete and on disk.
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
@@ -28,8 +28,20 @@ impl Partial {
         let path = PathBuf::from(path);
         let failed = || format!("cannot create {}", path.display());
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false);
-        let file = options.mode(0o600).custom_flags(libc::O_NOFOLLOW).open(&path).with_context(failed)?;
+        options.read(true).write(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);
+        let file = match options.clone().create_new(true).open(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
+                let file = options.open(&path).with_context(failed)?;
+                let found = file.metadata().with_context(failed)?;
+                let is_own = found.is_file() && found.uid() == rustix::process::geteuid().as_raw();
+                if !is_own || found.nlink() > 1 {
+                    bail!("{} is not a plain file of this user. Remove it, and try again", path.display());
+                }
+                file.set_permissions(std::fs::Permissions::from_mode(0o600)).with_context(failed)?;
+                file
+            }
+            created => created.with_context(failed)?,
+        };
         // A file system without locks only loses this check.
         let is_locked = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
         // The other process may have finished and renamed it before the lock was taken.

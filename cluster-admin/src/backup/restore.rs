@@ -1,5 +1,6 @@
 //! `restore`: loads a backup into a lone node or a cluster of any size.
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -52,7 +53,7 @@ struct Report<'a> {
     backup: &'a Manifest,
 }
 
-/// Checks the backup, and then loads it. The verdict is bad if the target has refused some keys.
+/// Checks the backup, and then loads it. The verdict is bad if the target has refused or evicted keys.
 ///
 /// # Errors
 /// The backup is bad, or the target is not empty or fails. The error says what was already written.
@@ -79,16 +80,31 @@ pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
     check_databases(&destination, last_database).await.map_err(nothing_written)?;
     let is_empty = destination.check_empty(args.replace).await?;
 
+    let (evicted_before, run_id) = (destination.evicted_keys().await?, destination.lone_run_id().await?);
+    let is_cleared = Cell::new(false);
+
     let write = async {
-        if !is_empty {
-            destination.clear().await.context("cannot empty the target")?;
-        }
+        // First, because it needs the most rights. A flush keeps the revisions.
         raise_revisions(&destination, &revisions).await.context("cannot raise the slots' revisions")?;
+        if !is_empty {
+            is_cleared.set(true);
+            destination.clear().await.context("cannot empty the target")?;
+        } else if args.replace
+            // A target without keys may still have sessions. It may also have FLUSHALL disabled.
+            && let Err(error) = destination.flush().await
+            && !format!("{error:#}").contains("unknown command")
+        {
+            return Err(error.context("cannot end the target's sessions"));
+        }
         load_keys(&destination, data, manifest.contents.keys).await?;
-        give_versions(&destination, &coordination).await.context("cannot give the keys their versions")
+        give_versions(&destination, &coordination).await.context("cannot give the keys their versions")?;
+        if destination.lone_run_id().await? != run_id {
+            bail!("the target restarted, and may have lost keys");
+        }
+        Ok(())
     };
     if let Err(error) = unless_stopped(Box::pin(write)).await {
-        let deleted = if is_empty { "" } else { "the target's earlier keys may be deleted, and " };
+        let deleted = if is_cleared.get() { "the target's earlier keys may be deleted, and " } else { "" };
         bail!(
             "{error:#}. The restore is incomplete: {deleted}{}. Run it again with --replace",
             destination.tally().statement()
@@ -111,8 +127,15 @@ pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
             .text(format!("NOT restored: {}, which the target refused", human::plural(tally.refused, "key")));
         tally.refusals.iter().take(REFUSALS_SHOWN).for_each(|refusal| format.text(format!("  {refusal}")));
     }
+    let evicted = destination.evicted_keys().await?.saturating_sub(evicted_before);
+    if evicted > 0 {
+        format.progress(&format!(
+            "INCOMPLETE: the target evicted {}: raise its maxmemory",
+            human::plural(evicted, "key")
+        ));
+    }
     format.json(&report(&manifest, Some(&tally)))?;
-    Ok(if tally.refused == 0 { Verdict::Good } else { Verdict::Bad })
+    Ok(if tally.refused == 0 && evicted == 0 { Verdict::Good } else { Verdict::Bad })
 }
 
 fn nothing_written(error: anyhow::Error) -> anyhow::Error {

@@ -11,7 +11,7 @@ use tokio::sync::OnceCell;
 
 use super::view::View;
 use crate::human;
-use crate::loader::{Batch, Destination, Pipeline, info_field};
+use crate::loader::{Batch, Destination, Pipeline};
 
 pub(super) struct Options {
     pub(super) follow: bool,
@@ -105,8 +105,8 @@ impl Import {
         view: View,
     ) -> Result<Self> {
         Ok(Self {
-            evicted_before: evicted(&destination).await?,
-            run_id: lone_run_id(&destination).await?,
+            evicted_before: destination.evicted_keys().await?,
+            run_id: destination.lone_run_id().await?,
             destination,
             options,
             view,
@@ -178,8 +178,8 @@ impl Import {
 
     /// The ways in which the target lacks data of the source.
     pub(super) async fn gaps(&self) -> Result<Vec<String>> {
-        let evicted = evicted(&self.destination).await?.saturating_sub(self.evicted_before);
-        let run_id = lone_run_id(&self.destination).await?;
+        let evicted = self.destination.evicted_keys().await?.saturating_sub(self.evicted_before);
+        let run_id = self.destination.lone_run_id().await?;
         let mut gaps = self.problems.borrow().clone();
         if self.run_id.is_some() && run_id.is_some() && self.run_id != run_id {
             gaps.push("the target restarted, and may have lost keys: check it with --verify-only".to_owned());
@@ -252,14 +252,4 @@ impl Import {
         let infos = self.destination.on_each_primary(&[b"INFO", b"commandstats"]).await?;
         Ok(infos.iter().flat_map(|info| info.as_str().unwrap_or_default().lines()).filter_map(calls).sum())
     }
-}
-
-async fn evicted(destination: &Destination) -> Result<u64> {
-    let infos = destination.on_each_primary(&[b"INFO", b"stats"]).await?;
-    Ok(infos.iter().filter_map(|info| info_field(info, "evicted_keys")?.parse::<u64>().ok()).sum())
-}
-
-async fn lone_run_id(destination: &Destination) -> Result<Option<String>> {
-    let info = destination.call(&[b"INFO", b"server"]).await?;
-    Ok(info_field(&info, "run_id").filter(|_| destination.is_lone()).map(String::from))
 }

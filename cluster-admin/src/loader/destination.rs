@@ -100,6 +100,24 @@ impl Destination {
         Ok(false)
     }
 
+    /// How many keys the primaries have evicted since they started.
+    ///
+    /// # Errors
+    /// A node refuses, or stays unreachable.
+    pub async fn evicted_keys(&self) -> Result<u64> {
+        let infos = self.on_each_primary(&[b"INFO", b"stats"]).await?;
+        Ok(infos.iter().filter_map(|info| super::info_field(info, "evicted_keys")?.parse::<u64>().ok()).sum())
+    }
+
+    /// Names the process of a lone node. `None` in a cluster, where the other copies make up for a restart.
+    ///
+    /// # Errors
+    /// The node stays unreachable.
+    pub async fn lone_run_id(&self) -> Result<Option<String>> {
+        let info = self.call(&[b"INFO", b"server"]).await?;
+        Ok(super::info_field(&info, "run_id").filter(|_| self.is_lone()).map(String::from))
+    }
+
     /// Deletes all keys and function libraries.
     ///
     /// # Errors

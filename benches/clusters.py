@@ -1,4 +1,4 @@
-"""Clusters of Carousel and of Valkey on the loopback interface, for benches/cluster."""
+"""Clusters of Carousel and of Valkey on the loopback interface, for benches/replicated."""
 
 import json
 import os

@@ -86,6 +86,11 @@ fn restore() {
 }
 
 #[test]
+fn dump_file() {
+    fuzz("dump_file");
+}
+
+#[test]
 fn commands() {
     fuzz("commands");
 }
@@ -139,6 +144,7 @@ fn every_target_has_a_test_here() {
             "requests",
             "records",
             "restore",
+            "dump_file",
             "commands",
             "settings",
             "peer",

@@ -1,6 +1,7 @@
 """For the tests of `cluster-admin import`: sources, a running import, a mixed load, and a reader of all data."""
 
 import json
+import os
 import random
 import re
 import signal
@@ -109,6 +110,7 @@ class Running:
     @contextmanager
     def frozen(self):
         self.child.send_signal(signal.SIGSTOP)
+        os.waitpid(self.child.pid, os.WUNTRACED)
         try:
             yield
         finally:

@@ -1,6 +1,7 @@
 """N, W and R, reads at replicas, and the failovers that operators ask for, on nodes with two shards."""
 
 import json
+import os
 import signal
 import subprocess
 from binascii import crc_hqx
@@ -26,6 +27,12 @@ def make_cluster():
 
         yield make
         cluster.stop()
+
+
+def suspend(node):
+    """The signal reaches one thread first, and on a busy machine the others run on until that one is scheduled."""
+    node.child.send_signal(signal.SIGSTOP)
+    os.waitpid(node.child.pid, os.WUNTRACED)
 
 
 def ranges(node):
@@ -137,7 +144,7 @@ def test_a_dead_node_is_replaced_although_writes_to_its_slots_cannot_commit(make
     primary = next(node for node in others if keys[0] in keys_of(node, 1000))
     with Raw(primary.port) as raw:
         write(raw, keys[0], "v")
-        dead.child.send_signal(signal.SIGSTOP)
+        suspend(dead)
         assert raw.call("SET", keys[0], "v").startswith(b"-NOQUORUM")
     dead.end(signal.SIGKILL)
     eventually("it is down", lambda: "is down" in failure_of(primary, "rebalance", "--dry-run"))

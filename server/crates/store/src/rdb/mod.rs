@@ -1,4 +1,4 @@
-//! The RDB format of Redis and Valkey: the payloads of DUMP and RESTORE, and [dump files](file).
+//! The RDB format of Redis and Valkey: the payloads of DUMP and RESTORE, and [dump files](mod@file).
 //!
 //! ```text
 //! payload: kind u8 | value | version u16 LE | CRC-64 of all before (u64 LE)

@@ -52,6 +52,9 @@ def source_cluster(directory, program, replicas=0):
     for primary, replica in zip(nodes, nodes[3:], strict=False):
         call(replica, "CLUSTER", "REPLICATE", call(primary, "CLUSTER", "MYID"))
         eventually("the replica is in sync", lambda r=replica: b"link_status:up" in call(r, "INFO", "replication"))
+    # A primary votes only for a node that it knows to be a replica.
+    for node in nodes:
+        eventually("all know the replicas", lambda n=node: call(n, "CLUSTER", "NODES").count(b"slave") == 3 * replicas)
     return nodes
 
 

@@ -73,6 +73,10 @@ def libraries(server):
     return sorted(library[1] for library in call(server, "FUNCTION", "LIST"))
 
 
+def current_epoch(node):
+    return re.search(rb"cluster_current_epoch:(\d+)", call(node, "CLUSTER", "INFO"))[1]
+
+
 def catch_up(origin):
     """WAIT returns when the import has acknowledged the stream up to this connection's write."""
     with client(origin) as connection:
@@ -175,6 +179,8 @@ def test_a_cluster_that_fails_over_and_migrates_slots_ends_identical(place, targ
                 call(nodes[giver], "MIGRATE", harness.HOST, nodes[taker].port, "", 0, 20_000, "KEYS", *keys)
             for index in (taker, giver):
                 call(nodes[index], "CLUSTER", "SETSLOT", slot, "NODE", ids[taker])
+            # The next taker must know this taker's new epoch, or its own claim may lose.
+            eventually("all know the new epoch", lambda: len({current_epoch(node) for node in nodes}) == 1)
         running.expect("slots are migrating")
         writer.go_on(20)
         writer.stop()

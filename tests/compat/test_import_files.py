@@ -8,6 +8,7 @@ import redis
 
 import harness
 import rdb
+from importing import client as connect
 
 FAR_MS = 4_000_000_000_000
 LIBRARY = "#!lua name=sample\nredis.register_function('answer', function() return 42 end)"
@@ -19,12 +20,6 @@ def target(workspace):
     node = harness.carousel(workspace, shards=2).start()
     yield node
     node.kill()
-
-
-def connect(server, database=0):
-    client = redis.Redis(harness.HOST, server.port, db=database, protocol=2)
-    client.response_callbacks.clear()
-    return client
 
 
 def fill(client, has_field_expiry):

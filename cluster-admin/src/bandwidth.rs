@@ -89,7 +89,7 @@ pub async fn with_limit<T>(
     let provisional = Rate(limit.0.saturating_add(1));
     let is_provisional = before.status.rebalance.is_none() && limit.is_below(old);
     if is_provisional {
-        set(target, provisional).await?;
+        replace(target, old, provisional).await?;
     }
     match request().await {
         Ok(reply) => {
@@ -102,19 +102,16 @@ pub async fn with_limit<T>(
             )?;
             Ok(reply)
         }
-        Err(error) if is_provisional && restore(target, provisional, old).await.is_err() => {
+        Err(error) if is_provisional && replace(target, provisional, old).await.is_err() => {
             Err(error.context(format!("the bandwidth limit was {old} and could not be restored")))
         }
         Err(error) => Err(error),
     }
 }
 
-async fn restore(target: &Target, provisional: Rate, old: Rate) -> Result<()> {
-    let now: Bandwidth = target.carousel(&["BANDWIDTH"], TIMEOUT).await?;
-    if now.max_bandwidth == provisional.0 {
-        set(target, old).await?;
-    }
-    Ok(())
+/// Sets the limit, unless another operator has changed it from `expected`.
+async fn replace(target: &Target, expected: Rate, limit: Rate) -> Result<Bandwidth> {
+    target.carousel(&["BANDWIDTH", &limit.0.to_string(), "IFEQ", &expected.0.to_string()], TIMEOUT).await
 }
 
 #[cfg(test)]
@@ -147,8 +144,12 @@ mod tests {
         let mut report = report(status(vec![node("", 0, 0)], is_moving.then_some(progress)));
         report.moves.max_bandwidth = old;
         let server = MockServer::start(move |seen| {
-            if let Some(limit) = seen.words.strip_prefix("CAROUSEL BANDWIDTH ") {
-                report.moves.max_bandwidth = limit.parse().unwrap();
+            if let Some(words) = seen.words.strip_prefix("CAROUSEL BANDWIDTH ") {
+                let present = report.moves.max_bandwidth.to_string();
+                let (limit, expected) = words.split_once(" IFEQ ").unwrap_or((words, &present));
+                if expected == present {
+                    report.moves.max_bandwidth = limit.parse().unwrap();
+                }
             }
             answer(&report)
         })

@@ -45,6 +45,9 @@ impl Control {
             }
             ControlRequest::CancelRebalance => self.cancel_rebalance().await.and_then(json),
             ControlRequest::Bandwidth(limit) => self.bandwidth(limit).await.and_then(json),
+            ControlRequest::ReplaceBandwidth { expected, limit } => {
+                self.replace_bandwidth(expected, limit).await.and_then(json)
+            }
             ControlRequest::RecoverConfig { dry_run } => self.recover_config(dry_run).await.and_then(json),
             ControlRequest::Status => json(self.status().await),
             ControlRequest::Activity => json(self.activity().await),

@@ -11,7 +11,7 @@ use carousel_shard::transfer::target::headroom;
 use super::node_rpc::NodeStats;
 use super::run::Control;
 use super::status::{can_fail_over, notes, slots_in};
-use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberChange, SlotRange};
+use crate::config::{ClusterState, ConfigCommand, ConfigReply, Feature, MemberChange, SlotRange};
 use crate::control_request::RemoveOptions;
 use crate::placement;
 
@@ -124,11 +124,23 @@ impl Control {
 
     pub(super) async fn bandwidth(&self, bytes_per_second: Option<u64>) -> Result<Bandwidth, String> {
         let present = self.cluster()?.max_bandwidth;
-        let max_bandwidth = bytes_per_second.unwrap_or(present);
-        if max_bandwidth != present {
-            self.commit(ConfigCommand::SetBandwidth(max_bandwidth)).await?;
+        // Also if it equals the present limit: this node may not have the latest entry.
+        if let Some(limit) = bytes_per_second {
+            self.commit(ConfigCommand::SetBandwidth(limit)).await?;
         }
-        Ok(Bandwidth { max_bandwidth })
+        Ok(Bandwidth { max_bandwidth: bytes_per_second.unwrap_or(present) })
+    }
+
+    /// Sets the limit if it is `expected`. Returns the limit that is in force afterwards.
+    pub(super) async fn replace_bandwidth(&self, expected: u64, limit: u64) -> Result<Bandwidth, String> {
+        let state = self.cluster()?;
+        if state.supports(Feature::ConditionalBandwidth) {
+            self.commit(ConfigCommand::ReplaceBandwidth { expected, limit }).await?;
+        } else if state.max_bandwidth == expected {
+            // During an upgrade, the comparison is not atomic.
+            self.commit(ConfigCommand::SetBandwidth(limit)).await?;
+        }
+        self.bandwidth(None).await
     }
 
     /// Checks that a new plan can be made from `state`.

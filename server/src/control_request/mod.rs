@@ -93,6 +93,13 @@ pub enum ControlRequest {
     CancelRebalance,
     /// `CAROUSEL BANDWIDTH [bytes-per-second]`
     Bandwidth(Option<u64>),
+    /// `CAROUSEL BANDWIDTH bytes-per-second IFEQ expected`
+    ReplaceBandwidth {
+        /// The limit that must be in force.
+        expected: u64,
+        /// The new one.
+        limit: u64,
+    },
     /// `CAROUSEL RECOVERCONFIG ACCEPT-DATA-LOSS [DRYRUN]`
     RecoverConfig {
         /// Only say what would be done.
@@ -337,16 +344,27 @@ fn parse_move(sub: &[u8], words: &[String]) -> Result<Option<ControlRequest>, St
         }
         [] if is(sub, "BANDWIDTH") && !dry_run => ControlRequest::Bandwidth(None),
         [limit] if is(sub, "BANDWIDTH") && !dry_run => {
-            let number = limit.parse().ok().filter(|bytes| *bytes == 0 || *bytes >= BANDWIDTH_MIN);
-            ControlRequest::Bandwidth(Some(number.ok_or_else(|| {
-                format!("ERR the bandwidth is 0 for no limit, or at least {BANDWIDTH_MIN} bytes per second, not '{limit}'")
-            })?))
+            ControlRequest::Bandwidth(Some(parse_bandwidth(limit)?))
+        }
+        [limit, word, expected] if is(sub, "BANDWIDTH") && is_word(word, "IFEQ") && !dry_run => {
+            ControlRequest::ReplaceBandwidth {
+                expected: parse_bandwidth(expected)?,
+                limit: parse_bandwidth(limit)?,
+            }
         }
         [word] if is(sub, "RECOVERCONFIG") && is_word(word, "ACCEPT-DATA-LOSS") => {
             ControlRequest::RecoverConfig { dry_run }
         }
         _ => return Ok(None),
     }))
+}
+
+fn parse_bandwidth(text: &str) -> Result<u64, String> {
+    text.parse().ok().filter(|bytes| *bytes == 0 || *bytes >= BANDWIDTH_MIN).ok_or_else(|| {
+        format!(
+            "ERR the bandwidth is 0 for no limit, or at least {BANDWIDTH_MIN} bytes per second, not '{text}'"
+        )
+    })
 }
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] | ABORT`. A stop that has begun cannot be called off.

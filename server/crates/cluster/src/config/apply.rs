@@ -110,6 +110,12 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
             state.max_bandwidth = bytes_per_second;
             ConfigReply::Done
         }),
+        &ConfigCommand::ReplaceBandwidth { expected, limit } => check_created(state).map(|()| {
+            if state.max_bandwidth == expected {
+                state.max_bandwidth = limit;
+            }
+            ConfigReply::Done
+        }),
     };
     applied.unwrap_or_else(ConfigReply::Refused)
 }

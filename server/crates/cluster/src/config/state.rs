@@ -347,6 +347,13 @@ pub enum ConfigCommand {
         /// `None` if it no longer announces its shards.
         ports: Option<ShardPorts>,
     },
+    /// Sets [`ClusterState::max_bandwidth`] if it has the expected value.
+    ReplaceBandwidth {
+        /// The present limit, as the proposer knows it.
+        expected: u64,
+        /// The new one.
+        limit: u64,
+    },
 }
 
 /// What applying a command answers to its proposer.

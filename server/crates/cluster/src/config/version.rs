@@ -23,6 +23,8 @@ pub enum Feature {
     TlsPorts,
     /// The ports of members' shards in the agreed state.
     ShardPorts,
+    /// [`ConfigCommand::ReplaceBandwidth`].
+    ConditionalBandwidth,
 }
 
 impl Feature {
@@ -30,7 +32,7 @@ impl Feature {
     pub fn since(self) -> u16 {
         match self {
             Self::Coordination | Self::Users | Self::TlsPorts => 3,
-            Self::ShardPorts => 4,
+            Self::ShardPorts | Self::ConditionalBandwidth => 4,
         }
     }
 
@@ -40,6 +42,7 @@ impl Feature {
             Self::Users => "ACL users",
             Self::TlsPorts => "TLS ports",
             Self::ShardPorts => "Shard ports",
+            Self::ConditionalBandwidth => "Conditional bandwidth limits",
         }
     }
 }
@@ -125,6 +128,7 @@ impl ConfigCommand {
             Self::ChangeUsers(_) => Some(Feature::Users),
             Self::SetTlsPort { .. } => Some(Feature::TlsPorts),
             Self::SetShardPorts { .. } => Some(Feature::ShardPorts),
+            Self::ReplaceBandwidth { .. } => Some(Feature::ConditionalBandwidth),
             // Their proposer has asked every member for its version.
             Self::CreateVersioned { .. } | Self::RaisePeerVersion(_) => None,
         }

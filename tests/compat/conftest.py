@@ -49,9 +49,9 @@ def pair(node, redis_server):
         yield ours, theirs
 
 
-def three_nodes():
+def three_nodes(lease_ms=None):
     with harness.Workspace() as path:
-        cluster = harness.Cluster(path)
+        cluster = harness.Cluster(path, lease_ms)
         try:
             cluster.create(3)
             yield cluster
@@ -67,10 +67,16 @@ def cluster():
     yield from three_nodes()
 
 
+@pytest.fixture
+def steady_cluster():
+    """Three nodes for one test that expects no failover."""
+    yield from three_nodes(harness.LONG_LEASE_MS)
+
+
 @pytest.fixture(scope="module")
 def trio():
     """Three nodes that all tests of a file share."""
-    yield from three_nodes()
+    yield from three_nodes(harness.LONG_LEASE_MS)
 
 
 @pytest.hookimpl(wrapper=True)

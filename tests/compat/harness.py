@@ -20,6 +20,8 @@ VALKEY = os.environ.get("COMPAT_VALKEY") or REFERENCES / "valkey-server/bin/valk
 PEER_PORT_OFFSET = 10_000
 START_SECONDS = 30
 PR_SET_PDEATHSIG = 1
+#: For tests that expect no failover. With the default lease, a stall of 600 ms on a busy machine causes one.
+LONG_LEASE_MS = 5_000
 
 #: Every process started and not yet stopped; a failed test shows the end of their logs.
 RUNNING = []
@@ -126,13 +128,15 @@ class Process:
         return text[-size:].decode(errors="replace")
 
 
-def carousel(directory, port=None, shards=1, appendonly=True):
+def carousel(directory, port=None, shards=1, appendonly=True, lease_ms=None):
     """A node that is not started yet."""
     port = port or free_ports(1)[0]
     home = Path(directory) / f"node-{port}"
     argv = [BIN_DIR / "carousel-server", "--bind", HOST, "--port", port, "--dir", home, "--shards", shards]
     # All nodes of a test share the machine: pinned, they would share its first processors.
     argv += ["--pin", "no", "--save", "", "--appendonly", "yes" if appendonly else "no"]
+    if lease_ms:
+        argv += ["--failover-timeout", lease_ms]
     return Process(f"carousel-server :{port}", port, home, argv)
 
 
@@ -165,18 +169,19 @@ def run_tool(argv, seconds=300, stdin=None):
 class Cluster:
     """Nodes that form one cluster."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, lease_ms=None):
         self.directory = directory
+        self.lease_ms = lease_ms
         self.nodes = []
 
     def create(self, count):
-        self.nodes = [carousel(self.directory, port).start() for port in free_ports(count)]
+        self.nodes = [carousel(self.directory, port, lease_ms=self.lease_ms).start() for port in free_ports(count)]
         admin(self.nodes[0], "create", *(node.address for node in self.nodes))
         self.await_service()
 
     def add(self):
         """Starts one more node and makes it a member, without a slot."""
-        node = carousel(self.directory).start()
+        node = carousel(self.directory, lease_ms=self.lease_ms).start()
         admin(self.nodes[0], "add-node", node.address)
         self.nodes.append(node)
         return node

@@ -237,7 +237,7 @@ def start_and_suspend(node, *arguments, reading_from, after_bytes):
 
 
 def test_a_backup_under_load_and_during_a_rebalance_restores_into_another_size(tmp_path):
-    source, target = harness.Cluster(tmp_path), harness.Cluster(tmp_path)
+    source, target = (harness.Cluster(tmp_path, harness.LONG_LEASE_MS) for _ in range(2))
     source.create(3)
     source.add()
     first = source.nodes[0]

@@ -36,7 +36,8 @@ def wrong_keys(client):
     return wrong
 
 
-def test_a_fourth_node_takes_its_part_under_load(cluster):
+def test_a_fourth_node_takes_its_part_under_load(steady_cluster):
+    cluster = steady_cluster
     with connect(cluster.nodes) as client:
         fill(client)
     with Load(cluster.nodes) as load:

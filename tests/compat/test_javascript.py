@@ -40,8 +40,9 @@ def test_client(client, node, trio):
     assert "\u2139 pass 0" not in done.stdout, done.stdout
 
 
-def test_slots_move_under_both(cluster):
+def test_slots_move_under_both(steady_cluster):
     """A fourth node takes its part while each client counts; no error, no count lost."""
+    cluster = steady_cluster
     writers = [
         subprocess.Popen(
             ["node", f"{client}_moving.mjs"],

@@ -19,8 +19,9 @@ def make_cluster():
     with harness.Workspace() as path:
         cluster = harness.Cluster(path)
 
-        def make(count, *options):
-            cluster.nodes = [harness.carousel(path, port, shards=2).start() for port in harness.free_ports(count)]
+        def make(count, *options, lease_ms=None):
+            ports = harness.free_ports(count)
+            cluster.nodes = [harness.carousel(path, port, shards=2, lease_ms=lease_ms).start() for port in ports]
             admin(cluster.nodes[0], "create", *options, *(node.address for node in cluster.nodes))
             cluster.await_service()
             return cluster
@@ -71,7 +72,7 @@ def failure_of(node, *arguments):
 
 
 def test_a_replica_answers_reads_only_after_readonly_and_sees_every_acknowledged_write(make_cluster):
-    primary, replica, _ = make_cluster(3).nodes
+    primary, replica, _ = make_cluster(3, lease_ms=harness.LONG_LEASE_MS).nodes
     keys = keys_of(primary, 20)
     with Raw(primary.port) as writer, Raw(replica.port) as reader:
         for key in keys:
@@ -88,7 +89,7 @@ def test_a_replica_answers_reads_only_after_readonly_and_sees_every_acknowledged
 
 
 def test_wait_and_a_connections_write_quorum_count_the_copies_that_there_are(make_cluster):
-    primary, _, third = make_cluster(3).nodes
+    primary, _, third = make_cluster(3, lease_ms=harness.LONG_LEASE_MS).nodes
     keys = keys_of(primary, 8)
     with Raw(primary.port) as raw:
         assert raw.call("CLIENT", "QUORUM") == b"*4\r\n$1\r\nw\r\n:2\r\n$1\r\nr\r\n:2\r\n"
@@ -109,7 +110,7 @@ def test_wait_and_a_connections_write_quorum_count_the_copies_that_there_are(mak
 
 
 def test_wait_counts_a_write_whose_slot_has_left_the_node(make_cluster):
-    primary, other, _ = make_cluster(3).nodes
+    primary, other, _ = make_cluster(3, lease_ms=harness.LONG_LEASE_MS).nodes
     key = keys_of(primary, 1)[0]
     with Raw(primary.port) as raw:
         write(raw, key, "v")

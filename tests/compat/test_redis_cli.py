@@ -117,7 +117,8 @@ def starter():
     with harness.Workspace() as path:
         try:
             yield lambda count, **options: [
-                harness.carousel(path, port, **options).start() for port in harness.free_ports(count)
+                harness.carousel(path, port, lease_ms=harness.LONG_LEASE_MS, **options).start()
+                for port in harness.free_ports(count)
             ]
         finally:
             for process in list(harness.RUNNING):

@@ -172,14 +172,14 @@ def test_a_shard_channel_follows_its_slot(trio):
         assert reader.reply() == message("orders", 2, "smessage")
 
 
-def test_messages_reach_a_node_again_after_its_restart(trio):
-    source, restarted = trio.nodes[:2]
+def test_messages_reach_a_node_again_after_its_restart(cluster):
+    source, restarted = cluster.nodes[:2]
     restarted.kill()
     with Raw(source.port) as publisher:
         assert publisher.call("PUBLISH", "news", "lost") == b":0\r\n"
         eventually("the loss is counted", lambda: info(publisher, "pubsub_forwards_dropped") == "1")
         restarted.start()
-        trio.await_service()
+        cluster.await_service()
         with Raw(restarted.port) as subscriber:
             subscribe(subscriber, "news")
             publisher.call("PUBLISH", "news", "back")

@@ -68,6 +68,11 @@ def primaries(node):
     return [primary[1] for first, last, primary in ask(node, "CLUSTER", "SLOTS") for _ in range(first, last + 1)]
 
 
+def await_primaries(nodes, expected):
+    """A node that was not asked may learn of a move after the reply."""
+    harness.eventually("all nodes show the move", lambda: all(primaries(node) == expected for node in nodes))
+
+
 def copies(node):
     """The number of copies on each member, by address."""
     return {
@@ -271,10 +276,11 @@ def test_migrations_are_listed_cancelled_and_fail_without_memory(formed, newcome
     assert "via atomic slot migration" in reshard(VALKEY, first, newcomer, 19, "--cluster-use-atomic-slot-migration")
     done = outcome(first)
     assert (done["state"], done["slot_ranges"], done["target_node"]) == ("success", "1-19", id_of(newcomer))
-    assert primaries(second) == [newcomer.port] * 20 + thirds(formed)[20:]
+    await_primaries([*formed, newcomer], [newcomer.port] * 20 + thirds(formed)[20:])
     assert_intact([*formed, newcomer])
     assert ask(newcomer, *migrate, 0, 9, 10, 19, "NODE", id_of(first)) == "OK"
     assert outcome(newcomer)["state"] == "success"
+    await_primaries([*formed, newcomer], thirds(formed))
 
 
 def test_setslot_node_alone_moves_a_slot_whichever_node_gets_it(formed):
@@ -282,6 +288,7 @@ def test_setslot_node_alone_moves_a_slot_whichever_node_gets_it(formed):
     for asked, owner in ((third, second), (first, first)):
         assert ask(asked, "CLUSTER", "SETSLOT", 3, "NODE", id_of(owner)) == "OK"
         assert primaries(asked)[3] == owner.port
+        await_primaries(formed, primaries(asked))
 
 
 def test_slot_stats_count_the_keys_of_the_slots_that_a_node_leads(formed):

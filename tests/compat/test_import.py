@@ -8,6 +8,7 @@ import shlex
 import signal
 import socket
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -401,7 +402,7 @@ def test_a_snapshot_that_breaks_off_is_an_error_with_its_offset(origin, target):
     with socket.create_server((harness.HOST, 0)) as listener:
 
         def relay(one, other, budget):
-            with one:
+            with one, suppress(OSError):
                 while budget > 0 and (data := one.recv(min(budget, 4096))):
                     other.sendall(data)
                     budget -= len(data)
@@ -409,13 +410,20 @@ def test_a_snapshot_that_breaks_off_is_an_error_with_its_offset(origin, target):
 
         def serve():
             while True:
-                accepted, _ = listener.accept()
+                try:
+                    accepted, _ = listener.accept()
+                except OSError:
+                    return
                 upstream = socket.create_connection((harness.HOST, origin.port))
                 threading.Thread(target=relay, args=(accepted.dup(), upstream, 10**9), daemon=True).start()
                 threading.Thread(target=relay, args=(upstream.dup(), accepted, 50_000), daemon=True).start()
 
-        threading.Thread(target=serve, daemon=True).start()
+        server = threading.Thread(target=serve, daemon=True)
+        server.start()
         code, _, error = run_import(target, "--from", f"{harness.HOST}:{listener.getsockname()[1]}", "--retry-for", 0)
+        # Closing the listener would not wake the thread in accept.
+        listener.shutdown(socket.SHUT_RDWR)
+        server.join(60)
     assert code == 1
     assert re.search(r"the snapshot of .*: at offset 4\d{4}.*closed the connection", error)
     assert f"{call(target, 'DBSIZE'):,} keys were already written" in error

@@ -136,6 +136,8 @@ def test_a_standalone_server_under_writes_ends_identical_despite_broken_connecti
             call(target, "CLIENT", "KILL", "TYPE", "normal")
             writer.go_on(2)
         writer.stop()
+        # Ctrl-C aborts the import until its next status update has seen the reconnection.
+        running.await_safe()
         report = running.finish()
     assert_identical([origin], [target])
     assert (report["partial_resyncs"], report["full_resyncs"], report["verification"]["different"]) == (1, 0, 0)

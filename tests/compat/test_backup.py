@@ -232,6 +232,7 @@ def start_and_suspend(node, *arguments, reading_from, after_bytes):
     process = start_admin(node, *arguments, "--max-bandwidth", "2mb", "--json")
     eventually("the command has read a part", lambda: bytes_sent(reading_from) > until)
     process.send_signal(signal.SIGSTOP)
+    os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
     assert process.poll() is None
     return process
 

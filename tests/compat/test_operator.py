@@ -253,8 +253,10 @@ def test_settings_change_together_or_not_at_all(both):
 
 def test_too_many_clients_are_told_so(both):
     for raw in both:
+        harness.eventually("earlier clients are gone", lambda: b"connected_clients:1\r\n" in raw.call("INFO", "clients"))
         assert raw.call("CONFIG", "SET", "maxclients", 3) == b"+OK\r\n"
-        with another(raw), another(raw) as second:
+        with another(raw) as first, another(raw) as second:
+            assert first.call("PING") == b"+PONG\r\n"
             harness.eventually("three are connected", lambda: second.call("PING") == b"+PONG\r\n")
             with another(raw) as fourth:
                 assert fourth.file.read() == b"-ERR max number of clients reached\r\n"

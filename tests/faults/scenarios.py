@@ -113,6 +113,8 @@ async def voters_down(setup: Setup, directory: Path, seed: int) -> None:
         await eventually("all five nodes vote", non_voters)
         async with under_load(cluster, history, random.Random(seed)):
             await probe.write_everywhere(cluster.hosts)
+            # A write needs only two copies, and the third may be one of the survivors.
+            await cluster.await_healthy()
             ranges = await cluster.ranges()
 
             def slots_kept(pair: tuple[str, str]) -> list[int]:

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::sync::Mutex;
 
 use carousel_protocol::PEER_PORT_OFFSET;
+use tokio::net::TcpSocket;
 
 /// Client ports are taken from here; they and their peer ports lie below the range of outgoing connections.
 const FIRST: u16 = 11_000;
@@ -39,6 +40,10 @@ pub fn free_ports(count: u16) -> u16 {
     first
 }
 
+/// Binds without listening. A child that another thread forks meanwhile keeps the socket until its `exec`, and a
+/// listening socket would keep the node from binding the port.
 fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
+    let socket = TcpSocket::new_v4().expect("a socket can be opened");
+    socket.set_reuseaddr(true).expect("the option can be set");
+    socket.bind(SocketAddr::from(([127, 0, 0, 1], port))).is_ok()
 }

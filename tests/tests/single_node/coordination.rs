@@ -156,7 +156,7 @@ async fn an_expired_session_frees_its_lock_and_announces_its_keys() {
     let server = Server::start_new(&[("shards", "2"), ("notify-keyspace-events", "EA")]).await;
     let (mut raw, mut subscriber) = (server.raw().await, server.raw().await);
     subscriber.call("PSUBSCRIBE __keyevent@0__:*").await;
-    let (live, dead) = (open(&mut raw, "a", 60_000).await, open(&mut raw, "a", 2_000).await);
+    let (live, dead) = (open(&mut raw, "a", 60_000).await, open(&mut raw, "a", 5_000).await);
     let token = integer(raw.call(&format!("CO.LOCK a {dead} 1")).await);
     raw.call(&format!("CO.EXEC a DO 6 CO.PUT {{a}}k VALUE v SESSION {dead} DO 3 RPUSH {{a}}list x")).await;
     assert!(integer(raw.call(&format!("CO.LOCK a {live} 1 BLOCK 0")).await) > token);

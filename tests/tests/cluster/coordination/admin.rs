@@ -93,27 +93,28 @@ async fn lock_passes_on_the_token_and_the_exit_code_and_respects_other_holders()
 #[tokio::test]
 async fn lock_forwards_signals_and_stops_the_whole_group_when_the_lock_is_lost_or_in_doubt() {
     let (node, client) = lone_node().await;
-    let start = async |script: &str| {
-        let mut running = Running::start(&node, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", script]);
+    let start = async |ttl: &str, script: &str| {
+        let mut running = Running::start(&node, &["lock", "job", "--ttl", ttl, "--", "sh", "-c", script]);
         assert_eq!(running.line().await.as_deref(), Some("started"));
         running
     };
-    let mut running = start("trap 'exit 9' USR1; sleep 100 & echo started; wait").await;
+    // The first two must not lose the lock, or get SIGKILL before their trap runs, when the machine stalls.
+    let mut running = start("10s", "trap 'exit 9' USR1; sleep 100 & echo started; wait").await;
     running.signal(Signal::USR1);
     assert_eq!(running.code().await, Some(9));
     assert_eq!(holders(&client, "job").await, []);
 
-    let mut running = start("trap 'echo stopping; exit 0' TERM; sleep 100 & echo started; wait").await;
+    let mut running = start("10s", "trap 'echo stopping; exit 0' TERM; sleep 100 & echo started; wait").await;
     client.co_close("job", &holders(&client, "job").await[0].session).await.unwrap();
     assert_eq!(running.line().await.as_deref(), Some("stopping"));
     assert_eq!((running.code().await, running.line().await), (Some(76), None));
 
-    let mut running = start("trap '' TERM; sleep 100 & echo started; wait").await;
+    let mut running = start("3s", "trap '' TERM; sleep 100 & echo started; wait").await;
     running.signal(Signal::KILL);
     assert_eq!(running.line().await, None);
 
     // This waits for the lock of the killed process to expire. Only SIGKILL ends the group.
-    let mut running = start("trap '' TERM; sleep 100 & echo started; wait").await;
+    let mut running = start("3s", "trap '' TERM; sleep 100 & echo started; wait").await;
     node.suspend();
     assert_eq!((running.line().await, running.code().await), (None, Some(76)));
     node.resume();

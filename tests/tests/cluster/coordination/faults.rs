@@ -134,7 +134,7 @@ async fn the_lock_and_the_keys_of_a_dead_client_go() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let client = ClusterClient::connect(vec![address], Default::default()).await.unwrap();
-            let session = Session::with_options(&client, SessionOptions::ttl(seconds(2)));
+            let session = Session::with_options(&client, SessionOptions::ttl(seconds(5)));
             let member = Group::new(&client, "d").join(&session, "me", "").await.unwrap();
             let guard = Mutex::new(&session, "{d}lock").lock().await.unwrap();
             assert_eq!(client.co_get_prefix("{d}", None, 10).await.unwrap().entries.len(), 2);

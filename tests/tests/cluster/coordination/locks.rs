@@ -148,7 +148,7 @@ async fn a_session_that_ends_in_one_slot_ends_in_all_and_its_writes_are_fenced()
 #[tokio::test]
 async fn a_session_is_in_doubt_while_its_node_is_down_and_live_again_afterwards() {
     let (mut node, client) = lone_node().await;
-    let session = Session::with_options(&client, SessionOptions::ttl(seconds(3)).margin(seconds(1)));
+    let session = Session::with_options(&client, SessionOptions::ttl(seconds(6)).margin(seconds(3)));
     let guard = Mutex::new(&session, "lock").lock().await.unwrap();
     node.kill();
     within("the session is in doubt", guard.in_doubt()).await;

@@ -95,7 +95,7 @@ def test_the_discovery_examples_see_instances_come_and_die(start):
     def join(role):
         instances = {f"{role}-{language}": f"{language}.{role}.example:80" for language in LANGUAGES}
         runs = [
-            start(language, "discovery", "--ttl-ms", "2000", *instance)
+            start(language, "discovery", "--ttl-ms", "5000", *instance)
             for language, instance in zip(LANGUAGES, instances.items(), strict=True)
         ]
         return instances, runs

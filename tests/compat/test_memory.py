@@ -19,7 +19,7 @@ def both(node, redis_server):
         yield ours, theirs
         for raw in (ours, theirs):
             empty(raw)
-            raw.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "lfu-log-factor", 10)
+            raw.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "lfu-log-factor", 10, "lfu-decay-time", 1)
 
 
 def is_queued(raw, reply):
@@ -99,7 +99,7 @@ def test_a_transaction_has_room_made_for_it(both, policy):
 def test_who_does_not_touch_keys_does_not_in_transactions_either(node, both):
     """CLIENT NO-TOUCH, since Redis 7.2."""
     raw = both[0]
-    raw.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0)
+    assert raw.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu", "lfu-log-factor", 0, "lfu-decay-time", 0) == OK
 
     def uses():
         return [int(raw.call("OBJECT", "FREQ", key)[1:]) for key in KEYS]

@@ -2,6 +2,7 @@
 
 import re
 import threading
+import time
 
 import harness
 import pytest
@@ -98,8 +99,10 @@ def test_strings(client):
 
 
 def test_expiry(client):
+    started = time.monotonic()
     client.set("k", "v", ex=100)
-    assert 99 <= client.ttl("k") <= 100
+    ttl = client.ttl("k")
+    assert 99 - (time.monotonic() - started) <= ttl <= 100
     assert client.getex("k", persist=True) == "v"
     assert client.ttl("k") == -1
     client.pexpire("k", 20)

@@ -274,10 +274,14 @@ async fn a_failover_shows_in_the_metrics_and_the_overview() {
     cluster.await_whole().await;
     let (http, lost) = (ports[0], ports[2]);
     http.await_metric("carousel_slots_down", 0.0).await;
-    for key in 0..20 {
-        cluster.nodes[0].raw().await.call(&format!("SET key{key} value")).await;
-    }
-    assert!(http.metric("carousel_commit_wait_seconds_sum").await > Some(0.0));
+    // The node refuses writes while a stall has cost it its lease.
+    eventually("a write has waited for its commit", async || {
+        for key in 0..20 {
+            cluster.nodes[0].raw().await.call(&format!("SET key{key} value")).await;
+        }
+        same(http.metric("carousel_commit_wait_seconds_sum").await > Some(0.0), true)
+    })
+    .await;
     assert!(http.metric("carousel_lease_renewals_total").await > Some(0.0));
     eventually("every node reports its activity", async || {
         same(http.overview().await["activity"].as_object().map(|nodes| nodes.len()), Some(3))

@@ -16,9 +16,10 @@ def test_one_node_crashes_and_returns(cluster, which):
     assert load.violations(cluster.nodes) == []
 
 
-def test_nodes_crash_one_after_the_other(cluster):
+@pytest.mark.parametrize("rounds", [1, pytest.param(2, marks=pytest.mark.long)])
+def test_nodes_crash_one_after_the_other(cluster, rounds):
     with Load(cluster.nodes) as load:
-        for victim in cluster.nodes * 2:
+        for victim in cluster.nodes * rounds:
             victim.kill()
             victim.start()
             cluster.await_service()
@@ -26,7 +27,7 @@ def test_nodes_crash_one_after_the_other(cluster):
     assert load.violations(cluster.nodes) == []
 
 
-@pytest.mark.parametrize("order", ["as they were", "backwards"])
+@pytest.mark.parametrize("order", ["as they were", pytest.param("backwards", marks=pytest.mark.long)])
 def test_all_nodes_crash_at_once_and_return(cluster, order):
     with Load(cluster.nodes) as load:
         for node in cluster.nodes:

@@ -189,11 +189,12 @@ def test_a_restored_key_was_used_as_is_said(pair):
             raw.call("CONFIG", "SET", "maxmemory-policy", "noeviction")
 
 
-def test_big_values_go_both_ways(pair):
+@pytest.mark.parametrize("items", [20_000, pytest.param(100_000, marks=pytest.mark.long)])
+def test_big_values_go_both_ways(pair, items):
     ours, theirs = pair
     for raw in pair:
         raw.call("SET", "text", "0123456789abcdef" * 500_000)
-        for at in range(0, 100_000, 1_000):
+        for at in range(0, items, 1_000):
             numbers = range(at, at + 1_000)
             raw.call("RPUSH", "list", *(f"element {n}" for n in numbers))
             raw.call("SADD", "set", *(f"member {n}" for n in numbers))

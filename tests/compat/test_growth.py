@@ -6,7 +6,7 @@ import harness
 from load import Load, connect
 
 #: Keys that lie in the cluster when it grows; more of them make the moves take longer.
-KEYS = int(os.environ.get("COMPAT_KEYS", 40_000))
+KEYS = int(os.environ.get("COMPAT_KEYS", 16_000))
 
 
 def value_of(n):

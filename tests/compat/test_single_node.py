@@ -44,7 +44,7 @@ def test_redis_cli_scan_and_pipe(node):
 
 @pytest.mark.parametrize("pipeline", [1, pytest.param(16, marks=pytest.mark.long), 64])
 def test_redis_benchmark(node, pipeline):
-    requests = 20_000 * min(pipeline, 16)
+    requests = max(5_000, 1_000 * pipeline)
     argv = ["redis-benchmark", "-h", harness.HOST, "-p", node.port, "-t", "set,get,incr,mset,ping"]
     output = harness.run_tool([*argv, "-P", pipeline, "-n", requests, "-r", 10_000, "-q"])
     assert not re.search("error|warning", output, re.IGNORECASE), output

@@ -367,6 +367,9 @@ async fn node_with_a_log(shards: &str, keys: usize) -> Server {
 
 const LONG_LOG_KEYS: usize = 100_000;
 
+/// A test that is not scheduled in time misses the loading, and starts the node again up to this often.
+const STARTS_MAX: usize = 5;
+
 /// Connects as soon as the node listens.
 async fn connect_at_once(server: &Server) -> carousel_tests::Raw {
     eventually("the node listens", async || {
@@ -378,14 +381,30 @@ async fn connect_at_once(server: &Server) -> carousel_tests::Raw {
 #[tokio::test]
 async fn a_node_that_reads_its_log_says_so_and_answers_what_needs_no_keys() {
     let mut server = node_with_a_long_log("2").await;
-    server.spawn();
-    let mut raw = connect_at_once(&server).await;
-    let info = String::from_utf8(bulk(raw.call("INFO persistence").await)).unwrap();
-    assert!(info.contains("\r\nloading:1\r\n") && info.contains("\r\nloading_total_bytes:"), "{info}");
-    for command in
-        ["PING", "GET long:1", "SET long:1 y", "MGET long:1 long:2", "DBSIZE", "KEYS *", "CONFIG GET x"]
-    {
-        let reply = raw.call(command).await;
+    let commands =
+        ["PING", "GET long:1", "SET long:1 y", "MGET long:1 long:2", "DBSIZE", "KEYS *", "CONFIG GET x"];
+    let mut starts = 0;
+    let (mut raw, info, replies) = loop {
+        starts += 1;
+        assert!(starts <= STARTS_MAX, "the node was never seen loading");
+        server.spawn();
+        let mut raw = connect_at_once(&server).await;
+        let mut replies = Vec::new();
+        for command in commands {
+            replies.push(raw.call(command).await);
+        }
+        // If it is loading now, it was loading during all the commands.
+        let info = String::from_utf8(bulk(raw.call("INFO persistence").await)).unwrap();
+        if info.contains("\r\nloading:1\r\n") {
+            break (raw, info, replies);
+        }
+        // The SET may have been executed.
+        server.await_answer().await;
+        assert_eq!(raw.call_args(&[b"SET", b"long:1", &[b'x'; 100]]).await.as_str(), Some("OK"));
+        server.kill();
+    };
+    assert!(info.contains("\r\nloading_total_bytes:"), "{info}");
+    for (command, reply) in commands.into_iter().zip(replies) {
         let allowed = command.starts_with("CONFIG");
         let loading = Some("LOADING Redis is loading the dataset in memory");
         assert_eq!(reply.as_error(), if allowed { None } else { loading }, "{command}");
@@ -402,13 +421,19 @@ async fn a_node_that_is_stopped_while_it_reads_its_log_leaves_it_as_it_was() {
     let mut server = node_with_a_long_log("1").await;
     for shards in ["1", "3"] {
         server.set("shards", shards);
-        server.spawn();
-        let mut raw = connect_at_once(&server).await;
-        assert!(raw.call("PING").await.as_error().is_some_and(|text| text.starts_with("LOADING")));
-        raw.send(b"SHUTDOWN\r\n").await;
-        assert_eq!(String::from_utf8_lossy(&raw.until_closed().await), "");
-        server.await_end().await;
-        assert!(server.log().contains("stopped while loading"), "{}", server.log());
+        for starts in 1..=STARTS_MAX {
+            server.spawn();
+            let mut raw = connect_at_once(&server).await;
+            let was_loading =
+                raw.call("PING").await.as_error().is_some_and(|text| text.starts_with("LOADING"));
+            raw.send(b"SHUTDOWN\r\n").await;
+            assert_eq!(String::from_utf8_lossy(&raw.until_closed().await), "");
+            server.await_end().await;
+            if was_loading && server.log().contains("stopped while loading") {
+                break;
+            }
+            assert!(starts < STARTS_MAX, "the node never stopped while loading: {}", server.log());
+        }
     }
     server.start().await;
     assert_eq!(

@@ -176,7 +176,7 @@ impl Counters {
         self.check(server).await;
     }
 
-    /// Starts the clients; each has written when this returns.
+    /// Starts the clients; each has written all its keys when this returns.
     async fn count_up(&self, server: &Server) -> Vec<JoinHandle<()>> {
         let first = 1 + self.sent.iter().map(|value| value.load(Ordering::Relaxed)).max().unwrap_or(0);
         let mut tasks = Vec::new();
@@ -204,7 +204,7 @@ impl Counters {
             }));
         }
         eventually("every client writes", async || {
-            let has_written = |keys: &[AtomicUsize]| keys[0].load(Ordering::Relaxed) >= first;
+            let has_written = |keys: &[AtomicUsize]| keys[KEYS - 1].load(Ordering::Relaxed) >= first;
             if self.acknowledged.chunks(KEYS).all(has_written) { Ok(()) } else { Err("not yet") }
         })
         .await;

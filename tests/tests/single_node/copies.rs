@@ -46,7 +46,7 @@ pub async fn content(client: &mut Raw, key: &str) -> Vec<Reply> {
     };
     let Reply::Array(mut items) = client.call(&request).await else { panic!("{request} answers an array") };
     if !key.contains("list") {
-        items.sort_by_key(|item| format!("{item:?}"));
+        items.sort_by_cached_key(|item| format!("{item:?}"));
     }
     items
 }

@@ -29,19 +29,31 @@ use carousel_tests::Server;
 
 /// A node of each kind.
 async fn each_kind() -> Vec<Server> {
-    let mut servers = each_with_a_log().await;
+    let mut servers = with_a_log();
     // Its shards write on each other's state.
-    servers.push(Server::start_new(&[("shards", "4"), ("appendonly", "no")]).await);
-    servers
+    servers.push(Server::new(&[("shards", "4"), ("appendonly", "no")]));
+    start_together(servers).await
 }
 
 /// A node of each kind that has a log: `auto` is io_uring where it works.
 async fn each_with_a_log() -> Vec<Server> {
+    start_together(with_a_log()).await
+}
+
+fn with_a_log() -> Vec<Server> {
     let mut servers = Vec::new();
     for runtime in ["auto", "epoll"] {
         for shards in ["1", "4"] {
-            servers.push(Server::start_new(&[("runtime", runtime), ("shards", shards)]).await);
+            servers.push(Server::new(&[("runtime", runtime), ("shards", shards)]));
         }
+    }
+    servers
+}
+
+async fn start_together(mut servers: Vec<Server>) -> Vec<Server> {
+    servers.iter_mut().for_each(Server::spawn);
+    for server in &mut servers {
+        server.await_answer().await;
     }
     servers
 }

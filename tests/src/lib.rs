@@ -16,6 +16,7 @@ mod ports;
 pub mod raw;
 mod screen;
 pub mod server;
+mod size;
 pub mod wait;
 
 pub use binaries::binary;
@@ -27,4 +28,5 @@ pub use ports::{free_port, free_ports};
 pub use raw::{Raw, bulk};
 pub use screen::Screen;
 pub use server::Server;
+pub use size::size;
 pub use wait::{LIMIT, eventually, same, within};

@@ -3,15 +3,14 @@
 use carousel_protocol::resp::Reply;
 use carousel_tests::cluster::{admin, try_admin};
 use carousel_tests::wait::same;
-use carousel_tests::{Cluster, Load, collections, eventually, keys};
+use carousel_tests::{Cluster, Load, collections, eventually, keys, size};
 use redis::AsyncCommands as _;
-
-const KEYS: u32 = 20_000;
 
 #[tokio::test]
 async fn a_fourth_node_takes_its_part_and_no_client_notices() {
+    let key_count: u32 = size(5_000, 20_000);
     let mut cluster = Cluster::create(3).await;
-    keys::write(&cluster, KEYS).await;
+    keys::write(&cluster, key_count).await;
     collections::write(&cluster).await;
     let load = Load::start(&cluster, 4).await;
     cluster.add().await;
@@ -23,7 +22,7 @@ async fn a_fourth_node_takes_its_part_and_no_client_notices() {
     let mut met = load.stop().await;
     assert_eq!(met.errors, [""; 0], "no client meets an error");
     met.assert_nothing_lost(&cluster).await;
-    keys::assert_right(&cluster, KEYS).await;
+    keys::assert_right(&cluster, key_count).await;
     collections::assert_right(&cluster).await;
 
     assert_eq!(cluster.led().await, [4_096; 4]);
@@ -32,7 +31,7 @@ async fn a_fourth_node_takes_its_part_and_no_client_notices() {
     assert_eq!((status.rebalance, status.slots_served), (None, 16_384));
     assert_eq!(
         status.nodes.iter().map(|node| node.keys).sum::<u64>(),
-        u64::from(KEYS + collections::KEYS) + met.keys() as u64
+        u64::from(key_count + collections::KEYS) + met.keys() as u64
     );
     assert!(admin(&cluster.nodes[0], &["rebalance"]).await.contains("nothing to do"));
 
@@ -40,7 +39,7 @@ async fn a_fourth_node_takes_its_part_and_no_client_notices() {
     cluster.kill_all();
     cluster.start_all().await;
     cluster.await_service().await;
-    keys::assert_right(&cluster, KEYS).await;
+    keys::assert_right(&cluster, key_count).await;
     collections::assert_right(&cluster).await;
     met.assert_nothing_lost(&cluster).await;
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use carousel_protocol::resp::Reply;
-use carousel_tests::{Dice, Server, bulk, eventually};
+use carousel_tests::{Dice, Server, bulk, eventually, size};
 use redis::AsyncCommands;
 
 use super::durability::{Counters, assert_holds, write};
@@ -143,7 +143,7 @@ async fn a_log_that_has_grown_is_cut_by_itself() {
 /// Checkpoints are taken one after the other while clients count up and the node is killed.
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_by_kill_9_during_checkpoints() {
-    const ROUNDS: usize = 12;
+    let rounds: usize = size(4, 12);
     let mut dice = Dice::new();
     for fsync in ["always", "everysec"] {
         let mut server =
@@ -152,7 +152,7 @@ async fn no_acknowledged_write_is_lost_by_kill_9_during_checkpoints() {
         let mut counters = Counters::new();
         // At least one is complete, however slow the machine is.
         counters.kill_after(&mut server, &mut dice, "SAVE").await;
-        for _ in 0..ROUNDS {
+        for _ in 0..rounds {
             let mut raw = server.raw().await;
             let is_over = Arc::new(AtomicBool::new(false));
             let stop = is_over.clone();
@@ -219,7 +219,7 @@ async fn what_was_flushed_does_not_come_back_where_there_is_no_log() {
 
 #[tokio::test]
 async fn a_log_that_begins_under_load_has_all_that_is_acknowledged() {
-    const ROUNDS: usize = 8;
+    let rounds: usize = size(3, 8);
     let mut dice = Dice::new();
     for (fsync, shards, runtime) in [("everysec", "1", "auto"), ("always", "3", "auto"), ("no", "3", "epoll")]
     {
@@ -230,7 +230,7 @@ async fn a_log_that_begins_under_load_has_all_that_is_acknowledged() {
         server.start().await;
         write(&server, 0..500).await;
         let mut counters = Counters::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..rounds {
             counters.kill_after(&mut server, &mut dice, "CONFIG SET appendonly yes").await;
             assert_eq!(info(&server, "aof_enabled").await, "0", "each start is without one");
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use carousel_tests::{Dice, Server, bulk, eventually};
+use carousel_tests::{Dice, Server, bulk, eventually, size};
 use redis::AsyncCommands;
 use tokio::task::JoinHandle;
 
@@ -65,7 +65,7 @@ async fn an_orderly_restart_keeps_everything() {
 
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_by_kill_9() {
-    const ROUNDS: usize = 12;
+    let rounds: usize = size(4, 12);
     let mut dice = Dice::new();
     for fsync in SYNC {
         for shards in ["1", "4"] {
@@ -73,7 +73,7 @@ async fn no_acknowledged_write_is_lost_by_kill_9() {
             server.set("appendfsync", fsync);
             server.start().await;
             let mut counters = Counters::new();
-            for _ in 0..ROUNDS {
+            for _ in 0..rounds {
                 counters.kill_under_load(&mut server, &mut dice).await;
             }
             let keys: usize = redis::cmd("DBSIZE").query_async(&mut server.client().await).await.unwrap();
@@ -85,7 +85,7 @@ async fn no_acknowledged_write_is_lost_by_kill_9() {
 /// What is acknowledged while the node stops is on disk as well.
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_by_an_orderly_stop() {
-    const ROUNDS: usize = 8;
+    let rounds: usize = size(3, 8);
     let mut dice = Dice::new();
     let without_log = [("appendonly", "no"), ("save", "3600 1")];
     for settings in [&[("appendfsync", "always")][..], &[], &without_log] {
@@ -93,7 +93,7 @@ async fn no_acknowledged_write_is_lost_by_an_orderly_stop() {
             let settings = [settings, &[("shards", shards)]].concat();
             let mut server = Server::start_new(&settings).await;
             let mut counters = Counters::new();
-            for _ in 0..ROUNDS {
+            for _ in 0..rounds {
                 counters.stop_under_load(&mut server, &mut dice).await;
             }
         }

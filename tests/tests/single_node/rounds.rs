@@ -1,7 +1,7 @@
 //! Commands with keys of several shards, of many clients at once.
 
 use carousel_protocol::resp::{Reply, encode_request};
-use carousel_tests::{Server, bulk};
+use carousel_tests::{Server, bulk, size};
 
 use crate::each_kind;
 use crate::greedy::peak_bytes;
@@ -70,11 +70,11 @@ async fn each_client_gets_the_replies_to_its_own_commands_in_their_order() {
 /// `foo` and `bar` are of different shards, where there are several.
 #[tokio::test]
 async fn whoever_looks_at_all_keys_sees_no_half_of_a_command_or_transaction() {
-    const TIMES: usize = 300;
+    let times: usize = size(100, 300);
     for server in each_kind().await {
         let mut writer = server.raw().await;
         let writes = tokio::spawn(async move {
-            for _ in 0..TIMES {
+            for _ in 0..times {
                 for words in [
                     "MSET foo 1 bar 1",
                     "DEL foo bar",

@@ -277,7 +277,7 @@ const KEYS: usize = 40;
 /// Clients believe their copies until they are told otherwise. When all writers have stopped, each copy must be right.
 #[tokio::test]
 async fn no_copy_stays_that_is_out_of_date() {
-    const ROUNDS: usize = 2000;
+    let rounds: usize = carousel_tests::size(500, 2000);
     for server in each_kind().await {
         let over = Arc::new(AtomicBool::new(false));
         let (mut readers, mut writers) = (Vec::new(), Vec::new());
@@ -287,7 +287,7 @@ async fn no_copy_stays_that_is_out_of_date() {
         for writer in 0..2 {
             let mut client = server.raw().await;
             writers.push(tokio::spawn(async move {
-                for round in 0..ROUNDS {
+                for round in 0..rounds {
                     let [a, b] = [3, 13].map(|step| (round * step + writer) % KEYS);
                     let value = format!("{writer}-{round}");
                     let change = match round % 3 {

@@ -1,7 +1,8 @@
 //! The command's process group, and the signals that are forwarded to it.
 
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
 use std::process::{ExitStatus, Stdio};
 use std::task::Poll;
 use std::time::Duration;
@@ -19,8 +20,10 @@ const FORWARDED: [Signal; 6] =
 /// No event announces that a process group is empty.
 const EMPTY_POLL_PAUSE: Duration = Duration::from_millis(5);
 
-/// Stops the group `$1` when its input ends, which happens if this process is killed. `$2` is the grace time.
-const WATCHDOG_SCRIPT: &str = r#"read -r line; kill -s TERM -- "-$1" && sleep "$2"; kill -s KILL -- "-$1""#;
+/// Reads a group's id, and stops that group when its input ends, which happens if this process is killed. `$1` is the
+/// grace time.
+const WATCHDOG_SCRIPT: &str =
+    r#"read -r id || exit; read -r line; kill -s TERM -- "-$id" && sleep "$1"; kill -s KILL -- "-$id""#;
 
 /// A command and the processes that it starts, except those that move to another group.
 pub struct ProcessGroup {
@@ -39,14 +42,11 @@ impl ProcessGroup {
         command.args(&words[1..]).envs(environment.iter().copied()).process_group(0);
         ends_with_this_thread(&mut command);
         terminal::forbid_suspension();
+        let watchdog = start_watchdog(&mut command, grace).ok();
         let foreground = Foreground::give_to(&mut command);
         let leader = command.spawn()?;
         let id = leader.id().and_then(|id| Pid::from_raw(id as i32)).expect("a new child has an id");
-        let mut watchdog = Command::new("/bin/sh");
-        let arguments = [id.as_raw_nonzero().to_string(), format!("{:.3}", grace.as_secs_f64())];
-        watchdog.args(["-c", WATCHDOG_SCRIPT, "lock-watchdog"]).args(arguments).process_group(0);
-        watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-        Ok(Self { leader, id, grace, _watchdog: watchdog.spawn().ok(), _foreground: foreground })
+        Ok(Self { leader, id, grace, _watchdog: watchdog, _foreground: foreground })
     }
 
     /// Waits for the leader.
@@ -77,6 +77,29 @@ impl ProcessGroup {
             let _ = self.leader.kill().await;
         }
     }
+}
+
+/// Starts the watchdog of a command that has not started yet. The command's process sends its own id before `exec`, so
+/// it never runs unwatched.
+fn start_watchdog(command: &mut Command, grace: Duration) -> io::Result<Child> {
+    let mut shell = Command::new("/bin/sh");
+    shell
+        .args(["-c", WATCHDOG_SCRIPT, "lock-watchdog", &format!("{:.3}", grace.as_secs_f64())])
+        .process_group(0);
+    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    let watchdog = shell.spawn()?;
+    let input = watchdog.stdin.as_ref().expect("it is piped").as_fd().try_clone_to_owned()?;
+    // SAFETY: between fork and exec only async-signal-safe calls are allowed. The closure formats a number on the
+    // stack, and calls getpid and write.
+    unsafe {
+        command.pre_exec(move || {
+            let mut line = io::Cursor::new([0; 16]);
+            writeln!(line, "{}", std::process::id())?;
+            rustix::io::write(&input, &line.get_ref()[..line.position() as usize])?;
+            Ok(())
+        });
+    }
+    Ok(watchdog)
 }
 
 /// The signals that would otherwise end this process.

@@ -111,7 +111,15 @@ pub async fn with_limit<T>(
 
 /// Sets the limit, unless another operator has changed it from `expected`.
 async fn replace(target: &Target, expected: Rate, limit: Rate) -> Result<Bandwidth> {
-    target.carousel(&["BANDWIDTH", &limit.0.to_string(), "IFEQ", &expected.0.to_string()], TIMEOUT).await
+    let words = ["BANDWIDTH", &limit.0.to_string(), "IFEQ", &expected.0.to_string()];
+    match target.carousel(&words, TIMEOUT).await {
+        // A node that has not been upgraded yet.
+        Err(error) if format!("{error:#}").contains("unknown subcommand") => {
+            let now: Bandwidth = target.carousel(&["BANDWIDTH"], TIMEOUT).await?;
+            if now.max_bandwidth == expected.0 { set(target, limit).await } else { Ok(now) }
+        }
+        done => done,
+    }
 }
 
 #[cfg(test)]

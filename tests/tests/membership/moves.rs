@@ -76,6 +76,7 @@ async fn the_bandwidth_limit_holds_and_changes_while_the_move_runs() {
     })
     .await;
     run(source, "rebalance --max-bandwidth unlimited --dry-run").await;
+    run(source, "cli CAROUSEL BANDWIDTH 0 IFEQ 100001").await;
     assert_eq!(report(source).await.moves.max_bandwidth, 100_000);
 
     let (started, before) = (Instant::now(), sent().await);

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use carousel_protocol::admin::{Plan, PlanNode, Status, StatusReport, Stopped};
+use carousel_protocol::admin::{Plan, PlanNode, Progress, Status, StatusReport, Stopped};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
@@ -71,8 +71,16 @@ pub async fn for_plan(
             return Ok((meter, end));
         }
         view.show(at, &line(&meter, status), &meter);
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(status.rebalance.as_ref().map_or(LOOK_PAUSE, |progress| look_pause(at, progress)))
+            .await;
     }
+}
+
+/// The pause before the next look at a move that has run for `elapsed`. It is shorter if the move is about to end.
+fn look_pause(elapsed: Duration, progress: &Progress) -> Duration {
+    let left =
+        elapsed * progress.slots_total.saturating_sub(progress.slots_done) / progress.slots_done.max(1);
+    left.clamp(LOOK_PAUSE / 8, LOOK_PAUSE)
 }
 
 /// Follows the move that `report` names, however it was begun, until none runs; the status from then.

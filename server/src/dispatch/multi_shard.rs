@@ -246,13 +246,15 @@ impl<'a> States<'a> {
 
     /// Locks the slots of recorded commands for one transaction.
     fn lock<'p>(&mut self, commands: impl Iterator<Item = &'p Parts>) {
-        let mut slots = BTreeMap::<ShardId, BTreeSet<SlotId>>::new();
+        let mut slots = BTreeMap::<ShardId, Vec<SlotId>>::new();
         for share in commands.flat_map(|parts| &parts.shares) {
             slots.entry(share.shard).or_default().extend(&share.slots);
         }
         let id = self.cores[0].1.new_transaction();
-        for (shard, slots) in slots {
-            let locked = self.of(shard).try_lock(id, &LockRequest::Slots(slots.into_iter().collect()), true);
+        for (shard, mut slots) in slots {
+            slots.sort_unstable();
+            slots.dedup();
+            let locked = self.of(shard).try_lock(id, &LockRequest::Slots(slots), true);
             assert_eq!(locked, Ok(true), "the slots were free when the commands were admitted");
         }
         self.transaction = Some(id);

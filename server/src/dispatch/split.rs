@@ -12,6 +12,9 @@ use carousel_shard::command::OwnedCommand;
 
 use crate::worker::ShardHandle;
 
+/// A share starts with room for all keys of its command, up to this many.
+const KEYS_RESERVED_MAX: usize = 32;
+
 /// Groups items by the shard that owns their slot.
 pub(crate) fn by_shard<T>(
     handle: &ShardHandle,
@@ -56,12 +59,13 @@ pub(crate) fn split(
             .collect();
     }
     let step = usize::from(spec.keys.step);
+    let keys_max = (argv.len() / step).min(KEYS_RESERVED_MAX);
     let mut parts: Vec<(ShardId, Arguments<'_>)> = Vec::new();
     for (n, i) in spec.key_indices(argv).enumerate() {
         let slot = key_slot(argv.get(i));
         let shard = ShardId::of_slot(slot, shard_count);
         let at = parts.iter().position(|part| part.0 == shard).unwrap_or_else(|| {
-            parts.push((shard, Arguments { args: vec![argv.get(0)], keys: Vec::new(), slots: Vec::new() }));
+            parts.push((shard, Arguments::new(argv.get(0), keys_max, step)));
             parts.len() - 1
         });
         let part = &mut parts[at].1;
@@ -83,6 +87,15 @@ struct Arguments<'a> {
     args: Vec<&'a [u8]>,
     keys: Vec<usize>,
     slots: Vec<SlotId>,
+}
+
+impl<'a> Arguments<'a> {
+    /// With room for `keys` keys of `step` arguments each.
+    fn new(name: &'a [u8], keys: usize, step: usize) -> Self {
+        let mut args = Vec::with_capacity(1 + keys * step);
+        args.push(name);
+        Self { args, keys: Vec::with_capacity(keys), slots: Vec::with_capacity(keys) }
+    }
 }
 
 /// Merges the parts' replies, each given with the positions of its keys among all keys. If a part failed, the first

@@ -81,8 +81,7 @@ impl Default for WantedSlots {
 /// What transactions hold on a shard.
 #[derive(Default)]
 pub(crate) struct Locks {
-    /// By slot index.
-    holders: BTreeMap<usize, TransactionId>,
+    holders: Holders,
     /// Transactions that hold slots.
     held: BTreeMap<TransactionId, HeldLock>,
     /// The transaction whose request is executing.
@@ -99,6 +98,23 @@ pub(crate) struct Locks {
     last_number: u64,
     /// Log position of the latest transaction that the log does not yet mark as settled.
     unsettled: Option<LogPosition>,
+}
+
+/// The transaction that holds each slot, by slot index. It takes no memory until a slot is locked.
+#[derive(Default)]
+struct Holders(Vec<Option<TransactionId>>);
+
+impl Holders {
+    fn get(&self, index: usize) -> Option<&TransactionId> {
+        self.0.get(index)?.as_ref()
+    }
+
+    fn set(&mut self, index: usize, holder: Option<TransactionId>) {
+        if index >= self.0.len() {
+            self.0.resize((index + 1).next_power_of_two(), None);
+        }
+        self.0[index] = holder;
+    }
 }
 
 #[derive(Default)]
@@ -182,7 +198,7 @@ impl Shard {
                 (0..self.slots.len()).filter(|i| self.serve[*i] != Serve::Elsewhere).collect()
             }
         };
-        indices.retain(|index| self.locks.holders.get(index) != Some(&transaction));
+        indices.retain(|index| self.locks.holders.get(*index) != Some(&transaction));
         indices.sort_unstable();
         indices.dedup();
         let mut free = Vec::with_capacity(indices.len());
@@ -207,7 +223,7 @@ impl Shard {
     ) -> &mut HeldLock {
         for &index in indices {
             self.serve[index] = Serve::Locked;
-            self.locks.holders.insert(index, transaction);
+            self.locks.holders.set(index, Some(transaction));
         }
         self.hold_events(transaction);
         if let LockRequest::Slots(slots) = request {
@@ -231,7 +247,7 @@ impl Shard {
     /// Whether a requested slot is held by one of the first `given` locks.
     pub fn is_held_by_first(&self, given: u64, request: &LockRequest) -> bool {
         let is_first = |held: &HeldLock| held.order < given;
-        let holder = |slot: &SlotId| self.locks.held.get(self.locks.holders.get(&self.index(*slot))?);
+        let holder = |slot: &SlotId| self.locks.held.get(self.locks.holders.get(self.index(*slot))?);
         // Usually no lock matches, and then no slot is looked at.
         self.locks.held.values().any(is_first)
             && match request {
@@ -294,7 +310,7 @@ impl Shard {
         let Some(held) = self.locks.held.remove(&transaction) else { return };
         self.release_events(transaction);
         for &index in &held.indices {
-            self.locks.holders.remove(&index);
+            self.locks.holders.set(index, None);
             if self.serve[index] == Serve::Locked {
                 self.serve[index] = self.serve_when_unlocked();
                 self.refresh_serve(index);
@@ -315,7 +331,7 @@ impl Shard {
 
     /// Whether a transaction that is in doubt holds the slot.
     pub(crate) fn is_in_doubt(&self, slot: SlotId) -> bool {
-        let holder = self.locks.holders.get(&self.index(slot));
+        let holder = self.locks.holders.get(self.index(slot));
         holder.and_then(|holder| self.locks.held.get(holder)).is_some_and(|held| held.is_in_doubt)
     }
 
@@ -346,7 +362,7 @@ impl Shard {
 
     /// Whether the transaction whose request is being executed holds the slot.
     pub(crate) fn is_acting_on(&self, slot: SlotId) -> bool {
-        self.locks.acting.is_some() && self.locks.holders.get(&self.index(slot)) == self.locks.acting.as_ref()
+        self.locks.acting.is_some() && self.locks.holders.get(self.index(slot)) == self.locks.acting.as_ref()
     }
 
     /// Whether the transaction whose request is being executed holds a slot that [has a full replica](Self::has_full_replica).
@@ -362,7 +378,7 @@ impl Shard {
 
     /// The transaction that holds a slot.
     pub(crate) fn holder_of(&self, slot: SlotId) -> Option<TransactionId> {
-        self.locks.holders.get(&self.index(slot)).copied()
+        self.locks.holders.get(self.index(slot)).copied()
     }
 
     /// Whether a request is being executed for a transaction that holds slots.

@@ -173,22 +173,34 @@ async fn until_forbidden<R: Runtime>(handle: &ShardHandle, node: NodeId, protect
 
 /// Reads until the link ends or `take` rejects the bytes.
 async fn read_from(reader: &mut impl Reader, metrics: &ShardMetrics, mut take: impl FnMut(Bytes) -> bool) {
-    let mut size = PEER_READ_BYTES;
+    let mut buffer = Vec::with_capacity(PEER_READ_BYTES);
     loop {
-        let (result, buffer) = reader.read(Vec::with_capacity(size)).await;
+        let result;
+        (result, buffer) = reader.read(buffer).await;
         match result {
             Ok(bytes @ 1..) => {
                 metrics.peer_in_bytes.add(bytes as u64);
-                // A full buffer suggests that more is waiting, so use a larger one.
-                size =
-                    if buffer.len() == size { (size * 2).min(16 * PEER_READ_BYTES) } else { PEER_READ_BYTES };
-                if !take(Bytes::from(buffer)) {
+                if !take(take_received(&mut buffer)) {
                     return;
                 }
             }
             Ok(0) | Err(_) => return,
         }
     }
+}
+
+/// Takes the bytes out of a read buffer, and leaves one for the next read.
+fn take_received(buffer: &mut Vec<u8>) -> Bytes {
+    // Copying a few records is cheaper than allocating a buffer, which they would keep until they are applied.
+    if buffer.len() <= PEER_READ_BYTES / 4 && buffer.capacity() == PEER_READ_BYTES {
+        let bytes = Bytes::copy_from_slice(buffer);
+        buffer.clear();
+        return bytes;
+    }
+    // A full buffer suggests that more is waiting, so use a larger one.
+    let is_full = buffer.len() == buffer.capacity();
+    let size = if is_full { (2 * buffer.len()).min(16 * PEER_READ_BYTES) } else { PEER_READ_BYTES };
+    std::mem::replace(buffer, Vec::with_capacity(size)).into()
 }
 
 /// Keeps a link to a replica's shard, and redials it until its node is no longer a member.

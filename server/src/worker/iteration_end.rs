@@ -31,7 +31,7 @@ const DEFERRAL_MAX: Duration = Duration::from_millis(2);
 pub(super) struct IterationEnd {
     /// Set when the iteration has output.
     pub(super) asked: LocalNotify,
-    /// Set when frames for replicas have been deferred.
+    /// Set when frames for replicas have been deferred, or a transfer waits for bandwidth.
     has_deferred_frames: LocalNotify,
     /// Iterations that wait for `fdatasync`, each with the messages to send afterwards.
     unsynced: RefCell<VecDeque<Unsynced>>,
@@ -223,7 +223,8 @@ impl ShardHandle {
                 out.send(bytes);
             }
         }
-        if self.core.borrow().has_deferred() {
+        let core = self.core.borrow();
+        if core.has_deferred() || core.waits_for_bandwidth() {
             self.iteration_end.has_deferred_frames.set();
         }
     }
@@ -355,12 +356,15 @@ pub(super) async fn flush_loop<R: Runtime>(handle: Rc<ShardHandle>) {
     }
 }
 
-/// Sends deferred frames when they have waited long enough.
+/// Sends deferred frames when they have waited long enough, and resumes transfers that wait for bandwidth.
 pub(super) async fn release_loop<R: Runtime>(handle: Rc<ShardHandle>) {
     loop {
         handle.iteration_end.has_deferred_frames.wait().await;
         R::sleep(DEFERRAL_MAX).await;
         handle.core.borrow_mut().release_deferred();
+        if handle.core.borrow().waits_for_bandwidth() {
+            handle.core.borrow_mut().refill_bandwidth(handle.now());
+        }
         handle.end_batch();
     }
 }

@@ -49,6 +49,7 @@ impl Plant {
                     chunk_bytes: 1,
                     turn_bytes: 1,
                     window_bytes: 1,
+                    write_credit_bytes: 1,
                     changes_active: 4,
                     ..scenario.limits
                 };
@@ -88,6 +89,7 @@ impl Plant {
                 scenario.limits = ShardLimits { chunk_keys: 1, chunk_bytes: 1, ..scenario.limits };
                 scenario.limits.turn_bytes = 1;
                 scenario.limits.window_bytes = 1;
+                scenario.limits.write_credit_bytes = 1;
                 &[(Plan, 10), (Kill, 20), (AddNode, 2)]
             }
             Self::Core(Bug::CheckpointForgetsPending) => &[(Kill, 20), (Isolate, 5)],

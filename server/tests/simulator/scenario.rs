@@ -191,7 +191,7 @@ impl Scenario {
     }
 
     fn small_limits(rng: &mut Rng) -> ShardLimits {
-        ShardLimits {
+        let limits = ShardLimits {
             tail_bytes: rng.pick(&[0, 300, 3_000, 1 << 20]),
             chunk_keys: rng.between(1, 8) as usize,
             chunk_bytes: rng.pick(&[1, 100, 1_000]),
@@ -200,7 +200,9 @@ impl Scenario {
             changes_active: rng.between(1, 8) as usize,
             busy_records: usize::MAX,
             log_removals_bytes: 0,
-        }
+            write_credit_bytes: 0,
+        };
+        ShardLimits { write_credit_bytes: limits.window_bytes, ..limits }
     }
 
     fn profile(rng: &mut Rng) -> Vec<(Fault, u64)> {

@@ -43,10 +43,13 @@ pub const TRANSFER_PART_BYTES_MAX: usize =
     carousel_wal::RECORD_BYTES_MAX - carousel_wal::record::record_bytes(size_of::<u64>());
 
 /// Bytes of transfers that a shard sends in one turn: it bounds how long a turn takes.
-pub const TRANSFER_TURN_BYTES: usize = 256 * 1024;
+pub const TRANSFER_TURN_BYTES: usize = 64 * 1024;
 
-/// Bytes of transfers on their way to one shard.
-pub const TRANSFER_WINDOW_BYTES: usize = 4 * 1024 * 1024;
+/// Bytes of transfers on their way to one shard. Clients' records wait behind them, on the link and in that shard.
+pub const TRANSFER_WINDOW_BYTES: usize = 256 * 1024;
+
+/// Bytes that clients may write to a slot during its transfer, beyond the slot's size, before they are throttled.
+pub const WRITE_CREDIT_BYTES: usize = 4 * 1024 * 1024;
 
 /// Slots of a shard whose set is being changed at a time.
 pub const CHANGES_ACTIVE_MAX: usize = 512;
@@ -83,6 +86,8 @@ pub struct ShardLimits {
     pub turn_bytes: usize,
     /// See [`TRANSFER_WINDOW_BYTES`].
     pub window_bytes: usize,
+    /// See [`WRITE_CREDIT_BYTES`].
+    pub write_credit_bytes: usize,
     /// See [`CHANGES_ACTIVE_MAX`].
     pub changes_active: usize,
     /// See [`BUSY_RECORDS`].
@@ -99,6 +104,7 @@ impl Default for ShardLimits {
             chunk_bytes: TRANSFER_CHUNK_BYTES,
             turn_bytes: TRANSFER_TURN_BYTES,
             window_bytes: TRANSFER_WINDOW_BYTES,
+            write_credit_bytes: WRITE_CREDIT_BYTES,
             changes_active: CHANGES_ACTIVE_MAX,
             busy_records: BUSY_RECORDS,
             log_removals_bytes: LOG_REMOVALS_BYTES,

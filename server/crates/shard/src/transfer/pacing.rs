@@ -2,7 +2,7 @@
 //!
 //! A transfer ends when its walk has gone over the whole slot, so writers that add data faster than it is sent could keep
 //! it going for ever. Each transfer therefore has a credit of bytes that may be written to the slot. It starts at the
-//! slot's size plus one window, and grows by half of what the walk sends. While it is negative, writes to the slot wait.
+//! slot's size plus an allowance, and grows by half of what the walk sends. While it is negative, writes to the slot wait.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +14,8 @@ pub(crate) use crate::slot::{Follower, FollowerState, Lead, PeerIndex, WriteCred
 
 /// Unused bandwidth is kept for this long.
 const BURST_NS: u64 = 100_000_000;
+/// A shard whose limit is at least this refills its credit between ticks too.
+const SMOOTHED_BYTES_PER_S: u64 = 1_000_000;
 /// Writers go on after a transfer has sent nothing for this many ticks: it is not they who hold it up.
 const STALLED_TICKS: u8 = 20;
 
@@ -94,15 +96,33 @@ impl Shard {
         }
     }
 
-    /// Refills the bandwidth credit, and resumes the writers of stalled transfers.
-    pub(crate) fn tick_pacing(&mut self, now: Now) {
-        let rate =
-            self.cluster().map_or(0, |state| state.max_bandwidth) / u64::from(self.options.shard_count);
+    /// Whether a transfer waits for [`Self::refill_bandwidth`]. Ticks are frequent enough for a low limit.
+    pub fn waits_for_bandwidth(&self) -> bool {
+        self.bandwidth_left() == 0
+            && self.bandwidth() >= SMOOTHED_BYTES_PER_S
+            && self.peers.iter().any(|peer| !peer.transfers.is_empty())
+    }
+
+    /// This shard's part of the limit, in bytes per second.
+    fn bandwidth(&self) -> u64 {
+        self.cluster().map_or(0, |state| state.max_bandwidth) / u64::from(self.options.shard_count)
+    }
+
+    /// Refills the bandwidth credit. Every tick does so too, but frequent small steps delay clients less.
+    pub fn refill_bandwidth(&mut self, now: Now) {
+        let (rate, was_waiting) = (self.bandwidth(), self.waits_for_bandwidth());
         let bytes_in = |ns: u64| (u128::from(rate) * u128::from(ns) / 1_000_000_000).clamp(1, 1 << 60) as i64;
         let pacing = &mut self.pacing;
         let elapsed_ns = now.mono_ns.saturating_sub(std::mem::replace(&mut pacing.refilled_ns, now.mono_ns));
         pacing.bandwidth_credit = (pacing.bandwidth_credit + bytes_in(elapsed_ns)).min(bytes_in(BURST_NS));
         pacing.first_peer = pacing.first_peer.wrapping_add(1);
+        self.turn.more |= was_waiting;
+    }
+
+    /// Refills the bandwidth credit, and resumes the writers of stalled transfers.
+    pub(crate) fn tick_pacing(&mut self, now: Now) {
+        self.refill_bandwidth(now);
+        let pacing = &mut self.pacing;
         pacing.is_batch_due = !pacing.filled.is_empty();
         self.turn.more |= pacing.is_batch_due;
         for peer in 0..self.peers.len() {
@@ -115,7 +135,7 @@ impl Shard {
                 };
                 credit.stalled_ticks += 1;
                 if credit.stalled_ticks >= STALLED_TICKS {
-                    let bytes = self.options.limits.window_bytes as i64 - credit.bytes;
+                    let bytes = self.options.limits.write_credit_bytes as i64 - credit.bytes;
                     self.pacing.add_credit(index, credit, bytes);
                 }
             }

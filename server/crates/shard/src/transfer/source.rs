@@ -31,7 +31,7 @@ impl Shard {
         let mut budget = limits.turn_bytes;
         let (first, peers) = (self.pacing.first_peer, self.peers.len());
         for peer in (0..peers).map(|offset| (first % peers + offset) % peers) {
-            // When the window is full, an ack resumes the transfers; when the bandwidth is used up, a tick.
+            // When the window is full, an ack resumes the transfers; when the bandwidth is used up, a refill.
             while self.peers[peer].transfer_bytes < limits.window_bytes
                 && let Some(place) = self.next_transfer(peer)
             {
@@ -69,7 +69,7 @@ impl Shard {
         if follower.state == FollowerState::WaitsForTransfer {
             follower.state = FollowerState::Filling(Box::default());
             let slot_bytes = self.tables.used_bytes_of(slot);
-            follower.credit = WriteCredit::new(slot_bytes + limits.window_bytes);
+            follower.credit = WriteCredit::new(slot_bytes + limits.write_credit_bytes);
             self.send_acknowledged(peer, slot, attach, 0, &ToReplica::TransferBegin { slot, attach });
         }
         let follower = self.slots[index].replication_mut().follower_mut(peer).expect("seen above");

@@ -51,8 +51,10 @@ impl Shard {
             self.turn.no_room = self.cluster().and_then(|state| state.plan.as_ref()).map(|plan| plan.id);
             return self.detach(index);
         }
-        let payload = [&attach.to_le_bytes()[..], effects].concat();
-        self.log_install(RecordKind::InstallPart, slot, Position::default(), &payload);
+        if self.options.log {
+            let payload = [&attach.to_le_bytes()[..], effects].concat();
+            self.log_install(RecordKind::InstallPart, slot, Position::default(), &payload);
+        }
     }
 
     pub(crate) fn transfer_done(

@@ -28,6 +28,7 @@ mod plant;
 mod queue;
 mod random;
 mod run;
+mod scale;
 mod scenario;
 mod script;
 mod stir;

@@ -114,10 +114,13 @@ impl Leader {
     pub(super) fn poll(&mut self, step: &mut Step<'_>) {
         self.recovery.poll(&self.grants, &self.detector, self.confirmed_ns, step);
         let mut needs_round = !self.waiting.is_empty() || self.recovery.needs_confirmation(self.confirmed_ns);
-        let state = step.state;
-        for &node in state.members.keys() {
-            let deadline_ns = self.detector.first_deadline_ns(node, step);
-            needs_round |= deadline_ns > self.round_began_ns && step.has_reached(deadline_ns);
+        // The end of a round judges all members anyway. A look at each of them per renewal would be quadratic.
+        if self.waiting.is_empty() {
+            let state = step.state;
+            for &node in state.members.keys() {
+                let deadline_ns = self.detector.first_deadline_ns(node, step);
+                needs_round |= deadline_ns > self.round_began_ns && step.has_reached(deadline_ns);
+            }
         }
         if needs_round && self.round.is_none() && step.has_reached(self.round_began_ns + ROUND_INTERVAL_NS) {
             self.round = Some(std::mem::take(&mut self.waiting));

@@ -144,7 +144,7 @@ pub(super) async fn stats_here(view: &NodeView, shards: &[Sender<ToShard>]) -> N
     let counted = join_all(shards.iter().map(|shard| {
         let (reply, counted) = oneshot::channel();
         shard.send(ToShard::Work(Box::new(|handle| {
-            handle.publish_metrics();
+            handle.publish_for_status();
             let _ = reply.send(());
         })));
         counted

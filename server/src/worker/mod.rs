@@ -21,6 +21,7 @@ mod logging;
 pub mod mailbox;
 mod message;
 mod pace;
+mod publishing;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -36,7 +37,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use carousel_protocol::{Incarnation, ShardId, SlotId};
-use carousel_runtime::{Runtime, clock, turns};
+use carousel_runtime::{LocalNotify, Runtime, clock, turns};
 use carousel_shard::Shard;
 use carousel_shard::slot::{LinkId, PeerIndex};
 use futures::FutureExt as _;
@@ -89,6 +90,9 @@ pub struct ShardHandle {
     forwarding: Forwarding,
     transactions: Transactions,
     freeze: Freeze,
+    /// Set when a tick could not free everything that has been deleted.
+    has_garbage: LocalNotify,
+    publications: Cell<publishing::Publications>,
     blocked: blocking::BlockedClients,
     waiting: RefCell<Vec<Waker>>,
     mailboxes: Vec<Sender<ToShard>>,
@@ -166,6 +170,8 @@ pub(crate) fn start<R: Runtime>(context: ShardContext) -> (Rc<ShardHandle>, Mail
         forwarding: Forwarding::default(),
         transactions: Transactions::default(),
         freeze: Freeze::default(),
+        has_garbage: LocalNotify::default(),
+        publications: Cell::default(),
         blocked: blocking::BlockedClients::default(),
         waiting: RefCell::default(),
         mailboxes,

@@ -1,4 +1,4 @@
-//! A shard's periodic work: expiry, eviction, deadlines and publishing its counters.
+//! A shard's periodic work: expiry, eviction and deadlines.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -7,101 +7,16 @@ use std::sync::atomic::Ordering;
 
 use carousel_commands::{Evicted, EvictionRules, OUT_OF_MEMORY};
 use carousel_protocol::SlotId;
-use carousel_runtime::{Runtime, turns};
+use carousel_runtime::Runtime;
 use carousel_shard::memory::MemoryRules;
 use carousel_shard::{Refusal, Shard};
 use carousel_store as store;
 use carousel_wal::Cut;
 
 use super::ShardHandle;
-use super::journal::Journal;
+use super::publishing::Publisher;
 use crate::metrics::{ShardMetrics, event};
 use crate::{Now, limits};
-
-/// A shard that has been idle for this many periods of [`limits::KEYS_COUNTED_EVERY`] counts its keys once in as many.
-const IDLE_COUNT_PERIODS: u64 = 5;
-
-impl ShardHandle {
-    /// Publishes the state machine's counters.
-    pub(crate) fn publish_metrics(&self) {
-        self.publish_key_counts();
-        self.publish_counters();
-    }
-
-    /// Publishes the key counts. This reads every slot.
-    fn publish_key_counts(&self) {
-        let core = self.core.borrow();
-        let keys = core.key_counts();
-        self.metrics.copies_not_whole.set(core.copies_not_whole() as u64);
-        self.metrics.keys.set(keys.held);
-        self.metrics.keys_led.set(keys.led);
-        self.metrics.set_databases(core.keys_by_database());
-        if self.is_member() {
-            self.metrics.set_replica_lag(core.replica_lag(self.now()));
-            let bytes = core.replication_bytes();
-            self.metrics.backlog_bytes.set(bytes.backlog as u64);
-            self.metrics.pending_bytes.set(bytes.pending as u64);
-            self.metrics.incoming_bytes.set(bytes.incoming as u64);
-            self.metrics.slot_state_bytes.set(bytes.slots as u64);
-        }
-    }
-
-    /// Figures that change whenever the key counts or the replicas' lag may have changed.
-    fn activity(&self) -> [u64; 6] {
-        let core = self.core.borrow();
-        [
-            core.changes(),
-            core.tables.used_bytes() as u64,
-            core.cluster().map_or(0, |state| state.version),
-            self.metrics.peer_in_bytes.get(),
-            self.metrics.peer_out_bytes.get(),
-            self.links_out.borrow().len() as u64,
-        ]
-    }
-
-    fn publish_counters(&self) {
-        let core = self.core.borrow();
-        let counted = core.tables.counters();
-        self.metrics.keyspace_hits.set(counted.hits);
-        self.metrics.keyspace_misses.set(counted.misses);
-        // This reads every slot, so only a shard that is catching up repeats it on every tick.
-        if self.metrics.copies_not_whole.get() > 0 {
-            self.metrics.copies_not_whole.set(core.copies_not_whole() as u64);
-        }
-        self.metrics.plan_keys.set(core.counters.plan_keys_sent);
-        self.metrics.plan_bytes.set(core.counters.plan_bytes_sent);
-        self.metrics.used_bytes.set(core.tables.used_bytes() as u64);
-        let queued: usize = self.links_out.borrow().values().map(|out| out.memory_bytes()).sum();
-        self.metrics.link_bytes.set((queued + core.in_flight_bytes()) as u64);
-        self.metrics.full_replicas.set(core.full_replicas() as u64);
-        self.metrics.expired_keys.set(counted.expired);
-        self.metrics.evicted_keys.set(counted.evicted);
-        self.metrics.transfer_keys.set(core.counters.keys_sent);
-        self.metrics.transfer_bytes.set(core.counters.bytes_sent);
-        self.metrics.freeing.set(store::waiting() as u64);
-        self.metrics.passing_bytes.set(store::passing_bytes());
-        let (turns, took) = turns::all();
-        self.metrics.turns.set(turns);
-        self.metrics.turn_ns.set(took.as_nanos() as u64);
-        self.metrics.blocking_keys.set(core.blocking_keys() as u64);
-        self.metrics.sessions.set(core.session_count() as u64);
-        self.metrics.has_lease.set(core.has_lease(self.now()).into());
-        self.metrics.longest_turn.note(turns::take_longest().as_nanos() as u64);
-        self.metrics.busiest_turn.note(turns::take_busiest().as_nanos() as u64);
-        self.metrics.changes.set(core.changes());
-        self.metrics.log_lost.set(core.has_lost_log().into());
-        let log = self.log.borrow();
-        let of_log = |figure: fn(&Journal) -> u64| log.as_ref().map_or(0, figure);
-        self.metrics.log_full.set(of_log(|log| log.is_full().into()));
-        self.metrics.log_bytes.set(of_log(Journal::bytes_to_replay));
-        self.metrics.log_records.set(of_log(Journal::records_to_replay));
-        self.metrics.log_kept_bytes.set(of_log(Journal::kept_bytes));
-        self.metrics.checkpoint_bytes.set(of_log(Journal::checkpoint_bytes));
-        let used_bytes = core.tables.used_bytes_of_keys() as u64;
-        let needed = log.as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
-        self.metrics.checkpoint_needed.set(needed);
-    }
-}
 
 impl ShardHandle {
     /// Tells the log how much disk space to leave for the checkpoints of all shards. If they cannot fit anyway, it
@@ -200,6 +115,12 @@ impl ShardHandle {
         result
     }
 
+    /// Frees some deleted values and tracking entries of disconnected clients. Returns whether more are left.
+    fn free_some(&self) -> bool {
+        let pieces = limits::FREED_PIECES_PER_STEP;
+        store::sweep(pieces) | self.node.tracking.table(self.id).sweep(pieces)
+    }
+
     /// Updates the shard's memory limit and eviction rules.
     pub(super) fn refresh_memory_rules(&self) {
         let settings = self.node.settings();
@@ -242,8 +163,7 @@ async fn remove<R: Runtime>(
 
 /// Ticks until the shard stops.
 pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
-    let mut keys_counted_ns = 0;
-    let (mut activity, mut idle_periods) = (handle.activity(), 0_u64);
+    let (mut tidied_ns, mut publisher) = (0, Publisher::default());
     while handle.is_running.get() {
         R::sleep(limits::TICK).await;
         handle.set_wall_clock();
@@ -270,36 +190,35 @@ pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
         handle.core.borrow_mut().end_idle_slot_reads(now);
         handle.drop_slow_replica(now);
         handle.metrics.ticks.add(1);
-        if now.mono_ns >= keys_counted_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {
-            keys_counted_ns = now.mono_ns;
+        if now.mono_ns >= tidied_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {
+            tidied_ns = now.mono_ns;
             if handle.is_member() {
                 let mut core = handle.core.borrow_mut();
                 core.tidy_memory();
                 core.adopt_hash_seed();
             }
-            let before = std::mem::replace(&mut activity, handle.activity());
-            idle_periods = if before == activity { idle_periods + 1 } else { 0 };
-            if idle_periods < IDLE_COUNT_PERIODS || idle_periods.is_multiple_of(IDLE_COUNT_PERIODS) {
-                handle.publish_key_counts();
-            }
+            publisher.begin_period(&handle);
         }
-        handle.publish_counters();
+        if handle.free_some() {
+            handle.has_garbage.set();
+        }
+        publisher.tick(&handle);
         handle.wake_waiting();
         handle.end_batch();
     }
 }
 
-/// Frees deleted values and the tracking entries of disconnected clients, until the shard stops. It is a separate task,
-/// so that a large backlog does not delay the ticks.
+/// Frees what a tick has left over, until the shard stops. It is a separate task, so that a large backlog does not
+/// delay the ticks.
 pub(super) async fn free_loop<R: Runtime>(handle: Rc<ShardHandle>) {
     while handle.is_running.get() {
-        R::sleep(limits::TICK).await;
-        handle.now();
-        let tracked = handle.node.tracking.table(handle.id);
-        let sweep = |pieces| store::sweep(pieces) | tracked.sweep(pieces);
-        while handle.is_running.get() && sweep(limits::FREED_PIECES_PER_STEP) {
+        handle.has_garbage.wait().await;
+        loop {
             R::yield_now().await;
             handle.now();
+            if !handle.is_running.get() || !handle.free_some() {
+                break;
+            }
         }
     }
 }

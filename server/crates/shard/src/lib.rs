@@ -27,6 +27,7 @@ mod request;
 pub mod route;
 mod sessions;
 pub mod slot;
+pub mod survey;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod transaction;

@@ -13,6 +13,7 @@ use carousel_store::Packing;
 pub(super) use room::Rooms;
 use room::replicas_of;
 
+pub use self::buffers::ReplicationBytes;
 use self::share::{MemoryBoard, MemoryUse};
 use crate::slot::{Lead, PeerIndex, Serve};
 use crate::{Refusal, Shard, limits};
@@ -48,10 +49,10 @@ impl Shard {
         self.post_memory();
     }
 
-    /// Housekeeping that looks at every slot; to be called about once a second.
+    /// Housekeeping; to be called about once a second.
     pub fn tidy_memory(&mut self) {
         self.refresh_rooms();
-        self.shrink_queues();
+        self.shrink_shared_queues();
     }
 
     /// From now on it shares the limit with the others on the board, where it is `own`.

@@ -1,6 +1,7 @@
 //! The memory that replication takes besides the keys: measuring it, and keeping it in proportion to `maxmemory`.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use carousel_commands::Now;
 use carousel_protocol::Seq;
@@ -46,29 +47,41 @@ impl Shard {
         }
     }
 
-    /// Shrinks oversized queues. Looks at every slot.
-    pub(super) fn shrink_queues(&mut self) {
-        for copy in self.slots.iter_mut().filter_map(|slot| slot.replication.as_deref_mut()) {
+    /// Shrinks the oversized queues of some slots.
+    pub(crate) fn shrink_slot_queues(&mut self, indices: Range<usize>) {
+        for copy in self.slots[indices].iter_mut().filter_map(|slot| slot.replication.as_deref_mut()) {
             shrink(&mut copy.tail);
             shrink(&mut copy.pending);
         }
+    }
+
+    /// Shrinks the oversized queues that belong to no slot.
+    pub(super) fn shrink_shared_queues(&mut self) {
         self.peers.iter_mut().for_each(|peer| shrink(&mut peer.in_flight));
         shrink(&mut self.tail_order);
     }
 
     /// What replication takes, except for the buffers of links. Looks at every slot.
     pub fn replication_bytes(&self) -> ReplicationBytes {
-        let backlog = self.tail_bytes + self.recent.bytes();
-        let slots = queue_bytes::<(usize, Seq)>(&self.tail_order);
-        let mut sum = ReplicationBytes { backlog, slots, ..ReplicationBytes::default() };
-        for copy in self.slots.iter().filter_map(|slot| slot.replication.as_deref()) {
+        let mut sum = ReplicationBytes::default();
+        self.add_shared_bytes(&mut sum);
+        self.add_slot_bytes(0..self.slots.len(), &mut sum);
+        sum
+    }
+
+    pub(crate) fn add_shared_bytes(&self, sum: &mut ReplicationBytes) {
+        sum.backlog += self.tail_bytes + self.recent.bytes();
+        sum.slots += queue_bytes::<(usize, Seq)>(&self.tail_order);
+    }
+
+    pub(crate) fn add_slot_bytes(&self, indices: Range<usize>, sum: &mut ReplicationBytes) {
+        for copy in self.slots[indices].iter().filter_map(|slot| slot.replication.as_deref()) {
             sum.pending += copy.pending.iter().map(|(_, record)| record.len()).sum::<usize>();
             sum.incoming += copy.incoming.as_ref().map_or(0, |incoming| incoming.keys.used_bytes());
             let followers = copy.lead.as_ref().map_or(0, |lead| lead.followers.capacity());
             sum.slots += size_of::<Replication>() + SLOT_EXTRA_BYTES + followers * size_of::<Follower>();
             sum.slots += queue_bytes(&copy.tail) + queue_bytes(&copy.pending);
         }
-        sum
     }
 
     /// Bytes that the shard needs to remember its unacknowledged frames.

@@ -1,6 +1,7 @@
 //! How far the replicas are, as their primary sees it: for `WAIT`, for the lag in `INFO`, and for a change of W.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use carousel_cluster::config::SlotRange;
 use carousel_commands::Now;
@@ -8,7 +9,7 @@ use carousel_protocol::{NodeId, Seq, SlotId};
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
-use crate::slot::{Follower, FollowerState};
+use crate::slot::{Follower, FollowerState, Serve};
 
 /// A confirmation of a new W is repeated after this time, until the agreed state has it.
 const CONFIRM_AGAIN_NS: u64 = 200_000_000;
@@ -108,8 +109,15 @@ impl Shard {
 
     /// The lag of every node that holds copies of slots led here.
     pub fn replica_lag(&self, now: Now) -> BTreeMap<NodeId, Lag> {
-        let mut lags: BTreeMap<NodeId, Lag> = BTreeMap::new();
-        for (slot, lead) in self.slots.iter().filter_map(|slot| Some((slot, slot.lead()?))) {
+        let mut lags = BTreeMap::new();
+        self.add_lag(0..self.slots.len(), now, &mut lags);
+        lags
+    }
+
+    pub(crate) fn add_lag(&self, indices: Range<usize>, now: Now, lags: &mut BTreeMap<NodeId, Lag>) {
+        let served =
+            indices.filter(|index| self.serve[*index] != Serve::Elsewhere).map(|index| &self.slots[index]);
+        for (slot, lead) in served.filter_map(|slot| Some((slot, slot.lead()?))) {
             for follower in lead.followers.iter().filter(|follower| follower.member) {
                 let records = slot.last_seq.0 - follower.acked.0;
                 let since_ns = self.peers[follower.peer].oldest_unacked_ns();
@@ -120,7 +128,6 @@ impl Shard {
                 });
             }
         }
-        lags
     }
 
     /// Makes the next acknowledgements wake waiting requests, even if they commit nothing, and suspends batching.

@@ -1,0 +1,190 @@
+//! Publishes a shard's figures for the other threads: periodically, and at once for `INFO` and the cluster's status.
+
+use carousel_runtime::turns;
+use carousel_shard::memory::ReplicationBytes;
+use carousel_shard::survey::Survey;
+use carousel_store as store;
+
+use super::ShardHandle;
+use super::journal::Journal;
+
+/// A shard that has been idle for this many periods reads its slots only once in as many.
+const IDLE_PERIODS: u64 = 5;
+/// A survey takes this many ticks, which is less than a period.
+const SURVEY_TICKS: usize = 16;
+
+/// The periodic publishing. Figures that need a look at every slot are taken once per
+/// [`crate::limits::KEYS_COUNTED_EVERY`], in different ticks.
+#[derive(Default)]
+pub(super) struct Publisher {
+    activity: [u64; 6],
+    idle_periods: u64,
+    /// The version of the cluster's state at the last count of incomplete copies.
+    counted_version: u64,
+    next: Pass,
+}
+
+#[derive(Default)]
+enum Pass {
+    #[default]
+    None,
+    Keys,
+    Databases,
+    /// With [`ShardHandle::publications`] at its start.
+    Survey(Survey, Publications),
+}
+
+/// How often figures of the survey have been published on request. Their reader must not find older ones.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Publications {
+    lag: u64,
+    bytes: u64,
+}
+
+impl Publisher {
+    pub(super) fn begin_period(&mut self, handle: &ShardHandle) {
+        let before = std::mem::replace(&mut self.activity, handle.activity());
+        self.idle_periods = if before == self.activity { self.idle_periods + 1 } else { 0 };
+        let is_due = self.idle_periods < IDLE_PERIODS || self.idle_periods.is_multiple_of(IDLE_PERIODS);
+        if is_due && matches!(self.next, Pass::None) {
+            self.next = Pass::Keys;
+        }
+    }
+
+    pub(super) fn tick(&mut self, handle: &ShardHandle) {
+        self.next = match std::mem::take(&mut self.next) {
+            Pass::None => Pass::None,
+            Pass::Keys => {
+                handle.publish_key_counts();
+                Pass::Databases
+            }
+            Pass::Databases => {
+                handle.publish_databases();
+                // Only a new state gives this shard an incomplete copy.
+                let version = handle.core.borrow().cluster().map_or(0, |state| state.version);
+                if std::mem::replace(&mut self.counted_version, version) != version {
+                    handle.publish_incomplete_copies();
+                }
+                if handle.is_member() {
+                    Pass::Survey(Survey::default(), handle.publications.get())
+                } else {
+                    Pass::None
+                }
+            }
+            Pass::Survey(mut survey, publications) => {
+                if !handle.core.borrow_mut().survey_step(handle.now(), &mut survey, SURVEY_TICKS) {
+                    Pass::Survey(survey, publications)
+                } else {
+                    if publications.lag == handle.publications.get().lag {
+                        handle.metrics.set_replica_lag(survey.lag);
+                    }
+                    if publications.bytes == handle.publications.get().bytes {
+                        handle.publish_replication_bytes(survey.bytes);
+                    }
+                    Pass::None
+                }
+            }
+        };
+        handle.publish_counters();
+    }
+}
+
+impl ShardHandle {
+    /// Publishes all figures.
+    pub(crate) fn publish_metrics(&self) {
+        self.publish_databases();
+        self.publish_incomplete_copies();
+        if self.is_member() {
+            self.publish_replication_bytes(self.core.borrow().replication_bytes());
+            self.publications.update(|counts| Publications { bytes: counts.bytes + 1, ..counts });
+        }
+        self.publish_for_status();
+    }
+
+    /// Publishes what the cluster's status shows. Operators poll that during moves.
+    pub(crate) fn publish_for_status(&self) {
+        self.publish_key_counts();
+        if self.is_member() {
+            self.metrics.set_replica_lag(self.core.borrow().replica_lag(self.now()));
+            self.publications.update(|counts| Publications { lag: counts.lag + 1, ..counts });
+        }
+        self.publish_counters();
+    }
+
+    fn publish_key_counts(&self) {
+        let keys = self.core.borrow().key_counts();
+        self.metrics.keys.set(keys.held);
+        self.metrics.keys_led.set(keys.led);
+    }
+
+    fn publish_databases(&self) {
+        self.metrics.set_databases(self.core.borrow().keys_by_database());
+    }
+
+    fn publish_incomplete_copies(&self) {
+        self.metrics.copies_not_whole.set(self.core.borrow().copies_not_whole() as u64);
+    }
+
+    fn publish_replication_bytes(&self, bytes: ReplicationBytes) {
+        self.metrics.backlog_bytes.set(bytes.backlog as u64);
+        self.metrics.pending_bytes.set(bytes.pending as u64);
+        self.metrics.incoming_bytes.set(bytes.incoming as u64);
+        self.metrics.slot_state_bytes.set(bytes.slots as u64);
+    }
+
+    /// Figures that change whenever the key counts or the replicas' lag may have changed.
+    fn activity(&self) -> [u64; 6] {
+        let core = self.core.borrow();
+        [
+            core.changes(),
+            core.tables.used_bytes() as u64,
+            core.cluster().map_or(0, |state| state.version),
+            self.metrics.peer_in_bytes.get(),
+            self.metrics.peer_out_bytes.get(),
+            self.links_out.borrow().len() as u64,
+        ]
+    }
+
+    fn publish_counters(&self) {
+        let core = self.core.borrow();
+        let counted = core.tables.counters();
+        self.metrics.keyspace_hits.set(counted.hits);
+        self.metrics.keyspace_misses.set(counted.misses);
+        // This reads every slot, so only a shard that is catching up repeats it on every tick.
+        if self.metrics.copies_not_whole.get() > 0 {
+            self.publish_incomplete_copies();
+        }
+        self.metrics.plan_keys.set(core.counters.plan_keys_sent);
+        self.metrics.plan_bytes.set(core.counters.plan_bytes_sent);
+        self.metrics.used_bytes.set(core.tables.used_bytes() as u64);
+        let queued: usize = self.links_out.borrow().values().map(|out| out.memory_bytes()).sum();
+        self.metrics.link_bytes.set((queued + core.in_flight_bytes()) as u64);
+        self.metrics.full_replicas.set(core.full_replicas() as u64);
+        self.metrics.expired_keys.set(counted.expired);
+        self.metrics.evicted_keys.set(counted.evicted);
+        self.metrics.transfer_keys.set(core.counters.keys_sent);
+        self.metrics.transfer_bytes.set(core.counters.bytes_sent);
+        self.metrics.freeing.set(store::waiting() as u64);
+        self.metrics.passing_bytes.set(store::passing_bytes());
+        let (turns, took) = turns::all();
+        self.metrics.turns.set(turns);
+        self.metrics.turn_ns.set(took.as_nanos() as u64);
+        self.metrics.blocking_keys.set(core.blocking_keys() as u64);
+        self.metrics.sessions.set(core.session_count() as u64);
+        self.metrics.has_lease.set(core.has_lease(self.now()).into());
+        self.metrics.longest_turn.note(turns::take_longest().as_nanos() as u64);
+        self.metrics.busiest_turn.note(turns::take_busiest().as_nanos() as u64);
+        self.metrics.changes.set(core.changes());
+        self.metrics.log_lost.set(core.has_lost_log().into());
+        let log = self.log.borrow();
+        let of_log = |figure: fn(&Journal) -> u64| log.as_ref().map_or(0, figure);
+        self.metrics.log_full.set(of_log(|log| log.is_full().into()));
+        self.metrics.log_bytes.set(of_log(Journal::bytes_to_replay));
+        self.metrics.log_records.set(of_log(Journal::records_to_replay));
+        self.metrics.log_kept_bytes.set(of_log(Journal::kept_bytes));
+        self.metrics.checkpoint_bytes.set(of_log(Journal::checkpoint_bytes));
+        let used_bytes = core.tables.used_bytes_of_keys() as u64;
+        let needed = log.as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
+        self.metrics.checkpoint_needed.set(needed);
+    }
+}

@@ -5,6 +5,7 @@
 mod acl;
 mod admin;
 pub mod boot;
+mod cadence;
 mod clients;
 mod connection;
 pub mod control;

@@ -138,7 +138,7 @@ impl Checkpoints {
             // It takes its room just now, or has it.
             return persistence.set_checkpoints_fit(true);
         }
-        let totals = self.view.totals_since_start();
+        let totals = Totals::of_counters(&self.view.shards);
         let space = if self.is_logged() { self.space(&totals) } else { None };
         persistence.set_checkpoints_fit(space.is_none_or(|space| space.fits_checkpoint()));
         for kind in [CheckpointKind::Save, CheckpointKind::Rewrite] {

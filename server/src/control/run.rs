@@ -24,6 +24,7 @@ use super::reservation::Reserved;
 use super::service_manager::{Watchdog, tell_stopping};
 use super::stop_signals::{StopSignals, outlive_others};
 use super::users::{self, UserStore};
+use crate::cadence::next_tick;
 use crate::clients::places::ClientPlaces;
 use crate::config::MemberSpec;
 use crate::control_request::ToControl;
@@ -236,7 +237,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     };
     let publishing = publisher.run(&mut found);
     let serving = async {
-        let mut sample = tokio::time::interval(SAMPLE_INTERVAL);
+        let mut sample = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut watchdog = Watchdog::from_environment();
         loop {
             tokio::select! {
@@ -255,7 +256,8 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
                     Some(ToControl::LogFailed) => log_failed.notify_one(),
                     None => return anyhow::Ok(()),
                 },
-                _ = sample.tick() => {
+                () = &mut sample => {
+                    sample.set(next_tick(SAMPLE_INTERVAL));
                     view.sample(super::accept::now());
                     log_level.follow(&view);
                     watchdog.check(&view);

@@ -4,6 +4,9 @@ use std::sync::OnceLock;
 
 use carousel_runtime::cgroup;
 
+use super::shard::Totals;
+use crate::Now;
+
 /// Memory and processor time of the process. Zero where the system does not tell.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct ProcessUsage {
@@ -26,6 +29,33 @@ pub fn allocated_bytes() -> u64 {
     // The allocator's numbers are those of the last epoch.
     let _ = tikv_jemalloc_ctl::epoch::advance();
     tikv_jemalloc_ctl::stats::allocated::read().unwrap_or(0) as u64
+}
+
+/// The last result of [`allocated_bytes`]. An idle node reuses it, because the call would be much of its work.
+#[derive(Default)]
+pub(crate) struct AllocatorReading {
+    bytes: u64,
+    read_ns: u64,
+    activity: [u64; 6],
+    active_ns: u64,
+}
+
+impl AllocatorReading {
+    /// A node is idle after this time without activity, and then reads once in this time.
+    const IDLE_NS: u64 = 1_000_000_000;
+
+    pub(crate) fn bytes(&mut self, now: Now, totals: &Totals) -> u64 {
+        let Totals { net_in_bytes, net_out_bytes, peer_in_bytes, used_bytes, passing_bytes, freeing, .. } =
+            *totals;
+        let activity = [net_in_bytes, net_out_bytes, peer_in_bytes, used_bytes, passing_bytes, freeing];
+        if std::mem::replace(&mut self.activity, activity) != activity || self.bytes == 0 {
+            self.active_ns = now.mono_ns;
+        }
+        if now.mono_ns < self.active_ns + Self::IDLE_NS || now.mono_ns >= self.read_ns + Self::IDLE_NS {
+            (self.bytes, self.read_ns) = (allocated_bytes(), now.mono_ns);
+        }
+        self.bytes
+    }
 }
 
 /// Asks the allocator and the kernel. Takes tens of microseconds.

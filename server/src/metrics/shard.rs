@@ -108,12 +108,20 @@ macro_rules! metrics {
             /// Sums over `shards`.
             pub fn of(shards: &[Arc<ShardMetrics>]) -> Self {
                 Self {
-                    $($gauge: shards.iter().map(|shard| shard.$gauge.get()).sum(),)*
-                    $($total: shards.iter().map(|shard| shard.$total.get()).sum(),)*
                     by_command: (0..ENTRY_COUNT).map(|i| CommandTotals::of(shards, i)).collect(),
                     databases: databases_of(shards),
                     replica_lag: replica_lag_of(shards),
                     error_prefixes: error_prefixes(shards),
+                    ..Self::of_counters(shards)
+                }
+            }
+
+            /// As [`Self::of`], but much cheaper: the tables stay empty.
+            pub(crate) fn of_counters(shards: &[Arc<ShardMetrics>]) -> Self {
+                Self {
+                    $($gauge: shards.iter().map(|shard| shard.$gauge.get()).sum(),)*
+                    $($total: shards.iter().map(|shard| shard.$total.get()).sum(),)*
+                    ..Self::default()
                 }
             }
 

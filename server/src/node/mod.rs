@@ -119,6 +119,7 @@ pub struct NodeView {
     clients_rejected: AtomicU64,
     rates: Mutex<RateMeter>,
     peak_bytes: AtomicU64,
+    allocator_reading: Mutex<process::AllocatorReading>,
     beside_keys: Mutex<BesideKeys>,
     beside_keys_bytes: AtomicU64,
     empty_bytes: AtomicU64,
@@ -192,6 +193,7 @@ impl NodeView {
             clients_rejected: AtomicU64::new(0),
             rates: Mutex::default(),
             peak_bytes: AtomicU64::new(0),
+            allocator_reading: Mutex::default(),
             beside_keys: Mutex::default(),
             beside_keys_bytes: AtomicU64::new(0),
             empty_bytes: AtomicU64::new(0),
@@ -310,10 +312,11 @@ impl NodeView {
 
     /// Takes a sample for [`Self::rates`] and the peak of memory. Call it every 100 ms or so.
     pub fn sample(&self, now: Now) {
-        let totals = Totals::of(&self.shards);
+        let totals = Totals::of_counters(&self.shards);
         self.rates.lock().unwrap_or_else(PoisonError::into_inner).sample(now, &totals);
         // Also while `maxmemory` is not set: when it is, it holds from the next command on.
-        let allocated = process::allocated_bytes();
+        let mut reading = self.allocator_reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let allocated = reading.bytes(now, &totals);
         self.peak_bytes.fetch_max(allocated, Ordering::Relaxed);
         if self.loading.is_active() {
             return;

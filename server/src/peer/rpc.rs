@@ -24,6 +24,7 @@ use super::secret::Guard;
 use super::{
     CALLS_QUEUED_MAX, CALLS_SERVED_MAX, FRAME_BYTES_MAX, IDLE_MAX, SILENCE_MAX, STRANGERS_FRAME_BYTES_MAX,
 };
+use crate::cadence::next_tick;
 use crate::tls::ControlStream;
 
 /// Why a call has no answer. After [`Self::Closed`] and [`Self::Timeout`] the peer may have done it all the same.
@@ -260,6 +261,7 @@ impl Caller {
                 }
                 out.shrink_to(64 * 1024);
             }
+            let check_period = if lock(&waiting).is_empty() { IDLE_MAX / 2 } else { SILENCE_MAX / 4 };
             tokio::select! {
                 call = self.calls.recv() => match call {
                     Some(call) => next = Some(call),
@@ -271,7 +273,7 @@ impl Caller {
                 ended = &mut reader => {
                     break ended.unwrap_or_else(|panic| panic.to_string());
                 }
-                () = tokio::time::sleep(SILENCE_MAX / 4) => {
+                () = next_tick(check_period) => {
                     let mut waiting = lock(&waiting);
                     waiting.retain(|_, answer| !answer.is_closed());
                     let quiet = lock(&heard).max(used).elapsed();

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_protocol::NodeId;
-use tokio::time::{Instant, MissedTickBehavior, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::gate::Leadership;
 use super::message::{Answer, RaftMessage};
@@ -14,11 +14,15 @@ use super::seat::{Seat, all_nodes};
 use super::tally::Tally;
 use super::timer::{DISK_PATIENCE, HEARTBEAT, ROUND};
 use super::types::{LeaderId, LogId, Metrics, Vote, end_of_term};
+use crate::cadence::next_tick;
 
 /// How long a hand-over may take.
 const RESIGN_PATIENCE: Duration = Duration::from_secs(1);
 /// Rounds that must fail in a row before a leader steps down. One can fail because this process was paused during it.
 const FAILED_ROUNDS: u32 = 2;
+/// Once nothing has been committed for this many rounds, the library sends its heartbeat only once in as many, and
+/// learners get every second round.
+const QUIET_ROUNDS: u64 = 10;
 
 /// Who gets the heartbeats of a round.
 #[derive(Clone, Copy)]
@@ -56,12 +60,15 @@ impl Seat {
 
     /// Returns the reason to step down.
     async fn send_heartbeats(&self, id: LeaderId) -> &'static str {
-        let mut ticks = tokio::time::interval(HEARTBEAT);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut failed = 0;
+        let (mut failed, mut committed, mut quiet) = (0, None, 0_u64);
         loop {
-            ticks.tick().await;
-            failed = if self.round(Audience::AllMembers).await.is_some() { 0 } else { failed + 1 };
+            let next = next_tick(HEARTBEAT);
+            let before = std::mem::replace(&mut committed, self.log.committed());
+            quiet = if before == committed { quiet + 1 } else { 0 };
+            let is_busy = quiet < QUIET_ROUNDS;
+            let audience =
+                if is_busy || quiet.is_multiple_of(2) { Audience::AllMembers } else { Audience::Voters };
+            failed = if self.round(audience).await.is_some() { 0 } else { failed + 1 };
             if failed >= FAILED_ROUNDS && !self.gate.has_quorum(id) {
                 return "a majority of the voters does not answer";
             }
@@ -69,9 +76,12 @@ impl Seat {
                 return "its disk does not complete a write";
             }
             // The library's own heartbeat tells followers what is committed, and finds those whose log is shorter than it was.
-            if self.raft.trigger().heartbeat().await.is_err() {
+            if (is_busy || quiet.is_multiple_of(QUIET_ROUNDS))
+                && self.raft.trigger().heartbeat().await.is_err()
+            {
                 return "its config group has stopped";
             }
+            next.await;
         }
     }
 

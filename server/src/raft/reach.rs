@@ -1,4 +1,4 @@
-//! Which members this node reaches: it asks each for a sign of life every [`PING_PAUSE`].
+//! Which members this node reaches: it pings each every [`PING_PERIOD`], or less often in a large cluster.
 //!
 //! A member that does not answer is looked for at the other addresses that this node has heard of.
 
@@ -16,11 +16,16 @@ use tokio::time::Instant;
 use super::identity::Identity;
 use super::message::{Answer, Request, decode, encode};
 use super::seat::Seat;
+use crate::cadence::next_tick;
 use crate::peer::dial::Dialer;
 use crate::peer::rpc::RpcError;
 
-/// Pause between an answer and the next question.
-const PING_PAUSE: Duration = Duration::from_millis(200);
+/// Time between pings.
+const PING_PERIOD: Duration = Duration::from_millis(200);
+/// Members that a node pings per period. With more members it pings each less often, so that its load does not grow.
+const PINGS_PER_PERIOD: usize = 8;
+/// Longest time between pings. It keeps the connection from closing as idle.
+const PING_PERIOD_MAX: Duration = Duration::from_secs(10);
 /// A member not heard for this long is unreachable.
 const SILENCE: Duration = Duration::from_millis(600);
 /// Least pause, where a lost connection asks for haste.
@@ -96,16 +101,19 @@ pub(super) async fn run(seat: Arc<Seat>, reach: Reach, identity: Arc<Identity>) 
 async fn ping_member(seat: &Seat, id: NodeId, reach: &Reach, identity: &Identity, failed: &Notify) {
     let (pool, history) = (&seat.network.pool, &seat.history);
     let addresses = pool.dialer().addresses();
-    let mut heard = Instant::now();
+    // Since when the member counts as silent. `None` if it has answered the last ping.
+    let mut silent_since = Some(Instant::now());
     loop {
         let Some(address) = addresses.current(id) else { return };
         let lost = pool.lost();
         tokio::pin!(lost);
         lost.as_mut().enable();
-        // Asked one pause after the last sign, so that with no answer the silence is complete.
         let missing = reach.unreachable.borrow().iter().copied().take(MISSING_MAX).collect();
         let report = encode(&Request::Report { mark: history.mark(), missing });
-        let answer = pool.call(&address, Some(id), report, SILENCE - PING_PAUSE).await;
+        // The time between pings counts as one period, however long it was.
+        let since = *silent_since.get_or_insert_with(|| Instant::now() - PING_PERIOD);
+        let timeout = SILENCE - since.elapsed().min(PING_PERIOD);
+        let answer = pool.call(&address, Some(id), report, timeout).await;
         let answer = answer.map(|answer| decode(&answer));
         match &answer {
             Ok(Ok(Answer::Reported { before, generation, found })) => {
@@ -130,19 +138,37 @@ async fn ping_member(seat: &Seat, id: NodeId, reach: &Reach, identity: &Identity
             // It serves clients on its own: nobody is to be sent there.
             Ok(Ok(Answer::Alone)) => reach.set(id, true, false),
             Ok(_) => {
-                heard = Instant::now();
+                silent_since = None;
                 reach.set(id, false, false);
             }
             Err(RpcError::Refused { .. }) => reach.set(id, true, true),
-            Err(_) if heard.elapsed() >= SILENCE => reach.set(id, true, false),
+            Err(_) if since.elapsed() >= SILENCE => reach.set(id, true, false),
             Err(_) => {}
         }
-        tokio::time::sleep(HASTE_PAUSE).await;
+        let period = if silent_since.is_some() { PING_PERIOD } else { ping_period(seat, id) };
         tokio::select! {
-            () = tokio::time::sleep(PING_PAUSE - HASTE_PAUSE) => {}
-            () = &mut lost => {}
+            () = next_tick(period) => {}
+            () = until_suspected(seat, id), if period > PING_PERIOD => tokio::time::sleep(HASTE_PAUSE).await,
+            () = &mut lost => tokio::time::sleep(HASTE_PAUSE).await,
         }
     }
+}
+
+/// The time between pings to a member that answers.
+fn ping_period(seat: &Seat, other: NodeId) -> Duration {
+    let membership = seat.raft.metrics().borrow().membership_config.clone();
+    let state = seat.network.state.borrow();
+    // Elections, the choice of new voters and the check of voters' files need a current view.
+    let are_voters = membership.voter_ids().filter(|id| *id == seat.me || *id == other).count() == 2;
+    if are_voters || *seat.gate.is_leader.borrow() || !state.is_active(other) {
+        return PING_PERIOD;
+    }
+    (PING_PERIOD * state.members.len().div_ceil(PINGS_PER_PERIOD).max(1) as u32).min(PING_PERIOD_MAX)
+}
+
+/// Completes when the agreed state no longer has the member as active.
+async fn until_suspected(seat: &Seat, other: NodeId) {
+    let _ = seat.network.state.clone().wait_for(|state| !state.is_active(other)).await;
 }
 
 /// Tries the member's other addresses after each failed ping.

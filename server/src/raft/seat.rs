@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use carousel_protocol::NodeId;
 use openraft::raft::VoteRequest;
 use tokio::sync::{mpsc, watch};
-use tokio::time::MissedTickBehavior;
 
 use super::disk::Commits;
 use super::gate::Gate;
@@ -23,6 +22,7 @@ use super::network::Network;
 use super::tally::Standing;
 use super::timer::{LeaderState, TICK, Timer, View};
 use super::types::{LogId, Membership, Raft, Vote};
+use crate::cadence::next_tick;
 
 /// The library refuses a vote for this long after a leader's message. It is the least that it can be set to.
 pub(super) const LIBRARY_LEASE_MS: u64 = 2;
@@ -50,14 +50,14 @@ impl Seat {
     /// Stands for election when it is time, and leads when elected. Runs until aborted.
     pub(super) async fn run(self: Arc<Self>) {
         let mut timer = Timer::new(Instant::now());
-        let mut ticks = tokio::time::interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The last contact whose end was logged.
-        let mut missed = None;
+        let (mut missed, mut is_first) = (None, true);
         loop {
             tokio::select! {
-                _ = ticks.tick() => {}
+                () = next_tick(TICK) => {}
                 () = self.gate.wake.notified() => {}
+                // A lone voter stands at once.
+                () = tokio::task::yield_now(), if is_first => is_first = false,
             }
             let (now, view) = (Instant::now(), self.view());
             if !timer.tick(now, &view) {

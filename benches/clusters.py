@@ -77,6 +77,7 @@ class Node:
     port: int
     process: "subprocess.Popen[str]"
     log: Path
+    argv: list[object]
 
     @property
     def address(self) -> str:
@@ -103,6 +104,11 @@ class Node:
         """User and system time of the process and of the children that it has waited for."""
         after_name = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
         return sum(int(ticks) for ticks in after_name[11:15]) / os.sysconf("SC_CLK_TCK")
+
+    def resident_mib(self) -> float:
+        """The process' own memory, without mapped files."""
+        lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
+        return next(int(line.split()[1]) for line in lines if line.startswith("RssAnon:")) / 1024
 
 
 class Cluster(ABC):
@@ -131,12 +137,19 @@ class Cluster(ABC):
         home.mkdir()
         common = ["--bind", HOST, "--port", port, "--dir", home, "--save", ""]
         common += ["--appendonly", "yes" if self.setup.has_log else "no", "--appendfsync", "everysec"]
-        with log.open("w") as output:
-            process = self.stack.enter_context(background(program, *common, *settings, stdout=output.fileno()))
-        node = Node(port, process, log)
-        self.nodes.append(node)
+        node = self.launch(port, log, [program, *common, *settings])
         self.wait_for(f"an answer from {node.address}", lambda: node.call("PING") == "+PONG")
         return node
+
+    def launch(self, port: int, log: Path, argv: list[object]) -> Node:
+        with log.open("a") as output:
+            process = self.stack.enter_context(background(*argv, stdout=output.fileno()))
+        self.nodes.append(Node(port, process, log, argv))
+        return self.nodes[-1]
+
+    def kill(self, node: Node) -> None:
+        self.nodes.remove(node)
+        node.process.kill()
 
     def wait_for(self, what: str, condition: Callable[[], bool]) -> None:
         deadline = time.monotonic() + WAIT_S
@@ -186,6 +199,24 @@ class Carousel(Cluster):
 
     def rebalance(self, bytes_per_s: int | None = None) -> None:
         run(*self.admin("rebalance", "--wait", *(["--max-bandwidth", bytes_per_s] if bytes_per_s else [])))
+
+    def wait_until_calm(self) -> None:
+        """Waits until no log is being rewritten, all nodes have caught up, and no slots move."""
+
+        def is_calm() -> bool:
+            status = json.loads(self.nodes[0].call("CAROUSEL", "STATUS"))
+            is_settled = all(node["reachable"] and not node["catching_up"] for node in status["nodes"])
+            return is_settled and not status["rebalance"] and self.is_served() and not self.is_rewriting()
+
+        self.wait_for("a calm cluster", is_calm)
+        time.sleep(2)
+
+    def takes_write(self, key: str) -> bool:
+        reply = self.nodes[0].call("SET", key, 1)
+        if reply.startswith("-MOVED"):
+            owners = [node for node in self.nodes if reply.endswith(node.address)]
+            reply = owners[0].call("SET", key, 1) if owners else reply
+        return reply == "+OK"
 
     def bytes_to_move(self) -> int:
         return int(json.loads(run(*self.admin("rebalance", "--dry-run", "--json")))["bytes"])

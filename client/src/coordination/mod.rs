@@ -1,4 +1,4 @@
-//! Locks, leader election, service discovery, watches, barriers and queues, built on Carousel's `CO.*` commands.
+//! Locks, leader election, service discovery, watches, barriers, queues and sagas, built on Carousel's `CO.*` commands.
 //!
 //! | to do this | use | example |
 //! |---|---|---|
@@ -10,6 +10,7 @@
 //! | keep a setting current in every process | [`ConfigValue`] | `services config` |
 //! | start and finish together | [`Barrier`] | `work barrier`, `work double-barrier` |
 //! | hand out jobs | [`Queue`] | `work queue` |
+//! | complete or undo steps in several systems | [`Workflows`], [`Marker`] | `orders saga`, `orders tcc` |
 //! | see every change of a key or prefix | [`Watcher`] | `services watch` |
 //!
 //! Run an example with `cargo run -p carousel-client --example locks -- mutex`. The commands themselves are the
@@ -52,6 +53,7 @@ mod session;
 mod watched;
 mod watcher;
 mod wire;
+mod workflow;
 
 pub use barrier::{Barrier, BarrierGuard};
 pub use batch::{Batch, BatchOutcome, Put, PutOutcome};
@@ -71,3 +73,7 @@ pub use queue::{Job, Queue};
 pub use session::{Session, SessionOptions};
 pub use watched::Watched;
 pub use watcher::{Update, Watcher};
+pub use workflow::{
+    Marker, MarkerOutcome, Outcome, Saga, SagaSteps, Step, StepError, StepOutcome, TccBranches,
+    WorkflowError, Workflows,
+};

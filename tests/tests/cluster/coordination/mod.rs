@@ -6,6 +6,7 @@ mod examples;
 mod faults;
 mod locks;
 mod recipes;
+mod workflows;
 
 use std::pin::pin;
 use std::task::Poll;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use carousel_protocol::admin::Quorum;
+use carousel_protocol::SlotId;
+use carousel_protocol::admin::{Quorum, Status};
 
 use crate::ask::Target;
 use crate::cli::QuorumArgs;
@@ -60,7 +61,8 @@ fn changes(args: &QuorumArgs) -> Result<Vec<String>> {
 async fn wait(target: &Target, args: &QuorumArgs) -> Result<Quorum> {
     let mut follower = Follower::new(target);
     let report = follower.status().await.context(UNWATCHED)?;
-    if args.replicas.is_some() && report.status.rebalance.is_some() {
+    // The move may have been cancelled before this first look.
+    if args.replicas.is_some() && (report.status.rebalance.is_some() || !has_n_copies(&report.status)) {
         crate::wait::for_running(target, report, Format::of(args.json)).await?;
     }
     loop {
@@ -70,6 +72,12 @@ async fn wait(target: &Target, args: &QuorumArgs) -> Result<Quorum> {
         }
         tokio::time::sleep(POLL_PAUSE).await;
     }
+}
+
+/// Whether the slots have as many copies as N and the number of nodes allow.
+fn has_n_copies(status: &Status) -> bool {
+    let wanted = status.nodes.iter().filter(|node| node.weight > 0).count().min(status.replicas.into());
+    status.nodes.iter().map(|node| node.slots as usize).sum::<usize>() == wanted * usize::from(SlotId::COUNT)
 }
 
 fn show(quorum: &Quorum) -> String {
@@ -96,8 +104,9 @@ fn show(quorum: &Quorum) -> String {
 pub mod tests {
     use super::*;
     use crate::cli::Command;
-    use crate::follow::tests::{answer, node, status};
+    use crate::follow::tests::{answer, node, report, status};
     use carousel_client::mock::{Act, MockServer};
+    use carousel_protocol::admin::Stopped;
 
     /// The defaults of a cluster of three.
     pub fn defaults() -> Quorum {
@@ -159,6 +168,21 @@ pub mod tests {
         .await;
         assert!(!ask(&server, "--replicas 3 --wait").await.unwrap().changing);
         assert_eq!((server.count("CAROUSEL QUORUM REPLICAS 3"), server.count("CAROUSEL QUORUM")), (1, 2));
+    }
+
+    #[tokio::test]
+    async fn a_move_that_was_cancelled_before_the_first_look_fails_the_wait_if_copies_are_missing() {
+        for (slots, is_error) in [(8_192, true), (16_384, false)] {
+            let mut report = report(status(vec![node("", 8_192, slots); 2], None));
+            report.moves.stopped = Some(Stopped { plan: 1, reason: "an operator cancelled it".into() });
+            let server = MockServer::start(move |seen| match seen.words.as_str() {
+                "CAROUSEL STATUS" => answer(&report),
+                words => answer(&Quorum { changing: words != "CAROUSEL QUORUM", ..defaults() }),
+            })
+            .await;
+            let waited = ask(&server, "--replicas 3 --wait").await;
+            assert_eq!(waited.is_err_and(|error| error.contains("cancelled it")), is_error, "{slots} slots");
+        }
     }
 
     #[test]

@@ -56,6 +56,12 @@ pub enum Bug {
     ForgottenRequestNumber,
     /// The end of a session leaves its waiting entries in their queues.
     GrantAfterSessionEnd,
+    /// A participant that has heard nothing drops its intent without asking the home.
+    ParticipantDecidesAlone,
+    /// The answer to a decision does not wait for its commit, so a failover can lose it.
+    DecisionBeforeCommit,
+    /// Reads do not wait for held keys.
+    ReadPastIntent,
 }
 
 #[cfg(feature = "planted")]

@@ -19,6 +19,9 @@ pub use data::blocking::{
     must_wait, reply_nothing, with_awaited_keys, with_fixed_ids,
 };
 pub use data::cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
+pub use data::coordination::any_slot::{
+    BatchEnd, OnceRequest, batch_reply_in, check_uses_only_its_key, condition_holds, spans_slots,
+};
 pub use data::coordination::backup::{
     KeyRole, REVISION_FLOOR_MAX, backup_subject, key_role, raise_revision, revision_of,
 };
@@ -31,7 +34,9 @@ pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};
 pub use data::exec::{Exec, LogRoom, execute};
 pub use data::hyperloglog::exercise_hyperloglog;
 pub use data::migrate::Migration;
-pub use data::scan::{has_foreign_cursor, parse_scan_cursor, scan_cursor_shard};
+pub use data::scan::{
+    has_foreign_cursor, parse_scan_cursor, scan_cursor_shard, scan_cursor_slot, scan_slots, slot_cursor,
+};
 pub use data::sort::{looked_up_keys, looks_up_keys};
 pub use data::stream::SplitRead;
 pub use effect::{
@@ -44,7 +49,7 @@ pub use event_classes::EventClasses;
 pub use events::{KeyEvent, execute_with_events, take_removal_events};
 pub use glob::{Case, glob_match};
 pub use keyspace::access::{SaidUse, Tracking};
-pub use keyspace::coordination::{CoordinationWork, SessionId, TimerChange};
+pub use keyspace::coordination::{CoordinationWork, SessionId, TRANSACTION_ITEMS, TimerChange};
 pub use keyspace::databases::{DatabaseKeys, SlotKeys, WalkPosition};
 pub use keyspace::digest::DataDigest;
 pub use keyspace::effects_of::{

@@ -137,6 +137,10 @@ pub(crate) struct Blocked {
     /// Keys that have changed while their slot could not be used.
     postponed: Vec<KeyPlace>,
     served: Vec<Served>,
+    /// The waiters that are only told when a key is ready: see [`Shard::await_ready`].
+    notices: BTreeSet<u64>,
+    /// Keys of which one such waiter was told. If it takes nothing, the next one must be told.
+    noticed: Vec<KeyPlace>,
     /// How many of the waiters wait on other shards too.
     on_several: usize,
     moves: Moves,
@@ -221,6 +225,19 @@ impl Shard {
         self.blocked.waiters.insert(waiter.connection, waiter);
     }
 
+    /// As [`Self::block`], but the command is not executed: the waiter is served an empty reply once a key is ready,
+    /// which may be now. Its client then tries its command again, with keys of other nodes too.
+    pub fn await_ready(&mut self, waiter: Waiter) {
+        self.blocked.postponed.extend(self.places_of(&waiter));
+        self.blocked.notices.insert(waiter.connection);
+        self.block(waiter);
+    }
+
+    /// Looks again at the keys that waiters were told of. To be called every few dozen milliseconds.
+    pub fn repeat_notices(&mut self) {
+        self.blocked.postponed.append(&mut self.blocked.noticed);
+    }
+
     /// Removes a client from all queues, if it is in any.
     pub fn unblock(&mut self, connection: u64) {
         self.remove_waiter(connection);
@@ -233,9 +250,10 @@ impl Shard {
         };
         let slot = self.blocked.coordination_places[&connection].0;
         let (reign, writes) = (*reign, waiter.request.spec.flags.contains(Flags::WRITE));
+        let is_held = self.admit_keys(waiter.request.spec, slot, waiter.request.argv()).is_err();
         self.check_lease(now);
         self.turn.news = true;
-        if self.admit(slot, writes).is_err() || reign != self.slot(slot).reign() {
+        if is_held || self.admit(slot, writes).is_err() || reign != self.slot(slot).reign() {
             return self.end_waiting(connection, None);
         }
         let Some(waiter) = self.take_waiter(connection).filter(|waiter| waiter.claim.take()) else { return };
@@ -270,6 +288,7 @@ impl Shard {
         let waiter = self.blocked.waiters.remove(&connection)?;
         self.blocked.on_several -= usize::from(waiter.whole.is_some());
         self.blocked.moves.remove(&waiter.request);
+        self.blocked.notices.remove(&connection);
         let places = self.places_of(&waiter);
         self.blocked.coordination_places.remove(&connection);
         for place in places {
@@ -458,6 +477,7 @@ impl Shard {
     /// Claims the first of those who wait for a key that it has something for, from the place `at` in the queue on: for those before
     /// there is nothing.
     fn claim_next(&mut self, now: Now, place: &KeyPlace, at: &mut usize) -> Next {
+        let mut has_told = false;
         loop {
             let Some(queue) = self.blocked.queues.get(place) else { return Next::Nothing };
             let Some(&(connection, ref awaited)) = queue.get(*at) else { return Next::Nothing };
@@ -478,6 +498,18 @@ impl Shard {
                     self.fail_waiting(connection, &refusal.into_text());
                     continue;
                 }
+            }
+            if self.blocked.notices.contains(&connection) {
+                let takes = waiter.request.spec.flags.contains(Flags::WRITE);
+                // One at a time: what it takes changes the key, and then the next one is told.
+                if takes && std::mem::replace(&mut has_told, true) {
+                    *at += 1;
+                    continue;
+                }
+                self.blocked.noticed.extend(takes.then(|| place.clone()));
+                self.blocked.served.push(Served { connection, reply: Vec::new(), holds: Vec::new() });
+                self.unblock(connection);
+                continue;
             }
             if waiter.claim.take_to_serve() {
                 return Next::Serve(connection);
@@ -518,6 +550,7 @@ impl Shard {
     /// The [`Refusal`] of a slot that it needs: that of the key, or of another one of its keys.
     fn has_for(&self, waiter: &Waiter, wanted: &Wanted, place: &KeyPlace, now: Now) -> Result<bool, Refusal> {
         self.admit(place.0, waiter.request.spec.flags.contains(Flags::WRITE))?;
+        self.admit_keys(waiter.request.spec, place.0, waiter.request.argv())?;
         let awaited = match wanted {
             Wanted::Elements(awaited) => awaited,
             Wanted::Coordination { reign, .. } if *reign != self.slot(place.0).reign() => {

@@ -62,6 +62,7 @@ impl Shard {
         let write = request.spec.flags.contains(Flags::WRITE);
         self.check_lease(now);
         self.admit(request.slot, write)?;
+        self.admit_keys(request.spec, request.slot, request.argv)?;
         if request.spec.id.is_coordination() {
             self.admit_coordination()?;
         }
@@ -100,6 +101,7 @@ impl Shard {
         let write = request.spec.flags.contains(Flags::WRITE);
         self.check_lease(now);
         slots.iter().try_for_each(|slot| self.admit(*slot, write))?;
+        self.admit_keys(request.spec, request.slot, request.argv)?;
         if write {
             let flags = request.spec.flags_for(request.argv);
             self.make_room_for(now, flags, &room)?;
@@ -137,6 +139,7 @@ impl Shard {
         let mut taken = 0;
         if request.spec.flags.contains(Flags::WRITE) {
             self.admit_write_on_all()?;
+            self.admit_all_whole()?;
             // A transaction has asked before it changed anything.
             if is_flush(request.spec) && !self.is_acting() {
                 self.admit_flush(now)?;
@@ -293,7 +296,7 @@ impl Shard {
     }
 
     /// Returns what the reply waits for: `seen` are the slots that the request looks at, or none for all.
-    fn execute_admitted(
+    pub(crate) fn execute_admitted(
         &mut self,
         now: Now,
         request: Request<'_>,
@@ -303,9 +306,11 @@ impl Shard {
     ) -> CommitWait {
         let bytes_before = self.tables.used_bytes();
         // A slot that is changing hands is listed, but must not change: RANDOMKEY only hides the expired keys that it meets.
+        // Neither must a key that a transaction holds.
         let hides_expired = request.spec.id == CommandId::RandomKey
-            && self.cluster().is_some()
-            && self.serve.iter().any(|serve| matches!(serve, Serve::Frozen | Serve::Waiting));
+            && (self.cluster().is_some()
+                && self.serve.iter().any(|serve| matches!(serve, Serve::Frozen | Serve::Waiting))
+                || !self.slots_with_holds().is_empty());
         self.tables.set_read_only(hides_expired);
         self.close_revisions();
         if request.spec.id.is_coordination() {
@@ -455,8 +460,8 @@ impl Shard {
         if self.has_lost_log() {
             return false;
         }
-        let (serve, local) = (&self.serve, self.tables.local_slots());
-        let owned = |slot: SlotId| serve[local.index_of(slot)] == Serve::Leading;
+        let (serve, local, held) = (&self.serve, self.tables.local_slots(), self.slots_with_holds());
+        let owned = |slot: SlotId| serve[local.index_of(slot)] == Serve::Leading && !held.contains(&slot);
         let expired =
             self.expire_cycle.step(&mut self.tables, &mut self.effects, &owned, now.unix_ms, budget);
         self.version_writes(now);

@@ -11,6 +11,7 @@ pub mod blocking;
 pub mod checkpoint;
 pub mod command;
 mod consistency;
+pub mod distributed;
 mod endpoint;
 mod events;
 pub mod execute;
@@ -19,6 +20,7 @@ mod joining;
 mod lease;
 pub mod limits;
 pub mod memory;
+pub mod merge;
 pub mod message;
 pub(crate) mod refusals;
 pub mod replay;
@@ -27,6 +29,7 @@ mod request;
 pub mod route;
 mod sessions;
 pub mod slot;
+pub mod slot_list;
 pub mod survey;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -149,6 +152,7 @@ pub struct Shard {
     pub(crate) locks: transaction::Locks,
     pub(crate) blocked: blocking::Blocked,
     pub(crate) sessions: sessions::Sessions,
+    participation: distributed::Participation,
     /// Keyspace events whose writes are not committed yet.
     events: events::EventQueue,
     pub(crate) turn: turn::Turn,
@@ -303,6 +307,7 @@ impl Shard {
             locks: transaction::Locks::default(),
             blocked: blocking::Blocked::default(),
             sessions: sessions::Sessions::default(),
+            participation: distributed::Participation::default(),
             events: events::EventQueue::default(),
             options,
             standing: Membership::Lone,

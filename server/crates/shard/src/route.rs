@@ -22,6 +22,11 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// Whether the request waits for a transaction across nodes. It may then be parked for `write-timeout`.
+    pub fn is_held_key(&self) -> bool {
+        matches!(self, Self::Park(text) if text == crate::distributed::HELD)
+    }
+
     /// The error reply.
     pub fn into_text(self) -> Cow<'static, str> {
         match self {

@@ -161,6 +161,7 @@ impl Shard {
         if *request == LockRequest::All {
             self.admit_data()?;
         }
+        self.admit_unheld(request, writes)?;
         let indices: Vec<usize> = match request {
             LockRequest::Slots(slots) => slots.iter().map(|slot| self.index(*slot)).collect(),
             LockRequest::All => {
@@ -198,6 +199,7 @@ impl Shard {
                 (0..self.slots.len()).filter(|i| self.serve[*i] != Serve::Elsewhere).collect()
             }
         };
+        self.admit_unheld(request, writes)?;
         indices.retain(|index| self.locks.holders.get(*index) != Some(&transaction));
         indices.sort_unstable();
         indices.dedup();
@@ -213,6 +215,17 @@ impl Shard {
         let held = self.add_to_lock(transaction, &free, request);
         held.is_all = has_all && *request == LockRequest::All;
         Ok(has_all)
+    }
+
+    /// A lock waits for transactions across nodes. Reading all slots does not, because it lists only names.
+    fn admit_unheld(&self, request: &LockRequest, writes: bool) -> Result<(), Refusal> {
+        match request {
+            LockRequest::Slots(slots) => {
+                slots.iter().filter(|slot| self.leads(**slot)).try_for_each(|slot| self.admit_whole(*slot))
+            }
+            LockRequest::All if writes => self.admit_all_whole(),
+            LockRequest::All => Ok(()),
+        }
     }
 
     fn add_to_lock(
@@ -264,7 +277,7 @@ impl Shard {
                 || !self.locks.awaited.has_any(slots)
                     && self.turn_log_bytes() + bytes <= self.record_bytes_max()
         };
-        slots.iter().all(|slot| self.admit(*slot, log_bytes.is_some()).is_ok())
+        slots.iter().all(|slot| self.admit(*slot, log_bytes.is_some()).is_ok() && !self.has_holds(*slot))
             && log_bytes.is_none_or(has_space)
     }
 
@@ -421,7 +434,7 @@ impl Shard {
     /// A [`Refusal`] of one of the slots.
     pub fn begin_inline(&mut self, now: Now, slots: &[SlotId], write: bool) -> Result<(), Refusal> {
         self.check_lease(now);
-        slots.iter().try_for_each(|slot| self.admit(*slot, write))?;
+        slots.iter().try_for_each(|slot| self.admit(*slot, write).and_then(|()| self.admit_whole(*slot)))?;
         if write {
             // Evictions must not become part of the transaction.
             self.evict(now);
@@ -600,7 +613,7 @@ impl Shard {
     /// transaction has locked, because only that one may change them.
     pub fn expire_watched<'a>(&mut self, now: Now, keys: impl IntoIterator<Item = &'a KeyPlace>) {
         for (slot, database, key) in keys {
-            if self.admit(*slot, true).is_err() {
+            if self.admit(*slot, true).is_err() || self.holder_of_key(*slot, key).is_some() {
                 continue;
             }
             let at = self.tables.key_at(*slot, *database, key);

@@ -25,6 +25,8 @@ pub enum Feature {
     ShardPorts,
     /// [`ConfigCommand::ReplaceBandwidth`].
     ConditionalBandwidth,
+    /// Transactions across nodes, and the links of `proxy-port`.
+    Transactions,
 }
 
 impl Feature {
@@ -32,7 +34,7 @@ impl Feature {
     pub fn since(self) -> u16 {
         match self {
             Self::Coordination | Self::Users | Self::TlsPorts => 3,
-            Self::ShardPorts | Self::ConditionalBandwidth => 4,
+            Self::ShardPorts | Self::ConditionalBandwidth | Self::Transactions => 4,
         }
     }
 
@@ -43,6 +45,7 @@ impl Feature {
             Self::TlsPorts => "TLS ports",
             Self::ShardPorts => "Shard ports",
             Self::ConditionalBandwidth => "Conditional bandwidth limits",
+            Self::Transactions => "Requests across nodes",
         }
     }
 }

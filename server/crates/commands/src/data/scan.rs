@@ -17,16 +17,16 @@
 //! HSCAN, SSCAN and ZSCAN use the upper 14 bits for the fingerprint of the hash seed instead. A cursor of another seed begins
 //! the collection again, which repeats items and skips none.
 
-use carousel_protocol::ShardId;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_store::{EntryRef, KeyHasher, ScanPosition, Table};
 
 use super::cluster_scan::is_foreign_cursor;
 use super::exec::{Exec, Outcome, integer};
 use crate::error::CommandError;
 use crate::glob::{Case, glob_match};
-use crate::keyspace::tables::{LocalSlots, is_due};
+use crate::keyspace::tables::{LocalSlots, Tables, is_due};
 
 const POSITION_BITS: u32 = ScanPosition::BITS - ScanPosition::SPARE_BITS;
 const UPPER_BITS: u32 = 14;
@@ -246,4 +246,50 @@ pub(super) fn scan(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     reply_items(&mut exec.reply, next_cursor, returned);
     exec.reply.out.extend_from_slice(&elements);
     Ok(())
+}
+
+/// The cursor at the start of a slot, in a scan over a whole cluster. Such a scan takes the slots by their numbers.
+pub fn slot_cursor(slot: SlotId) -> u64 {
+    u64::from(slot.get()) << POSITION_BITS
+}
+
+/// The slot of such a cursor. `None` if it is past the last one.
+pub fn scan_cursor_slot(cursor: u64) -> Option<SlotId> {
+    SlotId::new(u16::try_from(cursor >> POSITION_BITS).ok()?)
+}
+
+/// One shard's part of a `SCAN` over a whole cluster: it walks `slots`, which ascend. Returns the keys, how many it has
+/// looked at, and the cursor at which its `COUNT` has stopped it.
+///
+/// # Errors
+/// The request is malformed.
+pub fn scan_slots(
+    tables: &Tables,
+    (database, now_ms): (Database, u64),
+    slots: &[SlotId],
+    argv: Argv<'_>,
+) -> Result<(Vec<Vec<u8>>, usize, Option<u64>), CommandError> {
+    let cursor = parse_scan_cursor(argv.get(1)).ok_or(CommandError::Cursor)?;
+    let options = ScanOptions::parse(argv, 2)?;
+    let (mut keys, mut visited) = (Vec::new(), 0);
+    for &slot in slots {
+        let table = tables.table(slot, database);
+        let mut from = Some(if scan_cursor_slot(cursor) == Some(slot) {
+            position_of(cursor)
+        } else {
+            ScanPosition::START
+        });
+        while let Some(position) = from.filter(|_| !table.is_empty()) {
+            if visited >= options.count {
+                return Ok((keys, visited, Some(slot_cursor(slot) | position_bits(position))));
+            }
+            from = table.scan(tables.hasher(), position, options.count - visited, &mut |entry| {
+                visited += 1;
+                if options.wants_key(&entry) && !is_due(&entry, now_ms) {
+                    keys.push(entry.key().to_vec());
+                }
+            });
+        }
+    }
+    Ok((keys, visited, None))
 }

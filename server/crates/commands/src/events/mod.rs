@@ -6,6 +6,7 @@
 
 mod rules;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
@@ -19,14 +20,14 @@ use crate::event_classes::{Class, EventClasses};
 use crate::keyspace::tables::Tables;
 
 /// Something that has happened to a key.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct KeyEvent {
     /// The key's slot.
     pub slot: SlotId,
     database: Database,
     key: Box<[u8]>,
     /// In either case, because it may be the name of a command.
-    name: &'static str,
+    name: Cow<'static, str>,
 }
 
 impl KeyEvent {
@@ -99,7 +100,8 @@ pub fn execute_with_events(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv
         }
         rules::apply(spec, argv, &changes, &mut events);
     } else if events.tables.counters().misses > misses {
-        let miss = |(slot, key): (_, &[u8])| KeyEvent { slot, database, key: key.into(), name: "keymiss" };
+        let miss =
+            |(slot, key): (_, &[u8])| KeyEvent { slot, database, key: key.into(), name: "keymiss".into() };
         events.list.extend(missing.into_iter().map(miss));
     }
     events.list
@@ -126,7 +128,7 @@ impl Events<'_> {
                 slot: change.slot,
                 database: change.database,
                 key: change.key.clone(),
-                name,
+                name: name.into(),
             });
         }
     }

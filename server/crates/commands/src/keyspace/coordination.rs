@@ -9,6 +9,9 @@ use carousel_protocol::{Database, SlotId};
 /// The first byte of the name under which a tracked key's version is stored.
 pub(crate) const TRACKED: u8 = b'k';
 
+/// The names under which a slot stores its part in transactions over several slots. No flush removes them.
+pub const TRANSACTION_ITEMS: [&[u8]; 4] = [b"x", b"t", b"d", b"o"];
+
 /// The name of an item of coordination state: its kind, the database that it is about, and a key or session.
 pub(crate) fn state_name(kind: u8, database: Database, rest: &[u8]) -> Vec<u8> {
     [&[kind][..], &database.get().to_be_bytes(), rest].concat()

@@ -96,6 +96,14 @@ impl Databases {
         !self.reserved.is_empty()
     }
 
+    /// Frees all reserved tables. Returns the bytes that they have counted themselves.
+    pub(super) fn drop_reserved(&mut self) -> usize {
+        let groups = std::mem::take(&mut self.reserved);
+        self.own_bytes -= groups.len() * size_of::<Option<Group>>();
+        self.own_bytes -= groups.iter().flatten().count() * size_of::<[Table; GROUP]>();
+        groups.iter().flatten().flat_map(|group| group.iter()).map(Table::used_bytes).sum()
+    }
+
     /// The reserved tables that are not empty, by slot number.
     pub(super) fn reserved(&self) -> impl Iterator<Item = (usize, &Table)> {
         let groups = self.reserved.iter().enumerate().filter_map(|(g, group)| Some((g, group.as_ref()?)));

@@ -246,6 +246,13 @@ impl Tables {
         self.others.has_reserved()
     }
 
+    /// Frees the reserved tables if no slot has coordination state now. Writes then skip its checks again.
+    pub fn shrink_coordination(&mut self) {
+        if self.has_coordination() && self.others.reserved().next().is_none() {
+            self.table_bytes -= self.others.drop_reserved();
+        }
+    }
+
     /// The numbers of the slots that have coordination state.
     pub fn coordinated_slots(&self) -> Vec<usize> {
         self.others.reserved().map(|(index, _)| index).collect()
@@ -866,6 +873,11 @@ impl Tables {
     /// The next of a sequence of numbers that is fixed by the hasher's seed and looks random.
     pub fn roll(&mut self) -> u64 {
         self.dice.roll()
+    }
+
+    /// Starts another such sequence.
+    pub fn set_dice(&mut self, seed: u64) {
+        self.dice = Dice::new(seed);
     }
 
     /// Dice of one's own, which fall differently each time.

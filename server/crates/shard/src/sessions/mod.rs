@@ -113,7 +113,7 @@ impl Shard {
             if self.sessions.timed_in[self.index(id.slot)] != Some(reign) || !self.leads(id.slot) {
                 continue;
             }
-            if self.admit(id.slot, true).is_err() {
+            if self.admit(id.slot, true).and_then(|()| self.admit_whole(id.slot)).is_err() {
                 // A transaction has the slot. The next step tries again.
                 self.sessions.schedule(id, self.sessions.clock_ns);
                 continue;

@@ -34,27 +34,35 @@ pub(crate) fn execute_batch(exec: &mut Exec<'_>, argv: Argv<'_>, run: &mut Run<'
 
 /// Checks that every command may be in a batch, and that all keys are in the first one's slot.
 fn check(exec: &Exec<'_>, batch: &Batch<'_>) -> Outcome {
-    for &(spec, argv) in &batch.commands {
-        let is_allowed = match spec.place_for(argv) {
-            _ if spec.id.is_coordination() => matches!(spec.id, CommandId::CoPut | CommandId::CoGet),
-            Place::Key => spec.group != "scripting" && !spec.routes_by_other_than_keys(),
-            Place::Blocking => !may_block(spec, argv),
-            _ => false,
-        };
-        if !is_allowed || spec.key_indices(argv).next().is_none() {
-            return Err(CommandError::NotInBatch { command: spec.name });
-        }
+    batch.commands.iter().try_for_each(|&(spec, argv)| check_command(spec, argv))?;
+    if keys_of(batch).all(|key| key_slot(key) == exec.slot) { Ok(()) } else { Err(CommandError::CrossSlot) }
+}
+
+/// Checks that a command may be in a batch.
+pub(super) fn check_command(spec: &'static CommandSpec, argv: Argv<'_>) -> Outcome {
+    let is_allowed = match spec.place_for(argv) {
+        _ if spec.id.is_coordination() => matches!(spec.id, CommandId::CoPut | CommandId::CoGet),
+        Place::Key => spec.group != "scripting" && !spec.routes_by_other_than_keys(),
+        Place::Blocking => !may_block(spec, argv),
+        _ => false,
+    };
+    match is_allowed && spec.key_indices(argv).next().is_some() {
+        true => Ok(()),
+        false => Err(CommandError::NotInBatch { command: spec.name }),
     }
+}
+
+/// The keys of a batch's conditions and commands.
+pub(super) fn keys_of<'a>(batch: &Batch<'a>) -> impl Iterator<Item = &'a [u8]> {
     let of_commands = batch
         .commands
         .iter()
         .flat_map(|&(spec, argv)| spec.key_indices(argv).map(move |index| argv.get(index)));
-    let mut keys = batch.conditions.iter().map(|(key, _)| *key).chain(of_commands);
-    if keys.all(|key| key_slot(key) == exec.slot) { Ok(()) } else { Err(CommandError::CrossSlot) }
+    batch.conditions.iter().map(|(key, _)| *key).chain(of_commands)
 }
 
 /// Identifies a request across its retries, which may carry another `ACK`.
-fn digest_of(argv: Argv<'_>, batch: &Batch<'_>) -> [u8; DIGEST_BYTES] {
+pub(super) fn digest_of(argv: Argv<'_>, batch: &Batch<'_>) -> [u8; DIGEST_BYTES] {
     let mut digest = Xxh3::new();
     for arg in argv.skip(batch.body_at) {
         digest.update(&(arg.len() as u64).to_le_bytes());
@@ -74,19 +82,11 @@ fn run_once(
     let (reader, number) = (Reader::of(exec), once.number);
     let (id, session) = session::find(reader, once.session)?;
     let acknowledgement = Acknowledgement::of(reader, id, session, once.acknowledged);
-    if acknowledgement.session.is_acknowledged(number) {
-        return Err(CommandError::Stale);
-    }
-    if let Some(stored) = reader.remembered(id, number) {
-        let reply = stored.strip_prefix(&digest).ok_or(CommandError::NumberReused)?.to_vec();
+    if let Some(reply) = remembered_reply(reader, (id, number), &acknowledgement, &digest)? {
         reserve(exec, [])?;
         acknowledgement.store(&mut Writer::of(exec), id, None);
         return Ok(reply);
     }
-    if acknowledgement.session.is_finished_lock(number) || lock::entry_of(reader, id, number).is_some() {
-        return Err(CommandError::NumberReused);
-    }
-    acknowledgement.check_room_for_reply()?;
     reserve(exec, [])?;
     Writer::of(exec).revision();
     exec.tables.coordination.is_once = true;
@@ -95,6 +95,25 @@ fn run_once(
     // No command of a batch can end the session or change its numbers.
     acknowledgement.store(&mut Writer::of(exec), id, Some((number, &[&digest[..], &reply].concat())));
     Ok(reply)
+}
+
+/// The reply that a session remembers for a request number. `None` if the number is new, and there is room for its reply.
+pub(super) fn remembered_reply(
+    reader: Reader<'_>,
+    (id, number): (u64, u64),
+    acknowledgement: &Acknowledgement,
+    digest: &[u8; DIGEST_BYTES],
+) -> Result<Option<Vec<u8>>, CommandError> {
+    if acknowledgement.session.is_acknowledged(number) {
+        return Err(CommandError::Stale);
+    }
+    if let Some(stored) = reader.remembered(id, number) {
+        return Ok(Some(stored.strip_prefix(digest).ok_or(CommandError::NumberReused)?.to_vec()));
+    }
+    if acknowledgement.session.is_finished_lock(number) || lock::entry_of(reader, id, number).is_some() {
+        return Err(CommandError::NumberReused);
+    }
+    acknowledgement.check_room_for_reply().map(|()| None)
 }
 
 /// Runs the commands if all conditions hold. Returns the batch's reply in RESP2.
@@ -135,7 +154,7 @@ fn run_if(exec: &mut Exec<'_>, batch: &Batch<'_>, run: &mut Run<'_>) -> Vec<u8> 
     out
 }
 
-fn holds(exec: &mut Exec<'_>, key: &[u8], condition: Condition<'_>) -> bool {
+pub(super) fn holds(exec: &mut Exec<'_>, key: &[u8], condition: Condition<'_>) -> bool {
     match condition {
         Condition::Version(version) => keys::has_version(exec, key, version),
         Condition::Value(value) => {
@@ -147,7 +166,7 @@ fn holds(exec: &mut Exec<'_>, key: &[u8], condition: Condition<'_>) -> bool {
 }
 
 /// Writes a RESP2 reply for a client of either version. Only the nulls differ.
-fn write_in(reply: &mut ReplyWriter<'_>, mut resp2: &[u8]) {
+pub(super) fn write_in(reply: &mut ReplyWriter<'_>, mut resp2: &[u8]) {
     while reply.version != Version::Resp2
         && let Some(end) = resp2.windows(2).position(|pair| pair == b"\r\n")
     {

@@ -8,6 +8,7 @@
 //!
 //! [`Database::RESERVED`]: carousel_protocol::Database::RESERVED
 
+pub(crate) mod any_slot;
 pub(crate) mod backup;
 mod batch;
 mod history;

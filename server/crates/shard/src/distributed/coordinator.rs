@@ -1,0 +1,455 @@
+//! Drives one transaction through its phases, and starts it again after a conflict.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carousel_commands::Now;
+use carousel_protocol::SlotId;
+
+use super::message::{Action, Answer, Blob, Decision, Delivery, End, Gather, Prepare, Token, TxnId, Vote};
+use super::plan::{Plan, Share, Transaction};
+use super::reads::COPIES_TOO_LONG;
+use super::recovery::in_order;
+use super::round::{ANSWER_NS, Next, Protocol, Round};
+use super::workspace::{Computation, Computed, Stop};
+use super::{BYTES_MAX, KEPT_NS, MS, PATIENCE_NS};
+
+/// After so many attempts without holds, a transaction that only reads holds its keys.
+const OPTIMISTIC_ATTEMPTS: u32 = 3;
+/// How often a transaction starts again because a script has used a key that it did not name.
+const DISCOVERIES_MAX: u32 = 32;
+/// How long the steps that only clean up are tried. Recoveries do the rest.
+const CLEAN_UP_NS: u64 = 200 * MS;
+/// A large transaction gets more time: this much per key, and per byte.
+const NS_PER_KEY: u64 = 100_000;
+const NS_PER_BYTE: u64 = 30;
+
+/// How a transaction has ended.
+#[derive(Debug)]
+pub enum Outcome {
+    /// It was executed, with one reply per command.
+    Executed(Vec<Vec<u8>>),
+    /// A condition was false, and nothing was executed.
+    Failed,
+    /// The RESP2 reply of a `CO.EXEC`.
+    Batch(Vec<u8>),
+    /// Nothing was executed. This is the text of the error.
+    Refused(String),
+    /// It takes effect on all slots or on none, but the coordinator could not see that happen. This is the text of the
+    /// error.
+    Unknown(String),
+}
+
+/// What the current round is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    /// Whatever is left of the previous attempt. The next one follows.
+    Restart,
+    /// Waits at the slot that stopped the previous attempt.
+    Queue,
+    Read,
+    Validate,
+    Begin,
+    Prepare,
+    /// No round: the driver computes.
+    Compute,
+    Stage,
+    /// Since this monotonic time.
+    Decide(u64),
+    Apply,
+    /// Stores the reply of a `ONCE` request.
+    Remember,
+    CleanUp,
+}
+
+/// See the module, and the protocol in [`super`].
+pub struct Coordinator {
+    transaction: Transaction,
+    plan: Plan,
+    id: TxnId,
+    home: SlotId,
+    phase: Phase,
+    round: Round,
+    deadline_ns: u64,
+    /// The time for an attempt's votes.
+    patience_ns: u64,
+    discoveries: u32,
+    /// The slot that stopped the previous attempt.
+    obstacle: Option<SlotId>,
+    votes: BTreeMap<SlotId, Vote>,
+    /// The slots that may store something of this attempt.
+    touched: BTreeSet<SlotId>,
+    /// The home's answer to `Decide`.
+    home_replies: Vec<Blob>,
+    /// An earlier attempt of a `ONCE` request may have been committed.
+    may_have_run: bool,
+    /// What the driver is to do before the current round.
+    output: Option<Next>,
+}
+
+impl Coordinator {
+    /// A transaction that gives up after about `timeout_ns`. It is fastest if its home `is_near` the driver.
+    ///
+    /// # Errors
+    /// The text of the error reply, if the transaction exceeds a limit. Nothing has been sent.
+    pub fn new(
+        transaction: Transaction,
+        id: TxnId,
+        (now, timeout_ns): (Now, u64),
+        is_near: impl Fn(SlotId) -> bool,
+    ) -> Result<Self, String> {
+        let plan = Plan::of(&transaction)?;
+        let keys: usize = plan.shares.values().map(|share| share.gather.keys.len()).sum();
+        let extra_ns = keys as u64 * NS_PER_KEY + transaction.len_bytes() as u64 * NS_PER_BYTE;
+        let slots = || plan.shares.keys().copied();
+        let home = transaction.once.as_ref().map(|(home, _)| *home);
+        let home = home.or_else(|| slots().find(|slot| is_near(*slot))).or_else(|| slots().next());
+        let mut coordinator = Self {
+            transaction,
+            home: home.unwrap_or(SlotId::new(0).expect("the first slot")),
+            plan,
+            id,
+            phase: Phase::Restart,
+            round: Round::default(),
+            // The error is to reach the client within the timeout.
+            deadline_ns: now.mono_ns + timeout_ns - timeout_ns / 20 + extra_ns,
+            patience_ns: PATIENCE_NS + extra_ns,
+            discoveries: 0,
+            obstacle: None,
+            votes: BTreeMap::new(),
+            touched: BTreeSet::new(),
+            home_replies: Vec::new(),
+            may_have_run: false,
+            output: None,
+        };
+        coordinator.begin(now);
+        Ok(coordinator)
+    }
+
+    /// Takes the result of the last [`Next::Compute`].
+    pub fn computed(&mut self, now: Now, Computed(result): Computed) {
+        assert_eq!(self.phase, Phase::Compute, "a computation was asked for");
+        match result {
+            Ok(changes) => {
+                self.plan.add_changes(changes);
+                self.stage(now);
+            }
+            Err(Stop::Needs(keys)) if self.discoveries < DISCOVERIES_MAX => {
+                self.discoveries += 1;
+                self.transaction.discovered.extend(keys);
+                self.restart(now, None, "its script uses keys that it does not declare");
+            }
+            Err(Stop::Needs(_)) => {
+                let text = format!(
+                    "LIMIT The script uses more than {DISCOVERIES_MAX} keys that it does not declare"
+                );
+                self.end(now, Outcome::Refused(text));
+            }
+            Err(Stop::Refused(text)) => self.end(now, Outcome::Refused(text)),
+        }
+    }
+
+    fn enter(&mut self, phase: Phase, steps: impl IntoIterator<Item = (SlotId, Action)>, until_ns: u64) {
+        (self.phase, self.round) = (phase, Round::new(steps, until_ns));
+    }
+
+    fn is_optimistic(&self) -> bool {
+        self.plan.is_read_only && self.id.attempt < OPTIMISTIC_ATTEMPTS + self.discoveries
+    }
+
+    /// The end of a round before the decision, during which keys are held.
+    fn votes_until(&self, now: Now) -> u64 {
+        self.deadline_ns.min(now.mono_ns + self.patience_ns)
+    }
+
+    /// The end of the decision's round and of later ones. They get some time even if waiting has used all of it.
+    fn commit_until(&self, now: Now) -> u64 {
+        self.deadline_ns.max(now.mono_ns + self.patience_ns)
+    }
+
+    fn begin(&mut self, now: Now) {
+        if self.plan.shares.is_empty() {
+            return self.compute(now);
+        }
+        if self.is_optimistic() {
+            let read = |(slot, share): (&SlotId, &mut Share)| {
+                let reads = std::mem::take(&mut share.work.commands);
+                (*slot, Action::Read(Gather { reads, ..share.gather.clone() }))
+            };
+            let steps: Vec<_> = self.plan.shares.iter_mut().map(read).collect();
+            return self.enter(Phase::Read, steps, self.deadline_ns);
+        }
+        if !self.plan.shares.contains_key(&self.home) {
+            self.home = *self.plan.shares.keys().next().expect("there are some");
+        }
+        self.enter(Phase::Begin, [self.prepare_step(self.home)], self.deadline_ns);
+    }
+
+    fn prepare_step(&self, slot: SlotId) -> (SlotId, Action) {
+        let (share, is_home) = (&self.plan.shares[&slot], slot == self.home);
+        let prepare = Prepare {
+            id: self.id,
+            home: self.home,
+            gather: share.gather.clone(),
+            work: (!is_home && !share.is_staged).then(|| share.work.clone()),
+            once: self.transaction.once.as_ref().filter(|_| is_home).map(|(_, once)| once.clone()),
+            patience_ns: self.patience_ns,
+        };
+        (slot, Action::Prepare(Box::new(prepare)))
+    }
+
+    fn others(&self) -> impl Iterator<Item = SlotId> {
+        self.plan.shares.keys().copied().filter(|slot| *slot != self.home)
+    }
+
+    fn token_of(&self, slot: SlotId) -> Token {
+        self.votes[&slot].token
+    }
+
+    /// Goes on after a round has ended.
+    fn advance(&mut self, now: Now) {
+        let round = std::mem::take(&mut self.round);
+        match self.phase {
+            Phase::Restart => self.start_again(now),
+            Phase::Queue => match round.silence() {
+                Some(why) => self.end(now, not_executed(&why)),
+                None => self.begin(now),
+            },
+            Phase::Read | Phase::Validate | Phase::Begin | Phase::Prepare | Phase::Stage => {
+                self.count_votes(now, round)
+            }
+            Phase::Decide(since_ns) => self.after_decide(now, round, since_ns),
+            Phase::Apply => self.after_apply(now, round),
+            Phase::Remember => match (round.answers.get(&self.home), round.silence()) {
+                (Some(Answer::Remembered(reply)), _) => self.end(now, Outcome::Batch(reply.0.clone())),
+                // A recovery has ended it. The next attempt finds the reply, if there is one.
+                (Some(Answer::Gone), _) => {
+                    self.may_have_run = true;
+                    self.restart(now, None, "its home slot was too slow");
+                }
+                (_, why) => self.give_up(why.as_deref().or(round.refusal())),
+            },
+            Phase::Compute | Phase::CleanUp => unreachable!("no round follows {:?}", self.phase),
+        }
+    }
+
+    /// After any round before the decision.
+    fn count_votes(&mut self, now: Now, round: Round) {
+        let holds = matches!(self.phase, Phase::Begin | Phase::Prepare);
+        let (silence, mut refusal, mut conflict) = (round.silence(), None, None);
+        self.touched.extend(round.uncertain.iter().filter(|_| holds));
+        for (slot, answer) in round.answers {
+            match answer {
+                Answer::Vote(vote) => {
+                    self.touched.extend(holds.then_some(slot));
+                    self.votes.insert(slot, vote);
+                }
+                Answer::Done => {}
+                Answer::Remembered(reply) => refusal = Some(Outcome::Batch(reply.0)),
+                Answer::Refused(text) => refusal = Some(Outcome::Refused(text)),
+                _ => conflict = Some(slot),
+            }
+        }
+        if let Some(outcome) = refusal {
+            return self.end(now, outcome);
+        }
+        if let Some(slot) = conflict {
+            return self.restart(now, Some(slot), "other transactions keep using its keys");
+        }
+        if let Some(why) = silence {
+            return self.restart(now, round.pending.keys().next().copied(), &why);
+        }
+        let failed = self.votes.values().filter_map(|vote| vote.failed).min();
+        match (self.phase, failed) {
+            (Phase::Read | Phase::Begin | Phase::Prepare, Some(_)) if self.transaction.once.is_none() => {
+                self.end(now, Outcome::Failed);
+            }
+            (Phase::Read, _) => {
+                let steps: Vec<_> =
+                    self.votes.iter().map(|(slot, vote)| (*slot, Action::Validate(vote.token))).collect();
+                self.enter(Phase::Validate, steps, self.deadline_ns);
+            }
+            (Phase::Begin, _) => {
+                let steps: Vec<_> = self.others().map(|slot| self.prepare_step(slot)).collect();
+                self.enter(Phase::Prepare, steps, self.votes_until(now));
+            }
+            (Phase::Prepare, Some(index)) => self.remember(now, End::Failed(index)),
+            (Phase::Stage, _) => self.decide(now),
+            _ => self.compute(now),
+        }
+    }
+
+    /// Each slot's replies to its reads.
+    fn take_reads(&mut self) -> BTreeMap<SlotId, Vec<Blob>> {
+        self.votes.iter_mut().map(|(slot, vote)| (*slot, std::mem::take(&mut vote.replies))).collect()
+    }
+
+    fn compute(&mut self, now: Now) {
+        if !self.is_optimistic() {
+            let reads = self.take_reads();
+            self.plan.resolve(&self.transaction, &reads);
+        }
+        let commands = self.plan.commands_on_copies(&self.transaction);
+        if commands.is_empty() {
+            return self.stage(now);
+        }
+        let copies: Vec<_> =
+            self.votes.iter_mut().map(|(slot, vote)| (*slot, std::mem::take(&mut vote.copies))).collect();
+        if copies.iter().map(|(_, copies)| copies.len()).sum::<usize>() > BYTES_MAX {
+            return self.end(now, Outcome::Refused(COPIES_TOO_LONG.into()));
+        }
+        let keys = self.plan.shares.values().flat_map(|share| share.gather.copied.iter().cloned()).collect();
+        self.phase = Phase::Compute;
+        self.output =
+            Some(Next::Compute(Computation { commands, version: self.transaction.version, keys, copies }));
+    }
+
+    fn stage(&mut self, now: Now) {
+        if self.is_optimistic() || self.plan.shares.is_empty() {
+            let reads = self.take_reads();
+            let replies = self.plan.replies(&self.transaction, &reads);
+            return self.end(now, Outcome::Executed(replies));
+        }
+        let staged =
+            self.others().map(|slot| (slot, &self.plan.shares[&slot])).filter(|(_, share)| share.is_staged);
+        let steps: Vec<_> = staged
+            .map(|(slot, share)| {
+                (slot, Action::Stage { id: self.id, token: self.token_of(slot), work: share.work.clone() })
+            })
+            .collect();
+        self.enter(Phase::Stage, steps, now.mono_ns + self.patience_ns);
+    }
+
+    fn decide(&mut self, now: Now) {
+        let votes = self.votes.iter().map(|(slot, vote)| (*slot, vote.token)).collect();
+        let decision = Decision { votes, order: Plan::order(&self.transaction) };
+        let (token, work) = (self.token_of(self.home), self.plan.shares[&self.home].work.clone());
+        let step = (self.home, Action::Decide { id: self.id, token, work, decision });
+        self.enter(Phase::Decide(now.mono_ns), [step], self.commit_until(now));
+    }
+
+    fn after_decide(&mut self, now: Now, mut round: Round, since_ns: u64) {
+        let is_certain = round.uncertain.is_empty();
+        // A committed record stays for `KEPT_NS`, so a missing one proves an abort only for a while.
+        let proves_abort = now.mono_ns - since_ns < KEPT_NS / 2 || self.transaction.once.is_some();
+        match (round.answers.remove(&self.home), round.silence()) {
+            (Some(Answer::Replies(replies)), _) => {
+                self.home_replies = replies;
+                let apply = |slot| (slot, Action::Apply { id: self.id, token: self.token_of(slot) });
+                let steps: Vec<_> = self.others().map(apply).collect();
+                self.enter(Phase::Apply, steps, self.commit_until(now));
+            }
+            (Some(Answer::Gone), _) if proves_abort => {
+                self.may_have_run |= self.transaction.once.is_some();
+                self.restart(now, None, "its home slot was too slow");
+            }
+            (Some(Answer::Refused(text)), _) if is_certain => self.end(now, Outcome::Refused(text)),
+            (None, Some(why)) if is_certain => self.end(now, not_executed(&why)),
+            (_, why) => self.give_up(why.as_deref()),
+        }
+    }
+
+    fn after_apply(&mut self, now: Now, mut round: Round) {
+        if let Some(why) = round.silence().as_deref().or(round.refusal()) {
+            return self.give_up(Some(why));
+        }
+        round.answers.insert(self.home, Answer::Replies(std::mem::take(&mut self.home_replies)));
+        // Only the slots that keep replies have something left to drop.
+        self.touched.retain(|slot| *slot != self.home && self.plan.shares[slot].work.kept_bytes_max > 0);
+        if self.transaction.once.is_some() {
+            return self.remember(now, in_order(&Plan::order(&self.transaction), &round.answers));
+        }
+        let replies_of =
+            |(slot, answer)| if let Answer::Replies(all) = answer { Some((slot, all)) } else { None };
+        let executed = round.answers.into_iter().filter_map(replies_of).collect();
+        let replies = self.plan.replies(&self.transaction, &executed);
+        self.end(now, Outcome::Executed(replies));
+        let finish = Action::Finish { id: self.id, token: self.token_of(self.home), end: None };
+        self.round.pending.insert(self.home, finish);
+    }
+
+    fn remember(&mut self, now: Now, end: End) {
+        self.touched.remove(&self.home);
+        let step =
+            (self.home, Action::Finish { id: self.id, token: self.token_of(self.home), end: Some(end) });
+        self.enter(Phase::Remember, [step], self.commit_until(now));
+    }
+
+    fn drop_touched(&mut self, now: Now, phase: Phase) {
+        let (id, touched) = (self.id, std::mem::take(&mut self.touched));
+        let until_ns = now.mono_ns + CLEAN_UP_NS + self.patience_ns - PATIENCE_NS;
+        self.enter(phase, touched.into_iter().map(|slot| (slot, Action::Drop { id })), until_ns);
+    }
+
+    /// Answers the client, and drops what the slots still store. The attempt is aborted, or applied everywhere.
+    fn end(&mut self, now: Now, outcome: Outcome) {
+        self.output = Some(Next::Reply(match outcome {
+            Outcome::Refused(_) if self.may_have_run => unknown(None),
+            known => known,
+        }));
+        self.drop_touched(now, Phase::CleanUp);
+    }
+
+    /// Answers the client, and leaves the transaction to recoveries.
+    fn give_up(&mut self, why: Option<&str>) {
+        self.output = Some(Next::Reply(unknown(why)));
+        self.enter(Phase::CleanUp, [], 0);
+    }
+
+    /// Aborts an attempt that has not been committed, and tries again if there is time.
+    fn restart(&mut self, now: Now, obstacle: Option<SlotId>, why: &str) {
+        if now.mono_ns + if self.touched.is_empty() { ANSWER_NS } else { CLEAN_UP_NS } >= self.deadline_ns {
+            return self.end(now, not_executed(why));
+        }
+        self.obstacle = obstacle;
+        self.drop_touched(now, Phase::Restart);
+    }
+
+    fn start_again(&mut self, now: Now) {
+        self.id.attempt += 1;
+        self.votes.clear();
+        self.plan = match Plan::of(&self.transaction) {
+            Ok(plan) => plan,
+            Err(text) => return self.end(now, Outcome::Refused(text)),
+        };
+        // The next attempt first waits for the obstacle, while it holds nothing.
+        match self.obstacle.take() {
+            Some(slot) if self.transaction.once.is_some() => {
+                let gather =
+                    Gather { keys: self.plan.shares[&slot].gather.keys.clone(), ..Gather::default() };
+                self.output = Some(Next::Pause(MS * u64::from(self.id.attempt.min(20) / 4)));
+                self.enter(Phase::Queue, [(slot, Action::Read(gather))], self.deadline_ns);
+            }
+            obstacle => {
+                self.home = obstacle.unwrap_or(self.home);
+                self.begin(now);
+            }
+        }
+    }
+}
+
+fn not_executed(why: &str) -> Outcome {
+    Outcome::Refused(format!("TRYAGAIN The transaction was not executed, because {why}"))
+}
+
+fn unknown(why: Option<&str>) -> Outcome {
+    let why = why.unwrap_or("its home slot has answered too late");
+    Outcome::Unknown(format!(
+        "NOQUORUM The transaction takes effect on all its keys or on none, but {why}: outcome unknown"
+    ))
+}
+
+impl Protocol for Coordinator {
+    fn next(&mut self, now: Now) -> Next {
+        loop {
+            match self.output.take().unwrap_or_else(|| self.round.next(now)) {
+                Next::Done if self.phase != Phase::CleanUp => self.advance(now),
+                Next::Pause(0) => {}
+                next => return next,
+            }
+        }
+    }
+
+    fn receive(&mut self, results: Vec<(SlotId, Delivery)>) {
+        self.round.receive(results);
+    }
+}

@@ -1,0 +1,112 @@
+//! Keeps other requests away from the keys that transactions hold.
+//!
+//! A command that names its keys waits only for those. Anything else, such as a script or the end of a session, waits
+//! until its slot has no held key. New transactions let it go first, or overlapping ones would starve it.
+
+use std::collections::BTreeSet;
+
+use carousel_cluster::planted::{Bug, is_planted};
+use carousel_commands::{check_uses_only_its_key, looks_up_keys};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
+use carousel_protocol::resp::Argv;
+use carousel_protocol::{SlotId, key_slot};
+
+use super::message::TxnId;
+use super::stored::HOLDS;
+use crate::{Refusal, Shard};
+
+/// What a request gets that has waited for a held key for `write-timeout`.
+pub(crate) const HELD: &str = "TRYAGAIN A transaction across nodes holds the key, try again";
+
+/// A waiting request asks again on every tick, so its mark need not last longer than this.
+const AWAITED_TICKS: u8 = 2;
+
+pub(super) fn held() -> Refusal {
+    Refusal::Park(HELD.into())
+}
+
+impl Shard {
+    /// Whether a transaction holds any key of the slot.
+    #[inline]
+    pub(crate) fn has_holds(&self, slot: SlotId) -> bool {
+        self.tables.has_coordination() && self.stored(slot, HOLDS).is_some()
+    }
+
+    /// The slots that have held keys. Expiry and eviction pass over them.
+    pub(crate) fn slots_with_holds(&self) -> BTreeSet<SlotId> {
+        let slots = self.tables.coordinated_slots().into_iter().map(|index| self.slot_at(index));
+        slots.filter(|slot| self.has_holds(*slot)).collect()
+    }
+
+    pub(crate) fn holder_of_key(&self, slot: SlotId, key: &[u8]) -> Option<TxnId> {
+        self.load(slot, HOLDS, key)
+    }
+
+    /// Admits a command whose first key is in `slot`, as far as held keys are concerned.
+    #[inline]
+    pub(crate) fn admit_keys(&self, spec: &CommandSpec, slot: SlotId, argv: Argv<'_>) -> Result<(), Refusal> {
+        if self.tables.has_coordination() { self.admit_keys_slowly(spec, slot, argv) } else { Ok(()) }
+    }
+
+    #[inline(never)]
+    fn admit_keys_slowly(&self, spec: &CommandSpec, slot: SlotId, argv: Argv<'_>) -> Result<(), Refusal> {
+        if spec.keys.is_one() && !self.has_holds(slot)
+            || is_planted(Bug::ReadPastIntent) && !spec.flags.contains(Flags::WRITE)
+        {
+            return Ok(());
+        }
+        match spec.id {
+            // These read no value.
+            CommandId::CoOpen | CommandId::CoPing | CommandId::CoWatch | CommandId::ClusterScan => {
+                return Ok(());
+            }
+            CommandId::CoLock | CommandId::CoUnlock | CommandId::CoPut => {}
+            CommandId::Sort | CommandId::SortRo if looks_up_keys(spec, argv) => {
+                return self.admit_whole(slot);
+            }
+            _ if check_uses_only_its_key(spec, argv).is_err() => return self.admit_whole(slot),
+            _ => {}
+        }
+        let is_held = |index| {
+            let (key, slot) = (argv.get(index), key_slot(argv.get(index)));
+            self.tables.local_slots().has(slot) && self.holder_of_key(slot, key).is_some()
+        };
+        if spec.key_indices(argv).any(is_held) { Err(held()) } else { Ok(()) }
+    }
+
+    /// Admits a request that may use any key of the slot, as far as held keys are concerned.
+    #[inline]
+    pub(crate) fn admit_whole(&self, slot: SlotId) -> Result<(), Refusal> {
+        if !self.has_holds(slot) {
+            return Ok(());
+        }
+        self.participation.awaited.borrow_mut().insert(slot, AWAITED_TICKS);
+        Err(held())
+    }
+
+    /// As [`Self::admit_whole`], for all slots that are served here.
+    ///
+    /// # Errors
+    /// A transaction holds a key of one of them.
+    pub fn admit_all_whole(&self) -> Result<(), Refusal> {
+        if !self.slots_with_holds().into_iter().any(|slot| self.leads(slot)) {
+            return Ok(());
+        }
+        self.participation.all_awaited.set(AWAITED_TICKS);
+        Err(held())
+    }
+
+    /// Whether a new transaction must let a waiting request have the slot first.
+    pub(super) fn must_give_way(&self, slot: SlotId) -> bool {
+        self.participation.all_awaited.get() > 0
+            || self.participation.awaited.borrow().contains_key(&slot) && self.has_holds(slot)
+    }
+
+    pub(super) fn age_awaited_slots(&mut self) {
+        self.participation.all_awaited.update(|ticks| ticks.saturating_sub(1));
+        self.participation.awaited.get_mut().retain(|_, ticks| {
+            *ticks -= 1;
+            *ticks > 0
+        });
+    }
+}

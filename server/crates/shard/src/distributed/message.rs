@@ -1,0 +1,321 @@
+//! What coordinators and participants send each other. These types are part of the peer protocol, and some of them of
+//! the data format: add enum variants only at the end.
+
+use std::fmt;
+use std::ops::Deref;
+
+use carousel_commands::{KeyEvent, OnceRequest};
+use carousel_protocol::command_table::lookup;
+use carousel_protocol::resp::Version;
+use carousel_protocol::{Database, SlotId};
+use serde::de::{Error as _, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::Refusal;
+use crate::command::OwnedCommand;
+
+/// Identifies one attempt of a transaction, or a client's watched keys. A lower id is an older transaction.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct TxnId {
+    /// Unix time of the first attempt. Retries keep it, so a transaction becomes the oldest in the end.
+    pub(super) started_us: u64,
+    pub(super) process: u64,
+    pub(super) shard: u16,
+    pub(super) number: u64,
+    pub(super) attempt: u32,
+}
+
+/// Identifies one creation of an intent, or one state of a slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Token(pub(super) u64, pub(super) u64);
+
+/// A request to the primary of a slot. Every step may be repeated, and may arrive late.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Step {
+    /// The slot.
+    pub slot: SlotId,
+    /// What it is to do.
+    pub action: Action,
+}
+
+/// See [`Step`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the variants' comments explain their fields")]
+pub enum Action {
+    /// Waits until none of the keys is held, and reads. The answer is a [`Vote`] whose token stands for the slot's state.
+    Read(Gather),
+    /// Answers `Done` if the slot is still as it was at that `Read`, and otherwise `Conflict`.
+    Validate(Token),
+    /// Holds the keys, reads, and stores an intent. The answer is a [`Vote`] or `Conflict`.
+    Prepare(Box<Prepare>),
+    /// Gives an intent its work. The answer is `Done` or `Gone`.
+    Stage { id: TxnId, token: Token, work: Work },
+    /// Commits at the home, and executes `work` there. The answer is `Replies` or `Gone`.
+    Decide { id: TxnId, token: Token, work: Work, decision: Decision },
+    /// Executes an intent of a committed transaction. The answer is `Replies`, or `Gone` if that has happened before.
+    Apply { id: TxnId, token: Token },
+    /// Drops an intent or its replies, and a pending record. It leaves a committed transaction at its home alone.
+    Drop { id: TxnId },
+    /// Deletes the record at the home. A `ONCE` request's session gets its reply, which is also the answer.
+    Finish { id: TxnId, token: Token, end: Option<End> },
+    /// Asks the home about a participant. The answer is `Pending`, `Committed` or `Gone`.
+    Ask { id: TxnId, participant: SlotId },
+    /// Starts to note changes of keys, for [`Check::Unchanged`].
+    Watch { id: TxnId, keys: Vec<(Database, Blob)> },
+    /// Ends that.
+    Unwatch { id: TxnId },
+    /// Answers the arguments of an `XREAD` as `Replies`, with the streams' last ids in the place of `$` and `+`.
+    FixIds(OwnedCommand),
+}
+
+/// The keys of a transaction in one slot, and what it must learn of them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Gather {
+    /// All its keys. A name is held in every database.
+    pub(super) keys: Vec<Blob>,
+    /// Conditions, with their indices in the transaction.
+    pub(super) checks: Vec<(u32, Check)>,
+    pub(super) reads: Vec<OwnedCommand>,
+    #[serde(with = "resp_version")]
+    pub(super) version: Version,
+    /// The keys whose whole values it needs.
+    pub(super) copied: Vec<Blob>,
+}
+
+/// See [`Action::Prepare`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Prepare {
+    pub(super) id: TxnId,
+    pub(super) home: SlotId,
+    pub(super) gather: Gather,
+    /// `None` if it follows with `Stage` or `Decide`. The vote then does not wait for its commit, because that step will.
+    pub(super) work: Option<Work>,
+    /// Only for the home.
+    pub(super) once: Option<OnceRequest>,
+    /// How long the transaction may take before this slot starts a recovery.
+    pub(super) patience_ns: u64,
+}
+
+/// What a slot does when the transaction commits.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Work {
+    pub(super) commands: Vec<OwnedCommand>,
+    #[serde(with = "resp_version")]
+    pub(super) version: Version,
+    /// Changes of the copied keys, encoded. None of `commands` names those.
+    pub(super) effects: Blob,
+    /// The keyspace events of those changes.
+    pub(super) events: Vec<KeyEvent>,
+    /// The slot keeps the replies until it is told to drop them, if they are no longer than this.
+    pub(super) kept_bytes_max: usize,
+    /// The client expects all parts of a command to succeed or fail together.
+    pub(super) refuses_locks: bool,
+}
+
+/// What the home stores of a committed transaction.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Decision {
+    /// The intent of each participant, the home included.
+    pub(super) votes: Vec<(SlotId, Token)>,
+    /// For a `ONCE` request, the slot of each command. A recovery orders the replies by it.
+    pub(super) order: Vec<SlotId>,
+}
+
+/// How a `ONCE` request has ended.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum End {
+    /// The condition with this index was false.
+    Failed(u32),
+    /// The replies of its commands.
+    Executed(Vec<Blob>),
+}
+
+/// A condition on a key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Check {
+    pub(super) database: Database,
+    pub(super) key: Blob,
+    pub(super) test: Test,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Test {
+    Unchanged(TxnId),
+    Version(i64),
+    Value(Blob),
+    Held(i64),
+}
+
+impl Check {
+    /// The key has not changed since an [`Action::Watch`] with this id. It fails if the slot has had another primary since.
+    pub fn unchanged(id: TxnId, database: Database, key: &[u8]) -> Self {
+        Self { database, key: key.into(), test: Test::Unchanged(id) }
+    }
+
+    /// The name of its key.
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+}
+
+/// A slot's answer to a [`Step`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Answer {
+    /// The step was executed.
+    Done,
+    /// What a [`Gather`] has found.
+    Vote(Vote),
+    /// Another request is in the way. A new attempt may succeed.
+    Conflict,
+    /// The slot has no such intent or record.
+    Gone,
+    /// One reply per command.
+    Replies(Vec<Blob>),
+    /// The RESP2 reply of a `ONCE` request.
+    Remembered(Blob),
+    /// The transaction is not decided yet.
+    Pending,
+    /// It is committed, with this intent of the participant.
+    Committed(Token),
+    /// The step was not executed, and repeating it would not help. This is the text of the error.
+    Refused(String),
+}
+
+/// See [`Answer::Vote`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Vote {
+    pub(super) token: Token,
+    /// The index of the first false condition.
+    pub(super) failed: Option<u32>,
+    pub(super) replies: Vec<Blob>,
+    /// The copied keys, as effects.
+    pub(super) copies: Blob,
+}
+
+/// A step has got no answer. It may be sent again.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Undelivered {
+    /// Why, as the text of an error.
+    pub reason: String,
+    /// The slot may have executed it, or may do so later.
+    pub is_uncertain: bool,
+}
+
+/// What became of a step.
+pub type Delivery = Result<Answer, Undelivered>;
+
+/// Whether an error says that a request was not executed, and may succeed later or at another node.
+pub fn is_transient(text: &str) -> bool {
+    let code = text.split(' ').next();
+    matches!(code, Some("MOVED" | "ASK" | "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "LOADING" | "BUSY"))
+}
+
+impl Refusal {
+    /// What the sender of a step learns from this refusal.
+    ///
+    /// # Errors
+    /// The step should be sent again.
+    pub fn into_delivery(self) -> Delivery {
+        match self {
+            Self::Answer(text) if !is_transient(&text) => Ok(Answer::Refused(text)),
+            other => Err(Undelivered { reason: other.into_text().into_owned(), is_uncertain: false }),
+        }
+    }
+}
+
+/// Bytes that are encoded as one piece. Serde would handle a `Vec<u8>` byte by byte.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Blob(pub Vec<u8>);
+
+impl Deref for Blob {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl From<&[u8]> for Blob {
+    fn from(bytes: &[u8]) -> Self {
+        Self(bytes.to_vec())
+    }
+}
+
+impl fmt::Debug for Blob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "\"{}\"", self[..self.len().min(80)].escape_ascii())
+    }
+}
+
+impl Serialize for Blob {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Blob {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Bytes;
+
+        impl Visitor<'_> for Bytes {
+            type Value = Blob;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("bytes")
+            }
+
+            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Blob, E> {
+                Ok(bytes.into())
+            }
+        }
+
+        deserializer.deserialize_bytes(Bytes)
+    }
+}
+
+/// As [`Blob`], for encoding only.
+struct Borrowed<'a>(&'a [u8]);
+
+impl Serialize for Borrowed<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0)
+    }
+}
+
+/// A command is encoded by its name, because the numbers of commands differ between versions.
+impl Serialize for OwnedCommand {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let args: Vec<_> = self.argv().iter().map(Borrowed).collect();
+        (self.database, self.counts_as_use, args).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for OwnedCommand {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (database, counts_as_use, args) = <(Database, bool, Vec<Blob>)>::deserialize(deserializer)?;
+        let spec = args.first().and_then(|name| lookup(name)).filter(|spec| spec.arity_ok(args.len()));
+        let spec = spec.ok_or_else(|| D::Error::custom("unknown command"))?;
+        let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
+        Ok(Self::new(spec, database, &args).counting_as_use(counts_as_use))
+    }
+}
+
+impl fmt::Debug for OwnedCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.argv().fmt(f)
+    }
+}
+
+/// Encodes a RESP version, for `#[serde(with = "resp_version")]`.
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "serde defines these functions")]
+pub mod resp_version {
+    use super::{Deserialize, Deserializer, Serializer, Version};
+
+    pub fn serialize<S: Serializer>(version: &Version, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bool(*version == Version::Resp3)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Version, D::Error> {
+        Ok(if bool::deserialize(deserializer)? { Version::Resp3 } else { Version::Resp2 })
+    }
+}

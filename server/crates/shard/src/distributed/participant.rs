@@ -1,0 +1,400 @@
+//! Executes the steps of transactions on a slot. Each step makes at most one record.
+
+use carousel_cluster::config::Feature;
+use carousel_cluster::planted::{Bug, is_planted};
+use carousel_commands::{BatchEnd, CommandError, DirtyFlag, EffectIter, Now, OnceRequest, with_fixed_ids};
+use carousel_protocol::SlotId;
+use carousel_protocol::command_table::Flags;
+
+use super::BYTES_MAX;
+use super::holds::held;
+use super::message::{Action, Answer, Blob, Decision, End, Prepare, Step, Token, TxnId, Work};
+use super::stored::{HOLDS, INTENTS, Intent, IntentState, RECORDS, REQUESTS, Record, encode};
+use crate::command::ReserveLog;
+use crate::{CommitWait, Refusal, Shard, limits};
+
+/// Log space for a step's own state, besides its keys and its work.
+const STEP_LOG_BYTES: usize = 1024;
+
+/// What the steps of one message share.
+pub struct StepContext {
+    /// Set when the connection of their sender has ended. Its watches then end too.
+    pub is_sender_gone: DirtyFlag,
+    pub(super) copy_bytes_left: usize,
+    pub(super) reply_bytes_left: usize,
+}
+
+impl StepContext {
+    /// The context of a new message.
+    pub fn new(is_sender_gone: DirtyFlag) -> Self {
+        Self { is_sender_gone, copy_bytes_left: BYTES_MAX, reply_bytes_left: limits::REPLY_BYTES_MAX }
+    }
+}
+
+impl Action {
+    /// Whether it would begin to change the slot. `CLIENT PAUSE` delays only these, so that held keys are released.
+    pub fn begins_write(&self) -> bool {
+        matches!(self, Self::Prepare(_))
+    }
+
+    fn work(&self) -> Option<&Work> {
+        match self {
+            Self::Prepare(prepare) => prepare.work.as_ref(),
+            Self::Stage { work, .. } | Self::Decide { work, .. } => Some(work),
+            _ => None,
+        }
+    }
+
+    fn writes(&self) -> bool {
+        use Action::{Apply, Decide, Drop, Finish, Prepare, Stage};
+        matches!(self, Prepare(_) | Stage { .. } | Decide { .. } | Apply { .. } | Drop { .. } | Finish { .. })
+    }
+}
+
+impl Work {
+    fn log_bytes(&self) -> usize {
+        let commands = self.commands.iter();
+        let of_commands =
+            commands.map(|one| one.len_bytes() + one.argv().len() * limits::RECORD_OVERHEAD_BYTES);
+        of_commands.sum::<usize>() + self.effects.len()
+    }
+
+    fn may_grow(&self) -> bool {
+        !self.effects.is_empty()
+            || self
+                .commands
+                .iter()
+                .any(|command| command.spec.flags_for(command.argv()).contains(Flags::DENYOOM))
+    }
+}
+
+fn names(keys: &[Blob]) -> impl Iterator<Item = &[u8]> {
+    keys.iter().map(|key| &key[..])
+}
+
+impl Shard {
+    /// A new id, for a transaction that this shard coordinates or for a client's watched keys.
+    pub fn new_txn_id(&mut self, now: Now) -> TxnId {
+        let id = self.new_transaction();
+        TxnId {
+            started_us: now.unix_us(),
+            process: id.process,
+            shard: id.shard.0,
+            number: id.number,
+            attempt: 0,
+        }
+    }
+
+    /// Executes a step on a slot of this shard. The answer may be sent once all of the waits are released. If one of
+    /// them fails, the step is [uncertain](super::Undelivered::is_uncertain).
+    ///
+    /// # Errors
+    /// The step was not executed. After `Park` or `Locked`, the caller may try again when the shard has news.
+    pub fn execute_step(
+        &mut self,
+        now: Now,
+        Step { slot, action }: &Step,
+        context: &mut StepContext,
+        room: &ReserveLog<'_>,
+    ) -> Result<(Answer, Vec<CommitWait>), Refusal> {
+        let slot = *slot;
+        if let Action::Unwatch { id } = action {
+            self.end_watch(*id, slot);
+            return Ok((Answer::Done, Vec::new()));
+        }
+        self.admit_step(now, slot, action, room)?;
+        self.confirm_without_lease(&[slot]);
+        self.collect();
+        let answer = self.run_step(now, slot, action, context, room);
+        if !self.tables.coordination.timers.is_empty() {
+            self.change_timers(now);
+        }
+        let waits = self.end_inline(now, (&[slot], false), room);
+        self.keep_memory_posted();
+        let is_early = match (action, &answer) {
+            (Action::Prepare(prepare), Ok(Answer::Vote(_))) => prepare.work.is_none(),
+            (Action::Decide { .. }, _) => is_planted(Bug::DecisionBeforeCommit),
+            _ => false,
+        };
+        Ok((answer?, if is_early { Vec::new() } else { waits }))
+    }
+
+    fn admit_step(
+        &mut self,
+        now: Now,
+        slot: SlotId,
+        action: &Action,
+        room: &ReserveLog<'_>,
+    ) -> Result<(), Refusal> {
+        self.check_lease(now);
+        self.admit(slot, action.writes())?;
+        if let Some(Err(error)) = self.cluster().map(|state| state.require(Feature::Transactions)) {
+            return Err(Refusal::Answer(format!("ERR {error}")));
+        }
+        let mut bytes = STEP_LOG_BYTES;
+        // A repeated `Decide` must get its answer, whatever has become of the memory.
+        let is_repeat = matches!(action, Action::Decide { id, .. } if self.record(slot, *id).is_none_or(|it| it.decision.is_some()));
+        if let Some(work) = action.work().filter(|_| !is_repeat) {
+            if work.refuses_locks && work.commands.iter().any(|command| self.is_write_of_lock(command)) {
+                return Err(Refusal::Answer(CommandError::WrongType.to_string()));
+            }
+            if work.may_grow() {
+                self.make_room(now, room)?;
+                self.admit_by_replicas(Flags::DENYOOM, slot)?;
+            }
+            bytes += work.log_bytes() + self.log_bytes_left(work.may_grow());
+        }
+        match action {
+            Action::Prepare(prepare) => {
+                bytes += names(&prepare.gather.keys).map(|key| 3 * (key.len() + 32)).sum::<usize>();
+            }
+            Action::Decide { decision, .. } => bytes += 32 * decision.votes.len(),
+            Action::Finish { end: Some(End::Executed(replies)), .. } => {
+                bytes += names(replies).map(<[u8]>::len).sum::<usize>();
+            }
+            _ => {}
+        }
+        match action.writes() {
+            true => room(self.turn_log_bytes() + bytes).map_err(|text| Refusal::Answer(text.into())),
+            false => Ok(()),
+        }
+    }
+
+    fn run_step(
+        &mut self,
+        now: Now,
+        slot: SlotId,
+        action: &Action,
+        context: &mut StepContext,
+        room: &ReserveLog<'_>,
+    ) -> Result<Answer, Refusal> {
+        let is_held = |shard: &Self, key: &[u8]| shard.holder_of_key(slot, key).is_some();
+        Ok(match action {
+            Action::Read(gather) => {
+                if names(&gather.keys).any(|key| is_held(self, key)) && !is_planted(Bug::ReadPastIntent) {
+                    return Err(held());
+                }
+                Answer::Vote(self.gather(now, (slot, self.stamp(slot)), gather, context)?)
+            }
+            Action::Validate(stamp) if *stamp == self.stamp(slot) => Answer::Done,
+            Action::Validate(_) => Answer::Conflict,
+            Action::Prepare(prepare) => self.prepare(now, slot, prepare, context)?,
+            Action::Stage { id, token, work } => self.stage(slot, (*id, *token), work),
+            Action::Decide { id, token, work, decision } => {
+                self.decide(now, slot, (*id, *token), (work, decision), context)
+            }
+            Action::Apply { id, token } => {
+                let intent = self.intent(slot, *id);
+                if let Some(Intent { state: IntentState::Prepared { work: Some(work), .. }, .. }) = &intent {
+                    // The transaction is committed, so this may only be delayed.
+                    room(self.turn_log_bytes() + work.log_bytes())
+                        .map_err(|text| Refusal::Park(text.into()))?;
+                }
+                self.apply_intent(now, slot, (*id, *token), (intent, None), context)
+            }
+            Action::Drop { id } => {
+                let record = self.record(slot, *id);
+                if record.as_ref().is_none_or(|record| record.decision.is_none()) {
+                    self.remove_all_of(slot, *id, record.as_ref());
+                }
+                Answer::Done
+            }
+            Action::Finish { id, token, end } => self.finish(now, slot, (*id, *token), end.as_ref()),
+            Action::Ask { id, participant } => match self.record(slot, *id).map(|record| record.decision) {
+                None => Answer::Gone,
+                Some(None) => Answer::Pending,
+                Some(Some(Decision { votes, .. })) => {
+                    let vote = votes.iter().find(|(voter, _)| voter == participant);
+                    vote.map_or(Answer::Gone, |(_, token)| Answer::Committed(*token))
+                }
+            },
+            Action::Watch { id, keys } => {
+                // The holder may be committed already. Its change must not count as a later one.
+                if keys.iter().any(|(_, key)| is_held(self, key)) {
+                    return Err(held());
+                }
+                self.start_watch(now, (*id, slot), keys, &context.is_sender_gone);
+                Answer::Done
+            }
+            Action::Unwatch { .. } => unreachable!("it needs no slot, and has been handled"),
+            Action::FixIds(command) => {
+                self.admit_keys(command.spec, slot, command.argv())?;
+                match with_fixed_ids(command.spec, command.argv(), &self.tables, command.database) {
+                    Some(args) => Answer::Replies(args.into_iter().map(Blob).collect()),
+                    None => Answer::Done,
+                }
+            }
+        })
+    }
+
+    fn prepare(
+        &mut self,
+        now: Now,
+        slot: SlotId,
+        prepare: &Prepare,
+        context: &mut StepContext,
+    ) -> Result<Answer, Refusal> {
+        let &Prepare { id, home, ref gather, patience_ns, .. } = prepare;
+        match self.intent(slot, id) {
+            Some(Intent { token, state: IntentState::Prepared { unix_ms, .. }, .. }) => {
+                return Ok(Answer::Vote(self.gather(
+                    Now { unix_ms, ..now },
+                    (slot, token),
+                    gather,
+                    context,
+                )?));
+            }
+            None if slot != home || self.record(slot, id).is_none() => {}
+            // A late duplicate. Nobody waits for its answer.
+            _ => return Ok(Answer::Conflict),
+        }
+        if let Some(once) = &prepare.once {
+            self.reset_if_lossy(now, slot);
+            if self.load::<()>(slot, REQUESTS, &once.name()).is_some() {
+                return Err(held());
+            }
+            if let Some(reply) =
+                once.check(&self.tables, slot).map_err(|error| Refusal::Answer(error.to_string()))?
+            {
+                return Ok(Answer::Remembered(Blob(reply)));
+            }
+        }
+        let oldest_holder = names(&gather.keys).filter_map(|key| self.holder_of_key(slot, key)).min();
+        let gives_way = self.must_give_way(slot);
+        if oldest_holder.is_some() || gives_way {
+            let may_wait = slot == home || !gives_way && Some(id) < oldest_holder;
+            return if may_wait { Err(held()) } else { Ok(Answer::Conflict) };
+        }
+
+        self.participation.tokens_given += 1;
+        let token = Token(self.tables.process_number(), self.participation.tokens_given);
+        self.remove_expired(now, slot, &gather.keys);
+        let vote = self.gather(now, (slot, token), gather, context)?;
+        let (field, keys, work) = (encode(&id), gather.keys.clone(), prepare.work.clone());
+        let state = IntentState::Prepared { keys, unix_ms: now.unix_ms, work };
+        self.store((slot, HOLDS), names(&gather.keys), &id);
+        self.store((slot, INTENTS), [&field[..]], &Intent { token, home, patience_ns, state });
+        if slot == home {
+            let once = prepare.once.clone();
+            self.store((slot, REQUESTS), once.as_ref().map(OnceRequest::name).as_deref(), &());
+            self.store((slot, RECORDS), [&field[..]], &Record { token, patience_ns, once, decision: None });
+        }
+        Ok(Answer::Vote(vote))
+    }
+
+    fn stage(&mut self, slot: SlotId, (id, token): (TxnId, Token), staged: &Work) -> Answer {
+        let Some(mut intent) = self.intent(slot, id).filter(|intent| intent.token == token) else {
+            return Answer::Gone;
+        };
+        if let IntentState::Prepared { work: work @ None, .. } = &mut intent.state {
+            *work = Some(staged.clone());
+            self.store((slot, INTENTS), [&encode(&id)[..]], &intent);
+        }
+        Answer::Done
+    }
+
+    fn decide(
+        &mut self,
+        now: Now,
+        slot: SlotId,
+        (id, token): (TxnId, Token),
+        (work, decision): (&Work, &Decision),
+        context: &mut StepContext,
+    ) -> Answer {
+        let Some(mut record) = self.record(slot, id).filter(|record| record.token == token) else {
+            return Answer::Gone;
+        };
+        if record.decision.is_none() {
+            record.decision = Some(decision.clone());
+            self.store((slot, RECORDS), [&encode(&id)[..]], &record);
+        }
+        match self.apply_intent(now, slot, (id, token), (self.intent(slot, id), Some(work)), context) {
+            // It was applied before, and its replies were not kept.
+            Answer::Gone => Answer::Replies(Vec::new()),
+            replies => replies,
+        }
+    }
+
+    /// Executes an intent's own work, or the home's `work`, and releases its keys.
+    fn apply_intent(
+        &mut self,
+        now: Now,
+        slot: SlotId,
+        (id, token): (TxnId, Token),
+        (intent, work): (Option<Intent>, Option<&Work>),
+        context: &mut StepContext,
+    ) -> Answer {
+        let Some(intent) = intent else { return Answer::Gone };
+        if intent.token != token {
+            // A late duplicate of `Prepare` has made it.
+            self.remove_all_of(slot, id, None);
+            return Answer::Gone;
+        }
+        let (keys, unix_ms, own_work) = match intent.state {
+            IntentState::Prepared { keys, unix_ms, work } => (keys, unix_ms, work.unwrap_or_default()),
+            IntentState::Applied(replies) => return Answer::Replies(replies),
+        };
+        let (work, then) = (work.unwrap_or(&own_work), Now { unix_ms, ..now });
+        self.unstore((slot, HOLDS), names(&keys));
+        self.apply_staged_effects(then, slot, work);
+        let replies =
+            self.run_commands(then, slot, (&work.commands, work.version), &mut context.reply_bytes_left);
+        let field = encode(&id);
+        if (1..=work.kept_bytes_max).contains(&names(&replies).map(<[u8]>::len).sum()) {
+            let state = IntentState::Applied(replies.clone());
+            self.store((slot, INTENTS), [&field[..]], &Intent { state, ..intent });
+        } else {
+            self.unstore((slot, INTENTS), [&field[..]]);
+        }
+        Answer::Replies(replies)
+    }
+
+    fn apply_staged_effects(&mut self, now: Now, slot: SlotId, work: &Work) {
+        let bytes_before = self.tables.used_bytes();
+        self.queue_removal_events();
+        self.tables.begin_command(now.unix_ms, true);
+        for (database, effect) in EffectIter::new(&work.effects).map_while(Result::ok) {
+            let at = self.tables.key_at(slot, database, effect.key().unwrap_or_default());
+            self.tables.change(at, &effect, &mut self.effects);
+        }
+        self.version_writes(now);
+        self.queue_events(work.events.clone());
+        if self.tracks_growth() {
+            let bytes = self.tables.used_bytes() as i64 - bytes_before as i64;
+            self.note_growth(slot, self.slot(slot).last_seq.next(), bytes);
+        }
+    }
+
+    fn finish(&mut self, now: Now, slot: SlotId, (id, token): (TxnId, Token), end: Option<&End>) -> Answer {
+        let Some(record) = self.record(slot, id).filter(|record| record.token == token) else {
+            return Answer::Gone;
+        };
+        self.remove_all_of(slot, id, Some(&record));
+        let Some((once, end)) = record.once.zip(end) else { return Answer::Done };
+        self.reset_if_lossy(now, slot);
+        let replies: Vec<&[u8]>;
+        let end = match end {
+            End::Failed(index) => BatchEnd::Failed(*index),
+            End::Executed(executed) => {
+                replies = names(executed).collect();
+                BatchEnd::Executed(&replies)
+            }
+        };
+        Answer::Remembered(Blob(once.remember((&mut self.tables, &mut self.effects), now, slot, &end)))
+    }
+
+    /// Removes a transaction's holds and intent, and its record if that is given.
+    fn remove_all_of(&mut self, slot: SlotId, id: TxnId, record: Option<&Record>) {
+        let field = encode(&id);
+        if let Some(intent) = self.intent(slot, id) {
+            if let IntentState::Prepared { keys, .. } = &intent.state {
+                self.unstore((slot, HOLDS), names(keys));
+            }
+            self.unstore((slot, INTENTS), [&field[..]]);
+        }
+        if let Some(record) = record {
+            self.unstore((slot, REQUESTS), record.once.as_ref().map(OnceRequest::name).as_deref());
+            self.unstore((slot, RECORDS), [&field[..]]);
+        }
+    }
+}

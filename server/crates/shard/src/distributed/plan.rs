@@ -1,0 +1,350 @@
+//! Divides a transaction among its slots, and puts its replies together.
+//!
+//! | command | where it runs |
+//! |---|---|
+//! | keys in one slot | at that slot |
+//! | splits by key, such as `MGET`, `MSET` or `DEL` | one part at each slot |
+//! | [composed](super::composed), and no other command uses its keys | reads, then parts at the slots |
+//! | any other, and every command that shares a key with one | on [copies](super::workspace) |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carousel_commands::{OnceRequest, check_uses_only_its_key, looks_up_keys};
+use carousel_protocol::command_table::coordination::{Batch, Condition};
+use carousel_protocol::command_table::{CommandId, Flags, Merge};
+use carousel_protocol::resp::Version;
+use carousel_protocol::{SlotId, key_slot};
+
+use super::composed::{self, Parts};
+use super::message::{Blob, Check, Gather, Test, Work};
+use super::recovery::REPLY_LOST;
+use super::workspace::Changes;
+use super::{BATCH_SLOTS_MAX, BYTES_MAX, KEYS_MAX};
+use crate::command::OwnedCommand;
+use crate::merge::merge;
+
+/// Bytes of replies that a slot keeps for a coordinator that asks again.
+const KEPT_BYTES_MAX: usize = 1 << 20;
+/// The same for a `ONCE` request, whose session must get them.
+const ONCE_KEPT_BYTES_MAX: usize = 16 << 20;
+
+/// Commands that are to be executed atomically, if all conditions hold.
+pub struct Transaction {
+    commands: Vec<OwnedCommand>,
+    checks: Vec<Check>,
+    pub(super) version: Version,
+    /// For a `CO.EXEC`: its home, and its `ONCE` clause.
+    pub(super) once: Option<(SlotId, OnceRequest)>,
+    /// Keys that a script or a `SORT` has used without naming them.
+    pub(super) discovered: BTreeSet<Blob>,
+}
+
+impl Transaction {
+    /// Data commands and scripts. Blocking commands do not wait.
+    pub fn new(commands: Vec<OwnedCommand>, checks: Vec<Check>, version: Version) -> Self {
+        Self { commands, checks, version, once: None, discovered: BTreeSet::new() }
+    }
+
+    /// A `CO.EXEC ... ANYSLOT`.
+    ///
+    /// # Errors
+    /// The text of the error reply.
+    pub fn of_batch(request: &OwnedCommand) -> Result<Self, String> {
+        let (database, argv) = (request.database, request.argv());
+        let batch = Batch::parse(argv).map_err(|error| error.to_string())?;
+        let once = OnceRequest::of(database, argv, &batch).map_err(|error| error.to_string())?;
+        let check = |&(key, condition): &(&[u8], Condition<'_>)| {
+            let test = match condition {
+                Condition::Version(version) => Test::Version(version),
+                Condition::Value(value) => Test::Value(value.into()),
+                Condition::Held(token) => Test::Held(token),
+            };
+            Check { database, key: key.into(), test }
+        };
+        let commands = batch.commands.iter().map(|(spec, argv)| {
+            OwnedCommand::new(spec, database, &argv.iter().collect::<Vec<_>>())
+                .counting_as_use(request.counts_as_use)
+        });
+        let plain =
+            Self::new(commands.collect(), batch.conditions.iter().map(check).collect(), Version::Resp2);
+        Ok(Self { once: Some((key_slot(argv.get(1)), once)), ..plain })
+    }
+
+    pub(super) fn len_bytes(&self) -> usize {
+        let value_bytes = |check: &Check| if let Test::Value(value) = &check.test { value.len() } else { 0 };
+        self.commands.iter().map(OwnedCommand::len_bytes).sum::<usize>()
+            + self.checks.iter().map(|check| check.key.len() + value_bytes(check)).sum::<usize>()
+    }
+
+    fn check_limits(&self) -> Result<(), String> {
+        let keys = self.commands.iter().map(|command| keys_of(command).count()).sum::<usize>();
+        if keys + self.checks.len() + self.discovered.len() > KEYS_MAX {
+            return Err(format!("LIMIT A transaction over several slots may name at most {KEYS_MAX} keys"));
+        }
+        if self.len_bytes() > BYTES_MAX {
+            return Err("LIMIT A transaction over several slots may have at most 64 MiB of commands".into());
+        }
+        let mut commands = self.commands.iter();
+        commands.try_for_each(|one| {
+            check_uses_only_its_key(one.spec, one.argv()).map_err(|error| error.to_string())
+        })
+    }
+}
+
+/// One slot's part.
+#[derive(Default)]
+pub(super) struct Share {
+    pub(super) gather: Gather,
+    pub(super) work: Work,
+    /// Its work depends on what the slots have read.
+    pub(super) is_staged: bool,
+}
+
+/// A command's place among the commands, or the reads, of a slot.
+type Place = (SlotId, usize);
+
+/// Where the reply to a command comes from.
+enum Source {
+    Known(Vec<u8>),
+    One(Place),
+    /// Each part, with the positions of its keys among the command's.
+    Split(Merge, Vec<(Place, Vec<usize>)>),
+    /// The replies to a stream read's checks, and its parts.
+    Streams(Vec<Blob>, Vec<Place>),
+    /// It is one of the others once these reads are answered.
+    Composed(Vec<Place>),
+    /// It is known once the copies have been computed.
+    Copies,
+}
+
+/// See the module. It is made anew for each attempt.
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) shares: BTreeMap<SlotId, Share>,
+    sources: Vec<Source>,
+    pub(super) is_read_only: bool,
+    kept_bytes_max: usize,
+}
+
+fn keys_of(command: &OwnedCommand) -> impl Iterator<Item = &[u8]> {
+    let argv = command.argv();
+    command.spec.key_indices(argv).map(move |index| argv.get(index))
+}
+
+fn may_write(command: &OwnedCommand) -> bool {
+    command.spec.flags.contains(Flags::WRITE)
+        || matches!(command.spec.id, CommandId::Eval | CommandId::EvalSha | CommandId::FCall)
+}
+
+fn has_one_slot(command: &OwnedCommand) -> bool {
+    command.slots().windows(2).all(|pair| pair[0] == pair[1])
+}
+
+/// Which commands run on copies, and the keys that they need.
+fn on_copies(transaction: &Transaction) -> (Vec<bool>, BTreeSet<&[u8]>) {
+    let commands = &transaction.commands;
+    let needs_copies = |command: &OwnedCommand| match command.spec.id {
+        CommandId::Sort | CommandId::SortRo if looks_up_keys(command.spec, command.argv()) => Some(true),
+        // A command without keys is malformed, and only needs its error.
+        _ if command.spec.group == "scripting" || keys_of(command).next().is_none() => Some(true),
+        _ if command.spec.merge != Merge::None || has_one_slot(command) => Some(false),
+        _ => composed::reads_of(command).is_none().then_some(true),
+    };
+    let needs: Vec<_> = commands.iter().map(needs_copies).collect();
+    let (mut is_on_copies, mut copied) = (vec![false; commands.len()], BTreeSet::new());
+    if needs.iter().all(|needs| *needs == Some(false)) {
+        return (is_on_copies, copied);
+    }
+    let mut users = BTreeMap::<&[u8], BTreeSet<usize>>::new();
+    for (index, command) in commands.iter().enumerate() {
+        keys_of(command).for_each(|key| _ = users.entry(key).or_default().insert(index));
+    }
+    let is_shared = |index: usize| keys_of(&commands[index]).any(|key| users[key].len() > 1);
+    let mut next: Vec<_> =
+        (0..commands.len()).filter(|at| needs[*at].unwrap_or_else(|| is_shared(*at))).collect();
+    let mut keys: Vec<&[u8]> = transaction.discovered.iter().map(|key| &key[..]).collect();
+    while !next.is_empty() || !keys.is_empty() {
+        for index in next.drain(..).filter(|index| !std::mem::replace(&mut is_on_copies[*index], true)) {
+            keys.extend(keys_of(&commands[index]));
+        }
+        for key in keys.drain(..).filter(|key| copied.insert(*key)) {
+            next.extend(users.get(key).into_iter().flatten());
+        }
+    }
+    (is_on_copies, copied)
+}
+
+impl Plan {
+    /// # Errors
+    /// The transaction exceeds a limit, or has a command that it may not have.
+    pub(super) fn of(transaction: &Transaction) -> Result<Self, String> {
+        transaction.check_limits()?;
+        let Transaction { commands, checks, version, once, .. } = transaction;
+        let mut plan = Self {
+            is_read_only: once.is_none() && !commands.iter().any(may_write),
+            kept_bytes_max: if once.is_some() { ONCE_KEPT_BYTES_MAX } else { KEPT_BYTES_MAX },
+            ..Self::default()
+        };
+        let (is_on_copies, copied) = on_copies(transaction);
+        let named = commands.iter().flat_map(keys_of).chain(checks.iter().map(Check::key));
+        for key in named.chain(copied.iter().copied()).collect::<BTreeSet<_>>() {
+            let share = plan.shares.entry(key_slot(key)).or_default();
+            share.gather.keys.push(key.into());
+            if copied.contains(key) {
+                share.gather.copied.push(key.into());
+                share.is_staged = true;
+            }
+        }
+        if let Some((home, _)) = once {
+            plan.shares.entry(*home).or_default();
+        }
+        if once.is_some() && plan.shares.len() > BATCH_SLOTS_MAX {
+            return Err(format!("LIMIT CO.EXEC with ANYSLOT may name at most {BATCH_SLOTS_MAX} slots"));
+        }
+        for share in plan.shares.values_mut() {
+            (share.gather.version, share.work.version, share.work.refuses_locks) =
+                (*version, *version, once.is_none());
+        }
+        for (index, check) in checks.iter().enumerate() {
+            plan.share(key_slot(check.key())).gather.checks.push((index as u32, check.clone()));
+        }
+        for (command, is_on_copies) in commands.iter().zip(is_on_copies) {
+            let source = if is_on_copies { Source::Copies } else { plan.place(command, *version) };
+            plan.sources.push(source);
+        }
+        Ok(plan)
+    }
+
+    fn share(&mut self, slot: SlotId) -> &mut Share {
+        self.shares.get_mut(&slot).expect("every key has a share")
+    }
+
+    fn place(&mut self, command: &OwnedCommand, version: Version) -> Source {
+        if has_one_slot(command) {
+            return Source::One(self.add(command.clone(), true));
+        }
+        if command.spec.merge != Merge::None {
+            return self.split(command);
+        }
+        let reads = composed::reads_of(command).expect("any other command runs on copies");
+        if reads.is_empty() {
+            return self.compose(command, Vec::new(), version);
+        }
+        let add_read = |read: OwnedCommand| {
+            let slot = read.slots()[0];
+            let share = self.share(slot);
+            share.is_staged = true;
+            share.gather.reads.push(read);
+            (slot, share.gather.reads.len() - 1)
+        };
+        Source::Composed(reads.into_iter().map(add_read).collect())
+    }
+
+    /// Adds a command whose keys are in one slot.
+    fn add(&mut self, command: OwnedCommand, needs_reply: bool) -> Place {
+        let (slot, kept_bytes_max) = (command.slots()[0], self.kept_bytes_max);
+        let work = &mut self.share(slot).work;
+        work.commands.push(command);
+        if needs_reply {
+            work.kept_bytes_max = kept_bytes_max;
+        }
+        (slot, work.commands.len() - 1)
+    }
+
+    fn split(&mut self, command: &OwnedCommand) -> Source {
+        let (spec, argv) = (command.spec, command.argv());
+        let mut by_slot = BTreeMap::<SlotId, (Vec<&[u8]>, Vec<usize>)>::new();
+        for (position, index) in spec.key_indices(argv).enumerate() {
+            let part =
+                by_slot.entry(key_slot(argv.get(index))).or_insert_with(|| (vec![argv.get(0)], Vec::new()));
+            part.0.extend(argv.skip(index).iter().take(spec.keys.step.into()));
+            part.1.push(position);
+        }
+        let parts = by_slot.into_values().map(|(args, positions)| {
+            let part =
+                OwnedCommand::new(spec, command.database, &args).counting_as_use(command.counts_as_use);
+            (self.add(part, spec.merge != Merge::Ok), positions)
+        });
+        match (spec.merge, parts.collect()) {
+            (Merge::Ok, _) => Source::Known(b"+OK\r\n".to_vec()),
+            (rule, parts) => Source::Split(rule, parts),
+        }
+    }
+
+    fn compose(&mut self, command: &OwnedCommand, found: Vec<Blob>, version: Version) -> Source {
+        match composed::parts_of(command, &found, version) {
+            Parts::Known(writes, reply) => {
+                writes.into_iter().for_each(|write| _ = self.add(write, false));
+                Source::Known(reply)
+            }
+            Parts::One(part) => Source::One(self.add(part, true)),
+            Parts::Streams(parts) => {
+                Source::Streams(found, parts.into_iter().map(|part| self.add(part, true)).collect())
+            }
+        }
+    }
+
+    /// Turns the composed commands into work. `reads` has each slot's replies to its reads.
+    pub(super) fn resolve(&mut self, transaction: &Transaction, reads: &BTreeMap<SlotId, Vec<Blob>>) {
+        for (index, command) in transaction.commands.iter().enumerate() {
+            if let Source::Composed(places) = &self.sources[index] {
+                let found = places.iter().map(|place| reply_at(reads, *place).into()).collect();
+                self.sources[index] = self.compose(command, found, transaction.version);
+            }
+        }
+    }
+
+    /// The commands that run on copies.
+    pub(super) fn commands_on_copies(&self, transaction: &Transaction) -> Vec<OwnedCommand> {
+        let commands = transaction.commands.iter().zip(&self.sources);
+        commands
+            .filter(|(_, source)| matches!(source, Source::Copies))
+            .map(|(command, _)| command.clone())
+            .collect()
+    }
+
+    /// Takes the result of those commands.
+    pub(super) fn add_changes(&mut self, Changes { replies, effects, events }: Changes) {
+        let sources = self.sources.iter_mut().filter(|source| matches!(source, Source::Copies));
+        sources.zip(replies).for_each(|(source, reply)| *source = Source::Known(reply));
+        effects.into_iter().for_each(|(slot, effects)| self.share(slot).work.effects = effects);
+        events.into_iter().for_each(|event| self.share(event.slot).work.events.push(event));
+    }
+
+    /// For a `ONCE` request, the slot of each command.
+    pub(super) fn order(transaction: &Transaction) -> Vec<SlotId> {
+        let commands = transaction.commands.iter().filter(|_| transaction.once.is_some());
+        commands.map(|command| command.slots()[0]).collect()
+    }
+
+    /// The reply to each command. `executed` has each slot's replies to its work.
+    pub(super) fn replies(
+        &mut self,
+        transaction: &Transaction,
+        executed: &BTreeMap<SlotId, Vec<Blob>>,
+    ) -> Vec<Vec<u8>> {
+        let (at, version) = (|place| reply_at(executed, place), transaction.version);
+        let reply_of = |(source, command): (Source, &OwnedCommand)| match source {
+            Source::Known(reply) => reply,
+            Source::One(place) => at(place).to_vec(),
+            Source::Split(rule, parts) => {
+                let parts: Vec<_> =
+                    parts.into_iter().map(|(place, keys)| (at(place).to_vec(), keys)).collect();
+                merge(rule, version, &parts)
+            }
+            Source::Streams(checks, parts) => {
+                let replies = checks
+                    .iter()
+                    .map(|reply| &reply[..])
+                    .chain(parts.into_iter().map(|place| reply_at(executed, place)));
+                composed::stream_reply(command, version, replies)
+            }
+            Source::Composed(_) | Source::Copies => unreachable!("it was resolved before the commit"),
+        };
+        std::mem::take(&mut self.sources).into_iter().zip(&transaction.commands).map(reply_of).collect()
+    }
+}
+
+fn reply_at(replies: &BTreeMap<SlotId, Vec<Blob>>, (slot, index): Place) -> &[u8] {
+    replies.get(&slot).and_then(|replies| replies.get(index)).map_or(REPLY_LOST, |reply| reply)
+}

@@ -1,0 +1,151 @@
+//! What a participant reads for a transaction: conditions, replies and copies of keys.
+
+use carousel_commands::{
+    CommandError, Effect, EffectsBuf, Exec, ItemPosition, KeyRole, LogRoom, Now, condition_holds,
+    expiry_effect, key_role, next_items, whole_effect,
+};
+use carousel_protocol::SlotId;
+use carousel_protocol::command_table::coordination::Condition;
+use carousel_protocol::resp::{ReplyWriter, Version};
+
+use super::message::{Blob, Check, Gather, Test, Token, Vote};
+use super::participant::StepContext;
+use crate::command::OwnedCommand;
+use crate::{Refusal, Request, Shard, limits};
+
+pub(super) const COPIES_TOO_LONG: &str = "LIMIT The keys that this command copies between nodes exceed 64 MiB. \
+                                          Give them the same hash tag";
+const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long";
+
+impl Shard {
+    /// A token that changes whenever the slot does.
+    pub(super) fn stamp(&self, slot: SlotId) -> Token {
+        let (state, process) = (self.slot(slot), self.tables.process_number());
+        match self.makes_records() {
+            true => Token(process.wrapping_add(state.reign().into()), state.last_seq.0),
+            false => Token(!process, self.effects.pushed()),
+        }
+    }
+
+    /// Reads what a transaction asks for. The keys are free, or held by that transaction.
+    pub(super) fn gather(
+        &mut self,
+        now: Now,
+        (slot, token): (SlotId, Token),
+        gather: &Gather,
+        context: &mut StepContext,
+    ) -> Result<Vote, Refusal> {
+        let mut checks = gather.checks.iter();
+        let failed = checks.find(|(_, check)| !self.passes(now, slot, check)).map(|(index, _)| *index);
+        let copies = self.copy_keys(now, slot, &gather.copied, &mut context.copy_bytes_left)?;
+        let replies =
+            self.run_commands(now, slot, (&gather.reads, gather.version), &mut context.reply_bytes_left);
+        Ok(Vote { token, failed, replies, copies })
+    }
+
+    /// Removes those of the keys that have expired, in all databases. Effects that were computed without them can then be
+    /// applied as they are.
+    pub(super) fn remove_expired(&mut self, now: Now, slot: SlotId, keys: &[Blob]) {
+        let tables = self.tables.tables_of(slot).filter(|(_, table)| table.has_expiries());
+        let databases: Vec<_> = tables.map(|(database, _)| database).collect();
+        self.tables.begin_command(now.unix_ms, false);
+        for database in databases {
+            for key in keys {
+                self.tables.find(
+                    self.tables.key_at(slot, database, key),
+                    key,
+                    now.unix_ms,
+                    &mut self.effects,
+                );
+            }
+        }
+        self.version_writes(now);
+    }
+
+    fn passes(&mut self, now: Now, slot: SlotId, check: &Check) -> bool {
+        let condition = match &check.test {
+            Test::Unchanged(_) => return self.is_unchanged(now, check),
+            Test::Version(version) => Condition::Version(*version),
+            Test::Value(value) => Condition::Value(value),
+            Test::Held(token) => Condition::Held(*token),
+        };
+        self.reset_if_lossy(now, slot);
+        let mut no_reply = Vec::new();
+        let mut exec = Exec {
+            now,
+            tables: &mut self.tables,
+            effects: &mut self.effects,
+            reply: ReplyWriter::new(&mut no_reply, Version::Resp2),
+            slot,
+            database: check.database,
+            database_count: self.options.databases,
+            value_bytes_max: self.value_bytes_max,
+            owned: &|_| false,
+            room: LogRoom::new(&|_| Ok(())),
+            is_alone: false,
+            looks_beyond_slot: false,
+        };
+        condition_holds(&mut exec, &check.key, condition)
+    }
+
+    /// The keys as effects, from all databases, because `COPY` and `SELECT` can name another one.
+    fn copy_keys(
+        &self,
+        now: Now,
+        slot: SlotId,
+        keys: &[Blob],
+        bytes_left: &mut usize,
+    ) -> Result<Blob, Refusal> {
+        let (tables, mut copies) = (&self.tables, EffectsBuf::default());
+        for (database, key) in
+            tables.tables_of(slot).flat_map(|(of, _)| keys.iter().map(move |key| (of, key)))
+        {
+            let Some(entry) = tables.peek(tables.key_at(slot, database, key), key, now.unix_ms) else {
+                continue;
+            };
+            if key_role(tables, slot, database, key) == KeyRole::Lock {
+                return Err(Refusal::Answer(CommandError::WrongType.to_string()));
+            }
+            if let Some(effect) = whole_effect(entry, key) {
+                copies.push(database, &effect);
+            } else {
+                let mut next = ItemPosition::start_of(entry.value());
+                while let Some(from) = next.filter(|_| copies.len_bytes() <= *bytes_left) {
+                    let push = &mut |effect: Effect<'_>| copies.push(database, &effect);
+                    let given =
+                        next_items(entry.value(), key, tables.hasher(), from, limits::COPY_STEP_BYTES, push);
+                    next = given.and_then(|given| given.next);
+                }
+                expiry_effect(entry, key).iter().for_each(|effect| copies.push(database, effect));
+            }
+            if copies.len_bytes() > *bytes_left {
+                return Err(Refusal::Answer(COPIES_TOO_LONG.into()));
+            }
+        }
+        *bytes_left -= copies.len_bytes();
+        Ok(Blob(copies.take()))
+    }
+
+    /// Executes commands on one slot without any check, and returns their replies.
+    pub(super) fn run_commands(
+        &mut self,
+        now: Now,
+        slot: SlotId,
+        (commands, version): (&[OwnedCommand], Version),
+        bytes_left: &mut usize,
+    ) -> Vec<Blob> {
+        let run = |command: &OwnedCommand| {
+            let (OwnedCommand { spec, database, counts_as_use, .. }, mut out) = (command, Vec::new());
+            let (database, counts_as_use, argv) = (*database, *counts_as_use, command.argv());
+            let request = Request { spec, slot, argv, database, version, counts_as_use };
+            self.execute_admitted(now, request, &[slot], &mut out, &|_| Ok(()));
+            if out.len() > self.reply_bytes_max.min(*bytes_left) {
+                out = Vec::new();
+                ReplyWriter::new(&mut out, version).error(REPLY_TOO_LONG);
+            }
+            *bytes_left = bytes_left.saturating_sub(out.len());
+            Blob(out)
+        };
+        commands.iter().map(run).collect()
+    }
+}

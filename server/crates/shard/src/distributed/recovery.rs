@@ -1,0 +1,158 @@
+//! Ends the transactions whose coordinator has stopped. Every primary looks after its own slots.
+//!
+//! - A participant asks the home, and applies or drops its intent. It never decides alone.
+//! - The home aborts a record that stays pending, and applies a committed one on all participants.
+
+use std::collections::BTreeMap;
+
+use carousel_cluster::planted::{Bug, is_planted};
+use carousel_commands::Now;
+use carousel_protocol::SlotId;
+
+use super::message::{Action, Answer, Blob, Decision, Delivery, End, Token, TxnId};
+use super::round::{Next, Protocol, Round};
+use super::stored::{INTENTS, IntentState, RECORDS, Record};
+use super::{KEPT_NS, PATIENCE_NS};
+use crate::Shard;
+
+/// What stands for a reply that was not kept.
+pub(super) const REPLY_LOST: &[u8] = b"-ERR the command was executed, but its reply was lost\r\n";
+
+/// How long the intents and records of served slots have been there. A new primary starts again from zero.
+#[derive(Default)]
+pub(super) struct Ages(BTreeMap<(SlotId, TxnId), Age>);
+
+#[derive(Clone, Copy)]
+struct Age {
+    since_ns: u64,
+    /// When to look at it again.
+    next_ns: u64,
+    /// When its record was first seen committed.
+    committed_ns: Option<u64>,
+}
+
+/// One try to end a transaction, or one slot's part in it. If it fails, a later tick starts another.
+pub struct Recovery {
+    id: TxnId,
+    round: Round,
+    then: Then,
+}
+
+/// What follows the current round.
+enum Then {
+    Nothing,
+    /// The home has been asked about this participant.
+    Resolve(SlotId),
+    /// All participants have been told to apply.
+    Finish {
+        home: SlotId,
+        token: Token,
+        order: Option<Vec<SlotId>>,
+    },
+}
+
+/// The replies of a `ONCE` request, in the order of its commands.
+pub(super) fn in_order(order: &[SlotId], answers: &BTreeMap<SlotId, Answer>) -> End {
+    let mut taken = BTreeMap::<SlotId, usize>::new();
+    let reply_of = |slot: &SlotId| {
+        let count = taken.entry(*slot).or_default();
+        *count += 1;
+        match answers.get(slot) {
+            Some(Answer::Replies(replies)) if *count <= replies.len() => replies[*count - 1].clone(),
+            _ => Blob::from(REPLY_LOST),
+        }
+    };
+    End::Executed(order.iter().map(reply_of).collect())
+}
+
+impl Protocol for Recovery {
+    fn next(&mut self, now: Now) -> Next {
+        loop {
+            match self.round.next(now) {
+                Next::Done if self.round.pending.is_empty() && self.round.refusal().is_none() => {}
+                next => return next,
+            }
+            let (id, answers) = (self.id, &self.round.answers);
+            let step = match (std::mem::replace(&mut self.then, Then::Nothing), answers.values().next()) {
+                (Then::Resolve(slot), Some(&Answer::Committed(token))) => (slot, Action::Apply { id, token }),
+                (Then::Resolve(slot), Some(Answer::Gone)) => (slot, Action::Drop { id }),
+                (Then::Finish { home, token, order }, _) => {
+                    (home, Action::Finish { id, token, end: order.map(|order| in_order(&order, answers)) })
+                }
+                (Then::Nothing | Then::Resolve(_), _) => return Next::Done,
+            };
+            self.round = Round::new([step], now.mono_ns + PATIENCE_NS);
+        }
+    }
+
+    fn receive(&mut self, results: Vec<(SlotId, Delivery)>) {
+        self.round.receive(results);
+    }
+}
+
+impl Shard {
+    /// Returns the recoveries that the driver must start now. To be called every few dozen milliseconds.
+    pub fn tick_transactions(&mut self, now: Now) -> Vec<Recovery> {
+        self.age_awaited_slots();
+        self.end_orphaned_watches();
+        let (mut before, mut recoveries) = (std::mem::take(&mut self.participation.ages.0), Vec::new());
+        for (slot, id) in self.open_transactions() {
+            let new = Age { since_ns: now.mono_ns, next_ns: now.mono_ns + PATIENCE_NS, committed_ns: None };
+            let mut age = before.remove(&(slot, id)).unwrap_or(new);
+            if now.mono_ns >= age.next_ns {
+                age.next_ns = now.mono_ns + PATIENCE_NS / 2;
+                recoveries.extend(self.recovery_of(now, slot, id, &mut age));
+            }
+            self.participation.ages.0.insert((slot, id), age);
+        }
+        recoveries
+    }
+
+    /// The transactions that have an intent or a record in a slot that is served here.
+    pub fn open_transactions(&self) -> Vec<(SlotId, TxnId)> {
+        let mut found = Vec::new();
+        let slots = self.tables.coordinated_slots().into_iter().map(|index| self.slot_at(index));
+        for slot in slots.filter(|slot| self.leads(*slot)) {
+            for hash in [INTENTS, RECORDS].into_iter().filter_map(|name| self.stored(slot, name)) {
+                let ids =
+                    hash.iter().filter_map(|(field, _)| postcard::from_bytes::<TxnId>(field.as_bytes()).ok());
+                found.extend(ids.map(|id| (slot, id)));
+            }
+        }
+        found.sort_unstable();
+        found.dedup();
+        found
+    }
+
+    fn recovery_of(&self, now: Now, slot: SlotId, id: TxnId, age: &mut Age) -> Option<Recovery> {
+        let age_ns = now.mono_ns - age.since_ns;
+        let (steps, then) = match self.record(slot, id) {
+            Some(Record { decision: None, patience_ns, .. }) if age_ns < 2 * patience_ns => return None,
+            Some(Record { decision: None, .. }) => (vec![(slot, Action::Drop { id })], Then::Nothing),
+            Some(Record { decision: Some(Decision { votes, order }), token, once, .. }) => {
+                // A coordinator that repeats its `Decide` takes a missing record for an abort, within half of this time.
+                // That of a `ONCE` request finds the remembered reply instead.
+                let is_old = now.mono_ns >= *age.committed_ns.get_or_insert(now.mono_ns) + KEPT_NS;
+                let then = match is_old || once.is_some() {
+                    true => Then::Finish { home: slot, token, order: once.map(|_| order) },
+                    false => Then::Nothing,
+                };
+                (votes.into_iter().map(|(slot, token)| (slot, Action::Apply { id, token })).collect(), then)
+            }
+            None => {
+                let intent = self.intent(slot, id)?;
+                let is_applied = matches!(intent.state, IntentState::Applied(_));
+                if age_ns < intent.patience_ns + if is_applied { KEPT_NS } else { 0 } {
+                    return None;
+                }
+                match is_planted(Bug::ParticipantDecidesAlone) {
+                    true => (vec![(slot, Action::Drop { id })], Then::Nothing),
+                    false => {
+                        (vec![(intent.home, Action::Ask { id, participant: slot })], Then::Resolve(slot))
+                    }
+                }
+            }
+        };
+        Some(Recovery { id, round: Round::new(steps, now.mono_ns + PATIENCE_NS), then })
+    }
+}

@@ -1,0 +1,72 @@
+//! The keys that clients of other threads and nodes watch here. They are only in memory: a slot's next primary does not
+//! know them, and so reports them as changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carousel_commands::{DirtyFlag, KeyPlace, Now};
+use carousel_protocol::{Database, SlotId, key_slot};
+
+use super::message::{Blob, Check, Test, TxnId};
+use crate::Shard;
+
+#[derive(Default)]
+pub(super) struct Watches(BTreeMap<(TxnId, SlotId), Watch>);
+
+struct Watch {
+    keys: BTreeSet<KeyPlace>,
+    dirty: DirtyFlag,
+    /// The slot's leadership term when it began.
+    reign: u32,
+    /// See [`super::StepContext::is_sender_gone`].
+    is_sender_gone: DirtyFlag,
+}
+
+impl Shard {
+    pub(super) fn start_watch(
+        &mut self,
+        now: Now,
+        (id, slot): (TxnId, SlotId),
+        keys: &[(Database, Blob)],
+        is_sender_gone: &DirtyFlag,
+    ) {
+        let places: Vec<KeyPlace> =
+            keys.iter().map(|(database, key)| (slot, *database, key[..].into())).collect();
+        let reign = self.slot(slot).reign();
+        let watch = self.participation.watches.0.entry((id, slot)).or_insert_with(|| Watch {
+            keys: BTreeSet::new(),
+            dirty: DirtyFlag::default(),
+            reign,
+            is_sender_gone: is_sender_gone.clone(),
+        });
+        watch.keys.extend(places.iter().cloned());
+        let dirty = watch.dirty.clone();
+        self.watch(now, &places, &dirty);
+    }
+
+    pub(super) fn end_watch(&mut self, id: TxnId, slot: SlotId) {
+        if let Some(Watch { keys, dirty, .. }) = self.participation.watches.0.remove(&(id, slot)) {
+            self.change_interest(|interest| keys.iter().for_each(|place| interest.unwatch(place, &dirty)));
+        }
+    }
+
+    /// Whether a [watched key](Check::unchanged) of a slot that is served here is unchanged. Expiry counts as a change.
+    pub fn is_unchanged(&mut self, now: Now, check: &Check) -> bool {
+        let Test::Unchanged(id) = check.test else { return false };
+        let place: KeyPlace = (key_slot(&check.key), check.database, check.key[..].into());
+        self.expire_watched(now, [&place]);
+        self.participation.watches.0.get(&(id, place.0)).is_some_and(|watch| {
+            watch.reign == self.slot(place.0).reign() && !watch.dirty.is_set() && watch.keys.contains(&place)
+        })
+    }
+
+    /// Ends the watches that nobody will end: their slot or their connection is gone.
+    pub(super) fn end_orphaned_watches(&mut self) {
+        let watches = self.participation.watches.0.iter();
+        let orphaned = watches.filter(|((_, slot), watch)| {
+            watch.is_sender_gone.is_set() || watch.reign != self.slot(*slot).reign()
+        });
+        for (id, slot) in orphaned.map(|(name, _)| *name).collect::<Vec<_>>() {
+            self.end_watch(id, slot);
+        }
+    }
+}

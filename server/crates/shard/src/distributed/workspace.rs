@@ -1,0 +1,161 @@
+//! Executes commands over several slots on copies of their keys, where the coordinator is. Nothing real changes here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carousel_commands::{
+    EffectIter, EffectSink, Exec, KeyEvent, LogRoom, Now, Tables, execute_with_events, join_payloads,
+    looked_up_keys, looks_up_keys,
+};
+use carousel_protocol::command_table::{CommandId, Flags};
+use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_protocol::{SlotId, key_slot};
+
+use super::BYTES_MAX;
+use super::message::Blob;
+use crate::Shard;
+use crate::command::OwnedCommand;
+
+const CHANGES_TOO_LONG: &str =
+    "LIMIT The changes that this command sends between nodes exceed 64 MiB. Give its keys the same hash tag";
+const NOT_ON_COPIES: &str = "ERR CO.* commands cannot use the keys of a script or command over several slots";
+
+/// See [`super::Next::Compute`].
+pub struct Computation {
+    /// To be executed in this order. Scripts are among them.
+    pub commands: Vec<OwnedCommand>,
+    /// The protocol version of their replies.
+    pub version: Version,
+    pub(super) keys: BTreeSet<Blob>,
+    pub(super) copies: Vec<(SlotId, Blob)>,
+}
+
+/// The result of a [`Computation`].
+pub struct Computed(pub(super) Result<Changes, Stop>);
+
+pub(super) struct Changes {
+    pub(super) replies: Vec<Vec<u8>>,
+    pub(super) effects: BTreeMap<SlotId, Blob>,
+    pub(super) events: Vec<KeyEvent>,
+}
+
+pub(super) enum Stop {
+    /// The commands use these keys without naming them. The transaction must start again with them.
+    Needs(BTreeSet<Blob>),
+    Refused(String),
+}
+
+/// The copies of a [`Computation`], and what has been done to them.
+pub struct Workspace {
+    now: Now,
+    tables: Tables,
+    effects: EffectSink,
+    events: Vec<KeyEvent>,
+    keys: BTreeSet<Blob>,
+    stop: Option<Stop>,
+    database_count: u16,
+    value_bytes_max: usize,
+    reply_bytes_max: usize,
+}
+
+impl Shard {
+    /// Takes the copies of a computation. The workspace has this shard's settings.
+    pub fn workspace(&mut self, now: Now, computation: &mut Computation) -> Workspace {
+        let (mut tables, mut effects) = (Tables::for_copies(*self.tables.hasher()), EffectSink::new());
+        tables.set_dice(self.tables.roll());
+        tables.begin_command(now.unix_ms, true);
+        effects.set_recording(true);
+        effects.set_event_classes(self.effects.event_classes());
+        for (slot, copies) in std::mem::take(&mut computation.copies) {
+            for (database, effect) in EffectIter::new(&copies).map_while(Result::ok) {
+                tables.apply(slot, database, &effect);
+            }
+        }
+        Workspace {
+            now,
+            tables,
+            effects,
+            events: Vec::new(),
+            keys: std::mem::take(&mut computation.keys),
+            stop: None,
+            database_count: self.options.databases,
+            value_bytes_max: self.value_bytes_max,
+            reply_bytes_max: self.reply_bytes_max,
+        }
+    }
+}
+
+impl Workspace {
+    /// The time at which all its commands run.
+    pub fn now(&self) -> Now {
+        self.now
+    }
+
+    /// Whether its result will be discarded. The caller need not execute further commands.
+    pub fn is_stopped(&self) -> bool {
+        self.stop.is_some()
+    }
+
+    /// Makes the whole transaction fail with this error.
+    pub fn refuse(&mut self, text: &str) {
+        self.stop.get_or_insert_with(|| Stop::Refused(text.into()));
+    }
+
+    /// Executes a data command, and appends its reply.
+    pub fn execute(&mut self, command: &OwnedCommand, version: Version, out: &mut Vec<u8>) {
+        let (spec, argv, start) = (command.spec, command.argv(), out.len());
+        self.check_keys(command);
+        if spec.id.is_coordination() || self.is_stopped() {
+            return ReplyWriter::new(out, version).error(NOT_ON_COPIES);
+        }
+        let bytes_left = BYTES_MAX.saturating_sub(self.effects.len_bytes());
+        let room = |bytes| if bytes <= bytes_left { Ok(()) } else { Err(CHANGES_TOO_LONG) };
+        let mut exec = Exec {
+            now: self.now,
+            tables: &mut self.tables,
+            effects: &mut self.effects,
+            reply: ReplyWriter::new(out, version).up_to(start + self.reply_bytes_max),
+            slot: key_slot(spec.key_indices(argv).next().map_or(b"", |index| argv.get(index))),
+            database: command.database,
+            database_count: self.database_count,
+            value_bytes_max: self.value_bytes_max,
+            owned: &|_| true,
+            room: LogRoom::new(&room),
+            is_alone: true,
+            looks_beyond_slot: true,
+        };
+        let events = execute_with_events(spec, &mut exec, argv);
+        if exec.reply.is_over() {
+            self.refuse("ERR the reply is too long");
+        }
+        if spec.flags.contains(Flags::WRITE) {
+            self.events.extend(events);
+        }
+        if self.effects.len_bytes() > BYTES_MAX || self.tables.used_bytes_of_keys() > 16 * BYTES_MAX {
+            self.refuse(CHANGES_TOO_LONG);
+        }
+    }
+
+    /// Stops if the command uses a key that was not copied.
+    fn check_keys(&mut self, command: &OwnedCommand) {
+        let (spec, argv) = (command.spec, command.argv());
+        let mut used: BTreeSet<Blob> = spec.key_indices(argv).map(|index| argv.get(index).into()).collect();
+        if matches!(spec.id, CommandId::Sort | CommandId::SortRo) && looks_up_keys(spec, argv) {
+            match looked_up_keys(spec, command.database, argv, &self.tables, self.now.unix_ms) {
+                Some(keys) => used.extend(keys.into_iter().map(Blob)),
+                None => self.refuse("LIMIT This SORT looks up too many keys"),
+            }
+        }
+        used.retain(|key| !self.keys.contains(key));
+        if !used.is_empty() {
+            self.stop.get_or_insert(Stop::Needs(used));
+        }
+    }
+
+    /// Ends the computation. `replies` has one reply for each of its commands, unless it is stopped.
+    pub fn finish(self, replies: Vec<Vec<u8>>) -> Computed {
+        let mut payloads = BTreeMap::<SlotId, Vec<&[u8]>>::new();
+        self.effects.groups().for_each(|(slot, payload)| payloads.entry(slot).or_default().push(payload));
+        let effects = payloads.into_iter().map(|(slot, parts)| (slot, Blob(join_payloads(&parts)))).collect();
+        Computed(self.stop.map_or(Ok(Changes { replies, effects, events: self.events }), Err))
+    }
+}

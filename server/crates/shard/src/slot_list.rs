@@ -1,0 +1,119 @@
+//! Commands on all keys, for a list of slots. A proxy sends each primary the slots that it expects there, and sends the
+//! ones that are not served elsewhere. So each slot counts exactly once, even while slots move.
+
+use carousel_commands::{Exec, LogRoom, Now, execute, is_flush, scan_slots};
+use carousel_protocol::SlotId;
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::resp::{ReplyWriter, Version};
+use serde::{Deserialize, Serialize};
+
+use crate::command::{OwnedCommand, ReserveLog};
+use crate::distributed::Blob;
+use crate::{CommitWait, Refusal, Shard, limits};
+
+/// One shard's part of the result.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Found {
+    /// The reply of the command. An error applies to the whole request.
+    Reply(Blob),
+    /// What [`scan_slots`] returns.
+    Scanned {
+        /// In the order of the walk.
+        keys: Vec<Blob>,
+        /// How many keys were looked at.
+        visited: usize,
+        /// Where the walk has stopped, unless it has covered all slots.
+        cursor: Option<u64>,
+    },
+}
+
+/// See [`Shard::execute_on_list`].
+pub struct Listed {
+    /// The result for the slots that are served.
+    pub found: Found,
+    /// The other slots.
+    pub missed: Vec<SlotId>,
+    /// Why one of those was missed.
+    pub refusal: Option<Refusal>,
+    /// What the result waits for.
+    pub waits: Vec<CommitWait>,
+}
+
+impl Shard {
+    /// Executes `KEYS`, `DBSIZE`, `RANDOMKEY`, `SCAN`, `FLUSHDB` or `FLUSHALL` on those of `slots` that are served here.
+    /// They must ascend.
+    pub fn execute_on_list(
+        &mut self,
+        now: Now,
+        (command, version): (&OwnedCommand, Version),
+        slots: &[SlotId],
+        room: &ReserveLog<'_>,
+    ) -> Listed {
+        let (writes, mut refusal) = (is_flush(command.spec), None);
+        self.check_lease(now);
+        let (served, missed): (Vec<SlotId>, _) = slots.iter().partition(|slot| {
+            let admitted = match self.tables.local_slots().has(**slot) {
+                true => self
+                    .admit(**slot, writes)
+                    .and_then(|()| if writes { self.admit_whole(**slot) } else { Ok(()) }),
+                false => Err(Refusal::Locked),
+            };
+            admitted.map_err(|why| refusal = Some(why)).is_ok()
+        });
+        self.confirm_without_lease(&served);
+        let mut out = Vec::new();
+        let found = if command.spec.id == CommandId::Scan {
+            match scan_slots(&self.tables, (command.database, now.unix_ms), &served, command.argv()) {
+                Ok((keys, visited, cursor)) => {
+                    Found::Scanned { keys: keys.into_iter().map(Blob).collect(), visited, cursor }
+                }
+                Err(error) => {
+                    ReplyWriter::new(&mut out, version).error(&error.to_string());
+                    Found::Reply(Blob(out))
+                }
+            }
+        } else {
+            self.run_on_slots(now, (command, version), &served, &mut out, room);
+            Found::Reply(Blob(out))
+        };
+        Listed { found, missed, refusal, waits: self.end_inline(now, (&served, false), room) }
+    }
+
+    fn run_on_slots(
+        &mut self,
+        now: Now,
+        (command, version): (&OwnedCommand, Version),
+        slots: &[SlotId],
+        out: &mut Vec<u8>,
+        room: &ReserveLog<'_>,
+    ) {
+        let sizes = is_flush(command.spec).then(|| self.slot_sizes());
+        let records_bytes = self.turn_log_bytes() + slots.len() * limits::RECORD_OVERHEAD_BYTES;
+        let reserve = |bytes| room(records_bytes + bytes);
+        self.close_revisions();
+        self.tables.begin_command(now.unix_ms, false);
+        // `RANDOMKEY` must not remove an expired key that a transaction holds.
+        self.tables.set_read_only(sizes.is_none());
+        let mut exec = Exec {
+            now,
+            slot: self.slot_at(0),
+            tables: &mut self.tables,
+            effects: &mut self.effects,
+            reply: ReplyWriter::new(out, version).up_to(self.reply_bytes_max),
+            database: command.database,
+            database_count: self.options.databases,
+            value_bytes_max: self.value_bytes_max,
+            owned: &|slot| slots.binary_search(&slot).is_ok(),
+            room: LogRoom::new(&reserve),
+            is_alone: false,
+            looks_beyond_slot: false,
+        };
+        execute(command.spec, &mut exec, command.argv());
+        self.tables.set_read_only(false);
+        self.record_as_one();
+        if let Some(sizes) = sizes {
+            self.note_growth_since(&sizes);
+            self.keep_memory_posted();
+        }
+    }
+}

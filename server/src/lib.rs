@@ -21,6 +21,7 @@ pub mod metrics;
 mod moved;
 mod node;
 pub mod peer;
+mod proxy;
 pub mod raft;
 mod random;
 pub mod refusal;

@@ -7,6 +7,7 @@ use carousel_runtime::Runtime;
 use crate::clients::session::Session;
 use crate::connection::serve;
 use crate::dispatch::multi_shard::{Batches, batch_loop};
+use crate::proxy::Proxy;
 use crate::worker::{self, Accepted, ShardContext, ShardHandle};
 
 /// Runs a shard until it is told to stop.
@@ -14,8 +15,9 @@ pub async fn run_shard<R: Runtime>(context: ShardContext) {
     let (handle, mailbox) = worker::start::<R>(context);
     let batches = Rc::new(Batches::default());
     R::spawn(batch_loop::<R>(handle.clone(), batches.clone()));
+    let proxy = Proxy::start::<R>(handle.clone());
     let on_client = |accepted| {
-        if let Err(error) = start_client::<R>(&handle, &batches, accepted) {
+        if let Err(error) = start_client::<R>(&handle, (&batches, &proxy), accepted) {
             tracing::warn!(%error, "a client's socket could not be used");
         }
     };
@@ -24,7 +26,7 @@ pub async fn run_shard<R: Runtime>(context: ShardContext) {
 
 fn start_client<R: Runtime>(
     handle: &Rc<ShardHandle>,
-    batches: &Rc<Batches>,
+    (batches, proxy): (&Rc<Batches>, &Rc<Proxy>),
     accepted: Accepted,
 ) -> std::io::Result<()> {
     let Accepted { stream, addr, laddr, place } = accepted;
@@ -38,10 +40,10 @@ fn start_client<R: Runtime>(
     let stream = stream.adopt::<R>()?;
     handle.metrics.connections.add(1);
     handle.metrics.connections_accepted.add(1);
-    let (handle, batches) = (handle.clone(), batches.clone());
+    let (handle, batches, proxy) = (handle.clone(), batches.clone(), proxy.clone());
     R::spawn(async move {
         let id = session.id;
-        serve::<R>(handle.clone(), batches, stream, session).await;
+        serve::<R>(handle.clone(), batches, proxy, stream, session).await;
         handle.forget_forwarded(id);
         handle.metrics.connections.sub(1);
         drop(place);

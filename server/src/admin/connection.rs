@@ -143,7 +143,7 @@ pub(super) fn hello(
 }
 
 fn describe(session: &Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
-    let mode = if node.is_cluster() { "cluster" } else { "standalone" };
+    let mode = if node.is_cluster() && !session.is_proxy { "cluster" } else { "standalone" };
     reply.map(7);
     for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
         reply.bulk(name.as_bytes());

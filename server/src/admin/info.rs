@@ -45,6 +45,8 @@ const SECTIONS: &[Section] = &[
 
 /// What the sections are written from.
 pub(super) struct Facts<'a> {
+    /// Whether this client is told that the node is in cluster mode.
+    is_cluster: bool,
     pub(super) node: &'a NodeView,
     now: Now,
     /// The shard whose own port the client is on.
@@ -86,7 +88,16 @@ pub(super) fn info(
     if let Some(shard) = only_shard {
         totals.databases = Totals::of(&node.shards[shard.index()..=shard.index()]).databases;
     }
-    let facts = Facts { node, now, only_shard, totals, usage, peak_bytes, buffers: OnceCell::new() };
+    let facts = Facts {
+        is_cluster: node.is_cluster() && !session.is_proxy,
+        node,
+        now,
+        only_shard,
+        totals,
+        usage,
+        peak_bytes,
+        buffers: OnceCell::new(),
+    };
     let mut text = Text(String::with_capacity(4096));
     for section in SECTIONS.iter().filter(|section| is_asked(section)) {
         if !text.0.is_empty() {
@@ -137,7 +148,7 @@ fn server(text: &mut Text, facts: &Facts<'_>) {
     text.line("redis_version", REDIS_VERSION);
     text.line("carousel_version", CAROUSEL_VERSION);
     text.constants(&[("redis_git_sha1", "00000000"), ("redis_git_dirty", "0"), ("redis_build_id", "0")]);
-    text.line("redis_mode", if node.is_cluster() { "cluster" } else { "standalone" });
+    text.line("redis_mode", if facts.is_cluster { "cluster" } else { "standalone" });
     text.line("os", process::operating_system());
     text.line("arch_bits", usize::BITS);
     text.constants(&[("monotonic_clock", "POSIX clock_gettime")]);
@@ -476,7 +487,7 @@ fn cpu(text: &mut Text, facts: &Facts<'_>) {
 }
 
 fn cluster(text: &mut Text, facts: &Facts<'_>) {
-    text.line("cluster_enabled", u8::from(facts.node.is_cluster()));
+    text.line("cluster_enabled", u8::from(facts.is_cluster));
 }
 
 fn keyspace(text: &mut Text, facts: &Facts<'_>) {

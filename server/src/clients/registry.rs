@@ -89,6 +89,7 @@ pub struct Client {
     database: AtomicU16,
     readonly: AtomicBool,
     is_on_shard_port: AtomicBool,
+    is_on_proxy_port: AtomicBool,
     no_evict: AtomicBool,
     no_touch: AtomicBool,
     monitors: AtomicBool,
@@ -282,6 +283,14 @@ impl Client {
 
     pub(crate) fn set_on_shard_port(&self) {
         self.is_on_shard_port.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_on_proxy_port(&self) {
+        self.is_on_proxy_port.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_on_proxy_port(&self) -> bool {
+        self.is_on_proxy_port.load(Ordering::Relaxed)
     }
 
     /// Whether the endpoint that it is connected to covers the keys of `shard`.
@@ -527,6 +536,7 @@ impl ClientRegistry {
             database: AtomicU16::new(Database::MAIN.get()),
             readonly: AtomicBool::new(false),
             is_on_shard_port: AtomicBool::new(false),
+            is_on_proxy_port: AtomicBool::new(false),
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
             monitors: AtomicBool::new(false),

@@ -55,6 +55,8 @@ pub struct Session {
     pub(crate) is_tls: bool,
     /// It came by this shard's own port. Commands on the whole keyspace then cover only that shard.
     pub(crate) only_shard: Option<ShardId>,
+    /// It came by `proxy-port`, where the cluster answers as one standalone server.
+    pub(crate) is_proxy: bool,
     /// It has said `READONLY`.
     is_readonly: bool,
     /// It came by `replica-port`.
@@ -89,8 +91,13 @@ pub enum Replies {
 impl Session {
     /// The session of a client that just connected.
     pub fn new(client: ClientHandle, settings: &Settings) -> Self {
+        let is_proxy = matches!(client.laddr, ClientAddr::Tcp(local) if settings.is_proxy_port(local.port()));
+        if is_proxy {
+            client.set_on_proxy_port();
+        }
         Self {
             id: client.id,
+            is_proxy,
             is_on_replica_port: matches!(client.laddr, ClientAddr::Tcp(local) if local.port() == settings.replica_port),
             write_quorum: None,
             read_quorum: None,

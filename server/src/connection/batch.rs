@@ -3,9 +3,10 @@
 use std::ops::Deref;
 
 use carousel_protocol::ShardId;
-use carousel_shard::{CommitWait, CommitWaitState, Shard};
+use carousel_shard::{CommitWait, CommitWaitState, Request, Shard};
 
 use super::bounds::reuse;
+use crate::proxy::Pipeline;
 use crate::worker::forwarded::ForwardedBatch;
 use crate::worker::forwarded::write_unknown;
 
@@ -20,6 +21,8 @@ pub(super) struct Batch {
     holes: Vec<Hole>,
     /// The forwarded batches, one per shard.
     pub(super) forwarded: Vec<Sent>,
+    /// The requests for other primaries, on the proxy port.
+    pub(super) proxied: Pipeline,
 }
 
 /// A position between two replies.
@@ -39,8 +42,8 @@ struct Held {
 /// The missing reply of a forwarded request.
 struct Hole {
     at: usize,
-    /// Index in `forwarded`.
-    batch: usize,
+    /// Index in `forwarded`, or `None` for a reply in `proxied`.
+    batch: Option<usize>,
     /// Which of its replies.
     reply: usize,
 }
@@ -104,18 +107,30 @@ impl Batch {
         let sent = &mut self.forwarded[batch];
         sent.count += 1;
         let reply = add(sent.batch.as_mut().expect("forwarded batches are sent when the batch ends"));
-        self.holes.push(Hole { at: self.out.len(), batch, reply });
+        self.holes.push(Hole { at: self.out.len(), batch: Some(batch), reply });
+    }
+
+    /// Adds a request to those for the proxy. The reply belongs at the current end of `out`.
+    pub(super) fn proxy(&mut self, request: Request<'_>, write_quorum: Option<u8>) {
+        let reply = self.proxied.add(request, write_quorum);
+        self.holes.push(Hole { at: self.out.len(), batch: None, reply });
+    }
+
+    /// Whether any request is forwarded or proxied.
+    #[inline]
+    pub(super) fn has_forwarded(&self) -> bool {
+        !self.forwarded.is_empty() || self.proxied.len() > 0
     }
 
     /// Number of forwarded requests.
     pub(super) fn forwarded_count(&self) -> usize {
-        self.forwarded.iter().map(|sent| sent.count).sum()
+        self.forwarded.iter().map(|sent| sent.count).sum::<usize>() + self.proxied.len()
     }
 
     /// Whether the batch waits for nothing.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
-        self.held.is_empty() && self.forwarded.is_empty() && self.holes.is_empty()
+        self.held.is_empty() && !self.has_forwarded() && self.holes.is_empty()
     }
 
     /// Checks whether all replies may be sent. Once `overdue`, each uncommitted reply becomes an error.
@@ -169,7 +184,7 @@ impl Batch {
                 let hole = holes.next().expect("peeked");
                 whole.extend_from_slice(&self.out[at..hole.at]);
                 at = hole.at;
-                whole.extend_from_slice(reply_of(&self.forwarded, &hole));
+                whole.extend_from_slice(reply_of((&self.forwarded, &self.proxied), &hole));
             } else {
                 let held = failed.next().expect("peeked");
                 if held.start < at {
@@ -189,13 +204,14 @@ impl Batch {
     /// Inserts the forwarded replies, last first, so that no byte moves twice.
     fn fill_holes(&mut self) {
         let mut from = self.out.len();
-        let bytes: usize = self.holes.iter().map(|hole| reply_of(&self.forwarded, hole).len()).sum();
+        let bytes: usize =
+            self.holes.iter().map(|hole| reply_of((&self.forwarded, &self.proxied), hole).len()).sum();
         self.out.resize(from + bytes, 0);
         let mut to = self.out.len();
         for hole in self.holes.drain(..).rev() {
             let moved = from - hole.at;
             self.out.copy_within(hole.at..from, to - moved);
-            let reply = reply_of(&self.forwarded, &hole);
+            let reply = reply_of((&self.forwarded, &self.proxied), &hole);
             (from, to) = (hole.at, to - moved - reply.len());
             self.out[to..to + reply.len()].copy_from_slice(reply);
         }
@@ -204,8 +220,11 @@ impl Batch {
     }
 }
 
-fn reply_of<'a>(forwarded: &'a [Sent], hole: &Hole) -> &'a [u8] {
-    forwarded[hole.batch].batch.as_ref().expect("settled").reply(hole.reply)
+fn reply_of<'a>((forwarded, proxied): (&'a [Sent], &'a Pipeline), hole: &Hole) -> &'a [u8] {
+    match hole.batch {
+        Some(index) => forwarded[index].batch.as_ref().expect("settled").reply(hole.reply),
+        None => proxied.reply(hole.reply),
+    }
 }
 
 #[cfg(test)]

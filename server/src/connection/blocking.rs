@@ -59,7 +59,7 @@ const AT_ONCE_NS: u64 = 10_000_000;
 
 /// Whether the client of a delayed command has disconnected, and so must not take an element. A command that runs on
 /// arrival executes even if the client has closed its side.
-fn has_gone(client: &Client, since_ns: u64, now: Now) -> bool {
+pub(super) fn has_gone(client: &Client, since_ns: u64, now: Now) -> bool {
     now.mono_ns > since_ns + AT_ONCE_NS && !client.is_there()
 }
 

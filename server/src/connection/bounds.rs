@@ -27,7 +27,7 @@ impl Connection {
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.batch.out.len() >= limits::BATCH_REPLY_BYTES_MAX
-            || !self.batch.forwarded.is_empty() && self.batch.forwarded_count() >= self.forwarded_max
+            || self.batch.has_forwarded() && self.batch.forwarded_count() >= self.forwarded_max
     }
 
     /// Adjusts how many requests the next batch may forward, after the replies to `forwarded` requests have arrived.

@@ -22,6 +22,7 @@ use crate::admin::{debug_refusal, run_connection_command};
 use crate::control_request::ControlRequest;
 use crate::dispatch::plan::{CROSS_SLOT, Plan, Rejection, Target, may_write, plan};
 use crate::dispatch::{self, Failure, hooks, multi_shard, script};
+use crate::proxy::Kind;
 
 /// Clients match on this text.
 pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
@@ -53,6 +54,7 @@ impl Connection {
         }
         self.handle.metrics.command(entry);
         match plan {
+            _ if self.session.is_proxy => self.run_proxied(now, (plan, request.slot), spec, argv),
             Plan::Data(Target::One(shard, Scope::Slot, slot)) => {
                 self.run_on(now, (shard, Scope::Slot, slot), spec, argv)
             }
@@ -60,7 +62,7 @@ impl Connection {
         }
     }
 
-    fn run_plan(
+    pub(super) fn run_plan(
         &mut self,
         now: Now,
         plan: Plan,
@@ -120,6 +122,13 @@ impl Connection {
             }
             Plan::Reject(rejection) => return self.reject_for(rejection, spec, argv),
             Plan::EachShard(target) => Work::EachShard(self.owned(spec, argv), target),
+            Plan::AnySlot(slot) => {
+                let redirect = self.handle.core.borrow().redirect(slot);
+                match redirect {
+                    Some(text) => return self.refused(spec, Refusal::Answer(text), now),
+                    None => Work::Proxied(self.owned(spec, argv), Kind::Batch),
+                }
+            }
             Plan::Migrate => Work::Migrate(self.owned(spec, argv)),
             Plan::Report => Work::Report(self.owned(spec, argv)),
             Plan::Debug => Work::Debug(self.owned(spec, argv)),
@@ -281,6 +290,7 @@ impl Connection {
     /// A command that needs only the connection and what the node publishes.
     fn run_in_session(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
         if matches!(spec.id, CommandId::Wait | CommandId::WaitAof)
+            && !self.session.is_proxy
             && let Some(flow) = self.wait_for_replicas(now, spec, argv)
         {
             return flow;
@@ -362,7 +372,7 @@ impl Connection {
             Refusal::Locked => true,
             Refusal::Park(_) => {
                 let since = *self.parked_since_ns.get_or_insert(now.mono_ns);
-                now.mono_ns < since + self.handle.park_ns()
+                now.mono_ns < since + self.handle.park_ns_for(&refusal)
             }
             _ => false,
         };

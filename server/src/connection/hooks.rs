@@ -80,6 +80,7 @@ impl Connection {
     #[inline]
     pub(super) fn refresh_hooks(&mut self, now: Now) {
         self.view = crate::dispatch::view(&self.handle);
+        self.view.may_cross_slots |= self.session.is_proxy;
         let node = &self.handle.node;
         node.refresh_login(&mut self.session);
         self.is_plain = self.session.replies == Replies::On
@@ -144,7 +145,8 @@ impl Connection {
         }
         // Show it after execution, as Redis does, so that `SELECT` has the new database. An `EXEC` under locks shows
         // itself.
-        let is_to_come = matches!(flow, ControlFlow::Break(Pause::Work(Work::Exec(..))));
+        let is_to_come =
+            matches!(flow, ControlFlow::Break(Pause::Work(Work::Exec(..) | Work::ProxiedExec(..))));
         if let Some(spec) = shown.filter(|_| !is_to_come) {
             tell_monitors(&self.handle, &self.session, spec, argv, now);
         }

@@ -15,6 +15,7 @@ mod meter;
 mod multi;
 mod output;
 mod pipeline;
+mod proxied;
 mod push;
 mod replicas;
 mod send;

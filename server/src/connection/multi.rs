@@ -12,6 +12,7 @@ use carousel_shard::command::OwnedCommand;
 use crate::dispatch::plan::may_write;
 use crate::dispatch::split::by_shard;
 use crate::limits;
+use crate::proxy::RemoteWatch;
 use crate::worker::ShardHandle;
 
 /// Approximate overhead of a watched key. The connection and the shard each pay it.
@@ -25,6 +26,8 @@ pub(super) struct Multi {
     /// Their memory, here and on their shards.
     watched_bytes: usize,
     dirty: DirtyFlag,
+    /// On the proxy port, the watch at the keys' primaries.
+    pub(super) remote: Option<RemoteWatch>,
 }
 
 #[derive(Default)]
@@ -179,6 +182,10 @@ impl Multi {
         }
         self.watched_bytes = 0;
         let dirty = std::mem::take(&mut self.dirty);
+        if let Some(remote) = self.remote.take() {
+            self.watches.clear();
+            return remote.end();
+        }
         for (shard, places) in by_shard(handle, std::mem::take(&mut self.watches), |place| place.0) {
             let dirty = dirty.clone();
             handle.post(shard, move |handle| {

@@ -26,6 +26,7 @@ use crate::control_request::ControlRequest;
 use crate::dispatch::multi_shard::Batches;
 use crate::dispatch::plan::View;
 use crate::dispatch::{self, execute_locked};
+use crate::proxy::Proxy;
 use crate::tls::ShardStream;
 use crate::worker::ShardHandle;
 use crate::{Now, limits};
@@ -52,10 +53,11 @@ pub(super) enum Pause {
 pub async fn serve<R: Runtime>(
     handle: Rc<ShardHandle>,
     batches: Rc<Batches>,
+    proxy: Rc<Proxy>,
     stream: ShardStream<R::Stream>,
     session: Session,
 ) {
-    let mut connection = Connection::new(handle.clone(), batches, session);
+    let mut connection = Connection::new(handle.clone(), batches, proxy, session);
     serve_requests::<R>(&mut connection, stream).await;
     // The connection may have ended between blocking on a key and waiting for it.
     handle.unblock(connection.session.id);
@@ -102,7 +104,7 @@ async fn serve_until_end<R: Runtime>(
             }
             connection.adjust_forwarded_max(forwarded);
         }
-        if connection.session.is_tls {
+        if connection.session.is_tls && !connection.session.is_proxy {
             connection.redirect_to_tls_ports();
         }
         connection.session.client.drain_pushes(&mut connection.batch.out);
@@ -204,6 +206,7 @@ fn parser_limits(handle: &ShardHandle) -> Limits {
 pub(super) struct Connection {
     pub(super) handle: Rc<ShardHandle>,
     pub(super) batches: Rc<Batches>,
+    pub(super) proxy: Rc<Proxy>,
     /// The node as of the current window of requests.
     pub(super) view: View,
     pub(super) session: Session,
@@ -234,13 +237,14 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    fn new(handle: Rc<ShardHandle>, batches: Rc<Batches>, mut session: Session) -> Self {
+    fn new(handle: Rc<ShardHandle>, batches: Rc<Batches>, proxy: Rc<Proxy>, mut session: Session) -> Self {
         handle.node.log_out(&mut session);
         let parser = RequestParser::new(parser_limits(&handle));
         Self {
             view: dispatch::view(&handle),
             handle,
             batches,
+            proxy,
             session,
             multi: Multi::default(),
             input: Vec::new(),
@@ -419,6 +423,9 @@ impl Connection {
     /// Waits until the batch may be sent. Returns the most reply bytes from one other shard. Beyond the output limit
     /// those are cut off, so the caller must check them even if some replies are muted.
     async fn wait_until_settled(&mut self) -> usize {
+        if self.batch.proxied.len() > 0 {
+            Box::pin(self.batch.proxied.execute(&self.proxy)).await;
+        }
         // The timeout starts with the wait, because executing the batch may have taken longer than the timeout.
         let (mut deadline_ns, mut overdue) = (None, false);
         loop {
@@ -428,7 +435,7 @@ impl Connection {
                     if let Some(deadline_ns) = deadline_ns {
                         self.handle.note_commit_wait(deadline_ns);
                     }
-                    let mut longest = 0;
+                    let mut longest = if self.session.is_proxy { self.batch.proxied.clear() } else { 0 };
                     for batch in self.batch.forwarded.drain(..).filter_map(|sent| sent.batch) {
                         longest = longest.max(batch.reply_bytes());
                         for entry in batch.refused() {

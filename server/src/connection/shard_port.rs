@@ -88,6 +88,7 @@ fn slot_of(plan: Plan) -> Option<SlotId> {
             _ => None,
         },
         Plan::Script(slot) => slot,
+        Plan::AnySlot(slot) => Some(slot),
         _ => None,
     }
 }

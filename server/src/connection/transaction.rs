@@ -29,13 +29,17 @@ impl Connection {
         slot: Option<SlotId>,
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
-        if let Some(text) = slot.and_then(|slot| self.handle.core.borrow().redirect(slot)) {
+        let is_proxy = self.session.is_proxy;
+        if let Some(text) =
+            slot.filter(|_| !is_proxy).and_then(|slot| self.handle.core.borrow().redirect(slot))
+        {
             return self.refuse(spec, &text);
         }
         // As in Redis, check memory for any command, because the queue takes memory too. Without keys, check this
         // shard.
         let slots = slots_of(spec, argv).into_iter().chain(slot.is_none().then(|| self.handle.first_slot()));
         if spec.id != CommandId::Unwatch
+            && !is_proxy
             && let Err(text) = self.handle.make_room(now, slots)
         {
             return self.refuse(spec, &text);
@@ -110,7 +114,7 @@ impl Connection {
     }
 
     fn watch(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
-        let slots = slots_of(spec, argv);
+        let slots = if self.session.is_proxy { Vec::new() } else { slots_of(spec, argv) };
         if !self.handle.may_cross_slots() && slots.iter().any(|slot| *slot != slots[0]) {
             return self.fail(spec, CROSS_SLOT);
         }
@@ -130,7 +134,7 @@ impl Connection {
             Err(text) => return self.fail(spec, text),
         };
         self.session.client.set_watch(&dirty);
-        if new.iter().any(|(slot, ..)| self.handle.owner(*slot) != self.handle.id) {
+        if self.session.is_proxy || new.iter().any(|(slot, ..)| self.handle.owner(*slot) != self.handle.id) {
             return ControlFlow::Break(Pause::Work(Work::Watch(new, dirty)));
         }
         self.handle.core.borrow_mut().watch(now, &new, &dirty);
@@ -147,6 +151,9 @@ impl Connection {
             }
             Queued::Commands(commands) => commands,
         };
+        if self.session.is_proxy {
+            return ControlFlow::Break(Pause::Work(Work::ProxiedExec(self.owned(spec, argv), commands)));
+        }
         // As in Redis, the memory check comes before the check of watched keys.
         let growing =
             commands.iter().filter(|command| command.spec.flags_for(command.argv()).contains(Flags::DENYOOM));
@@ -209,6 +216,9 @@ impl Connection {
         new: Vec<KeyPlace>,
         dirty: DirtyFlag,
     ) -> Result<Vec<u8>, Stopped> {
+        if self.session.is_proxy {
+            return Ok(self.watch_proxied(new, &dirty).await);
+        }
         for (shard, watched) in split::by_shard(&self.handle, new, |(slot, ..)| *slot) {
             let dirty = dirty.clone();
             let watch = self.handle.on_shard(shard, move |handle| {

@@ -16,9 +16,11 @@ use super::blocking::{self, Block, Waited};
 use super::input::Input;
 use super::replicas::WrittenSlots;
 use super::serve::Connection;
+use crate::clients::session::Replies;
 use crate::dispatch::exec::{Exec, execute_in_session};
 use crate::dispatch::plan::{Target, may_write};
-use crate::dispatch::{Failure, debug, each_shard, migrate, reply_of, script};
+use crate::dispatch::{Failure, debug, each_shard, hooks, migrate, reply_of, script};
+use crate::proxy::Kind;
 
 pub(super) enum Work {
     /// A command that needs a multi-shard batch or locks, and the pipelined ones of its kind behind it.
@@ -35,12 +37,16 @@ pub(super) enum Work {
     /// `WATCH` of keys, some of which are on other shards.
     Watch(Vec<KeyPlace>, DirtyFlag),
     Block(Block),
+    /// A command that the proxy executes outside a pipeline.
+    Proxied(OwnedCommand, Kind),
+    /// An `EXEC` on the proxy port, and its commands.
+    ProxiedExec(OwnedCommand, Vec<OwnedCommand>),
 }
 
 impl Work {
     /// Whether it is timed by itself, and not with its batch.
     pub(super) fn is_timed(&self) -> bool {
-        !matches!(self, Self::Exec(..) | Self::Watch(..))
+        !matches!(self, Self::Exec(..) | Self::ProxiedExec(..) | Self::Watch(..))
     }
 
     /// Its first command.
@@ -54,6 +60,8 @@ impl Work {
             | Self::Migrate(command)
             | Self::Script(command, ..)
             | Self::Exec(command, _)
+            | Self::Proxied(command, _)
+            | Self::ProxiedExec(command, _)
             | Self::Block(Block { command, .. }) => Some(command),
             Self::Watch(..) => None,
         }
@@ -63,6 +71,8 @@ impl Work {
     fn written_slots(&self) -> Option<WrittenSlots> {
         let commands: Vec<_> = match self {
             Self::Commands(commands) if commands.len() > 1 => return None,
+            // Their slots are on other nodes, and their own W applies.
+            Self::Proxied(..) | Self::ProxiedExec(..) => return None,
             Self::Exec(_, exec) => exec.commands().collect(),
             _ => self.command().into_iter().collect(),
         };
@@ -131,14 +141,21 @@ impl Connection {
                     ((&mut self.session, self.multi.watched()), migrate::migrator::<R>(&mut poll_gone));
                 let result = exec.execute_locked(&handle, client, &command, &mut migrator).await;
                 self.save_after(is_saved).await;
-                self.multi.unwatch(&handle);
-                // A `CLIENT REPLY` among its commands applies to what follows it.
-                let wanted_next = std::mem::replace(&mut self.session.replies, wanted);
-                let flow = self.end_work(entry, result);
-                if wanted_next != wanted {
-                    self.session.replies = wanted_next;
-                }
-                return flow;
+                return self.end_exec(entry, result, wanted);
+            }
+            Work::Proxied(command, Kind::Blocking) => {
+                let Waited::Reply(reply) = self.block_proxied(&command, input).await else {
+                    return ControlFlow::Break(());
+                };
+                self.took(&command, 0);
+                return self.end_work(entry, Ok(reply));
+            }
+            Work::Proxied(command, kind) => (Ok(self.proxied_reply(&command, kind).await), command),
+            Work::ProxiedExec(command, commands) => {
+                let wanted = self.session.replies;
+                let reply = self.exec_proxied(commands).await;
+                hooks::tell_monitors(&handle, &self.session, command.spec, command.argv(), handle.now());
+                return self.end_exec(entry, Ok(reply), wanted);
             }
             Work::Block(block) => {
                 let (command, looked_ns) = (block.command.clone(), block.looked_ns);
@@ -154,6 +171,23 @@ impl Connection {
         };
         self.took(&command, handle.now().mono_ns - begun.mono_ns);
         self.end_work(entry, result)
+    }
+
+    /// As [`Self::end_work`], for an `EXEC`. `wanted` is the client's `CLIENT REPLY` mode from before it.
+    fn end_exec(
+        &mut self,
+        entry: EntryId,
+        result: Result<Vec<u8>, Failure>,
+        wanted: Replies,
+    ) -> ControlFlow<()> {
+        self.multi.unwatch(&self.handle);
+        // A `CLIENT REPLY` among its commands applies to what follows it.
+        let wanted_next = std::mem::replace(&mut self.session.replies, wanted);
+        let flow = self.end_work(entry, result);
+        if wanted_next != wanted {
+            self.session.replies = wanted_next;
+        }
+        flow
     }
 
     /// Appends the reply of finished work. Breaks if the process is about to end.

@@ -125,8 +125,8 @@ impl Receiver {
             Added::Refused => return false,
         };
         let mut slice_start = Instant::now();
-        for message in decode_batch(&batch) {
-            view.publish(message, Forward::Nowhere);
+        for (message, is_event) in decode_batch(&batch) {
+            view.publish(message, if is_event { Forward::RemoteEvent } else { Forward::Nowhere });
             if slice_start.elapsed() > DELIVERY_SLICE {
                 tokio::task::yield_now().await;
                 slice_start = Instant::now();

@@ -29,7 +29,7 @@ use crate::clients::places::ClientPlaces;
 use crate::config::MemberSpec;
 use crate::control_request::ToControl;
 use crate::node::NodeView;
-use crate::peer::hello::ShardLinkHello;
+use crate::peer::hello::{LinkKind, ShardLinkHello};
 use crate::peer::secret::Secret;
 use crate::raft::{ConfigGroup, GroupOptions};
 use crate::settings::{LogLevel, SettingsError};
@@ -182,9 +182,12 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         found.begin(&shards, Incarnation(0), false).await.map_err(anyhow::Error::msg)?;
     }
     let links = shards.clone();
-    let on_link: crate::peer::listener::OnShardLink = Arc::new(move |hello: ShardLinkHello, stream| {
+    let on_link: crate::peer::listener::OnShardLink = Arc::new(move |kind, hello: ShardLinkHello, stream| {
         if let Some(shard) = links.get(hello.to_shard.index()) {
-            shard.send(ToShard::Link { hello, stream });
+            shard.send(match kind {
+                LinkKind::Replication => ToShard::Link { hello, stream },
+                LinkKind::Proxy => ToShard::ProxyLink { hello, stream },
+            });
         }
     });
     entrances.open_to_peers(peers, group.service(), on_link)?;

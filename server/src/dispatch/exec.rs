@@ -133,6 +133,9 @@ impl Exec {
             let core = handle.core.borrow();
             if self.is_all {
                 core.admit_to_all().map_err(refused)?;
+                if writes {
+                    core.admit_all_whole().map_err(refused)?;
+                }
             }
             let grows = self
                 .commands()
@@ -300,7 +303,7 @@ async fn execute_steps(
 
 /// The error for a queued command that the user may no longer run: its rules have changed, or an `AUTH` came before.
 #[inline]
-fn denial_at_exec(
+pub(crate) fn denial_at_exec(
     handle: &ShardHandle,
     session: &Session,
     command: &OwnedCommand,

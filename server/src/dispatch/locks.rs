@@ -480,13 +480,14 @@ impl Coordinator {
                 continue;
             }
             let wait = async move |handle: Rc<ShardHandle>| {
-                let deadline_ns = handle.now().mono_ns + handle.park_ns();
+                let since_ns = handle.now().mono_ns;
                 loop {
                     let extended = extend(&mut handle.core.borrow_mut(), &request);
                     match extended {
                         Ok(true) => return Ok(()),
                         Ok(false) => {}
-                        Err(Refusal::Park(_)) if handle.now().mono_ns < deadline_ns => {}
+                        Err(refusal @ Refusal::Park(_))
+                            if handle.now().mono_ns < since_ns + handle.park_ns_for(&refusal) => {}
                         Err(refusal) => return Err(refusal),
                     }
                     handle.news().await;

@@ -38,6 +38,7 @@ use carousel_shard::command::Caller;
 pub(crate) use self::coordinator::{Coordinator, execute_locked};
 pub(crate) use self::copy::takes_steps;
 use self::plan::View;
+use crate::clients::ClientRegistry;
 use crate::clients::session::Session;
 use crate::worker::{ShardHandle, Stopped};
 
@@ -98,4 +99,14 @@ pub(crate) fn caller(handle: &ShardHandle, session: &Session) -> Caller {
     let is_in = session.authenticated || session.login.is_open && !handle.has_password();
     let user = is_in.then_some(session.login.user);
     Caller { user, database, version, counts_as_use, client, only_shard }
+}
+
+/// A session that is in no client list, for the commands of scripts and of other nodes that need no key.
+pub(crate) fn detached_session(handle: &ShardHandle) -> Session {
+    let nowhere = std::net::SocketAddr::from(([0, 0, 0, 0], 0));
+    let client =
+        std::sync::Arc::new(ClientRegistry::default()).register(nowhere, nowhere, handle.id, handle.now());
+    let mut session = Session::new(client, &handle.node.settings());
+    (session.id, session.authenticated) = (0, true);
+    session
 }

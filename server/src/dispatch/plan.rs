@@ -2,7 +2,7 @@
 
 use carousel_commands::subcommand::wrong_subcommand;
 use carousel_commands::{
-    cluster_scan_has_slot, looks_up_keys, may_block, parse_scan_cursor, scan_cursor_shard,
+    cluster_scan_has_slot, looks_up_keys, may_block, parse_scan_cursor, scan_cursor_shard, spans_slots,
 };
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, KeyOption, Merge, Place};
 use carousel_protocol::resp::Argv;
@@ -37,6 +37,8 @@ pub(crate) enum Plan {
     Blocking(Target),
     /// `COPY` or `RENAME`. A big value is copied in steps, under locks.
     Copy(Target),
+    /// A `CO.EXEC ... ANYSLOT` over several slots, with its first one.
+    AnySlot(SlotId),
     /// A read that each shard answers by itself, without locks.
     EachShard(Target),
     /// A script or function, with the slot of its first key.
@@ -128,7 +130,7 @@ pub(crate) fn route(
         Some(slot)
             if place == Place::Key
                 && spec.keys.is_one()
-                && !matches!(spec.id, CommandId::SortRo | CommandId::ClusterScan) =>
+                && !matches!(spec.id, CommandId::SortRo | CommandId::ClusterScan | CommandId::CoExec) =>
         {
             Plan::Data(Target::One(view.owner(slot), Scope::Slot, slot))
         }
@@ -166,6 +168,9 @@ fn route_other(
             let is_atomic = is_write(spec) || view.may_cross_slots && spec.merge != Merge::Any;
             if is_spread && !is_atomic { Plan::EachShard(Target::All) } else { Plan::Data(Target::All) }
         }
+        Place::Key if spec.id == CommandId::CoExec && spans_slots(argv) => {
+            Plan::AnySlot(key_slot(argv.get(1)))
+        }
         Place::Key if spec.id == CommandId::ClusterScan && !cluster_scan_has_slot(argv) => {
             Plan::ClusterScanStart
         }
@@ -195,6 +200,8 @@ impl Plan {
             Self::Data(target) | Self::Blocking(target) | Self::Copy(target) | Self::EachShard(target) => {
                 Some(target)
             }
+            // Inside a transaction it gets `CROSSSLOT` there.
+            Self::AnySlot(slot) => Some(Target::One(view.owner(slot), Scope::Slot, slot)),
             Self::ClusterScanStart => {
                 Some(Target::One(view.owner(view.own_slot), Scope::Slot, view.own_slot))
             }

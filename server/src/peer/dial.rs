@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::addresses::AddressBook;
 use super::handshake::{HandshakeError, introduce_as};
-use super::hello::{Hello, RpcHello, ShardLinkHello};
+use super::hello::{Hello, LinkKind, RpcHello, ShardLinkHello};
 use super::resolve::Resolver;
 use super::rpc::RpcError;
 use super::secret::Guard;
@@ -78,9 +78,13 @@ impl Dialer {
     }
 
     /// Opens a link to a member's shard. May be awaited in any runtime. `None` if it failed.
-    pub(crate) async fn for_link(&self, hello: ShardLinkHello) -> Option<Connection<Socket>> {
+    pub(crate) async fn for_link(&self, kind: LinkKind, hello: ShardLinkHello) -> Option<Connection<Socket>> {
         let (dialer, address) = (self.clone(), self.addresses().current(hello.to)?);
-        let hello = Hello::ShardLink(ShardLinkHello { has_secret: self.guard().secret().is_some(), ..hello });
+        let hello = ShardLinkHello { has_secret: self.guard().secret().is_some(), ..hello };
+        let hello = match kind {
+            LinkKind::Replication => Hello::ShardLink(hello),
+            LinkKind::Proxy => Hello::ProxyLink(hello),
+        };
         let (done, connected) = futures::channel::oneshot::channel();
         self.0.control_thread.spawn(async move {
             if let Ok(Connection { stream, is_proven }) = dialer.connect(&address, &hello).await

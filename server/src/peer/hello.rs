@@ -36,6 +36,17 @@ pub enum Hello {
     Rpc(RpcHello),
     /// The streams between two shards.
     ShardLink(ShardLinkHello),
+    /// Calls from a proxy to a shard. Since peer protocol 4.
+    ProxyLink(ShardLinkHello),
+}
+
+/// What a connection between two shards carries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LinkKind {
+    /// See [`Hello::ShardLink`].
+    Replication,
+    /// See [`Hello::ProxyLink`].
+    Proxy,
 }
 
 /// Opens a connection for calls.
@@ -123,7 +134,7 @@ impl Hello {
     pub fn caller(&self) -> NodeId {
         match self {
             Self::Rpc(hello) => hello.from,
-            Self::ShardLink(hello) => hello.from,
+            Self::ShardLink(hello) | Self::ProxyLink(hello) => hello.from,
         }
     }
 
@@ -131,7 +142,7 @@ impl Hello {
     pub fn callee(&self) -> Option<NodeId> {
         match self {
             Self::Rpc(hello) => hello.to,
-            Self::ShardLink(hello) => Some(hello.to),
+            Self::ShardLink(hello) | Self::ProxyLink(hello) => Some(hello.to),
         }
     }
 
@@ -139,7 +150,7 @@ impl Hello {
     pub fn has_secret(&self) -> bool {
         match self {
             Self::Rpc(hello) => hello.has_secret,
-            Self::ShardLink(hello) => hello.has_secret,
+            Self::ShardLink(hello) | Self::ProxyLink(hello) => hello.has_secret,
         }
     }
 

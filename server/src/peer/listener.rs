@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::handshake::{HandshakeError, SecretMismatch, admit, demand_tls};
-use super::hello::{Hello, HelloError, HelloReadError, ShardLinkHello, read_hello};
+use super::hello::{Hello, HelloError, HelloReadError, LinkKind, ShardLinkHello, read_hello};
 use super::rpc::{RpcService, serve_calls};
 use super::secret::Guard;
 use super::{HELLO_TIMEOUT, HELLOS_MAX};
@@ -20,7 +20,7 @@ use crate::tls::{self, ControlStream, Lane, Socket};
 
 /// Takes a connection between shards over: its handshake has been read and not a byte more; the stream is
 /// non-blocking and has `TCP_NODELAY`. Called on the control thread, so it must only hand on.
-pub type OnShardLink = Arc<dyn Fn(ShardLinkHello, Socket) + Send + Sync>;
+pub type OnShardLink = Arc<dyn Fn(LinkKind, ShardLinkHello, Socket) + Send + Sync>;
 
 /// Pause after `accept` failed, as it does while the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -128,7 +128,8 @@ async fn serve(
             () = service.guard().tls.revokes(is_encrypted) => {}
             ended = serve_calls(stream, hello, service.clone()) => ended?,
         },
-        Hello::ShardLink(hello) => on_link(hello, stream.into_socket()?),
+        Hello::ShardLink(hello) => on_link(LinkKind::Replication, hello, stream.into_socket()?),
+        Hello::ProxyLink(hello) => on_link(LinkKind::Proxy, hello, stream.into_socket()?),
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ mod modules;
 mod output_limits;
 mod page;
 mod percentiles;
+mod proxy;
 mod renames;
 mod rewrite;
 mod shard_ports;
@@ -153,6 +154,10 @@ pub struct Settings {
     pub peer_port: u16,
     /// Port under which clients see this node as a replica; 0 for none.
     pub replica_port: u16,
+    /// The port on which the cluster answers as one server; 0 for none.
+    pub(crate) proxy_port: u16,
+    /// The same for TLS clients.
+    pub(crate) proxy_tls_port: u16,
     /// Port for HTTP; 0 for none.
     pub admin_port: u16,
     /// Addresses on which that port listens, as written.
@@ -258,6 +263,8 @@ impl Default for Settings {
             replica_repair_delay_s: 0,
             peer_port: 0,
             replica_port: 0,
+            proxy_port: 0,
+            proxy_tls_port: 0,
             admin_port: 0,
             admin_bind: Vec::new(),
             admin_tls: false,
@@ -419,6 +426,7 @@ impl Settings {
     /// Problems between settings that are each fine alone.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.check_shard_ports()?;
+        self.check_proxy_ports()?;
         if self.client_port() == 0 {
             return self.check_without_port();
         }

@@ -46,6 +46,8 @@ impl Settings {
             ("port", self.port, false),
             ("tls-port", self.tls.port, true),
             ("replica-port", self.replica_port, self.is_tls_only()),
+            ("proxy-port", self.proxy_port, self.is_tls_only()),
+            ("proxy-tls-port", self.proxy_tls_port, true),
         ];
         of_node.into_iter().chain(self.ports_of_shards().map(|(name, port, is_tls, _)| (name, port, is_tls)))
     }

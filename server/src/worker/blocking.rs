@@ -28,6 +28,13 @@ impl ShardHandle {
         core.block(waiter);
     }
 
+    /// See [`carousel_shard::Shard::await_ready`].
+    pub(crate) fn await_ready(&self, waiter: Waiter, wakeup: UnboundedSender<Wakeup>) {
+        self.blocked.0.borrow_mut().insert(waiter.connection, wakeup);
+        self.core.borrow_mut().await_ready(waiter);
+        self.serve_blocked();
+    }
+
     /// Unblocks a client.
     pub(crate) fn unblock(&self, connection: u64) {
         if self.blocked.0.borrow_mut().remove(&connection).is_some() {

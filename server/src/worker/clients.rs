@@ -8,7 +8,7 @@ use crate::Now;
 use crate::clients::pubsub::{Forward, Message};
 
 impl ShardHandle {
-    /// Publishes the keyspace events whose writes have been committed. Only this node's subscribers get them.
+    /// Publishes the keyspace events whose writes have been committed.
     pub(super) fn publish_key_events(&self) {
         let mut core = self.core.borrow_mut();
         let (events, classes) = (core.take_committed_events(), core.effects.event_classes());

@@ -328,6 +328,7 @@ impl ForwardedBatch {
                             shard.probe_ahead(now, request.slot, (request.consistency, arrived_ns));
                         }
                     }
+                    let park_ns = if refusal.is_held_key() { handle.park_ns_for(&refusal) } else { park_ns };
                     let deadline = *self.deadline_ns.get_or_insert(now.mono_ns + park_ns);
                     if now.mono_ns < deadline {
                         return Some(Progress::Waiting);

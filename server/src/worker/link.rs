@@ -22,7 +22,7 @@ use super::{ShardHandle, ToShard};
 use crate::limits::{PEER_OUT_BYTES_MAX, PEER_READ_BYTES};
 use crate::metrics::ShardMetrics;
 use crate::peer::dial::Dialer;
-use crate::peer::hello::ShardLinkHello;
+use crate::peer::hello::{LinkKind, ShardLinkHello};
 use crate::tls::{ShardStream, Socket};
 
 /// First pause after a failed dial, and after a lost link.
@@ -123,7 +123,7 @@ fn replaces(newer: &ShardLinkHello, older: &ShardLinkHello) -> bool {
 }
 
 /// Makes the kernel detect a dead peer within [`SILENCE_MAX`], even on an idle link.
-fn notice_silence(socket: &impl AsFd) -> io::Result<()> {
+pub(crate) fn notice_silence(socket: &impl AsFd) -> io::Result<()> {
     sockopt::set_tcp_user_timeout(socket, SILENCE_MAX.as_millis() as u32)?;
     sockopt::set_tcp_keepidle(socket, SILENCE_ASKED)?;
     sockopt::set_tcp_keepintvl(socket, Duration::from_secs(1))?;
@@ -140,19 +140,20 @@ pub fn give_dialer(shards: &[Sender<ToShard>], dialer: &Dialer) {
 
 /// How a link is protected.
 #[derive(Clone, Copy)]
-struct Protection {
+pub(crate) struct Protection {
     /// The peer has proved the secret.
-    is_proven: bool,
-    is_encrypted: bool,
+    pub(crate) is_proven: bool,
+    pub(crate) is_encrypted: bool,
 }
 
 /// A connection to the peer.
-async fn connect<R: Runtime>(
+pub(crate) async fn connect<R: Runtime>(
     handle: &ShardHandle,
+    kind: LinkKind,
     node: NodeId,
     shard: ShardId,
 ) -> Option<(ShardStream<R::Stream>, Protection)> {
-    let connection = handle.dialer.get()?.for_link(hello_to(handle, node, shard)?).await?;
+    let connection = handle.dialer.get()?.for_link(kind, hello_to(handle, node, shard)?).await?;
     let protection =
         Protection { is_proven: connection.is_proven, is_encrypted: connection.stream.is_encrypted() };
     let stream = connection.stream.adopt::<R>().ok()?;
@@ -161,7 +162,7 @@ async fn connect<R: Runtime>(
 }
 
 /// Completes when the peer is no longer a member, or the link lacks a protection that is now required.
-async fn until_forbidden<R: Runtime>(handle: &ShardHandle, node: NodeId, protection: Protection) {
+pub(crate) async fn until_forbidden<R: Runtime>(handle: &ShardHandle, node: NodeId, protection: Protection) {
     let Protection { is_proven, is_encrypted } = protection;
     let lacks_tls = || !is_encrypted && handle.node.tls.load().is_between_nodes();
     let lacks_secret =
@@ -207,7 +208,7 @@ fn take_received(buffer: &mut Vec<u8>) -> Bytes {
 pub async fn lead<R: Runtime>(handle: Rc<ShardHandle>, peer: PeerIndex, node: NodeId, shard: ShardId) {
     let mut pause = REDIAL_FIRST;
     while !is_gone(&handle, node) {
-        if let Some((stream, protection)) = connect::<R>(&handle, node, shard).await {
+        if let Some((stream, protection)) = connect::<R>(&handle, LinkKind::Replication, node, shard).await {
             let (mut reader, mut writer) = stream.split();
             let out = Rc::new(LinkOut::default());
             handle.links_out.borrow_mut().insert(peer, out.clone());
@@ -302,19 +303,24 @@ fn is_gone(handle: &ShardHandle, node: NodeId) -> bool {
         .is_some_and(|state| state.removed.contains(&node) || state.removed.contains(&core.options.me))
 }
 
-/// Whether to accept a link. The dialler must be the current process of a member, and must address this shard. This
-/// shard's log must work: a replica that cannot acknowledge should be out of sync, so that its primary knows.
-fn may_follow(handle: &ShardHandle, hello: &ShardLinkHello) -> bool {
+/// Whether the dialler is the current process of a member, and addresses this shard.
+pub(crate) fn is_from_member(handle: &ShardHandle, hello: &ShardLinkHello) -> bool {
     let core = handle.core.borrow();
     let Some(state) = core.cluster() else { return false };
-    let superseded =
-        |newer: &Rc<LinkIn>| replaces(&newer.dialler, hello) && newer.dialler.incarnation > hello.incarnation;
     state.cluster_id == Some(hello.cluster_id)
         && hello.to == core.options.me
         && hello.to_shard == handle.id
         && state.members.get(&hello.from).is_some_and(|member| member.incarnation <= hello.incarnation)
+}
+
+/// Whether to accept a primary's link. This shard's log must work: a replica that cannot acknowledge should be out of
+/// sync, so that its primary knows.
+fn may_follow(handle: &ShardHandle, hello: &ShardLinkHello) -> bool {
+    let superseded =
+        |newer: &Rc<LinkIn>| replaces(&newer.dialler, hello) && newer.dialler.incarnation > hello.incarnation;
+    is_from_member(handle, hello)
         && !handle.links_in.borrow().values().any(superseded)
-        && !core.has_lost_log()
+        && !handle.core.borrow().has_lost_log()
 }
 
 #[cfg(test)]

@@ -60,6 +60,13 @@ pub enum ToShard {
         /// Its socket.
         stream: crate::tls::Socket,
     },
+    /// Another node's proxy has dialled this shard.
+    ProxyLink {
+        /// Its hello.
+        hello: ShardLinkHello,
+        /// Its socket.
+        stream: crate::tls::Socket,
+    },
     /// The agreed state has changed.
     Map {
         /// The state.
@@ -136,4 +143,12 @@ pub enum ToShard {
     StandStill(Duration),
     /// Finish what is written and stop. Replies whether the log was closed cleanly.
     Stop(oneshot::Sender<bool>),
+}
+
+/// What a shard's worker leaves to the proxy of its thread.
+pub(crate) enum ToProxy {
+    /// See [`ToShard::ProxyLink`].
+    Link(ShardLinkHello, crate::tls::Socket),
+    /// A transaction across nodes is overdue.
+    Recovery(carousel_shard::distributed::Recovery),
 }

@@ -54,6 +54,7 @@ use self::core_cell::CoreCell;
 pub use self::core_cell::Cores;
 use self::forwarding::Forwarding;
 use self::iteration_end::IterationEnd;
+pub(crate) use self::message::ToProxy;
 pub use self::message::ToShard;
 pub use self::pace::Waiting;
 use self::tasks::Freeze;
@@ -101,6 +102,8 @@ pub struct ShardHandle {
     pub(crate) links_in: RefCell<BTreeMap<LinkId, Rc<LinkIn>>>,
     /// Makes the links to other nodes; set once the control thread has one.
     pub(crate) dialer: std::cell::OnceCell<crate::peer::dial::Dialer>,
+    /// Set when the thread has started its proxy.
+    pub(crate) to_proxy: std::cell::OnceCell<futures::channel::mpsc::UnboundedSender<ToProxy>>,
     next_link: Cell<u64>,
     /// Unix time at which the monotonic clock read zero, as of the last tick.
     unix_ns_at_start: Cell<u64>,
@@ -179,6 +182,7 @@ pub(crate) fn start<R: Runtime>(context: ShardContext) -> (Rc<ShardHandle>, Mail
         links_out: RefCell::default(),
         links_in: RefCell::default(),
         dialer: Default::default(),
+        to_proxy: Default::default(),
         next_link: Cell::new(0),
         unix_ns_at_start: Cell::new(0),
         park_ns: Cell::new(0),
@@ -370,6 +374,11 @@ impl ShardHandle {
         self.park_ns.get()
     }
 
+    /// How long a request is parked after this refusal.
+    pub(crate) fn park_ns_for(&self, refusal: &carousel_shard::Refusal) -> u64 {
+        if refusal.is_held_key() { self.commit_timeout_ns() } else { self.park_ns() }
+    }
+
     /// How long a reply waits for its commit.
     pub(crate) fn commit_timeout_ns(&self) -> u64 {
         self.commit_timeout_ns.get()
@@ -538,6 +547,13 @@ impl ShardHandle {
         let _ = self.control.send(ToControl::Request { request, reply });
     }
 
+    fn tell_proxy(&self, message: ToProxy) {
+        if let Some(proxy) = self.to_proxy.get() {
+            // If the proxy is gone, the process is ending.
+            let _ = proxy.unbounded_send(message);
+        }
+    }
+
     fn deliver<R: Runtime>(self: &Rc<Self>, message: ToShard) {
         match message {
             ToShard::Loaded { core, log, reply } => {
@@ -567,6 +583,7 @@ impl ShardHandle {
                 self.next_link.set(link.0 + 1);
                 self.spawn_freezable(link::follow::<R>(self.clone(), link, hello, stream));
             }
+            ToShard::ProxyLink { hello, stream } => self.tell_proxy(ToProxy::Link(hello, stream)),
             ToShard::Lease { version, until_ns } => self.core.borrow_mut().grant_lease(version, until_ns),
             ToShard::Map { state, incarnation } => {
                 self.is_member.set(true);

@@ -13,8 +13,8 @@ use carousel_shard::{Refusal, Shard};
 use carousel_store as store;
 use carousel_wal::Cut;
 
-use super::ShardHandle;
 use super::publishing::Publisher;
+use super::{ShardHandle, ToProxy};
 use crate::metrics::{ShardMetrics, event};
 use crate::{Now, limits};
 
@@ -188,6 +188,9 @@ pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
         handle.core.borrow_mut().tick_replication(now);
         handle.core.borrow_mut().tick_flushes(now);
         handle.core.borrow_mut().end_idle_slot_reads(now);
+        handle.core.borrow_mut().repeat_notices();
+        let recoveries = handle.core.borrow_mut().tick_transactions(now);
+        recoveries.into_iter().for_each(|recovery| handle.tell_proxy(ToProxy::Recovery(recovery)));
         handle.drop_slow_replica(now);
         handle.metrics.ticks.add(1);
         if now.mono_ns >= tidied_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {

@@ -310,7 +310,9 @@ impl ShardHandle {
             let outcome = match tried {
                 Ok(true) => Some(Ok(())),
                 Ok(false) => None,
-                Err(Refusal::Park(_)) if now_ns < pending.since_ns + self.park_ns() => None,
+                Err(refusal @ Refusal::Park(_)) if now_ns < pending.since_ns + self.park_ns_for(&refusal) => {
+                    None
+                }
                 Err(refusal) => Some(Err(refusal)),
             };
             let Some(outcome) = outcome else {

@@ -100,7 +100,10 @@ impl Plant {
                 Bug::GrantBeforeCommit
                 | Bug::TokenReusedAfterFailover
                 | Bug::ForgottenRequestNumber
-                | Bug::GrantAfterSessionEnd,
+                | Bug::GrantAfterSessionEnd
+                | Bug::ParticipantDecidesAlone
+                | Bug::DecisionBeforeCommit
+                | Bug::ReadPastIntent,
             ) => unreachable!("the coordination workload has its own scenarios"),
             Self::RestartReusesEpoch => &[(Kill, 10)],
             // The lease must outlast the 300 ms for which a recovery waits for a late report anyway.

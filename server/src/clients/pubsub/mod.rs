@@ -47,9 +47,12 @@ pub(crate) struct Message<'a> {
 #[derive(Clone, Copy)]
 pub(crate) enum Forward<'a> {
     Nowhere,
-    /// None, because it is a keyspace event of this shard. Clients on the ports of other shards do not get it either.
+    /// It is a keyspace event of this shard. It goes to the nodes that listen, and not to clients on other shards' ports.
     EventOf(ShardId),
+    /// None. It is another node's keyspace event, and only for clients on the proxy port.
+    RemoteEvent,
     ToAll,
+    /// These, and the nodes that listen.
     To(&'a [NodeId]),
 }
 
@@ -101,11 +104,12 @@ impl PubSub {
         let state = self.state.read();
         for (node, outbox) in &state.outboxes {
             let is_wanted = match forward {
-                Forward::Nowhere | Forward::EventOf(_) => break,
+                Forward::Nowhere | Forward::RemoteEvent => break,
+                Forward::EventOf(_) => outbox.is_listening(),
                 Forward::ToAll => true,
-                Forward::To(nodes) => nodes.contains(node),
+                Forward::To(nodes) => nodes.contains(node) || outbox.is_listening(),
             };
-            if is_wanted && !outbox.add(message) {
+            if is_wanted && !outbox.add(message, matches!(forward, Forward::EventOf(_))) {
                 self.dropped.fetch_add(1, Ordering::Relaxed);
                 if outbox.is_warning_due() {
                     tracing::warn!(
@@ -139,8 +143,11 @@ impl PubSub {
         parts: &[&[u8]],
         bytes_max: usize,
     ) -> usize {
-        let is_for =
-            |client: &&Arc<Client>| !matches!(forward, Forward::EventOf(shard) if !client.sees_shard(shard));
+        let is_for = |client: &&Arc<Client>| match forward {
+            Forward::EventOf(shard) => client.sees_shard(shard),
+            Forward::RemoteEvent => client.is_on_proxy_port(),
+            _ => true,
+        };
         ENCODED.with_borrow_mut(|encoded| {
             let mut out = ReplyWriter::new(encoded, Version::Resp2);
             out.array(parts.len());
@@ -193,6 +200,17 @@ impl PubSub {
     /// How many clients have any subscription.
     pub(crate) fn client_count(&self) -> usize {
         self.state.read().subscribers.len()
+    }
+
+    pub(crate) fn has_proxy_subscribers(&self) -> bool {
+        self.state.read().subscribers.values().any(|subscriber| subscriber.client.is_on_proxy_port())
+    }
+
+    /// For the next few seconds a node *listens*: it gets all keyspace events and shard messages, for its proxy port.
+    pub(crate) fn forward_events_to(&self, node: NodeId) {
+        if let Some(outbox) = self.state.read().outboxes.get(&node) {
+            outbox.listen();
+        }
     }
 
     /// The subscribers whose connections a shard serves.

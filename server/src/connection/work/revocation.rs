@@ -14,7 +14,7 @@ use crate::dispatch::reply_of;
 
 impl Connection {
     /// Awaits `waiting`, the wait of `command`. A change of the users wakes the client, which then checks the command again.
-    pub(super) async fn wait_while_permitted(
+    pub(in crate::connection) async fn wait_while_permitted(
         &self,
         command: &OwnedCommand,
         waiting: impl Future<Output = Waited>,

@@ -37,10 +37,10 @@ use crate::worker::ShardHandle;
 /// A script that ends sooner cannot be killed or listed, which saves it the node's registry.
 const REGISTERED_AFTER: Duration = Duration::from_millis(1);
 /// How long a script runs between two chances for other clients, where it gives them any.
-const SLICE: Duration = Duration::from_millis(5);
+pub(super) const SLICE: Duration = Duration::from_millis(5);
 
-const UNKNOWN: &str = "ERR Unknown Redis command called from script";
-const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+pub(super) const UNKNOWN: &str = "ERR Unknown Redis command called from script";
+pub(super) const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 const OTHER_NODE: &str = "ERR Script attempted to access a non local key in a cluster node";
 const WHOLE_KEYSPACE: &str =
@@ -144,17 +144,12 @@ impl Host<'_> {
             clock_ns: None,
             registration: None,
         };
-        let argv = command.argv();
-        let (keys, args) = (argv.skip(3).iter().take(program.key_count), argv.skip(3 + program.key_count));
         let is_checked_first = program.has_flags && !program.is_read_only && !host.is_admitted;
         if is_checked_first && host.is_out_of_memory(&command.slots()) {
             ReplyWriter::new(reply, caller.version).error(OUT_OF_MEMORY);
             return run;
         }
-        match &program.code {
-            Code::Script(script) => engine.eval(script, keys, args, caller.version, &mut host, reply),
-            Code::Function(function) => engine.fcall(function, keys, args, caller.version, &mut host, reply),
-        };
+        program.run(engine, command.argv(), caller.version, &mut host, reply);
         host.lock_destinations();
         *restarts_on = host.restarts_on;
         drop(host);
@@ -214,35 +209,14 @@ impl Host<'_> {
 
     /// Executes one command. An error is the text of its reply.
     fn execute(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
-        let spec = lookup(argv.get(0)).ok_or(UNKNOWN)?;
-        let plan = plan(spec, argv, first_slot(spec, argv), self.caller, self.limits.as_deref(), &self.view);
-        let flags = match plan {
-            Plan::Reject(Rejection::Subcommand) if spec.subcommand(argv.get(1)).is_none() => {
-                return Err(UNKNOWN.into());
-            }
-            Plan::Reject(Rejection::Arity | Rejection::Subcommand) => {
-                return Err("ERR Wrong number of args calling Redis command from script".into());
-            }
-            _ => spec.flags_for(argv),
-        };
+        let (spec, plan) = plan_call(&self.handle, argv, self.caller, self.limits.as_deref(), &self.view)?;
         let (target, entry, at) = (plan.target(&self.view), spec.entry_for(argv), out.len());
-        if plan == Plan::Reject(Rejection::NoPermission) && !flags.contains(Flags::NOSCRIPT) {
-            let account = self.limits.as_deref().expect("only a limited user is denied");
-            let (node, now) = (&self.handle.node, self.handle.now());
-            let text = node.deny(account, (spec, argv), Context::Script, self.caller.client, now);
-            self.handle.metrics.command_rejected(entry, text.as_bytes());
-            return Err(text.into());
-        }
-        let checked = match plan {
-            _ if flags.contains(Flags::NOSCRIPT) => Err(NOT_ALLOWED),
-            _ if self.program.is_read_only && (is_write(spec) || is_publish(spec)) => {
-                Err("ERR Write commands are not allowed from read-only scripts.")
-            }
+        let checked = check_flags(self.program, spec, argv).and_then(|()| match plan {
             Plan::Reject(_) => Err(OTHER_SLOT),
             _ if self.restarts_on.is_some() => Err(OTHER_SLOT),
             Plan::Session | Plan::Report => Ok(()),
             _ => target.map_or(Err(NOT_ALLOWED), |target| self.check_slot(spec, argv, target)),
-        };
+        });
         let executed = checked.map_err(Cow::from).and_then(|()| match target {
             Some(target) => self.execute_on_keys(spec, argv, target, out),
             None => {
@@ -377,7 +351,60 @@ impl Host<'_> {
     }
 }
 
-fn is_publish(spec: &CommandSpec) -> bool {
+/// Finds and plans the command of a `redis.call`. An error is the text of its reply.
+pub(super) fn plan_call(
+    handle: &ShardHandle,
+    argv: Argv<'_>,
+    caller: Caller,
+    limits: Option<&Account>,
+    view: &View,
+) -> Result<(&'static CommandSpec, Plan), Cow<'static, str>> {
+    let spec = lookup(argv.get(0)).ok_or(UNKNOWN)?;
+    match plan(spec, argv, first_slot(spec, argv), caller, limits, view) {
+        Plan::Reject(Rejection::Subcommand) if spec.subcommand(argv.get(1)).is_none() => Err(UNKNOWN.into()),
+        Plan::Reject(Rejection::Arity | Rejection::Subcommand) => {
+            Err("ERR Wrong number of args calling Redis command from script".into())
+        }
+        Plan::Reject(Rejection::NoPermission) if !spec.flags_for(argv).contains(Flags::NOSCRIPT) => {
+            let account = limits.expect("only a limited user is denied");
+            let text = handle.node.deny(account, (spec, argv), Context::Script, caller.client, handle.now());
+            handle.metrics.command_rejected(spec.entry_for(argv), text.as_bytes());
+            Err(text.into())
+        }
+        plan => Ok((spec, plan)),
+    }
+}
+
+/// Checks that scripts, and this one, may run the command.
+pub(super) fn check_flags(program: &Program, spec: &CommandSpec, argv: Argv<'_>) -> Result<(), &'static str> {
+    if spec.flags_for(argv).contains(Flags::NOSCRIPT) {
+        Err(NOT_ALLOWED)
+    } else if program.is_read_only && (is_write(spec) || is_publish(spec)) {
+        Err("ERR Write commands are not allowed from read-only scripts.")
+    } else {
+        Ok(())
+    }
+}
+
+/// `redis.acl_check_cmd`
+pub(super) fn permits(handle: &ShardHandle, limits: Option<&Account>, argv: Argv<'_>) -> bool {
+    match handle.node.renames.resolve(argv) {
+        Resolved::Unchanged => lookup(argv.get(0)).is_some_and(|spec| is_permitted(limits, spec, argv)),
+        Resolved::Unknown => false,
+        Resolved::Translated(command) => is_permitted(limits, command.spec, command.argv()),
+    }
+}
+
+/// `redis.log`
+pub(super) fn log(level: LogLevel, text: &str) {
+    match level {
+        LogLevel::Debug | LogLevel::Verbose => tracing::debug!("script: {text}"),
+        LogLevel::Notice => tracing::info!("script: {text}"),
+        LogLevel::Warning => tracing::warn!("script: {text}"),
+    }
+}
+
+pub(super) fn is_publish(spec: &CommandSpec) -> bool {
     matches!(spec.id, CommandId::Publish | CommandId::SPublish)
 }
 
@@ -451,12 +478,7 @@ impl carousel_script::Host for Host<'_> {
     }
 
     fn permits(&mut self, argv: Argv<'_>) -> bool {
-        let permits = |spec: &CommandSpec, argv: Argv<'_>| is_permitted(self.limits.as_deref(), spec, argv);
-        match self.handle.node.renames.resolve(argv) {
-            Resolved::Unchanged => lookup(argv.get(0)).is_some_and(|spec| permits(spec, argv)),
-            Resolved::Unknown => false,
-            Resolved::Translated(command) => permits(command.spec, command.argv()),
-        }
+        permits(&self.handle, self.limits.as_deref(), argv)
     }
 
     fn lookup(&mut self, name: &[u8]) -> Option<&'static CommandSpec> {
@@ -506,10 +528,6 @@ impl carousel_script::Host for Host<'_> {
     }
 
     fn log(&mut self, level: LogLevel, text: &str) {
-        match level {
-            LogLevel::Debug | LogLevel::Verbose => tracing::debug!("script: {text}"),
-            LogLevel::Notice => tracing::info!("script: {text}"),
-            LogLevel::Warning => tracing::warn!("script: {text}"),
-        }
+        log(level, text);
     }
 }

@@ -6,6 +6,7 @@
 //!   as it needs another shard, meets a locked slot or runs for long.
 //! * In a cluster it may use one slot. It stays inline, so its effects are one record.
 
+mod copies;
 mod host;
 mod program;
 
@@ -14,16 +15,22 @@ use std::rc::Rc;
 
 use carousel_commands::OUT_OF_MEMORY;
 use carousel_protocol::SlotId;
+use carousel_protocol::command_table::Flags;
+use carousel_protocol::resp::ReplyWriter;
 use carousel_script::{Engine, Options};
-use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::distributed::Check;
 use carousel_shard::{CommitWait, Membership, Refusal};
 
+pub(crate) use self::copies::compute;
 use self::host::{Host, Run};
 use self::program::Program;
-use super::coroutine::Stack;
+pub(crate) use self::program::{cache, source_of};
+use super::coroutine::{Stack, Suspender};
+use super::plan::{Target, is_script, may_write};
 use super::transaction::{Inline, Transaction};
-use super::{Failure, reply_of};
-use crate::clients::ClientRegistry;
+use super::{Failure, detached_session, reply_of};
+
 use crate::clients::session::Session;
 use crate::limits;
 use crate::random::random_bytes;
@@ -63,19 +70,9 @@ pub(crate) async fn execute(
     let mut run = Run::new(Transaction::Inline(inline), caller, program, command, slot);
     run.may_restart = is_replicated;
     let Run { transaction, reply, restarts_on, command, .. } = *interpret(&handle, run).await;
-    let waits = match transaction {
-        Transaction::Inline(inline) if inline.lock.is_none() => inline.end(),
-        mut other => {
-            let mut coordinator = match other {
-                Transaction::Inline(ref mut inline) => inline.continue_locked(caller),
-                Transaction::Locked(coordinator) => coordinator,
-            };
-            coordinator.script_lock = script_lock;
-            if let Err(unknown) = Box::pin(coordinator.finish()).await? {
-                return Ok((unknown, Vec::new()));
-            }
-            Vec::new()
-        }
+    let waits = match end(transaction, caller, script_lock).await? {
+        Ok(waits) => waits,
+        Err(unknown) => return Ok((unknown, Vec::new())),
     };
     handle.end_batch();
     if restarts_on.is_some() {
@@ -83,6 +80,66 @@ pub(crate) async fn execute(
         return Box::pin(execute(handle, caller, command, slot)).await;
     }
     Ok((reply, waits))
+}
+
+/// Ends a transaction, and returns what its reply waits for. The inner error replaces the reply: the outcome is unknown.
+async fn end(
+    transaction: Transaction,
+    caller: Caller,
+    script_lock: Option<ScriptLock>,
+) -> Result<Result<Vec<CommitWait>, Vec<u8>>, Stopped> {
+    let mut coordinator = match transaction {
+        Transaction::Inline(inline) if inline.lock.is_none() => return Ok(Ok(inline.end())),
+        Transaction::Inline(mut inline) => inline.continue_locked(caller),
+        Transaction::Locked(coordinator) => coordinator,
+    };
+    coordinator.script_lock = script_lock;
+    Ok(Box::pin(coordinator.finish()).await?.map(|()| Vec::new()))
+}
+
+/// Executes data commands and scripts on one slot of this shard, as one transaction. Returns their replies, or `None` if a
+/// watched key has changed, and what the result waits for.
+pub(crate) async fn execute_all(
+    handle: &Rc<ShardHandle>,
+    caller: Caller,
+    slot: SlotId,
+    commands: Vec<OwnedCommand>,
+    watched: &[Check],
+) -> Result<(Option<Vec<Vec<u8>>>, Vec<CommitWait>), Failure> {
+    let writes = commands.iter().any(|command| may_write(command.spec));
+    if commands.iter().any(|command| command.spec.flags_for(command.argv()).contains(Flags::DENYOOM)) {
+        handle.make_room(handle.now(), [slot]).map_err(Failure::error)?;
+    }
+    if writes {
+        let bytes =
+            handle.core.borrow().turn_log_bytes() + super::locks::record_bytes_here(&commands, handle);
+        handle.reserve_log(bytes).map_err(Failure::error)?;
+    }
+    let (inline, script_lock) = begin(handle, Some(slot), writes).await?;
+    let is_unchanged = inline.act(|core| watched.iter().all(|check| core.is_unchanged(inline.now, check)));
+    let (mut transaction, mut replies) = (Transaction::Inline(inline), Vec::new());
+    for command in commands.into_iter().filter(|_| is_unchanged) {
+        let caller = Caller { database: command.database, counts_as_use: command.counts_as_use, ..caller };
+        let (target, mut reply) = (Target::One(handle.id, Scope::Slot, slot), Vec::new());
+        match &mut transaction {
+            _ if is_script(command.spec) => {
+                (transaction, reply) = execute_within(transaction, caller, command, Some(slot)).await
+            }
+            Transaction::Inline(inline) => {
+                if let Err(refusal) =
+                    inline.execute(caller, (command.spec, command.argv()), target, &mut reply)
+                {
+                    ReplyWriter::new(&mut reply, caller.version).error(&refusal.into_text());
+                }
+            }
+            Transaction::Locked(coordinator) => reply = coordinator.execute_at(&command, target).await?,
+        }
+        replies.push(reply);
+    }
+    let waits = end(transaction, caller, script_lock)
+        .await?
+        .map_err(|_| Failure::error("NOQUORUM outcome unknown"))?;
+    Ok((is_unchanged.then_some(replies), waits))
 }
 
 /// As [`execute`], but returns the reply only when it may be sent.
@@ -127,7 +184,7 @@ async fn begin(
     slot: Option<SlotId>,
     writes: bool,
 ) -> Result<(Inline, Option<ScriptLock>), Failure> {
-    let mut deadline_ns = None;
+    let mut since_ns = None;
     loop {
         let script_lock = if handle.has_other_members() { None } else { Some(handle.lock_scripts().await) };
         let now = handle.now();
@@ -138,8 +195,8 @@ async fn begin(
             {
                 Ok(inline) => return Ok((inline, script_lock)),
                 Err(Refusal::Locked) => {}
-                Err(Refusal::Park(_))
-                    if now.mono_ns < *deadline_ns.get_or_insert(now.mono_ns + handle.park_ns()) => {}
+                Err(refusal @ Refusal::Park(_))
+                    if now.mono_ns < *since_ns.get_or_insert(now.mono_ns) + handle.park_ns_for(&refusal) => {}
                 Err(refusal) => return Err(Failure::Refused(refusal)),
             }
         }
@@ -149,31 +206,38 @@ async fn begin(
 }
 
 /// Runs the program to its end.
-async fn interpret(handle: &ShardHandle, mut run: Box<Run>) -> Box<Run> {
+async fn interpret(handle: &ShardHandle, run: Box<Run>) -> Box<Run> {
+    let work =
+        |Interpreter { engine, session }: &mut Interpreter, suspender: Suspender<'_>, run: Box<Run>| {
+            session.only_shard = run.caller.only_shard;
+            Host::run(run, engine, session, suspender)
+        };
+    with_interpreter(handle, run, work).await.unwrap_or_else(|mut run| {
+        run.reply = reply_of(run.caller.version, |out| out.error(OUT_OF_MEMORY));
+        run
+    })
+}
+
+/// Calls `work` on an interpreter's own stack. Gives `input` back if there is no memory for one.
+async fn with_interpreter<I: 'static, T: 'static>(
+    handle: &ShardHandle,
+    input: I,
+    work: impl FnOnce(&mut Interpreter, Suspender<'_>, I) -> T + 'static,
+) -> Result<T, I> {
     let idle = IDLE.with_borrow_mut(Vec::pop);
     let Some((mut interpreter, stack)) = idle.or_else(|| Some((new_interpreter(handle), Stack::new().ok()?)))
     else {
-        run.reply = reply_of(run.caller.version, |out| out.error(OUT_OF_MEMORY));
-        return run;
+        return Err(input);
     };
-    let ((run, interpreter), stack) = stack
-        .run(move |suspender| {
-            let Interpreter { engine, session } = &mut *interpreter;
-            session.only_shard = run.caller.only_shard;
-            (Host::run(run, engine, session, suspender), interpreter)
-        })
-        .await;
+    let ((result, interpreter), stack) =
+        stack.run(move |suspender| (work(&mut interpreter, suspender, input), interpreter)).await;
     IDLE.with_borrow_mut(|idle| idle.push((interpreter, stack)));
-    run
+    Ok(result)
 }
 
 #[cold]
 fn new_interpreter(handle: &ShardHandle) -> Box<Interpreter> {
     let engine = Engine::new(Options { seed: u64::from_le_bytes(random_bytes()), ..Options::default() });
-    let nowhere = std::net::SocketAddr::from(([0, 0, 0, 0], 0));
-    let client =
-        std::sync::Arc::new(ClientRegistry::default()).register(nowhere, nowhere, handle.id, handle.now());
-    let mut session = Session::new(client, &handle.node.settings());
-    (session.id, session.authenticated) = (0, true);
+    let session = detached_session(handle);
     Box::new(Interpreter { engine, session })
 }

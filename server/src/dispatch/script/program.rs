@@ -5,10 +5,11 @@ use std::rc::Rc;
 
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::number::parse_i64;
-use carousel_script::{Flags, Function, Script};
+use carousel_protocol::resp::{Argv, Version};
+use carousel_script::{Engine, Flags, Function, Host, Script};
 use carousel_shard::command::OwnedCommand;
 
-use crate::dispatch::plan::may_write;
+use crate::dispatch::plan::{is_script, may_write};
 use crate::scripting::{LocalScripts, NO_FUNCTION, NOSCRIPT};
 use crate::worker::ShardHandle;
 
@@ -34,7 +35,43 @@ pub(super) struct Program {
     pub(super) has_flags: bool,
 }
 
+/// The source of the script that an `EVALSHA` names. `None` for any other command.
+///
+/// # Errors
+/// The text of the error reply, if the command is a script that cannot run.
+pub(crate) fn source_of(
+    handle: &ShardHandle,
+    command: &OwnedCommand,
+) -> Result<Option<Vec<u8>>, Cow<'static, str>> {
+    let is_by_digest = matches!(command.spec.id, CommandId::EvalSha | CommandId::EvalShaRo);
+    Ok(match is_script(command.spec).then(|| Program::find(handle, command)).transpose()? {
+        Some(Program { code: Code::Script(script), .. }) if is_by_digest => Some(script.source().to_vec()),
+        _ => None,
+    })
+}
+
+/// Adds a script to the cache, as `EVAL` does. If that fails, its `EVALSHA` gets `NOSCRIPT`.
+pub(crate) fn cache(handle: &ShardHandle, source: &[u8]) {
+    let _ = SCRIPTS.with_borrow_mut(|scripts| scripts.by_source(&handle.node.scripts, source));
+}
+
 impl Program {
+    /// Runs it with the keys and arguments of its command.
+    pub(super) fn run(
+        &self,
+        engine: &mut Engine,
+        argv: Argv<'_>,
+        version: Version,
+        host: &mut dyn Host,
+        reply: &mut Vec<u8>,
+    ) {
+        let (keys, args) = (argv.skip(3).iter().take(self.key_count), argv.skip(3 + self.key_count));
+        match &self.code {
+            Code::Script(script) => engine.eval(script, keys, args, version, host, reply),
+            Code::Function(function) => engine.fcall(function, keys, args, version, host, reply),
+        };
+    }
+
     /// # Errors
     /// The text of the error reply.
     pub(super) fn find(handle: &ShardHandle, command: &OwnedCommand) -> Result<Self, Cow<'static, str>> {

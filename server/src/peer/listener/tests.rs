@@ -67,7 +67,7 @@ async fn server_at(address: &str) -> Server {
     let (sender, links) = mpsc::channel();
     let handle = listener.start(
         echo.clone(),
-        Arc::new(move |hello, stream: Socket| sender.send((hello, stream.into_tcp())).unwrap()),
+        Arc::new(move |_, hello, stream: Socket| sender.send((hello, stream.into_tcp())).unwrap()),
     );
     Server { address, echo, links, handle }
 }

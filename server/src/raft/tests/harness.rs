@@ -74,7 +74,7 @@ impl Place {
         let group = ConfigGroup::open(options, handler).await.unwrap();
         let listener = PeerListener::bind(self.address).await.unwrap();
         let service = Arc::new(Lossy { service: group.service(), cuts: self.cuts.subscribe() });
-        let listener = listener.start(service, Arc::new(|_, _| panic!("no shard connects here")));
+        let listener = listener.start(service, Arc::new(|_, _, _| panic!("no shard connects here")));
         Node { group, listener }
     }
 

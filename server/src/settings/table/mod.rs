@@ -574,6 +574,8 @@ pub const TABLE: &[SettingSpec] = &[
     cluster::SECRET_FILE,
     cluster::PEER_PORT,
     cluster::REPLICA_PORT,
+    super::proxy::PORT,
+    super::proxy::TLS_PORT,
     shard_ports::ANNOUNCE_SHARDS,
     shard_ports::PORT,
     shard_ports::TLS_PORT,

@@ -1,0 +1,96 @@
+//! Decides how a command from the proxy port is executed.
+
+use carousel_commands::spans_slots;
+use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
+use carousel_protocol::resp::Argv;
+use carousel_protocol::{SlotId, key_slot};
+
+use crate::dispatch::plan::{is_script, reads_unnamed_keys};
+
+const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
+
+/// See the module.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    /// A data command, at the primary of this slot.
+    Slot(SlotId),
+    /// A script, or a command over several slots.
+    Atomic,
+    /// A command that may wait for a key.
+    Blocking,
+    /// A `CO.EXEC ... ANYSLOT` over several slots.
+    Batch,
+    /// A command on all keys.
+    AllKeys,
+    /// Every node executes it.
+    Nodes,
+    /// It subscribes. Other nodes may have to be asked for their events first.
+    Subscribe,
+    /// This node executes it as on its client port.
+    Local,
+    /// It gets this error.
+    Refused(&'static str),
+}
+
+/// The kind of a command that has passed the planner's checks. `first` is the slot of its first key.
+#[inline]
+pub(crate) fn kind_of(spec: &'static CommandSpec, argv: Argv<'_>, first: Option<SlotId>) -> Kind {
+    use CommandId::{ClusterScan, CoExec, SortRo};
+    match (spec.place_for(argv), first) {
+        (Place::Key, Some(slot))
+            if spec.keys.is_one() && !matches!(spec.id, SortRo | ClusterScan | CoExec) =>
+        {
+            Kind::Slot(slot)
+        }
+        (place, _) => kind_of_other(spec, argv, place),
+    }
+}
+
+fn kind_of_other(spec: &'static CommandSpec, argv: Argv<'_>, place: Place) -> Kind {
+    let is = |name: &str| argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(name.as_bytes());
+    match spec.id {
+        CommandId::Cluster | CommandId::ClusterScan => Kind::Refused(NO_CLUSTER),
+        CommandId::SwapDb => Kind::Refused("ERR SWAPDB is not available on the proxy port"),
+        CommandId::Migrate => Kind::Refused("ERR MIGRATE is not available on the proxy port"),
+        CommandId::WaitAof => Kind::Refused("ERR WAITAOF is not available on the proxy port"),
+        CommandId::Client if is("TRACKING") && !argv.get(2).eq_ignore_ascii_case(b"OFF") => {
+            Kind::Refused("ERR CLIENT TRACKING is not available on the proxy port")
+        }
+        CommandId::Debug if place == Place::Slot => one_slot(argv.skip(2).iter())
+            .map_or(Kind::Refused("ERR on the proxy port, DEBUG takes the keys of one slot"), Kind::Slot),
+        CommandId::Publish | CommandId::SPublish => Kind::Nodes,
+        CommandId::PubSub if !is("HELP") => Kind::Nodes,
+        CommandId::Script if is("LOAD") || is("FLUSH") || is("KILL") => Kind::Nodes,
+        CommandId::Function if is("KILL") => Kind::Nodes,
+        CommandId::Config if is("SET") && argv.skip(2).iter().step_by(2).any(is_cluster_wide_setting) => {
+            Kind::Nodes
+        }
+        CommandId::PSubscribe | CommandId::SSubscribe => Kind::Subscribe,
+        CommandId::Subscribe if argv.iter().any(|channel| channel.starts_with(b"__key")) => Kind::Subscribe,
+        CommandId::CoExec if spans_slots(argv) => Kind::Batch,
+        _ if is_script(spec) || reads_unnamed_keys(spec, argv) => Kind::Atomic,
+        _ => match place {
+            Place::Blocking if carousel_commands::may_block(spec, argv) => Kind::Blocking,
+            Place::Key | Place::Blocking => {
+                one_slot(spec.key_indices(argv).map(|index| argv.get(index))).map_or(Kind::Atomic, Kind::Slot)
+            }
+            Place::Slot | Place::AllShards => Kind::AllKeys,
+            Place::Connection | Place::Control | Place::Transaction | Place::Remote => Kind::Local,
+        },
+    }
+}
+
+fn one_slot<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Option<SlotId> {
+    let mut slots = keys.map(key_slot);
+    slots.next().filter(|first| slots.all(|slot| slot == *first))
+}
+
+/// Whether `CONFIG SET` on the proxy port changes a setting on all nodes: it is about how keys behave, not about one
+/// node's resources.
+pub(super) fn is_cluster_wide_setting(name: &[u8]) -> bool {
+    const PREFIXES: [&str; 7] =
+        ["hash-max-", "set-max-", "zset-max-", "list-max-", "stream-node-", "hll-", "lfu-"];
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    matches!(&name[..], "notify-keyspace-events" | "maxmemory-policy" | "proto-max-bulk-len")
+        || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}

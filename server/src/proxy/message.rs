@@ -1,0 +1,64 @@
+//! Calls and their responses. They are part of the peer protocol: add enum variants only at the end.
+
+use carousel_protocol::resp::Version;
+use carousel_protocol::{NodeId, SlotId};
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::distributed::{Blob, Check, Delivery, Step, resp_version};
+use carousel_shard::slot_list::Found;
+use serde::{Deserialize, Serialize};
+
+/// What a proxy asks of a shard.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Call {
+    /// Commands on one slot each, in the format of [`super::pipeline`]. The response is `Pipeline`.
+    Pipeline(Blob),
+    /// Steps of a transaction, each of which may wait for so long. The response is `Steps`.
+    Steps { steps: Vec<Step>, wait_ns: u64 },
+    /// The response is `One`: `Replies`, or `Conflict` if a watched key has changed.
+    Run(Box<Run>),
+    /// Waits until a key of a blocking command is ready. `CO.LOCK` and `CO.WATCH` are executed instead, and block for at
+    /// most `timeout_ms`. The response is `One`, with their reply or an empty one.
+    Await { command: Command, timeout_ms: Option<u64> },
+    /// A command on all keys, for these slots. The response is `Listed`.
+    List { command: Command, slots: Vec<SlotId> },
+    /// A command that needs no key. The response is `One`, with its reply.
+    Node(Command),
+    /// This node has subscribers on its proxy port. The response is `One`.
+    Listen(NodeId),
+    /// Ends the `Await` with the same number. It has no response.
+    Cancel,
+}
+
+/// A command, and the protocol version of its reply.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Command(pub(super) OwnedCommand, #[serde(with = "resp_version")] pub(super) Version);
+
+/// A script, or the commands of an `EXEC`, whose keys are all in one slot.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Run {
+    pub(super) slot: SlotId,
+    pub(super) commands: Vec<OwnedCommand>,
+    pub(super) is_exec: bool,
+    pub(super) watched: Vec<Check>,
+    /// The scripts that `commands` name by their digests. Each node has its own cache.
+    pub(super) sources: Vec<Blob>,
+    /// The user whose permissions apply inside scripts, unless it may do everything.
+    pub(super) user: Option<String>,
+    #[serde(with = "resp_version")]
+    pub(super) version: Version,
+}
+
+/// See [`Call`].
+#[derive(Serialize, Deserialize)]
+pub(super) enum Response {
+    Pipeline(Blob),
+    /// In the order of the steps.
+    Steps(Vec<Delivery>),
+    One(Delivery),
+    /// The result for the slots that are served, the other slots, and why.
+    Listed {
+        found: Option<Found>,
+        missed: Vec<SlotId>,
+        reason: String,
+    },
+}

@@ -1,0 +1,146 @@
+//! Commands without keys that every node executes for a client of the proxy port. A node that is down is left out.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::resp::{Reply, Version, parse_reply};
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::distributed::Answer;
+use futures::future::{Either, select};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+
+use super::Proxy;
+use super::kind::is_cluster_wide_setting;
+use super::message::{Call, Command, Response};
+use crate::clients::pubsub::{Forward, Message};
+use crate::clients::session::Session;
+use crate::dispatch::exec::execute_in_session;
+use crate::dispatch::{detached_session, reply_of};
+use crate::worker::ShardHandle;
+
+/// How long the other nodes may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a node with subscribers on its proxy port asks the others for their keyspace events.
+const LISTEN_PAUSE: Duration = Duration::from_secs(1);
+
+fn publish(handle: &ShardHandle, command: &OwnedCommand, forward: Forward<'_>) -> usize {
+    let (is_sharded, argv) = (command.spec.id == CommandId::SPublish, command.argv());
+    handle.node.publish(Message { is_sharded, channel: argv.get(1), payload: argv.get(2) }, forward)
+}
+
+/// Publishes a message of a script.
+pub(super) fn publish_without_waiting(handle: &ShardHandle, command: &OwnedCommand) {
+    publish(handle, command, Forward::ToAll);
+}
+
+fn execute_here(handle: &Rc<ShardHandle>, command: &OwnedCommand, session: &mut Session) -> Vec<u8> {
+    if matches!(command.spec.id, CommandId::Publish | CommandId::SPublish) {
+        return reply_of(session.version, |out| {
+            out.integer(publish(handle, command, Forward::Nowhere) as i64)
+        });
+    }
+    let mut reply = Vec::new();
+    execute_in_session(command, session, handle, &mut reply, handle.now());
+    handle.spread_settings();
+    reply
+}
+
+/// Executes another node's command.
+pub(super) fn serve(handle: &Rc<ShardHandle>, command: &OwnedCommand, version: Version) -> Vec<u8> {
+    use CommandId::{Config, Function, PubSub, Publish, SPublish, Script};
+    match command.spec.id {
+        Publish | SPublish => {
+            reply_of(version, |out| out.integer(publish(handle, command, Forward::Nowhere) as i64))
+        }
+        Config | Function | PubSub | Script => execute_here(handle, command, &mut detached_session(handle)),
+        _ => reply_of(version, |out| out.error("ERR this command cannot be sent to another node")),
+    }
+}
+
+impl Proxy {
+    /// Executes a command of [`super::Kind::Nodes`], and merges the replies.
+    pub(crate) async fn execute_on_nodes(&self, command: &OwnedCommand, session: &mut Session) -> Vec<u8> {
+        let (argv, version) = (command.argv(), session.version);
+        let subcommand = command.spec.subcommand(argv.get(1)).map_or("", |sub| sub.name);
+        let own = execute_here(&self.handle, command, session);
+        if own.starts_with(b"-") && subcommand != "KILL" {
+            return own;
+        }
+        let shared = match command.spec.id {
+            CommandId::Config => {
+                let args: Vec<_> = argv.iter().collect();
+                let pairs = args[2..].chunks(2).filter(|pair| is_cluster_wide_setting(pair[0])).flatten();
+                OwnedCommand::command(
+                    command.database,
+                    &args[..2].iter().chain(pairs).copied().collect::<Vec<_>>(),
+                )
+            }
+            _ => command.clone(),
+        };
+        let others = self.call_others(|| Call::Node(Command(shared.clone(), Version::Resp2))).await;
+        let parse = |bytes: &[u8]| Some(parse_reply(bytes).ok()??.0);
+        let replies: Vec<Reply> =
+            parse(&own).into_iter().chain(others.iter().filter_map(|reply| parse(reply))).collect();
+        let items = || replies.iter().filter_map(Reply::as_array);
+        match (command.spec.id, subcommand) {
+            (CommandId::Publish | CommandId::SPublish, _) | (_, "NUMPAT") => {
+                reply_of(version, |out| out.integer(replies.iter().filter_map(Reply::as_integer).sum()))
+            }
+            (_, "CHANNELS" | "SHARDCHANNELS") => reply_of(version, |out| {
+                let names: BTreeSet<_> = items().flatten().filter_map(Reply::as_bytes).collect();
+                out.array(names.len());
+                names.into_iter().for_each(|name| out.bulk(name));
+            }),
+            (_, "NUMSUB" | "SHARDNUMSUB") => reply_of(version, |out| {
+                out.array(2 * (argv.len() - 2));
+                for (index, channel) in argv.skip(2).iter().enumerate() {
+                    out.bulk(channel);
+                    out.integer(items().filter_map(|counts| counts.get(2 * index + 1)?.as_integer()).sum());
+                }
+            }),
+            (_, "KILL") if own.starts_with(b"-NOTBUSY") => {
+                others.into_iter().find(|reply| !reply.starts_with(b"-NOTBUSY")).unwrap_or(own)
+            }
+            _ => own,
+        }
+    }
+
+    /// The replies of the other nodes that answer in time.
+    async fn call_others(&self, call: impl Fn() -> Call) -> Vec<Vec<u8>> {
+        let mut calls: FuturesUnordered<_> =
+            self.routes().others.iter().map(|node| self.call(*node, call())).collect();
+        let (mut timer, mut all) = (self.handle.sleep(ANSWER_TIMEOUT), Vec::new());
+        while let Either::Left((Some(response), _)) = select(calls.next(), &mut timer).await {
+            if let Ok(Response::One(Ok(Answer::Replies(replies)))) = response {
+                all.extend(replies.into_iter().map(|reply| reply.0));
+            }
+        }
+        all
+    }
+
+    /// Whether the other nodes send their keyspace events and shard messages here.
+    pub(crate) fn is_listening(&self) -> bool {
+        self.listened_ns
+            .get()
+            .is_some_and(|ns| self.handle.now().mono_ns < ns + LISTEN_PAUSE.as_nanos() as u64)
+    }
+
+    /// Asks them to do so for the next few seconds.
+    pub(crate) async fn listen(&self) {
+        let (me, since_ns) = (self.handle.node.map().me, self.handle.now().mono_ns);
+        self.call_others(|| Call::Listen(me)).await;
+        self.listened_ns.set(Some(since_ns));
+    }
+
+    /// Repeats that while the proxy port has subscribers.
+    pub(super) async fn keep_listening(self: Rc<Self>) {
+        loop {
+            self.handle.sleep(LISTEN_PAUSE).await;
+            if self.handle.node.pubsub.has_proxy_subscribers() {
+                self.listen().await;
+            }
+        }
+    }
+}

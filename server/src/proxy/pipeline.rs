@@ -1,0 +1,330 @@
+//! Commands on one slot each: a client's pipeline is divided among the primaries, and sent to each in one call.
+//!
+//! The commands of a slot execute in order, also across retries. Those of different slots may overtake each other.
+//!
+//! | bytes | request | | bytes | result |
+//! |---|---|---|---|---|
+//! | 2 | slot | | 1 | [`Status`] |
+//! | 2 | database | | 4 | length |
+//! | 1 | 1: RESP3; 2: counts as a use | | | the reply, or the text of a refusal |
+//! | 1 | the client's W, or 0 | | | |
+//! | 4 | number of arguments | | | |
+//! | 4 each | their lengths; then their bytes | | | |
+//!
+//! Numbers are little endian.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::rc::Rc;
+
+use carousel_commands::KeyAt;
+use carousel_protocol::command_table::{CommandSpec, EntryId, Flags, Place, lookup};
+use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version};
+use carousel_protocol::{Database, SlotId};
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::distributed::{Blob, is_transient};
+use carousel_shard::{CommitWait, CommitWaitState, Consistency, Refusal, Request};
+use futures::future::join_all;
+
+use super::message::{Call, Response};
+use super::routes::Target;
+use super::serve::{self, WAIT_NS_MAX, refusal_of_node};
+use super::{Proxy, given_up, outcome_unknown};
+use crate::dispatch::{Failure, execute_locked};
+use crate::limits;
+use crate::worker::ShardHandle;
+
+/// A call's further requests are deferred once its replies are this long.
+const REPLY_BYTES_PER_CALL: usize = 16 << 20;
+const REPLY_TOO_LONG: &str =
+    "ERR the command was executed, but its reply is beyond client-output-buffer-limit";
+const NOT_EXECUTED: &str = "ERR not executed: earlier replies are beyond client-output-buffer-limit";
+
+/// What became of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Status {
+    Answered,
+    /// It was not executed, and its slot may be served later or elsewhere.
+    Refused,
+    /// It was not executed, and can be sent again at once.
+    Deferred,
+    /// It may have been executed.
+    Uncertain,
+}
+
+/// The requests of one batch of a connection, and then their replies. Its buffers are reused.
+#[derive(Default)]
+pub(crate) struct Pipeline {
+    requests: Vec<Queued>,
+    encoded: Vec<u8>,
+    replies: Vec<u8>,
+}
+
+struct Queued {
+    slot: SlotId,
+    entry: EntryId,
+    writes: bool,
+    encoded: Range<usize>,
+    reply: Range<usize>,
+}
+
+impl Pipeline {
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Adds a request, and returns the index of its reply.
+    pub(crate) fn add(&mut self, request: Request<'_>, write_quorum: Option<u8>) -> usize {
+        let Request { spec, slot, argv, database, version, counts_as_use } = request;
+        let (out, start) = (&mut self.encoded, self.requests.last().map_or(0, |last| last.encoded.end));
+        out.extend(slot.get().to_le_bytes());
+        out.extend(database.get().to_le_bytes());
+        out.extend([
+            u8::from(version == Version::Resp3) | u8::from(counts_as_use) << 1,
+            write_quorum.unwrap_or(0),
+        ]);
+        out.extend((argv.len() as u32).to_le_bytes());
+        argv.iter().for_each(|arg| out.extend((arg.len() as u32).to_le_bytes()));
+        argv.iter().for_each(|arg| out.extend_from_slice(arg));
+        let (entry, writes) = (spec.entry_for(argv), spec.flags.contains(Flags::WRITE));
+        self.requests.push(Queued { slot, entry, writes, encoded: start..out.len(), reply: 0..0 });
+        self.requests.len() - 1
+    }
+
+    pub(crate) fn reply(&self, index: usize) -> &[u8] {
+        &self.replies[self.requests[index].reply.clone()]
+    }
+
+    /// Forgets everything. Returns the length of the replies.
+    pub(crate) fn clear(&mut self) -> usize {
+        let bytes = self.replies.len();
+        self.requests.clear();
+        for buffer in [&mut self.encoded, &mut self.replies] {
+            buffer.clear();
+            buffer.shrink_to(limits::CONNECTION_BUFFER_BYTES_KEPT);
+        }
+        bytes
+    }
+
+    fn answer(&mut self, index: usize, reply: &[u8]) {
+        self.requests[index].reply = self.replies.len()..self.replies.len() + reply.len();
+        self.replies.extend_from_slice(reply);
+    }
+
+    fn fail(&mut self, index: usize, text: &str) {
+        let start = self.replies.len();
+        ReplyWriter::new(&mut self.replies, Version::Resp2).error(text);
+        self.requests[index].reply = start..self.replies.len();
+    }
+
+    /// Gets a reply for every request.
+    pub(crate) async fn execute(&mut self, proxy: &Proxy) {
+        let (mut open, mut retries): (Vec<_>, _) = ((0..self.len()).collect(), proxy.retries());
+        loop {
+            let mut left = self.attempt(proxy, &open).await;
+            if left.is_empty() {
+                break;
+            }
+            left.sort_unstable();
+            let is_over_limit = self.replies.len() > proxy.handle.output_bytes_max();
+            if is_over_limit || left.iter().all(|(_, reason)| reason.is_some()) && !retries.pause().await {
+                for (index, reason) in left {
+                    let text =
+                        reason.map_or(NOT_EXECUTED.into(), |text| given_up(self.requests[index].slot, &text));
+                    self.fail(index, &text);
+                }
+                break;
+            }
+            open = left.into_iter().map(|(index, _)| index).collect();
+        }
+        for (index, request) in self.requests.iter().enumerate() {
+            proxy.handle.metrics.command_answered(request.entry, self.reply(index));
+        }
+    }
+
+    /// Sends these requests once. Returns those to send again, each with its refusal unless it was only deferred.
+    async fn attempt(&mut self, proxy: &Proxy, open: &[usize]) -> Vec<(usize, Option<String>)> {
+        let (routes, mut left) = (proxy.routes(), Vec::new());
+        let mut groups: Vec<(Target, Vec<usize>, Vec<u8>)> = Vec::new();
+        for &index in open {
+            let target = match routes.target(self.requests[index].slot) {
+                Ok(target) => target,
+                Err(undelivered) => {
+                    left.push((index, Some(undelivered.reason.clone())));
+                    continue;
+                }
+            };
+            let at = groups.iter().position(|group| group.0 == target).unwrap_or_else(|| {
+                let bytes = self.encoded.len().min(4096);
+                groups.push((target, Vec::with_capacity(open.len().min(64)), Vec::with_capacity(bytes)));
+                groups.len() - 1
+            });
+            groups[at].1.push(index);
+            groups[at].2.extend_from_slice(&self.encoded[self.requests[index].encoded.clone()]);
+        }
+        let calls = groups
+            .iter_mut()
+            .map(|(to, _, bytes)| proxy.call(*to, Call::Pipeline(Blob(std::mem::take(bytes)))));
+        let responses = join_all(calls).await;
+        for ((_, indices, _), response) in groups.iter().zip(&responses) {
+            let (mut encoded, otherwise) = match response {
+                Ok(Response::Pipeline(encoded)) => (&encoded[..], (Status::Uncertain, &b""[..])),
+                Err(lost) if !lost.is_uncertain => (&b""[..], (Status::Refused, lost.reason.as_bytes())),
+                _ => (&b""[..], (Status::Uncertain, &b""[..])),
+            };
+            let results: Vec<_> =
+                indices.iter().map(|_| next_result(&mut encoded).unwrap_or(otherwise)).collect();
+            for (position, (&index, &(status, bytes))) in indices.iter().zip(&results).enumerate() {
+                let slot = self.requests[index].slot;
+                // A repeated read must not see the writes that the client has sent after it.
+                let may_have_written = |(index, (status, _)): (&usize, &(Status, &[u8]))| {
+                    let later = &self.requests[*index];
+                    later.writes
+                        && later.slot == slot
+                        && matches!(status, Status::Answered | Status::Uncertain)
+                };
+                match status {
+                    Status::Answered => self.answer(index, bytes),
+                    Status::Deferred => left.push((index, None)),
+                    Status::Uncertain
+                        if indices.iter().zip(&results).skip(position).any(may_have_written) =>
+                    {
+                        self.fail(index, &outcome_unknown(slot));
+                    }
+                    Status::Uncertain => left.push((index, Some(String::new()))),
+                    Status::Refused => left.push((index, Some(String::from_utf8_lossy(bytes).into_owned()))),
+                }
+            }
+        }
+        left
+    }
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*first)
+}
+
+fn next_result<'a>(bytes: &mut &'a [u8]) -> Option<(Status, &'a [u8])> {
+    let ([status], len) = (take(bytes)?, u32::from_le_bytes(take(bytes)?));
+    let status =
+        [Status::Answered, Status::Refused, Status::Deferred, Status::Uncertain].get(usize::from(status))?;
+    Some((*status, bytes.split_off(..len as usize)?))
+}
+
+/// A request as its primary has decoded it.
+struct Received<'a> {
+    spec: &'static CommandSpec,
+    slot: SlotId,
+    caller: Caller,
+    write_quorum: Option<u8>,
+    bytes: &'a [u8],
+    /// Its part of the list of all arguments.
+    args: Range<usize>,
+}
+
+fn next_request<'a>(input: &mut &'a [u8], args: &mut Vec<ArgRange>) -> Option<Received<'a>> {
+    let slot = SlotId::new(u16::from_le_bytes(take(input)?))?;
+    let database = Database::new(u16::from_le_bytes(take(input)?))?;
+    let ([flags, write_quorum], first, mut end) = (take(input)?, args.len(), 0_u32);
+    for _ in 0..u32::from_le_bytes(take(input)?) {
+        let start = end;
+        end = end.checked_add(u32::from_le_bytes(take(input)?))?;
+        args.push(ArgRange { start, end });
+    }
+    let bytes = input.split_off(..end as usize)?;
+    let spec = lookup(Argv::new(bytes, &args[first..]).iter().next()?)
+        .filter(|spec| spec.arity_ok(args.len() - first))?;
+    let version = if flags & 1 == 0 { Version::Resp2 } else { Version::Resp3 };
+    let caller = Caller { database, counts_as_use: flags & 2 != 0, ..serve::caller(version) };
+    let write_quorum = (write_quorum > 0).then_some(write_quorum);
+    Some(Received { spec, slot, caller, write_quorum, bytes, args: first..args.len() })
+}
+
+/// Executes the requests of a call, and returns their results once they may be sent.
+pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
+    let mut args = Vec::with_capacity(64);
+    let requests: Vec<_> = std::iter::from_fn(|| next_request(&mut input, &mut args)).collect();
+    prefetch(handle, &requests, &args);
+    let (mut out, mut reply, mut waits) = (Vec::with_capacity(32 * requests.len()), Vec::new(), Vec::new());
+    let (mut now, mut refused_slots) = (handle.now(), BTreeSet::new());
+    let until_ns = now.mono_ns + WAIT_NS_MAX;
+    for &Received { spec, slot, caller, write_quorum, bytes, args: ref own } in &requests {
+        let (request, at) = (caller.request(spec, slot, Argv::new(bytes, &args[own.clone()])), out.len());
+        let is_deferred = out.len() > REPLY_BYTES_PER_CALL;
+        reply.clear();
+        let refusal = loop {
+            if is_deferred || refused_slots.contains(&slot) {
+                break Some(Refusal::Locked);
+            }
+            let consistency = (Consistency { write_quorum, ..Consistency::default() }, now.mono_ns);
+            let wait = |wait| waits.extend((wait != CommitWait::None).then_some((wait, at)));
+            let executed =
+                refusal_of_node(handle, now, slot, spec.flags.contains(Flags::WRITE)).and_then(|()| {
+                    let (mut core, room) = (handle.core.borrow_mut(), |bytes| handle.reserve_log(bytes));
+                    core.execute_in(now, (Scope::Slot, request), consistency, &mut reply, room, wait)
+                });
+            match executed {
+                Err(Refusal::Locked | Refusal::Park(_)) if now.mono_ns < until_ns => {
+                    handle.end_batch();
+                    handle.news().await;
+                    now = handle.now();
+                }
+                Err(Refusal::NotAlone) => {
+                    let command = OwnedCommand::of_caller(caller, spec, request.argv);
+                    break match Box::pin(execute_locked(handle, caller, &command)).await {
+                        Ok((executed, _)) => {
+                            reply = executed;
+                            None
+                        }
+                        Err(Failure::Refused(refusal)) => Some(refusal),
+                        Err(Failure::Stopped) => return Blob::default(),
+                    };
+                }
+                other => break other.err(),
+            }
+        };
+        let status = match refusal {
+            None if reply.len() <= handle.output_bytes_max() => Status::Answered,
+            None => write_error(&mut reply, REPLY_TOO_LONG),
+            Some(_) if is_deferred => Status::Deferred,
+            Some(Refusal::Answer(text)) if !is_transient(&text) => write_error(&mut reply, &text),
+            Some(refusal) => {
+                // The slot's later requests must not overtake this one.
+                refused_slots.insert(slot);
+                reply.extend_from_slice(refusal.into_text().as_bytes());
+                Status::Refused
+            }
+        };
+        out.push(status as u8);
+        out.extend((reply.len() as u32).to_le_bytes());
+        out.extend_from_slice(&reply);
+    }
+    handle.end_batch();
+    serve::wait_for_commits(handle, waits.iter().map(|(wait, _)| *wait)).await;
+    for (_, at) in
+        waits.iter().filter(|(wait, _)| handle.core.borrow().hold_state(*wait) != CommitWaitState::Released)
+    {
+        out[*at] = Status::Uncertain as u8;
+    }
+    Blob(out)
+}
+
+fn write_error(reply: &mut Vec<u8>, text: &str) -> Status {
+    reply.clear();
+    ReplyWriter::new(reply, Version::Resp2).error(text);
+    Status::Answered
+}
+
+fn prefetch(handle: &ShardHandle, requests: &[Received<'_>], args: &[ArgRange]) {
+    let core = handle.core.borrow();
+    let key_of = |request: &Received<'_>| {
+        let argv = Argv::new(request.bytes, &args[request.args.clone()]);
+        let has_key = request.spec.place == Place::Key && handle.owner(request.slot) == handle.id;
+        let key = argv.iter().nth(request.spec.keys.first as usize).filter(|_| has_key)?;
+        Some(core.tables.key_at(request.slot, request.caller.database, key))
+    };
+    core.prefetch(&requests.iter().take(32).filter_map(key_of).collect::<Vec<KeyAt>>());
+}

@@ -1,0 +1,79 @@
+//! Finds the shard that serves a slot, by this node's map.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use carousel_protocol::{NodeId, ShardId, SlotId};
+use carousel_shard::distributed::Undelivered;
+
+use super::{Proxy, lost};
+use crate::config::Feature;
+use crate::node::MapView;
+
+/// A shard of some node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Target {
+    /// `None` for this node.
+    pub(super) node: Option<NodeId>,
+    pub(super) shard: ShardId,
+}
+
+/// One version of the map, in a form that is quick to look up.
+pub(super) struct Routes {
+    version: u64,
+    /// Each primary with its number of shards, or why it cannot be called. The first stands for no primary.
+    nodes: Vec<Result<(Option<NodeId>, u16), Undelivered>>,
+    /// For each slot, an index into `nodes`.
+    by_slot: Box<[u16]>,
+    /// One shard of each other member that can be called.
+    pub(super) others: Vec<Target>,
+}
+
+impl Routes {
+    fn new(version: u64, map: &MapView, (shard, shard_count): (ShardId, u16)) -> Self {
+        let by_slot = vec![0; SlotId::COUNT.into()].into();
+        if !map.joined() {
+            return Self { version, nodes: vec![Ok((None, shard_count))], by_slot, others: Vec::new() };
+        }
+        let mut routes =
+            Self { version, nodes: vec![Err(lost("it has no primary", false))], by_slot, others: Vec::new() };
+        let mut indices = BTreeMap::new();
+        for (&id, member) in &map.state.members {
+            indices.insert(id, routes.nodes.len() as u16);
+            routes.nodes.push(match map.state.require(Feature::Transactions) {
+                _ if id == map.me => Ok((None, shard_count)),
+                Err(error) => Err(lost(&error.to_string(), false)),
+                Ok(()) if map.unreachable.contains(&id) => Err(lost("its primary is down", false)),
+                Ok(()) => {
+                    routes
+                        .others
+                        .push(Target { node: Some(id), shard: ShardId(shard.0 % member.spec.shards) });
+                    Ok((Some(id), member.spec.shards))
+                }
+            });
+        }
+        for run in map.state.slots.runs().iter().filter(|run| !run.recovering) {
+            routes.by_slot[run.first.index()..=run.last.index()]
+                .fill(indices.get(&run.primary()).copied().unwrap_or(0));
+        }
+        routes
+    }
+
+    /// # Errors
+    /// Nothing can be sent for this slot now.
+    #[inline]
+    pub(super) fn target(&self, slot: SlotId) -> Result<Target, &Undelivered> {
+        let &(node, shards) = self.nodes[usize::from(self.by_slot[slot.index()])].as_ref()?;
+        Ok(Target { node, shard: ShardId::of_slot(slot, shards) })
+    }
+}
+
+impl Proxy {
+    pub(super) fn routes(&self) -> Rc<Routes> {
+        let (handle, mut routes) = (&self.handle, self.routes.borrow_mut());
+        let version = handle.node.map.version();
+        routes.take_if(|routes| routes.version != version);
+        let new = || Rc::new(Routes::new(version, &handle.node.map(), (handle.id, handle.shard_count)));
+        routes.get_or_insert_with(new).clone()
+    }
+}

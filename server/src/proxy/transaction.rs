@@ -1,0 +1,242 @@
+//! Scripts, `EXEC` and commands over several slots. Those with one slot run at its primary. For the others, this drives
+//! the coordinator of [`carousel_shard::distributed`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use carousel_commands::{KeyPlace, batch_reply_in};
+use carousel_protocol::resp::Version;
+use carousel_protocol::{SlotId, key_slot};
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::distributed::{
+    Action, Answer, Blob, Check, Coordinator, Delivery, Next, Outcome, Protocol, Round, Step, Transaction,
+    TxnId,
+};
+use futures::channel::oneshot;
+use futures::future::{Either, select};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+
+use super::message::{Call, Response, Run};
+use super::{Proxy, garbled, given_up, outcome_unknown};
+use crate::dispatch::plan::{may_write, reads_unnamed_keys};
+use crate::dispatch::{reply_of, script};
+
+/// The time for a step's way back. A shard stops waiting this long before its coordinator does, plus one tick.
+const RETURN_NS: u64 = 70_000_000;
+
+/// The keys that a client watches at their primaries.
+pub(crate) struct RemoteWatch {
+    proxy: Rc<Proxy>,
+    id: TxnId,
+    slots: BTreeSet<SlotId>,
+}
+
+impl RemoteWatch {
+    pub(crate) fn new(proxy: &Rc<Proxy>) -> Self {
+        Self { proxy: proxy.clone(), id: proxy.new_id(), slots: BTreeSet::new() }
+    }
+
+    /// Watches more keys.
+    ///
+    /// # Errors
+    /// The text of the error reply.
+    pub(crate) async fn add(&mut self, places: Vec<KeyPlace>) -> Result<(), String> {
+        let mut by_slot = BTreeMap::<_, Vec<_>>::new();
+        for (slot, database, key) in places {
+            by_slot.entry(slot).or_default().push((database, Blob(key.into())));
+        }
+        self.slots.extend(by_slot.keys());
+        let steps = by_slot.into_iter().map(|(slot, keys)| (slot, Action::Watch { id: self.id, keys }));
+        self.proxy.ask_slots(steps).await.map(drop)
+    }
+
+    /// The conditions of an `EXEC`.
+    pub(crate) fn checks<'a>(&self, places: impl IntoIterator<Item = &'a KeyPlace>) -> Vec<Check> {
+        places.into_iter().map(|(_, database, key)| Check::unchanged(self.id, *database, key)).collect()
+    }
+
+    /// Ends the watch, without waiting for that.
+    pub(crate) fn end(self) {
+        let Self { proxy, id, slots } = self;
+        let steps = slots.into_iter().map(|slot| (slot, Action::Unwatch { id })).collect::<Vec<_>>();
+        proxy.handle.clone().start(async move { drop(proxy.ask_slots(steps).await) });
+    }
+}
+
+/// The reply to a request that is one command.
+pub(crate) fn reply_of_outcome(outcome: Outcome, version: Version) -> Vec<u8> {
+    match outcome {
+        Outcome::Executed(mut replies) if !replies.is_empty() => replies.swap_remove(0),
+        Outcome::Executed(_) | Outcome::Failed => reply_of(version, |out| out.null_array()),
+        Outcome::Batch(reply) => batch_reply_in(version, &reply),
+        Outcome::Refused(text) | Outcome::Unknown(text) => reply_of(version, |out| out.error(&text)),
+    }
+}
+
+impl Proxy {
+    fn new_id(&self) -> TxnId {
+        self.handle.core.borrow_mut().new_txn_id(self.handle.now())
+    }
+
+    /// Executes one data command or script.
+    pub(crate) async fn execute_one(self: &Rc<Self>, caller: Caller, command: OwnedCommand) -> Vec<u8> {
+        let outcome = match script::source_of(&self.handle, &command) {
+            Err(text) => Outcome::Refused(text.into_owned()),
+            Ok(_) => self.execute_all(caller, vec![command], None).await,
+        };
+        reply_of_outcome(outcome, caller.version)
+    }
+
+    /// Executes data commands and scripts atomically. `watched` is present for an `EXEC`.
+    pub(crate) async fn execute_all(
+        self: &Rc<Self>,
+        caller: Caller,
+        commands: Vec<OwnedCommand>,
+        watched: Option<Vec<Check>>,
+    ) -> Outcome {
+        let is_exec = watched.is_some() || !commands.iter().all(|command| command.spec.group == "scripting");
+        let watched = watched.unwrap_or_default();
+        let slots = commands
+            .iter()
+            .flat_map(OwnedCommand::slots)
+            .chain(watched.iter().map(|key| key_slot(key.key())));
+        let slots: BTreeSet<_> = slots.collect();
+        let names_all_keys = !commands.iter().any(|command| reads_unnamed_keys(command.spec, command.argv()));
+        let Some(&slot) = slots.first().filter(|_| slots.len() == 1 && names_all_keys) else {
+            return self.coordinate(caller, Transaction::new(commands, watched, caller.version)).await;
+        };
+        let sources = commands.iter().filter_map(|command| script::source_of(&self.handle, command).ok()?);
+        let (sources, version) = (sources.map(Blob).collect(), caller.version);
+        let user = self.handle.node.limits_of(caller.user).map(|account| account.name.clone());
+        self.run_at_primary(Run { slot, commands, is_exec, watched, sources, user, version }).await
+    }
+
+    async fn run_at_primary(&self, run: Run) -> Outcome {
+        let (slot, mut retries) = (run.slot, self.retries());
+        let writes = run.commands.iter().any(|command| may_write(command.spec));
+        loop {
+            match self.call_primary(slot, Call::Run(Box::new(run.clone()))).await {
+                Ok(Answer::Replies(replies)) if replies.len() == run.commands.len() => {
+                    return Outcome::Executed(replies.into_iter().map(|reply| reply.0).collect());
+                }
+                Ok(Answer::Conflict) => return Outcome::Failed,
+                Ok(Answer::Refused(text)) => return Outcome::Refused(text),
+                Err(lost) if !(lost.is_uncertain && writes) => {
+                    if !retries.pause().await {
+                        return Outcome::Refused(given_up(slot, &lost.reason));
+                    }
+                }
+                _ => return Outcome::Unknown(outcome_unknown(slot)),
+            }
+        }
+    }
+
+    /// Makes a call whose response is `One`.
+    pub(super) async fn call_primary(&self, slot: SlotId, call: Call) -> Delivery {
+        let target = self.routes().target(slot).map_err(Clone::clone)?;
+        match self.call(target, call).await? {
+            Response::One(delivery) => delivery,
+            _ => Err(garbled()),
+        }
+    }
+
+    /// Executes a `CO.EXEC ... ANYSLOT`.
+    pub(crate) async fn execute_batch(self: &Rc<Self>, caller: Caller, request: &OwnedCommand) -> Vec<u8> {
+        let outcome = match Transaction::of_batch(request) {
+            Ok(transaction) => self.coordinate(caller, transaction).await,
+            Err(text) => Outcome::Refused(text),
+        };
+        reply_of_outcome(outcome, caller.version)
+    }
+
+    /// Runs a coordinator as a task of its own, so that it ends properly whatever becomes of its client.
+    async fn coordinate(self: &Rc<Self>, caller: Caller, transaction: Transaction) -> Outcome {
+        let (handle, routes) = (&self.handle, self.routes());
+        let is_near = |slot| routes.target(slot).is_ok_and(|target| target.node.is_none());
+        let time = (handle.now(), handle.commit_timeout_ns());
+        let mut coordinator = match Coordinator::new(transaction, self.new_id(), time, is_near) {
+            Ok(coordinator) => coordinator,
+            Err(text) => return Outcome::Refused(text),
+        };
+        let (this, (reply, outcome)) = (self.clone(), oneshot::channel());
+        handle.start(async move {
+            let (handle, mut messages) = (&this.handle, Vec::new());
+            let outcome = loop {
+                match this.drive(&mut coordinator).await {
+                    Next::Compute(computation) => {
+                        let computed;
+                        (computed, messages) = script::compute(handle, caller, computation).await;
+                        coordinator.computed(handle.now(), computed);
+                    }
+                    Next::Reply(outcome) => break outcome,
+                    _ => unreachable!("a coordinator replies before it is done"),
+                }
+            };
+            for message in messages.iter().filter(|_| matches!(outcome, Outcome::Executed(_))) {
+                super::nodes::publish_without_waiting(handle, message);
+            }
+            let _ = reply.send(outcome);
+            this.drive(&mut coordinator).await;
+        });
+        outcome.await.unwrap_or_else(|_| {
+            Outcome::Unknown("NOQUORUM The node is shutting down, outcome unknown".into())
+        })
+    }
+
+    /// Sends steps that may be repeated, until all are answered or `write-timeout` is over.
+    pub(super) async fn ask_slots(
+        &self,
+        steps: impl IntoIterator<Item = (SlotId, Action)>,
+    ) -> Result<BTreeMap<SlotId, Answer>, String> {
+        let mut round = Round::new(steps, self.handle.now().mono_ns + self.handle.commit_timeout_ns());
+        self.drive(&mut round).await;
+        match (round.refusal(), round.silence()) {
+            (Some(text), _) => Err(text.into()),
+            (None, Some(why)) => Err(format!("TRYAGAIN The command was not executed, because {why}")),
+            (None, None) => Ok(round.answers),
+        }
+    }
+
+    /// Sends a protocol's steps and makes its pauses. Returns whatever else it asks for.
+    pub(super) async fn drive(&self, protocol: &mut impl Protocol) -> Next {
+        loop {
+            match protocol.next(self.handle.now()) {
+                Next::Send { steps, until_ns } => protocol.receive(self.send_steps(steps, until_ns).await),
+                Next::Pause(ns) => self.handle.sleep(Duration::from_nanos(ns)).await,
+                other => return other,
+            }
+        }
+    }
+
+    /// Makes one call per shard, and returns the results that arrive in time.
+    async fn send_steps(&self, steps: Vec<Step>, until_ns: u64) -> Vec<(SlotId, Delivery)> {
+        let (routes, mut results) = (self.routes(), Vec::with_capacity(steps.len()));
+        let mut by_target = BTreeMap::<_, Vec<Step>>::new();
+        for step in steps {
+            match routes.target(step.slot) {
+                Ok(target) => by_target.entry(target).or_default().push(step),
+                Err(undelivered) => results.push((step.slot, Err(undelivered.clone()))),
+            }
+        }
+        let left_ns = until_ns.saturating_sub(self.handle.now().mono_ns);
+        let call = async |(target, steps): (_, Vec<Step>)| {
+            let slots: Vec<_> = steps.iter().map(|step| step.slot).collect();
+            let deliveries = match self
+                .call(target, Call::Steps { steps, wait_ns: left_ns.saturating_sub(RETURN_NS) })
+                .await
+            {
+                Ok(Response::Steps(deliveries)) => deliveries,
+                Ok(_) => Vec::new(),
+                Err(undelivered) => vec![Err(undelivered); slots.len()],
+            };
+            slots.into_iter().zip(deliveries)
+        };
+        let mut calls: FuturesUnordered<_> = by_target.into_iter().map(|group| call(group)).collect();
+        let mut timer = self.handle.sleep(Duration::from_nanos(left_ns));
+        while let Either::Left((Some(answered), _)) = select(calls.next(), &mut timer).await {
+            results.extend(answered);
+        }
+        results
+    }
+}

@@ -1,5 +1,6 @@
 """Starts real nodes, and a real Redis to compare with, on free ports of this machine."""
 
+import collections
 import ctypes
 import json
 import os
@@ -25,6 +26,8 @@ LONG_LEASE_MS = 5_000
 
 #: Every process started and not yet stopped; a failed test shows the end of their logs.
 RUNNING = []
+#: The proxy ports handed out last.
+PROXY_PORTS = collections.deque(maxlen=100)
 
 
 def eventually(what, condition, seconds=60):
@@ -52,6 +55,15 @@ def free_ports(count):
     return ports
 
 
+def free_proxy_port():
+    """A free port outside the range of `free_ports`, which no node that is still to be started has been given."""
+    while True:
+        port = random.randrange(31_000, 32_700)
+        if port not in PROXY_PORTS and is_free(port):
+            PROXY_PORTS.append(port)
+            return port
+
+
 def is_free(port):
     with socket.socket() as probe:
         try:
@@ -74,6 +86,7 @@ class Process:
         self.directory.mkdir(parents=True, exist_ok=True)
         self.log_path = self.directory.parent / f"{self.directory.name}.log"
         self.child = None
+        self.proxy_port = None
 
     @property
     def address(self):
@@ -128,8 +141,8 @@ class Process:
         return text[-size:].decode(errors="replace")
 
 
-def carousel(directory, port=None, shards=1, appendonly=True, lease_ms=None):
-    """A node that is not started yet."""
+def carousel(directory, port=None, shards=1, appendonly=True, lease_ms=None, proxy=False):
+    """A node that is not started yet. With `proxy`, it also listens on `proxy_port`."""
     port = port or free_ports(1)[0]
     home = Path(directory) / f"node-{port}"
     argv = [BIN_DIR / "carousel-server", "--bind", HOST, "--port", port, "--dir", home, "--shards", shards]
@@ -137,7 +150,11 @@ def carousel(directory, port=None, shards=1, appendonly=True, lease_ms=None):
     argv += ["--pin", "no", "--save", "", "--appendonly", "yes" if appendonly else "no"]
     if lease_ms:
         argv += ["--failover-timeout", lease_ms]
-    return Process(f"carousel-server :{port}", port, home, argv)
+    node = Process(f"carousel-server :{port}", port, home, argv)
+    if proxy:
+        node.proxy_port = free_proxy_port()
+        node.argv += ["--proxy-port", str(node.proxy_port)]
+    return node
 
 
 def reference(directory, program="redis-server"):
@@ -169,19 +186,24 @@ def run_tool(argv, seconds=300, stdin=None):
 class Cluster:
     """Nodes that form one cluster."""
 
-    def __init__(self, directory, lease_ms=None):
+    def __init__(self, directory, lease_ms=None, shards=1, proxy=False):
         self.directory = directory
         self.lease_ms = lease_ms
+        self.shards = shards
+        self.proxy = proxy
         self.nodes = []
 
+    def start_node(self, port=None):
+        return carousel(self.directory, port, self.shards, lease_ms=self.lease_ms, proxy=self.proxy).start()
+
     def create(self, count):
-        self.nodes = [carousel(self.directory, port, lease_ms=self.lease_ms).start() for port in free_ports(count)]
+        self.nodes = [self.start_node(port) for port in free_ports(count)]
         admin(self.nodes[0], "create", *(node.address for node in self.nodes))
         self.await_service()
 
     def add(self):
         """Starts one more node and makes it a member, without a slot."""
-        node = carousel(self.directory, lease_ms=self.lease_ms).start()
+        node = self.start_node()
         admin(self.nodes[0], "add-node", node.address)
         self.nodes.append(node)
         return node

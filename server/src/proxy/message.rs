@@ -27,6 +27,8 @@ pub(super) enum Call {
     Listen(NodeId),
     /// Ends the `Await` with the same number. It has no response.
     Cancel,
+    /// The response is `One`, with each pattern that has a subscriber on this node.
+    Patterns,
 }
 
 /// A command, and the protocol version of its reply.

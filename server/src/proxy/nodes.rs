@@ -14,7 +14,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use super::Proxy;
 use super::kind::is_cluster_wide_setting;
 use super::message::{Call, Command, Response};
-use crate::clients::pubsub::{Forward, Message};
+use crate::clients::pubsub::{Forward, Kind, Message};
 use crate::clients::session::Session;
 use crate::dispatch::exec::execute_in_session;
 use crate::dispatch::{detached_session, reply_of};
@@ -47,6 +47,11 @@ fn execute_here(handle: &Rc<ShardHandle>, command: &OwnedCommand, session: &mut 
     reply
 }
 
+/// The patterns that have a subscriber on this node.
+pub(super) fn patterns(handle: &ShardHandle) -> impl Iterator<Item = Vec<u8>> {
+    handle.node.pubsub.names(Kind::Pattern, None, None).into_iter().map(Vec::from)
+}
+
 /// Executes another node's command.
 pub(super) fn serve(handle: &Rc<ShardHandle>, command: &OwnedCommand, version: Version) -> Vec<u8> {
     use CommandId::{Config, Function, PubSub, Publish, SPublish, Script};
@@ -68,6 +73,12 @@ impl Proxy {
         if own.starts_with(b"-") && subcommand != "KILL" {
             return own;
         }
+        if subcommand == "NUMPAT" {
+            // A pattern counts once, however many nodes have subscribers to it.
+            let others = self.call_others(|| Call::Patterns).await;
+            let all: BTreeSet<_> = patterns(&self.handle).chain(others).collect();
+            return reply_of(version, |out| out.integer(all.len() as i64));
+        }
         let shared = match command.spec.id {
             CommandId::Config => {
                 let args: Vec<_> = argv.iter().collect();
@@ -85,7 +96,7 @@ impl Proxy {
             parse(&own).into_iter().chain(others.iter().filter_map(|reply| parse(reply))).collect();
         let items = || replies.iter().filter_map(Reply::as_array);
         match (command.spec.id, subcommand) {
-            (CommandId::Publish | CommandId::SPublish, _) | (_, "NUMPAT") => {
+            (CommandId::Publish | CommandId::SPublish, _) => {
                 reply_of(version, |out| out.integer(replies.iter().filter_map(Reply::as_integer).sum()))
             }
             (_, "CHANNELS" | "SHARDCHANNELS") => reply_of(version, |out| {

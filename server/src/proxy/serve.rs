@@ -61,6 +61,7 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, context: Contex
             handle.node.pubsub.forward_events_to(node);
             Response::One(Ok(Answer::Done))
         }
+        Call::Patterns => Response::One(Ok(Answer::Replies(nodes::patterns(&handle).map(Blob).collect()))),
         Call::Cancel => Response::One(Ok(Answer::Done)),
     };
     handle.end_batch();
@@ -186,7 +187,7 @@ async fn run(handle: &Rc<ShardHandle>, request: Run) -> Delivery {
     } else {
         let command = commands.pop().ok_or_else(super::garbled)?;
         let caller = Caller { database: command.database, counts_as_use: command.counts_as_use, ..caller };
-        let executed = script::execute(handle.clone(), caller, command, Some(slot)).await;
+        let executed = script::execute_for_proxy(handle.clone(), caller, command, slot).await;
         executed.map(|(reply, waits)| (Some(vec![reply]), waits))
     };
     let (replies, waits) = match executed {

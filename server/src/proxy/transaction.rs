@@ -19,7 +19,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::message::{Call, Response, Run};
 use super::{Proxy, garbled, given_up, outcome_unknown};
-use crate::dispatch::plan::{may_write, reads_unnamed_keys};
+use crate::dispatch::plan::{is_script, may_write, reads_unnamed_keys};
 use crate::dispatch::{reply_of, script};
 
 /// The time for a step's way back. A shard stops waiting this long before its coordinator does, plus one tick.
@@ -102,17 +102,27 @@ impl Proxy {
             .flat_map(OwnedCommand::slots)
             .chain(watched.iter().map(|key| key_slot(key.key())));
         let slots: BTreeSet<_> = slots.collect();
-        let names_all_keys = !commands.iter().any(|command| reads_unnamed_keys(command.spec, command.argv()));
+        // A script that declares no key may use any.
+        let names_all_keys = !commands.iter().any(|command| {
+            reads_unnamed_keys(command.spec, command.argv())
+                || is_script(command.spec) && command.slots().is_empty()
+        });
         let Some(&slot) = slots.first().filter(|_| slots.len() == 1 && names_all_keys) else {
             return self.coordinate(caller, Transaction::new(commands, watched, caller.version)).await;
         };
         let sources = commands.iter().filter_map(|command| script::source_of(&self.handle, command).ok()?);
         let (sources, version) = (sources.map(Blob).collect(), caller.version);
         let user = self.handle.node.limits_of(caller.user).map(|account| account.name.clone());
-        self.run_at_primary(Run { slot, commands, is_exec, watched, sources, user, version }).await
+        let run = Run { slot, commands, is_exec, watched, sources, user, version };
+        match self.run_at_primary(&run).await {
+            Outcome::Refused(text) if text == script::NEEDS_OTHER_SLOTS => {
+                self.coordinate(caller, Transaction::new(run.commands, run.watched, version)).await
+            }
+            outcome => outcome,
+        }
     }
 
-    async fn run_at_primary(&self, run: Run) -> Outcome {
+    async fn run_at_primary(&self, run: &Run) -> Outcome {
         let (slot, mut retries) = (run.slot, self.retries());
         let writes = run.commands.iter().any(|command| may_write(command.spec));
         loop {

@@ -5,8 +5,8 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use carousel_commands::OUT_OF_MEMORY;
-use carousel_protocol::command_table::CommandSpec;
+use carousel_commands::{Case, OUT_OF_MEMORY, glob_match};
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_script::LogLevel;
 use carousel_shard::command::{Caller, OwnedCommand};
@@ -121,8 +121,7 @@ impl Host<'_, '_> {
         let (command, version) = (OwnedCommand::of_caller(self.caller, spec, argv), self.caller.version);
         match plan {
             Plan::Session if is_publish(spec) => {
-                let subscribers = handle.node.pubsub.subscriber_count(Kind::Channel, argv.get(1), None);
-                ReplyWriter::new(out, version).integer(subscribers as i64);
+                ReplyWriter::new(out, version).integer(receivers_here(handle, spec, argv.get(1)) as i64);
                 messages.push(command);
             }
             Plan::Session | Plan::Report => {
@@ -138,6 +137,18 @@ impl Host<'_, '_> {
         }
         Ok(())
     }
+}
+
+/// The subscriptions on this node that a message would match.
+fn receivers_here(handle: &ShardHandle, spec: &CommandSpec, channel: &[u8]) -> usize {
+    let pubsub = &handle.node.pubsub;
+    if spec.id == CommandId::SPublish {
+        return pubsub.subscriber_count(Kind::ShardChannel, channel, None);
+    }
+    let patterns = pubsub.names(Kind::Pattern, None, None);
+    let matching = patterns.iter().filter(|pattern| glob_match(pattern, channel, Case::Sensitive));
+    pubsub.subscriber_count(Kind::Channel, channel, None)
+        + matching.map(|pattern| pubsub.subscriber_count(Kind::Pattern, pattern, None)).sum::<usize>()
 }
 
 impl carousel_script::Host for Host<'_, '_> {

@@ -45,6 +45,8 @@ const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash t
 const OTHER_NODE: &str = "ERR Script attempted to access a non local key in a cluster node";
 const WHOLE_KEYSPACE: &str =
     "ERR In a cluster a script uses one slot, so it cannot run this command on all keys";
+const UNDECLARED: &str = "ERR On the proxy port a script that has written or published can use only the slot of its \
+                          declared keys. Pass all its keys in KEYS";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 /// Never sent: it makes the shard's own thread execute the command.
 const NO_ROOM_HERE: &str = "ERR no log reservation";
@@ -63,6 +65,8 @@ pub(super) struct Run {
     pub(super) may_restart: bool,
     /// It declared no key and has named one of this slot, which it must start again to use.
     pub(super) restarts_on: Option<SlotId>,
+    /// It comes from a proxy, which can run it again over several slots. `restarts_on` then asks for that.
+    pub(super) is_proxied: bool,
     pub(super) reply: Vec<u8>,
 }
 
@@ -83,6 +87,7 @@ impl Run {
             has_written: false,
             may_restart: false,
             restarts_on: None,
+            is_proxied: false,
             reply: Vec::new(),
         })
     }
@@ -104,6 +109,7 @@ pub(super) struct Host<'a> {
     has_written: bool,
     may_restart: bool,
     restarts_on: Option<SlotId>,
+    is_proxied: bool,
     /// Slots that it has used under locks, or had used when it took them.
     locked: BTreeSet<SlotId>,
     session: &'a mut Session,
@@ -121,9 +127,19 @@ impl Host<'_> {
         session: &mut Session,
         suspender: Suspender<'_>,
     ) -> Box<Run> {
-        let handle = run.transaction.handle().clone();
-        let Run { transaction, caller, program, command, slot, has_written, may_restart, restarts_on, reply } =
-            &mut *run;
+        let (handle, is_proxied) = (run.transaction.handle().clone(), run.is_proxied);
+        let Run {
+            transaction,
+            caller,
+            program,
+            command,
+            slot,
+            has_written,
+            may_restart,
+            restarts_on,
+            reply,
+            ..
+        } = &mut *run;
         let mut host = Host {
             view: View { is_busy: false, ..view(&handle) },
             is_replicated: matches!(transaction, Transaction::Inline(inline) if inline.lock.is_some() || handle.has_other_members()),
@@ -138,6 +154,7 @@ impl Host<'_> {
             has_written: false,
             may_restart: *may_restart,
             restarts_on: None,
+            is_proxied,
             locked: BTreeSet::new(),
             session,
             suspender,
@@ -217,6 +234,13 @@ impl Host<'_> {
             Plan::Session | Plan::Report => Ok(()),
             _ => target.map_or(Err(NOT_ALLOWED), |target| self.check_slot(spec, argv, target)),
         });
+        let checked = match checked {
+            Err(OTHER_SLOT | OTHER_NODE | WHOLE_KEYSPACE) if self.is_proxied => {
+                self.restarts_on = self.slot.filter(|_| self.may_return_to_proxy());
+                Err(UNDECLARED)
+            }
+            other => other,
+        };
         let executed = checked.map_err(Cow::from).and_then(|()| match target {
             Some(target) => self.execute_on_keys(spec, argv, target, out),
             None => {
@@ -245,12 +269,19 @@ impl Host<'_> {
         Ok(())
     }
 
+    fn may_return_to_proxy(&self) -> bool {
+        self.is_proxied && self.may_restart && !self.has_written
+    }
+
     /// Where commands may not cross slots, neither may the script.
     fn check_slot(&mut self, spec: &CommandSpec, argv: Argv<'_>, target: Target) -> Result<(), &'static str> {
         match (target, self.slot) {
             _ if self.view.may_cross_slots => Ok(()),
+            _ if self.may_return_to_proxy() && reads_unnamed_keys(spec, argv) => Err(OTHER_SLOT),
             (Target::One(_, Scope::Shard, _) | Target::All, _) => match &self.transaction {
                 _ if !self.is_replicated => Ok(()),
+                // Its client would take this node's keys for all keys.
+                _ if self.is_proxied => Err(WHOLE_KEYSPACE),
                 // Under a lock it has only the slots of that lock.
                 Transaction::Inline(inline)
                     if self.view.shard_count == 1 && (inline.lock.is_none() || inline.is_all) =>

@@ -50,12 +50,35 @@ struct Interpreter {
 /// A script's reply, and what it waits for on this shard.
 pub(crate) type Executed = Result<(Vec<u8>, Vec<CommitWait>), Failure>;
 
+/// Tells a proxy that a script needs more than the slot of its declared keys. Nothing has been changed.
+pub(crate) const NEEDS_OTHER_SLOTS: &str = "ERR the script needs other slots";
+
 /// Executes a script that is a command of its own. `slot` is that of its first key.
-pub(crate) async fn execute(
+pub(crate) fn execute(
+    handle: Rc<ShardHandle>,
+    caller: Caller,
+    command: OwnedCommand,
+    slot: Option<SlotId>,
+) -> impl Future<Output = Executed> {
+    execute_alone(handle, caller, command, slot, false)
+}
+
+/// As [`execute`], on a slot of this shard. It may fail with [`NEEDS_OTHER_SLOTS`].
+pub(crate) async fn execute_for_proxy(
+    handle: Rc<ShardHandle>,
+    caller: Caller,
+    command: OwnedCommand,
+    slot: SlotId,
+) -> Executed {
+    execute_alone(handle, caller, command, Some(slot), true).await
+}
+
+async fn execute_alone(
     handle: Rc<ShardHandle>,
     caller: Caller,
     command: OwnedCommand,
     mut slot: Option<SlotId>,
+    is_proxied: bool,
 ) -> Executed {
     let is_replicated = handle.has_other_members();
     if let Some(owner) = slot.map(|slot| handle.owner(slot)).filter(|owner| *owner != handle.id) {
@@ -68,7 +91,7 @@ pub(crate) async fn execute(
     };
     let (inline, script_lock) = begin(&handle, slot.filter(|_| is_replicated), !program.is_read_only).await?;
     let mut run = Run::new(Transaction::Inline(inline), caller, program, command, slot);
-    run.may_restart = is_replicated;
+    (run.may_restart, run.is_proxied) = (is_replicated || is_proxied, is_proxied);
     let Run { transaction, reply, restarts_on, command, .. } = *interpret(&handle, run).await;
     let waits = match end(transaction, caller, script_lock).await? {
         Ok(waits) => waits,
@@ -76,8 +99,11 @@ pub(crate) async fn execute(
     };
     handle.end_batch();
     if restarts_on.is_some() {
+        if is_proxied {
+            return Err(Failure::error(NEEDS_OTHER_SLOTS));
+        }
         slot = restarts_on;
-        return Box::pin(execute(handle, caller, command, slot)).await;
+        return Box::pin(execute_alone(handle, caller, command, slot, false)).await;
     }
     Ok((reply, waits))
 }
@@ -98,7 +124,7 @@ async fn end(
 }
 
 /// Executes data commands and scripts on one slot of this shard, as one transaction. Returns their replies, or `None` if a
-/// watched key has changed, and what the result waits for.
+/// watched key has changed, and what the result waits for. It may fail with [`NEEDS_OTHER_SLOTS`].
 pub(crate) async fn execute_all(
     handle: &Rc<ShardHandle>,
     caller: Caller,
@@ -118,13 +144,24 @@ pub(crate) async fn execute_all(
     let (inline, script_lock) = begin(handle, Some(slot), writes).await?;
     let is_unchanged = inline.act(|core| watched.iter().all(|check| core.is_unchanged(inline.now, check)));
     let (mut transaction, mut replies) = (Transaction::Inline(inline), Vec::new());
+    let (mut may_have_written, mut needs_other_slots) = (false, false);
     for command in commands.into_iter().filter(|_| is_unchanged) {
+        let may_restart = !may_have_written;
+        may_have_written |= may_write(command.spec);
         let caller = Caller { database: command.database, counts_as_use: command.counts_as_use, ..caller };
         let (target, mut reply) = (Target::One(handle.id, Scope::Slot, slot), Vec::new());
         match &mut transaction {
-            _ if is_script(command.spec) => {
-                (transaction, reply) = execute_within(transaction, caller, command, Some(slot)).await
-            }
+            _ if is_script(command.spec) => match Program::find(handle, &command) {
+                Ok(program) => {
+                    let mut run = Run::new(transaction, caller, program, command, Some(slot));
+                    // The transaction has been admitted as a whole.
+                    (run.has_written, run.may_restart, run.is_proxied) = (true, may_restart, true);
+                    let run = *interpret(handle, run).await;
+                    (transaction, reply, needs_other_slots) =
+                        (run.transaction, run.reply, run.restarts_on.is_some());
+                }
+                Err(text) => ReplyWriter::new(&mut reply, caller.version).error(&text),
+            },
             Transaction::Inline(inline) => {
                 if let Err(refusal) =
                     inline.execute(caller, (command.spec, command.argv()), target, &mut reply)
@@ -134,11 +171,17 @@ pub(crate) async fn execute_all(
             }
             Transaction::Locked(coordinator) => reply = coordinator.execute_at(&command, target).await?,
         }
+        if needs_other_slots {
+            break;
+        }
         replies.push(reply);
     }
     let waits = end(transaction, caller, script_lock)
         .await?
         .map_err(|_| Failure::error("NOQUORUM outcome unknown"))?;
+    if needs_other_slots {
+        return Err(Failure::error(NEEDS_OTHER_SLOTS));
+    }
     Ok((is_unchanged.then_some(replies), waits))
 }
 

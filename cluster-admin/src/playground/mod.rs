@@ -55,6 +55,11 @@ Examples:
 Stays in the foreground; Ctrl-C stops all nodes and removes their data (not with --keep). Each node also needs
 the port 10000 above its own, for the other nodes. Its web console is at the port 400 above its own.
 
+Each node's proxy port is 200 above its own. The whole cluster answers there as one standalone server, so clients
+need no cluster support and commands may use any keys:
+  cluster-admin --node 127.0.0.1:7200 cli mset a 1 b 2
+If a console's port or a proxy port is in use, the playground takes another one and prints it.
+
 To see a failover, stop a node by its process id. After `kill PID` it hands over its slots first; after
 `kill -9 PID` the other nodes take them in about a second. The playground prints the command that restarts it."
 )]
@@ -296,14 +301,14 @@ impl Playground {
                 ));
             }
         }
-        match self.nodes.iter().find_map(|node| node.console_port) {
+        match self.nodes.iter().find_map(|node| node.optional.console) {
             Some(console) => say(format!("\nweb console: http://127.0.0.1:{console}/")),
             None => note("no web console: its ports are in use; choose others with --port"),
         }
         say(format!(
             "\nconnect with any Redis Cluster client, or type commands at a prompt:
   {me} --node 127.0.0.1:{port} cli
-
+{}
 try, in a second terminal,
   {me} --node 127.0.0.1:{port} status
   {me} --node 127.0.0.1:{port} load --fill --keys 1000000
@@ -311,6 +316,7 @@ try, in a second terminal,
   {me} playground add --port {port}
 {}
 Ctrl-C stops all nodes{}",
+            proxy_hint(&me, &self.nodes),
             failover_hint(&self.nodes),
             match &self.private {
                 Some(private) => format!(" and removes {}", private.path().display()),
@@ -382,12 +388,11 @@ Ctrl-C stops all nodes{}",
         if !death.status.as_ref().is_ok_and(std::process::ExitStatus::success) {
             self.show_log(death.port);
         }
-        let console_port =
-            self.nodes.iter().find(|node| node.port == death.port).and_then(|node| node.console_port);
+        let optional = self.nodes.iter().find(|node| node.port == death.port).map(|node| node.optional);
         note(format!(
             "  start it again with: {} {}",
             self.launch.binary.display(),
-            self.launch.args(death.port, console_port).join(" ")
+            self.launch.args(death.port, optional.unwrap_or_default()).join(" ")
         ));
         self.nodes.retain(|node| node.port != death.port);
     }
@@ -422,6 +427,9 @@ Ctrl-C stops all nodes{}",
         let port = ports::next_free(last)?;
         let node = self.launch.start(port, self.tell.clone())?;
         say(format!("starting {}  pid {}  log {}", node.address(), node.pid, node.log.display()));
+        if let Some(proxy) = node.optional.proxy {
+            say(format!("  its proxy port is {proxy}"));
+        }
         self.nodes.push(node);
         let member = target(member)?;
         let joined = async {
@@ -456,6 +464,20 @@ Ctrl-C stops all nodes{}",
         }
         Ok(())
     }
+}
+
+/// How to use the cluster as one server.
+fn proxy_hint(me: &str, nodes: &[Node]) -> String {
+    let ports: Vec<_> = nodes.iter().filter_map(|node| Some(node.optional.proxy?.to_string())).collect();
+    let Some(first) = ports.first() else {
+        return "\nno proxy port: its ports are in use; choose others with --port\n".into();
+    };
+    format!(
+        "\nproxy ports: {}
+there the cluster answers as one server, for any keys and for clients without cluster support:
+  {me} --node 127.0.0.1:{first} cli mset a 1 b 2\n",
+        ports.join(", ")
+    )
 }
 
 /// How to see a failover. Empty for fewer than three nodes, which do not survive the loss of one.

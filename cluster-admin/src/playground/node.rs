@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::death_signal::ends_with_this_thread;
-use super::ports;
+use super::ports::{self, OptionalPorts};
 
 /// A node that has not stopped this long after it was asked to is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,8 +58,8 @@ pub enum Stop {
 pub struct Node {
     /// Where it listens.
     pub port: u16,
-    /// The port of its web console.
-    pub console_port: Option<u16>,
+    /// Its web console's port and its proxy port.
+    pub optional: OptionalPorts,
     /// Its process, for people.
     pub pid: u32,
     /// What it writes.
@@ -75,7 +75,7 @@ impl Launch {
     }
 
     /// The arguments of the node at `port`.
-    pub fn args(&self, port: u16, console_port: Option<u16>) -> Vec<String> {
+    pub fn args(&self, port: u16, optional: OptionalPorts) -> Vec<String> {
         let data = self.directory.join(port.to_string());
         let words = [
             "--port",
@@ -88,9 +88,11 @@ impl Launch {
             "--pin",
             "no",
             "--admin-port",
-            &console_port.unwrap_or(0).to_string(),
+            &optional.console.unwrap_or(0).to_string(),
             "--admin-bind",
             "127.0.0.1",
+            "--proxy-port",
+            &optional.proxy.unwrap_or(0).to_string(),
         ];
         let mut args = words.map(str::to_owned).to_vec();
         if let Some(first) = self.shard_port(port) {
@@ -110,10 +112,10 @@ impl Launch {
         let path = self.directory.join(format!("{port}.log"));
         let cannot_log = || format!("cannot write the log {}", path.display());
         let log = File::options().create(true).append(true).open(&path).with_context(cannot_log)?;
-        let console_port = ports::console(port);
+        let optional = ports::optional(port);
         let mut command = Command::new(&self.binary);
         command
-            .args(self.args(port, console_port))
+            .args(self.args(port, optional))
             .stdin(Stdio::null())
             .stdout(log.try_clone().with_context(cannot_log)?)
             .stderr(log)
@@ -127,7 +129,7 @@ impl Launch {
         let pid = child.id().unwrap_or_default();
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(watch(child, port, stopped, deaths));
-        Ok(Node { port, console_port, pid, log: path, stop, task })
+        Ok(Node { port, optional, pid, log: path, stop, task })
     }
 }
 
@@ -221,11 +223,12 @@ pub mod tests {
         let death = heard.recv().await.unwrap();
         assert_eq!((death.port, death.status.unwrap().code()), (7001, Some(7)));
         let data = directory.path().join("7001");
-        let console = format!("--admin-port {} --admin-bind 127.0.0.1", node.console_port.unwrap());
+        let (console, proxy) = (node.optional.console.unwrap(), node.optional.proxy.unwrap());
+        let optional = format!("--admin-port {console} --admin-bind 127.0.0.1 --proxy-port {proxy}");
         assert_eq!(
             tail(&node.log),
             format!(
-                "    --port 7001 --dir {} --shards 2 --pin no {console}\n    out of luck\n",
+                "    --port 7001 --dir {} --shards 2 --pin no {optional}\n    out of luck\n",
                 data.display()
             )
         );

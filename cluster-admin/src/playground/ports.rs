@@ -1,5 +1,5 @@
-//! Which ports a playground takes: one per node for clients, the one 10000 above for the other nodes, and one
-//! for the web console.
+//! Which ports a playground takes: one per node for clients, the one 10000 above for the other nodes, a proxy
+//! port, and one for the web console.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -15,8 +15,20 @@ const NEXT_TRIES: u16 = 100;
 /// They differ by more than a playground has nodes, so that nodes which start together choose different ports.
 const CONSOLE_OFFSETS: [u16; 4] = [400, 500, 600, 700];
 
-/// The shards' ports begin this far above the lowest client port, which leaves room for the consoles.
+/// The same for a node's proxy port.
+const PROXY_OFFSETS: [u16; 4] = [200, 300, 800, 900];
+
+/// The shards' ports begin this far above the lowest client port, which leaves room for the consoles and proxy ports.
 const SHARDS_OFFSET: u32 = 1000;
+
+/// The ports that a node can do without. Each is `None` if all its candidates are in use.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct OptionalPorts {
+    /// The port of its web console.
+    pub console: Option<u16>,
+    /// Its `proxy-port`.
+    pub proxy: Option<u16>,
+}
 
 /// The first of the `shards` ports of the node at `port`, where the nodes' ports begin at `lowest`.
 pub fn first_of_shards(lowest: u16, port: u16, shards: u16) -> u32 {
@@ -86,10 +98,13 @@ pub fn check(port: u16) -> Result<()> {
     Ok(())
 }
 
-/// A free port for the web console of the node at `port`. The node runs without a console if there is none.
-pub fn console(port: u16) -> Option<u16> {
-    let mut ports = CONSOLE_OFFSETS.into_iter().filter_map(|offset| port.checked_add(offset));
-    ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+/// Finds free ports for the web console and the proxy of the node at `port`.
+pub fn optional(port: u16) -> OptionalPorts {
+    let first_free = |offsets: [u16; 4]| {
+        let mut ports = offsets.into_iter().filter_map(|offset| port.checked_add(offset));
+        ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+    };
+    OptionalPorts { console: first_free(CONSOLE_OFFSETS), proxy: first_free(PROXY_OFFSETS) }
 }
 
 /// The first free port after `last`.

@@ -6,7 +6,7 @@ use carousel_tests::cluster::{Said, run_admin};
 use carousel_tests::{Raw, binary, bulk, eventually, free_ports, within};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, Command};
 
 struct Playground {
@@ -101,6 +101,50 @@ async fn the_tour_through_a_playground_works() {
 }
 
 #[tokio::test]
+async fn every_node_has_a_proxy_port_even_if_its_usual_one_is_taken() {
+    let port = free_ports(3);
+    // If this fails, another process has the port, which serves as well.
+    let _taken = TcpListener::bind(("127.0.0.1", port + 200)).await;
+    let mut playground = Playground::start_with(port, &["--nodes", "2"], 2).await;
+    let mut said = BufReader::new(playground.child.stdout.take().expect("it is piped")).lines();
+    let mut text_after = async |words: &str| {
+        let found = within(words, async {
+            loop {
+                let line = said.next_line().await.expect("it prints text").expect("it goes on");
+                if let Some((_, rest)) = line.split_once(words) {
+                    return rest.to_owned();
+                }
+            }
+        });
+        found.await
+    };
+    let mut proxies: Vec<_> = text_after("proxy ports: ").await.split(", ").map(str::to_owned).collect();
+    assert_eq!(proxies.len(), 2, "{proxies:?}");
+    assert_ne!(proxies[0], (port + 200).to_string());
+
+    // The example names keys of two slots, which the client port refuses.
+    let example = text_after(" --node ").await;
+    assert_eq!(example, format!("127.0.0.1:{} cli mset a 1 b 2", proxies[0]));
+    let ran = run_admin(&["--node"].into_iter().chain(example.split(' ')).collect::<Vec<_>>()).await;
+    assert_eq!((ran.code, ran.out.as_str()), (0, "OK\n"), "{ran:?}");
+    let mut direct = Raw::connect(port).await.expect("the node serves");
+    let refused = direct.try_call(&[b"MGET", b"a", b"b"]).await.expect("it answers");
+    assert!(refused.as_error().is_some_and(|text| text.starts_with("CROSSSLOT")), "{refused:?}");
+
+    let added = run_admin(&["playground", "add", "--port", &port.to_string()]).await;
+    assert_eq!(added.code, 0, "{added:?}");
+    proxies.push(text_after("its proxy port is ").await);
+    for proxy in proxies {
+        let mut client = Raw::connect(proxy.parse().expect("a port")).await.expect("the proxy listens");
+        let reply = client.try_call(&[b"MGET", b"a", b"b"]).await.expect("it answers");
+        let values: Vec<_> =
+            reply.as_array().into_iter().flatten().filter_map(|one| one.as_bytes()).collect();
+        assert_eq!(values, [b"1", b"2"], "port {proxy}: {reply:?}");
+    }
+    playground.stop().await;
+}
+
+#[tokio::test]
 async fn a_playground_that_is_kept_starts_again_with_all_that_it_had() {
     let files = tempfile::tempdir().expect("files can be made");
     let directory = files.path().to_str().expect("a path of text");
@@ -158,6 +202,9 @@ async fn a_playground_outlives_its_nodes_and_says_how_to_start_them_again() {
     });
     let commands = noted.await;
     assert_eq!(commands.len(), 2);
+    let has_proxy =
+        |command: &String| command.contains("--proxy-port ") && !command.contains("--proxy-port 0");
+    assert!(commands.iter().all(has_proxy), "{commands:?}");
     // A node stops answering before its process ends, so either may be noticed first.
     for port in port..port + 2 {
         let is_its = |command: &&String| command.contains(&format!("--port {port} "));

@@ -1,4 +1,4 @@
-"""Clusters of Carousel and of Valkey on the loopback interface, for benches/replicated."""
+"""Clusters of Carousel and of Valkey on the loopback interface, for benches/replicated and benches/proxy."""
 
 import json
 import os

@@ -1,0 +1,34 @@
+"""Rounds, tables and options that benches/replicated and benches/proxy share."""
+
+import argparse
+import os
+import statistics
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+Figures = dict[str, float]
+
+
+def repeat(one_round: Callable[[], Figures], count: int) -> None:
+    """Runs the rounds and prints their table."""
+    rounds = []
+    for number in range(1, count + 1):
+        print(f"round {number} of {count}", file=sys.stderr)
+        rounds.append(one_round())
+    width = max(map(len, rounds[0]))
+    print(f"{'':<{width}} {'median':>9} {'least':>9} {'greatest':>9}")
+    for name in rounds[0]:
+        values = [figures[name] for figures in rounds]
+        print(f"{name:<{width}} {statistics.median(values):>9.2f} {min(values):>9.2f} {max(values):>9.2f}")
+
+
+def require(directory: Path, programs: list[str], advice: str) -> None:
+    if missing := [program for program in programs if not os.access(directory / program, os.X_OK)]:
+        sys.exit(f"{directory} lacks {', '.join(missing)}: {advice}")
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be at least 1")
+    return int(text)

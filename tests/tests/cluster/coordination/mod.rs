@@ -4,6 +4,7 @@ mod admin;
 mod commands;
 mod examples;
 mod faults;
+mod killed_driver;
 mod locks;
 mod recipes;
 mod workflows;

@@ -40,6 +40,8 @@ mod reads;
 mod recovery;
 mod round;
 mod stored;
+#[cfg(test)]
+mod tests;
 mod watches;
 mod workspace;
 

@@ -2,6 +2,9 @@
 //!
 //! - A participant asks the home, and applies or drops its intent. It never decides alone.
 //! - The home aborts a record that stays pending, and applies a committed one on all participants.
+//!
+//! What a primary finds in its tables may not be replicated yet, and a failover can undo it. That only chooses the first
+//! step. A recovery acts on answers, which wait for their commit, so even the home asks itself before it applies.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +46,11 @@ enum Then {
     Nothing,
     /// The home has been asked about this participant.
     Resolve(SlotId),
+    /// The home has been asked whether its own decision is committed.
+    Apply {
+        votes: Vec<(SlotId, Token)>,
+        then: Box<Then>,
+    },
     /// All participants have been told to apply.
     Finish {
         home: SlotId,
@@ -73,15 +81,22 @@ impl Protocol for Recovery {
                 next => return next,
             }
             let (id, answers) = (self.id, &self.round.answers);
-            let step = match (std::mem::replace(&mut self.then, Then::Nothing), answers.values().next()) {
-                (Then::Resolve(slot), Some(&Answer::Committed(token))) => (slot, Action::Apply { id, token }),
-                (Then::Resolve(slot), Some(Answer::Gone)) => (slot, Action::Drop { id }),
-                (Then::Finish { home, token, order }, _) => {
-                    (home, Action::Finish { id, token, end: order.map(|order| in_order(&order, answers)) })
+            let steps = match (std::mem::replace(&mut self.then, Then::Nothing), answers.values().next()) {
+                (Then::Resolve(slot), Some(&Answer::Committed(token))) => {
+                    vec![(slot, Action::Apply { id, token })]
                 }
-                (Then::Nothing | Then::Resolve(_), _) => return Next::Done,
+                (Then::Resolve(slot), Some(Answer::Gone)) => vec![(slot, Action::Drop { id })],
+                (Then::Apply { votes, then }, Some(Answer::Committed(_))) => {
+                    self.then = *then;
+                    votes.into_iter().map(|(slot, token)| (slot, Action::Apply { id, token })).collect()
+                }
+                (Then::Finish { home, token, order }, _) => {
+                    let end = order.map(|order| in_order(&order, answers));
+                    vec![(home, Action::Finish { id, token, end })]
+                }
+                (Then::Nothing | Then::Resolve(_) | Then::Apply { .. }, _) => return Next::Done,
             };
-            self.round = Round::new([step], now.mono_ns + PATIENCE_NS);
+            self.round = Round::new(steps, now.mono_ns + PATIENCE_NS);
         }
     }
 
@@ -126,9 +141,9 @@ impl Shard {
 
     fn recovery_of(&self, now: Now, slot: SlotId, id: TxnId, age: &mut Age) -> Option<Recovery> {
         let age_ns = now.mono_ns - age.since_ns;
-        let (steps, then) = match self.record(slot, id) {
+        let (step, then) = match self.record(slot, id) {
             Some(Record { decision: None, patience_ns, .. }) if age_ns < 2 * patience_ns => return None,
-            Some(Record { decision: None, .. }) => (vec![(slot, Action::Drop { id })], Then::Nothing),
+            Some(Record { decision: None, .. }) => ((slot, Action::Drop { id }), Then::Nothing),
             Some(Record { decision: Some(Decision { votes, order }), token, once, .. }) => {
                 // A coordinator that repeats its `Decide` takes a missing record for an abort, within half of this time.
                 // That of a `ONCE` request finds the remembered reply instead.
@@ -137,7 +152,7 @@ impl Shard {
                     true => Then::Finish { home: slot, token, order: once.map(|_| order) },
                     false => Then::Nothing,
                 };
-                (votes.into_iter().map(|(slot, token)| (slot, Action::Apply { id, token })).collect(), then)
+                ((slot, Action::Ask { id, participant: slot }), Then::Apply { votes, then: Box::new(then) })
             }
             None => {
                 let intent = self.intent(slot, id)?;
@@ -146,13 +161,11 @@ impl Shard {
                     return None;
                 }
                 match is_planted(Bug::ParticipantDecidesAlone) {
-                    true => (vec![(slot, Action::Drop { id })], Then::Nothing),
-                    false => {
-                        (vec![(intent.home, Action::Ask { id, participant: slot })], Then::Resolve(slot))
-                    }
+                    true => ((slot, Action::Drop { id }), Then::Nothing),
+                    false => ((intent.home, Action::Ask { id, participant: slot }), Then::Resolve(slot)),
                 }
             }
         };
-        Some(Recovery { id, round: Round::new(steps, now.mono_ns + PATIENCE_NS), then })
+        Some(Recovery { id, round: Round::new([step], now.mono_ns + PATIENCE_NS), then })
     }
 }

@@ -168,6 +168,7 @@ impl World {
         self.say(format_args!("a loss is announced for {slots:?}"));
         self.checks.forget_commits(slots, &self.scenario.slots, &self.group.latest());
         self.lose_sites(slots);
+        self.bank.lose(slots);
         for cell in 0..self.cells.len() {
             if self.cells[cell].retired || !slots.contains(&self.cells[cell].slot) {
                 continue;
@@ -489,6 +490,7 @@ impl World {
             }
         }
         self.wake_calls(at);
+        self.wake_messages(at);
         if self.live_seat(at.node, at.seat).core.has_output() {
             self.touch(at);
         }

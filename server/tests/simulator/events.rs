@@ -88,6 +88,8 @@ pub enum Event {
 
     /// Something happens in the coordination workload.
     Coordination(super::coordination::Step),
+    /// Something happens in the workload of transactions.
+    Bank(Box<super::transactions::BankEvent>),
 
     /// The next fault.
     Fault,

@@ -260,7 +260,8 @@ impl World {
         self.cut_for(from, to, lasts);
     }
 
-    fn cut_for(&mut self, from: usize, to: usize, lasts: u64) {
+    /// A partition begins, one way, and ends after `lasts` nanoseconds.
+    pub fn cut_for(&mut self, from: usize, to: usize, lasts: u64) {
         if self.healed {
             return;
         }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! `CAROUSEL_SIM_SEEDS=5000` runs that many seeds, `CAROUSEL_SIM_FIRST` says from which on, and `CAROUSEL_SIM_STEPS`
-//! how many steps each takes. The `CO.*` commands have their own workload and seeds, in `coordination`.
+//! how many steps each takes. The `CO.*` commands have their own workload and seeds, in `coordination`, and so do
+//! transactions across nodes, in `transactions`.
 
 mod checks;
 mod client;
@@ -33,6 +34,7 @@ mod scenario;
 mod script;
 mod stir;
 mod trace;
+mod transactions;
 mod world;
 
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -470,6 +470,7 @@ impl World {
         if has_begun && has_log && self.scenario.logging != Logging::Off {
             self.go_on_with_checkpoint(at);
         }
+        self.start_recoveries(at);
         self.wake_waiting(at);
         if output {
             self.touch(at);
@@ -597,6 +598,7 @@ impl World {
             self.after(delay, Event::Broken { client, attempt, executed: waiting.executed() });
         }
         self.break_calls(node);
+        self.break_messages(node);
         let (least, most) = if self.healed { (MS, 50 * MS) } else { self.scenario.down_ns };
         let delay = self.rng.between(least, most);
         self.after(delay, Event::Restart { node });

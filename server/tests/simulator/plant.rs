@@ -104,7 +104,7 @@ impl Plant {
                 | Bug::ParticipantDecidesAlone
                 | Bug::DecisionBeforeCommit
                 | Bug::ReadPastIntent,
-            ) => unreachable!("the coordination workload has its own scenarios"),
+            ) => unreachable!("its workload has its own scenarios"),
             Self::RestartReusesEpoch => &[(Kill, 10)],
             // The lease must outlast the 300 ms for which a recovery waits for a late report anyway.
             Self::Core(Bug::NoLeaseWait) => {

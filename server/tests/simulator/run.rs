@@ -184,6 +184,7 @@ impl World {
             | Event::Request { node, .. } => Some(*node),
             Event::RenewAsked { call, .. } | Event::SealAsked { call, .. } => Some(call.to),
             Event::Coordination(step) => step.node(),
+            Event::Bank(event) => event.node(),
             Event::Apply { .. }
             | Event::Answer { .. }
             | Event::GiveUp { .. }
@@ -242,6 +243,7 @@ impl World {
             Event::Resend { client, attempt, node } => self.resend(client, attempt, node),
             Event::OutOfTime { client, attempt } => self.out_of_time(client, attempt),
             Event::Coordination(step) => self.coordinate(step),
+            Event::Bank(event) => self.handle_bank_event(*event),
             Event::Fault => self.fault(),
             Event::Strike { strike, node } => self.strike(strike, node),
             Event::Kill { node } if self.healed => self.say(format_args!("n{node} is spared")),

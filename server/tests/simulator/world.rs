@@ -24,6 +24,7 @@ use super::queue::Queue;
 use super::random::Rng;
 use super::scenario::{CLOCK_SKEW_MS, MS, Scenario, US};
 use super::trace::Trace;
+use super::transactions::Bank;
 
 /// Unix time in milliseconds at which virtual time begins.
 const EPOCH_MS: u64 = 1_700_000_000_000;
@@ -81,6 +82,8 @@ pub struct World {
     pub queues: Vec<Queue>,
     /// Empty, except in the runs of the coordination workload.
     pub coordination: Coordination,
+    /// Empty, except in the runs of the workload of transactions.
+    pub bank: Bank,
     pub checks: Checks,
     /// No fault happens any more, and what was cut is joined again.
     pub healed: bool,
@@ -123,6 +126,7 @@ impl World {
             counters: Vec::new(),
             queues: Vec::new(),
             coordination: Coordination::default(),
+            bank: Bank::default(),
             checks: Checks::new(&scenario),
             healed: false,
             moves_by_request: false,

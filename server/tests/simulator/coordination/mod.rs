@@ -41,10 +41,11 @@ const TTL_MS_MAX: u64 = 1_400;
 
 /// How often each thing happened that a run is meant to exercise.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Tally(BTreeMap<&'static str, u64>);
+pub struct Tally(pub BTreeMap<&'static str, u64>);
 
 impl Tally {
-    fn add(&mut self, what: &'static str, count: impl Into<u64>) {
+    /// Counts that something has happened.
+    pub fn add(&mut self, what: &'static str, count: impl Into<u64>) {
         *self.0.entry(what).or_default() += count.into();
     }
 }
@@ -236,14 +237,17 @@ impl World {
     }
 }
 
-fn list(reply: &Reply) -> &[Reply] {
+/// The items of an array.
+pub fn list(reply: &Reply) -> &[Reply] {
     reply.as_array().unwrap_or_else(|| panic!("{reply:?} is not an array"))
 }
 
-fn number(reply: &Reply) -> i64 {
+/// The value of an integer.
+pub fn number(reply: &Reply) -> i64 {
     reply.as_integer().unwrap_or_else(|| panic!("{reply:?} is not an integer"))
 }
 
-fn text(reply: &Reply) -> &str {
+/// The text of a string.
+pub fn text(reply: &Reply) -> &str {
     reply.as_str().unwrap_or_else(|| panic!("{reply:?} is not a string"))
 }

@@ -320,7 +320,7 @@ impl World {
     }
 
     /// Executes a read at the primary of a slot that has nothing uncommitted.
-    pub(super) fn read_at_rest(&mut self, slot: SlotId, line: &str) -> Reply {
+    pub fn read_at_rest(&mut self, slot: SlotId, line: &str) -> Reply {
         let primary = self.group.latest().slots.run_of(slot).expect("every slot is placed").primary();
         let node = self.node_of(primary).expect("a simulated node");
         let (seat, now, mut out) = (self.seat_of(node, slot).expect("alive"), self.clock(node), Vec::new());

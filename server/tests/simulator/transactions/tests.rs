@@ -1,0 +1,230 @@
+//! | variable | meaning |
+//! |---|---|
+//! | `CAROUSEL_TXN_SEEDS`, `CAROUSEL_SIM_FIRST` | the number of seeds with random faults, and the first |
+//! | `CAROUSEL_TXN_SEED` | runs one of them, in `one_seed` |
+//! | `CAROUSEL_TXN_CRASH_SEEDS` | the number of seeds with a crash at every step |
+//! | `CAROUSEL_TXN_CRASH` | runs one of those crashes, in `one_crash` |
+
+use std::sync::Mutex;
+
+use carousel_server::planted::Bug;
+
+use super::client::Kind;
+use super::crash::{self, Crash, Moment, Victim};
+use super::run;
+use crate::coordination::Tally;
+use crate::run::Violation;
+use crate::{run_each, setting, silence_panics};
+
+const SEEDS: u64 = 24;
+/// Each planted bug is found within so many seeds.
+const SEEDS_PLANTED: u64 = 100;
+
+/// The least that [`SEEDS`] seeds must exercise: about a third of what is usual.
+const EXERCISED: &[(&str, u64)] = &[
+    ("checked histories", 18),
+    ("crashes", 30),
+    ("partitions", 180),
+    ("hand-overs of slots", 40),
+    ("coordinators that died", 30),
+    ("lost or late messages", 200),
+    ("lost answers", 200),
+    ("duplicated steps", 80),
+    ("primaries stranded with an uncommitted step", 12),
+    ("plain transfers", 110),
+    ("transfers with ONCE", 190),
+    ("transfers with LMOVE", 110),
+    ("transfers with RENAME", 110),
+    ("transfers with SUNIONSTORE", 110),
+    ("transfers with MSETNX", 110),
+    ("transfers with WATCH", 70),
+    ("plain writes", 110),
+    ("plain reads", 1_900),
+    ("audits", 100),
+    ("audits of the total", 20),
+    ("staged intents", 500),
+    ("computations on copies", 350),
+    ("conflicts", 170),
+    ("false conditions", 50),
+    ("reads that were not valid", 100),
+    ("plain commands that met a held key", 400),
+    ("repeated requests with ONCE", 60),
+    ("remembered replies", 50),
+    ("steps whose intent was gone", 10),
+    ("recoveries that found a commit", 200),
+    ("recoveries that found no record", 40),
+    ("refused writes", 40),
+    ("unknown outcomes with an effect", 4),
+    ("unknown outcomes without an effect", 18),
+];
+
+/// One transaction for each way through the protocol, with the steps that it takes if nothing goes wrong.
+static CRASHED: [([Kind; 1], u64); 6] = [
+    ([Kind::Multi], 6),
+    ([Kind::Once], 6),
+    ([Kind::Move], 7),
+    ([Kind::Rename], 7),
+    ([Kind::Watched], 8),
+    ([Kind::Audit], 4),
+];
+
+fn is_traced() -> bool {
+    std::env::var_os("CAROUSEL_SIM_TRACE").is_some()
+}
+
+fn again(variable: &str, value: u64, test: &str) -> String {
+    format!(
+        "\n  again: {variable}={value} CAROUSEL_SIM_TRACE=1 \
+         cargo test -p carousel-server --test simulator transactions::tests::{test} -- --nocapture"
+    )
+}
+
+fn report((seed, violation): &(u64, Violation)) -> String {
+    format!(
+        "seed {seed} at {} ms: {}{}",
+        violation.ms,
+        violation.what,
+        again("CAROUSEL_TXN_SEED", *seed, "one_seed")
+    )
+}
+
+/// Runs all cases, and returns the failures and the sum of the tallies.
+fn run_all(
+    first: u64,
+    count: u64,
+    run_one: impl Fn(u64) -> Result<Tally, Violation> + Sync,
+) -> (Vec<(u64, Violation)>, Tally) {
+    silence_panics();
+    let total = Mutex::new(Tally::default());
+    let failed = run_each(first, count, usize::MAX, |case| {
+        run_one(case)?.0.into_iter().for_each(|(what, times)| total.lock().unwrap().add(what, times));
+        Ok(())
+    });
+    let total = total.into_inner().unwrap();
+    eprintln!("in {count} runs: {:#?}", total.0);
+    (failed, total)
+}
+
+#[test]
+fn transfers_are_atomic_and_strictly_serializable() {
+    let (first, count) =
+        (setting("CAROUSEL_SIM_FIRST").unwrap_or(1), setting("CAROUSEL_TXN_SEEDS").unwrap_or(SEEDS));
+    let (failed, total) = run_all(first, count, |seed| Ok(run(seed, None, false)?.1));
+    let reports: Vec<_> = failed.iter().map(report).collect();
+    assert!(reports.is_empty(), "{} of {count} seeds failed\n{}", reports.len(), reports.join("\n"));
+    for (what, least) in EXERCISED {
+        let times = total.0.get(what).copied().unwrap_or(0);
+        assert!(times >= least * count / SEEDS, "{what}: only {times} in {count} seeds");
+    }
+}
+
+/// In these seeds a stranded home finds its own decision, which a failover then undoes.
+#[test]
+fn a_recovery_does_not_apply_a_decision_that_is_not_replicated() {
+    for seed in [4, 12] {
+        run(seed, None, false).unwrap_or_else(|violation| panic!("{}", report(&(seed, violation))));
+    }
+}
+
+#[test]
+fn one_seed() {
+    let Some(seed) = setting("CAROUSEL_TXN_SEED") else { return };
+    match run(seed, None, is_traced()) {
+        Ok((_, tally)) => eprintln!("seed {seed}: {tally:?}"),
+        Err(violation) => panic!("{}", report(&(seed, violation))),
+    }
+}
+
+#[test]
+fn the_same_seed_gives_the_same_trace() {
+    let [first, second] = [(); 2].map(|()| run(1, None, false).expect("holds"));
+    assert_eq!(first, second);
+}
+
+/// Every crash of every kind of transaction, for the seeds from 1 on.
+fn crashes() -> impl Iterator<Item = (u64, &'static [Kind; 1], Crash)> {
+    let of_kind = |seed: u64, (kind, least): &'static ([Kind; 1], u64)| {
+        let (steps, _) = crash::run(seed, kind, None, false).expect("holds without a crash");
+        assert!(steps >= *least, "{kind:?} takes only {steps} steps");
+        let moments = [Moment::BeforeDelivery, Moment::BeforeCommit, Moment::BeforeAnswer, Moment::Stranded];
+        let points = (0..steps).flat_map(move |step| moments.map(|moment| (step, moment)));
+        points.flat_map(move |(step, moment)| {
+            [Victim::Coordinator, Victim::Home, Victim::Participant]
+                .map(|victim| (seed, kind, Crash { step, moment, victim }))
+        })
+    };
+    (1..).flat_map(move |seed| CRASHED.iter().flat_map(move |kind| of_kind(seed, kind)))
+}
+
+#[test]
+fn a_crash_at_any_step_leaves_all_or_nothing() {
+    let seeds = setting("CAROUSEL_TXN_CRASH_SEEDS").unwrap_or(1);
+    let cases: Vec<_> = crashes().take_while(|(seed, ..)| *seed <= seeds).collect();
+    let (failed, total) = run_all(0, cases.len() as u64, |index| {
+        let (seed, kind, crash) = cases[index as usize];
+        Ok(crash::run(seed, kind, Some(crash), false)?.1)
+    });
+    let report = |(index, violation): &(u64, Violation)| {
+        format!(
+            "{:?}: {}{}",
+            cases[*index as usize],
+            violation.what,
+            again("CAROUSEL_TXN_CRASH", *index, "one_crash")
+        )
+    };
+    let reports: Vec<_> = failed.iter().map(report).collect();
+    assert!(
+        reports.is_empty(),
+        "{} of {} crashes failed\n{}",
+        reports.len(),
+        cases.len(),
+        reports.join("\n")
+    );
+    assert_eq!(total.0["crashes"], cases.len() as u64, "each run has its crash");
+    for what in
+        ["unknown outcomes with an effect", "unknown outcomes without an effect", "remembered replies"]
+    {
+        assert!(total.0.get(what).is_some_and(|times| *times > 0), "no crash leads to {what}");
+    }
+}
+
+#[test]
+fn one_crash() {
+    let Some(index) = setting("CAROUSEL_TXN_CRASH") else { return };
+    let (seed, kind, crash) = crashes().nth(index as usize).expect("there is no last seed");
+    let result = crash::run(seed, kind, Some(crash), is_traced());
+    eprintln!("seed {seed}, {kind:?}, {crash:?}: {:?}", result.expect("holds"));
+}
+
+/// Some seed must fail with the `symptom`, which belongs to the check that is meant to find the bug.
+fn is_found(bug: Bug, symptom: &str) {
+    silence_panics();
+    let failed = run_each(1, SEEDS_PLANTED, 1, |seed| {
+        run(seed, Some(bug), false)
+            .err()
+            .filter(|violation| violation.what.contains(symptom))
+            .map_or(Ok(()), Err)
+    });
+    let (seed, violation) = failed.first().unwrap_or_else(|| panic!("{bug:?} is not found"));
+    eprintln!("{bug:?} is found by seed {seed}: {}", violation.what);
+}
+
+#[test]
+fn a_participant_that_decides_alone_is_found() {
+    is_found(Bug::ParticipantDecidesAlone, "took effect in part");
+}
+
+#[test]
+fn a_decision_that_is_lost_in_a_failover_is_found() {
+    is_found(Bug::DecisionBeforeCommit, "took effect in part");
+}
+
+#[test]
+fn a_read_past_an_intent_is_found_by_an_audit() {
+    is_found(Bug::ReadPastIntent, "sees a total of");
+}
+
+#[test]
+fn a_read_past_an_intent_is_found_by_plain_reads() {
+    is_found(Bug::ReadPastIntent, "the order in real time is broken");
+}

@@ -53,7 +53,7 @@ fn kind_of_other(spec: &'static CommandSpec, argv: Argv<'_>, place: Place) -> Ki
         CommandId::SwapDb => Kind::Refused("ERR SWAPDB is not available on the proxy port"),
         CommandId::Migrate => Kind::Refused("ERR MIGRATE is not available on the proxy port"),
         CommandId::WaitAof => Kind::Refused("ERR WAITAOF is not available on the proxy port"),
-        CommandId::Client if is("TRACKING") && !argv.get(2).eq_ignore_ascii_case(b"OFF") => {
+        CommandId::Client if is("TRACKING") && argv.get(2).eq_ignore_ascii_case(b"ON") => {
             Kind::Refused("ERR CLIENT TRACKING is not available on the proxy port")
         }
         CommandId::Debug if place == Place::Slot => one_slot(argv.skip(2).iter())

@@ -87,6 +87,7 @@ impl State {
         (program, command): (&Program, &OwnedCommand),
     ) -> (Self, Vec<u8>) {
         let (handle, mut reply) = (self.handle.clone(), Vec::new());
+        session.is_proxy = true;
         let mut host = Host {
             view: View { is_busy: false, may_cross_slots: true, ..view(&handle) },
             limits: handle.node.limits_of(caller.user),

@@ -140,6 +140,7 @@ impl Host<'_> {
             reply,
             ..
         } = &mut *run;
+        session.is_proxy = is_proxied;
         let mut host = Host {
             view: View { is_busy: false, ..view(&handle) },
             is_replicated: matches!(transaction, Transaction::Inline(inline) if inline.lock.is_some() || handle.has_other_members()),

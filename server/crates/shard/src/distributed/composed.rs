@@ -109,6 +109,10 @@ pub(super) fn parts_of(command: &OwnedCommand, found: &[Blob], version: Version)
             let args: Vec<_> = argv.iter().collect();
             let mut args =
                 [&args[..indices[0]], &[args[chosen]], &args[indices[0] + indices.len()..]].concat();
+            // Only keys follow its count, as in `LMPOP 2 a b`.
+            if !command.spec.arity_ok(args.len()) {
+                return only(b"-ERR syntax error\r\n");
+            }
             if command.spec.keys.count_at > 0 {
                 args[usize::from(command.spec.keys.count_at)] = b"1";
             }

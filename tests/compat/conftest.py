@@ -49,9 +49,9 @@ def pair(node, redis_server):
         yield ours, theirs
 
 
-def three_nodes(lease_ms=None):
+def three_nodes(lease_ms=None, **options):
     with harness.Workspace() as path:
-        cluster = harness.Cluster(path, lease_ms)
+        cluster = harness.Cluster(path, lease_ms, **options)
         try:
             cluster.create(3)
             yield cluster
@@ -77,6 +77,12 @@ def steady_cluster():
 def trio():
     """Three nodes that all tests of a file share."""
     yield from three_nodes(harness.LONG_LEASE_MS)
+
+
+@pytest.fixture(scope="module")
+def proxy_trio():
+    """As `trio`, with two shards and a proxy port on each node."""
+    yield from three_nodes(harness.LONG_LEASE_MS, shards=2, proxy=True)
 
 
 @pytest.hookimpl(wrapper=True)

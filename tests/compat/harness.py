@@ -211,6 +211,13 @@ class Cluster:
     def status(self, node=None):
         return json.loads(admin(node or self.nodes[0], "status", "--json"))
 
+    def node_of(self, key):
+        """The primary of a key, from the first node's answer to a read of it."""
+        with Raw(self.nodes[0].port) as raw:
+            reply = raw.call("EXISTS", key).decode()
+        address = reply.split()[-1] if reply.startswith("-MOVED") else self.nodes[0].address
+        return next(node for node in self.nodes if node.address == address)
+
     def await_service(self, seconds=60):
         """Until every node says that every slot is served."""
         for node in self.nodes:

@@ -55,10 +55,11 @@ WORD = set(b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789:_-+.
 
 
 class Side:
-    """One server and the connections to it."""
+    """One server and the connections to it, which take turns among its ports."""
 
-    def __init__(self, port):
-        self.sockets = [socket.create_connection((harness.HOST, port), timeout=60) for _ in range(CONNECTIONS)]
+    def __init__(self, *ports):
+        addresses = [(harness.HOST, ports[at % len(ports)]) for at in range(CONNECTIONS)]
+        self.sockets = [socket.create_connection(address, timeout=60) for address in addresses]
         for each in self.sockets:
             each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.streams = [compare.Stream(each) for each in self.sockets]
@@ -242,14 +243,14 @@ def options_of(side):
 class Plan:
     """What is asked next: what was answered least."""
 
-    def __init__(self, forms, dice):
-        self.forms, self.dice, self.answers = forms, dice, Counter()
+    def __init__(self, forms, dice, answers_min=ANSWERS_MIN):
+        self.forms, self.dice, self.answers, self.answers_min = forms, dice, Counter(), answers_min
         self.requests = 0
         self.wanted = {(form.name, None) for form in forms} | {(form.name, option) for form in forms for option in form.options}
         self.remaining = sorted(self.wanted, key=str)
 
     def needed(self, want):
-        return WHOLE_TABLE_ANSWERS if want == WHOLE_TABLE else ANSWERS_MIN
+        return WHOLE_TABLE_ANSWERS if want == WHOLE_TABLE else self.answers_min
 
     def missing(self):
         self.remaining = [want for want in self.remaining if self.answers[want] < self.needed(want)]
@@ -329,13 +330,18 @@ def episode(plan, make):
 NOT_IN_TRANSACTIONS = {"SPOP", "SORT", "SCAN", "SSCAN", "HSCAN", "ZSCAN", "MULTI", "EXEC", "DISCARD", "WATCH", "RESET", "HELLO", "FLUSHALL", "FLUSHDB"}
 
 
+def core_forms(names):
+    """The forms of `grammar.py`, given the names of all commands and subcommands."""
+    containers = {name.split("|")[0].lower() for name in names if "|" in name}
+    return [generator.Form(line, containers) for line in grammar.FORMS.strip().splitlines() if line]
+
+
 def play_all(ours, theirs, tag, until, report):
     """Plays episodes until `until(plan, seconds)`; returns the plan and the differences."""
     play = Play(ours, theirs)
     names = commands_of(ours)
     containers = {name.split("|")[0].lower() for name in names if "|" in name}
-    lines = [line for line in grammar.FORMS.strip().splitlines() if line]
-    forms = [generator.Form(line, containers) for line in lines]
+    forms = core_forms(names)
     all_forms = forms + [form for kind in families.ALL for form in families.base.parse(kind.FORMS)]
     formed = {form.name for form in all_forms}
     assert formed <= names, f"forms of commands that the server does not have: {sorted(formed - names)}"

@@ -74,12 +74,15 @@ class FamilyPlay(Play):
     def batch(self, requests):
         results = super().batch(requests)
         if self.listeners:
-            ours, theirs = (accepted_events.comparable(requests, each.events()) for each in self.listeners)
+            ours, theirs = (self.comparable(requests, each.events()) for each in self.listeners)
             if ours != theirs and all(result[3] for result in results):
                 first = next(at for at, (a, b) in enumerate(zip_longest(ours, theirs)) if a != b)
                 ours, theirs = (("notifications ", repr(events[first:]).encode()) for events in (ours, theirs))
                 results[-1:] = [(requests[-1], ours, theirs, False)]
         return results
+
+    def comparable(self, requests, events):
+        return accepted_events.comparable(requests, events)
 
     def is_same(self, request, ours, theirs):
         if super().is_same(request, ours, theirs):

@@ -14,7 +14,6 @@ from test_generated import ANSWERS_MIN, CONNECTIONS, SEED, Plan, Request, Side
 MARKER = b"end of the replies"
 PUBLISHERS = ("PUBLISH", "SPUBLISH", "EVAL")
 EPISODE_REQUESTS = 60
-MESSAGES_MIN = 100
 REQUESTS_MAX = 300 * ANSWERS_MIN
 
 
@@ -44,7 +43,7 @@ def normalised(request, frames):
     return frames if request.name.endswith("SUBSCRIBE") else sorted(frames, key=repr)
 
 
-def play(request, ours, theirs):
+def play(request, ours, theirs, comparable):
     """Fails if any connection receives something else from the two servers. Returns what the sender received."""
     for side in (ours, theirs):
         side.send([request])
@@ -54,7 +53,7 @@ def play(request, ours, theirs):
         expected = received(theirs, connection)
         actual = received(ours, connection, len(expected))
         shown = [accepted.shown(("", frames)) for frames in (actual, expected)]
-        is_same = normalised(request, actual) == normalised(request, expected)
+        is_same = comparable(request, actual) == comparable(request, expected)
         is_accepted = len(actual) == len(expected) == 1 and accepted.why(request.name, (), actual[0], expected[0])
         assert is_same or is_accepted, f"connection {connection}\n    carousel: {shown[0]}\n    redis:    {shown[1]}"
         results.append(actual)
@@ -68,12 +67,16 @@ def sides(node, redis_8):
 
 
 def test_subscribers_receive_what_they_do_from_redis(sides):
-    ours, theirs = sides
+    play_until_covered(*sides)
+
+
+def play_until_covered(ours, theirs, answers_min=ANSWERS_MIN, comparable=normalised):
+    """Plays episodes until every command has been answered so often, and enough messages have arrived."""
     make = PubSub(SEED)
-    plan = Plan(make.forms, make.dice)
+    plan = Plan(make.forms, make.dice, answers_min)
     messages = 0
     publishers = [form for form in make.forms if form.name in PUBLISHERS]
-    while plan.missing() or messages < MESSAGES_MIN:
+    while plan.missing() or messages < answers_min:
         assert plan.requests < REQUESTS_MAX, f"only {messages} messages, or answered too rarely: {plan.missing()}"
         episode = [Request(connection, [b"RESET"], "RESET") for connection in range(CONNECTIONS)]
         episode.append(Request(2, [b"HELLO", b"3"], "HELLO"))
@@ -82,7 +85,7 @@ def test_subscribers_receive_what_they_do_from_redis(sides):
             episode.append(Request(make.dice.randrange(CONNECTIONS), make.request(form, option)[0], form.name))
         for at, request in enumerate(episode):
             try:
-                own, *others = play(request, ours, theirs)
+                own, *others = play(request, ours, theirs, comparable)
             except AssertionError as error:
                 history = "\n".join(f"    {each!r}" for each in episode[: at + 1])
                 raise AssertionError(f"seed {SEED}:\n{history}\n{error}") from None

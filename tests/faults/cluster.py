@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -45,12 +45,12 @@ async def ask(host: str, *command: str | int) -> Any:
 
 
 class Node:
-    def __init__(self, setup: Setup, directory: Path) -> None:
+    def __init__(self, setup: Setup, directory: Path, options: Sequence[str]) -> None:
         self.host = setup.network.add_host()
         self.log = directory / f"{self.host}.log"
         self.argv = ["ip", "netns", "exec", self.host, str(setup.binaries / "carousel-server")]
         self.argv += ["--bind", self.host, "--port", str(PORT), "--protected-mode", "no"]
-        self.argv += ["--dir", str(directory / "data" / self.host), "--shards", "1", "--pin", "no"]
+        self.argv += ["--dir", str(directory / "data" / self.host), "--shards", "1", "--pin", "no", *options]
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
@@ -89,14 +89,14 @@ class Range:
 
 
 class Cluster:
-    def __init__(self, setup: Setup, directory: Path, size: int) -> None:
-        self.setup, self.directory, self.network = setup, directory, setup.network
-        self.nodes = {node.host: node for node in (Node(setup, directory) for _ in range(size))}
+    def __init__(self, setup: Setup, directory: Path, size: int, options: Sequence[str]) -> None:
+        self.setup, self.directory, self.network, self.options = setup, directory, setup.network, options
+        self.nodes = {node.host: node for node in (Node(setup, directory, options) for _ in range(size))}
         self.hosts = list(self.nodes)
 
     def start_another(self) -> str:
         """Starts a node that is no member yet, and returns its host."""
-        node = Node(self.setup, self.directory)
+        node = Node(self.setup, self.directory, self.options)
         self.nodes[node.host] = node
         self.hosts.append(node.host)
         node.start()
@@ -175,9 +175,11 @@ def is_healthy(status: Any) -> bool:
 
 
 @asynccontextmanager
-async def running_cluster(setup: Setup, directory: Path, size: int) -> AsyncIterator[Cluster]:
+async def running_cluster(
+    setup: Setup, directory: Path, size: int, options: Sequence[str] = ()
+) -> AsyncIterator[Cluster]:
     """A new cluster with the default quorums, N = 3 and W = 2. Prints the end of each log after a failure."""
-    cluster = Cluster(setup, directory, size)
+    cluster = Cluster(setup, directory, size, options)
     try:
         for node in cluster.nodes.values():
             node.start()

@@ -5,7 +5,7 @@ import itertools
 import random
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -81,7 +81,7 @@ async def run_fault(cluster: Cluster, site: Site, name: str, prefix: str) -> Non
             dead, old_token = await hold_and_die(caller, lock, member)
             await caller.must("CO.LOCK", lock, live, 2, "QUEUE")
 
-            async with disturbed(cluster, site, name):
+            async with disturbed(cluster, [site.slot], name):
                 deadline = time.monotonic() + TTL_MS / 1000 + 20
                 while (token := await caller.must("CO.LOCK", lock, live, 2, "BLOCK", BLOCK_MS)) == 0:
                     assert time.monotonic() < deadline, "a dead client keeps its lock"
@@ -113,16 +113,16 @@ async def hold_and_die(caller: Caller, lock: str, member: str) -> tuple[str, int
 
 
 @asynccontextmanager
-async def disturbed(cluster: Cluster, site: Site, name: str) -> AsyncIterator[None]:
-    """The slot has lost its primary during the block. The cluster is healthy after it."""
-    hosts = next(entry.hosts for entry in await cluster.ranges() if site.slot in entry.slots)
+async def disturbed(cluster: Cluster, slots: Sequence[int], name: str) -> AsyncIterator[None]:
+    """The first slot has lost its primary during the block. A move takes all. The cluster is healthy afterwards."""
+    hosts = next(entry.hosts for entry in await cluster.ranges() if slots[0] in entry.slots)
     if name == "move":
         # A node without primary slots has failed lately, and a move to it can wait a minute for it to become active.
         members, candidates = await cluster.members(), cluster.others(*hosts) + hosts[1:]
         target = next((host for host in candidates if members[host]["primaries"]), candidates[0])
-        await begin(cluster, ["migrate", "--slots", str(site.slot), "--to", f"{target}:{PORT}"])
+        await begin(cluster, ["migrate", "--slots", ",".join(map(str, slots)), "--to", f"{target}:{PORT}"])
         await await_end(cluster)
-        assert any(site.slot in entry.slots and target in entry.hosts for entry in await cluster.ranges())
+        assert any(slots[0] in entry.slots and target in entry.hosts for entry in await cluster.ranges())
         yield
     else:
         with FAULTS[name](cluster, hosts[0]):

@@ -8,6 +8,7 @@ import traceback
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 
+import bank
 import coordination
 import moves
 import scenarios
@@ -23,8 +24,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="chooses the faults and their order (default 1)")
     parser.add_argument(
         "--only",
-        choices=[*USUAL, "moves", "coordination"],
-        help="run one scenario (default: all but moves and coordination)",
+        choices=[*USUAL, "moves", "coordination", "bank"],
+        help="run one scenario (default: all but moves, coordination and bank)",
     )
     # Set by tests/faults/run.
     for name in ("--binaries", "--checker", "--work"):
@@ -44,6 +45,7 @@ def main() -> int:
         "voters-down": lambda path: scenarios.voters_down(setup, path, arguments.seed),
         "moves": lambda path: moves.kills_during_moves(setup, path, arguments.seed, arguments.faults),
         "coordination": lambda path: coordination.coordination(setup, path, arguments.seed, arguments.faults),
+        "bank": lambda path: bank.bank(setup, path, arguments.seed, arguments.faults),
     }
     names = [arguments.only] if arguments.only else USUAL
     failed = 0

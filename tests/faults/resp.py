@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 PORT = 7000
+PROXY_PORT = 7001
 
 # Errors which promise that the command was not executed.
 REFUSALS = {"MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "LOADING"}
@@ -48,8 +49,8 @@ def host_of(address: str) -> str:
 class Connection:
     """Connects on first use and after a failure. `setup` commands run on each new connection and must succeed."""
 
-    def __init__(self, host: str, timeout_s: float, setup: Sequence[Command] = ()) -> None:
-        self.host, self.timeout_s, self.setup = host, timeout_s, setup
+    def __init__(self, host: str, timeout_s: float, setup: Sequence[Command] = (), port: int = PORT) -> None:
+        self.host, self.port, self.timeout_s, self.setup = host, port, timeout_s, setup
         self.stream: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     def __enter__(self) -> "Connection":
@@ -82,7 +83,7 @@ class Connection:
         return replies + [missing] * (len(commands) - len(replies))
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        reader, writer = self.stream = await asyncio.open_connection(self.host, PORT)
+        reader, writer = self.stream = await asyncio.open_connection(self.host, self.port)
         for command in self.setup:
             writer.write(encode(command))
             reply = await read_reply(reader)

@@ -9,7 +9,7 @@ from collections import Counter
 from pathlib import Path
 
 import ledger
-from cluster import Cluster, Setup, ask, eventually, running_cluster
+from cluster import PATIENCE_S, Cluster, Setup, ask, eventually, running_cluster
 from coordination import NODES, disturbed, schedule
 from moves import check_deep
 from resp import PROXY_PORT, Connection
@@ -21,7 +21,9 @@ ACCOUNTS = 8
 TELLERS = (TRANSFERS, TRANSFERS, READS)
 # Requests outlast a failover with the default, and give up in the middle of it with the other.
 WRITE_TIMEOUTS_MS = (5_000, 400)
-# A failover and a recovery take about 3 s. The machine may be busy.
+# The load takes all processors. With the default lease, nodes keep failing over, and then wait long for their slots.
+OPTIONS = ("--proxy-port", str(PROXY_PORT), "--failover-timeout", "1500")
+# A failover and a recovery take a few seconds. The machine may be busy.
 RELEASE_LIMIT_S = 20
 
 
@@ -29,7 +31,7 @@ async def bank(setup: Setup, directory: Path, seed: int, count: int) -> None:
     ledger.check_the_checker()
     dice = random.Random(seed)
     tally: Counter[str] = Counter()
-    async with running_cluster(setup, directory, NODES, ["--proxy-port", str(PROXY_PORT)]) as cluster:
+    async with running_cluster(setup, directory, NODES, OPTIONS) as cluster:
         for number, name in enumerate(itertools.islice(schedule(dice), count), 1):
             for host in cluster.hosts:
                 assert await ask(host, "CONFIG", "SET", "write-timeout", dice.choice(WRITE_TIMEOUTS_MS)) == "OK"
@@ -46,11 +48,17 @@ async def bank(setup: Setup, directory: Path, seed: int, count: int) -> None:
 
 async def spread_accounts(cluster: Cluster, prefix: str) -> list[str]:
     """Names without hash tags, from each primary in turn."""
-    primaries = {slot: entry.hosts[0] for entry in await cluster.ranges() for slot in entry.slots}
     names: dict[str, list[str]] = {}
-    for name in (f"{prefix}{number}" for number in range(200)):
-        names.setdefault(primaries[slot_of(name)], []).append(name)
-    assert len(names) > 1, "one node is the primary of all accounts"
+
+    # A node that has failed several times gets its slots back after up to a minute.
+    async def only_primary() -> list[str] | None:
+        primaries = {slot: entry.hosts[0] for entry in await cluster.ranges() for slot in entry.slots}
+        names.clear()
+        for name in (f"{prefix}{number}" for number in range(200)):
+            names.setdefault(primaries[slot_of(name)], []).append(name)
+        return list(names) if len(names) == 1 else None
+
+    await eventually("several nodes are primaries", only_primary, 2 * PATIENCE_S)
     return [name for row in itertools.zip_longest(*names.values()) for name in row if name][:ACCOUNTS]
 
 

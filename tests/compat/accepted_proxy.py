@@ -32,6 +32,10 @@ LEFT_OUT = {
 READS_OF_ALL_KEYS = {"KEYS", "SCAN", "DBSIZE", "RANDOMKEY"}
 FLUSHES = {"FLUSHALL", "FLUSHDB"}
 
+#: Commands without keys run after those on keys. That matters only for this one, which is generated only as a
+#: transaction's last command.
+AFTER_THE_KEYS = {"SCRIPT|FLUSH"}
+
 #: A script whose declared keys are all in one slot runs at that slot's primary, and cannot be undone there. It can use
 #: an undeclared key of another slot only while its transaction has written nothing. The generated scripts use
 #: undeclared keys, so those with one declared key are generated only as a transaction's first command.
@@ -45,6 +49,12 @@ ON_ONE_NODE = {
 #: Command, our reply, theirs, reason.
 REPLIES = [
     ("WAIT", ":1", ":0", "it reports at once the replicas that hold every acknowledged write; this Redis has none"),
+    (
+        r"FUNCTION\|DELETE",
+        r"\+OK",
+        r"-ERR Library not found",
+        "as on the client port, other nodes accept a repeat, because cluster clients send it to every node",
+    ),
     (
         r"SORT(_RO)?",
         r"-ERR (BY|GET) option of SORT denied in Cluster mode.*",

@@ -84,7 +84,7 @@ def may_be_queued(request, is_first, is_last):
         return is_first or len(set(request.args[3 : 3 + int(request.args[2])])) > 1
     if request.name in accepted_proxy.READS_OF_ALL_KEYS:
         return is_first or is_last
-    return is_last or request.name not in accepted_proxy.FLUSHES
+    return is_last or request.name not in accepted_proxy.FLUSHES | accepted_proxy.AFTER_THE_KEYS
 
 
 class FamilyThroughProxy(ThroughProxy, FamilyPlay):

@@ -113,6 +113,12 @@ impl Connection {
                 Kind::Slot(_) | Kind::Atomic | Kind::Blocking => {
                     script::source_of(handle, command).map_or_else(|text| error(&text), |_| Source::OnKeys)
                 }
+                // It must not see the scripts that later commands add to the cache here.
+                _ if spec.id == CommandId::Script && argv.get(1).eq_ignore_ascii_case(b"EXISTS") => {
+                    let mut reply = Vec::new();
+                    execute_in_session(command, &mut self.session, handle, &mut reply, handle.now());
+                    Source::Known(reply)
+                }
                 kind => {
                     if spec.id == CommandId::Select {
                         database =

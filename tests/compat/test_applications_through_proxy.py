@@ -5,6 +5,7 @@ They run with their default settings and key names. Workers and producers use di
 
 import itertools
 import math
+import os
 import signal
 import threading
 import time
@@ -28,7 +29,7 @@ WAIT_SECONDS = 60
 #: A job that has no result this long after a failover counts as lost.
 LOST_JOB_SECONDS = 10
 #: The slots of these keys go to the node that is killed.
-BUSY_KEYS = [b"celery", b"unacked", b"rq:queue:default", b"rq:queues", b":1:visits"]
+BUSY_KEYS = [b"celery", b"unacked", b"rq:queue:default", b"rq:queues", b":1:visits", b":1:in-flight"]
 
 
 class AbandonedError(Exception):
@@ -217,10 +218,13 @@ def test_applications_see_only_unknown_outcomes_if_a_primary_is_killed_during_th
     deployment.move_to_victim()
     with working(deployment.of_producers) as producers:
         await_rounds(producers)
+        cache = DjangoApplication(deployment.of_producers).cache
+        cache.set("in-flight", 1)
         # The node is silent until its failover, so that requests to it pile up.
         deployment.victim.child.send_signal(signal.SIGSTOP)
-        with redis.Redis(harness.HOST, deployment.of_workers.proxy_port, socket_timeout=WAIT_SECONDS) as client:
-            client.exists(*BUSY_KEYS)
+        os.waitid(os.P_PID, deployment.victim.child.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        with pytest.raises(redis.ResponseError, match="outcome unknown"):
+            cache.set("in-flight", 2)
         deployment.victim.kill()
         for application in producers:
             application.deadline = time.monotonic() + LOST_JOB_SECONDS

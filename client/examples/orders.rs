@@ -87,6 +87,7 @@ impl SagaSteps for Shop {
                 MarkerOutcome::Done => return Ok(StepOutcome::Done),
                 MarkerOutcome::Refused => return Ok(StepOutcome::Refused),
                 MarkerOutcome::ConditionFailed { .. } => {}
+                MarkerOutcome::CommandFailed { .. } => return Err(format!("cannot set {key}").into()),
             }
         }
     }

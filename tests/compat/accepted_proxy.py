@@ -4,7 +4,8 @@ The differences in `accepted.py` and `accepted_events.py` apply as well. These o
 concern replies of which only the shape is compared:
 
 - The commands of a pipeline keep their order within a slot. Other clients may see those of different slots take effect
-  in another order, because each primary gets its share at the same time. MULTI makes them atomic.
+  in another order, because each primary gets its share at the same time. Only a push waits for earlier writes of
+  data. MULTI makes them atomic.
 - A blocked client is told that a key is ready, and then tries again. Until then others can see or take the element,
   and a client that finds nothing goes to the end of the queue. So an element is never lost between two nodes.
 - INFO, CLIENT LIST, MONITOR, SLOWLOG and most settings describe the node that the client is connected to.

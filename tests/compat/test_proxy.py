@@ -74,7 +74,7 @@ def test_the_proxy_port_is_a_standalone_server_and_the_client_port_is_not(proxy_
         script = ("EVAL", "return redis.call('INFO', 'server')", len(declared), *declared)
         assert b"redis_mode:standalone" in proxy.call(*script)
     assert proxy.call("CLUSTER", "SLOTS") == b"-ERR This instance has cluster support disabled\r\n"
-    for command in ("SWAPDB 0 1", "WAITAOF 0 0 1", "CLIENT TRACKING ON"):
+    for command in ("SWAPDB 0 1", "WAITAOF 0 0 1", "CLIENT TRACKING ON", "CLIENT QUORUM W 3"):
         assert proxy.call(*command.split()).endswith(b" is not available on the proxy port\r\n")
     assert proxy.call("MSET", keys[0], "a", keys[1], "b") == OK
     with Raw(proxy_trio.nodes[0].port) as direct:
@@ -332,11 +332,14 @@ def test_a_bad_batch_is_refused_and_changes_nothing(proxy_trio, connect, keys):
                 (("ONCE", session, 2, *write), b"-CROSSSLOT "),
                 (("ONCE", session, 1, "ANYSLOT", *write, *write), b"-ERR "),
                 (("ONCE", session, 2, "ANYSLOT", *write, "DO", 3, "RENAME", *keys[:2]), b"-CROSSSLOT "),
+                (("ONCE", session, 2, "ANYSLOT", *write, "DO", 4, "SORT", keys[2], "BY", "w*"), b"-CROSSSLOT "),
                 (("ONCE", session, 2, "ANYSLOT", *write, "DO", 3, "BLPOP", keys[2], 0), b"-ERR "),
                 (("ONCE", session, 2, "ANYSLOT", *write, *too_many), b"-LIMIT "),
                 (("ONCE", "0" * len(session), 2, "ANYSLOT", *write), b"-NOSESSION "),
             ):
                 assert raw.call("CO.EXEC", keys[0], *words).startswith(error), words
+        assert direct.call("CLIENT", "QUORUM", "W", 3) == OK
+        assert b"the cluster's W" in direct.call("CO.EXEC", keys[0], "ONCE", session, 2, "ANYSLOT", *write)
         assert elsewhere.call("CO.EXEC", keys[0], "ONCE", session, 2, "ANYSLOT", *write).startswith(b"-MOVED ")
     assert proxy.call("DBSIZE") == b":1\r\n" and proxy.call("GET", keys[1]) == b"$1\r\n1\r\n"
     assert_free(proxy, keys)
@@ -375,3 +378,32 @@ def test_a_client_that_disconnects_in_a_transaction_leaves_nothing_held(clients,
             raw.socket.sendall(encode(requests[sent - 1]))
         assert len(set(clients[index - 1].mget(keys))) == 1, "it has run on all nodes or on none"
     assert len(set(clients[0].pipeline().incr(keys[0]).incr(keys[1]).incr(keys[2]).execute())) == 1
+
+
+def test_a_push_waits_for_the_earlier_writes_of_its_pipeline(proxy_trio, connect, keys):
+    producer, consumer = connect(0), connect(2)
+    with Raw(proxy_trio.nodes[1].port) as slow:
+        assert slow.call("CLIENT", "PAUSE", 300, "WRITE") == OK
+    producer.socket.sendall(encode(["SET", keys[1], "job"]) + encode(["LPUSH", keys[2], keys[1]]))
+    assert consumer.call("BRPOP", keys[2], 0) == bulks(keys[2], keys[1])
+    assert consumer.call("GET", keys[1]) == b"$3\r\njob\r\n"
+    assert [producer.reply(), producer.reply()] == [OK, b":1\r\n"]
+
+
+def test_concurrent_scripts_may_name_a_key_after_a_counter(clients, keys):
+    add_job = "local id = redis.call('INCR', KEYS[1]) redis.call('SET', 'job:' .. id, 1) return redis.call('LPUSH', KEYS[2], id)"
+    with ThreadPoolExecutor(24) as pool:
+        lengths = pool.map(lambda index: clients[index % 3].eval(add_job, 2, *keys[:2]), range(120))
+        assert sorted(lengths) == list(range(1, 121))
+    assert clients[0].exists(*(f"job:{number}" for number in range(1, 121))) == 120
+
+
+def test_a_pop_that_was_delayed_until_its_client_is_gone_takes_nothing(proxy_trio, connect, keys):
+    raw, gone = connect(0), connect(0)
+    assert raw.call("RPUSH", keys[1], "element") == b":1\r\n"
+    with Raw(proxy_trio.nodes[1].port) as slow:
+        assert slow.call("CLIENT", "PAUSE", 300, "WRITE") == OK
+    gone.socket.sendall(encode(["BRPOP", keys[1], keys[2], 0]))
+    gone.__exit__()
+    assert raw.call("RPUSHX", keys[1], "another") == b":2\r\n"
+    assert transaction(raw, ("LLEN", keys[1]), ("DEL", keys[2])) == b"*2\r\n:2\r\n:0\r\n"

@@ -1,5 +1,7 @@
 """The proxy port with TLS, on a lone node, and with settings that a node must refuse."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 import redis
 
@@ -105,3 +107,41 @@ def test_a_node_refuses_to_start_if_another_process_has_its_proxy_port(workspace
     node.argv += ["--proxy-port", str(redis_server.port)]
     status, said = node.refuses_to_start()
     assert status != 0 and "proxy-port" in said and str(redis_server.port) in said
+
+
+def test_a_script_on_the_client_port_is_atomic_beside_a_held_key_of_its_slot(workspace):
+    spin = "for _ = 1, 2e6 do end"
+    hold = f"{spin} redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1)"
+    write = f"redis.call('SET', KEYS[1], 'half') {spin} redis.call('SET', KEYS[1], 'whole')"
+    node = harness.carousel(workspace, shards=2, proxy=True).start()
+
+    def repeat(port, *script):
+        with client(port) as own:
+            for _ in range(30):
+                own.eval(*script)
+
+    try:
+        with ThreadPoolExecutor(2) as pool, client(node.port) as reader:
+            holder = pool.submit(repeat, node.proxy_port, hold, 2, "{a}held", "elsewhere")
+            writer = pool.submit(repeat, node.port, write, 1, "{a}written")
+            while not writer.done():
+                assert reader.get("{a}written") != "half"
+            holder.result()
+            writer.result()
+    finally:
+        node.kill()
+
+
+@pytest.mark.parametrize("others", [[], ["elsewhere"]], ids=["one slot", "copies"])
+def test_the_replies_of_a_transaction_are_bounded(workspace, others):
+    node = harness.carousel(workspace, proxy=True).start()
+    try:
+        with client(node.proxy_port) as proxy, proxy.pipeline() as pipe:
+            proxy.config_set("client-output-buffer-limit", "normal 4mb 0 0")
+            proxy.set("big", "x" * 1_500_000)
+            for _ in range(8):
+                pipe.eval("return redis.call('GET', KEYS[1])", 1 + len(others), "big", *others)
+            with pytest.raises(redis.ResponseError, match="LIMIT" if others else "reply is too long"):
+                pipe.execute()
+    finally:
+        node.kill()

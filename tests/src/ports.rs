@@ -12,7 +12,8 @@ use tokio::net::TcpSocket;
 const FIRST: u16 = 11_000;
 const COUNT: u16 = 10_000;
 
-/// A playground has the web consoles of its nodes this far above their client ports.
+/// A playground has the proxy ports and the web consoles of its nodes this far above their client ports.
+const PROXY_OFFSET: u16 = 200;
 const CONSOLE_OFFSET: u16 = 400;
 
 /// A client port that is free on 127.0.0.1 together with its peer port, and that no other test of this process gets.
@@ -32,11 +33,13 @@ pub fn free_ports(count: u16) -> u16 {
     let mut given = GIVEN.lock().expect("nothing panics while it is held");
     let any = || FIRST + (RandomState::new().hash_one(0) % u64::from(COUNT - CONSOLE_OFFSET - count)) as u16;
     let is_good = |port: u16| !given.contains(&port) && is_free(port) && is_free(port + PEER_PORT_OFFSET);
-    let with_consoles = |first: u16| (first..first + count).flat_map(|port| [port, port + CONSOLE_OFFSET]);
+    let with_others = |first: u16| {
+        (first..first + count).flat_map(|port| [port, port + PROXY_OFFSET, port + CONSOLE_OFFSET])
+    };
     let first = std::iter::repeat_with(any)
-        .find(|first| with_consoles(*first).all(is_good))
+        .find(|first| with_others(*first).all(is_good))
         .expect("the iterator has no end");
-    given.extend(with_consoles(first));
+    given.extend(with_others(first));
     first
 }
 

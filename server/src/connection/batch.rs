@@ -111,8 +111,8 @@ impl Batch {
     }
 
     /// Adds a request to those for the proxy. The reply belongs at the current end of `out`.
-    pub(super) fn proxy(&mut self, request: Request<'_>, write_quorum: Option<u8>) {
-        let reply = self.proxied.add(request, write_quorum);
+    pub(super) fn proxy(&mut self, request: Request<'_>) {
+        let reply = self.proxied.add(request);
         self.holes.push(Hole { at: self.out.len(), batch: None, reply });
     }
 

@@ -13,6 +13,7 @@ use carousel_shard::{CommitWait, Consistency, Refusal};
 use futures::future::Either;
 
 use super::multi::is_never_queued;
+use super::proxied::ANY_SLOT_WITH_QUORUM;
 use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
 use super::work::Work;
@@ -126,6 +127,7 @@ impl Connection {
                 let redirect = self.handle.core.borrow().redirect(slot);
                 match redirect {
                     Some(text) => return self.refused(spec, Refusal::Answer(text), now),
+                    None if self.asks_for_more_copies() => return self.refuse(spec, ANY_SLOT_WITH_QUORUM),
                     None => Work::Proxied(self.owned(spec, argv), Kind::Batch),
                 }
             }

@@ -12,6 +12,7 @@ use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_runtime::Runtime;
 use carousel_shard::command::OwnedCommand;
+use carousel_shard::replication::quorum::effective;
 use futures::FutureExt as _;
 
 use super::blocking::{self, Block, Condition, Wait, Waited, has_gone};
@@ -25,7 +26,19 @@ use crate::dispatch::plan::Plan;
 use crate::dispatch::reply_of;
 use crate::proxy::{Kind, kind_of};
 
+pub(super) const ANY_SLOT_WITH_QUORUM: &str =
+    "ERR CO.EXEC over several slots waits only for the cluster's W. Send CLIENT QUORUM W DEFAULT first";
+
 impl Connection {
+    /// Whether `CLIENT QUORUM` has raised W above the cluster's.
+    pub(super) fn asks_for_more_copies(&self) -> bool {
+        self.session.write_quorum.is_some_and(|own| {
+            let state = &self.handle.node.map().state;
+            let copies = usize::from(state.replicas).min(state.members.len()).max(1);
+            usize::from(own) > effective(state.write_quorum, copies)
+        })
+    }
+
     /// Executes a request that is not queued for `EXEC`.
     #[inline(never)]
     pub(super) fn run_proxied(
@@ -42,7 +55,7 @@ impl Connection {
                 {
                     return self.refuse(spec, text);
                 }
-                self.batch.proxy(self.caller().request(spec, slot, argv), self.session.write_quorum);
+                self.batch.proxy(self.caller().request(spec, slot, argv));
                 ControlFlow::Continue(())
             }
             Kind::Local => self.run_plan(now, plan, spec, argv),
@@ -95,11 +108,13 @@ impl Connection {
             Err(text) => return error(&text),
         };
         let (mut attempt, arrived_ns) = (command, self.input_since_ns.unwrap_or(since_ns));
+        let (client, handle) = (self.session.client.clone(), self.handle.clone());
+        let is_gone = Rc::new(move || has_gone(&client, arrived_ns, handle.now()));
         loop {
-            if has_gone(&self.session.client, arrived_ns, self.handle.now()) {
+            if is_gone() {
                 return Waited::Over;
             }
-            if let Some(reply) = proxy.try_blocking(caller, attempt).await {
+            if let Some(reply) = proxy.try_blocking(caller, attempt, is_gone.clone()).await {
                 return Waited::Reply(reply);
             }
             attempt = &later;

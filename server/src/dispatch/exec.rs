@@ -133,9 +133,7 @@ impl Exec {
             let core = handle.core.borrow();
             if self.is_all {
                 core.admit_to_all().map_err(refused)?;
-                if writes {
-                    core.admit_all_whole().map_err(refused)?;
-                }
+                core.admit_all_whole().map_err(refused)?;
             }
             let grows = self
                 .commands()

@@ -140,8 +140,9 @@ impl Inline {
             let id = core.new_transaction();
             let request = if self.is_all { LockRequest::All } else { LockRequest::Slots(self.slots.clone()) };
             if core.extend_lock(id, &request, false).is_err() {
-                // A slot is being handed over. The transaction cannot have changed that one.
-                let usable = core.tables.slots().filter(|slot| core.admit(*slot, false).is_ok()).collect();
+                // A slot is being handed over, or has held keys. The transaction cannot have changed that one.
+                let is_usable = |slot: &SlotId| core.admit(*slot, false).and(core.admit_whole(*slot)).is_ok();
+                let usable = core.tables.slots().filter(is_usable).collect();
                 let _ = core.extend_lock(id, &LockRequest::Slots(usable), false);
             }
             id

@@ -13,6 +13,7 @@ use carousel_shard::distributed::{Action, Answer};
 use futures::future::select_all;
 
 use super::message::{Call, Command};
+use super::transaction::{IsGone, reply_of_outcome};
 use super::{PAUSE_MAX, Proxy, given_up, outcome_unknown};
 use crate::dispatch::reply_of;
 
@@ -61,6 +62,7 @@ impl Proxy {
         self: &Rc<Self>,
         caller: Caller,
         command: &OwnedCommand,
+        is_gone: IsGone,
     ) -> Option<Vec<u8>> {
         let (spec, argv) = (command.spec, command.argv());
         if !is_stream_read(spec) && command.slots().windows(2).any(|pair| pair[0] != pair[1]) {
@@ -73,7 +75,8 @@ impl Proxy {
                 _ => {}
             }
         }
-        Some(self.execute_one(caller, command.clone()).await)
+        let outcome = self.execute_while_wanted(caller, vec![command.clone()], None, Some(is_gone)).await;
+        Some(reply_of_outcome(outcome, caller.version))
             .filter(|reply| !must_wait(spec, reply, caller.version))
     }
 

@@ -23,6 +23,7 @@ mod nodes;
 mod pipeline;
 mod routes;
 mod serve;
+mod stages;
 mod transaction;
 
 use std::cell::{Cell, RefCell};

@@ -1,13 +1,13 @@
 //! Commands on one slot each: a client's pipeline is divided among the primaries, and sent to each in one call.
 //!
-//! The commands of a slot execute in order, also across retries. Those of different slots may overtake each other.
+//! The commands of a slot execute in order, also across retries. Those of different slots may overtake each other,
+//! except as [`super::stages`] describes.
 //!
 //! | bytes | request | | bytes | result |
 //! |---|---|---|---|---|
 //! | 2 | slot | | 1 | [`Status`] |
 //! | 2 | database | | 4 | length |
 //! | 1 | 1: RESP3; 2: counts as a use | | | the reply, or the text of a refusal |
-//! | 1 | the client's W, or 0 | | | |
 //! | 4 | number of arguments | | | |
 //! | 4 each | their lengths; then their bytes | | | |
 //!
@@ -29,7 +29,8 @@ use futures::future::join_all;
 use super::message::{Call, Response};
 use super::routes::Target;
 use super::serve::{self, WAIT_NS_MAX, refusal_of_node};
-use super::{Proxy, given_up, outcome_unknown};
+use super::stages::{Role, stages};
+use super::{Proxy, Retries, given_up, outcome_unknown};
 use crate::dispatch::{Failure, execute_locked};
 use crate::limits;
 use crate::worker::ShardHandle;
@@ -64,6 +65,7 @@ struct Queued {
     slot: SlotId,
     entry: EntryId,
     writes: bool,
+    role: Role,
     encoded: Range<usize>,
     reply: Range<usize>,
 }
@@ -75,20 +77,18 @@ impl Pipeline {
     }
 
     /// Adds a request, and returns the index of its reply.
-    pub(crate) fn add(&mut self, request: Request<'_>, write_quorum: Option<u8>) -> usize {
+    pub(crate) fn add(&mut self, request: Request<'_>) -> usize {
         let Request { spec, slot, argv, database, version, counts_as_use } = request;
         let (out, start) = (&mut self.encoded, self.requests.last().map_or(0, |last| last.encoded.end));
         out.extend(slot.get().to_le_bytes());
         out.extend(database.get().to_le_bytes());
-        out.extend([
-            u8::from(version == Version::Resp3) | u8::from(counts_as_use) << 1,
-            write_quorum.unwrap_or(0),
-        ]);
+        out.push(u8::from(version == Version::Resp3) | u8::from(counts_as_use) << 1);
         out.extend((argv.len() as u32).to_le_bytes());
         argv.iter().for_each(|arg| out.extend((arg.len() as u32).to_le_bytes()));
         argv.iter().for_each(|arg| out.extend_from_slice(arg));
         let (entry, writes) = (spec.entry_for(argv), spec.flags.contains(Flags::WRITE));
-        self.requests.push(Queued { slot, entry, writes, encoded: start..out.len(), reply: 0..0 });
+        let role = Role::of(spec);
+        self.requests.push(Queued { slot, entry, writes, role, encoded: start..out.len(), reply: 0..0 });
         self.requests.len() - 1
     }
 
@@ -120,26 +120,32 @@ impl Pipeline {
 
     /// Gets a reply for every request.
     pub(crate) async fn execute(&mut self, proxy: &Proxy) {
-        let (mut open, mut retries): (Vec<_>, _) = ((0..self.len()).collect(), proxy.retries());
+        let mut retries = proxy.retries();
+        for stage in stages(self.requests.iter().map(|request| (request.slot, request.role))) {
+            self.execute_stage(proxy, stage, &mut retries).await;
+        }
+        for (index, request) in self.requests.iter().enumerate() {
+            proxy.handle.metrics.command_answered(request.entry, self.reply(index));
+        }
+    }
+
+    async fn execute_stage(&mut self, proxy: &Proxy, mut open: Vec<usize>, retries: &mut Retries<'_>) {
         loop {
+            if self.replies.len() > proxy.handle.output_bytes_max() {
+                return open.into_iter().for_each(|index| self.fail(index, NOT_EXECUTED));
+            }
             let mut left = self.attempt(proxy, &open).await;
             if left.is_empty() {
                 break;
             }
             left.sort_unstable();
-            let is_over_limit = self.replies.len() > proxy.handle.output_bytes_max();
-            if is_over_limit || left.iter().all(|(_, reason)| reason.is_some()) && !retries.pause().await {
+            if left.iter().all(|(_, reason)| reason.is_some()) && !retries.pause().await {
                 for (index, reason) in left {
-                    let text =
-                        reason.map_or(NOT_EXECUTED.into(), |text| given_up(self.requests[index].slot, &text));
-                    self.fail(index, &text);
+                    self.fail(index, &given_up(self.requests[index].slot, &reason.unwrap_or_default()));
                 }
                 break;
             }
             open = left.into_iter().map(|(index, _)| index).collect();
-        }
-        for (index, request) in self.requests.iter().enumerate() {
-            proxy.handle.metrics.command_answered(request.entry, self.reply(index));
         }
     }
 
@@ -219,7 +225,6 @@ struct Received<'a> {
     spec: &'static CommandSpec,
     slot: SlotId,
     caller: Caller,
-    write_quorum: Option<u8>,
     bytes: &'a [u8],
     /// Its part of the list of all arguments.
     args: Range<usize>,
@@ -228,7 +233,7 @@ struct Received<'a> {
 fn next_request<'a>(input: &mut &'a [u8], args: &mut Vec<ArgRange>) -> Option<Received<'a>> {
     let slot = SlotId::new(u16::from_le_bytes(take(input)?))?;
     let database = Database::new(u16::from_le_bytes(take(input)?))?;
-    let ([flags, write_quorum], first, mut end) = (take(input)?, args.len(), 0_u32);
+    let ([flags], first, mut end) = (take(input)?, args.len(), 0_u32);
     for _ in 0..u32::from_le_bytes(take(input)?) {
         let start = end;
         end = end.checked_add(u32::from_le_bytes(take(input)?))?;
@@ -239,8 +244,7 @@ fn next_request<'a>(input: &mut &'a [u8], args: &mut Vec<ArgRange>) -> Option<Re
         .filter(|spec| spec.arity_ok(args.len() - first))?;
     let version = if flags & 1 == 0 { Version::Resp2 } else { Version::Resp3 };
     let caller = Caller { database, counts_as_use: flags & 2 != 0, ..serve::caller(version) };
-    let write_quorum = (write_quorum > 0).then_some(write_quorum);
-    Some(Received { spec, slot, caller, write_quorum, bytes, args: first..args.len() })
+    Some(Received { spec, slot, caller, bytes, args: first..args.len() })
 }
 
 /// Executes the requests of a call, and returns their results once they may be sent.
@@ -251,7 +255,7 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
     let (mut out, mut reply, mut waits) = (Vec::with_capacity(32 * requests.len()), Vec::new(), Vec::new());
     let (mut now, mut refused_slots) = (handle.now(), BTreeSet::new());
     let until_ns = now.mono_ns + WAIT_NS_MAX;
-    for &Received { spec, slot, caller, write_quorum, bytes, args: ref own } in &requests {
+    for &Received { spec, slot, caller, bytes, args: ref own } in &requests {
         let (request, at) = (caller.request(spec, slot, Argv::new(bytes, &args[own.clone()])), out.len());
         let is_deferred = out.len() > REPLY_BYTES_PER_CALL;
         reply.clear();
@@ -259,7 +263,7 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
             if is_deferred || refused_slots.contains(&slot) {
                 break Some(Refusal::Locked);
             }
-            let consistency = (Consistency { write_quorum, ..Consistency::default() }, now.mono_ns);
+            let consistency = (Consistency::default(), now.mono_ns);
             let wait = |wait| waits.extend((wait != CommitWait::None).then_some((wait, at)));
             let executed =
                 refusal_of_node(handle, now, slot, spec.flags.contains(Flags::WRITE)).and_then(|()| {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use carousel_commands::{KeyPlace, batch_reply_in};
+use carousel_commands::{KeyPlace, Now, batch_reply_in};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{SlotId, key_slot};
 use carousel_shard::command::{Caller, OwnedCommand};
@@ -25,16 +25,39 @@ use crate::dispatch::{reply_of, script};
 /// The time for a step's way back. A shard stops waiting this long before its coordinator does, plus one tick.
 const RETURN_NS: u64 = 70_000_000;
 
+/// Tells whether the client of a blocking command has disconnected. It must then not take an element.
+pub(crate) type IsGone = Rc<dyn Fn() -> bool>;
+
+/// A coordinator, and the client that it works for.
+struct Task {
+    coordinator: Coordinator,
+    is_gone: Option<IsGone>,
+}
+
+impl Protocol for Task {
+    fn next(&mut self, now: Now) -> Next {
+        if self.is_gone.as_ref().is_some_and(|is_gone| is_gone()) {
+            self.coordinator.abandon();
+        }
+        self.coordinator.next(now)
+    }
+
+    fn receive(&mut self, results: Vec<(SlotId, Delivery)>) {
+        self.coordinator.receive(results);
+    }
+}
+
 /// The keys that a client watches at their primaries.
 pub(crate) struct RemoteWatch {
     proxy: Rc<Proxy>,
     id: TxnId,
-    slots: BTreeSet<SlotId>,
+    /// The slots, each with its first receipt.
+    slots: BTreeMap<SlotId, Option<u64>>,
 }
 
 impl RemoteWatch {
     pub(crate) fn new(proxy: &Rc<Proxy>) -> Self {
-        Self { proxy: proxy.clone(), id: proxy.new_id(), slots: BTreeSet::new() }
+        Self { proxy: proxy.clone(), id: proxy.new_id(), slots: BTreeMap::new() }
     }
 
     /// Watches more keys.
@@ -46,20 +69,30 @@ impl RemoteWatch {
         for (slot, database, key) in places {
             by_slot.entry(slot).or_default().push((database, Blob(key.into())));
         }
-        self.slots.extend(by_slot.keys());
+        by_slot.keys().for_each(|slot| _ = self.slots.entry(*slot).or_default());
         let steps = by_slot.into_iter().map(|(slot, keys)| (slot, Action::Watch { id: self.id, keys }));
-        self.proxy.ask_slots(steps).await.map(drop)
+        for (slot, answer) in self.proxy.ask_slots(steps).await? {
+            if let Answer::Watching(receipt) = answer {
+                self.slots.entry(slot).or_default().get_or_insert(receipt);
+            }
+        }
+        Ok(())
     }
 
     /// The conditions of an `EXEC`.
     pub(crate) fn checks<'a>(&self, places: impl IntoIterator<Item = &'a KeyPlace>) -> Vec<Check> {
-        places.into_iter().map(|(_, database, key)| Check::unchanged(self.id, *database, key)).collect()
+        // Without a receipt, `WATCH` has failed, and so will `EXEC`.
+        let watch = |slot| (self.id, self.slots.get(slot).copied().flatten().unwrap_or_default());
+        places
+            .into_iter()
+            .map(|(slot, database, key)| Check::unchanged(watch(slot), *database, key))
+            .collect()
     }
 
     /// Ends the watch, without waiting for that.
     pub(crate) fn end(self) {
         let Self { proxy, id, slots } = self;
-        let steps = slots.into_iter().map(|slot| (slot, Action::Unwatch { id })).collect::<Vec<_>>();
+        let steps = slots.into_keys().map(|slot| (slot, Action::Unwatch { id })).collect::<Vec<_>>();
         proxy.handle.clone().start(async move { drop(proxy.ask_slots(steps).await) });
     }
 }
@@ -95,6 +128,17 @@ impl Proxy {
         commands: Vec<OwnedCommand>,
         watched: Option<Vec<Check>>,
     ) -> Outcome {
+        self.execute_while_wanted(caller, commands, watched, None).await
+    }
+
+    /// As [`Self::execute_all`], but gives up if `is_gone` says so before a retry or the decision.
+    pub(super) async fn execute_while_wanted(
+        self: &Rc<Self>,
+        caller: Caller,
+        commands: Vec<OwnedCommand>,
+        watched: Option<Vec<Check>>,
+        is_gone: Option<IsGone>,
+    ) -> Outcome {
         let is_exec = watched.is_some() || !commands.iter().all(|command| command.spec.group == "scripting");
         let watched = watched.unwrap_or_default();
         let slots = commands
@@ -108,21 +152,23 @@ impl Proxy {
                 || is_script(command.spec) && command.slots().is_empty()
         });
         let Some(&slot) = slots.first().filter(|_| slots.len() == 1 && names_all_keys) else {
-            return self.coordinate(caller, Transaction::new(commands, watched, caller.version)).await;
+            return self
+                .coordinate(caller, Transaction::new(commands, watched, caller.version), is_gone)
+                .await;
         };
         let sources = commands.iter().filter_map(|command| script::source_of(&self.handle, command).ok()?);
         let (sources, version) = (sources.map(Blob).collect(), caller.version);
         let user = self.handle.node.limits_of(caller.user).map(|account| account.name.clone());
         let run = Run { slot, commands, is_exec, watched, sources, user, version };
-        match self.run_at_primary(&run).await {
+        match self.run_at_primary(&run, is_gone.as_ref()).await {
             Outcome::Refused(text) if text == script::NEEDS_OTHER_SLOTS => {
-                self.coordinate(caller, Transaction::new(run.commands, run.watched, version)).await
+                self.coordinate(caller, Transaction::new(run.commands, run.watched, version), is_gone).await
             }
             outcome => outcome,
         }
     }
 
-    async fn run_at_primary(&self, run: &Run) -> Outcome {
+    async fn run_at_primary(&self, run: &Run, is_gone: Option<&IsGone>) -> Outcome {
         let (slot, mut retries) = (run.slot, self.retries());
         let writes = run.commands.iter().any(|command| may_write(command.spec));
         loop {
@@ -133,7 +179,7 @@ impl Proxy {
                 Ok(Answer::Conflict) => return Outcome::Failed,
                 Ok(Answer::Refused(text)) => return Outcome::Refused(text),
                 Err(lost) if !(lost.is_uncertain && writes) => {
-                    if !retries.pause().await {
+                    if !retries.pause().await || is_gone.is_some_and(|is_gone| is_gone()) {
                         return Outcome::Refused(given_up(slot, &lost.reason));
                     }
                 }
@@ -154,30 +200,35 @@ impl Proxy {
     /// Executes a `CO.EXEC ... ANYSLOT`.
     pub(crate) async fn execute_batch(self: &Rc<Self>, caller: Caller, request: &OwnedCommand) -> Vec<u8> {
         let outcome = match Transaction::of_batch(request) {
-            Ok(transaction) => self.coordinate(caller, transaction).await,
+            Ok(transaction) => self.coordinate(caller, transaction, None).await,
             Err(text) => Outcome::Refused(text),
         };
         reply_of_outcome(outcome, caller.version)
     }
 
     /// Runs a coordinator as a task of its own, so that it ends properly whatever becomes of its client.
-    async fn coordinate(self: &Rc<Self>, caller: Caller, transaction: Transaction) -> Outcome {
+    async fn coordinate(
+        self: &Rc<Self>,
+        caller: Caller,
+        transaction: Transaction,
+        is_gone: Option<IsGone>,
+    ) -> Outcome {
         let (handle, routes) = (&self.handle, self.routes());
         let is_near = |slot| routes.target(slot).is_ok_and(|target| target.node.is_none());
         let time = (handle.now(), handle.commit_timeout_ns());
-        let mut coordinator = match Coordinator::new(transaction, self.new_id(), time, is_near) {
-            Ok(coordinator) => coordinator,
+        let mut task = match Coordinator::new(transaction, self.new_id(), time, is_near) {
+            Ok(coordinator) => Task { coordinator, is_gone },
             Err(text) => return Outcome::Refused(text),
         };
         let (this, (reply, outcome)) = (self.clone(), oneshot::channel());
         handle.start(async move {
             let (handle, mut messages) = (&this.handle, Vec::new());
             let outcome = loop {
-                match this.drive(&mut coordinator).await {
+                match this.drive(&mut task).await {
                     Next::Compute(computation) => {
                         let computed;
                         (computed, messages) = script::compute(handle, caller, computation).await;
-                        coordinator.computed(handle.now(), computed);
+                        task.coordinator.computed(handle.now(), computed);
                     }
                     Next::Reply(outcome) => break outcome,
                     _ => unreachable!("a coordinator replies before it is done"),
@@ -187,7 +238,7 @@ impl Proxy {
                 super::nodes::publish_without_waiting(handle, message);
             }
             let _ = reply.send(outcome);
-            this.drive(&mut coordinator).await;
+            this.drive(&mut task).await;
         });
         outcome.await.unwrap_or_else(|_| {
             Outcome::Unknown("NOQUORUM The node is shutting down, outcome unknown".into())
@@ -242,7 +293,7 @@ impl Proxy {
             };
             slots.into_iter().zip(deliveries)
         };
-        let mut calls: FuturesUnordered<_> = by_target.into_iter().map(|group| call(group)).collect();
+        let mut calls: FuturesUnordered<_> = by_target.into_iter().map(&call).collect();
         let mut timer = self.handle.sleep(Duration::from_nanos(left_ns));
         while let Either::Left((Some(answered), _)) = select(calls.next(), &mut timer).await {
             results.extend(answered);

@@ -2,7 +2,7 @@
 
 use super::super::batch::{Batch, BatchOutcome, Put};
 use super::super::entry::Version;
-use crate::{ClientError, ClusterClient};
+use crate::{ClientError, ClusterClient, Reply};
 
 const TRIED: &str = "tried";
 const CONFIRMED: &str = "confirmed";
@@ -29,6 +29,11 @@ pub enum MarkerOutcome {
     /// A condition of the batch was false. Nothing has changed.
     ConditionFailed {
         /// The condition, counted from 0.
+        index: usize,
+    },
+    /// The batch has run and the marker has changed, but a command failed. A repeated call returns `Done`.
+    CommandFailed {
+        /// The first such command, counted from 0.
         index: usize,
     },
 }
@@ -75,10 +80,12 @@ impl Marker {
             Some(state) => batch.if_value(&self.key, state),
             None => batch.if_version(&self.key, Version::Absent),
         };
-        let BatchOutcome::ConditionFailed { index } =
-            self.client.co_exec(&batch.put(&Put::new(&self.key, to)), None).await?
-        else {
-            return Ok(MarkerOutcome::Done);
+        let index = match self.client.co_exec(&batch.put(&Put::new(&self.key, to)), None).await? {
+            BatchOutcome::ConditionFailed { index } => index,
+            BatchOutcome::Done { replies, .. } => {
+                let failed = replies.iter().position(|reply| matches!(reply, Reply::Error(_)));
+                return Ok(failed.map_or(MarkerOutcome::Done, |index| MarkerOutcome::CommandFailed { index }));
+            }
         };
         // The batch's own conditions may be false because it has run before.
         let state = self.state().await?;

@@ -29,6 +29,7 @@ use crate::worker::ShardHandle;
 const RUN_NS_MAX: u64 = 1_000_000_000;
 
 const TOO_SLOW: &str = "LIMIT A script over several slots may run for at most 1 s. Nothing was changed";
+const REPLIES_TOO_LONG: &str = "LIMIT The replies exceed client-output-buffer-limit. Nothing was changed";
 const WHOLE_KEYSPACE: &str = "ERR On the proxy port a script cannot run this command on all keys";
 
 /// What goes from one command of a computation to the next.
@@ -50,7 +51,7 @@ pub(crate) async fn compute(
     let workspace = handle.core.borrow_mut().workspace(now, &mut computation);
     let until_ns = handle.now().mono_ns + RUN_NS_MAX;
     let mut state = Some(State { handle: handle.clone(), workspace, messages: Vec::new(), until_ns });
-    let mut replies = Vec::new();
+    let (mut replies, mut reply_bytes) = (Vec::new(), 0);
     for command in computation.commands {
         let Some(current) = state.as_mut().filter(|state| !state.workspace.is_stopped()) else { break };
         let (version, mut reply) = (computation.version, Vec::new());
@@ -71,6 +72,10 @@ pub(crate) async fn compute(
                     });
                 (state, reply) = (Some(after), out);
             }
+        }
+        reply_bytes += reply.len();
+        if let Some(state) = state.as_mut().filter(|_| reply_bytes > handle.output_bytes_max()) {
+            state.workspace.refuse(REPLIES_TOO_LONG);
         }
         replies.push(reply);
     }

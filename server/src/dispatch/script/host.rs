@@ -212,7 +212,7 @@ impl Host<'_> {
             Transaction::Inline(inline)
                 if slots.iter().all(|slot| {
                     self.handle.owner(*slot) == self.handle.id
-                        && inline.act(|core| core.admit(*slot, false)).is_ok()
+                        && inline.act(|core| core.admit(*slot, false).and(core.admit_whole(*slot))).is_ok()
                 }) =>
             {
                 return slots.into_iter().for_each(|slot| inline.note_slot(slot));
@@ -343,6 +343,15 @@ impl Host<'_> {
             let admitted = inline.act(|core| {
                 if reads_unnamed_keys(spec, argv) && self.view.may_cross_slots {
                     core.admit_to_all()?;
+                }
+                // It may have to lock these slots later, which a held key would prevent.
+                if !self.is_replicated && core.tables.has_coordination() {
+                    match uses_all_slots(spec, argv) {
+                        true => core.admit_all_whole()?,
+                        false => {
+                            slots_of(spec, argv).into_iter().try_for_each(|slot| core.admit_whole(slot))?
+                        }
+                    }
                 }
                 if is_first_write {
                     reserve_log(&self.handle, core, spec, argv)?;

@@ -19,7 +19,7 @@ use carousel_protocol::command_table::Flags;
 use carousel_protocol::resp::ReplyWriter;
 use carousel_script::{Engine, Options};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
-use carousel_shard::distributed::Check;
+use carousel_shard::distributed::{Check, REPLY_TOO_LONG};
 use carousel_shard::{CommitWait, Membership, Refusal};
 
 pub(crate) use self::copies::compute;
@@ -144,7 +144,7 @@ pub(crate) async fn execute_all(
     let (inline, script_lock) = begin(handle, Some(slot), writes).await?;
     let is_unchanged = inline.act(|core| watched.iter().all(|check| core.is_unchanged(inline.now, check)));
     let (mut transaction, mut replies) = (Transaction::Inline(inline), Vec::new());
-    let (mut may_have_written, mut needs_other_slots) = (false, false);
+    let (mut may_have_written, mut needs_other_slots, mut reply_bytes) = (false, false, 0);
     for command in commands.into_iter().filter(|_| is_unchanged) {
         let may_restart = !may_have_written;
         may_have_written |= may_write(command.spec);
@@ -174,6 +174,10 @@ pub(crate) async fn execute_all(
         if needs_other_slots {
             break;
         }
+        if reply_bytes + reply.len() > handle.output_bytes_max() {
+            reply = super::reply_of(caller.version, |out| out.error(REPLY_TOO_LONG));
+        }
+        reply_bytes += reply.len();
         replies.push(reply);
     }
     let waits = end(transaction, caller, script_lock)

@@ -92,6 +92,8 @@ struct Task {
     /// The current request's place in the history.
     operation: Option<usize>,
     watch: Option<TxnId>,
+    /// The receipts of its watch, by slot.
+    receipts: Vec<(i64, u64)>,
     /// The balances that it has read.
     balances: Vec<i64>,
     /// Its `CO.EXEC`, and whether an earlier attempt of that may have run.
@@ -170,6 +172,7 @@ impl World {
             driver: None,
             operation: None,
             watch: None,
+            receipts: Vec::new(),
             balances: Vec::new(),
             once: None,
         }
@@ -305,8 +308,12 @@ impl World {
             Some((line, _)) => Transaction::of_batch(&request(line)).expect("a valid batch"),
             None => {
                 let check = |account: &usize| {
+                    let slot = i64::from(self.bank.accounts[*account].slot.get());
                     Some(Check::unchanged(
-                        task.watch?,
+                        (
+                            task.watch?,
+                            task.receipts.iter().find(|(of, _)| *of == slot).expect("it is watched").1,
+                        ),
                         Database::MAIN,
                         self.key(*account, "balance").as_bytes(),
                     ))
@@ -348,6 +355,10 @@ impl World {
         }
         let stage = task.stages.pop_front().expect("it was running");
         let goes_on = matches!(fate, Fate::Executed(_)) && !task.stages.is_empty() && !has_lost_writes;
+        if let (Stage::Watch, Fate::Executed(pairs)) = (stage, &fate) {
+            let receipt = |pair| (number(&list(pair)[0]), number(&list(pair)[1]).cast_unsigned());
+            task.receipts = pairs.iter().map(receipt).collect();
+        }
         if let (Stage::Read(_), Fate::Executed(replies), true) = (stage, &fate, goes_on)
             && let Some([_, balance]) = replies[0].as_array()
         {

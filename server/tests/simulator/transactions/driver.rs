@@ -59,7 +59,19 @@ impl Driver {
             (Machine::Coordinator(_) | Machine::Recovery(_), _) => return None,
             (Machine::Round(round), _) => match round.refusal().map(String::from).or(round.silence()) {
                 Some(why) => Outcome::Refused(why),
-                None => Outcome::Executed(Vec::new()),
+                // The receipts of a watch, as pairs of slot and receipt.
+                None => Outcome::Executed(
+                    round
+                        .answers
+                        .iter()
+                        .filter_map(|(slot, answer)| match answer {
+                            Answer::Watching(receipt) => {
+                                Some(format!("*2\r\n:{slot}\r\n:{}\r\n", receipt.cast_signed()).into())
+                            }
+                            _ => None,
+                        })
+                        .collect(),
+                ),
             },
             (Machine::Command(_), Some(Ok(Answer::Replies(replies)))) => {
                 Outcome::Executed(replies.into_iter().map(|reply| reply.0).collect())

@@ -258,6 +258,9 @@ pub fn scan_cursor_slot(cursor: u64) -> Option<SlotId> {
     SlotId::new(u16::try_from(cursor >> POSITION_BITS).ok()?)
 }
 
+/// See [`scan_slots`].
+type SlotScan = (Vec<Vec<u8>>, usize, Option<u64>);
+
 /// One shard's part of a `SCAN` over a whole cluster: it walks `slots`, which ascend. Returns the keys, how many it has
 /// looked at, and the cursor at which its `COUNT` has stopped it.
 ///
@@ -268,7 +271,7 @@ pub fn scan_slots(
     (database, now_ms): (Database, u64),
     slots: &[SlotId],
     argv: Argv<'_>,
-) -> Result<(Vec<Vec<u8>>, usize, Option<u64>), CommandError> {
+) -> Result<SlotScan, CommandError> {
     let cursor = parse_scan_cursor(argv.get(1)).ok_or(CommandError::Cursor)?;
     let options = ScanOptions::parse(argv, 2)?;
     let (mut keys, mut visited) = (Vec::new(), 0);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_commands::Now;
-use carousel_protocol::SlotId;
+use carousel_protocol::{SlotId, key_slot};
 
 use super::message::{Action, Answer, Blob, Decision, Delivery, End, Gather, Prepare, Token, TxnId, Vote};
 use super::plan::{Plan, Share, Transaction};
@@ -15,7 +15,7 @@ use super::{BYTES_MAX, KEPT_NS, MS, PATIENCE_NS};
 
 /// After so many attempts without holds, a transaction that only reads holds its keys.
 const OPTIMISTIC_ATTEMPTS: u32 = 3;
-/// How often a transaction starts again because a script has used a key that it did not name.
+/// How often a script runs again because it has used a key that it did not name.
 const DISCOVERIES_MAX: u32 = 32;
 /// How long the steps that only clean up are tried. Recoveries do the rest.
 const CLEAN_UP_NS: u64 = 200 * MS;
@@ -73,6 +73,9 @@ pub struct Coordinator {
     /// The time for an attempt's votes.
     patience_ns: u64,
     discoveries: u32,
+    /// This attempt reads without holding keys.
+    is_optimistic: bool,
+    is_abandoned: bool,
     /// The slot that stopped the previous attempt.
     obstacle: Option<SlotId>,
     votes: BTreeMap<SlotId, Vote>,
@@ -114,6 +117,8 @@ impl Coordinator {
             deadline_ns: now.mono_ns + timeout_ns - timeout_ns / 20 + extra_ns,
             patience_ns: PATIENCE_NS + extra_ns,
             discoveries: 0,
+            is_optimistic: false,
+            is_abandoned: false,
             obstacle: None,
             votes: BTreeMap::new(),
             touched: BTreeSet::new(),
@@ -135,8 +140,7 @@ impl Coordinator {
             }
             Err(Stop::Needs(keys)) if self.discoveries < DISCOVERIES_MAX => {
                 self.discoveries += 1;
-                self.transaction.discovered.extend(keys);
-                self.restart(now, None, "its script uses keys that it does not declare");
+                self.add_keys(now, keys);
             }
             Err(Stop::Needs(_)) => {
                 let text = format!(
@@ -148,12 +152,32 @@ impl Coordinator {
         }
     }
 
-    fn enter(&mut self, phase: Phase, steps: impl IntoIterator<Item = (SlotId, Action)>, until_ns: u64) {
-        (self.phase, self.round) = (phase, Round::new(steps, until_ns));
+    /// Adds keys that a script has used without declaring them. The held keys stay held if possible, because the names
+    /// of the new ones may depend on their values, as with a counter.
+    fn add_keys(&mut self, now: Now, keys: BTreeSet<Blob>) {
+        let slots: BTreeSet<_> = keys.iter().map(|key| key_slot(key)).collect();
+        self.transaction.discovered.extend(keys);
+        if self.is_optimistic
+            || self.votes.is_empty()
+            || slots.iter().any(|slot| self.votes.contains_key(slot))
+        {
+            return self.restart(now, None, "its script uses keys that it does not declare");
+        }
+        match Plan::of(&self.transaction) {
+            Ok(plan) => self.plan = plan,
+            Err(text) => return self.end(now, Outcome::Refused(text)),
+        }
+        let steps: Vec<_> = slots.into_iter().map(|slot| self.prepare_step(slot)).collect();
+        self.enter(Phase::Prepare, steps, self.votes_until(now));
     }
 
-    fn is_optimistic(&self) -> bool {
-        self.plan.is_read_only && self.id.attempt < OPTIMISTIC_ATTEMPTS + self.discoveries
+    /// Aborts the transaction at its next chance, unless its decision has been sent.
+    pub fn abandon(&mut self) {
+        self.is_abandoned = true;
+    }
+
+    fn enter(&mut self, phase: Phase, steps: impl IntoIterator<Item = (SlotId, Action)>, until_ns: u64) {
+        (self.phase, self.round) = (phase, Round::new(steps, until_ns));
     }
 
     /// The end of a round before the decision, during which keys are held.
@@ -167,10 +191,12 @@ impl Coordinator {
     }
 
     fn begin(&mut self, now: Now) {
+        self.is_optimistic =
+            self.plan.is_read_only && self.id.attempt < OPTIMISTIC_ATTEMPTS + self.discoveries;
         if self.plan.shares.is_empty() {
             return self.compute(now);
         }
-        if self.is_optimistic() {
+        if self.is_optimistic {
             let read = |(slot, share): (&SlotId, &mut Share)| {
                 let reads = std::mem::take(&mut share.work.commands);
                 (*slot, Action::Read(Gather { reads, ..share.gather.clone() }))
@@ -278,22 +304,16 @@ impl Coordinator {
         }
     }
 
-    /// Each slot's replies to its reads.
-    fn take_reads(&mut self) -> BTreeMap<SlotId, Vec<Blob>> {
-        self.votes.iter_mut().map(|(slot, vote)| (*slot, std::mem::take(&mut vote.replies))).collect()
-    }
-
     fn compute(&mut self, now: Now) {
-        if !self.is_optimistic() {
-            let reads = self.take_reads();
+        if !self.is_optimistic {
+            let reads = self.votes.iter().map(|(slot, vote)| (*slot, vote.replies.clone())).collect();
             self.plan.resolve(&self.transaction, &reads);
         }
         let commands = self.plan.commands_on_copies(&self.transaction);
         if commands.is_empty() {
             return self.stage(now);
         }
-        let copies: Vec<_> =
-            self.votes.iter_mut().map(|(slot, vote)| (*slot, std::mem::take(&mut vote.copies))).collect();
+        let copies: Vec<_> = self.votes.iter().map(|(slot, vote)| (*slot, vote.copies.clone())).collect();
         if copies.iter().map(|(_, copies)| copies.len()).sum::<usize>() > BYTES_MAX {
             return self.end(now, Outcome::Refused(COPIES_TOO_LONG.into()));
         }
@@ -304,8 +324,11 @@ impl Coordinator {
     }
 
     fn stage(&mut self, now: Now) {
-        if self.is_optimistic() || self.plan.shares.is_empty() {
-            let reads = self.take_reads();
+        if self.is_optimistic || self.plan.shares.is_empty() {
+            let reads = std::mem::take(&mut self.votes)
+                .into_iter()
+                .map(|(slot, vote)| (slot, vote.replies))
+                .collect();
             let replies = self.plan.replies(&self.transaction, &reads);
             return self.end(now, Outcome::Executed(replies));
         }
@@ -320,6 +343,9 @@ impl Coordinator {
     }
 
     fn decide(&mut self, now: Now) {
+        if self.is_abandoned {
+            return self.end(now, not_executed("its client has disconnected"));
+        }
         let votes = self.votes.iter().map(|(slot, vote)| (*slot, vote.token)).collect();
         let decision = Decision { votes, order: Plan::order(&self.transaction) };
         let (token, work) = (self.token_of(self.home), self.plan.shares[&self.home].work.clone());

@@ -75,8 +75,11 @@ impl Shard {
     }
 
     /// Admits a request that may use any key of the slot, as far as held keys are concerned.
+    ///
+    /// # Errors
+    /// A transaction holds one of its keys.
     #[inline]
-    pub(crate) fn admit_whole(&self, slot: SlotId) -> Result<(), Refusal> {
+    pub fn admit_whole(&self, slot: SlotId) -> Result<(), Refusal> {
         if !self.has_holds(slot) {
             return Ok(());
         }

@@ -60,7 +60,7 @@ pub enum Action {
     Finish { id: TxnId, token: Token, end: Option<End> },
     /// Asks the home about a participant. The answer is `Pending`, `Committed` or `Gone`.
     Ask { id: TxnId, participant: SlotId },
-    /// Starts to note changes of keys, for [`Check::Unchanged`].
+    /// Starts to note changes of keys, for [`Check::unchanged`]. The answer is `Watching`.
     Watch { id: TxnId, keys: Vec<(Database, Blob)> },
     /// Ends that.
     Unwatch { id: TxnId },
@@ -140,16 +140,16 @@ pub struct Check {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Test {
-    Unchanged(TxnId),
+    Unchanged(TxnId, u64),
     Version(i64),
     Value(Blob),
     Held(i64),
 }
 
 impl Check {
-    /// The key has not changed since an [`Action::Watch`] with this id. It fails if the slot has had another primary since.
-    pub fn unchanged(id: TxnId, database: Database, key: &[u8]) -> Self {
-        Self { database, key: key.into(), test: Test::Unchanged(id) }
+    /// The key has not changed since an [`Action::Watch`] with this id and receipt. It fails if the slot has had another primary since.
+    pub fn unchanged((id, receipt): (TxnId, u64), database: Database, key: &[u8]) -> Self {
+        Self { database, key: key.into(), test: Test::Unchanged(id, receipt) }
     }
 
     /// The name of its key.
@@ -179,6 +179,8 @@ pub enum Answer {
     Committed(Token),
     /// The step was not executed, and repeating it would not help. This is the text of the error.
     Refused(String),
+    /// The keys are watched. The receipt tells this watch from one that a late duplicate of the step has started.
+    Watching(u64),
 }
 
 /// See [`Answer::Vote`].

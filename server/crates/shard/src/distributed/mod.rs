@@ -57,6 +57,7 @@ pub use self::message::{
 };
 pub use self::participant::StepContext;
 pub use self::plan::Transaction;
+pub use self::reads::REPLY_TOO_LONG;
 pub use self::recovery::Recovery;
 pub use self::round::{Next, Protocol, Round};
 pub use self::workspace::{Computation, Computed, Workspace};

@@ -213,8 +213,7 @@ impl Shard {
                 if keys.iter().any(|(_, key)| is_held(self, key)) {
                     return Err(held());
                 }
-                self.start_watch(now, (*id, slot), keys, &context.is_sender_gone);
-                Answer::Done
+                Answer::Watching(self.start_watch(now, (*id, slot), keys, &context.is_sender_gone))
             }
             Action::Unwatch { .. } => unreachable!("it needs no slot, and has been handled"),
             Action::FixIds(command) => {

@@ -8,6 +8,7 @@ use carousel_protocol::SlotId;
 use carousel_protocol::command_table::coordination::Condition;
 use carousel_protocol::resp::{ReplyWriter, Version};
 
+use super::BYTES_MAX;
 use super::message::{Blob, Check, Gather, Test, Token, Vote};
 use super::participant::StepContext;
 use crate::command::OwnedCommand;
@@ -15,7 +16,12 @@ use crate::{Refusal, Request, Shard, limits};
 
 pub(super) const COPIES_TOO_LONG: &str = "LIMIT The keys that this command copies between nodes exceed 64 MiB. \
                                           Give them the same hash tag";
-const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long";
+/// The reply to a command of a transaction whose replies exceed the output limit.
+pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long";
+const RECORD_TOO_LONG: &str =
+    "ERR what this transaction has changed is too long for the log together with this";
+/// The most that a slot's commands may log. A short command, such as `SETRANGE`, can make a long record.
+const RECORD_BYTES_MAX: usize = limits::BULK_BYTES_MAX as usize + 2 * BYTES_MAX;
 
 impl Shard {
     /// A token that changes whenever the slot does.
@@ -64,7 +70,7 @@ impl Shard {
 
     fn passes(&mut self, now: Now, slot: SlotId, check: &Check) -> bool {
         let condition = match &check.test {
-            Test::Unchanged(_) => return self.is_unchanged(now, check),
+            Test::Unchanged(..) => return self.is_unchanged(now, check),
             Test::Version(version) => Condition::Version(*version),
             Test::Value(value) => Condition::Value(value),
             Test::Held(token) => Condition::Held(*token),
@@ -134,11 +140,13 @@ impl Shard {
         (commands, version): (&[OwnedCommand], Version),
         bytes_left: &mut usize,
     ) -> Vec<Blob> {
+        let bytes_max = self.turn_log_bytes() + RECORD_BYTES_MAX;
+        let room = |bytes| if bytes <= bytes_max { Ok(()) } else { Err(RECORD_TOO_LONG) };
         let run = |command: &OwnedCommand| {
             let (OwnedCommand { spec, database, counts_as_use, .. }, mut out) = (command, Vec::new());
             let (database, counts_as_use, argv) = (*database, *counts_as_use, command.argv());
             let request = Request { spec, slot, argv, database, version, counts_as_use };
-            self.execute_admitted(now, request, &[slot], &mut out, &|_| Ok(()));
+            self.execute_admitted(now, request, &[slot], &mut out, &room);
             if out.len() > self.reply_bytes_max.min(*bytes_left) {
                 out = Vec::new();
                 ReplyWriter::new(&mut out, version).error(REPLY_TOO_LONG);

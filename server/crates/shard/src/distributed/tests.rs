@@ -7,10 +7,10 @@ use carousel_protocol::{Database, SlotId, key_slot};
 use super::message::{Decision, Work};
 use super::stored::{Intent, IntentState, Record, encode};
 use super::*;
-use crate::Shard;
 use crate::command::OwnedCommand;
 use crate::memory::MemoryRules;
 use crate::testing::{NOW, lone_shard, request, room, run, try_run};
+use crate::{LockRequest, Shard};
 
 const ID: TxnId = TxnId { started_us: 1, process: 2, shard: 3, number: 4, attempt: 5 };
 /// `{b}` has the lower slot, so it is the home.
@@ -94,8 +94,9 @@ fn a_held_key_expires_only_after_its_transaction() {
     let mut shard = lone_shard();
     ["SET {a}money 5 PX 10", "SET {c}free 5 PX 10"].iter().for_each(|line| _ = run(&mut shard, line));
     let transfer = Undecided::new(&mut shard);
-    let expire =
-        |shard: &mut Shard, from_ms: u64| (0..100).for_each(|ms| _ = shard.expire(later(from_ms + ms), 1_000));
+    let expire = |shard: &mut Shard, from_ms: u64| {
+        (0..100).for_each(|ms| _ = shard.expire(later(from_ms + ms), 1_000))
+    };
     expire(&mut shard, 5_000);
     assert!(has(&shard, "{a}money") && !has(&shard, "{c}free"));
     transfer.commit(&mut shard);
@@ -224,4 +225,50 @@ fn intents_and_records_keep_their_encoding() {
           \x53\x27\x98\xa2\xf5\x70\x06\x7c\xd5\x6f\x15\x72\x0e\x08\xa8\x4c\
           \x01\x01\xac\x02\x08\x09\x01\xac\x02",
     );
+}
+
+#[test]
+fn a_lock_on_all_slots_waits_for_held_keys_even_to_read() {
+    let mut shard = lone_shard();
+    let (transfer, reader) = (Undecided::new(&mut shard), shard.new_transaction());
+    assert!(shard.try_lock(reader, &LockRequest::All, false).is_err_and(|refusal| refusal.is_held_key()));
+    transfer.commit(&mut shard);
+    assert_eq!(shard.try_lock(reader, &LockRequest::All, false), Ok(true));
+}
+
+#[test]
+fn an_abandoned_transaction_changes_and_holds_nothing() {
+    let (mut shard, mut coordinator) =
+        (lone_shard(), coordinator_of(plain(TRANSFER.map(request).into())).unwrap());
+    coordinator.abandon();
+    let outcome = loop {
+        match coordinator.next(NOW) {
+            Next::Send { steps, .. } => execute(&mut shard, &mut coordinator, &steps),
+            Next::Reply(outcome) => break outcome,
+            _ => unreachable!("it replies first"),
+        }
+    };
+    assert!(matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+    run_until(&mut shard, &mut coordinator, |_| false);
+    assert_eq!(run(&mut shard, "EXISTS {a}money {b}money"), ":0|");
+}
+
+#[test]
+fn a_late_duplicate_of_a_watch_does_not_hide_a_change() {
+    let (mut shard, slot) = (lone_shard(), key_slot(b"a"));
+    let step = |shard: &mut Shard, action| {
+        shard
+            .execute_step(NOW, &Step { slot, action }, &mut StepContext::new(Default::default()), &room)
+            .unwrap()
+            .0
+    };
+    let watch = Action::Watch { id: ID, keys: vec![(Database::MAIN, b"a"[..].into())] };
+    let Answer::Watching(receipt) = step(&mut shard, watch.clone()) else { panic!("it is not watched") };
+    let check = Check::unchanged((ID, receipt), Database::MAIN, b"a");
+    assert!(shard.is_unchanged(NOW, &check));
+    run(&mut shard, "SET a 1");
+    // A change of primary ends the watch in the same way.
+    step(&mut shard, Action::Unwatch { id: ID });
+    step(&mut shard, watch);
+    assert!(!shard.is_unchanged(NOW, &check));
 }

@@ -13,6 +13,8 @@ use crate::Shard;
 pub(super) struct Watches(BTreeMap<(TxnId, SlotId), Watch>);
 
 struct Watch {
+    /// See [`super::Answer::Watching`].
+    receipt: u64,
     keys: BTreeSet<KeyPlace>,
     dirty: DirtyFlag,
     /// The slot's leadership term when it began.
@@ -22,25 +24,30 @@ struct Watch {
 }
 
 impl Shard {
+    /// Returns the receipt.
     pub(super) fn start_watch(
         &mut self,
         now: Now,
         (id, slot): (TxnId, SlotId),
         keys: &[(Database, Blob)],
         is_sender_gone: &DirtyFlag,
-    ) {
+    ) -> u64 {
+        self.participation.tokens_given += 1;
+        let receipt = self.tables.process_number().rotate_left(32) ^ self.participation.tokens_given;
         let places: Vec<KeyPlace> =
             keys.iter().map(|(database, key)| (slot, *database, key[..].into())).collect();
         let reign = self.slot(slot).reign();
         let watch = self.participation.watches.0.entry((id, slot)).or_insert_with(|| Watch {
+            receipt,
             keys: BTreeSet::new(),
             dirty: DirtyFlag::default(),
             reign,
             is_sender_gone: is_sender_gone.clone(),
         });
         watch.keys.extend(places.iter().cloned());
-        let dirty = watch.dirty.clone();
+        let (dirty, receipt) = (watch.dirty.clone(), watch.receipt);
         self.watch(now, &places, &dirty);
+        receipt
     }
 
     pub(super) fn end_watch(&mut self, id: TxnId, slot: SlotId) {
@@ -51,11 +58,13 @@ impl Shard {
 
     /// Whether a [watched key](Check::unchanged) of a slot that is served here is unchanged. Expiry counts as a change.
     pub fn is_unchanged(&mut self, now: Now, check: &Check) -> bool {
-        let Test::Unchanged(id) = check.test else { return false };
+        let Test::Unchanged(id, receipt) = check.test else { return false };
         let place: KeyPlace = (key_slot(&check.key), check.database, check.key[..].into());
         self.expire_watched(now, [&place]);
         self.participation.watches.0.get(&(id, place.0)).is_some_and(|watch| {
-            watch.reign == self.slot(place.0).reign() && !watch.dirty.is_set() && watch.keys.contains(&place)
+            (watch.receipt, watch.reign) == (receipt, self.slot(place.0).reign())
+                && !watch.dirty.is_set()
+                && watch.keys.contains(&place)
         })
     }
 

@@ -39,7 +39,7 @@ pub(super) struct Changes {
 }
 
 pub(super) enum Stop {
-    /// The commands use these keys without naming them. The transaction must start again with them.
+    /// The commands use these keys without naming them. They must run again with them.
     Needs(BTreeSet<Blob>),
     Refused(String),
 }

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::batch::{self, check_command, digest_of, keys_of};
 use super::session::{self, Acknowledgement, DIGEST_BYTES};
 use super::state::{Reader, Writer};
-use crate::Now;
 use crate::data::exec::Exec;
 use crate::effect::EffectSink;
 use crate::error::CommandError;
 use crate::keyspace::tables::Tables;
+use crate::{Now, looks_up_keys};
 
 /// The `ONCE` clause of a request, with the request's digest. It is stored in decision records.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -82,7 +82,9 @@ impl OnceRequest {
             check_command(spec, argv)?;
             let mut slots = spec.key_indices(argv).map(|index| key_slot(argv.get(index)));
             let first = slots.next();
-            if slots.any(|slot| Some(slot) != first) {
+            let has_patterns =
+                matches!(spec.id, CommandId::Sort | CommandId::SortRo) && looks_up_keys(spec, argv);
+            if has_patterns || slots.any(|slot| Some(slot) != first) {
                 return Err(CommandError::CrossSlot);
             }
         }

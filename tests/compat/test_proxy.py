@@ -391,7 +391,9 @@ def test_a_push_waits_for_the_earlier_writes_of_its_pipeline(proxy_trio, connect
 
 
 def test_concurrent_scripts_may_name_a_key_after_a_counter(clients, keys):
-    add_job = "local id = redis.call('INCR', KEYS[1]) redis.call('SET', 'job:' .. id, 1) return redis.call('LPUSH', KEYS[2], id)"
+    add_job = """local id = redis.call('INCR', KEYS[1])
+        redis.call('SET', 'job:' .. id, 1)
+        return redis.call('LPUSH', KEYS[2], id)"""
     with ThreadPoolExecutor(24) as pool:
         lengths = pool.map(lambda index: clients[index % 3].eval(add_job, 2, *keys[:2]), range(120))
         assert sorted(lengths) == list(range(1, 121))

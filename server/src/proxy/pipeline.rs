@@ -37,6 +37,7 @@ use crate::worker::ShardHandle;
 
 /// A call's further requests are deferred once its replies are this long.
 const REPLY_BYTES_PER_CALL: usize = 16 << 20;
+const RESULT_HEADER_BYTES: usize = 5;
 const REPLY_TOO_LONG: &str =
     "ERR the command was executed, but its reply is beyond client-output-buffer-limit";
 const NOT_EXECUTED: &str = "ERR not executed: earlier replies are beyond client-output-buffer-limit";
@@ -152,6 +153,7 @@ impl Pipeline {
     /// Sends these requests once. Returns those to send again, each with its refusal unless it was only deferred.
     async fn attempt(&mut self, proxy: &Proxy, open: &[usize]) -> Vec<(usize, Option<String>)> {
         let (routes, mut left) = (proxy.routes(), Vec::new());
+        open.iter().for_each(|index| routes.prefetch(self.requests[*index].slot));
         let mut groups: Vec<(Target, Vec<usize>, Vec<u8>)> = Vec::new();
         for &index in open {
             let target = match routes.target(self.requests[index].slot) {
@@ -249,16 +251,22 @@ fn next_request<'a>(input: &mut &'a [u8], args: &mut Vec<ArgRange>) -> Option<Re
 
 /// Executes the requests of a call, and returns their results once they may be sent.
 pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
-    let mut args = Vec::with_capacity(64);
-    let requests: Vec<_> = std::iter::from_fn(|| next_request(&mut input, &mut args)).collect();
+    let (mut args, mut requests) = (Vec::with_capacity(64), Vec::with_capacity(16));
+    while let Some(request) = next_request(&mut input, &mut args) {
+        if handle.owner(request.slot) == handle.id {
+            handle.core.borrow().prefetch_slot(request.slot, request.caller.database);
+        }
+        requests.push(request);
+    }
     prefetch(handle, &requests, &args);
-    let (mut out, mut reply, mut waits) = (Vec::with_capacity(32 * requests.len()), Vec::new(), Vec::new());
+    let (mut out, mut waits) = (Vec::with_capacity(128 * requests.len()), Vec::new());
     let (mut now, mut refused_slots) = (handle.now(), BTreeSet::new());
     let until_ns = now.mono_ns + WAIT_NS_MAX;
     for &Received { spec, slot, caller, bytes, args: ref own } in &requests {
         let (request, at) = (caller.request(spec, slot, Argv::new(bytes, &args[own.clone()])), out.len());
         let is_deferred = out.len() > REPLY_BYTES_PER_CALL;
-        reply.clear();
+        out.extend([0; RESULT_HEADER_BYTES]);
+        let start = out.len();
         let refusal = loop {
             if is_deferred || refused_slots.contains(&slot) {
                 break Some(Refusal::Locked);
@@ -268,7 +276,7 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
             let executed =
                 refusal_of_node(handle, now, slot, spec.flags.contains(Flags::WRITE)).and_then(|()| {
                     let (mut core, room) = (handle.core.borrow_mut(), |bytes| handle.reserve_log(bytes));
-                    core.execute_in(now, (Scope::Slot, request), consistency, &mut reply, room, wait)
+                    core.execute_in(now, (Scope::Slot, request), consistency, &mut out, room, wait)
                 });
             match executed {
                 Err(Refusal::Locked | Refusal::Park(_)) if now.mono_ns < until_ns => {
@@ -280,7 +288,7 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
                     let command = OwnedCommand::of_caller(caller, spec, request.argv);
                     break match Box::pin(execute_locked(handle, caller, &command)).await {
                         Ok((executed, _)) => {
-                            reply = executed;
+                            out.extend(executed);
                             None
                         }
                         Err(Failure::Refused(refusal)) => Some(refusal),
@@ -291,20 +299,21 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
             }
         };
         let status = match refusal {
-            None if reply.len() <= handle.output_bytes_max() => Status::Answered,
-            None => write_error(&mut reply, REPLY_TOO_LONG),
+            // Beyond the limit, the shard cuts a reply off.
+            None if out.len() <= handle.output_bytes_max() => Status::Answered,
+            None => write_error(&mut out, start, REPLY_TOO_LONG),
             Some(_) if is_deferred => Status::Deferred,
-            Some(Refusal::Answer(text)) if !is_transient(&text) => write_error(&mut reply, &text),
+            Some(Refusal::Answer(text)) if !is_transient(&text) => write_error(&mut out, start, &text),
             Some(refusal) => {
                 // The slot's later requests must not overtake this one.
                 refused_slots.insert(slot);
-                reply.extend_from_slice(refusal.into_text().as_bytes());
+                out.extend_from_slice(refusal.into_text().as_bytes());
                 Status::Refused
             }
         };
-        out.push(status as u8);
-        out.extend((reply.len() as u32).to_le_bytes());
-        out.extend_from_slice(&reply);
+        let len = (out.len() - start) as u32;
+        out[at] = status as u8;
+        out[at + 1..start].copy_from_slice(&len.to_le_bytes());
     }
     handle.end_batch();
     serve::wait_for_commits(handle, waits.iter().map(|(wait, _)| *wait)).await;
@@ -316,9 +325,10 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
     Blob(out)
 }
 
-fn write_error(reply: &mut Vec<u8>, text: &str) -> Status {
-    reply.clear();
-    ReplyWriter::new(reply, Version::Resp2).error(text);
+/// Replaces the reply that begins at `start`.
+fn write_error(out: &mut Vec<u8>, start: usize, text: &str) -> Status {
+    out.truncate(start);
+    ReplyWriter::new(out, Version::Resp2).error(text);
     Status::Answered
 }
 
@@ -330,5 +340,7 @@ fn prefetch(handle: &ShardHandle, requests: &[Received<'_>], args: &[ArgRange]) 
         let key = argv.iter().nth(request.spec.keys.first as usize).filter(|_| has_key)?;
         Some(core.tables.key_at(request.slot, request.caller.database, key))
     };
-    core.prefetch(&requests.iter().take(32).filter_map(key_of).collect::<Vec<KeyAt>>());
+    let mut keys: Vec<KeyAt> = Vec::with_capacity(requests.len().min(32));
+    keys.extend(requests.iter().take(32).filter_map(key_of));
+    core.prefetch(&keys);
 }

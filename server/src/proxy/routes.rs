@@ -59,6 +59,12 @@ impl Routes {
         routes
     }
 
+    /// Starts loading what [`Self::target`] will look at.
+    #[inline]
+    pub(super) fn prefetch(&self, slot: SlotId) {
+        carousel_store::prefetch(&raw const self.by_slot[slot.index()]);
+    }
+
     /// # Errors
     /// Nothing can be sent for this slot now.
     #[inline]

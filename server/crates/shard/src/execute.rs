@@ -460,8 +460,8 @@ impl Shard {
         if self.has_lost_log() {
             return false;
         }
-        let (serve, local, held) = (&self.serve, self.tables.local_slots(), self.slots_with_holds());
-        let owned = |slot: SlotId| serve[local.index_of(slot)] == Serve::Leading && !held.contains(&slot);
+        let (serve, local) = (&self.serve, self.tables.local_slots());
+        let owned = |slot: SlotId| serve[local.index_of(slot)] == Serve::Leading;
         let expired =
             self.expire_cycle.step(&mut self.tables, &mut self.effects, &owned, now.unix_ms, budget);
         self.version_writes(now);

@@ -257,14 +257,14 @@ impl Shard {
         let (serve, slots, local) = (&self.serve, &self.slots, self.tables.local_slots());
         // A transaction in doubt may hold its slots for as long as the process runs.
         let later = if self.has_doubts() { Removal::Never } else { Removal::Later };
-        let held = self.slots_with_holds();
+
         let removal = |slot| {
             let index = local.index_of(slot);
             let is_wanted = |peer| replicas_of(&slots[index]).any(|follower| follower.peer == peer);
             match serve[index] {
                 Serve::Elsewhere => Removal::Never,
                 _ if !replica.is_none_or(is_wanted) => Removal::Never,
-                Serve::Leading if held.contains(&slot) => later,
+
                 Serve::Leading => Removal::Now,
                 Serve::Locked | Serve::Waiting | Serve::Frozen => later,
                 Serve::LeadingReadOnly if slots[index].lead().is_some_and(Lead::is_throttled) => later,

@@ -82,6 +82,12 @@ pub enum Removal {
     Never,
 }
 
+impl Removal {
+    fn unless_held(self, tables: &Tables, slot: SlotId) -> Self {
+        if self == Self::Now && tables.has_held_keys(slot) { Self::Later } else { self }
+    }
+}
+
 /// Bounds of one step.
 #[derive(Clone, Copy, Debug)]
 pub struct StepBounds {
@@ -211,7 +217,7 @@ impl Evictor {
             }
             let (table_dice, key_dice) = (tables.roll(), tables.roll());
             let Some((slot, database)) = self.weights.choose(table_dice) else { break };
-            match removal(slot) {
+            match removal(slot).unless_held(tables, slot) {
                 Removal::Now => {}
                 Removal::Later => {
                     found = Evicted::Later;
@@ -273,7 +279,7 @@ impl Evictor {
                 continue;
             };
             let now = tables.worthlessness(&entry, stamp, rules.order);
-            let may_go = removal(candidate.slot) == Removal::Now
+            let may_go = removal(candidate.slot).unless_held(tables, candidate.slot) == Removal::Now
                 && (rules.scope == Scope::All || entry.is_volatile())
                 && !tables.is_tracked(candidate.slot, candidate.database, &candidate.key);
             if may_go && now >= candidate.worthlessness {

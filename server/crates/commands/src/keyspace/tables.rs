@@ -246,6 +246,16 @@ impl Tables {
         self.others.has_reserved()
     }
 
+    /// Whether a transaction across nodes holds a key of the slot. Expiry and eviction pass over such a slot.
+    #[inline]
+    pub fn has_held_keys(&self, slot: SlotId) -> bool {
+        self.has_coordination() && {
+            let (state, holds) =
+                (self.table(slot, Database::RESERVED), super::coordination::TRANSACTION_ITEMS[0]);
+            !state.is_empty() && state.get(self.hasher.hash(holds), holds).is_some()
+        }
+    }
+
     /// Frees the reserved tables if no slot has coordination state now. Writes then skip its checks again.
     pub fn shrink_coordination(&mut self) {
         if self.has_coordination() && self.others.reserved().next().is_none() {

@@ -29,10 +29,10 @@ impl Shard {
     /// Whether a transaction holds any key of the slot.
     #[inline]
     pub(crate) fn has_holds(&self, slot: SlotId) -> bool {
-        self.tables.has_coordination() && self.stored(slot, HOLDS).is_some()
+        self.tables.has_held_keys(slot)
     }
 
-    /// The slots that have held keys. Expiry and eviction pass over them.
+    /// The slots that have held keys. It looks at every slot that has coordination state.
     pub(crate) fn slots_with_holds(&self) -> BTreeSet<SlotId> {
         let slots = self.tables.coordinated_slots().into_iter().map(|index| self.slot_at(index));
         slots.filter(|slot| self.has_holds(*slot)).collect()

@@ -10,7 +10,7 @@ use crate::node::NodeView;
 
 pub(super) fn quorum(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let map = node.map();
-    let copies = usize::from(map.state.replicas).min(map.state.members.len()).max(1);
+    let copies = map.state.copies_wanted().max(1);
     let (mut write, mut read) = (session.write_quorum, session.read_quorum);
     if argv.len() == 2 {
         let read = session.consistency().read_quorum;

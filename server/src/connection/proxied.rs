@@ -34,7 +34,7 @@ impl Connection {
     pub(super) fn asks_for_more_copies(&self) -> bool {
         self.session.write_quorum.is_some_and(|own| {
             let state = &self.handle.node.map().state;
-            let copies = usize::from(state.replicas).min(state.members.len()).max(1);
+            let copies = state.copies_wanted().max(1);
             usize::from(own) > effective(state.write_quorum, copies)
         })
     }

@@ -43,7 +43,7 @@ impl Control {
 
 fn report(state: &ClusterState) -> Quorum {
     let sizes = || state.slots.runs().iter().map(|run| run.replicas.len());
-    let wanted = usize::from(state.replicas).min(state.members.len());
+    let wanted = state.copies_wanted();
     let read_quorum = state.read_quorum_of(wanted) as u8;
     Quorum {
         replicas: state.replicas,

@@ -52,7 +52,7 @@ impl Control {
             notes: [notes(&state), self.warnings(&state, &stats), Vec::from_iter(upgrade)].concat(),
             waits: self.was_member && state.cluster_id.is_none(),
         };
-        let read_quorum = state.read_quorum_of(usize::from(state.replicas).min(state.members.len())) as u8;
+        let read_quorum = state.read_quorum_of(state.copies_wanted()) as u8;
         // A removed node must keep running until its vote has moved.
         let voters = self.group.voters();
         let moves = Moves {

@@ -102,7 +102,7 @@ impl Inline {
         let reserve_log = |bytes| match bytes + self.aside_bytes <= self.log_bytes_max {
             _ if is_part => Ok(()),
             true => self.handle.reserve_log_within(bytes + self.aside_bytes),
-            false => Err("ERR what this transaction has changed is too long for the log together with this"),
+            false => Err(limits::RECORD_TOO_LONG),
         };
         let (request, consistency) = ((scope, caller.request(spec, slot, argv)), (Consistency::default(), 0));
         self.act(|core| {

@@ -49,14 +49,16 @@ pub use event_classes::EventClasses;
 pub use events::{KeyEvent, execute_with_events, take_removal_events};
 pub use glob::{Case, glob_match};
 pub use keyspace::access::{SaidUse, Tracking};
-pub use keyspace::coordination::{CoordinationWork, SessionId, TRANSACTION_ITEMS, TimerChange};
+pub use keyspace::coordination::{CoordinationWork, SessionId, TimerChange, transaction_items};
 pub use keyspace::databases::{DatabaseKeys, SlotKeys, WalkPosition};
+pub use keyspace::dice::draw;
 pub use keyspace::digest::DataDigest;
 pub use keyspace::effects_of::{
     ITEM_COST, ItemPosition, ItemsGiven, effects_as, expiry_effect, next_items, whole_effect,
 };
 pub use keyspace::evict::{Evicted, EvictionRules, Evictor, Order, Removal, Scope, StepBounds};
 pub use keyspace::expire::{ExpireCycle, Expired};
+pub use keyspace::local_slots::LocalSlots;
 pub use keyspace::stream_pieces::StreamPosition;
-pub use keyspace::tables::{KeyAt, KeyCounters, LocalSlots, Tables, draw};
+pub use keyspace::tables::{KeyAt, KeyCounters, Tables};
 pub use now::Now;

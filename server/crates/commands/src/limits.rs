@@ -13,6 +13,10 @@ pub const RECORD_OVERHEAD_BYTES: usize = 64;
 /// a million arguments it is less: each takes [`RECORD_OVERHEAD_BYTES`] besides.
 pub const WRITE_ARGUMENTS_BYTES_MAX: usize = (3 << 30) - (1024 * 1024 + 1) * RECORD_OVERHEAD_BYTES;
 
+/// The reply to a command that would make its transaction's log record too long.
+pub const RECORD_TOO_LONG: &str =
+    "ERR what this transaction has changed is too long for the log together with this";
+
 /// Memory that the commands of one transaction take: what one connection may make the server remember with MULTI.
 pub const TRANSACTION_BYTES_MAX: usize = 1 << 30;
 

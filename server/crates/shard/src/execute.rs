@@ -310,7 +310,7 @@ impl Shard {
         let hides_expired = request.spec.id == CommandId::RandomKey
             && (self.cluster().is_some()
                 && self.serve.iter().any(|serve| matches!(serve, Serve::Frozen | Serve::Waiting))
-                || !self.slots_with_holds().is_empty());
+                || self.tables.slots_with_held_keys().next().is_some());
         self.tables.set_read_only(hides_expired);
         self.close_revisions();
         if request.spec.id.is_coordination() {

@@ -91,6 +91,11 @@ impl ClusterState {
         reports.max(effective(self.write_quorum, copies))
     }
 
+    /// The number of copies that each slot should have: N, or fewer if the cluster has fewer members.
+    pub fn copies_wanted(&self) -> usize {
+        usize::from(self.replicas).min(self.members.len())
+    }
+
     /// R for a slot with `copies` copies, unless a connection chooses its own.
     pub fn read_quorum_of(&self, copies: usize) -> usize {
         let by_default = || seal_reports(copies.max(1), self.write_quorum).max(2);

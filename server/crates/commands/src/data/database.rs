@@ -10,7 +10,8 @@ use super::coordination::{reset_for_flush, reset_for_swap};
 use super::exec::{Exec, Outcome, database_number, integer};
 use crate::error::CommandError;
 use crate::glob::{Case, glob_match};
-use crate::keyspace::tables::{draw, is_due};
+use crate::keyspace::dice::draw;
+use crate::keyspace::tables::is_due;
 use crate::subcommand::subcommand;
 
 /// Keys whose time has passed that RANDOMKEY removes at most before it gives one of them back.

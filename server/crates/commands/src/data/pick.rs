@@ -6,7 +6,7 @@ use carousel_protocol::resp::ReplyWriter;
 
 use super::exec::integer;
 use crate::error::CommandError;
-use crate::keyspace::tables::Dice;
+use crate::keyspace::dice::Dice;
 
 /// How many items are wanted, and how.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

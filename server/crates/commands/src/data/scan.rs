@@ -26,7 +26,8 @@ use super::cluster_scan::is_foreign_cursor;
 use super::exec::{Exec, Outcome, integer};
 use crate::error::CommandError;
 use crate::glob::{Case, glob_match};
-use crate::keyspace::tables::{LocalSlots, Tables, is_due};
+use crate::keyspace::local_slots::LocalSlots;
+use crate::keyspace::tables::{Tables, is_due};
 
 const POSITION_BITS: u32 = ScanPosition::BITS - ScanPosition::SPARE_BITS;
 const UPPER_BITS: u32 = 14;

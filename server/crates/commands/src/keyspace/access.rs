@@ -6,7 +6,7 @@
 
 use carousel_store::Stamp;
 
-use super::tables::Dice;
+use super::dice::Dice;
 
 /// The counter of a new key, which so has some time to be used.
 const FREQUENCY_NEW: u8 = 5;

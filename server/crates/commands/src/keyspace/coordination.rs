@@ -9,8 +9,18 @@ use carousel_protocol::{Database, SlotId};
 /// The first byte of the name under which a tracked key's version is stored.
 pub(crate) const TRACKED: u8 = b'k';
 
-/// The names under which a slot stores its part in transactions over several slots. No flush removes them.
-pub const TRANSACTION_ITEMS: [&[u8]; 4] = [b"x", b"t", b"d", b"o"];
+/// The names of the hashes in which a slot stores its part in transactions over several slots. No flush removes them.
+pub mod transaction_items {
+    /// The transaction that holds each key.
+    pub const HOLDS: &[u8] = b"x";
+    /// The slot's part in each transaction.
+    pub const INTENTS: &[u8] = b"t";
+    /// Decision records.
+    pub const RECORDS: &[u8] = b"d";
+    /// The `ONCE` requests of transactions.
+    pub const REQUESTS: &[u8] = b"o";
+    pub(crate) const ALL: [&[u8]; 4] = [HOLDS, INTENTS, RECORDS, REQUESTS];
+}
 
 /// The name of an item of coordination state: its kind, the database that it is about, and a key or session.
 pub(crate) fn state_name(kind: u8, database: Database, rest: &[u8]) -> Vec<u8> {

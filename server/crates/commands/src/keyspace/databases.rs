@@ -7,7 +7,7 @@
 use carousel_protocol::Database;
 use carousel_store::{KeyHasher, ScanPosition, Table};
 
-use super::tables::GROUP;
+use super::local_slots::GROUP;
 use crate::effect::Effect;
 
 type Group = Box<[Table; GROUP]>;

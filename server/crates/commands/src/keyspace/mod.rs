@@ -3,11 +3,13 @@
 pub(crate) mod access;
 pub(crate) mod coordination;
 pub mod databases;
+pub(crate) mod dice;
 pub(crate) mod digest;
 pub(crate) mod effects_of;
 pub(crate) mod evict;
 pub(crate) mod expire;
 mod field_expiry;
+pub(crate) mod local_slots;
 mod slot_set;
 pub(crate) mod stream_pieces;
 pub(crate) mod tables;

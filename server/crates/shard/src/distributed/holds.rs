@@ -3,8 +3,6 @@
 //! A command that names its keys waits only for those. Anything else, such as a script or the end of a session, waits
 //! until its slot has no held key. New transactions let it go first, or overlapping ones would starve it.
 
-use std::collections::BTreeSet;
-
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{check_uses_only_its_key, looks_up_keys};
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
@@ -30,12 +28,6 @@ impl Shard {
     #[inline]
     pub(crate) fn has_holds(&self, slot: SlotId) -> bool {
         self.tables.has_held_keys(slot)
-    }
-
-    /// The slots that have held keys. It looks at every slot that has coordination state.
-    pub(crate) fn slots_with_holds(&self) -> BTreeSet<SlotId> {
-        let slots = self.tables.coordinated_slots().into_iter().map(|index| self.slot_at(index));
-        slots.filter(|slot| self.has_holds(*slot)).collect()
     }
 
     pub(crate) fn holder_of_key(&self, slot: SlotId, key: &[u8]) -> Option<TxnId> {
@@ -92,7 +84,7 @@ impl Shard {
     /// # Errors
     /// A transaction holds a key of one of them.
     pub fn admit_all_whole(&self) -> Result<(), Refusal> {
-        if !self.slots_with_holds().into_iter().any(|slot| self.leads(slot)) {
+        if !self.tables.slots_with_held_keys().any(|slot| self.leads(slot)) {
             return Ok(());
         }
         self.participation.all_awaited.set(AWAITED_TICKS);

@@ -42,11 +42,11 @@ pub struct Step {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the variants' comments explain their fields")]
 pub enum Action {
-    /// Waits until none of the keys is held, and reads. The answer is a [`Vote`] whose token stands for the slot's state.
+    /// Waits until none of the keys is held, and reads. The answer is a `Vote` whose token stands for the slot's state.
     Read(Gather),
     /// Answers `Done` if the slot is still as it was at that `Read`, and otherwise `Conflict`.
     Validate(Token),
-    /// Holds the keys, reads, and stores an intent. The answer is a [`Vote`] or `Conflict`.
+    /// Holds the keys, reads, and stores an intent. The answer is a `Vote` or `Conflict`.
     Prepare(Box<Prepare>),
     /// Gives an intent its work. The answer is `Done` or `Gone`.
     Stage { id: TxnId, token: Token, work: Work },
@@ -163,7 +163,7 @@ impl Check {
 pub enum Answer {
     /// The step was executed.
     Done,
-    /// What a [`Gather`] has found.
+    /// What a `Read` or `Prepare` has found.
     Vote(Vote),
     /// Another request is in the way. A new attempt may succeed.
     Conflict,

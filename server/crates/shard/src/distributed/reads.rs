@@ -18,8 +18,6 @@ pub(super) const COPIES_TOO_LONG: &str = "LIMIT The keys that this command copie
                                           Give them the same hash tag";
 /// The reply to a command of a transaction whose replies exceed the output limit.
 pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long";
-const RECORD_TOO_LONG: &str =
-    "ERR what this transaction has changed is too long for the log together with this";
 /// The most that a slot's commands may log. A short command, such as `SETRANGE`, can make a long record.
 const RECORD_BYTES_MAX: usize = limits::BULK_BYTES_MAX as usize + 2 * BYTES_MAX;
 
@@ -141,7 +139,7 @@ impl Shard {
         bytes_left: &mut usize,
     ) -> Vec<Blob> {
         let bytes_max = self.turn_log_bytes() + RECORD_BYTES_MAX;
-        let room = |bytes| if bytes <= bytes_max { Ok(()) } else { Err(RECORD_TOO_LONG) };
+        let room = |bytes| if bytes <= bytes_max { Ok(()) } else { Err(limits::RECORD_TOO_LONG) };
         let run = |command: &OwnedCommand| {
             let (OwnedCommand { spec, database, counts_as_use, .. }, mut out) = (command, Vec::new());
             let (database, counts_as_use, argv) = (*database, *counts_as_use, command.argv());

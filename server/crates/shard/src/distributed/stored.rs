@@ -9,7 +9,8 @@
 //! | `d` | a [`TxnId`] whose home this is | its [`Record`] |
 //! | `o` | the session and number of a `ONCE` request that has a record | empty |
 
-use carousel_commands::{Effect, ItemsBuf, OnceRequest, TRANSACTION_ITEMS};
+pub(super) use carousel_commands::transaction_items::{HOLDS, INTENTS, RECORDS, REQUESTS};
+use carousel_commands::{Effect, ItemsBuf, OnceRequest};
 use carousel_protocol::{Database, SlotId};
 use carousel_store::{HashRef, View};
 use serde::de::DeserializeOwned;
@@ -17,11 +18,6 @@ use serde::{Deserialize, Serialize};
 
 use super::message::{Blob, Decision, Token, TxnId, Work};
 use crate::Shard;
-
-pub(super) const HOLDS: &[u8] = TRANSACTION_ITEMS[0];
-pub(super) const INTENTS: &[u8] = TRANSACTION_ITEMS[1];
-pub(super) const RECORDS: &[u8] = TRANSACTION_ITEMS[2];
-pub(super) const REQUESTS: &[u8] = TRANSACTION_ITEMS[3];
 
 /// A slot's part in one transaction.
 #[derive(Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use super::state::{HEAD, HISTORY, Head, Reader, Writer};
 use crate::Now;
 use crate::data::exec::Exec;
 use crate::effect::EffectSink;
-use crate::keyspace::coordination::TRANSACTION_ITEMS;
+use crate::keyspace::coordination::transaction_items;
 use crate::keyspace::tables::Tables;
 
 /// The epoch of the last lossy recovery that the slot's state has been reset for. `None` if it has no state.
@@ -64,7 +64,7 @@ fn forget(state: &mut Writer<'_>, is_affected: &dyn Fn(Database) -> bool) {
     // `None` for the head and the history.
     let is_hit =
         |name: &[u8]| Some(is_affected(Database::new(u16::from_be_bytes(*name.get(1..)?.first_chunk()?))?));
-    let is_kept = |name: &[u8]| is_hit(name) == Some(false) || TRANSACTION_ITEMS.contains(&name);
+    let is_kept = |name: &[u8]| is_hit(name) == Some(false) || transaction_items::ALL.contains(&name);
     let has_others = table.iter().any(|entry| is_kept(entry.key()));
     let mut hit = table.iter().filter(|entry| is_hit(entry.key()) == Some(true)).peekable();
     let mut has_events = false;

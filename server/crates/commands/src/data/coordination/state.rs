@@ -15,7 +15,7 @@
 //! | `l` | a session | hash | request number (8 bytes, big-endian) to `OwnEntry` |
 //! | `n` | a session | hash | request number to the request's digest (16 bytes) and its RESP2 reply |
 //!
-//! The hashes [`crate::TRANSACTION_ITEMS`] belong to transactions over several slots, and the shard defines them.
+//! The hashes in [`crate::transaction_items`] belong to transactions over several slots, and the shard defines them.
 //! A lock's queue is the user's key itself; see [`super::lock`].
 
 use carousel_protocol::{Database, SlotId};

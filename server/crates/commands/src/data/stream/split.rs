@@ -19,8 +19,10 @@ pub struct SplitRead {
     version: Version,
     /// Each key, with a command on it.
     steps: VecDeque<(Vec<u8>, Vec<Vec<u8>>)>,
-    /// How many of the next replies only show whether a group exists.
+    /// How many of the next replies only show whether a key is a stream and has the group.
     checks: usize,
+    /// The error for an invalid id. It is the reply unless a check of that key or an earlier one fails.
+    invalid_id: Option<CommandError>,
     streams: usize,
     body: Vec<u8>,
     error: Option<Vec<u8>>,
@@ -29,27 +31,38 @@ pub struct SplitRead {
 impl SplitRead {
     /// Plans an XREAD or XREADGROUP.
     pub fn new(spec: &CommandSpec, argv: Argv<'_>, version: Version) -> Self {
-        let mut split =
-            Self { version, steps: VecDeque::new(), checks: 0, streams: 0, body: Vec::new(), error: None };
+        let mut split = Self {
+            version,
+            steps: VecDeque::new(),
+            checks: 0,
+            invalid_id: None,
+            streams: 0,
+            body: Vec::new(),
+            error: None,
+        };
         if let Err(error) = split.plan(spec, argv) {
-            let mut reply = Vec::new();
-            ReplyWriter::new(&mut reply, version).error(&error.to_string());
-            split.error = Some(reply);
+            split.error = Some(error_reply(&error, version));
         }
         split
     }
 
     fn plan(&mut self, spec: &CommandSpec, argv: Argv<'_>) -> Result<(), CommandError> {
         let request = ReadRequest::parse(spec, argv)?;
-        for index in request.keys.clone() {
-            request.start(index)?;
-            let key = argv.get(index);
-            if let Some((group, _)) = request.reader {
-                // Nothing is delivered if any of the streams would fail.
-                let check: [&[u8]; 6] = [b"XPENDING", key, group, b"-", b"+", b"0"];
-                self.steps.push_back((key.to_vec(), check.map(<[u8]>::to_vec).into()));
-                self.checks += 1;
-            }
+        let invalid = request.keys.clone().find_map(|index| Some((index, request.start(index).err()?)));
+        let checked = request.keys.start..invalid.as_ref().map_or(request.keys.end, |(index, _)| index + 1);
+        for key in checked.map(|index| argv.get(index)) {
+            // Nothing is delivered if any of the streams would fail.
+            let check: &[&[u8]] = match request.reader {
+                Some((group, _)) => &[b"XPENDING", key, group, b"-", b"+", b"0"],
+                None if invalid.is_some() => &[b"XLEN", key],
+                None => break,
+            };
+            self.steps.push_back((key.to_vec(), check.iter().map(|arg| arg.to_vec()).collect()));
+            self.checks += 1;
+        }
+        if let Some((_, error)) = invalid {
+            self.invalid_id = Some(error);
+            return Ok(());
         }
         for index in request.keys.clone() {
             let indices = (0..request.keys.start).chain([index, request.id_index(index)]);
@@ -86,6 +99,9 @@ impl SplitRead {
         if let Some(error) = self.error {
             return error;
         }
+        if let Some(error) = self.invalid_id {
+            return error_reply(&error, self.version);
+        }
         let mut out = Vec::new();
         let mut reply = ReplyWriter::new(&mut out, self.version);
         if self.streams == 0 {
@@ -96,4 +112,10 @@ impl SplitRead {
         out.extend_from_slice(&self.body);
         out
     }
+}
+
+fn error_reply(error: &CommandError, version: Version) -> Vec<u8> {
+    let mut reply = Vec::new();
+    ReplyWriter::new(&mut reply, version).error(&error.to_string());
+    reply
 }

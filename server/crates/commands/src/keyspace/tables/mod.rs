@@ -1,19 +1,19 @@
 //! The slot tables of one shard.
 
+mod coordinated;
+
 use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_store::{EntryRef, KeyHasher, Packing, PrefetchDepth, ScanPosition, Stamp, Table};
 
 use super::access::{Access, SaidUse, Tracking};
-use super::coordination::{CoordinationWork, TRACKED, TrackedWrite, state_name};
+use super::coordination::CoordinationWork;
 use super::databases::{DatabaseKeys, Databases, SlotKeys, WalkPosition, database_after};
+use super::dice::Dice;
 use super::evict::Order;
 use super::field_expiry::{self, FieldBudget};
+use super::local_slots::LocalSlots;
 use super::slot_set::SlotSet;
 use crate::effect::{Effect, EffectSink};
-
-/// Slots that follow each other stay on one shard in groups of this many; see [`ShardId::of_slot`].
-pub(super) const GROUP: usize = 16;
-const GROUPS: usize = SlotId::COUNT as usize / GROUP;
 
 /// Where a key is: what every access begins with.
 #[derive(Clone, Copy, Debug)]
@@ -24,75 +24,6 @@ pub struct KeyAt {
     pub database: Database,
     /// The key's hash by the shard's hasher.
     pub hash: u64,
-}
-
-/// Which slots a shard has, numbered from 0 in ascending order.
-#[derive(Clone, Copy, Debug)]
-pub struct LocalSlots {
-    shard: ShardId,
-    shard_count: u16,
-    /// `2^32 / shard_count`, rounded up: division by multiplication, exact for every group number. 0 where they are
-    /// [folded](Self::folded).
-    reciprocal: u64,
-}
-
-impl LocalSlots {
-    /// The slots of `shard`, one of `shard_count`, of which there are 1 to 1024.
-    pub fn new(shard: ShardId, shard_count: u16) -> Self {
-        assert!((1..=GROUPS as u16).contains(&shard_count), "1 to {GROUPS} shards share the slots");
-        assert!(shard.0 < shard_count, "shards are numbered from 0");
-        Self { shard, shard_count, reciprocal: (1u64 << 32).div_ceil(u64::from(shard_count)) }
-    }
-
-    /// All slots, with the same 16 numbers for each group of them.
-    fn folded() -> Self {
-        Self { shard: ShardId(0), shard_count: GROUPS as u16, reciprocal: 0 }
-    }
-
-    /// The shard that has them.
-    pub fn shard(&self) -> ShardId {
-        self.shard
-    }
-
-    /// How many shards there are on the node.
-    pub fn shard_count(&self) -> u16 {
-        self.shard_count
-    }
-
-    /// How many.
-    pub fn len(&self) -> usize {
-        (GROUPS - self.shard.index()).div_ceil(usize::from(self.shard_count)) * GROUP
-    }
-
-    /// Never true: every shard has slots.
-    pub fn is_empty(&self) -> bool {
-        false
-    }
-
-    /// Whether a slot is the shard's.
-    pub fn has(&self, slot: SlotId) -> bool {
-        self.reciprocal == 0 || ShardId::of_slot(slot, self.shard_count) == self.shard
-    }
-
-    /// The number of a slot that is the shard's.
-    #[inline]
-    pub fn index_of(&self, slot: SlotId) -> usize {
-        debug_assert!(self.has(slot), "slot {slot}");
-        let group = (slot.index() / GROUP) as u64;
-        ((group * self.reciprocal) >> 32) as usize * GROUP + slot.index() % GROUP
-    }
-
-    /// The slot of that number, or `None` where there are not that many.
-    pub fn slot_at(&self, index: usize) -> Option<SlotId> {
-        let group = index / GROUP * usize::from(self.shard_count) + self.shard.index();
-        SlotId::new(u16::try_from(group * GROUP + index % GROUP).ok()?)
-    }
-
-    /// All of them, ascending.
-    pub fn iter(&self) -> impl Iterator<Item = SlotId> + use<> {
-        let slots = *self;
-        (0..slots.len()).filter_map(move |index| slots.slot_at(index))
-    }
 }
 
 /// What happened to keys, for INFO. Counts since the shard's start.
@@ -238,61 +169,6 @@ impl Tables {
     /// Whether the slot has neither keys nor coordination state.
     pub fn is_empty(&self, slot: SlotId) -> bool {
         self.table_from(slot, Database::MAIN).is_none()
-    }
-
-    /// Whether any slot has, or had, coordination state. Without it, a write pays only for this test.
-    #[inline]
-    pub fn has_coordination(&self) -> bool {
-        self.others.has_reserved()
-    }
-
-    /// Whether a transaction across nodes holds a key of the slot. Expiry and eviction pass over such a slot.
-    #[inline]
-    pub fn has_held_keys(&self, slot: SlotId) -> bool {
-        self.has_coordination() && {
-            let (state, holds) =
-                (self.table(slot, Database::RESERVED), super::coordination::TRANSACTION_ITEMS[0]);
-            !state.is_empty() && state.get(self.hasher.hash(holds), holds).is_some()
-        }
-    }
-
-    /// Frees the reserved tables if no slot has coordination state now. Writes then skip its checks again.
-    pub fn shrink_coordination(&mut self) {
-        if self.has_coordination() && self.others.reserved().next().is_none() {
-            self.table_bytes -= self.others.drop_reserved();
-        }
-    }
-
-    /// The numbers of the slots that have coordination state.
-    pub fn coordinated_slots(&self) -> Vec<usize> {
-        self.others.reserved().map(|(index, _)| index).collect()
-    }
-
-    /// Whether `CO.PUT` or `CO.LOCK` has made the key a tracked one.
-    pub(super) fn is_tracked(&self, slot: SlotId, database: Database, key: &[u8]) -> bool {
-        let state = self.table(slot, Database::RESERVED);
-        !state.is_empty() && database != Database::RESERVED && {
-            let name = state_name(TRACKED, database, key);
-            state.get(self.hasher.hash(&name), &name).is_some()
-        }
-    }
-
-    /// Notes a write, in case the key is tracked. It comes before the change, unless that is an expiry.
-    #[inline]
-    fn note_write(&mut self, at: KeyAt, key: &[u8], has_expired: bool) {
-        if self.has_coordination() {
-            self.note_tracked_write(at, key, has_expired);
-        }
-    }
-
-    #[cold]
-    fn note_tracked_write(&mut self, KeyAt { slot, database, .. }: KeyAt, key: &[u8], has_expired: bool) {
-        if self.is_tracked(slot, database, key) {
-            // A command that overwrites a key does not look whether it has expired.
-            let entry = self.table(slot, database).get(self.hasher.hash(key), key);
-            let has_expired = has_expired || entry.is_some_and(|entry| is_due(&entry, self.access.now_ms));
-            self.coordination.writes.push(TrackedWrite { slot, database, key: key.into(), has_expired });
-        }
     }
 
     /// As [`Self::tables_of`], with the reserved database.
@@ -902,36 +778,6 @@ impl Tables {
     }
 }
 
-/// Numbers that look random: SplitMix64 (Steele, Lea and Flood 2014).
-#[derive(Clone, Debug)]
-pub struct Dice(u64);
-
-impl Dice {
-    /// The sequence of that seed.
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    /// The next number.
-    pub fn roll(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ mixed >> 31
-    }
-}
-
-/// Which of several things a `roll` of the dice means, each as likely as its weight has it; `None` where none has any.
-pub fn draw<W: Iterator<Item = usize>>(roll: u64, weights: impl Fn() -> W) -> Option<usize> {
-    let total = weights().sum::<usize>() as u64;
-    let mut left = roll.checked_rem(total)? as usize;
-    weights().position(|weight| {
-        let is_it = left < weight;
-        left = left.saturating_sub(weight);
-        is_it
-    })
-}
-
 /// Whether an entry's time has passed at `now_ms` (Unix ms). It is there until the end of its last
 /// millisecond, as in Redis. The time of a hash has also passed when that of all its fields has.
 #[inline]
@@ -943,24 +789,6 @@ pub(crate) fn is_due(entry: &EntryRef<'_>, now_ms: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_slot_has_one_place_on_one_shard() {
-        for shard_count in [1, 2, 3, 5, 7, 16, 63, 64, 1000, 1024] {
-            let mut seen = vec![false; SlotId::COUNT.into()];
-            for shard in 0..shard_count {
-                let slots = LocalSlots::new(ShardId(shard), shard_count);
-                for (index, slot) in slots.iter().enumerate() {
-                    assert_eq!(ShardId::of_slot(slot, shard_count), ShardId(shard));
-                    assert_eq!(slots.index_of(slot), index);
-                    assert!(!std::mem::replace(&mut seen[slot.index()], true));
-                }
-                assert_eq!(slots.iter().count(), slots.len());
-                assert_eq!(slots.slot_at(slots.len()), None);
-            }
-            assert!(seen.iter().all(|&seen| seen), "{shard_count} shards");
-        }
-    }
 
     #[test]
     fn copies_of_keys_of_any_slots_are_found_by_their_names() {

@@ -21,7 +21,7 @@ mod transport;
 use std::collections::BTreeMap;
 
 use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
-use carousel_commands::TRANSACTION_ITEMS;
+use carousel_commands::transaction_items;
 use carousel_protocol::resp::{Reply, parse_reply};
 use carousel_protocol::{Database, SlotId};
 use carousel_server::planted::Bug;
@@ -271,7 +271,11 @@ impl World {
             let at = self.shard_at(self.primary_of(slot), slot).expect("at rest");
             for entry in self.live_seat(at.node, at.seat).core.tables.table(slot, Database::RESERVED).iter() {
                 let name = entry.key();
-                assert!(!TRANSACTION_ITEMS.contains(&name), "slot {slot} keeps `{}`", name.escape_ascii());
+                assert!(
+                    !transaction_items::ALL.contains(&name),
+                    "slot {slot} keeps `{}`",
+                    name.escape_ascii()
+                );
             }
             closing.push(reads.map(|line| self.read_at_rest(slot, &line)).to_vec());
         }

@@ -19,7 +19,8 @@ pub mod transaction_items {
     pub const RECORDS: &[u8] = b"d";
     /// The `ONCE` requests of transactions.
     pub const REQUESTS: &[u8] = b"o";
-    pub(crate) const ALL: [&[u8]; 4] = [HOLDS, INTENTS, RECORDS, REQUESTS];
+    /// All of them.
+    pub const ALL: [&[u8]; 4] = [HOLDS, INTENTS, RECORDS, REQUESTS];
 }
 
 /// The name of an item of coordination state: its kind, the database that it is about, and a key or session.

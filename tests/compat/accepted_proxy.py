@@ -90,6 +90,14 @@ def without_cached_count(reply: Reply) -> Reply:
     return (kind, content[:8] + content[16:]) if is_hyperloglog else reply
 
 
+def without_negative_zero(reply: Reply) -> Reply:
+    """On all ports a stored score of -0 becomes 0. Redis does the same only in small sorted sets."""
+    kind, content = reply
+    if isinstance(content, list):
+        return (kind, [without_negative_zero(item) for item in content])
+    return (kind, b"0") if content == b"-0" else reply
+
+
 def without_receiver_count(name: str, frames: Sequence[Reply]) -> list[Reply]:
     """PUBLISH in a script reaches all nodes, but counts only the receivers on one. A script cannot wait for others."""
     return [(":", b"") if name in SCRIPTS and frame[0] == ":" else frame for frame in frames]

@@ -47,7 +47,10 @@ DIVIDED = b"""
     BLMOVE l2 l1 LEFT RIGHT 0.01
     SMOVE t0 t1 1
     XREAD COUNT 1 STREAMS a b 0 0
+    XREAD STREAMS a b 0 invalid
+    XREAD STREAMS s0 b invalid 0
     XREADGROUP GROUP g c COUNT 1 NOACK STREAMS a b > >
+    XREADGROUP GROUP g c STREAMS a b > invalid
 """
 
 #: A full run goes on until every command and option has been answered ANSWERS_MIN times.
@@ -74,6 +77,8 @@ class ThroughProxy(Play):
     def is_same(self, request, ours, theirs):
         if request.name == "GET":
             ours, theirs = map(accepted_proxy.without_cached_count, (ours, theirs))
+        if request.name.startswith(("Z", "BZ")) or request.name in accepted_proxy.SCRIPTS:
+            ours, theirs = map(accepted_proxy.without_negative_zero, (ours, theirs))
         if super().is_same(request, ours, theirs):
             return True
         return accepted_proxy.why(request.name, accepted.shown(ours), accepted.shown(theirs)) is not None
@@ -167,7 +172,7 @@ def test_core_commands_are_answered_as_by_redis(proxy_trio, redis_server, is_ful
         play_and_check(ThroughProxy(ours, theirs), make, REQUESTS_SMALL, wanted)
 
 
-def test_commands_over_several_slots_that_lack_arguments_are_answered_as_by_redis(proxy_trio, redis_8):
+def test_commands_over_several_slots_with_bad_arguments_are_answered_as_by_redis(proxy_trio, redis_8):
     with closing(Side(*proxy_ports(proxy_trio))) as ours, closing(Side(redis_8.port)) as theirs:
         play = ThroughProxy(ours, theirs)
         play.begin()

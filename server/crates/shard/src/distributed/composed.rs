@@ -36,12 +36,12 @@ fn ends(command: &OwnedCommand) -> Option<(bool, bool)> {
     }
 }
 
-/// The steps of a stream read: first the checks of its keys, then one read per stream.
+/// The steps of a stream read: first the checks of its groups, then one read per stream.
 fn stream_steps(command: &OwnedCommand) -> (Vec<OwnedCommand>, Vec<OwnedCommand>) {
     let mut split = SplitRead::new(command.spec, command.argv(), Version::Resp2);
     let steps = std::iter::from_fn(|| split.next_step())
         .map(|(_, args)| single(command, &args.iter().map(Vec::as_slice).collect::<Vec<_>>()));
-    steps.partition(|step| matches!(step.spec.id, CommandId::XPending | CommandId::XLen))
+    steps.partition(|step| step.spec.id == CommandId::XPending)
 }
 
 /// The reads that a command needs. `None` if it cannot be composed.

@@ -230,6 +230,8 @@ impl Plan {
         if reads.is_empty() {
             return self.compose(command, Vec::new(), version);
         }
+        // Its second round needs held keys.
+        self.is_read_only = false;
         let add_read = |read: OwnedCommand| {
             let slot = read.slots()[0];
             let share = self.share(slot);

@@ -8,6 +8,8 @@ concern replies of which only the shape is compared:
   data. MULTI makes them atomic.
 - A blocked client is told that a key is ready, and then tries again. Until then others can see or take the element,
   and a client that finds nothing goes to the end of the queue. So an element is never lost between two nodes.
+- A message that a script publishes reaches the other nodes after the script's reply. A later message or subscription
+  may overtake it, so the test waits for it.
 - INFO, CLIENT LIST, MONITOR, SLOWLOG and most settings describe the node that the client is connected to.
 - CLIENT TRACKING ON and MIGRATE are refused, because they work on the keys of one node.
 """

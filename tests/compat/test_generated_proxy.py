@@ -7,6 +7,7 @@ import binascii
 import itertools
 import os
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 
@@ -203,12 +204,29 @@ def test_a_family_is_answered_and_notified_as_by_the_reference(kind, proxy_trio,
         play_and_check(FamilyThroughProxy(*sides, family, listeners), family, requests_min, wanted)
 
 
+def wait_for_forwarded_messages(side, sender):
+    """Waits until all nodes have what scripts on one node have published: a further message arrives after those."""
+    connections = range(len(side.sockets))
+    for connection in connections:
+        assert side.call(connection, "SSUBSCRIBE", "marker")[0] == ">"
+    script = Request(sender, [b"EVAL", b"redis.call('SPUBLISH', 'marker', '')", b"0"], "EVAL")
+    side.send([script])
+    for connection in connections:
+        frames = [side.streams[connection].reply() for _ in range(2 if connection == sender else 1)]
+        assert (">", [("$", b"smessage"), ("$", b"marker"), ("$", b"")]) in frames
+        assert side.call(connection, "SUNSUBSCRIBE")[0] == ">"
+
+
 @sizes
 def test_subscribers_on_three_nodes_receive_what_they_do_from_redis(proxy_trio, redis_8, is_full):
     def comparable(request, frames):
         return normalised(request, accepted_proxy.without_receiver_count(request.name, frames))
 
-    with closing(Side(*proxy_ports(proxy_trio))) as ours, closing(Side(redis_8.port)) as theirs:
+    ports = proxy_ports(proxy_trio)
+    with closing(Side(*ports)) as ours, closing(Side(redis_8.port)) as theirs, closing(Side(*ports)) as marking:
         for side in (ours, theirs):
             assert side.call(0, "FLUSHALL") == ("+", b"OK")
-        play_until_covered(ours, theirs, ANSWERS_MIN if is_full else ANSWERS_MIN // 10, comparable)
+        for connection in range(len(ports)):
+            assert marking.call(connection, "HELLO", "3")[0] == "%"
+        answers_min = ANSWERS_MIN if is_full else ANSWERS_MIN // 10
+        play_until_covered(ours, theirs, answers_min, comparable, partial(wait_for_forwarded_messages, marking))

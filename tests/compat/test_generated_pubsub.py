@@ -70,8 +70,11 @@ def test_subscribers_receive_what_they_do_from_redis(sides):
     play_until_covered(*sides)
 
 
-def play_until_covered(ours, theirs, answers_min=ANSWERS_MIN, comparable=normalised):
-    """Plays episodes until every command has been answered so often, and enough messages have arrived."""
+def play_until_covered(ours, theirs, answers_min=ANSWERS_MIN, comparable=normalised, after_script=None):
+    """Plays episodes until every command has been answered so often, and enough messages have arrived.
+
+    `after_script` is called with the number of a connection that has run a script.
+    """
     make = PubSub(SEED)
     plan = Plan(make.forms, make.dice, answers_min)
     messages = 0
@@ -89,6 +92,8 @@ def play_until_covered(ours, theirs, answers_min=ANSWERS_MIN, comparable=normali
             except AssertionError as error:
                 history = "\n".join(f"    {each!r}" for each in episode[: at + 1])
                 raise AssertionError(f"seed {SEED}:\n{history}\n{error}") from None
+            if after_script and request.name == "EVAL":
+                after_script(request.connection)
             plan.requests += 1
             plan.answers[request.name, None] += compare.is_answer(own[0])
             messages += sum(map(len, others))

@@ -16,10 +16,11 @@ def comparable(requests, events):
         if request.name == "MSETEX":
             # Carousel sends `set` before `expire`, as for SET. Redis 8.8 sends them the other way round.
             events = sorted(events)
-        if request.name == "LAPSE" and [name for _, name, _ in events[-2:]] == [b"hexpired", b"del"]:
-            # In Carousel a hash whose last field expires is an expired key.
+        last_names = [name for _, name, _ in events[-2:]]
+        if request.name == "LAPSE" and last_names in ([b"hexpired", b"del"], [b"hexpire", b"del"]):
+            # In Carousel a hash whose last field expires is an expired key. Redis may omit `hexpired`.
             database, _, key = events[-1]
-            events = [*events[:-2], (database, b"expired", key)]
+            events = [*without(events[:-1], b"hexpired"), (database, b"expired", key)]
     return events
 
 

@@ -9,7 +9,7 @@ import pytest
 import rdb
 
 SEED = int(os.environ.get("DUMP_SEED", "1"))
-ROUNDS = 20
+ROUNDS = int(os.environ.get("DUMP_ROUNDS", "20"))
 
 
 class Generator:

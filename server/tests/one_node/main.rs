@@ -132,17 +132,21 @@ fn seeds_are_busy() {
     mean("other numbers of shards", |counts| counts.reshardings, 1);
 }
 
-/// (Most are found by one of the first seeds; one, which takes a transaction and a power loss between two steps of a checkpoint,
-/// by about one of 350.)
 fn is_found(planted: Plant) {
-    let found = (1..=3000).find_map(|seed| run(seed, planted, false).err().map(|why| (seed, why)));
+    is_found_from(1, planted);
+}
+
+/// For bugs that few seeds find, down to about one in 350. `first` is such a seed. If a change to the workload makes it
+/// miss, the search goes on.
+fn is_found_from(first: u64, planted: Plant) {
+    let found = (first..first + 3000).find_map(|seed| run(seed, planted, false).err().map(|why| (seed, why)));
     let (seed, why) = found.unwrap_or_else(|| panic!("{planted:?} is not found"));
     eprintln!("{planted:?} is found by seed {seed}: {why}");
 }
 
 #[test]
 fn a_log_cut_before_its_checkpoint_counts_is_found() {
-    is_found(Plant::Order(Order::CutFirst));
+    is_found_from(99, Plant::Order(Order::CutFirst));
 }
 
 #[test]
@@ -162,12 +166,12 @@ fn a_checkpoint_that_misses_what_writers_do_meanwhile_is_found() {
 
 #[test]
 fn checkpoints_that_say_nothing_of_their_transactions_are_found() {
-    is_found(Plant::Order(Order::NotSettled));
+    is_found_from(56, Plant::Order(Order::NotSettled));
 }
 
 #[test]
 fn transactions_that_count_before_every_log_is_synced_are_found() {
-    is_found(Plant::Order(Order::SettleUnsynced));
+    is_found_from(266, Plant::Order(Order::SettleUnsynced));
 }
 
 #[test]

@@ -8,8 +8,9 @@
 //! ```
 //!
 //! `CAROUSEL_SIM_SEEDS=5000` runs that many seeds, `CAROUSEL_SIM_FIRST` says from which on, and `CAROUSEL_SIM_STEPS`
-//! how many steps each takes. The `CO.*` commands have their own workload and seeds, in `coordination`, and so do
-//! transactions across nodes, in `transactions`.
+//! how many steps each takes. `CAROUSEL_SIM_PLANTED_SEEDS=150` prints how many of 150 seeds find each planted bug.
+//! The `CO.*` commands have their own workload and seeds, in `coordination`, and so do transactions across nodes, in
+//! `transactions`.
 
 mod checks;
 mod client;
@@ -116,7 +117,7 @@ fn no_seed_breaks_an_invariant() {
 #[test]
 fn requested_hand_overs_break_no_invariant() {
     silence_panics();
-    let (count, hand_overs) = (setting("CAROUSEL_SIM_SEEDS").unwrap_or(30), AtomicU64::new(0));
+    let (count, hand_overs) = (setting("CAROUSEL_SIM_HAND_OVER_SEEDS").unwrap_or(30), AtomicU64::new(0));
     let failed = run_each(1, count, 1, |seed| {
         hand_overs.fetch_add(run::run_with_requests(seed, STEPS)?.counts.hand_overs, Ordering::Relaxed);
         Ok(())
@@ -205,8 +206,7 @@ const SEEDS_PLANTED: u64 = 400;
 
 fn is_found(plant: Plant) {
     silence_panics();
-    if let Some(count) = setting("CAROUSEL_SIM_SEEDS") {
-        // How easily is it found?
+    if let Some(count) = setting("CAROUSEL_SIM_PLANTED_SEEDS") {
         let failed = run_seeds(1, count, STEPS, plant, usize::MAX);
         eprintln!("{plant:?} is found by {} of {count} seeds", failed.len());
         failed.iter().take(8).for_each(|(seed, violation)| eprintln!("  {}", report(*seed, violation)));

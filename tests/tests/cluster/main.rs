@@ -29,7 +29,7 @@ async fn an_acknowledged_write_is_in_the_logs_of_a_quorum() {
             let logs: Vec<Vec<u8>> = cluster
                 .nodes
                 .iter()
-                .map(|node| node.log_files().into_iter().flat_map(|(_, bytes)| bytes).collect())
+                .map(|node| node.log_files().into_iter().map(|(_, bytes)| bytes).collect::<Vec<_>>().concat())
                 .collect();
             for value in &values {
                 let copies = logs.iter().filter(|log| contains(log, value.as_bytes())).count();
@@ -42,7 +42,7 @@ async fn an_acknowledged_write_is_in_the_logs_of_a_quorum() {
 }
 
 fn contains(log: &[u8], needle: &[u8]) -> bool {
-    log.windows(needle.len()).any(|window| window == needle)
+    memchr::memmem::find(log, needle).is_some()
 }
 
 #[tokio::test]

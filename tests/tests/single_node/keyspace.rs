@@ -33,15 +33,15 @@ async fn the_keyspace_is_one_over_all_shards() {
 
 #[tokio::test]
 async fn random_keys_come_from_all_shards() {
-    const KEYS: usize = 50;
+    let keys: usize = carousel_tests::size(20, 50);
     for server in each_kind().await {
         let mut client = server.client().await;
-        let pairs: Vec<_> = (0..KEYS).map(|n| (format!("key:{n}"), "x")).collect();
+        let pairs: Vec<_> = (0..keys).map(|n| (format!("key:{n}"), "x")).collect();
         let () = client.mset(&pairs).await.unwrap();
         let mut pipeline = redis::pipe();
-        (0..40 * KEYS).for_each(|_| _ = pipeline.cmd("RANDOMKEY"));
+        (0..40 * keys).for_each(|_| _ = pipeline.cmd("RANDOMKEY"));
         let found: BTreeSet<String> = pipeline.query_async(&mut client).await.unwrap();
-        assert_eq!(found.len(), KEYS);
+        assert_eq!(found.len(), keys);
     }
 }
 

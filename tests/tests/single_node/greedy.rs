@@ -149,7 +149,7 @@ async fn a_reply_that_is_too_long_ends_its_connection_before_it_is_made() {
 /// longer ones.
 #[tokio::test]
 async fn a_client_that_pipelines_and_never_reads_is_cut_off() {
-    for limit in ["normal 0 256kb 1", carousel_tests::size("normal 8mb 0 0", "normal 30mb 0 0")] {
+    for limit in ["normal 0 256kb 1", "normal 30mb 0 0"] {
         for server in crate::each_kind().await {
             is_cut_off_by(limit, &server).await;
         }

@@ -9,6 +9,7 @@ export const isCluster = members.length > 0;
 /** An ioredis client. BullMQ requires that it retries without limit. */
 export function connect() {
     const redisOptions = { maxRetriesPerRequest: null };
-    if (isCluster) return new Cluster(members, { redisOptions });
+    // The ready check asks a random node. If that one is dead, connect() never settles, and a reconnecting worker hangs.
+    if (isCluster) return new Cluster(members, { redisOptions, enableReadyCheck: false });
     return new Redis({ host: "127.0.0.1", port, ...redisOptions });
 }

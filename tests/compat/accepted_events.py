@@ -21,6 +21,10 @@ def comparable(requests, events):
             # In Carousel a hash whose last field expires is an expired key. Redis may omit `hexpired`.
             database, _, key = events[-1]
             events = [*without(events[:-1], b"hexpired"), (database, b"expired", key)]
+        elif request.name == "LAPSE" and last_names == [b"del"]:
+            # Redis 7.0 reads its clock twice in PEXPIRE. If the millisecond ends in between, it deletes the key.
+            database, _, key = events[0]
+            events = [(database, b"expire", key), (database, b"expired", key)]
     return events
 
 

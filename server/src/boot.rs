@@ -9,7 +9,8 @@ use std::thread::JoinHandle;
 
 use anyhow::anyhow;
 use carousel_protocol::{NodeId, ShardId};
-use carousel_runtime::epoll::Epoll;
+use carousel_runtime::default_shards;
+use carousel_shard::{Shard, ShardOptions};
 use carousel_wal::{DataDir, DiskStorage, LogOptions, LogPosition};
 use futures::channel::oneshot;
 use tokio::sync::mpsc;
@@ -31,11 +32,6 @@ use crate::shard_start::spawn_shards;
 use crate::tls::TlsConfig;
 use crate::worker::mailbox::{Mailbox, Sender, mailbox};
 use crate::worker::{Cores, ShardContext, ToShard};
-#[cfg(feature = "glommio")]
-use carousel_runtime::glommio::Glommio;
-use carousel_runtime::uring::Uring;
-use carousel_runtime::{Runtime, RuntimeKind, default_shards};
-use carousel_shard::{Shard, ShardOptions};
 
 /// Runs a node until it is told to stop. `set_log_level` is called when the setting `loglevel` changes.
 ///
@@ -86,12 +82,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     let process_identity = ProcessIdentity {
         run_id: NodeId(random_bytes()).to_string(),
         pid: std::process::id(),
-        runtime: match selected.kind {
-            RuntimeKind::Uring => Uring::name(),
-            RuntimeKind::Epoll => Epoll::name(),
-            #[cfg(feature = "glommio")]
-            RuntimeKind::Glommio => Glommio::name(),
-        },
+        runtime: selected.kind.name(),
         clients_possible,
         started: crate::control::accept::now(),
         executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),

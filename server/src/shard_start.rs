@@ -10,7 +10,7 @@ use anyhow::Context;
 use carousel_runtime::epoll::Epoll;
 #[cfg(feature = "glommio")]
 use carousel_runtime::glommio::Glommio;
-use carousel_runtime::uring::{Ring, Uring, UringUnavailable};
+use carousel_runtime::uring::{Ring, UringUnavailable};
 use carousel_runtime::{RunOptions, Runtime, RuntimeKind, Selected};
 
 use crate::settings::Settings;
@@ -69,12 +69,12 @@ fn run(kind: RuntimeKind, ring: Option<Ring>, options: &RunOptions, context: Sha
     let ring = ring.filter(|_| kind == RuntimeKind::Uring);
     let ran = match kind {
         RuntimeKind::Uring => {
-            ring.expect("io_uring is chosen only if every shard has a ring").run(run_shard::<Uring>(context));
+            ring.expect("io_uring is chosen only if every shard has a ring").run(run_shard(context));
             Ok(())
         }
-        RuntimeKind::Epoll => Epoll::run(options, run_shard::<Epoll>(context)),
+        RuntimeKind::Epoll => Epoll::run(options, run_shard(context)),
         #[cfg(feature = "glommio")]
-        RuntimeKind::Glommio => Glommio::run(options, run_shard::<Glommio>(context)),
+        RuntimeKind::Glommio => Glommio::run(options, run_shard(context)),
     };
     if let Err(error) = ran {
         tracing::error!(shard = %id, %error, "a shard cannot run");

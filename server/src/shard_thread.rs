@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use carousel_runtime::Runtime;
+use carousel_runtime::current;
 
 use crate::clients::session::Session;
 use crate::connection::serve;
@@ -11,20 +11,20 @@ use crate::proxy::Proxy;
 use crate::worker::{self, Accepted, ShardContext, ShardHandle};
 
 /// Runs a shard until it is told to stop.
-pub async fn run_shard<R: Runtime>(context: ShardContext) {
-    let (handle, mailbox) = worker::start::<R>(context);
+pub async fn run_shard(context: ShardContext) {
+    let (handle, mailbox) = worker::start(context);
     let batches = Rc::new(Batches::default());
-    R::spawn(batch_loop::<R>(handle.clone(), batches.clone()));
-    let proxy = Proxy::start::<R>(handle.clone());
+    current::spawn(batch_loop(handle.clone(), batches.clone()));
+    let proxy = Proxy::start(handle.clone());
     let on_client = |accepted| {
-        if let Err(error) = start_client::<R>(&handle, (&batches, &proxy), accepted) {
+        if let Err(error) = start_client(&handle, (&batches, &proxy), accepted) {
             tracing::warn!(%error, "a client's socket could not be used");
         }
     };
-    worker::run::<R>(handle.clone(), mailbox, on_client).await;
+    worker::run(handle.clone(), mailbox, on_client).await;
 }
 
-fn start_client<R: Runtime>(
+fn start_client(
     handle: &Rc<ShardHandle>,
     (batches, proxy): (&Rc<Batches>, &Rc<Proxy>),
     accepted: Accepted,
@@ -37,13 +37,13 @@ fn start_client<R: Runtime>(
         session.only_shard = Some(handle.id);
         session.client.set_on_shard_port();
     }
-    let stream = stream.adopt::<R>()?;
+    let stream = stream.adopt()?;
     handle.metrics.connections.add(1);
     handle.metrics.connections_accepted.add(1);
     let (handle, batches, proxy) = (handle.clone(), batches.clone(), proxy.clone());
-    R::spawn(async move {
+    current::spawn(async move {
         let id = session.id;
-        serve::<R>(handle.clone(), batches, proxy, stream, session).await;
+        serve(handle.clone(), batches, proxy, stream, session).await;
         handle.forget_forwarded(id);
         handle.metrics.connections.sub(1);
         drop(place);

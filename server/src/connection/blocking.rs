@@ -13,7 +13,7 @@ use carousel_commands::{awaited_keys, block_timeout_ms, must_wait, reply_still_w
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::{Argv, Version};
 use carousel_protocol::{ShardId, key_slot};
-use carousel_runtime::Runtime;
+use carousel_runtime::current;
 use carousel_shard::blocking::{Claim, Waiter};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::{Refusal, Shard};
@@ -165,12 +165,12 @@ pub(super) fn is_nothing(command: &OwnedCommand, reply: &[u8], version: Version)
 }
 
 /// Executes a blocking command. Waits until it is served, times out, or the client disconnects.
-pub(super) async fn wait<R: Runtime>(
+pub(super) async fn wait(
     handle: &Rc<ShardHandle>,
     client: &Arc<Client>,
     caller: Caller,
     block: Block,
-    input: &mut Input<R>,
+    input: &mut Input,
 ) -> Waited {
     let Block { command, timeout_ms, since_ns, waits_here, condition, .. } = block;
     let (waits, version) = (waits_here.is_some(), caller.version);
@@ -182,7 +182,7 @@ pub(super) async fn wait<R: Runtime>(
         command,
         condition,
         timer: timeout_ms
-            .map(|ms| Box::pin(R::sleep(Duration::from_millis(ms))) as LocalBoxFuture<'static, ()>),
+            .map(|ms| Box::pin(current::sleep(Duration::from_millis(ms))) as LocalBoxFuture<'static, ()>),
         wait: waits_here.unwrap_or_else(|| Wait::new(client)),
     };
     let outcome = if waits { Ok(None) } else { waiting.begin(caller, since_ns).await };
@@ -256,7 +256,7 @@ impl Waiting<'_> {
         shards.into_iter().map(part).collect()
     }
 
-    async fn wait_for_wakeup<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Waited, Stopped> {
+    async fn wait_for_wakeup(&mut self, input: &mut Input) -> Result<Waited, Stopped> {
         self.handle.metrics.blocked_clients.add(1);
         let claim = self.wait.claim.clone();
         self.client.set_blocked(Some(claim.clone()));
@@ -268,7 +268,7 @@ impl Waiting<'_> {
         waited
     }
 
-    async fn wait_until_served<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Waited, Stopped> {
+    async fn wait_until_served(&mut self, input: &mut Input) -> Result<Waited, Stopped> {
         let mut event = self.event(input).await?;
         let is_coordination = self.command.spec.id.is_coordination();
         if let (Event::TimeOver, true, Some(&shard)) = (&event, is_coordination, self.wait.shards.first()) {
@@ -304,7 +304,7 @@ impl Waiting<'_> {
         }
     }
 
-    async fn event<R: Runtime>(&mut self, input: &mut Input<R>) -> Result<Event, Stopped> {
+    async fn event(&mut self, input: &mut Input) -> Result<Event, Stopped> {
         poll_fn(|context| {
             if let Poll::Ready(ended) = self.poll_ended(context) {
                 return Poll::Ready(ended);

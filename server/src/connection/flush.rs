@@ -6,6 +6,7 @@ use std::hint::black_box;
 use carousel_commands::is_flush;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::{ShardId, SlotId};
+use carousel_runtime::current;
 
 use super::serve::Connection;
 use crate::control_request::{ControlRequest, SaveRequest};
@@ -54,7 +55,7 @@ impl Connection {
         let mut memory = Vec::with_capacity(bytes);
         while memory.len() < bytes {
             memory.resize((memory.len() + FETCHED_AT_ONCE).min(bytes), 0_u8);
-            self.handle.yield_now().await;
+            current::yield_now().await;
         }
         drop(black_box(memory));
         self.flush_memory = FlushMemory::Ready;

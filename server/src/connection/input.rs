@@ -4,23 +4,22 @@ use std::collections::VecDeque;
 use std::io;
 use std::task::{Context, Poll, ready};
 
-use carousel_runtime::{Reader, Runtime, Stream};
+use carousel_runtime::Reader;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
 use crate::limits;
-use crate::tls::ShardStream;
+use crate::tls::ShardReader;
 
-type ReaderOf<R> = <ShardStream<<R as Runtime>::Stream> as Stream>::Reader;
 /// A read that owns its reader and buffer, and returns them.
-type Reading<R> = LocalBoxFuture<'static, (ReaderOf<R>, io::Result<usize>, Vec<u8>)>;
+type Reading = LocalBoxFuture<'static, (ShardReader, io::Result<usize>, Vec<u8>)>;
 
 /// The reading half of a connection.
-pub(crate) struct Input<R: Runtime> {
+pub(crate) struct Input {
     /// `None` while `reading` has it.
-    reader: Option<ReaderOf<R>>,
+    reader: Option<ShardReader>,
     /// An early read in progress. It is never dropped, because that could lose bytes.
-    reading: Option<Reading<R>>,
+    reading: Option<Reading>,
     /// Bytes that were read early, in pieces of at most one full read.
     early: VecDeque<Vec<u8>>,
     /// Total length of `early`.
@@ -28,8 +27,8 @@ pub(crate) struct Input<R: Runtime> {
     is_over: bool,
 }
 
-impl<R: Runtime> Input<R> {
-    pub(crate) fn new(reader: ReaderOf<R>) -> Self {
+impl Input {
+    pub(crate) fn new(reader: ShardReader) -> Self {
         Self { reader: Some(reader), reading: None, early: VecDeque::new(), early_bytes: 0, is_over: false }
     }
 
@@ -93,7 +92,7 @@ impl<R: Runtime> Input<R> {
         Poll::Ready(())
     }
 
-    fn keep(&mut self, (reader, result, buffer): (ReaderOf<R>, io::Result<usize>, Vec<u8>)) {
+    fn keep(&mut self, (reader, result, buffer): (ShardReader, io::Result<usize>, Vec<u8>)) {
         self.reader = Some(reader);
         match result {
             Ok(1..) => {

@@ -12,45 +12,44 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use carousel_runtime::{LocalNotify, Runtime, Stream, Writer};
+use carousel_runtime::{LocalNotify, Writer, current};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
 use crate::clients::Client;
 use crate::limits;
-use crate::tls::ShardStream;
+use crate::tls::ShardWriter;
 use crate::worker::ShardHandle;
 
-pub(crate) type WriterOf<R> = <ShardStream<<R as Runtime>::Stream> as Stream>::Writer;
 /// A write that owns its writer and buffer, and returns them.
-type Writing<W> = LocalBoxFuture<'static, (W, io::Result<()>, Vec<u8>)>;
+type Writing = LocalBoxFuture<'static, (ShardWriter, io::Result<()>, Vec<u8>)>;
 
 /// The writing half of a connection.
-pub(crate) struct Output<R: Runtime> {
+pub(crate) struct Output {
     /// `None` while the backlog has it.
-    writer: Option<WriterOf<R>>,
-    backlog: Option<Rc<Backlog<WriterOf<R>>>>,
+    writer: Option<ShardWriter>,
+    backlog: Option<Rc<Backlog>>,
 }
 
 /// Replies that wait until the client has read the earlier ones.
-struct Backlog<W> {
+struct Backlog {
     /// Pieces of roughly [`limits::READ_BYTES_MAX`] or more, so that memory is freed as the client reads.
     pieces: RefCell<VecDeque<Vec<u8>>>,
     /// Their total length, including the write in progress.
     bytes: Cell<usize>,
     /// The writer and the result, once everything is written or a write has failed.
-    end: Cell<Option<(W, io::Result<()>)>>,
+    end: Cell<Option<(ShardWriter, io::Result<()>)>>,
     has_ended: LocalNotify,
 }
 
-impl<R: Runtime> Output<R> {
-    pub(crate) fn new(writer: WriterOf<R>) -> Self {
+impl Output {
+    pub(crate) fn new(writer: ShardWriter) -> Self {
         Self { writer: Some(writer), backlog: None }
     }
 
     /// The writer, unless the backlog has it.
     #[inline]
-    pub(crate) fn writer(&mut self) -> Option<&mut WriterOf<R>> {
+    pub(crate) fn writer(&mut self) -> Option<&mut ShardWriter> {
         self.writer.as_mut()
     }
 
@@ -83,7 +82,7 @@ impl<R: Runtime> Output<R> {
                 return Poll::Ready(Some(written));
             }
             if timer.is_none() {
-                timer.set(Some(R::sleep(limits::SEND_PATIENCE)));
+                timer.set(Some(current::sleep(limits::SEND_PATIENCE)));
             }
             let timer = timer.as_mut().as_pin_mut().expect("just set");
             timer.poll(context).map(|()| None)
@@ -100,12 +99,12 @@ impl<R: Runtime> Output<R> {
             has_ended: LocalNotify::new(),
         });
         self.backlog = Some(backlog.clone());
-        R::spawn(backlog.write_all(writing, client.clone(), handle.clone()));
+        current::spawn(backlog.write_all(writing, client.clone(), handle.clone()));
         (Ok(()), Vec::new())
     }
 
     /// Waits until the backlog is written. Fails if a write failed.
-    pub(crate) async fn all_sent(&mut self) -> io::Result<&mut WriterOf<R>> {
+    pub(crate) async fn all_sent(&mut self) -> io::Result<&mut ShardWriter> {
         if let Some(backlog) = &self.backlog {
             backlog.has_ended.wait().await;
         }
@@ -123,7 +122,7 @@ impl<R: Runtime> Output<R> {
     }
 }
 
-impl<W: Writer> Backlog<W> {
+impl Backlog {
     fn add(&self, bytes: Vec<u8>) {
         self.bytes.set(self.bytes.get() + bytes.len());
         let mut pieces = self.pieces.borrow_mut();
@@ -136,12 +135,7 @@ impl<W: Writer> Backlog<W> {
     }
 
     /// Writes the backlog, including what is added meanwhile.
-    async fn write_all(
-        self: Rc<Self>,
-        mut writing: Writing<W>,
-        client: Arc<Client>,
-        handle: Rc<ShardHandle>,
-    ) {
+    async fn write_all(self: Rc<Self>, mut writing: Writing, client: Arc<Client>, handle: Rc<ShardHandle>) {
         loop {
             let (writer, result, piece) = writing.await;
             self.bytes.set(self.bytes.get() - piece.len());
@@ -160,7 +154,7 @@ impl<W: Writer> Backlog<W> {
     }
 }
 
-fn write<W: Writer>(mut writer: W, bytes: Vec<u8>) -> Writing<W> {
+fn write(mut writer: ShardWriter, bytes: Vec<u8>) -> Writing {
     async move {
         let (result, bytes) = writer.write_all(bytes).await;
         (writer, result, bytes)

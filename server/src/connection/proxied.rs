@@ -10,7 +10,6 @@ use carousel_commands::{block_timeout_ms, reply_still_waiting};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
-use carousel_runtime::Runtime;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::replication::quorum::effective;
 use futures::FutureExt as _;
@@ -86,11 +85,7 @@ impl Connection {
     }
 
     /// Executes a blocking command until it has a reply, or its client is gone.
-    pub(super) async fn block_proxied<R: Runtime>(
-        &self,
-        command: &OwnedCommand,
-        input: &mut Input<R>,
-    ) -> Waited {
+    pub(super) async fn block_proxied(&self, command: &OwnedCommand, input: &mut Input) -> Waited {
         let (proxy, caller, since_ns) = (&self.proxy, self.caller(), self.handle.now().mono_ns);
         let error = |text: &str| Waited::Reply(reply_of(caller.version, |out| out.error(text)));
         let timeout_ms = match block_timeout_ms(command.spec, command.argv()) {
@@ -133,12 +128,12 @@ impl Connection {
     }
 
     /// Blocks the client until `reply` completes. After the timeout or `CLIENT UNBLOCK`, the reply is `otherwise`.
-    async fn wait_for<R: Runtime>(
+    async fn wait_for(
         &self,
         command: &OwnedCommand,
         (reply, otherwise): (impl Future<Output = Vec<u8>> + 'static, Vec<u8>),
         timeout_ms: Option<u64>,
-        input: &mut Input<R>,
+        input: &mut Input,
     ) -> Waited {
         let (client, result) = (&self.session.client, Rc::new(Cell::new(otherwise)));
         let set = result.clone();
@@ -152,10 +147,7 @@ impl Connection {
             waits_here: Some(Wait::new(client)),
             condition: Some(Condition { is_met, reply: Box::new(move || result.take()) }),
         };
-        self.wait_while_permitted(
-            command,
-            blocking::wait::<R>(&self.handle, client, self.caller(), block, input),
-        )
-        .await
+        self.wait_while_permitted(command, blocking::wait(&self.handle, client, self.caller(), block, input))
+            .await
     }
 }

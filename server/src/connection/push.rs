@@ -10,6 +10,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use carousel_runtime::{Writer as _, current};
 use futures::future::LocalBoxFuture;
 
 use super::bounds::reuse;
@@ -18,14 +19,13 @@ use super::output::Output;
 use super::serve::Connection;
 use super::work::Work;
 use crate::clients::{Activity, Client, start_wakeups};
-use crate::runtime::{Runtime, Writer as _};
 use crate::worker::ShardHandle;
 
 impl Connection {
     /// Makes the push queue wake the current task. Call it once, before the first request.
-    pub(super) async fn attach_pushes<R: Runtime>(&self) {
+    pub(super) async fn attach_pushes(&self) {
         if let Some(wakeups) = start_wakeups() {
-            R::spawn(wakeups);
+            current::spawn(wakeups);
         }
         let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         self.session.client.attach_task(&task);
@@ -33,10 +33,10 @@ impl Connection {
 
     /// Reads from the client, and writes its pushes until input arrives.
     #[inline]
-    pub(super) async fn read<R: Runtime>(
+    pub(super) async fn read(
         &self,
-        output: &mut Output<R>,
-        input: &mut Input<R>,
+        output: &mut Output,
+        input: &mut Input,
         buffer: Vec<u8>,
     ) -> (io::Result<usize>, Vec<u8>) {
         let state = Cell::new(State::Idle);
@@ -50,11 +50,11 @@ impl Connection {
 
     /// Does work that the client waits for, and writes the pushes that may precede its reply. The work never waits for
     /// a client that does not read. Breaks if the connection is to end.
-    pub(super) async fn work_and_push<R: Runtime>(
+    pub(super) async fn work_and_push(
         &mut self,
         work: Work,
-        output: &mut Output<R>,
-        input: &mut Input<R>,
+        output: &mut Output,
+        input: &mut Input,
     ) -> ControlFlow<()> {
         let (client, handle) = (Arc::clone(&self.session.client), self.handle.clone());
         let state = Cell::new(State::Idle);
@@ -77,22 +77,22 @@ enum State {
 }
 
 /// Writes pushes beside another future. It allocates nothing until there is a push.
-struct Pusher<'a, R: Runtime> {
+struct Pusher<'a> {
     client: &'a Client,
     handle: &'a ShardHandle,
     /// Moves into `writes` at the first push.
-    output: Option<&'a mut Output<R>>,
+    output: Option<&'a mut Output>,
     activity: Activity,
     state: &'a Cell<State>,
     writes: Option<LocalBoxFuture<'a, ()>>,
 }
 
-impl<'a, R: Runtime> Pusher<'a, R> {
+impl<'a> Pusher<'a> {
     #[inline]
     fn new(
         client: &'a Client,
         handle: &'a ShardHandle,
-        output: &'a mut Output<R>,
+        output: &'a mut Output,
         activity: Activity,
         state: &'a Cell<State>,
     ) -> Self {
@@ -130,10 +130,10 @@ impl<'a, R: Runtime> Pusher<'a, R> {
 }
 
 /// Writes what is queued until `state` says to stop. After an error the client is disconnected.
-async fn write_pushes<R: Runtime>(
+async fn write_pushes(
     client: &Client,
     handle: &ShardHandle,
-    output: &mut Output<R>,
+    output: &mut Output,
     activity: Activity,
     state: &Cell<State>,
 ) {
@@ -163,7 +163,7 @@ async fn write_pushes<R: Runtime>(
         reuse(&mut buffer);
         if client.push_bytes() > written_bytes {
             // Another thread adds messages as fast as they are written. Other clients must be served too.
-            R::yield_now().await;
+            current::yield_now().await;
         }
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId};
+use carousel_runtime::current;
 use carousel_shard::Shard;
 use carousel_shard::replication::progress::{Holders, WriteMark};
 use futures::FutureExt as _;
@@ -104,7 +105,7 @@ async fn count_replicas(
         if count.get() >= wanted || least.is_some_and(|least| !least.may_grow) {
             return;
         }
-        handle.sleep(pause).await;
+        current::sleep(pause).await;
         pause = (2 * pause).min(POLL_MAX);
     }
 }
@@ -168,7 +169,7 @@ impl Connection {
         }
         let wanted = usize::from(copies) - 1;
         let count = Cell::new(0);
-        let timeout = self.handle.sleep(Duration::from_nanos(self.handle.commit_timeout_ns()));
+        let timeout = pin!(current::sleep(Duration::from_nanos(self.handle.commit_timeout_ns())));
         select(pin!(count_replicas(&self.handle, slots, wanted, false, &count)), timeout).await;
         if count.get() < wanted {
             self.batch.out.clear();

@@ -8,12 +8,13 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::task::Poll;
 
-use carousel_runtime::{Runtime, Writer as _};
+use carousel_runtime::{Writer as _, current};
 
 use super::input::Input;
-use super::output::{Output, WriterOf};
+use super::output::Output;
 use super::serve::Connection;
 use crate::limits;
+use crate::tls::ShardWriter;
 
 /// Success if everything was sent or fits the backlog, and the buffer for reuse.
 type Sent = (io::Result<()>, Vec<u8>);
@@ -22,12 +23,7 @@ impl Connection {
     /// As [`Writer::write_all`]. Requests that the client sends before it takes the replies are kept, up to
     /// `client-query-buffer-limit`, and executed later.
     #[inline]
-    pub(crate) async fn write<R: Runtime>(
-        &self,
-        writer: &mut WriterOf<R>,
-        input: &mut Input<R>,
-        bytes: Vec<u8>,
-    ) -> Sent {
+    pub(crate) async fn write(&self, writer: &mut ShardWriter, input: &mut Input, bytes: Vec<u8>) -> Sent {
         let mut sending = pin!(writer.write_all(bytes));
         // Nearly always the socket's buffer takes everything at once.
         match poll_fn(|context| Poll::Ready(sending.as_mut().poll(context))).await {
@@ -38,10 +34,10 @@ impl Connection {
 
     /// As [`Self::write`], but with a hard output limit the replies may go to the backlog, so that later requests can
     /// execute. Fails if the backlog exceeds the limit.
-    pub(crate) async fn send_within_limit<R: Runtime>(
+    pub(crate) async fn send_within_limit(
         &self,
-        output: &mut Output<R>,
-        input: &mut Input<R>,
+        output: &mut Output,
+        input: &mut Input,
         bytes: Vec<u8>,
     ) -> Sent {
         // An unauthenticated client gets no backlog. Neither does any client once the limit is removed.
@@ -59,22 +55,22 @@ impl Connection {
     }
 
     /// Waits until all replies have been sent.
-    pub(crate) async fn all_sent<'a, R: Runtime>(
+    pub(crate) async fn all_sent<'a>(
         &self,
-        output: &'a mut Output<R>,
-        input: &mut Input<R>,
-    ) -> io::Result<&'a mut WriterOf<R>> {
+        output: &'a mut Output,
+        input: &mut Input,
+    ) -> io::Result<&'a mut ShardWriter> {
         self.read_until_sent(pin!(output.all_sent()), input).await
     }
 
     /// Awaits a send, and reads ahead if it stalls.
-    pub(crate) async fn read_until_sent<T, R: Runtime>(
+    pub(crate) async fn read_until_sent<T>(
         &self,
         mut sending: Pin<&mut impl Future<Output = T>>,
-        input: &mut Input<R>,
+        input: &mut Input,
     ) -> T {
         // Wait a little first. A client that merely reads slowly needs no read-ahead.
-        let (mut timer, mut is_in_grace) = (pin!(R::sleep(limits::SEND_PATIENCE)), true);
+        let (mut timer, mut is_in_grace) = (pin!(current::sleep(limits::SEND_PATIENCE)), true);
         let read_before = self.input.len();
         // An unauthenticated client gets no read-ahead buffer.
         let ahead_bytes_max = if self.caller().user.is_some() {

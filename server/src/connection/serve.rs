@@ -8,7 +8,7 @@ use std::sync::Arc;
 use carousel_protocol::command_table::EntryId;
 use carousel_protocol::resp::{ARG_BYTES_MIN, Limits, ReplyWriter, RequestParser, Version};
 use carousel_runtime::hang_up::HangUp;
-use carousel_runtime::{Runtime, Stream, Writer as _, turns};
+use carousel_runtime::{Stream, Writer as _, current, turns};
 use carousel_shard::command::{Caller, OwnedCommand};
 
 use super::batch::{Batch, Settled};
@@ -50,29 +50,29 @@ pub(super) enum Pause {
 }
 
 /// Serves a client until it disconnects, is killed or violates the protocol.
-pub async fn serve<R: Runtime>(
+pub async fn serve(
     handle: Rc<ShardHandle>,
     batches: Rc<Batches>,
     proxy: Rc<Proxy>,
-    stream: ShardStream<R::Stream>,
+    stream: ShardStream,
     session: Session,
 ) {
     let mut connection = Connection::new(handle.clone(), batches, proxy, session);
-    serve_requests::<R>(&mut connection, stream).await;
+    serve_requests(&mut connection, stream).await;
     // The connection may have ended between blocking on a key and waiting for it.
     handle.unblock(connection.session.id);
     connection.multi.unwatch(&handle);
 }
 
-async fn serve_requests<R: Runtime>(connection: &mut Connection, stream: ShardStream<R::Stream>) {
+async fn serve_requests(connection: &mut Connection, stream: ShardStream) {
     let (socket, line) = (stream.as_fd().as_raw_fd(), Arc::new(HangUp::default()));
     let (reader, writer) = stream.split();
-    let (mut input, mut output) = (Input::<R>::new(reader), Output::<R>::new(writer));
+    let (mut input, mut output) = (Input::new(reader), Output::new(writer));
     // SAFETY: the socket is open until both halves are dropped, and what is declared last is dropped first.
     let _open = unsafe { line.open(socket) };
     // `CLIENT KILL` shuts the socket down, which wakes this task.
     connection.session.client.set_line(line.clone());
-    connection.attach_pushes::<R>().await;
+    connection.attach_pushes().await;
     serve_until_end(connection, &mut input, &mut output).await;
     if output.waiting_bytes() > 0 {
         // The client is about to be unregistered, so stop the task that writes its backlog.
@@ -80,15 +80,11 @@ async fn serve_requests<R: Runtime>(connection: &mut Connection, stream: ShardSt
     }
 }
 
-async fn serve_until_end<R: Runtime>(
-    connection: &mut Connection,
-    input: &mut Input<R>,
-    output: &mut Output<R>,
-) {
+async fn serve_until_end(connection: &mut Connection, input: &mut Input, output: &mut Output) {
     loop {
         if turns::lasted() > limits::TURN_LONG {
             // Yield only once: every iteration might start with another long task.
-            R::yield_now().await;
+            current::yield_now().await;
         }
         if connection.session.client.is_killed() {
             // A client that gets no replies has no failing send to end it.
@@ -184,7 +180,7 @@ async fn serve_until_end<R: Runtime>(
                     return;
                 }
             }
-            Pause::Sync(wait) => connection.wait_for_sync::<R>(wait).await,
+            Pause::Sync(wait) => connection.wait_for_sync(wait).await,
             Pause::Close => {
                 // The client may not have read its error yet; a close with unread input would reset it away.
                 if let Ok(writer) = Box::pin(connection.all_sent(output, input)).await {

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use carousel_protocol::resp::ReplyWriter;
-use carousel_runtime::Runtime;
+use carousel_runtime::current;
 use futures::future::{Either, join_all, select};
 
 use super::serve::Connection;
@@ -14,14 +14,15 @@ use crate::dispatch::exec::syncs_always;
 
 impl Connection {
     /// Waits and replies. The client's acknowledged writes are already in the logs, which only need a sync.
-    pub(super) async fn wait_for_sync<R: Runtime>(&mut self, wait: WaitAof) {
+    pub(super) async fn wait_for_sync(&mut self, wait: WaitAof) {
         let settings = self.handle.node.settings();
         let is_synced = if wait.local {
             let synced = async { join_all(self.handle.sync_all()).await.iter().all(Result::is_ok) };
             if wait.timeout_ms == 0 {
                 synced.await
             } else {
-                match select(pin!(synced), pin!(R::sleep(Duration::from_millis(wait.timeout_ms)))).await {
+                match select(pin!(synced), pin!(current::sleep(Duration::from_millis(wait.timeout_ms)))).await
+                {
                     Either::Left((synced, _)) => synced,
                     Either::Right(_) => false,
                 }

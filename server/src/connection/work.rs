@@ -8,7 +8,6 @@ use std::task::Context;
 use carousel_commands::{DirtyFlag, KeyPlace};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, EntryId};
-use carousel_runtime::Runtime;
 use carousel_shard::command::OwnedCommand;
 use futures::channel::oneshot;
 
@@ -86,7 +85,7 @@ impl Work {
 
 impl Connection {
     /// Does the work and appends its reply. Breaks if the connection is to end.
-    pub(super) async fn do_work<R: Runtime>(&mut self, work: Work, input: &mut Input<R>) -> ControlFlow<()> {
+    pub(super) async fn do_work(&mut self, work: Work, input: &mut Input) -> ControlFlow<()> {
         let own_quorum = self.session.write_quorum.and_then(|copies| Some((work.written_slots()?, copies)));
         self.execute_work(work, input).await?;
         if let Some((slots, copies)) = own_quorum {
@@ -95,7 +94,7 @@ impl Connection {
         ControlFlow::Continue(())
     }
 
-    async fn execute_work<R: Runtime>(&mut self, work: Work, input: &mut Input<R>) -> ControlFlow<()> {
+    async fn execute_work(&mut self, work: Work, input: &mut Input) -> ControlFlow<()> {
         let (handle, caller) = (self.handle.clone(), self.caller());
         let (entry, begun) =
             (work.command().map_or(CommandId::Watch.into(), OwnedCommand::entry), handle.now());
@@ -108,7 +107,7 @@ impl Connection {
             }
             Work::Debug(command) => (debug::execute(&handle, caller, &command).await, command),
             Work::Migrate(command) => {
-                (migrate::execute::<R>(&handle, caller, &command, &mut poll_gone).await, command)
+                (migrate::execute(&handle, caller, &command, &mut poll_gone).await, command)
             }
             Work::Script(command, slot, None) => {
                 (script::execute_and_wait(handle.clone(), caller, command.clone(), slot).await, command)
@@ -137,9 +136,8 @@ impl Connection {
             Work::Exec(command, exec) => {
                 let wanted = self.session.replies;
                 let is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
-                let (client, mut migrator) =
-                    ((&mut self.session, self.multi.watched()), migrate::migrator::<R>(&mut poll_gone));
-                let result = exec.execute_locked(&handle, client, &command, &mut migrator).await;
+                let client = (&mut self.session, self.multi.watched());
+                let result = exec.execute_locked(&handle, client, &command, &mut poll_gone).await;
                 self.save_after(is_saved).await;
                 return self.end_exec(entry, result, wanted);
             }
@@ -159,7 +157,7 @@ impl Connection {
             }
             Work::Block(block) => {
                 let (command, looked_ns) = (block.command.clone(), block.looked_ns);
-                let waiting = blocking::wait::<R>(&handle, &self.session.client, caller, block, input);
+                let waiting = blocking::wait(&handle, &self.session.client, caller, block, input);
                 let Waited::Reply(reply) = self.wait_while_permitted(&command, waiting).await else {
                     // Logs a warning if the client has sent too much meanwhile.
                     let _ = self.may_keep_input(input.early_bytes());

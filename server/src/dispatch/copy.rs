@@ -13,6 +13,7 @@ use carousel_commands::{
 };
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_runtime::current;
 use carousel_shard::Shard;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::route::TRY_AGAIN;
@@ -152,7 +153,7 @@ async fn grow(
         if let Err(text) = grown.await? {
             return Ok(Err(text));
         }
-        c.handle.yield_now().await;
+        current::yield_now().await;
         next = behind;
         if next.is_none() {
             return Ok(Ok(()));

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use carousel_commands::DataDigest;
 use carousel_protocol::ShardId;
 use carousel_protocol::resp::number::parse_i64;
+use carousel_runtime::current;
 use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
 
@@ -84,7 +85,7 @@ async fn populate(
         if let Some(error) = coordinator.finish().await?.err().or(error) {
             return Ok(error);
         }
-        handle.yield_now().await;
+        current::yield_now().await;
     }
     Ok(reply_of(caller.version, |out| out.ok()))
 }
@@ -107,7 +108,7 @@ async fn digest(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Vec<u8>, Fai
                     (digest, next)
                 })
                 .await?;
-            handle.yield_now().await;
+            current::yield_now().await;
         }
     }
     let reply = reply_of(caller.version, |out| out.simple(&digest.into_text()));
@@ -163,7 +164,7 @@ async fn read_again(
         let mut next = Some(0);
         while let Some(from) = next {
             next = coordinator.act(shard, move |_, core| core.read_again(from)).await?;
-            handle.yield_now().await;
+            current::yield_now().await;
         }
     }
     Ok(coordinator.finish().await?.err().unwrap_or_else(|| reply_of(caller.version, |out| out.ok())))

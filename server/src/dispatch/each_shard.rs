@@ -8,6 +8,7 @@ use carousel_protocol::command_table::Merge;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
 use carousel_protocol::{Database, ShardId};
+use carousel_runtime::current;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::{LockRequest, Refusal};
 use futures::future::{join_all, select};
@@ -104,7 +105,7 @@ async fn read(
 pub(crate) async fn publish_metrics(handle: &Rc<ShardHandle>) {
     let shards = (0..handle.shard_count).map(ShardId);
     let published = join_all(shards.map(|shard| handle.on_shard(shard, |handle| handle.publish_metrics())));
-    select(pin!(published), handle.sleep(limits::PUBLISH_PATIENCE)).await;
+    select(pin!(published), pin!(current::sleep(limits::PUBLISH_PATIENCE))).await;
 }
 
 /// As [`split::merge`]. If any part's reply is acceptable, picks one at random.

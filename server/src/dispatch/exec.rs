@@ -14,7 +14,8 @@ use futures::FutureExt as _;
 
 use super::coordinator::Coordinator;
 use super::locks::{Locks, TOO_LONG_TOGETHER, record_bytes_here};
-use super::migrate::Migrator;
+use super::migrate;
+use super::migrate_target::PollGone;
 use super::plan::{CROSS_SLOT, Plan, Target, View, first_slot, is_write, may_write, route, uses_all_slots};
 use super::squash::{Part, Squashed};
 use super::transaction::{Inline, Transaction};
@@ -169,7 +170,7 @@ impl Exec {
         handle: &Rc<ShardHandle>,
         (session, (watched, dirty)): (&mut Session, Watches<'_>),
         exec: &OwnedCommand,
-        migrator: &mut dyn Migrator,
+        poll_gone: &mut PollGone<'_>,
     ) -> Result<Vec<u8>, Failure> {
         let locks = Locks::of(handle, self.commands(), self.slots.iter().copied())?;
         let mut c =
@@ -193,7 +194,7 @@ impl Exec {
         }
         let transaction = Transaction::Locked(Box::new(c));
         let Transaction::Locked(c) =
-            execute_steps(handle, transaction, now, (session, dirty), self.steps, Some(migrator), &mut out)
+            execute_steps(handle, transaction, now, (session, dirty), self.steps, Some(poll_gone), &mut out)
                 .await?
         else {
             unreachable!("a transaction keeps its locks");
@@ -214,7 +215,7 @@ async fn execute_steps(
     now: Now,
     (session, dirty): (&mut Session, &DirtyFlag),
     steps: Vec<(OwnedCommand, Plan)>,
-    mut migrator: Option<&mut dyn Migrator>,
+    mut poll_gone: Option<&mut PollGone<'_>>,
     out: &mut Vec<u8>,
 ) -> Result<Transaction, Stopped> {
     if dirty.is_set() {
@@ -271,7 +272,8 @@ async fn execute_steps(
                 out.extend(Box::pin(c.execute_at(&command, target)).await?)
             }
             (Plan::Migrate, _, Transaction::Locked(c)) => {
-                out.extend(migrator.as_mut().expect("given with the locks").migrate(c, &command).await?);
+                let poll_gone = poll_gone.as_mut().expect("given with the locks");
+                out.extend(Box::pin(migrate::execute_within(c, &command, poll_gone)).await?);
             }
             (Plan::Script(slot), ..) => {
                 let reply;

@@ -8,6 +8,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use carousel_commands::{OUT_OF_MEMORY, filled_slots, is_flush};
 use carousel_protocol::command_table::{CommandSpec, Flags, Place};
 use carousel_protocol::{ShardId, SlotId};
+use carousel_runtime::current;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::{LockRequest, Refusal, Shard};
 use futures::future::{Either, join_all, select};
@@ -397,7 +399,7 @@ impl Coordinator {
                     break outcome.await;
                 }
                 if let Either::Left((granted, _)) =
-                    select(&mut outcome, self.handle.sleep(SCRIPT_CHECK)).await
+                    select(&mut outcome, pin!(current::sleep(SCRIPT_CHECK))).await
                 {
                     break granted;
                 }

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use carousel_commands::{CommandError, DumpPosition, Migration, PAYLOAD_BYTES_MAX, dump_piece};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Database, key_slot};
-use carousel_runtime::Runtime;
+use carousel_runtime::current;
 use carousel_shard::Shard;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::route::TRY_AGAIN;
@@ -29,8 +29,6 @@ use super::migrate_target::PollGone;
 use super::migrate_target::{Target, TargetError, Timeouts};
 use crate::worker::{ShardHandle, Stopped};
 use carousel_shard::command::Caller;
-use futures::future::LocalBoxFuture;
-use std::marker::PhantomData;
 
 /// Most keys that are sent before their replies are read. Enough to hide the round trip, and few enough that the unread
 /// replies fit the socket's buffers.
@@ -43,7 +41,7 @@ const TOGETHER_BYTES: usize = 1024 * 1024;
 const PIECE_BYTES: usize = 64 * 1024;
 
 /// Executes a `MIGRATE` outside a transaction.
-pub(crate) async fn execute<R: Runtime>(
+pub(crate) async fn execute(
     handle: &Rc<ShardHandle>,
     caller: Caller,
     command: &OwnedCommand,
@@ -62,8 +60,8 @@ pub(crate) async fn execute<R: Runtime>(
     if !is_there {
         return Ok(no_key(version));
     }
-    let timeouts = Timeouts::<R>::new(migration.timeout_ms, handle, client);
-    let mut target = match Target::<R>::open(&migration, &handle.node, timeouts).await {
+    let timeouts = Timeouts::new(migration.timeout_ms, handle, client);
+    let mut target = match Target::open(&migration, &handle.node, timeouts).await {
         Ok(target) => target,
         Err(error) => return Ok(reply_of(version, |out| out.error(&error.to_string()))),
     };
@@ -72,32 +70,8 @@ pub(crate) async fn execute<R: Runtime>(
     Ok(coordinator.finish().await?.err().unwrap_or(reply))
 }
 
-/// Executes the `MIGRATE`s of an `EXEC`, which does not know the runtime that their sockets need.
-pub(crate) trait Migrator {
-    fn migrate<'a>(
-        &'a mut self,
-        c: &'a mut Coordinator,
-        command: &'a OwnedCommand,
-    ) -> LocalBoxFuture<'a, Result<Vec<u8>, Stopped>>;
-}
-
-/// A [`Migrator`] on runtime `R`, for this client.
-pub(crate) fn migrator<'c, R: Runtime>(client: &'c mut PollGone<'c>) -> impl Migrator + 'c {
-    struct On<'c, R>(&'c mut PollGone<'c>, PhantomData<R>);
-    impl<R: Runtime> Migrator for On<'_, R> {
-        fn migrate<'a>(
-            &'a mut self,
-            c: &'a mut Coordinator,
-            command: &'a OwnedCommand,
-        ) -> LocalBoxFuture<'a, Result<Vec<u8>, Stopped>> {
-            Box::pin(execute_within::<R>(c, command, self.0))
-        }
-    }
-    On::<R>(client, PhantomData)
-}
-
 /// Executes a MIGRATE of a transaction that has locked the slots of its keys.
-async fn execute_within<R: Runtime>(
+pub(super) async fn execute_within(
     c: &mut Coordinator,
     command: &OwnedCommand,
     client: &mut PollGone<'_>,
@@ -109,8 +83,8 @@ async fn execute_within<R: Runtime>(
     if !is_any_there(c, command).await? {
         return Ok(no_key(c.caller.version));
     }
-    let timeouts = Timeouts::<R>::new(migration.timeout_ms, &c.handle, client);
-    match Target::<R>::open(&migration, &c.handle.node, timeouts).await {
+    let timeouts = Timeouts::new(migration.timeout_ms, &c.handle, client);
+    match Target::open(&migration, &c.handle.node, timeouts).await {
         Ok(mut target) => move_keys(c, command, &migration, &mut target).await,
         Err(error) => Ok(reply_of(c.caller.version, |out| out.error(&error.to_string()))),
     }
@@ -128,11 +102,11 @@ async fn is_any_there(c: &mut Coordinator, command: &OwnedCommand) -> Result<boo
 
 /// Sends the keys, deletes the confirmed ones unless `COPY` was given, and returns the reply. As in Redis, a refused
 /// key does not stop the others, and the first error is the reply.
-async fn move_keys<R: Runtime>(
+async fn move_keys(
     c: &mut Coordinator,
     command: &OwnedCommand,
     migration: &Migration,
-    target: &mut Target<'_, R>,
+    target: &mut Target<'_>,
 ) -> Result<Vec<u8>, Stopped> {
     if c.writes_lock(command).await? {
         return Ok(reply_of(c.caller.version, |out| out.error(&CommandError::WrongType.to_string())));
@@ -183,8 +157,8 @@ async fn move_keys<R: Runtime>(
 }
 
 /// Sends a `RESTORE` for each key, and adds the restored keys to `confirmed`. `error` gets the first refusal.
-async fn send_together<'k, R: Runtime>(
-    target: &mut Target<'_, R>,
+async fn send_together<'k>(
+    target: &mut Target<'_>,
     requests: Pieces,
     keys: &[&'k [u8]],
     confirmed: &mut Vec<&'k [u8]>,
@@ -243,7 +217,7 @@ async fn dump(
             return Ok(Err(CommandError::PayloadTooLong { max: PAYLOAD_BYTES_MAX }.to_string()));
         }
         payload.push(piece.bytes);
-        c.handle.yield_now().await;
+        current::yield_now().await;
         next = piece.next;
         if next.is_none() {
             payload.push(seal.end().to_vec());

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use carousel_commands::Migration;
 use carousel_protocol::resp::{Reply, encode_request, parse_reply};
-use carousel_runtime::{Reader, Runtime, Stream, Writer};
+use carousel_runtime::{Reader, Stream, Writer, current};
 use carousel_wal::background;
 use carousel_wal::background::Share;
 use futures::FutureExt as _;
@@ -24,7 +24,6 @@ use crate::limits;
 use crate::node::NodeView;
 use crate::tls::{ShardReader, ShardStream, ShardWriter, explain};
 use crate::worker::ShardHandle;
-use std::marker::PhantomData;
 use std::task::Context;
 
 /// How long a step may still take once the client has disconnected. Also the interval of checks for a write pause.
@@ -61,38 +60,37 @@ pub(crate) enum TargetError {
 
 /// Bounds the waits for the target. Each step gets the client's timeout. It gets at most [`LAST_WAIT`] more once the
 /// client has disconnected, or once the node [waits for transactions to end](crate::clients::Pause::hold_writes).
-pub(crate) struct Timeouts<'c, R: Runtime> {
+pub(crate) struct Timeouts<'c> {
     step: Duration,
     node: Arc<NodeView>,
     client: &'c mut PollGone<'c>,
-    runtime: PhantomData<R>,
     has_client_gone: bool,
     /// The timer of that shorter wait, while it applies.
     last_wait: Option<LocalBoxFuture<'static, ()>>,
 }
 
-impl<'c, R: Runtime> Timeouts<'c, R> {
+impl<'c> Timeouts<'c> {
     pub(crate) fn new(step_ms: u64, handle: &ShardHandle, client: &'c mut PollGone<'c>) -> Self {
         let (step, node) = (Duration::from_millis(step_ms), handle.node.clone());
-        Self { step, node, client, runtime: PhantomData, has_client_gone: false, last_wait: None }
+        Self { step, node, client, has_client_gone: false, last_wait: None }
     }
 
     /// Awaits a step. `None` on a timeout, after which the caller must not wait again.
     async fn wait<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
-        let (mut step, mut timer) = (pin!(step), pin!(R::sleep(self.step)));
-        let mut pause_check = pin!(R::sleep(LAST_WAIT));
+        let (mut step, mut timer) = (pin!(step), pin!(current::sleep(self.step)));
+        let mut pause_check = pin!(current::sleep(LAST_WAIT));
         poll_fn(|context| {
             if let Poll::Ready(done) = step.as_mut().poll(context) {
                 return Poll::Ready(Some(done));
             }
             while pause_check.as_mut().poll(context).is_ready() {
-                pause_check.set(R::sleep(LAST_WAIT));
+                pause_check.set(current::sleep(LAST_WAIT));
             }
             self.has_client_gone = self.has_client_gone || (self.client)(context).is_ready();
             if !self.has_client_gone && !self.node.pause.is_held() {
                 self.last_wait = None;
             } else if self.last_wait.is_none() {
-                self.last_wait = Some(R::sleep(self.step.min(LAST_WAIT)).boxed_local());
+                self.last_wait = Some(current::sleep(self.step.min(LAST_WAIT)).boxed_local());
             }
             let is_last = self.last_wait.as_mut().is_some_and(|wait| wait.poll_unpin(context).is_ready());
             if is_last || timer.as_mut().poll(context).is_ready() { Poll::Ready(None) } else { Poll::Pending }
@@ -102,23 +100,23 @@ impl<'c, R: Runtime> Timeouts<'c, R> {
 }
 
 /// A connection to the target.
-pub(crate) struct Target<'c, R: Runtime> {
-    reader: ShardReader<<R::Stream as Stream>::Reader>,
-    writer: ShardWriter<<R::Stream as Stream>::Writer>,
+pub(crate) struct Target<'c> {
+    reader: ShardReader,
+    writer: ShardWriter,
     received: Vec<u8>,
-    timeouts: Timeouts<'c, R>,
+    timeouts: Timeouts<'c>,
 }
 
-impl<'c, R: Runtime> Target<'c, R> {
+impl<'c> Target<'c> {
     /// Connects, authenticates and selects the target database.
     pub(crate) async fn open(
         migration: &Migration,
         node: &NodeView,
-        mut timeouts: Timeouts<'c, R>,
+        mut timeouts: Timeouts<'c>,
     ) -> Result<Self, TargetError> {
         let tls = node.tls.load();
         let tls = tls.is_between_nodes().then(|| tls.outgoing()).transpose().map_err(TargetError::Tls)?;
-        let connected = timeouts.wait(connect::<R>(&migration.host, migration.port, tls)).await;
+        let connected = timeouts.wait(connect(&migration.host, migration.port, tls)).await;
         let stream = connected.and_then(Result::ok).ok_or(TargetError::Connect)?;
         let ends = ends(&stream);
         let (mut reader, mut writer) = stream.split();
@@ -186,16 +184,13 @@ fn ends(stream: &impl AsFd) -> Option<(ClientAddr, ClientAddr)> {
 }
 
 /// Connects to the first address of the host that accepts.
-async fn connect<R: Runtime>(
-    host: &[u8],
-    port: u16,
-    tls: Option<Arc<rustls::ClientConfig>>,
-) -> io::Result<ShardStream<R::Stream>> {
+async fn connect(host: &[u8], port: u16, tls: Option<Arc<rustls::ClientConfig>>) -> io::Result<ShardStream> {
     let host = std::str::from_utf8(host).map_err(io::Error::other)?;
     let mut result = Err(io::ErrorKind::NotFound.into());
     for address in addresses(host, port).await? {
-        result =
-            R::connect(address).await.and_then(|stream| ShardStream::outgoing(stream, address, tls.clone()));
+        result = current::connect(address)
+            .await
+            .and_then(|stream| ShardStream::outgoing(stream, address, tls.clone()));
         if result.is_ok() {
             break;
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use carousel_protocol::command_table::{CommandSpec, Flags, Merge};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{ShardId, SlotId};
-use carousel_runtime::{LocalNotify, Runtime};
+use carousel_runtime::{LocalNotify, current};
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::{CommitWaitState, LockRequest, Shard};
 use carousel_wal::transactions::TransactionId;
@@ -299,14 +299,14 @@ impl<'a> States<'a> {
 }
 
 /// Runs multi-shard batches until the shard stops.
-pub async fn batch_loop<R: Runtime>(handle: Rc<ShardHandle>, batches: Rc<Batches>) {
+pub async fn batch_loop(handle: Rc<ShardHandle>, batches: Rc<Batches>) {
     let mut tries = 0;
     loop {
         // This task runs after the connections that were ready, so all their commands join the batch.
         batches.changed.wait().await;
         while !batches.waiting.borrow().is_empty() && batches.unfinished.get() < UNFINISHED_ARGUMENTS_MAX {
             let wait = if tries < TRIES_MAX / 2 { Duration::ZERO } else { STATE_WAIT };
-            match run_batch::<R>(&handle, &batches, wait) {
+            match run_batch(&handle, &batches, wait) {
                 Attempt::Ran => tries = 0,
                 // The commit of an earlier batch wakes this task.
                 Attempt::Locked => break,
@@ -320,7 +320,7 @@ pub async fn batch_loop<R: Runtime>(handle: Rc<ShardHandle>, batches: Rc<Batches
                     batches.waiting.take().into_iter().for_each(Waiting::fall_back_to_locks);
                 }
             }
-            R::yield_now().await;
+            current::yield_now().await;
         }
     }
 }
@@ -336,7 +336,7 @@ enum Attempt {
 }
 
 /// Executes as many queued commands as fit one batch.
-fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: Duration) -> Attempt {
+fn run_batch(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: Duration) -> Attempt {
     let mut waiting = batches.waiting.take();
     let (mut arguments, mut bytes) = (0, 0);
     let fits = waiting.iter().take_while(|waiting| {
@@ -393,7 +393,7 @@ fn run_batch<R: Runtime>(handle: &Rc<ShardHandle>, batches: &Rc<Batches>, wait: 
     if let Some(coordinator) = coordinator.filter(|_| has_run) {
         batches.unfinished.set(batches.unfinished.get() + run_arguments);
         let batches = batches.clone();
-        R::spawn(async move {
+        current::spawn(async move {
             let finished = coordinator.finish().await;
             batches.unfinished.set(batches.unfinished.get() - run_arguments);
             batches.changed.set();

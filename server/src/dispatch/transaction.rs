@@ -6,6 +6,7 @@ use std::rc::Rc;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::Argv;
+use carousel_runtime::current;
 use carousel_shard::command::{Caller, Scope};
 use carousel_shard::{CommitWait, Consistency, LockRequest, Refusal, Shard};
 use carousel_wal::transactions::TransactionId;
@@ -180,7 +181,7 @@ impl Inline {
         self.aside_bytes += self.handle.core.borrow().effects.len_bytes();
         self.handle.core.borrow_mut().set_collected_aside(id);
         self.handle.freeze();
-        self.handle.yield_now().await;
+        current::yield_now().await;
         self.handle.thaw();
         self.handle.core.borrow_mut().collect();
     }

@@ -8,6 +8,7 @@ use carousel_commands::{awaited_keys, is_move, is_stream_read, must_wait};
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{SlotId, key_slot};
+use carousel_runtime::current;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::{Action, Answer};
 use futures::future::select_all;
@@ -85,7 +86,7 @@ impl Proxy {
         let wait = async |(slot, part): (SlotId, OwnedCommand)| {
             let call = || Call::Await { command: Command(part.clone(), Version::Resp2), timeout_ms: None };
             while !matches!(self.call_primary(slot, call()).await, Ok(Answer::Replies(_))) {
-                self.handle.sleep(PAUSE_MAX).await;
+                current::sleep(PAUSE_MAX).await;
             }
         };
         select_all(parts(&command).into_iter().map(|part| Box::pin(wait(part)))).await;

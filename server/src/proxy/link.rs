@@ -16,7 +16,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
-use carousel_runtime::{LocalNotify, Reader, Runtime, Stream, Writer};
+use carousel_runtime::current;
+use carousel_runtime::{LocalNotify, Reader, Stream, Writer};
 use carousel_shard::distributed::Undelivered;
 use futures::channel::oneshot;
 use futures::future::select;
@@ -164,7 +165,7 @@ impl Link {
             if self.calls.borrow().is_empty() {
                 self.has_calls.wait().await;
             }
-            handle.sleep(REVIEW_PAUSE).await;
+            current::sleep(REVIEW_PAUSE).await;
             let is_silent = handle.now().mono_ns > self.silent_since_ns.get() + SILENCE_NS_MAX;
             if let Some(node) = target.node.filter(|_| is_silent && !self.calls.borrow().is_empty()) {
                 let map = handle.node.map();
@@ -177,10 +178,9 @@ impl Link {
         }
     }
 
-    async fn carry<R: Runtime>(&self, handle: &ShardHandle, target: Target) {
+    async fn carry(&self, handle: &ShardHandle, target: Target) {
         let Some(node) = target.node else { return };
-        let Some((stream, protection)) = connect::<R>(handle, LinkKind::Proxy, node, target.shard).await
-        else {
+        let Some((stream, protection)) = connect(handle, LinkKind::Proxy, node, target.shard).await else {
             return;
         };
         let ((mut reader, mut writer), is_accepted) = (stream.split(), LocalNotify::default());
@@ -197,22 +197,22 @@ impl Link {
             is_accepted.wait().await;
             self.out.write_to(&mut writer, handle, || self.written_number.set(self.last_number.get())).await;
         };
-        either(either(read, write), until_forbidden::<R>(handle, node, protection)).await;
+        either(either(read, write), until_forbidden(handle, node, protection)).await;
     }
 }
 
 /// Connects a link and runs it. When it ends, its open calls fail.
-pub(super) async fn dial<R: Runtime>(handle: Rc<ShardHandle>, link: Rc<Link>, target: Target) {
-    either(link.carry::<R>(&handle, target), link.until_abandoned(&handle, target)).await;
+pub(super) async fn dial(handle: Rc<ShardHandle>, link: Rc<Link>, target: Target) {
+    either(link.carry(&handle, target), link.until_abandoned(&handle, target)).await;
     link.is_closed.set(true);
     link.calls.take();
     link.out.bytes.take();
 }
 
 /// Serves a link that another node has dialled, until it ends.
-pub(super) async fn accept<R: Runtime>(handle: Rc<ShardHandle>, hello: ShardLinkHello, socket: Socket) {
+pub(super) async fn accept(handle: Rc<ShardHandle>, hello: ShardLinkHello, socket: Socket) {
     let protection = Protection { is_proven: hello.has_secret, is_encrypted: socket.is_encrypted() };
-    let Some(Ok(stream)) = is_from_member(&handle, &hello).then(|| socket.adopt::<R>()) else { return };
+    let Some(Ok(stream)) = is_from_member(&handle, &hello).then(|| socket.adopt()) else { return };
     if notice_silence(&stream).is_err() {
         return;
     }
@@ -243,7 +243,7 @@ pub(super) async fn accept<R: Runtime>(handle: Rc<ShardHandle>, hello: ShardLink
         Some(())
     });
     let traffic = either(read, out.write_to(&mut writer, &handle, || ()));
-    either(traffic, until_forbidden::<R>(&handle, hello.from, protection)).await;
+    either(traffic, until_forbidden(&handle, hello.from, protection)).await;
     awaits.take();
     is_sender_gone.set();
 }

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
 use carousel_protocol::SlotId;
-use carousel_runtime::Runtime;
+use carousel_runtime::current;
 use carousel_shard::distributed::Undelivered;
 use futures::StreamExt as _;
 use futures::channel::{mpsc, oneshot};
@@ -56,40 +56,37 @@ pub struct Proxy {
     handle: Rc<ShardHandle>,
     routes: RefCell<Option<Rc<Routes>>>,
     links: RefCell<BTreeMap<Target, Rc<Link>>>,
-    /// Starts the task of a new link.
-    dial: fn(Rc<ShardHandle>, Rc<Link>, Target),
     /// When the other nodes were last asked for their keyspace events.
     listened_ns: Cell<Option<u64>>,
 }
 
 impl Proxy {
     /// Starts the proxy of a shard's thread. It also accepts links and runs the shard's recoveries.
-    pub(crate) fn start<R: Runtime>(handle: Rc<ShardHandle>) -> Rc<Self> {
+    pub(crate) fn start(handle: Rc<ShardHandle>) -> Rc<Self> {
         let (sender, mut inbox) = mpsc::unbounded();
         handle.to_proxy.set(sender).expect("a shard has one proxy");
         let proxy = Rc::new(Self {
             handle,
             routes: RefCell::default(),
             links: RefCell::default(),
-            dial: |handle, link, target| R::spawn(link::dial::<R>(handle, link, target)),
             listened_ns: Cell::default(),
         });
         let this = proxy.clone();
-        R::spawn(async move {
+        current::spawn(async move {
             while let Some(message) = inbox.next().await {
                 let this = this.clone();
                 match message {
                     ToProxy::Link(hello, socket) => {
-                        R::spawn(link::accept::<R>(this.handle.clone(), hello, socket))
+                        current::spawn(link::accept(this.handle.clone(), hello, socket))
                     }
                     ToProxy::Recovery(mut recovery) => {
-                        R::spawn(async move { drop(this.drive(&mut recovery).await) })
+                        current::spawn(async move { drop(this.drive(&mut recovery).await) })
                     }
                 }
             }
         });
         if proxy.handle.id.index() == 0 && proxy.handle.node.settings().has_proxy_port() {
-            R::spawn(proxy.clone().keep_listening());
+            current::spawn(proxy.clone().keep_listening());
         }
         proxy
     }
@@ -120,7 +117,7 @@ impl Proxy {
         let link = Rc::new(Link::default());
         links.retain(|_, link| !link.is_closed());
         links.insert(target, link.clone());
-        (self.dial)(self.handle.clone(), link.clone(), target);
+        current::spawn(link::dial(self.handle.clone(), link.clone(), target));
         Some(link)
     }
 
@@ -150,7 +147,7 @@ impl Retries<'_> {
         if self.handle.now().mono_ns + pause.as_nanos() as u64 >= self.until_ns {
             return false;
         }
-        self.handle.sleep(pause).await;
+        current::sleep(pause).await;
         true
     }
 }

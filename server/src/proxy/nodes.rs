@@ -1,11 +1,13 @@
 //! Commands without keys that every node executes for a client of the proxy port. A node that is down is left out.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
+use carousel_runtime::current;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::Answer;
 use futures::future::{Either, select};
@@ -122,7 +124,7 @@ impl Proxy {
     async fn call_others(&self, call: impl Fn() -> Call) -> Vec<Vec<u8>> {
         let mut calls: FuturesUnordered<_> =
             self.routes().others.iter().map(|node| self.call(*node, call())).collect();
-        let (mut timer, mut all) = (self.handle.sleep(ANSWER_TIMEOUT), Vec::new());
+        let (mut timer, mut all) = (pin!(current::sleep(ANSWER_TIMEOUT)), Vec::new());
         while let Either::Left((Some(response), _)) = select(calls.next(), &mut timer).await {
             if let Ok(Response::One(Ok(Answer::Replies(replies)))) = response {
                 all.extend(replies.into_iter().map(|reply| reply.0));
@@ -148,7 +150,7 @@ impl Proxy {
     /// Repeats that while the proxy port has subscribers.
     pub(super) async fn keep_listening(self: Rc<Self>) {
         loop {
-            self.handle.sleep(LISTEN_PAUSE).await;
+            current::sleep(LISTEN_PAUSE).await;
             if self.handle.node.pubsub.has_proxy_subscribers() {
                 self.listen().await;
             }

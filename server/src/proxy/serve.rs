@@ -9,6 +9,7 @@ use carousel_commands::{DirtyFlag, is_flush, must_wait};
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Database, SlotId};
+use carousel_runtime::current;
 use carousel_shard::blocking::{Claim, Waiter};
 use carousel_shard::command::{Caller, OwnedCommand, User};
 use carousel_shard::distributed::{Answer, Blob, Delivery, Step, StepContext, is_transient};
@@ -140,7 +141,7 @@ async fn execute_steps(
         for (count, index) in std::mem::take(&mut open).into_iter().enumerate() {
             if count % STEPS_AT_ONCE == STEPS_AT_ONCE - 1 {
                 handle.end_batch();
-                handle.yield_now().await;
+                current::yield_now().await;
             }
             let (now, step) = (handle.now(), &steps[index]);
             let executed =
@@ -242,7 +243,7 @@ async fn await_key(
     handle.end_batch();
     let time_out = async {
         if let Some(ms) = timeout_ms {
-            handle.sleep(Duration::from_millis(ms)).await;
+            current::sleep(Duration::from_millis(ms)).await;
             handle.time_out(connection);
             handle.end_batch();
         }

@@ -2,12 +2,14 @@
 //! the coordinator of [`carousel_shard::distributed`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_commands::{KeyPlace, Now, batch_reply_in};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{SlotId, key_slot};
+use carousel_runtime::current;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::{
     Action, Answer, Blob, Check, Coordinator, Delivery, Next, Outcome, Protocol, Round, Step, Transaction,
@@ -264,7 +266,7 @@ impl Proxy {
         loop {
             match protocol.next(self.handle.now()) {
                 Next::Send { steps, until_ns } => protocol.receive(self.send_steps(steps, until_ns).await),
-                Next::Pause(ns) => self.handle.sleep(Duration::from_nanos(ns)).await,
+                Next::Pause(ns) => current::sleep(Duration::from_nanos(ns)).await,
                 other => return other,
             }
         }
@@ -294,7 +296,7 @@ impl Proxy {
             slots.into_iter().zip(deliveries)
         };
         let mut calls: FuturesUnordered<_> = by_target.into_iter().map(&call).collect();
-        let mut timer = self.handle.sleep(Duration::from_nanos(left_ns));
+        let mut timer = pin!(current::sleep(Duration::from_nanos(left_ns)));
         while let Either::Left((Some(answered), _)) = select(calls.next(), &mut timer).await {
             results.extend(answered);
         }

@@ -9,7 +9,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use carousel_runtime::{Reader, Runtime, Stream, Writer};
+use carousel_runtime::current::{self, AnyReader, AnyStream, AnyWriter};
+use carousel_runtime::{Reader, Stream, Writer};
 use rustls::{ClientConfig, ClientConnection, Connection};
 
 /// Size of a read from the socket. It doubles while reads fill it, and an idle connection keeps only the least.
@@ -37,9 +38,9 @@ impl Socket {
         self.session.is_some()
     }
 
-    /// As [`Runtime::adopt`].
-    pub(crate) fn adopt<R: Runtime>(self) -> io::Result<ShardStream<R::Stream>> {
-        Ok(ShardStream { stream: R::adopt(self.tcp)?, session: self.session })
+    /// As [`current::adopt`].
+    pub(crate) fn adopt(self) -> io::Result<ShardStream> {
+        Ok(ShardStream { stream: current::adopt(self.tcp)?, session: self.session })
     }
 
     #[cfg(test)]
@@ -49,15 +50,15 @@ impl Socket {
 }
 
 /// A runtime's stream, with its TLS session if it has one.
-pub struct ShardStream<S> {
-    stream: S,
+pub struct ShardStream {
+    stream: AnyStream,
     session: Option<Box<Connection>>,
 }
 
-impl<S: Stream> ShardStream<S> {
+impl ShardStream {
     /// A connection that this node has made to `address`. With a configuration, [`ShardReader::handshake`] must follow.
     pub(crate) fn outgoing(
-        stream: S,
+        stream: AnyStream,
         address: SocketAddr,
         tls: Option<Arc<ClientConfig>>,
     ) -> io::Result<Self> {
@@ -69,15 +70,15 @@ impl<S: Stream> ShardStream<S> {
     }
 }
 
-impl<S: AsFd> AsFd for ShardStream<S> {
+impl AsFd for ShardStream {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }
 }
 
-impl<S: Stream> Stream for ShardStream<S> {
-    type Reader = ShardReader<S::Reader>;
-    type Writer = ShardWriter<S::Writer>;
+impl Stream for ShardStream {
+    type Reader = ShardReader;
+    type Writer = ShardWriter;
 
     fn split(self) -> (Self::Reader, Self::Writer) {
         let (reader, writer) = self.stream.split();
@@ -96,14 +97,14 @@ impl<S: Stream> Stream for ShardStream<S> {
 }
 
 /// The receiving side of a [`ShardStream`].
-pub struct ShardReader<R> {
-    reader: R,
+pub struct ShardReader {
+    reader: AnyReader,
     tls: Option<Box<Decryptor>>,
 }
 
-impl<R: Reader> ShardReader<R> {
+impl ShardReader {
     /// Does the handshake of an outgoing connection, if it has TLS.
-    pub(crate) async fn handshake(&mut self, other_half: &mut ShardWriter<impl Writer>) -> io::Result<()> {
+    pub(crate) async fn handshake(&mut self, other_half: &mut ShardWriter) -> io::Result<()> {
         let (Some(decryptor), Some(encryptor)) = (&mut self.tls, &mut other_half.tls) else { return Ok(()) };
         loop {
             encryptor.flush(&mut other_half.writer).await?;
@@ -117,7 +118,7 @@ impl<R: Reader> ShardReader<R> {
     }
 }
 
-impl<R: Reader> Reader for ShardReader<R> {
+impl Reader for ShardReader {
     #[inline]
     async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         let Some(tls) = &mut self.tls else { return self.reader.read(buf).await };
@@ -192,7 +193,7 @@ impl Decryptor {
     }
 
     /// Reads from the socket, once the session has taken all earlier bytes.
-    async fn receive(&mut self, reader: &mut impl Reader) -> io::Result<usize> {
+    async fn receive(&mut self, reader: &mut AnyReader) -> io::Result<usize> {
         let (last_bytes, capacity) = (self.received.len(), self.received.capacity());
         let size = match () {
             () if last_bytes == capacity => (2 * capacity).clamp(READ_BYTES_MIN, READ_BYTES_MAX),
@@ -212,12 +213,12 @@ impl Decryptor {
 }
 
 /// The sending side of a [`ShardStream`].
-pub struct ShardWriter<W> {
-    writer: W,
+pub struct ShardWriter {
+    writer: AnyWriter,
     tls: Option<Box<Encryptor>>,
 }
 
-impl<W: Writer> Writer for ShardWriter<W> {
+impl Writer for ShardWriter {
     /// Up to 16 KiB become one record.
     #[inline]
     async fn write_all(&mut self, buf: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
@@ -255,7 +256,7 @@ struct Encryptor {
 
 impl Encryptor {
     /// Sends all records that the session has made, in one write.
-    async fn flush(&mut self, writer: &mut impl Writer) -> io::Result<()> {
+    async fn flush(&mut self, writer: &mut AnyWriter) -> io::Result<()> {
         while self.session.borrow().wants_write() {
             self.session.borrow_mut().write_tls(&mut self.records)?;
         }

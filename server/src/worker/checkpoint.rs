@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use carousel_runtime::Runtime;
+use carousel_runtime::current;
 use carousel_shard::checkpoint::CheckpointStep;
 use carousel_wal::background::Share;
 use carousel_wal::extent::CheckpointExtent;
@@ -136,14 +136,14 @@ struct Writing {
 }
 
 /// Takes the checkpoint.
-pub(super) async fn take<R: Runtime>(handle: Rc<ShardHandle>, request: CheckpointRequest) {
+pub(super) async fn take(handle: Rc<ShardHandle>, request: CheckpointRequest) {
     let CheckpointRequest { place, waiting, prepared, mut stages } = request;
     let retention = match &place {
         CheckpointPlace::Log { retention } => Some(*retention),
         CheckpointPlace::Beside { .. } => None,
     };
     let changes = handle.core.borrow().changes();
-    let walked = walk::<R>(&handle, place, &waiting).await;
+    let walked = walk(&handle, place, &waiting).await;
     handle.core.borrow_mut().end_checkpoint();
     if let Some(log) = handle.log.borrow_mut().as_mut() {
         log.set_checkpoint_room(false);
@@ -163,9 +163,9 @@ pub(super) async fn take<R: Runtime>(handle: Rc<ShardHandle>, request: Checkpoin
         let outcome = match stage {
             // Without a log these stages have nothing to do.
             Stage::Seal | Stage::Sync | Stage::Settle if sealed.retention.is_none() => Ok(()),
-            Stage::Seal => sealed.seal::<R>().await,
-            Stage::Sync => sealed.sync::<R>().await,
-            Stage::Settle => sealed.settle::<R>().await,
+            Stage::Seal => sealed.seal().await,
+            Stage::Sync => sealed.sync().await,
+            Stage::Settle => sealed.settle().await,
             Stage::Publish => sealed.publish().await,
         };
         let _ = done.send(outcome);
@@ -185,27 +185,27 @@ struct Sealed {
 }
 
 impl Sealed {
-    async fn seal<R: Runtime>(&mut self) -> Result<(), String> {
+    async fn seal(&mut self) -> Result<(), String> {
         let (before, holders) = {
             let core = self.handle.core.borrow();
             (core.log_position(), core.lock_holders())
         };
-        await_end::<R>(&self.handle, holders).await?;
+        await_end(&self.handle, holders).await?;
         self.before = before;
         Ok(())
     }
 
-    async fn sync<R: Runtime>(&self) -> Result<(), String> {
+    async fn sync(&self) -> Result<(), String> {
         let end = self.handle.core.borrow().log_position();
-        self.handle.await_written::<R>(end).await?;
+        self.handle.await_written(end).await?;
         let synced = self.writing.ask(Order::Sync).await??;
         assert!(synced >= self.end.extent.end, "what is in a checkpoint was written to the log");
         Ok(())
     }
 
-    async fn settle<R: Runtime>(&self) -> Result<(), String> {
+    async fn settle(&self) -> Result<(), String> {
         self.handle.core.borrow_mut().settle_before(self.before);
-        self.sync::<R>().await
+        self.sync().await
     }
 
     async fn publish(&self) -> Result<(), String> {
@@ -224,7 +224,7 @@ impl Sealed {
 
 impl ShardHandle {
     /// Waits until the log is written up to `position`.
-    async fn await_written<R: Runtime>(&self, position: LogPosition) -> Result<(), String> {
+    async fn await_written(&self, position: LogPosition) -> Result<(), String> {
         loop {
             match self.log.borrow().as_ref() {
                 None => return Err("the shard keeps no log".into()),
@@ -232,17 +232,17 @@ impl ShardHandle {
                 Some(_) => {}
             }
             self.touch();
-            R::sleep(POLL_INTERVAL).await;
+            current::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Waits until these transactions have ended.
-async fn await_end<R: Runtime>(handle: &ShardHandle, mut holders: Vec<TransactionId>) -> Result<(), String> {
+async fn await_end(handle: &ShardHandle, mut holders: Vec<TransactionId>) -> Result<(), String> {
     let mut timeout = ProgressTimeout::new(handle);
     while !holders.is_empty() {
         timeout.check(handle, &holders)?;
-        R::sleep(POLL_INTERVAL).await;
+        current::sleep(POLL_INTERVAL).await;
         holders.retain(|transaction| handle.core.borrow().holds_lock(transaction));
     }
     Ok(())
@@ -277,7 +277,7 @@ impl ProgressTimeout {
 }
 
 /// Walks all slots, and writes and syncs the result.
-async fn walk<R: Runtime>(
+async fn walk(
     handle: &Rc<ShardHandle>,
     place: CheckpointPlace,
     waiting: &Waiting,
@@ -288,7 +288,7 @@ async fn walk<R: Runtime>(
             if !handle.core.borrow().has_begun() {
                 return Err("the node has not begun yet".into());
             }
-            end_full_segment::<R>(handle).await;
+            end_full_segment(handle).await;
             let started = Some(handle.incarnation.get());
             let mut log = handle.log.borrow_mut();
             let log = log.as_mut().ok_or("the shard keeps no log")?;
@@ -299,7 +299,7 @@ async fn walk<R: Runtime>(
     };
     let writing = Writing::start(dir, header, log).map_err(|error| error.to_string())?;
     if moment.is_none() {
-        reserve_disk_space::<R>(handle, &writing).await?;
+        reserve_disk_space(handle, &writing).await?;
     }
     handle.core.borrow_mut().begin_checkpoint();
     let (began, mut written_bytes) = (handle.core.borrow().log_position(), 0);
@@ -309,16 +309,16 @@ async fn walk<R: Runtime>(
             break last;
         }
         let log_bytes = handle.core.borrow().log_position().0.saturating_sub(began.0);
-        R::sleep(pace::pause(waiting, written_bytes, log_bytes)).await;
+        current::sleep(pace::pause(waiting, written_bytes, log_bytes)).await;
     };
     let end = match (extent, moment) {
         (Some(extent), _) => {
             // The log must contain everything in the checkpoint before that is published.
-            handle.await_written::<R>(extent.end).await?;
+            handle.await_written(extent.end).await?;
             handle.log.borrow().as_ref().ok_or("the shard keeps no log")?.end_checkpoint(extent)
         }
         (None, Some(moment)) => {
-            let extent = end_together::<R>(handle, &writing, moment).await?;
+            let extent = end_together(handle, &writing, moment).await?;
             CheckpointEnd { extent, segment: FIRST_BEHIND_CHECKPOINT, tails_from: LogPosition(0) }
         }
         (None, None) => return Err("the log has ended meanwhile".into()),
@@ -329,7 +329,7 @@ async fn walk<R: Runtime>(
 
 /// On a full disk, starts a new segment so that the checkpoint can free the full one. This must happen between two
 /// iterations, because an iteration's records already have their log positions.
-async fn end_full_segment<R: Runtime>(handle: &ShardHandle) {
+async fn end_full_segment(handle: &ShardHandle) {
     const ITERATIONS_MAX: usize = 100;
     for _ in 0..ITERATIONS_MAX {
         if handle.core.borrow().turn_log_bytes() == 0 {
@@ -339,13 +339,13 @@ async fn end_full_segment<R: Runtime>(handle: &ShardHandle) {
             return handle.note_log_position();
         }
         handle.touch();
-        R::yield_now().await;
+        current::yield_now().await;
     }
 }
 
 /// Reserves the estimated disk space of a checkpoint. If that fails, the logs drop segments that a restart does not
 /// need. If a full log is refusing writes, the checkpoint is tried anyway, because it may need less.
-async fn reserve_disk_space<R: Runtime>(handle: &ShardHandle, writing: &Writing) -> Result<(), String> {
+async fn reserve_disk_space(handle: &ShardHandle, writing: &Writing) -> Result<(), String> {
     let used_bytes = handle.core.borrow().tables.used_bytes_of_keys() as u64;
     let bytes = handle.log.borrow().as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
     let mut tries = 0;
@@ -357,7 +357,7 @@ async fn reserve_disk_space<R: Runtime>(handle: &ShardHandle, writing: &Writing)
         } else if tries < RESERVE_TRIES_MAX {
             tries += 1;
             handle.metrics.wants_room.set(1);
-            R::sleep(limits::TICK).await;
+            current::sleep(limits::TICK).await;
         } else if handle.node.shards.iter().any(|shard| shard.log_full.get() > 0) {
             break Ok(false);
         } else {
@@ -405,7 +405,7 @@ async fn step(
 }
 
 /// Keeps writing changes until the moment at which all shards' checkpoints end.
-async fn end_together<R: Runtime>(
+async fn end_together(
     handle: &ShardHandle,
     writing: &Writing,
     moment: Moment,
@@ -414,7 +414,7 @@ async fn end_together<R: Runtime>(
     let _ = is_ready.send(());
     loop {
         step(handle, writing, &mut 0).await?;
-        match select(&mut is_now, pin!(R::sleep(POLL_INTERVAL))).await {
+        match select(&mut is_now, pin!(current::sleep(POLL_INTERVAL))).await {
             Either::Left((told, _)) => break told.map_err(|_| "another shard has none")?,
             Either::Right(_) => {}
         }
@@ -423,7 +423,7 @@ async fn end_together<R: Runtime>(
     drop(handle.lock_scripts().await);
     // A transaction that gets its locks from now on writes nothing until the pause ends.
     let holders = handle.core.borrow().lock_holders();
-    await_end::<R>(handle, holders).await?;
+    await_end(handle, holders).await?;
     let (rest, extent) = handle.core.borrow_mut().cut_checkpoint();
     let _ = is_over.send(());
     writing.send(Order::Write(rest)).await?;

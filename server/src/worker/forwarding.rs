@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use carousel_commands::KeyAt;
 use carousel_protocol::ShardId;
-use carousel_runtime::{LocalNotify, Runtime};
+use carousel_runtime::{LocalNotify, current};
 use carousel_shard::Shard;
 use futures::future::{Either, select};
 use hashbrown::HashMap;
@@ -180,11 +180,7 @@ impl ShardHandle {
 
     /// Waits for messages from other threads, and appends them to `into`. It also wakes the shards that were sent a
     /// batch. This task runs after the ready connections, so one wake-up serves them all.
-    pub(super) async fn next_messages<R: Runtime>(
-        &self,
-        mailbox: &mut Mailbox<ToShard>,
-        into: &mut Vec<ToShard>,
-    ) {
+    pub(super) async fn next_messages(&self, mailbox: &mut Mailbox<ToShard>, into: &mut Vec<ToShard>) {
         let mut until = None;
         loop {
             self.wake_shards();
@@ -196,7 +192,7 @@ impl ShardHandle {
             {
                 // Yield the CPU, which the other shard may need, and then let this thread's other tasks run.
                 std::thread::yield_now();
-                R::yield_now().await;
+                current::yield_now().await;
                 continue;
             }
             let (message, sent) = (mailbox.drain(into), self.forwarding.sent.wait());

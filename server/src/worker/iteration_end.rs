@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use carousel_cluster::controller::{Event, SealReply};
 use carousel_protocol::{Epoch, ShardId, SlotId};
-use carousel_runtime::{LocalNotify, Runtime};
+use carousel_runtime::{LocalNotify, current};
 use carousel_shard::slot::{LinkId, PeerIndex};
 use carousel_wal::{AppendError, CloseError, set_aside};
 use futures::channel::oneshot;
@@ -95,14 +95,14 @@ impl ShardHandle {
     }
 
     /// Ends the iteration. Returns whether more work is ready.
-    fn end_iteration<R: Runtime>(self: &Rc<Self>) -> bool {
+    fn end_iteration(self: &Rc<Self>) -> bool {
         if !self.is_running.get() {
             // The log is closed. Later changes are neither logged nor acknowledged.
             return false;
         }
         let output = self.core.borrow_mut().end_turn();
         for (peer, node, shard) in output.dial {
-            self.spawn_freezable(super::link::lead::<R>(self.clone(), peer, node, shard));
+            self.spawn_freezable(super::link::lead(self.clone(), peer, node, shard));
         }
         self.send_to_replicas(output.to_replicas);
         self.set_aside(&output.set_aside);
@@ -346,21 +346,21 @@ impl ShardHandle {
 }
 
 /// Ends each iteration that has output.
-pub(super) async fn flush_loop<R: Runtime>(handle: Rc<ShardHandle>) {
+pub(super) async fn flush_loop(handle: Rc<ShardHandle>) {
     loop {
         handle.iteration_end.asked.wait().await;
-        if handle.end_iteration::<R>() {
+        if handle.end_iteration() {
             handle.touch();
-            R::yield_now().await;
+            current::yield_now().await;
         }
     }
 }
 
 /// Sends deferred frames when they have waited long enough, and resumes transfers that wait for bandwidth.
-pub(super) async fn release_loop<R: Runtime>(handle: Rc<ShardHandle>) {
+pub(super) async fn release_loop(handle: Rc<ShardHandle>) {
     loop {
         handle.iteration_end.has_deferred_frames.wait().await;
-        R::sleep(DEFERRAL_MAX).await;
+        current::sleep(DEFERRAL_MAX).await;
         handle.core.borrow_mut().release_deferred();
         if handle.core.borrow().waits_for_bandwidth() {
             handle.core.borrow_mut().refill_bandwidth(handle.now());

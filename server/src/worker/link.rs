@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use carousel_protocol::{NodeId, ShardId};
-use carousel_runtime::{LocalNotify, Reader, Runtime, Stream, Writer};
+use carousel_runtime::{LocalNotify, Reader, Stream, Writer, current};
 use carousel_shard::Membership;
 use carousel_shard::slot::{LinkId, PeerIndex};
 use futures::future::{Either, select};
@@ -147,28 +147,28 @@ pub(crate) struct Protection {
 }
 
 /// A connection to the peer.
-pub(crate) async fn connect<R: Runtime>(
+pub(crate) async fn connect(
     handle: &ShardHandle,
     kind: LinkKind,
     node: NodeId,
     shard: ShardId,
-) -> Option<(ShardStream<R::Stream>, Protection)> {
+) -> Option<(ShardStream, Protection)> {
     let connection = handle.dialer.get()?.for_link(kind, hello_to(handle, node, shard)?).await?;
     let protection =
         Protection { is_proven: connection.is_proven, is_encrypted: connection.stream.is_encrypted() };
-    let stream = connection.stream.adopt::<R>().ok()?;
+    let stream = connection.stream.adopt().ok()?;
     notice_silence(&stream).ok()?;
     Some((stream, protection))
 }
 
 /// Completes when the peer is no longer a member, or the link lacks a protection that is now required.
-pub(crate) async fn until_forbidden<R: Runtime>(handle: &ShardHandle, node: NodeId, protection: Protection) {
+pub(crate) async fn until_forbidden(handle: &ShardHandle, node: NodeId, protection: Protection) {
     let Protection { is_proven, is_encrypted } = protection;
     let lacks_tls = || !is_encrypted && handle.node.tls.load().is_between_nodes();
     let lacks_secret =
         || !is_proven && handle.dialer.get().is_some_and(|dialer| dialer.guard().is_required());
     while !is_gone(handle, node) && !lacks_secret() && !lacks_tls() {
-        R::sleep(REVIEW_PAUSE).await;
+        current::sleep(REVIEW_PAUSE).await;
     }
 }
 
@@ -205,10 +205,10 @@ fn take_received(buffer: &mut Vec<u8>) -> Bytes {
 }
 
 /// Keeps a link to a replica's shard, and redials it until its node is no longer a member.
-pub async fn lead<R: Runtime>(handle: Rc<ShardHandle>, peer: PeerIndex, node: NodeId, shard: ShardId) {
+pub async fn lead(handle: Rc<ShardHandle>, peer: PeerIndex, node: NodeId, shard: ShardId) {
     let mut pause = REDIAL_FIRST;
     while !is_gone(&handle, node) {
-        if let Some((stream, protection)) = connect::<R>(&handle, LinkKind::Replication, node, shard).await {
+        if let Some((stream, protection)) = connect(&handle, LinkKind::Replication, node, shard).await {
             let (mut reader, mut writer) = stream.split();
             let out = Rc::new(LinkOut::default());
             handle.links_out.borrow_mut().insert(peer, out.clone());
@@ -223,29 +223,24 @@ pub async fn lead<R: Runtime>(handle: Rc<ShardHandle>, peer: PeerIndex, node: No
                     .is_ok()
             });
             let traffic = either(read, out.write_to(&mut writer, &handle.metrics));
-            either(traffic, until_forbidden::<R>(&handle, node, protection)).await;
+            either(traffic, until_forbidden(&handle, node, protection)).await;
             handle.links_out.borrow_mut().remove(&peer);
             handle.core.borrow_mut().link_down(peer);
             handle.touch();
         }
-        R::sleep(pause).await;
+        current::sleep(pause).await;
         pause = (pause * 2).min(REDIAL_MAX);
     }
 }
 
 /// Serves a link that a remote primary has dialled, until it ends.
-pub async fn follow<R: Runtime>(
-    handle: Rc<ShardHandle>,
-    link: LinkId,
-    hello: ShardLinkHello,
-    stream: Socket,
-) {
+pub async fn follow(handle: Rc<ShardHandle>, link: LinkId, hello: ShardLinkHello, stream: Socket) {
     if !may_follow(&handle, &hello) {
         return;
     }
     // If both sides have a secret, the handshake has checked it.
     let protection = Protection { is_proven: hello.has_secret, is_encrypted: stream.is_encrypted() };
-    let Ok(stream) = stream.adopt::<R>() else { return };
+    let Ok(stream) = stream.adopt() else { return };
     if notice_silence(&stream).is_err() {
         return; // it is closed already
     }
@@ -264,7 +259,7 @@ pub async fn follow<R: Runtime>(
             result.inspect_err(|error| tracing::error!(%from, %error, "closing a peer link")).is_ok()
         });
         let traffic = either(read, inbound.out.write_to(&mut writer, &handle.metrics));
-        either(traffic, until_forbidden::<R>(&handle, from, protection)).await;
+        either(traffic, until_forbidden(&handle, from, protection)).await;
         handle.core.borrow_mut().inbound_down(link);
         handle.touch();
     }

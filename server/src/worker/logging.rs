@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carousel_runtime::Runtime;
+use carousel_runtime::current;
 use carousel_wal::{DiskStorage, Log, LogReport};
 
 use super::ShardHandle;
@@ -23,7 +23,7 @@ impl ShardHandle {
     }
 
     /// Starts writing to an empty log. A checkpoint must save the existing data.
-    pub(super) async fn begin_log<R: Runtime>(&self, log: Log<DiskStorage>) -> Result<(), String> {
+    pub(super) async fn begin_log(&self, log: Log<DiskStorage>) -> Result<(), String> {
         if !self.core.borrow().has_begun() {
             return Err("the node has not begun yet".into());
         }
@@ -43,19 +43,19 @@ impl ShardHandle {
                 return Err("a transaction does not end".into());
             }
             self.touch();
-            R::sleep(PAUSE).await;
+            current::sleep(PAUSE).await;
         }
     }
 
     /// Writes the remaining records and stops logging. A transaction that takes too long may be logged only in part,
     /// and a restart then discards it.
-    pub(super) async fn end_log<R: Runtime>(&self) -> Result<(), String> {
+    pub(super) async fn end_log(&self) -> Result<(), String> {
         if self.log.borrow().is_none() {
             return Ok(());
         }
         let until_ns = self.now().mono_ns + TRANSACTIONS_END_NS;
         while !self.core.borrow().lock_holders().is_empty() && self.now().mono_ns < until_ns {
-            R::sleep(PAUSE).await;
+            current::sleep(PAUSE).await;
         }
         let rest = {
             let mut core = self.core.borrow_mut();

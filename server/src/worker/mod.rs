@@ -34,15 +34,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
-use std::time::Duration;
 
 use carousel_protocol::{Incarnation, ShardId, SlotId};
-use carousel_runtime::{LocalNotify, Runtime, clock, turns};
+use carousel_runtime::{LocalNotify, clock, current, turns};
 use carousel_shard::Shard;
 use carousel_shard::slot::{LinkId, PeerIndex};
-use futures::FutureExt as _;
 use futures::channel::oneshot;
-use futures::future::LocalBoxFuture;
 
 use journal::Journal;
 use link::{LinkIn, LinkOut};
@@ -124,10 +121,6 @@ pub struct ShardHandle {
     is_loading: Cell<bool>,
     is_member: Cell<bool>,
     incarnation: Cell<Incarnation>,
-    /// Functions of the runtime, for code that does not know its type.
-    yield_now: fn() -> LocalBoxFuture<'static, ()>,
-    sleep: fn(Duration) -> LocalBoxFuture<'static, ()>,
-    spawn: fn(LocalBoxFuture<'static, ()>),
 }
 
 /// Everything that a shard's thread needs to start.
@@ -157,7 +150,7 @@ pub(crate) struct Accepted {
 }
 
 /// Starts a shard's background tasks. [`run`] must follow.
-pub(crate) fn start<R: Runtime>(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<ToShard>) {
+pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<ToShard>) {
     let ShardContext { id, cores, log, mailbox, mailboxes, control, node } = context;
     let metrics = node.shard_metrics(id);
     let is_loading = node.loading.is_active();
@@ -200,9 +193,6 @@ pub(crate) fn start<R: Runtime>(context: ShardContext) -> (Rc<ShardHandle>, Mail
         is_loading: Cell::new(is_loading),
         is_member: Cell::new(false),
         incarnation: Cell::default(),
-        yield_now: || R::yield_now().boxed_local(),
-        sleep: |duration| R::sleep(duration).boxed_local(),
-        spawn: |task| R::spawn(task),
     });
     handle.replace_log(log);
     handle.set_wall_clock();
@@ -211,23 +201,19 @@ pub(crate) fn start<R: Runtime>(context: ShardContext) -> (Rc<ShardHandle>, Mail
         let worker = Rc::downgrade(&handle);
         turns::at_end(move || worker.upgrade().into_iter().for_each(|handle| handle.core.let_go()));
     }
-    handle.spawn_freezable(iteration_end::flush_loop::<R>(handle.clone()));
-    handle.spawn_freezable(iteration_end::release_loop::<R>(handle.clone()));
-    handle.spawn_freezable(tick::tick_loop::<R>(handle.clone()));
-    R::spawn(tick::free_loop::<R>(handle.clone()));
-    R::spawn(transactions::grant_loop::<R>(handle.clone()));
+    handle.spawn_freezable(iteration_end::flush_loop(handle.clone()));
+    handle.spawn_freezable(iteration_end::release_loop(handle.clone()));
+    handle.spawn_freezable(tick::tick_loop(handle.clone()));
+    current::spawn(tick::free_loop(handle.clone()));
+    current::spawn(transactions::grant_loop(handle.clone()));
     (handle, mailbox)
 }
 
 /// Handles a shard's messages until it is told to stop. New clients go to `serve`.
-pub(crate) async fn run<R: Runtime>(
-    handle: Rc<ShardHandle>,
-    mut mailbox: Mailbox<ToShard>,
-    serve: impl Fn(Accepted),
-) {
+pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<ToShard>, serve: impl Fn(Accepted)) {
     let (mut messages, mut deferred) = (Vec::new(), Vec::new());
     loop {
-        handle.next_messages::<R>(&mut mailbox, &mut messages).await;
+        handle.next_messages(&mut mailbox, &mut messages).await;
         handle.now(); // Starts the clock of this event-loop iteration.
         if !deferred.is_empty() && !handle.is_frozen() {
             messages.splice(..0, std::mem::take(&mut deferred));
@@ -241,11 +227,9 @@ pub(crate) async fn run<R: Runtime>(
                 ToShard::Client { stream, addr, laddr, place } => {
                     serve(Accepted { stream, addr, laddr, place })
                 }
-                ToShard::Work(_) | ToShard::Errand(_) | ToShard::Return { .. } => {
-                    handle.deliver::<R>(message)
-                }
+                ToShard::Work(_) | ToShard::Errand(_) | ToShard::Return { .. } => handle.deliver(message),
                 _ if handle.is_frozen() || !deferred.is_empty() => deferred.push(message),
-                _ => handle.deliver::<R>(message),
+                _ => handle.deliver(message),
             }
         }
         handle.advance_forwarded();
@@ -340,16 +324,6 @@ impl ShardHandle {
     /// Whether the node is in a cluster with other nodes.
     pub(crate) fn has_other_members(&self) -> bool {
         self.core.borrow().cluster().is_some_and(|state| state.members.len() > 1)
-    }
-
-    /// See [`Runtime::yield_now`].
-    pub(crate) fn yield_now(&self) -> impl Future<Output = ()> {
-        (self.yield_now)()
-    }
-
-    /// See [`Runtime::sleep`].
-    pub(crate) fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()> {
-        (self.sleep)(duration)
     }
 
     /// Reserves log space for an iteration that writes up to `bytes`.
@@ -554,24 +528,24 @@ impl ShardHandle {
         }
     }
 
-    fn deliver<R: Runtime>(self: &Rc<Self>, message: ToShard) {
+    fn deliver(self: &Rc<Self>, message: ToShard) {
         match message {
             ToShard::Loaded { core, log, reply } => {
                 let _ = reply.send(self.take_over(*core, log.map(|log| *log)));
             }
             ToShard::Checkpoint(request) => {
-                self.spawn_freezable(checkpoint::take::<R>(self.clone(), request));
+                self.spawn_freezable(checkpoint::take(self.clone(), request));
             }
             ToShard::BeginLog { log, reply } => {
                 let handle = self.clone();
-                R::spawn(async move {
-                    let _ = reply.send(handle.begin_log::<R>(*log).await);
+                current::spawn(async move {
+                    let _ = reply.send(handle.begin_log(*log).await);
                 });
             }
             ToShard::EndLog(reply) => {
                 let handle = self.clone();
-                R::spawn(async move {
-                    let _ = reply.send(handle.end_log::<R>().await);
+                current::spawn(async move {
+                    let _ = reply.send(handle.end_log().await);
                 });
             }
             ToShard::Open => {
@@ -581,7 +555,7 @@ impl ShardHandle {
             ToShard::Link { hello, stream } => {
                 let link = LinkId(self.next_link.get());
                 self.next_link.set(link.0 + 1);
-                self.spawn_freezable(link::follow::<R>(self.clone(), link, hello, stream));
+                self.spawn_freezable(link::follow(self.clone(), link, hello, stream));
             }
             ToShard::ProxyLink { hello, stream } => self.tell_proxy(ToProxy::Link(hello, stream)),
             ToShard::Lease { version, until_ns } => self.core.borrow_mut().grant_lease(version, until_ns),

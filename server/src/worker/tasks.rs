@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use carousel_protocol::ShardId;
+use carousel_runtime::current;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::Either;
@@ -40,7 +41,7 @@ impl ShardHandle {
     /// Spawns a task that does not run while the shard is frozen.
     pub(super) fn spawn_freezable(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
         let (handle, mut task) = (self.clone(), Box::pin(task));
-        (self.spawn)(Box::pin(poll_fn(move |context| {
+        current::spawn(poll_fn(move |context| {
             if !handle.is_frozen() {
                 return task.as_mut().poll(context);
             }
@@ -49,7 +50,7 @@ impl ShardHandle {
                 waiting.push(context.waker().clone());
             }
             Poll::Pending
-        })));
+        }));
     }
 
     #[inline]
@@ -81,7 +82,7 @@ impl ShardHandle {
             return Either::Left(result);
         }
         let (done, result) = oneshot::channel();
-        (self.spawn)(Box::pin(async move { drop(done.send(future.await)) }));
+        current::spawn(async move { drop(done.send(future.await)) });
         Either::Right(result)
     }
 

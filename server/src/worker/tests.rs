@@ -6,8 +6,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use carousel_protocol::{NodeId, ShardId, key_slot};
-use carousel_runtime::RunOptions;
 use carousel_runtime::epoll::Epoll;
+use carousel_runtime::{RunOptions, Runtime as _};
 use carousel_shard::testing::{one_of_shards, run};
 use carousel_wal::{Progress, SyncError};
 use futures::channel::oneshot;
@@ -37,7 +37,7 @@ impl Shards {
             let (control, _) = tokio::sync::mpsc::unbounded_channel();
             let context =
                 ShardContext { id: ShardId(id), cores, log: None, mailbox, mailboxes, control, node };
-            std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard::<Epoll>(context)).unwrap())
+            std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard(context)).unwrap())
         };
         let threads = (0..COUNT).zip(inboxes).map(start).collect();
         Self { mailboxes, threads, node }

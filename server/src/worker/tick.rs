@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use carousel_commands::{Evicted, EvictionRules, OUT_OF_MEMORY};
 use carousel_protocol::SlotId;
-use carousel_runtime::Runtime;
+use carousel_runtime::current;
 use carousel_shard::memory::MemoryRules;
 use carousel_shard::{Refusal, Shard};
 use carousel_store as store;
@@ -143,17 +143,13 @@ impl ShardHandle {
 }
 
 /// Removes keys in steps until none is left to remove, for at most one tick interval.
-async fn remove<R: Runtime>(
-    handle: &ShardHandle,
-    event: &'static str,
-    step: impl Fn(&mut Shard, Now) -> bool,
-) {
+async fn remove(handle: &ShardHandle, event: &'static str, step: impl Fn(&mut Shard, Now) -> bool) {
     let mut now = handle.now();
     let began_ns = now.mono_ns;
     while handle.may_remove(now) && now.mono_ns - began_ns < limits::TICK.as_nanos() as u64 {
         let more = handle.watch_time(event, || step(&mut handle.core.borrow_mut(), now));
         handle.end_batch();
-        R::yield_now().await;
+        current::yield_now().await;
         if !more {
             break;
         }
@@ -162,24 +158,24 @@ async fn remove<R: Runtime>(
 }
 
 /// Ticks until the shard stops.
-pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
+pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
     let (mut tidied_ns, mut publisher) = (0, Publisher::default());
     while handle.is_running.get() {
-        R::sleep(limits::TICK).await;
+        current::sleep(limits::TICK).await;
         handle.set_wall_clock();
         handle.retry_log();
         let now = handle.now();
         let expires = || handle.node.expires_actively.load(Ordering::Relaxed);
         let expire = |core: &mut Shard, now| expires() && core.expire(now, limits::EXPIRE_KEYS_PER_STEP);
-        remove::<R>(&handle, event::EXPIRE_CYCLE, expire).await;
+        remove(&handle, event::EXPIRE_CYCLE, expire).await;
         // Sessions are not timed while their heartbeats are refused.
         if !handle.node.cannot_save() && !handle.node.scripts.running.is_busy() {
-            remove::<R>(&handle, event::EXPIRE_CYCLE, Shard::expire_sessions).await;
+            remove(&handle, event::EXPIRE_CYCLE, Shard::expire_sessions).await;
         }
         handle.refresh_settings();
         handle.refresh_memory_rules();
         let evict = |core: &mut Shard, now| core.evict(now) == Evicted::Some;
-        remove::<R>(&handle, event::EVICTION_CYCLE, evict).await;
+        remove(&handle, event::EVICTION_CYCLE, evict).await;
         handle.close_idle_clients(now);
         handle.close_slow_readers(now);
         handle.leave_room_for_checkpoints();
@@ -213,11 +209,11 @@ pub(super) async fn tick_loop<R: Runtime>(handle: Rc<ShardHandle>) {
 
 /// Frees what a tick has left over, until the shard stops. It is a separate task, so that a large backlog does not
 /// delay the ticks.
-pub(super) async fn free_loop<R: Runtime>(handle: Rc<ShardHandle>) {
+pub(super) async fn free_loop(handle: Rc<ShardHandle>) {
     while handle.is_running.get() {
         handle.has_garbage.wait().await;
         loop {
-            R::yield_now().await;
+            current::yield_now().await;
             handle.now();
             if !handle.is_running.get() || !handle.free_some() {
                 break;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use carousel_protocol::ShardId;
-use carousel_runtime::{LocalNotify, Runtime};
+use carousel_runtime::{LocalNotify, current};
 use carousel_shard::{CommitWait, CommitWaitState, LockRequest, Refusal, WantedSlots};
 use carousel_wal::transactions::TransactionId;
 use futures::channel::oneshot;
@@ -337,11 +337,11 @@ impl ShardHandle {
 
 /// Grants locks as slots become free, until the shard stops. It is a separate task, so that commands woken by an unlock
 /// run first and consecutive transactions cannot starve them.
-pub(super) async fn grant_loop<R: Runtime>(handle: Rc<ShardHandle>) {
+pub(super) async fn grant_loop(handle: Rc<ShardHandle>) {
     loop {
         handle.transactions.freed.wait().await;
         handle.grant_locks();
         handle.end_batch();
-        R::yield_now().await;
+        current::yield_now().await;
     }
 }

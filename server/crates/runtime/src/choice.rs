@@ -1,20 +1,33 @@
 //! Choosing the runtime at start.
 
+use crate::epoll::Epoll;
 #[cfg(feature = "glommio")]
 use crate::glommio;
-use crate::uring;
 use crate::uring::UringUnavailable;
+use crate::{Runtime, uring};
 
 /// A runtime to start shards with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuntimeKind {
     /// [`uring::Uring`].
     Uring,
-    /// [`crate::epoll::Epoll`].
+    /// [`Epoll`].
     Epoll,
     /// [`glommio::Glommio`].
     #[cfg(feature = "glommio")]
     Glommio,
+}
+
+impl RuntimeKind {
+    /// See [`Runtime::name`].
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Uring => uring::Uring::name(),
+            Self::Epoll => Epoll::name(),
+            #[cfg(feature = "glommio")]
+            Self::Glommio => glommio::Glommio::name(),
+        }
+    }
 }
 
 /// The outcome of [`RuntimeChoice::select`].

@@ -2,8 +2,8 @@
 //!
 //! A shard is one thread, one event loop and futures that are `!Send`. Three libraries can drive it: compio on
 //! io_uring ([`uring::Uring`]), tokio on epoll ([`epoll::Epoll`], where io_uring is blocked, as container
-//! defaults do), and, with the cargo feature of its name, glommio. All stand behind [`Runtime`], chosen once at start ([`RuntimeChoice::select`]) and passed on
-//! as a type parameter, so that nothing on the data path is a boxed trait object.
+//! defaults do), and, with the cargo feature of its name, glommio. All stand behind [`Runtime`], chosen once at start ([`RuntimeChoice::select`]).
+//! The server reaches the chosen one through [`current`].
 //!
 //! # Order of tasks
 //!
@@ -21,6 +21,7 @@ pub mod affinity;
 pub mod cgroup;
 mod choice;
 pub mod clock;
+pub mod current;
 pub mod epoll;
 #[cfg(feature = "glommio")]
 pub mod glommio;

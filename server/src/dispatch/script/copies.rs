@@ -8,6 +8,7 @@ use std::sync::Arc;
 use carousel_commands::{Case, OUT_OF_MEMORY, glob_match};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
+use carousel_runtime::current;
 use carousel_script::LogLevel;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::{Computation, Computed, Workspace};
@@ -184,7 +185,7 @@ impl carousel_script::Host for Host<'_, '_> {
         if now_ns > *until_ns {
             workspace.refuse(TOO_SLOW);
         } else if now_ns > self.slice_began_ns + SLICE.as_nanos() as u64 {
-            self.suspender.wait(handle.yield_now());
+            self.suspender.wait(current::yield_now());
             self.slice_began_ns = handle.now().mono_ns;
         }
         if workspace.is_stopped() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

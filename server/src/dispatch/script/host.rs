@@ -11,6 +11,7 @@ use carousel_commands::OUT_OF_MEMORY;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, lookup};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
+use carousel_runtime::current;
 use carousel_script::{Engine, LogLevel};
 use carousel_shard::command::{Caller, OwnedCommand, Scope, slots_of};
 use carousel_shard::{Refusal, Shard};
@@ -561,7 +562,7 @@ impl carousel_script::Host for Host<'_> {
             Transaction::Inline(_) if self.is_replicated => self.handle.metrics.ticks.add(1),
             _ => {
                 self.take_locks();
-                self.suspender.wait(self.handle.yield_now());
+                self.suspender.wait(current::yield_now());
             }
         }
         self.clock_ns = self.clock_ns.map(|(began_ns, _)| (began_ns, self.handle.now().mono_ns));

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use carousel_protocol::{Epoch, Incarnation, SlotId, SlotRun};
-use carousel_runtime::RunOptions;
 use carousel_runtime::epoll::Epoll;
+use carousel_runtime::{RunOptions, Runtime as _};
 use carousel_shard::testing::shard_of;
 use carousel_wal::SyncError;
 
@@ -129,8 +129,7 @@ impl Follower {
         let id = ShardId(0);
         let context =
             ShardContext { id, cores, log: None, mailbox: inbox, mailboxes, control: to_control, node };
-        let thread =
-            std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard::<Epoll>(context)).unwrap());
+        let thread = std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard(context)).unwrap());
         shard.send(ToShard::Map { state: cluster_of(&[1, 8]), incarnation: Some(Incarnation(1)) });
         Self { shard, control, thread }
     }

@@ -25,13 +25,13 @@ use crate::descriptors::clients_possible;
 use crate::limits::ShardLimits;
 use crate::metrics::process::memory_limit_warning;
 pub use crate::moved::boot::*;
-use crate::node::{MapView, NodeView, ProcessIdentity};
+use crate::node::{MapView, NodeView, ProcessIdentity, ShardSender, ToShard};
 use crate::peer::secret::Secret;
-use crate::settings::{AuthClients, LogLevel, Settings, SettingsError, foreign, version};
+use crate::settings::{LogLevel, Settings, SettingsError, foreign, version};
 use crate::shard_start::spawn_shards;
-use crate::tls::TlsConfig;
+use crate::tls::AuthClients;
 use crate::worker::mailbox::{Mailbox, Sender, mailbox};
-use crate::worker::{Cores, ShardContext, ToShard};
+use crate::worker::{Cores, Message, ShardContext};
 
 /// Runs a node until it is told to stop. `set_log_level` is called when the setting `loglevel` changes.
 ///
@@ -40,8 +40,8 @@ use crate::worker::{Cores, ShardContext, ToShard};
 pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyhow::Result<()> {
     let secret = Secret::from_setting(&settings.cluster_secret_file)
         .map_err(|reason| SettingsError { place: "settings".into(), reason })?;
-    let tls = TlsConfig::load(&settings, false)
-        .map_err(|reason| SettingsError { place: "settings".into(), reason })?;
+    let tls =
+        settings.load_tls(false).map_err(|reason| SettingsError { place: "settings".into(), reason })?;
     let shard_count = if settings.shards == 0 { default_shards() as u16 } else { settings.shards };
     settings.shard_ports.count = shard_count;
     settings.check().map_err(|reason| SettingsError { place: "settings".into(), reason })?;
@@ -93,7 +93,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     if !admin_listeners.is_empty() {
         crate::control::users::enforce_stored_users(&view)?;
     }
-    let (senders, mailboxes): (Vec<Sender<ToShard>>, Vec<Mailbox<ToShard>>) =
+    let (senders, mailboxes): (Vec<Sender<Message>>, Vec<Mailbox<Message>>) =
         (0..shard_count).map(|_| mailbox()).unzip();
     let (to_control, from_shards) = mpsc::unbounded_channel();
 
@@ -115,6 +115,9 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     crate::http::start(admin_listeners, &view, to_control.downgrade())
         .map_err(|error| anyhow!("cannot serve admin-port: {error}"))?;
     drop(to_control);
+    let from_control =
+        |sender: Sender<Message>| ShardSender::new(move |message| sender.send(Message::Control(message)));
+    let senders: Vec<_> = senders.into_iter().map(from_control).collect();
 
     let ready = {
         let (settings, reason) = (settings.clone(), selected.reason.clone());
@@ -186,7 +189,7 @@ fn warn_of_redis_files(settings: &Settings) {
 /// Closes the logs and the data directory.
 fn stop(
     ran: anyhow::Result<Option<FoundOnDisk>>,
-    senders: &[Sender<ToShard>],
+    senders: &[ShardSender],
     threads: Vec<JoinHandle<()>>,
     view: &NodeView,
 ) -> anyhow::Result<()> {

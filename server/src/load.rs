@@ -2,7 +2,7 @@
 //!
 //! A thread builds one shard whole, from the log of the same number or, where the number of shards has changed, from all
 //! of them, passing over what is other shards'. So nothing is shared but the files. The shard then goes to the thread
-//! that serves it; see [`ToShard::Loaded`](crate::worker::ToShard::Loaded).
+//! that serves it; see [`ToShard::Loaded`](crate::node::ToShard::Loaded).
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -20,6 +20,7 @@ use carousel_wal::{
 
 use crate::metrics::Loading;
 use crate::node::NodeView;
+pub use crate::node::OpenLog;
 use crate::settings::SettingsError;
 
 /// Bytes that a rewritten log gets in one write.
@@ -28,9 +29,6 @@ const REWRITE_BYTES: usize = 1024 * 1024;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes between two looks at how far a thread has come.
 const BYTES_PER_LOOK: u64 = 1024 * 1024;
-
-/// A log to append to, and what was found in it.
-pub type OpenLog = (Log<DiskStorage>, LogReport);
 
 /// What a start has read.
 pub struct Loaded {

@@ -13,10 +13,10 @@ pub(crate) mod root {
         pub use carousel_commands::{DirtyFlag as Trip, WeakDirtyFlag as WeakTrip, *};
 
         pub use crate::admin::{
-            NOT_BOUND, debug_refusal, monitor_line, replicas_acknowledging, replicas_wanted, wait_aof_reply,
+            debug_refusal, monitor_line, replicas_acknowledging, replicas_wanted, wait_aof_reply,
         };
         pub use crate::clients::session::WaitAof;
-        pub use crate::settings::SettingsChange;
+        pub use crate::settings::{NOT_BOUND, SettingsChange};
 
         pub mod session {
             pub use carousel_commands::subcommand::wrong_subcommand;
@@ -54,6 +54,8 @@ pub(crate) mod root {
         pub use crate::worker::{journal, mailbox};
 
         pub mod drive {
+            pub use crate::node::ToShard;
+            pub use crate::node::checkpoint_request::*;
             pub use crate::shard_thread::run_shard;
             pub use crate::worker::{ShardContext as ShardSeat, *};
         }

@@ -24,5 +24,4 @@ mod tracking;
 pub use commands::run_connection_command;
 pub use debug::debug_refusal;
 pub use monitor::monitor_line;
-pub use server::NOT_BOUND;
 pub use standalone::{replicas_acknowledging, replicas_wanted, wait_aof_reply};

@@ -10,8 +10,8 @@ use carousel_protocol::resp::{Argv, ReplyWriter};
 use crate::Now;
 use crate::clients::session::Session;
 use crate::node::NodeView;
-use crate::settings::foreign::{self, FOREIGN, ForeignSetting};
-use crate::settings::{SettingSpec, Settings, SettingsChange, TABLE, table};
+use crate::settings::foreign::{self, FOREIGN};
+use crate::settings::{Settings, SettingsChange, TABLE, table};
 
 /// The time as seconds and microseconds.
 pub(super) fn time(reply: &mut ReplyWriter<'_>, now: Now) {
@@ -73,46 +73,6 @@ fn get(argv: Argv<'_>, settings: &Settings, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-/// A setting of either kind.
-#[derive(Clone, Copy)]
-enum Target {
-    Own(&'static SettingSpec),
-    Foreign(&'static ForeignSetting),
-}
-
-impl Target {
-    fn find(name: &str) -> Option<Self> {
-        table::find(name).map(Self::Own).or_else(|| foreign::find(name).map(Self::Foreign))
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Own(spec) => spec.name,
-            Self::Foreign(setting) => setting.name,
-        }
-    }
-
-    /// Why it cannot be changed, if it cannot.
-    fn fixed(self) -> Option<&'static str> {
-        match self {
-            // Redis could change it, and does not by default.
-            Self::Own(spec) if spec.name == "dir" => Some("can't set protected config"),
-            Self::Own(spec) => (!spec.mutable).then_some("can't set immutable config"),
-            Self::Foreign(setting) => setting.fixed,
-        }
-    }
-
-    fn set(self, settings: &mut Settings, value: &str) -> Result<(), String> {
-        match self {
-            Self::Own(spec) => spec.set(settings, value),
-            Self::Foreign(setting) => {
-                settings.foreign.insert(setting.name, setting.read(value)?);
-                Ok(())
-            }
-        }
-    }
-}
-
 /// All of the settings, or none where one cannot be set.
 fn set(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     if argv.len() % 2 == 1 {
@@ -148,55 +108,6 @@ fn fits_process(settings: &Settings, node: &NodeView) -> Result<(), String> {
     }
     let why = "The operating system is not able to handle the specified number of clients, try with";
     Err(SettingsChange::failed("maxclients", &format!("{why} {possible}")))
-}
-
-/// What Redis says of addresses that it cannot listen on.
-pub const NOT_BOUND: &str = "Failed to bind to specified addresses.";
-
-impl SettingsChange {
-    /// Judges it as far as that goes without the values. The first problem counts.
-    fn read(argv: Argv<'_>) -> Result<Self, String> {
-        let mut changes: Vec<(String, String)> = Vec::new();
-        let mut targets = Vec::new();
-        for i in (2..argv.len()).step_by(2) {
-            let name = String::from_utf8_lossy(argv.get(i)).into_owned();
-            let target = Target::find(&name).ok_or_else(|| {
-                format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
-            })?;
-            if let Some(why) = target.fixed() {
-                return Err(Self::failed(&name, why));
-            }
-            if targets.contains(&target.name()) {
-                return Err(Self::failed(&name, "duplicate parameter"));
-            }
-            targets.push(target.name());
-            let value = std::str::from_utf8(argv.get(i + 1))
-                .map_err(|_| Self::failed(&name, "argument must be UTF-8"))?
-                .into();
-            changes.push((name, value));
-        }
-        Ok(Self(changes))
-    }
-
-    /// Makes the change in `settings`.
-    ///
-    /// # Errors
-    /// The text of an error reply; some of the change is in `settings` then.
-    pub fn apply(&self, settings: &mut Settings) -> Result<(), String> {
-        self.0.iter().try_for_each(|(name, value)| {
-            let target = Target::find(name).expect("found when it was read");
-            target.set(settings, value).map_err(|why| match target.name() {
-                // Clients know Redis' words.
-                "bind" => Self::failed(name, &format!("{NOT_BOUND} {why}")),
-                _ => Self::failed(name, &why),
-            })
-        })
-    }
-
-    /// The error reply for a change that cannot be, perhaps because of the setting `name`.
-    pub fn failed(name: &str, why: &str) -> String {
-        format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
-    }
 }
 
 const HELP: &str = "\

@@ -23,10 +23,8 @@ use crate::admin::{debug_refusal, run_connection_command};
 use crate::control_request::ControlRequest;
 use crate::dispatch::plan::{CROSS_SLOT, Plan, Rejection, Target, may_write, plan};
 use crate::dispatch::{self, Failure, hooks, multi_shard, script};
+use crate::node::LOADING;
 use crate::proxy::Kind;
-
-/// Clients match on this text.
-pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 
 impl Connection {
     /// Plans one request and executes it.

@@ -28,5 +28,4 @@ mod transaction;
 mod window;
 mod work;
 
-pub(crate) use execute::LOADING;
 pub use serve::serve;

@@ -15,10 +15,8 @@ use super::tls_clients;
 use crate::Now;
 use crate::clients::places::ClientPlaces;
 pub use crate::moved::control_accept::*;
-use crate::node::NodeView;
+use crate::node::{NodeView, ShardSender, ToShard};
 use crate::settings::{DENIED, Settings};
-use crate::worker::ToShard;
-use crate::worker::mailbox::Sender;
 
 /// After a failed accept (usually: no file descriptor left) others may close theirs before the next.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
@@ -97,7 +95,7 @@ fn spare_descriptor() -> Option<std::fs::File> {
 pub(super) async fn accept_clients(
     door: Door,
     shard: Option<ShardId>,
-    shards: Vec<Sender<ToShard>>,
+    shards: Vec<ShardSender>,
     view: Arc<NodeView>,
     places: ClientPlaces,
 ) -> io::Result<()> {

@@ -8,8 +8,7 @@ use carousel_protocol::Incarnation;
 use carousel_wal::{DataDir, DiskStorage, LogMarks, wholeness};
 use futures::channel::oneshot;
 
-use crate::worker::ToShard;
-use crate::worker::mailbox::Sender;
+use crate::node::{ShardSender, ToShard};
 
 /// What the start found on disk.
 pub struct FoundOnDisk {
@@ -38,7 +37,7 @@ impl FoundOnDisk {
     /// One line for the operator: the disk does not take the marks.
     pub(super) async fn begin(
         &mut self,
-        shards: &[Sender<ToShard>],
+        shards: &[ShardSender],
         incarnation: Incarnation,
         was_member: bool,
     ) -> Result<bool, String> {

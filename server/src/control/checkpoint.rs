@@ -27,9 +27,8 @@ use super::gain::{Growth, Space};
 use crate::clients::HeldWrites;
 use crate::control_request::SaveRequest;
 use crate::metrics::{CheckpointKind, Totals};
-use crate::node::NodeView;
-use crate::worker::mailbox::Sender;
-use crate::worker::{CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage, ToShard, Waiting};
+use crate::node::checkpoint_request::{CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage, Waiting};
+use crate::node::{NodeView, ShardSender, ToShard};
 
 /// How long after a failure none is taken by itself: the first and the longest pause.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
@@ -39,7 +38,7 @@ const URGENT_PAUSE: Duration = Duration::from_secs(1);
 /// See the module.
 pub(super) struct Checkpoints {
     view: Arc<NodeView>,
-    shards: Vec<Sender<ToShard>>,
+    shards: Vec<ShardSender>,
     dir: Arc<Mutex<DataDir<DiskStorage>>>,
     is_logged: Arc<AtomicBool>,
     /// Held by the one that is being taken.
@@ -73,7 +72,7 @@ type MomentOfShard = (oneshot::Receiver<()>, oneshot::Sender<()>, oneshot::Recei
 impl Checkpoints {
     pub(super) fn new(
         view: Arc<NodeView>,
-        shards: Vec<Sender<ToShard>>,
+        shards: Vec<ShardSender>,
         dir: Arc<Mutex<DataDir<DiskStorage>>>,
         is_logged: Arc<AtomicBool>,
     ) -> Arc<Self> {
@@ -359,13 +358,7 @@ impl Checkpoints {
 
     /// Those that hold slots on any shard.
     async fn transactions(&self) -> BTreeSet<TransactionId> {
-        let asked = self.shards.iter().map(|shard| {
-            let (reply, holders) = oneshot::channel();
-            shard.send(ToShard::Work(Box::new(move |handle| {
-                let _ = reply.send(handle.core.borrow().lock_holders());
-            })));
-            holders
-        });
+        let asked = self.shards.iter().map(|shard| shard.ask(|core| core.lock_holders()));
         // A shard that has stopped has none.
         join_all(asked).await.into_iter().flatten().flatten().collect()
     }
@@ -487,14 +480,14 @@ impl Checkpoints {
 /// Writes are held back until it is dropped; then those who have waited go on at once, and not with their shard's next tick.
 struct Held<'a> {
     writes: Option<HeldWrites<'a>>,
-    shards: &'a [Sender<ToShard>],
+    shards: &'a [ShardSender],
 }
 
 impl Drop for Held<'_> {
     fn drop(&mut self) {
         drop(self.writes.take());
         for shard in self.shards {
-            shard.send(ToShard::Work(Box::new(|handle| handle.wake_waiting())));
+            shard.send(ToShard::WakeWaiting);
         }
     }
 }

@@ -1,8 +1,7 @@
 //! `CONFIG SET` of what takes more than new values: ports and addresses, certificates, and whether there is a log.
 
 use super::run::Control;
-use crate::admin::NOT_BOUND;
-use crate::settings::{Settings, SettingsChange};
+use crate::settings::{NOT_BOUND, Settings, SettingsChange};
 use crate::tls::TlsConfig;
 
 // Redis' words: clients know them.
@@ -63,7 +62,7 @@ impl Control {
 
     async fn load_tls(&self, after: &Settings) -> Result<TlsConfig, String> {
         let (after, is_member) = (after.clone(), self.is_member());
-        let loaded = tokio::task::spawn_blocking(move || TlsConfig::load(&after, is_member)).await;
+        let loaded = tokio::task::spawn_blocking(move || after.load_tls(is_member)).await;
         loaded.map_err(|error| error.to_string())?.map_err(|why| {
             tracing::error!("the TLS configuration stays as it was: {why}");
             format!("{NO_TLS}: {why}")

@@ -17,7 +17,7 @@ use super::node_rpc::{NodeReply, NodeRequest, ask};
 use super::run::Control;
 use crate::config::ConfigCommand;
 use crate::limits::SHARD_HUNG_AFTER;
-use crate::worker::ToShard;
+use crate::node::ToShard;
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);

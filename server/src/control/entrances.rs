@@ -10,16 +10,14 @@ use tokio::task::JoinHandle;
 use super::accept::{accept_clients, listen_beside};
 use super::door::Door;
 use crate::clients::places::ClientPlaces;
-use crate::node::NodeView;
+use crate::node::{NodeView, ShardSender};
 use crate::peer::listener::{OnShardLink, PeerListener, PeerListenerHandle};
 use crate::peer::rpc::RpcService;
 use crate::settings::Settings;
-use crate::worker::ToShard;
-use crate::worker::mailbox::Sender;
 
 /// See the module.
 pub(super) struct Entrances {
-    shards: Vec<Sender<ToShard>>,
+    shards: Vec<ShardSender>,
     view: Arc<NodeView>,
     places: ClientPlaces,
     open: Vec<Entrance>,
@@ -70,7 +68,7 @@ impl Entrances {
     /// A socket has no address.
     pub(super) fn open(
         doors: Vec<Door>,
-        shards: Vec<Sender<ToShard>>,
+        shards: Vec<ShardSender>,
         view: Arc<NodeView>,
         places: ClientPlaces,
     ) -> io::Result<Self> {

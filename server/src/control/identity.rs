@@ -10,15 +10,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use carousel_protocol::NodeId;
+use carousel_protocol::{NodeId, ShardId};
 use carousel_wal::set_aside;
-use futures::channel::oneshot;
 use futures::future::join_all;
 
 use super::node_rpc::stats_here;
 use super::notes::Note;
 use super::run::Control;
-use crate::worker::ToShard;
+use crate::node::ToShard;
 
 /// How long a node with a new data directory waits for a cluster's call before it serves. Members dial a missing peer more
 /// often than this.
@@ -202,10 +201,8 @@ impl Control {
         let refusal: Arc<str> = format!("CLUSTERDOWN {line}").into();
         for shard in &self.shards {
             let refusal = refusal.clone();
-            shard.send(ToShard::Work(Box::new(move |handle| {
-                handle.core.borrow_mut().refuse_data(refusal);
-                handle.wake_waiting();
-            })));
+            shard.send(ToShard::Run(Box::new(move |core| core.refuse_data(refusal))));
+            shard.send(ToShard::WakeWaiting);
         }
         self.view.refusal.publish(Some(line.clone()));
         let dir = &self.view.settings().dir;
@@ -258,15 +255,11 @@ impl Control {
         if self.are_keys_set_aside() {
             return Ok(());
         }
-        let saves = self.shards.iter().map(|shard| {
-            let (reply, saved) = oneshot::channel();
-            shard.send(ToShard::Work(Box::new(move |handle| {
-                let (core, dir) = (handle.core.borrow(), &handle.node.settings().dir);
-                let _ = reply.send(
-                    core.save_lone_keys(|commands| set_aside::append(dir, handle.id, commands).map(drop)),
-                );
-            })));
-            saved
+        let saves = (0..).map(ShardId).zip(&self.shards).map(|(id, shard)| {
+            let dir = self.view.settings().dir.clone();
+            shard.ask(move |core| {
+                core.save_lone_keys(|commands| set_aside::append(&dir, id, commands).map(drop))
+            })
         });
         for saved in join_all(saves).await {
             let saved = saved.map_err(|_| "ERR this node is stopping")?;

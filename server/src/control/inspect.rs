@@ -3,12 +3,10 @@
 use carousel_protocol::ShardId;
 use carousel_protocol::admin::{Digests, ReplicaMap, ReplicaRange};
 use carousel_shard::replication::digest::DigestJob;
-use futures::channel::oneshot;
 use futures::future::try_join_all;
 
 use super::run::Control;
 use crate::config::SlotRange;
-use crate::worker::ToShard;
 
 impl Control {
     pub(super) fn replica_map(&self) -> ReplicaMap {
@@ -31,11 +29,10 @@ impl Control {
             let mut job = DigestJob::new(range.slots().filter(|slot| ShardId::of_slot(*slot, count) == id));
             // One step per message, so that the shard serves its clients in between.
             loop {
-                let (reply, stepped) = oneshot::channel();
-                shard.send(ToShard::Work(Box::new(move |handle| {
-                    let is_done = handle.core.borrow().step_digests(&mut job);
-                    let _ = reply.send((job, is_done));
-                })));
+                let stepped = shard.ask(move |core| {
+                    let is_done = core.step_digests(&mut job);
+                    (job, is_done)
+                });
                 let is_done;
                 (job, is_done) = stepped.await.map_err(|_| "ERR the node is stopping".to_owned())?;
                 if is_done {

@@ -15,12 +15,9 @@ use tokio::sync::mpsc;
 use super::activate::FoundOnDisk;
 use super::service_manager::{tell_status, tell_stopping};
 use super::stop_signals::StopSignals;
-use crate::connection::LOADING;
 use crate::control_request::{ControlRequest, ToControl};
 use crate::load::{Loaded, load};
-use crate::node::NodeView;
-use crate::worker::ToShard;
-use crate::worker::mailbox::Sender;
+use crate::node::{LOADING, NodeView, ShardSender, ToShard};
 
 /// Between two words to the service manager.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +30,7 @@ pub(super) async fn load_shards(
     dir: DataDir<DiskStorage>,
     options: Vec<ShardOptions>,
     view: &Arc<NodeView>,
-    shards: &[Sender<ToShard>],
+    shards: &[ShardSender],
     mailbox: &mut mpsc::UnboundedReceiver<ToControl>,
     signals: &mut StopSignals,
 ) -> anyhow::Result<Option<FoundOnDisk>> {

@@ -19,10 +19,8 @@ use super::pubsub::{Chunk, Receiver};
 use crate::config::{PEER_VERSION, SlotRange};
 use crate::limits;
 use crate::metrics::ShardMetrics;
-use crate::node::NodeView;
+use crate::node::{NodeView, ShardSender, ToShard};
 use crate::raft::{ConfigGroup, NodeHandler, PeerTarget};
-use crate::worker::ToShard;
-use crate::worker::mailbox::Sender;
 
 /// A question to another node's control thread.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -101,7 +99,7 @@ pub struct NodeStats {
 /// Answers the calls of other nodes, and this node's own.
 pub(super) fn node_handler(
     view: &Arc<NodeView>,
-    shards: &[Sender<ToShard>],
+    shards: &[ShardSender],
     controller: &mpsc::UnboundedSender<Input>,
 ) -> NodeHandler {
     let shared = Arc::new((view.clone(), shards.to_vec(), controller.clone(), Receiver::default()));
@@ -140,13 +138,10 @@ pub(super) fn node_handler(
 ///
 /// Unasked they count once a second, each node at another moment: in a sum of those, the keys of a slot that has just moved would be
 /// twice, or missing.
-pub(super) async fn stats_here(view: &NodeView, shards: &[Sender<ToShard>]) -> NodeStats {
+pub(super) async fn stats_here(view: &NodeView, shards: &[ShardSender]) -> NodeStats {
     let counted = join_all(shards.iter().map(|shard| {
         let (reply, counted) = oneshot::channel();
-        shard.send(ToShard::Work(Box::new(|handle| {
-            handle.publish_for_status();
-            let _ = reply.send(());
-        })));
+        shard.send(ToShard::PublishFigures(reply));
         counted
     }));
     let _ = tokio::time::timeout(limits::PUBLISH_PATIENCE, counted).await;
@@ -169,7 +164,7 @@ pub(super) async fn stats_here(view: &NodeView, shards: &[Sender<ToShard>]) -> N
 /// Has the shards of this node seal their slots. A shard that hangs or has lost its log reports nothing.
 async fn seal_here(
     view: &NodeView,
-    shards: &[Sender<ToShard>],
+    shards: &[ShardSender],
     epoch: Epoch,
     slots: &[(SlotId, SlotId)],
 ) -> Option<SealReply> {

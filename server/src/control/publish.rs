@@ -14,10 +14,8 @@ use super::activate::FoundOnDisk;
 use super::functions::FunctionStore;
 use super::users::UserStore;
 use crate::config::{ClusterEvent, ClusterState, events_between};
-use crate::node::{MapView, NodeView};
+use crate::node::{MapView, NodeView, ShardSender, ToShard};
 use crate::raft::ConfigGroup;
-use crate::worker::ToShard;
-use crate::worker::mailbox::Sender;
 
 /// How often it is looked whether all copies have caught up, after a start that lost some.
 const WHOLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +28,7 @@ pub(super) struct Publisher {
     pub(super) group: ConfigGroup,
     pub(super) me: NodeId,
     pub(super) process: u64,
-    pub(super) shards: Vec<Sender<ToShard>>,
+    pub(super) shards: Vec<ShardSender>,
     pub(super) view: Arc<NodeView>,
     /// The process started as a member.
     pub(super) was_member: bool,

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::node_rpc::stats_here;
 use super::run::Control;
-use crate::worker::ToShard;
+use crate::node::ToShard;
 
 /// How long a node waits at most.
 pub(super) const RESERVATION: Duration = Duration::from_secs(20);

@@ -28,13 +28,11 @@ use crate::cadence::next_tick;
 use crate::clients::places::ClientPlaces;
 use crate::config::MemberSpec;
 use crate::control_request::ToControl;
-use crate::node::NodeView;
+use crate::node::{NodeView, ShardSender, ToShard};
 use crate::peer::hello::{LinkKind, ShardLinkHello};
 use crate::peer::secret::Secret;
 use crate::raft::{ConfigGroup, GroupOptions};
 use crate::settings::{LogLevel, SettingsError};
-use crate::worker::ToShard;
-use crate::worker::mailbox::Sender;
 
 /// How often rates are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,7 +46,7 @@ pub struct ControlSeat {
     /// What the node publishes.
     pub view: Arc<NodeView>,
     /// Mailboxes of the shards.
-    pub shards: Vec<Sender<ToShard>>,
+    pub shards: Vec<ShardSender>,
     /// Messages from connections and shards.
     pub mailbox: mpsc::UnboundedReceiver<ToControl>,
     /// Sockets for clients.
@@ -74,7 +72,7 @@ pub(super) struct Control {
     pub(super) me: NodeId,
     pub(super) process: u64,
     pub(super) view: Arc<NodeView>,
-    pub(super) shards: Vec<Sender<ToShard>>,
+    pub(super) shards: Vec<ShardSender>,
     pub(super) group: ConfigGroup,
     pub(super) stop: Arc<Notify>,
     pub(super) checkpoints: Arc<Checkpoints>,
@@ -154,7 +152,9 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     };
     let (to_controller, inputs) = mpsc::unbounded_channel();
     let group = ConfigGroup::open(options, node_handler(&view, &shards, &to_controller)).await?;
-    crate::worker::link::give_dialer(&shards, &group.dialer());
+    for shard in &shards {
+        shard.send(ToShard::Dialer(group.dialer()));
+    }
     // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
     let has_begun = group.has_begun().await;
     let was_member = has_begun || found.holds_copies || found.dir().was_members();

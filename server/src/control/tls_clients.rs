@@ -11,11 +11,9 @@ use tokio::time::{sleep, timeout};
 use super::door::Visitor;
 use crate::clients::ClientAddr;
 use crate::clients::places::ClientPlace;
-use crate::node::NodeView;
+use crate::node::{NodeView, ShardSender, ToShard};
 use crate::peer::log_limit::LogLimit;
 use crate::tls::{self, ControlStream, Lane, NEEDS_TLS};
-use crate::worker::ToShard;
-use crate::worker::mailbox::Sender;
 
 /// How long a client may take for its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,7 +32,7 @@ static LOG_LIMIT: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
 pub(super) fn start(
     (stream, addr, laddr): Visitor,
     admission: Result<ClientPlace, &'static str>,
-    shards: &[Sender<ToShard>],
+    shards: &[ShardSender],
     view: Arc<NodeView>,
 ) {
     match admission {

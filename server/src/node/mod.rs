@@ -3,10 +3,12 @@
 //! One [`NodeView`] is shared by all threads. Its owners publish into it; nothing on the data path waits for it.
 
 mod budget;
+pub mod checkpoint_request;
 mod map_view;
 mod published;
 mod pubsub;
 pub(crate) mod slot_moves;
+mod to_shard;
 pub(crate) mod users;
 
 use std::collections::VecDeque;
@@ -17,10 +19,10 @@ use carousel_protocol::ShardId;
 use carousel_protocol::command_table::EntryId;
 use carousel_shard::MemoryBoard;
 use carousel_wal::Progress;
-
 pub(crate) use map_view::Coverage;
 pub use map_view::{MapView, PrimaryRange};
 pub use published::Published;
+pub use to_shard::{OpenLog, ShardSender, ToShard};
 
 use crate::Now;
 use crate::clients::pubsub::PubSub;
@@ -36,6 +38,9 @@ use crate::tls::SharedTls;
 
 /// The version of Redis whose behaviour clients may count on.
 pub const REDIS_VERSION: &str = "7.2.4";
+
+/// The error for a command that needs the data while the node loads it. Clients match on this text.
+pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 
 /// Carousel's own version.
 pub const CAROUSEL_VERSION: &str = env!("CARGO_PKG_VERSION");

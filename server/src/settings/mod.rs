@@ -4,6 +4,7 @@
 //! `--help` and `docs/settings.md` all follow it. Settings of Redis that Carousel does not have are in
 //! [`foreign`], so that a stock redis.conf starts a node.
 
+mod change;
 pub mod foreign;
 mod host;
 mod line;
@@ -33,7 +34,7 @@ pub use carousel_runtime::{Pinning, RuntimeChoice};
 pub use carousel_shard::EndpointType;
 use carousel_store::Packing;
 use carousel_wal::SyncPolicy;
-
+pub use change::{NOT_BOUND, SettingsChange};
 pub(crate) use host::HostPort;
 pub use load::{Invocation, Loaded, SettingsError, help, invoke, version};
 pub use output_limits::{OutputLimit, OutputLimits};
@@ -44,8 +45,9 @@ pub use rewrite::{RewriteError, rewrite_file};
 pub(crate) use shard_ports::ShardPortSettings;
 pub use spec::{Kind, SettingSpec};
 pub use table::TABLE;
-pub(crate) use tls::{AuthClients, TlsSettings};
 pub use words::{quote_word, split_words};
+
+use crate::tls::TlsSettings;
 
 /// All values in force. Cheap enough to clone for each `CONFIG SET`; readers share it behind an `Arc`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -498,10 +500,6 @@ macro_rules! choice {
         }
     };
 }
-
-/// What a `CONFIG SET` asks for: names, as they were given, and values.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SettingsChange(pub(crate) Vec<(String, String)>);
 
 /// What the setting asks of the log.
 pub fn sync_policy(setting: AppendFsync) -> SyncPolicy {

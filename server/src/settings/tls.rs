@@ -1,40 +1,15 @@
-//! The `tls-*` settings. Their files and cipher lists are checked when TLS is configured, by `crate::tls`.
+//! The `tls-*` settings. Their files and cipher lists are checked when TLS is configured.
 
 use super::{Kind, SettingSpec, Settings, SettingsChange};
-
-/// The values of the `tls-*` settings. An empty text stands for none, or for the default.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TlsSettings {
-    pub(crate) port: u16,
-    pub(crate) announce_port: u16,
-    pub(crate) cert_file: String,
-    pub(crate) key_file: String,
-    pub(crate) client_cert_file: String,
-    pub(crate) client_key_file: String,
-    pub(crate) ca_cert_file: String,
-    pub(crate) ca_cert_dir: String,
-    pub(crate) auth_clients: AuthClients,
-    pub(crate) cluster: bool,
-    pub(crate) replication: bool,
-    pub(crate) protocols: String,
-    pub(crate) ciphers: String,
-    pub(crate) ciphersuites: String,
-    pub(crate) prefer_server_ciphers: bool,
-    pub(crate) session_caching: bool,
-    pub(crate) session_cache_size: u32,
-    pub(crate) session_cache_timeout_s: u32,
-}
-
-/// Whether clients must show a certificate.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum AuthClients {
-    No,
-    #[default]
-    Yes,
-    Optional,
-}
+use crate::tls::{AuthClients, TlsConfig, Uses};
 
 impl Settings {
+    /// Reads the certificates and keys; see [`TlsConfig::load`].
+    pub(crate) fn load_tls(&self, is_member: bool) -> Result<TlsConfig, String> {
+        let uses = Uses { between_nodes: self.has_tls_between_nodes(), for_http: self.admin_tls, is_member };
+        TlsConfig::load(&self.tls, uses)
+    }
+
     /// The port by which a cluster knows this node: `port`, or `tls-port` on a TLS-only node. 0 if it has neither.
     pub(crate) fn client_port(&self) -> u16 {
         if self.port == 0 { self.tls.port } else { self.port }

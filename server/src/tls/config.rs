@@ -12,9 +12,8 @@ use tokio::sync::watch;
 
 use super::files::{self, Identity};
 use super::sessions::Sessions;
-use super::suites;
 use super::trust::Trust;
-use crate::settings::{AuthClients, Settings};
+use super::{AuthClients, TlsSettings, Uses, suites};
 
 const NO_CA: &str = "neither tls-ca-cert-file nor tls-ca-cert-dir is set";
 
@@ -36,11 +35,10 @@ impl TlsConfig {
     ///
     /// # Errors
     /// One line for the operator, which names the setting at fault.
-    pub(crate) fn load(settings: &Settings, is_member: bool) -> Result<Self, String> {
-        let tls = &settings.tls;
-        let is_between_nodes = settings.has_tls_between_nodes();
+    pub(crate) fn load(tls: &TlsSettings, uses: Uses) -> Result<Self, String> {
+        let is_between_nodes = uses.between_nodes;
         let is_only_for_http = tls.port == 0 && !is_between_nodes;
-        if is_only_for_http && !settings.admin_tls {
+        if is_only_for_http && !uses.for_http {
             return Ok(Self::default());
         }
         let (provider, versions) = suites::choose(tls)?;
@@ -58,7 +56,7 @@ impl TlsConfig {
         let authorities = files::authorities(tls)?;
         let trust = (!authorities.is_empty()).then(|| Trust::new(provider, authorities)).transpose()?;
         // A lone TLS-only node needs no CA, and may have a certificate of another CA than its clients.
-        let has_peers = tls.cluster || tls.replication || is_member && is_between_nodes;
+        let has_peers = tls.cluster || tls.replication || uses.is_member && is_between_nodes;
         if has_peers {
             let trust =
                 trust.as_ref().ok_or(format!("nodes verify each other's certificates, but {NO_CA}"))?;

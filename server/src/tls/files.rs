@@ -14,8 +14,8 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, Error, RootCertStore};
 
+use super::TlsSettings;
 use super::explain::certificate_fault;
-use crate::settings::TlsSettings;
 
 /// A longer file is a wrong path. A system's bundle of CAs has about 200 KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;

@@ -5,7 +5,7 @@
 //!
 //! | job | modules |
 //! |---|---|
-//! | from settings and files to rustls' configurations | `config`, `files`, `suites`, `trust`, `sessions` |
+//! | from settings and files to rustls' configurations | `options`, `config`, `files`, `suites`, `trust`, `sessions` |
 //! | handshakes and their errors | `handshake`, `explain` |
 //! | connections of the control thread | `control_stream` |
 //! | connections of the shards | `shard_stream` |
@@ -15,6 +15,7 @@ mod control_stream;
 mod explain;
 mod files;
 mod handshake;
+mod options;
 mod sessions;
 mod shard_stream;
 mod suites;
@@ -24,4 +25,5 @@ pub use config::{SharedTls, TlsConfig};
 pub use control_stream::ControlStream;
 pub(crate) use explain::explain;
 pub(crate) use handshake::{Lane, NEEDS_TLS, accept, begins_with_tls, connect, refuse};
+pub use options::{AuthClients, TlsSettings, Uses};
 pub use shard_stream::{ShardReader, ShardStream, ShardWriter, Socket};

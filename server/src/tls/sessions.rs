@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use rustls::server::{ServerSessionMemoryCache, StoresServerSessions};
 
-use crate::settings::TlsSettings;
+use super::TlsSettings;
 
 /// The cache allocates its table at once, so even "unlimited" has a bound.
 const SESSIONS_MAX: usize = 256 * 1024;

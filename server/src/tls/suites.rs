@@ -5,7 +5,7 @@ use rustls::crypto::ring::{self, cipher_suite as suite};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
-use crate::settings::TlsSettings;
+use super::TlsSettings;
 
 /// Suites with OpenSSL's name, and the other words that select them. In the server's order of preference.
 type Table = [(SupportedCipherSuite, &'static str, &'static str)];

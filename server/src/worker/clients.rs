@@ -3,9 +3,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{ShardHandle, ToShard};
+use super::ShardHandle;
 use crate::Now;
 use crate::clients::pubsub::{Forward, Message};
+use crate::node::ToShard;
 
 impl ShardHandle {
     /// Publishes the keyspace events whose writes have been committed.
@@ -28,7 +29,7 @@ impl ShardHandle {
     pub(crate) fn stand_still(&self, duration: Duration) {
         for (i, mailbox) in self.mailboxes.iter().enumerate() {
             if i != self.id.index() {
-                mailbox.send(ToShard::StandStill(duration));
+                mailbox.send(super::Message::Control(ToShard::StandStill(duration)));
             }
         }
         std::thread::sleep(duration);

@@ -15,7 +15,7 @@ use parking_lot::MutexGuard;
 
 use super::forwarded::{ForwardedBatch, Progress};
 use super::mailbox::Mailbox;
-use super::{ShardHandle, ToShard};
+use super::{Message, ShardHandle};
 use crate::limits;
 
 /// Most finished batches that are kept for reuse.
@@ -160,11 +160,11 @@ impl ShardHandle {
     pub(crate) fn send_forwarded(&self, shard: ShardId, batch: Box<ForwardedBatch>) {
         self.forwarding.returned.borrow_mut().entry(batch.home().1).or_default();
         self.forwarding.in_flight.set(self.forwarding.in_flight.get() + 1);
-        self.send_quietly(shard, ToShard::Errand(batch));
+        self.send_quietly(shard, Message::Forwarded(batch));
         self.forwarding.sent.set();
     }
 
-    fn send_quietly(&self, shard: ShardId, message: ToShard) {
+    fn send_quietly(&self, shard: ShardId, message: Message) {
         self.mailboxes[shard.index()].send_quietly(message);
         let mut unwoken = self.forwarding.unwoken.borrow_mut();
         if !unwoken.contains(&shard) {
@@ -180,7 +180,7 @@ impl ShardHandle {
 
     /// Waits for messages from other threads, and appends them to `into`. It also wakes the shards that were sent a
     /// batch. This task runs after the ready connections, so one wake-up serves them all.
-    pub(super) async fn next_messages(&self, mailbox: &mut Mailbox<ToShard>, into: &mut Vec<ToShard>) {
+    pub(super) async fn next_messages(&self, mailbox: &mut Mailbox<Message>, into: &mut Vec<Message>) {
         let mut until = None;
         loop {
             self.wake_shards();
@@ -242,7 +242,7 @@ impl ShardHandle {
                 continue;
             }
             let (home, _) = batch.home();
-            self.send_quietly(home, ToShard::Return { shard: self.id, errand: batch });
+            self.send_quietly(home, Message::Returned { shard: self.id, batch });
         }
         self.wake_shards();
         let mut all = self.forwarding.received.borrow_mut();

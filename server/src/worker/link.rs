@@ -17,11 +17,9 @@ use carousel_shard::slot::{LinkId, PeerIndex};
 use futures::future::{Either, select};
 use rustix::net::sockopt;
 
-use super::mailbox::Sender;
-use super::{ShardHandle, ToShard};
+use super::ShardHandle;
 use crate::limits::{PEER_OUT_BYTES_MAX, PEER_READ_BYTES};
 use crate::metrics::ShardMetrics;
-use crate::peer::dial::Dialer;
 use crate::peer::hello::{LinkKind, ShardLinkHello};
 use crate::tls::{ShardStream, Socket};
 
@@ -128,14 +126,6 @@ pub(crate) fn notice_silence(socket: &impl AsFd) -> io::Result<()> {
     sockopt::set_tcp_keepidle(socket, SILENCE_ASKED)?;
     sockopt::set_tcp_keepintvl(socket, Duration::from_secs(1))?;
     Ok(sockopt::set_socket_keepalive(socket, true)?)
-}
-
-/// Gives the shards their dialer. They open no link before that.
-pub fn give_dialer(shards: &[Sender<ToShard>], dialer: &Dialer) {
-    for shard in shards {
-        let dialer = dialer.clone();
-        shard.send(ToShard::Work(Box::new(|handle| drop(handle.dialer.set(dialer)))));
-    }
 }
 
 /// How a link is protected.

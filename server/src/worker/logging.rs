@@ -5,9 +5,9 @@ use std::time::Duration;
 use carousel_runtime::current;
 use carousel_wal::{DiskStorage, Log, LogReport};
 
-use super::ShardHandle;
 use super::journal::Journal;
-use crate::load::OpenLog;
+use super::{Message, ShardHandle};
+use crate::node::{OpenLog, ToShard};
 
 /// Polling interval while waiting for running transactions.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -19,7 +19,9 @@ impl ShardHandle {
     pub(super) fn journal_on(&self, (log, report): OpenLog) -> std::io::Result<Journal> {
         let to_self = self.mailboxes[self.id.index()].clone();
         let policy = crate::settings::sync_policy(self.node.settings().appendfsync);
-        Journal::new(log, &report, policy, move |synced| to_self.send(super::ToShard::Synced(synced)))
+        Journal::new(log, &report, policy, move |synced| {
+            to_self.send(Message::Control(ToShard::Synced(synced)))
+        })
     }
 
     /// Starts writing to an empty log. A checkpoint must save the existing data.

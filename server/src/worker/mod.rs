@@ -40,33 +40,28 @@ use carousel_runtime::{LocalNotify, clock, current, turns};
 use carousel_shard::Shard;
 use carousel_shard::slot::{LinkId, PeerIndex};
 use futures::channel::oneshot;
-
 use journal::Journal;
 use link::{LinkIn, LinkOut};
 use mailbox::{Mailbox, Sender};
 
 pub(crate) use self::blocking::Wakeup;
-pub use self::checkpoint::{CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage};
 use self::core_cell::CoreCell;
 pub use self::core_cell::Cores;
 use self::forwarding::Forwarding;
 use self::iteration_end::IterationEnd;
+pub use self::message::Message;
 pub(crate) use self::message::ToProxy;
-pub use self::message::ToShard;
-pub use self::pace::Waiting;
 use self::tasks::Freeze;
 pub(crate) use self::tasks::ScriptLock;
 use self::timing::TimingSettings;
 pub(crate) use self::transactions::Released;
 pub use self::transactions::Stopped;
 use self::transactions::Transactions;
-use crate::clients::Client;
-use crate::clients::ClientAddr;
 use crate::clients::places::ClientPlace;
+use crate::clients::{Client, ClientAddr};
 use crate::control_request::{ControlRequest, ToControl};
-use crate::load::OpenLog;
 use crate::metrics::ShardMetrics;
-use crate::node::NodeView;
+use crate::node::{NodeView, OpenLog, ToShard};
 use crate::settings::CrossSlot;
 use crate::{Now, limits};
 
@@ -93,7 +88,7 @@ pub struct ShardHandle {
     publications: Cell<publishing::Publications>,
     blocked: blocking::BlockedClients,
     waiting: RefCell<Vec<Waker>>,
-    mailboxes: Vec<Sender<ToShard>>,
+    mailboxes: Vec<Sender<Message>>,
     control: tokio::sync::mpsc::UnboundedSender<ToControl>,
     pub(crate) links_out: RefCell<BTreeMap<PeerIndex, Rc<LinkOut>>>,
     pub(crate) links_in: RefCell<BTreeMap<LinkId, Rc<LinkIn>>>,
@@ -132,9 +127,9 @@ pub struct ShardContext {
     /// The log to append to, under `appendonly yes`, if it has been read.
     pub log: Option<Journal>,
     /// Its mailbox.
-    pub mailbox: Mailbox<ToShard>,
+    pub mailbox: Mailbox<Message>,
     /// Mailboxes of all shards of the node.
-    pub mailboxes: Vec<Sender<ToShard>>,
+    pub mailboxes: Vec<Sender<Message>>,
     /// To the control thread.
     pub control: tokio::sync::mpsc::UnboundedSender<ToControl>,
     /// What the node publishes.
@@ -150,7 +145,7 @@ pub(crate) struct Accepted {
 }
 
 /// Starts a shard's background tasks. [`run`] must follow.
-pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<ToShard>) {
+pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>) {
     let ShardContext { id, cores, log, mailbox, mailboxes, control, node } = context;
     let metrics = node.shard_metrics(id);
     let is_loading = node.loading.is_active();
@@ -210,7 +205,7 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<ToShard>
 }
 
 /// Handles a shard's messages until it is told to stop. New clients go to `serve`.
-pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<ToShard>, serve: impl Fn(Accepted)) {
+pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, serve: impl Fn(Accepted)) {
     let (mut messages, mut deferred) = (Vec::new(), Vec::new());
     loop {
         handle.next_messages(&mut mailbox, &mut messages).await;
@@ -220,16 +215,29 @@ pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<ToShard>, 
         }
         for message in messages.drain(..) {
             match message {
-                ToShard::Stop(done) => {
+                Message::Forwarded(batch) => handle.forwarding.accept(batch),
+                Message::Returned { shard, batch } => {
+                    if let Some(orphan) = handle.forwarding.take_back(shard, batch) {
+                        handle.recycle_forwarded(orphan);
+                    }
+                }
+                Message::Work(work) => work(&handle),
+                Message::Control(ToShard::Stop(done)) => {
                     let _ = done.send(handle.stop());
                     return;
                 }
-                ToShard::Client { stream, addr, laddr, place } => {
+                Message::Control(ToShard::Client { stream, addr, laddr, place }) => {
                     serve(Accepted { stream, addr, laddr, place })
                 }
-                ToShard::Work(_) | ToShard::Errand(_) | ToShard::Return { .. } => handle.deliver(message),
+                // A frozen shard takes these too.
+                Message::Control(
+                    message @ (ToShard::Run(_)
+                    | ToShard::WakeWaiting
+                    | ToShard::PublishFigures(_)
+                    | ToShard::Dialer(_)),
+                ) => handle.deliver(message),
                 _ if handle.is_frozen() || !deferred.is_empty() => deferred.push(message),
-                _ => handle.deliver(message),
+                Message::Control(message) => handle.deliver(message),
             }
         }
         handle.advance_forwarded();
@@ -499,9 +507,9 @@ impl ShardHandle {
 
     /// Asks all shards to sync their logs.
     pub(crate) fn sync_all(&self) -> Vec<oneshot::Receiver<()>> {
-        let ask = |mailbox: &Sender<ToShard>| {
+        let ask = |mailbox: &Sender<Message>| {
             let (reply, done) = oneshot::channel();
-            mailbox.send(ToShard::Sync(reply));
+            mailbox.send(Message::Control(ToShard::Sync(reply)));
             done
         };
         self.mailboxes.iter().map(ask).collect()
@@ -567,13 +575,13 @@ impl ShardHandle {
                 self.serve_blocked();
             }
             ToShard::Unreachable(nodes) => self.core.borrow_mut().set_unreachable(nodes),
-            ToShard::Errand(batch) => self.forwarding.accept(batch),
-            ToShard::Return { shard, errand: batch } => {
-                if let Some(orphan) = self.forwarding.take_back(shard, batch) {
-                    self.recycle_forwarded(orphan);
-                }
+            ToShard::Run(work) => work(&mut self.core.borrow_mut()),
+            ToShard::WakeWaiting => self.wake_waiting(),
+            ToShard::PublishFigures(reply) => {
+                self.publish_for_status();
+                let _ = reply.send(());
             }
-            ToShard::Work(work) => work(self),
+            ToShard::Dialer(dialer) => drop(self.dialer.set(dialer)),
             ToShard::Seal { epoch, slots, reply } => self.seal(epoch, slots, reply),
             ToShard::ChangeRefused { slot, epoch } => self.core.borrow_mut().change_refused(slot, epoch),
             ToShard::Reserve { token, with_keys, reply } => {

@@ -4,9 +4,9 @@
 //! quota stalls, and all clients with it. A checkpoint speeds up only while a client [waits](Waiting) for it, or if the
 //! log would outgrow it.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+
+use crate::node::checkpoint_request::Waiting;
 
 /// Length of one step of the walk. A request's latency may grow by this much.
 pub(super) const SLICE_NS: u64 = 250_000;
@@ -17,33 +17,6 @@ const PAUSE: Duration = Duration::from_millis(4);
 /// A checkpoint speeds up if it writes fewer than this many bytes per byte of log growth. Otherwise the next one could
 /// be due as soon as the log is cut.
 const BYTES_PER_LOG_BYTE: u64 = 2;
-
-/// The number of waiters for the running or the next checkpoint. Shared by all shards.
-#[derive(Clone, Default, Debug)]
-pub struct Waiting(Arc<AtomicUsize>);
-
-/// Counts as one waiter until it is dropped.
-#[derive(Debug)]
-pub struct Waiter(Waiting);
-
-impl Waiting {
-    /// Adds a waiter.
-    #[must_use = "the wait ends when it is dropped"]
-    pub fn join(&self) -> Waiter {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        Waiter(self.clone())
-    }
-
-    fn is_anybody(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > 0
-    }
-}
-
-impl Drop for Waiter {
-    fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
 
 /// The pause after a step, given the checkpoint's size so far and the log's growth since it began.
 pub(super) fn pause(waiting: &Waiting, written_bytes: u64, log_bytes: u64) -> Duration {

@@ -14,7 +14,7 @@ use futures::channel::oneshot;
 use futures::future::Either;
 use futures::lock::{Mutex, OwnedMutexGuard};
 
-use super::{ShardHandle, Stopped, ToShard};
+use super::{Message, ShardHandle, Stopped};
 
 /// How often a thread tries the script lock before its task sleeps: for about as long as a short script runs.
 const SCRIPT_LOCK_SPINS: usize = 100;
@@ -67,7 +67,7 @@ impl ShardHandle {
         self.freeze.depth.update(|depth| depth - 1);
         self.freeze.waiting.take().into_iter().for_each(Waker::wake);
         // Wakes the mailbox loop for the messages that it has deferred.
-        self.mailboxes[self.id.index()].send(ToShard::Work(Box::new(|_| {})));
+        self.mailboxes[self.id.index()].send(Message::Work(Box::new(|_| {})));
     }
 
     /// Runs a future until it first waits. Returns its result, or else a receiver for it: the future then goes on as a task

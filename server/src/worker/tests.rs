@@ -21,7 +21,7 @@ use crate::shard_thread::run_shard;
 const COUNT: u16 = 2;
 
 struct Shards {
-    mailboxes: Vec<Sender<ToShard>>,
+    mailboxes: Vec<Sender<Message>>,
     threads: Vec<JoinHandle<()>>,
     node: Arc<NodeView>,
 }
@@ -50,14 +50,14 @@ impl Shards {
     ) -> T {
         let (done, result) = oneshot::channel();
         let work = move |handle: &Rc<ShardHandle>| _ = done.send(work(handle));
-        self.mailboxes[shard].send(ToShard::Work(Box::new(work)));
+        self.mailboxes[shard].send(Message::Work(Box::new(work)));
         block_on(result).expect("the shard runs")
     }
 
     fn stop(self) {
         for mailbox in &self.mailboxes {
             let (done, stopped) = oneshot::channel();
-            mailbox.send(ToShard::Stop(done));
+            mailbox.send(Message::Control(ToShard::Stop(done)));
             block_on(stopped).expect("it stops");
         }
         self.threads.into_iter().for_each(|thread| thread.join().unwrap());
@@ -71,7 +71,7 @@ fn where_one_log_has_failed_no_shard_acknowledges_anything() {
     let strict = Settings { cross_slot: CrossSlot::Strict, ..Settings::default() };
     shards.node.settings.publish(strict);
     let error = SyncError { path: "log".into(), error: Arc::new(io::Error::other("broken")) };
-    shards.mailboxes[1].send(ToShard::Synced(Err(error)));
+    shards.mailboxes[1].send(Message::Control(ToShard::Synced(Err(error))));
     let began = Instant::now();
     while !shards.on(0, |handle| handle.core.borrow().has_lost_log()) {
         assert!(began.elapsed() < Duration::from_secs(20), "it never hears of it");

@@ -10,7 +10,7 @@ use carousel_shard::{CommitWait, CommitWaitState, LockRequest, Refusal, WantedSl
 use carousel_wal::transactions::TransactionId;
 use futures::channel::oneshot;
 
-use super::{ShardHandle, ToShard};
+use super::{Message, ShardHandle};
 
 /// A piece of work for a shard's thread.
 pub type Work = Box<dyn FnOnce(&Rc<ShardHandle>) + Send>;
@@ -104,7 +104,7 @@ impl ShardHandle {
             work(self);
             self.end_batch();
         } else {
-            self.mailboxes[shard.index()].send(ToShard::Work(Box::new(work)));
+            self.mailboxes[shard.index()].send(Message::Work(Box::new(work)));
         }
     }
 

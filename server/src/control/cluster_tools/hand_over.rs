@@ -18,7 +18,6 @@ use crate::control::probe::call_within;
 use crate::control::run::Control;
 use crate::control_request::cluster::SlotAction;
 use crate::node::slot_moves::{Migration, MigrationState, Origin};
-use crate::worker::ToShard;
 
 /// Between checks that a running migration can still end.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -337,11 +336,7 @@ impl Control {
             by_shard.entry(ShardId::of_slot(slot, self.shards.len() as u16)).or_default().push(slot);
         }
         let send = |(shard, slots): (ShardId, Vec<SlotId>)| {
-            let (reply, answer) = oneshot::channel();
-            self.shards[shard.index()].send(ToShard::Work(Box::new(move |handle| {
-                let _ = reply.send(work(&mut handle.core.borrow_mut(), &slots));
-            })));
-            answer
+            self.shards[shard.index()].ask(move |core| work(core, &slots))
         };
         by_shard.into_iter().map(send).collect()
     }

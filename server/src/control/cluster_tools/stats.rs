@@ -4,25 +4,20 @@ use std::cmp::Reverse;
 
 use carousel_protocol::SlotId;
 use carousel_protocol::resp::ReplyWriter;
-use futures::channel::oneshot;
 use futures::future::join_all;
 
 use crate::control::run::Control;
 use crate::control_request::cluster::StatsFilter;
-use crate::worker::ToShard;
 
 impl Control {
     /// The slots that this node leads, each with its keys in all databases.
     pub(super) async fn keys_by_slot(&self) -> Result<Vec<(SlotId, usize)>, String> {
         let counts = self.shards.iter().map(|shard| {
-            let (reply, counts) = oneshot::channel();
-            shard.send(ToShard::Work(Box::new(|handle| {
-                let core = handle.core.borrow();
+            shard.ask(|core| {
                 let led =
                     core.tables.slots().filter(|slot| core.leads(*slot) || core.slot(*slot).lead().is_some());
-                let _ = reply.send(led.map(|slot| (slot, core.tables.keys_of(slot))).collect::<Vec<_>>());
-            })));
-            counts
+                led.map(|slot| (slot, core.tables.keys_of(slot))).collect::<Vec<_>>()
+            })
         });
         let counts: Result<Vec<_>, _> = join_all(counts).await.into_iter().collect();
         Ok(counts.map_err(|_| "ERR this node is stopping")?.concat())

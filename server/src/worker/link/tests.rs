@@ -14,9 +14,10 @@ use carousel_wal::SyncError;
 use super::*;
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
 use crate::control_request::ToControl;
+use crate::node::ToShard;
 use crate::shard_thread::run_shard;
-use crate::worker::mailbox::mailbox;
-use crate::worker::{Cores, ShardContext};
+use crate::worker::mailbox::{Sender, mailbox};
+use crate::worker::{Cores, Message, ShardContext};
 
 #[test]
 fn nothing_is_sent_after_a_loss() {
@@ -90,7 +91,7 @@ fn a_shard_whose_log_fails_drops_its_primaries_and_takes_none() {
     let mut link = follower.dial(hello(1, 0, 1));
     assert!(is_open(&mut link));
     let error = SyncError { path: "log".into(), error: Arc::new(io::Error::other("broken")) };
-    follower.shard.send(ToShard::Synced(Err(error)));
+    follower.shard.send(Message::Control(ToShard::Synced(Err(error))));
     assert!(ends(&mut link));
     assert!(ends(&mut follower.dial(hello(1, 0, 1))), "the primary must know that this copy does not count");
     assert!(matches!(follower.control.try_recv(), Ok(ToControl::LogFailed)));
@@ -105,7 +106,9 @@ fn the_link_of_a_removed_node_ends() {
     let mut state = ClusterState::clone(&cluster_of(&[8]));
     state.removed.insert(NodeId([1; 20]));
     state.version += 1;
-    follower.shard.send(ToShard::Map { state: Arc::new(state), incarnation: Some(Incarnation(1)) });
+    follower
+        .shard
+        .send(Message::Control(ToShard::Map { state: Arc::new(state), incarnation: Some(Incarnation(1)) }));
     assert!(ends(&mut link));
     assert!(ends(&mut follower.dial(hello(1, 0, 1))));
     follower.stop();
@@ -113,7 +116,7 @@ fn the_link_of_a_removed_node_ends() {
 
 /// Node 8 of a cluster of nodes 1 and 8: one shard on a thread.
 struct Follower {
-    shard: Sender<ToShard>,
+    shard: Sender<Message>,
     control: tokio::sync::mpsc::UnboundedReceiver<ToControl>,
     thread: JoinHandle<()>,
 }
@@ -130,19 +133,22 @@ impl Follower {
         let context =
             ShardContext { id, cores, log: None, mailbox: inbox, mailboxes, control: to_control, node };
         let thread = std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard(context)).unwrap());
-        shard.send(ToShard::Map { state: cluster_of(&[1, 8]), incarnation: Some(Incarnation(1)) });
+        shard.send(Message::Control(ToShard::Map {
+            state: cluster_of(&[1, 8]),
+            incarnation: Some(Incarnation(1)),
+        }));
         Self { shard, control, thread }
     }
 
     fn dial(&self, hello: ShardLinkHello) -> TcpStream {
         let (ours, theirs) = socket_pair();
-        self.shard.send(ToShard::Link { hello, stream: theirs.into() });
+        self.shard.send(Message::Control(ToShard::Link { hello, stream: theirs.into() }));
         ours
     }
 
     fn stop(self) {
         let (done, stopped) = futures::channel::oneshot::channel();
-        self.shard.send(ToShard::Stop(done));
+        self.shard.send(Message::Control(ToShard::Stop(done)));
         futures::executor::block_on(stopped).unwrap();
         self.thread.join().unwrap();
     }

@@ -8,9 +8,12 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use anyhow::anyhow;
+use carousel_peer::secret::Secret;
 use carousel_protocol::{NodeId, ShardId};
 use carousel_runtime::default_shards;
+use carousel_settings::{LogLevel, Settings, SettingsError, foreign, version};
 use carousel_shard::{Shard, ShardOptions};
+use carousel_tls::AuthClients;
 use carousel_wal::{DataDir, DiskStorage, LogOptions, LogPosition};
 use futures::channel::oneshot;
 use tokio::sync::mpsc;
@@ -26,10 +29,7 @@ use crate::limits::ShardLimits;
 use crate::metrics::process::memory_limit_warning;
 pub use crate::moved::boot::*;
 use crate::node::{MapView, NodeView, ProcessIdentity, ShardSender, ToShard};
-use crate::peer::secret::Secret;
-use crate::settings::{LogLevel, Settings, SettingsError, foreign, version};
 use crate::shard_start::spawn_shards;
-use crate::tls::AuthClients;
 use crate::worker::mailbox::{Mailbox, Sender, mailbox};
 use crate::worker::{Cores, Message, ShardContext};
 

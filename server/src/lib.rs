@@ -2,10 +2,8 @@
 //!
 //! The logic that they drive is in the crates under `server/crates`. `docs/architecture.md` shows how a request travels.
 
-mod acl;
 mod admin;
 pub mod boot;
-mod cadence;
 mod clients;
 mod connection;
 pub mod control;
@@ -20,19 +18,13 @@ pub mod log_filter;
 pub mod metrics;
 mod moved;
 mod node;
-pub mod peer;
 mod proxy;
-pub mod raft;
-mod random;
 pub mod refusal;
 mod scripting;
-pub mod settings;
 mod shard_start;
 mod shard_thread;
-mod tls;
 mod worker;
 
 pub use carousel_cluster::{config, placement, planted};
 pub use carousel_commands::Now;
-
 pub use moved::root::*;

@@ -5,16 +5,11 @@
 use std::time::Duration;
 
 use carousel_protocol::SlotId;
+pub use carousel_settings::{BULK_BYTES_MIN, INCLUDE_DEPTH_MAX};
 pub use carousel_shard::limits::*;
-
-/// The least that `proto-max-bulk-len` may say, as in Redis.
-pub const BULK_BYTES_MIN: u64 = 1024 * 1024;
 
 /// Neighbouring slots that always share a shard; see [`carousel_protocol::ShardId::of_slot`].
 pub const SLOTS_PER_GROUP: u16 = 16;
-
-/// Files that include each other at most so deep.
-pub const INCLUDE_DEPTH_MAX: u8 = 8;
 
 const _: () = assert!(SHARDS_MAX <= SlotId::COUNT / SLOTS_PER_GROUP, "every shard owns slots");
 const _: () = assert!(BULK_BYTES_MIN <= BULK_BYTES_DEFAULT && BULK_BYTES_DEFAULT <= BULK_BYTES_MAX);

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
 use carousel_protocol::ShardId;
+use carousel_settings::SettingsError;
 use carousel_shard::{Shard, ShardOptions};
 use carousel_store as store;
 use carousel_wal::transactions::{Note, Verdict, decide};
@@ -21,7 +22,6 @@ use carousel_wal::{
 use crate::metrics::Loading;
 use crate::node::NodeView;
 pub use crate::node::OpenLog;
-use crate::settings::SettingsError;
 
 /// Bytes that a rewritten log gets in one write.
 const REWRITE_BYTES: usize = 1024 * 1024;
@@ -137,7 +137,7 @@ pub fn load(
 /// The seed that the keys are sorted by: that of the last start or of the node's cluster, or else a new one.
 fn stored_hash_seed(dir: &DataDir<DiskStorage>) -> u64 {
     hash_seed::read(dir.path()).unwrap_or_else(|| {
-        let seed = u64::from_le_bytes(crate::random::random_bytes());
+        let seed = u64::from_le_bytes(carousel_runtime::random::random_bytes());
         if let Err(error) = hash_seed::write(dir.path(), seed) {
             tracing::warn!(%error, "cannot store the hash seed: scans begin again after a restart");
         }

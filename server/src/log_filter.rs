@@ -1,9 +1,8 @@
 //! Which lines are logged: those of the setting `loglevel`, or those that the environment variable `CAROUSEL_LOG` asks for.
 
+use carousel_settings::LogLevel;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
-
-use crate::settings::LogLevel;
 
 /// The filter of a level.
 pub fn of_level(level: LogLevel) -> String {

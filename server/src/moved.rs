@@ -6,17 +6,19 @@
 
 pub(crate) mod root {
     pub use carousel_protocol::varint;
+    pub use carousel_raft as raft;
+    pub use carousel_settings as settings;
     pub use carousel_store::{self as store, rdb};
     pub use carousel_wal as persist;
 
     pub mod command {
         pub use carousel_commands::{DirtyFlag as Trip, WeakDirtyFlag as WeakTrip, *};
+        pub use carousel_settings::{NOT_BOUND, SettingsChange};
 
         pub use crate::admin::{
             debug_refusal, monitor_line, replicas_acknowledging, replicas_wanted, wait_aof_reply,
         };
         pub use crate::clients::session::WaitAof;
-        pub use crate::settings::{NOT_BOUND, SettingsChange};
 
         pub mod session {
             pub use carousel_commands::subcommand::wrong_subcommand;
@@ -33,6 +35,12 @@ pub(crate) mod root {
         pub mod errand {
             pub use crate::worker::forwarded::{ForwardedBatch as Errand, Progress};
         }
+    }
+
+    pub mod peer {
+        pub use carousel_peer::*;
+
+        pub use crate::worker::link;
     }
 
     pub mod replication {
@@ -82,8 +90,8 @@ pub(crate) mod root {
 }
 
 pub(crate) mod boot {
-    pub use crate::random::random_bytes;
-    pub use crate::settings::sync_policy;
+    pub use carousel_runtime::random::random_bytes;
+    pub use carousel_settings::sync_policy;
 }
 
 pub(crate) mod control {
@@ -102,8 +110,4 @@ pub(crate) mod metrics {
     pub use crate::node::{
         CAROUSEL_VERSION, MapView, NodeView, PrimaryRange, ProcessIdentity, Published, REDIS_VERSION,
     };
-}
-
-pub(crate) mod peer {
-    pub use crate::worker::link;
 }

@@ -1,10 +1,9 @@
 //! Starts that are refused for good: tried again without a change, they would end the same.
 
+use carousel_raft::OpenError;
 use carousel_runtime::SelectError;
+use carousel_settings::SettingsError;
 use carousel_wal::{DataDirError, RecoverError};
-
-use crate::raft::OpenError;
-use crate::settings::SettingsError;
 
 /// What the process exits with then, so that a supervisor can tell them from failures that may pass, which are 1. It is
 /// `EX_CONFIG` of sysexits.h.

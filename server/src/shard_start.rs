@@ -12,8 +12,8 @@ use carousel_runtime::epoll::Epoll;
 use carousel_runtime::glommio::Glommio;
 use carousel_runtime::uring::{Ring, UringUnavailable};
 use carousel_runtime::{RunOptions, Runtime, RuntimeKind, Selected};
+use carousel_settings::Settings;
 
-use crate::settings::Settings;
 use crate::shard_thread::run_shard;
 use crate::worker::ShardContext;
 

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use carousel_acl::{Account, DEFAULT_USER, Selector, User};
 use carousel_commands::error::{CommandError, subcommand_syntax_error};
 use carousel_commands::subcommand::{help, subcommand};
 use carousel_protocol::command_table::{self, CommandSpec};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_runtime::random::random_bytes;
+use carousel_settings::{Renames, Resolved};
 
 use crate::Now;
-use crate::acl::{self, Account, DEFAULT_USER, Selector, User};
 use crate::clients::session::Session;
 use crate::node::NodeView;
-use crate::random::random_bytes;
-use crate::settings::{Renames, Resolved};
 
 const GENPASS_BITS_MAX: usize = 4096;
 
@@ -41,7 +41,7 @@ pub(super) fn acl(
         "LIST" => {
             reply.array(table.iter().len());
             for account in table.iter() {
-                reply.bulk(&acl::file::line(&account.name, &shown(account, node).describe()));
+                reply.bulk(&carousel_acl::file::line(&account.name, &shown(account, node).describe()));
             }
         }
         "GETUSER" => match table.named(argv.get(2)) {
@@ -126,7 +126,7 @@ fn categories(category: Option<&[u8]>, reply: &mut ReplyWriter<'_>) {
     let names: BTreeSet<String> = match category {
         Some(name) => {
             let name = format!("@{}", String::from_utf8_lossy(name).to_ascii_lowercase());
-            acl::entries_in(&name).into_iter().map(|entry| entry.name()).collect()
+            carousel_acl::entries_in(&name).into_iter().map(|entry| entry.name()).collect()
         }
         None => {
             let all = command_table::all().iter().flat_map(CommandSpec::acl_categories);
@@ -148,7 +148,7 @@ fn generate_password(bits: Option<&[u8]>, reply: &mut ReplyWriter<'_>) {
              {GENPASS_BITS_MAX}"
         )),
         Some(bits) => {
-            let digits = acl::hex(&random_bytes::<{ GENPASS_BITS_MAX / 8 }>());
+            let digits = carousel_acl::hex(&random_bytes::<{ GENPASS_BITS_MAX / 8 }>());
             reply.bulk(&digits.as_bytes()[..(bits as usize).div_ceil(4)]);
         }
     }

@@ -1,16 +1,16 @@
 //! PING, HELLO, AUTH, SELECT and RESET.
 
+use carousel_acl::DEFAULT_USER;
 use carousel_commands::data::exec::database_of;
 use carousel_commands::subcommand::syntax_error;
 use carousel_protocol::Database;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
+use carousel_settings::Settings;
 
 use crate::Now;
-use crate::acl::DEFAULT_USER;
 use crate::clients::session::{Replies, Session};
 use crate::node::{NodeView, REDIS_VERSION};
-use crate::settings::Settings;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 

@@ -7,10 +7,10 @@ use carousel_commands::glob::{Case, glob_match};
 use carousel_commands::subcommand::help;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
+use carousel_settings::DebugCommand;
 
 use crate::clients::session::Session;
 use crate::node::NodeView;
-use crate::settings::DebugCommand;
 
 const NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can \
                            run it from a local connection, otherwise you need to set this option in the configuration \

@@ -4,20 +4,20 @@ use std::cell::OnceCell;
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering;
 
+use carousel_acl::Reason;
 use carousel_commands::keyspace::databases::DatabaseKeys;
 use carousel_protocol::ShardId;
 use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_settings::{RuntimeChoice, Settings};
 use carousel_shard::replication::progress::Lag;
 
 use super::info_commands::{command_stats, error_stats, latency_stats};
 use crate::Now;
-use crate::acl::Reason;
 use crate::clients::pubsub::Kind;
 use crate::clients::registry::ClientBuffers;
 use crate::clients::session::Session;
 use crate::metrics::{CheckpointKind, ShardMetrics, Totals, process};
 use crate::node::{CAROUSEL_VERSION, NodeView, REDIS_VERSION};
-use crate::settings::{RuntimeChoice, Settings};
 
 /// A part of the text.
 struct Section {

@@ -7,8 +7,7 @@ use carousel_protocol::command_table::{
     Times, Tip, arguments_of, complexity_of, deprecation_of, doc_flags_of, history_of,
 };
 use carousel_protocol::resp::{Argv, ReplyWriter};
-
-use crate::settings::Renames;
+use carousel_settings::Renames;
 
 /// A renamed command is found by its new name, but shown with its original name, because the new one is a secret.
 pub(super) fn command(

@@ -5,11 +5,11 @@ use carousel_commands::subcommand::{help, subcommand};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{SlotId, key_slot};
+use carousel_settings::CrossSlot;
 
 use crate::clients::pubsub::{Forward, Kind, Message, confirm};
 use crate::clients::session::Session;
 use crate::node::{MapView, NodeView};
-use crate::settings::CrossSlot;
 
 /// Executes a publish/subscribe command. Those that subscribe or unsubscribe write one reply per name.
 pub(super) fn execute(

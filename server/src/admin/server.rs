@@ -6,12 +6,12 @@ use carousel_commands::glob::{Case, glob_match};
 use carousel_commands::subcommand::{help, subcommand, syntax_error};
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_settings::foreign::{self, FOREIGN};
+use carousel_settings::{Settings, SettingsChange, TABLE, table};
 
 use crate::Now;
 use crate::clients::session::Session;
 use crate::node::NodeView;
-use crate::settings::foreign::{self, FOREIGN};
-use crate::settings::{Settings, SettingsChange, TABLE, table};
 
 /// The time as seconds and microseconds.
 pub(super) fn time(reply: &mut ReplyWriter<'_>, now: Now) {

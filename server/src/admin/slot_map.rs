@@ -14,12 +14,12 @@ use std::net::Ipv4Addr;
 
 use carousel_protocol::resp::ReplyWriter;
 use carousel_protocol::{NodeId, ShardId, SlotId};
+use carousel_settings::{EndpointType, Settings};
 
 use crate::clients::session::Session;
 use crate::config::{Member, ShardPorts};
 use crate::limits::SLOTS_PER_GROUP;
 use crate::node::{MapView, PrimaryRange};
-use crate::settings::{EndpointType, Settings};
 
 /// The map as one client is to see it.
 pub(super) struct SlotMapReplies<'a> {

@@ -11,6 +11,7 @@ use std::sync::atomic::{
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Waker;
 
+use carousel_acl::{Account, DEFAULT_USER};
 use carousel_commands::{DirtyFlag, WeakDirtyFlag};
 use carousel_protocol::command_table::EntryId;
 use carousel_protocol::resp::Version;
@@ -22,7 +23,6 @@ use super::pubsub::Kind;
 use super::push::PushQueue;
 use super::tracking::TrackingMode;
 use crate::Now;
-use crate::acl::{Account, DEFAULT_USER};
 
 /// One end of a client's connection.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use carousel_acl::{Account, Table};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Database, ShardId};
+use carousel_settings::{Settings, SettingsChange};
 use carousel_shard::Consistency;
 use carousel_shard::command::User;
 
@@ -12,8 +14,6 @@ use super::monitors::MonitorHandle;
 use super::pubsub::SubscriberHandle;
 use super::registry::{ClientAddr, ClientHandle};
 use super::tracking::TrackingHandle;
-use crate::acl::{Account, Table};
-use crate::settings::{Settings, SettingsChange};
 
 /// What a connection remembers between requests.
 pub struct Session {

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use carousel_acl::Context;
 use carousel_commands::subcommand::wrong_subcommand;
 use carousel_commands::{cluster_scan_without_slot, is_flush};
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Place};
@@ -18,7 +19,6 @@ use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
 use super::work::Work;
 use crate::Now;
-use crate::acl::Context;
 use crate::admin::{debug_refusal, run_connection_command};
 use crate::control_request::ControlRequest;
 use crate::dispatch::plan::{CROSS_SLOT, Plan, Rejection, Target, may_write, plan};

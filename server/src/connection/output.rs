@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use carousel_runtime::{LocalNotify, Writer, current};
+use carousel_tls::ShardWriter;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
 use crate::clients::Client;
 use crate::limits;
-use crate::tls::ShardWriter;
 use crate::worker::ShardHandle;
 
 /// A write that owns its writer and buffer, and returns them.

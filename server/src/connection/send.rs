@@ -9,12 +9,12 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 
 use carousel_runtime::{Writer as _, current};
+use carousel_tls::ShardWriter;
 
 use super::input::Input;
 use super::output::Output;
 use super::serve::Connection;
 use crate::limits;
-use crate::tls::ShardWriter;
 
 /// Success if everything was sent or fits the backlog, and the buffer for reuse.
 type Sent = (io::Result<()>, Vec<u8>);

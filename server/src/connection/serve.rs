@@ -10,6 +10,7 @@ use carousel_protocol::resp::{ARG_BYTES_MIN, Limits, ReplyWriter, RequestParser,
 use carousel_runtime::hang_up::HangUp;
 use carousel_runtime::{Stream, Writer as _, current, turns};
 use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_tls::ShardStream;
 
 use super::batch::{Batch, Settled};
 use super::bounds::grow;
@@ -27,7 +28,6 @@ use crate::dispatch::multi_shard::Batches;
 use crate::dispatch::plan::View;
 use crate::dispatch::{self, execute_locked};
 use crate::proxy::Proxy;
-use crate::tls::ShardStream;
 use crate::worker::ShardHandle;
 use crate::{Now, limits};
 

@@ -6,10 +6,10 @@
 use std::ops::Range;
 
 use carousel_protocol::SlotId;
+use carousel_settings::EndpointType;
 
 use super::serve::Connection;
 use crate::config::{ClusterState, host_port};
-use crate::settings::EndpointType;
 
 impl Connection {
     /// Translates the `MOVED` and `ASK` errors among the batch's replies.

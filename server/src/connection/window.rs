@@ -7,12 +7,12 @@ use carousel_commands::KeyAt;
 use carousel_protocol::command_table::{self, CommandSpec, Place};
 use carousel_protocol::resp::{ArgRange, Argv, Parsed, ProtocolError, RequestParser};
 use carousel_protocol::{Database, SlotId};
+use carousel_settings::{Renames, Resolved};
 use carousel_shard::Shard;
 use carousel_shard::command::OwnedCommand;
 
 use super::bounds::reuse;
 use crate::dispatch::plan::first_slot;
-use crate::settings::{Renames, Resolved};
 
 /// Requests parsed ahead.
 const REQUESTS_MAX: usize = 16;

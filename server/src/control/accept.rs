@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use carousel_protocol::ShardId;
+use carousel_settings::{DENIED, Settings};
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -16,7 +17,6 @@ use crate::Now;
 use crate::clients::places::ClientPlaces;
 pub use crate::moved::control_accept::*;
 use crate::node::{NodeView, ShardSender, ToShard};
-use crate::settings::{DENIED, Settings};
 
 /// After a failed accept (usually: no file descriptor left) others may close theirs before the next.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);

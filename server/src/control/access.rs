@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use carousel_protocol::resp::encode_request;
+use carousel_settings::Settings;
+use carousel_tls::{ControlStream, TlsConfig};
 use tokio::net::TcpStream;
 
 use super::address::resolve;
 use super::run::Control;
-use crate::settings::Settings;
-use crate::tls::{self, ControlStream, TlsConfig};
 
 /// This node's passwords and certificates.
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl Access {
         }
         let failed = |why: String| format!("no TLS connection to {address}: {why}");
         let config = self.tls.outgoing().map_err(failed)?;
-        tls::connect(config, stream).await.map_err(|error| failed(tls::explain(&error)))
+        carousel_tls::connect(config, stream).await.map_err(|error| failed(carousel_tls::explain(&error)))
     }
 
     /// The requests that log in, and their number. Either may fail, as long as the other succeeds.

@@ -4,10 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use carousel_settings::{HostPort, Settings};
+
 use super::notes::Note;
 use super::run::Control;
 use crate::config::{ClusterState, host_port};
-use crate::settings::{HostPort, Settings};
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 

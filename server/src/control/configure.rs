@@ -1,8 +1,9 @@
 //! `CONFIG SET` of what takes more than new values: ports and addresses, certificates, and whether there is a log.
 
+use carousel_settings::{NOT_BOUND, Settings, SettingsChange};
+use carousel_tls::TlsConfig;
+
 use super::run::Control;
-use crate::settings::{NOT_BOUND, Settings, SettingsChange};
-use crate::tls::TlsConfig;
 
 // Redis' words: clients know them.
 const PORT_IN_USE: &str = "Unable to listen on this port. Check server logs.";

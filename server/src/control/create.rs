@@ -12,6 +12,7 @@ use carousel_cluster::moves;
 use carousel_protocol::admin::Created;
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{Epoch, NodeId, SlotRun};
+use carousel_raft::CreateError;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -25,7 +26,6 @@ use super::status::notes;
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, PEER_VERSION, Quorums, apply};
 use crate::control_request::QuorumOptions;
 use crate::placement::{PlacementMember, initial_placement};
-use crate::raft::CreateError;
 
 /// How long the node with keys may take to create the cluster.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(50);
@@ -82,7 +82,7 @@ impl Control {
         holder: Option<&Newcomer>,
         slots: Option<Vec<SlotRun>>,
     ) -> Result<Created, String> {
-        let cluster_id = NodeId(crate::random::random_bytes());
+        let cluster_id = NodeId(carousel_runtime::random::random_bytes());
         let placed_on = holder.map_or(nodes, std::slice::from_ref);
         let placement: Vec<_> = placed_on.iter().map(placement_member).collect();
         let command = ConfigCommand::CreateVersioned {

@@ -6,8 +6,9 @@ use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
 
+use carousel_settings::Settings;
+
 use crate::clients::ClientAddr;
-use crate::settings::Settings;
 
 /// A listening socket.
 pub enum Door {

@@ -4,16 +4,16 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use carousel_peer::listener::{OnShardLink, PeerListener, PeerListenerHandle};
+use carousel_peer::rpc::RpcService;
 use carousel_protocol::ShardId;
+use carousel_settings::Settings;
 use tokio::task::JoinHandle;
 
 use super::accept::{accept_clients, listen_beside};
 use super::door::Door;
 use crate::clients::places::ClientPlaces;
 use crate::node::{NodeView, ShardSender};
-use crate::peer::listener::{OnShardLink, PeerListener, PeerListenerHandle};
-use crate::peer::rpc::RpcService;
-use crate::settings::Settings;
 
 /// See the module.
 pub(super) struct Entrances {

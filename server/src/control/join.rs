@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use carousel_peer::rpc::RpcError;
 use carousel_protocol::NodeId;
 use carousel_protocol::admin::{Added, MembersChanged, Plan};
 use carousel_protocol::resp::Reply;
+use carousel_raft::PeerCallError;
+use carousel_settings::HostPort;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -23,9 +26,6 @@ use crate::config::{
     ClusterState, ConfigCommand, ConfigReply, MemberChange, MemberSpec, PEER_VERSION, PEER_VERSION_MIN,
     host_port,
 };
-use crate::peer::rpc::RpcError;
-use crate::raft::PeerCallError;
-use crate::settings::HostPort;
 
 /// N of a new cluster, unless the operator chooses it.
 pub(super) const DEFAULT_REPLICAS: u8 = 3;

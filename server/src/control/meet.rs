@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use carousel_settings::HostPort;
+
 use super::probe::probe;
 use super::run::Control;
 use crate::control_request::QuorumOptions;
 use crate::control_request::meet::{JoinRequest, Kind};
-use crate::settings::HostPort;
 
 impl Control {
     pub(super) async fn answer_join(self: &Arc<Self>, request: JoinRequest) -> Result<String, String> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use carousel_cluster::controller::{Grant, Renewal, SealReply};
 use carousel_protocol::{Epoch, NodeId, ShardId, SlotId};
+use carousel_raft::{ConfigGroup, NodeHandler, PeerTarget};
 use carousel_shard::replication::progress::Lag;
 use futures::channel::oneshot;
 use futures::future::join_all;
@@ -20,7 +21,6 @@ use crate::config::{PEER_VERSION, SlotRange};
 use crate::limits;
 use crate::metrics::ShardMetrics;
 use crate::node::{NodeView, ShardSender, ToShard};
-use crate::raft::{ConfigGroup, NodeHandler, PeerTarget};
 
 /// A question to another node's control thread.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

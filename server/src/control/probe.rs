@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use carousel_protocol::resp::{Reply, encode_request, parse_reply};
+use carousel_tls::{NEEDS_TLS, explain};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::access::Access;
 use crate::config::SlotRange;
 use crate::limits::SHARDS_MAX;
-use crate::tls::{NEEDS_TLS, explain};
 
 /// How long a node may take to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -239,7 +239,7 @@ mod tests {
     async fn a_node_that_turns_others_away_is_told_from_something_else() {
         for (said, why) in [
             (
-                crate::settings::DENIED,
+                carousel_settings::DENIED,
                 "is in protected mode: set requirepass, the same on all nodes, or protected-mode no",
             ),
             ("ERR max number of clients reached", "has reached maxclients. Raise it, or try again"),
@@ -251,7 +251,7 @@ mod tests {
         ] {
             for password in ["", "secret"] {
                 let settings =
-                    crate::settings::Settings { requirepass: password.into(), ..Default::default() };
+                    carousel_settings::Settings { requirepass: password.into(), ..Default::default() };
                 let access = Access { settings: settings.into(), ..Access::default() };
                 let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
                 let address = listener.local_addr().unwrap().to_string();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use carousel_cluster::controller::incarnation_of;
 use carousel_protocol::NodeId;
+use carousel_raft::ConfigGroup;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
@@ -15,7 +16,6 @@ use super::functions::FunctionStore;
 use super::users::UserStore;
 use crate::config::{ClusterEvent, ClusterState, events_between};
 use crate::node::{MapView, NodeView, ShardSender, ToShard};
-use crate::raft::ConfigGroup;
 
 /// How often it is looked whether all copies have caught up, after a start that lost some.
 const WHOLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -11,13 +11,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use carousel_protocol::NodeId;
+use carousel_raft::ConfigGroup;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::clients::pubsub::{BATCH_BYTES_MAX, Forward, Outbox, decode_batch};
 use crate::node::{MapView, NodeView};
-use crate::raft::ConfigGroup;
 
 const CHUNK_BYTES: usize = 128 * 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,7 +4,12 @@ use std::net::TcpListener;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use carousel_peer::hello::{LinkKind, ShardLinkHello};
+use carousel_peer::secret::Secret;
 use carousel_protocol::{Incarnation, NodeId};
+use carousel_raft::{ConfigGroup, GroupOptions};
+use carousel_runtime::cadence::next_tick;
+use carousel_settings::{LogLevel, SettingsError};
 use carousel_shard::ShardOptions;
 use carousel_wal::{DataDir, DiskStorage};
 use tokio::sync::{Notify, mpsc};
@@ -24,15 +29,10 @@ use super::reservation::Reserved;
 use super::service_manager::{Watchdog, tell_stopping};
 use super::stop_signals::{StopSignals, outlive_others};
 use super::users::{self, UserStore};
-use crate::cadence::next_tick;
 use crate::clients::places::ClientPlaces;
 use crate::config::MemberSpec;
 use crate::control_request::ToControl;
 use crate::node::{NodeView, ShardSender, ToShard};
-use crate::peer::hello::{LinkKind, ShardLinkHello};
-use crate::peer::secret::Secret;
-use crate::raft::{ConfigGroup, GroupOptions};
-use crate::settings::{LogLevel, SettingsError};
 
 /// How often rates are sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -182,14 +182,15 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         found.begin(&shards, Incarnation(0), false).await.map_err(anyhow::Error::msg)?;
     }
     let links = shards.clone();
-    let on_link: crate::peer::listener::OnShardLink = Arc::new(move |kind, hello: ShardLinkHello, stream| {
-        if let Some(shard) = links.get(hello.to_shard.index()) {
-            shard.send(match kind {
-                LinkKind::Replication => ToShard::Link { hello, stream },
-                LinkKind::Proxy => ToShard::ProxyLink { hello, stream },
-            });
-        }
-    });
+    let on_link: carousel_peer::listener::OnShardLink =
+        Arc::new(move |kind, hello: ShardLinkHello, stream| {
+            if let Some(shard) = links.get(hello.to_shard.index()) {
+                shard.send(match kind {
+                    LinkKind::Replication => ToShard::Link { hello, stream },
+                    LinkKind::Proxy => ToShard::ProxyLink { hello, stream },
+                });
+            }
+        });
     entrances.open_to_peers(peers, group.service(), on_link)?;
     let checkpoints =
         Checkpoints::new(view.clone(), shards.clone(), found.dir.clone(), found.is_logged.clone());

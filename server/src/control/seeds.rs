@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_protocol::resp::Reply;
+use carousel_settings::HostPort;
 use futures::future::join_all;
 
 use super::address::resolve;
@@ -13,7 +14,6 @@ use super::join::USE_REPLACE;
 use super::node_rpc::stats_here;
 use super::probe::{Probe, call_within, probe};
 use super::run::Control;
-use crate::settings::HostPort;
 
 /// The pause after a round without success doubles from the first of these to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(100);

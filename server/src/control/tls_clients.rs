@@ -4,6 +4,8 @@ use std::io;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use carousel_peer::log_limit::LogLimit;
+use carousel_tls::{ControlStream, Lane, NEEDS_TLS};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -12,8 +14,6 @@ use super::door::Visitor;
 use crate::clients::ClientAddr;
 use crate::clients::places::ClientPlace;
 use crate::node::{NodeView, ShardSender, ToShard};
-use crate::peer::log_limit::LogLimit;
-use crate::tls::{self, ControlStream, Lane, NEEDS_TLS};
 
 /// How long a client may take for its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ pub(super) fn start(
             let Ok(permit) = REFUSALS.try_acquire() else { return };
             tokio::spawn(async move {
                 if let Some(stream) = shake_hands(stream, &addr, &view).await {
-                    tls::refuse(stream, format!("-{text}\r\n").as_bytes()).await;
+                    carousel_tls::refuse(stream, format!("-{text}\r\n").as_bytes()).await;
                 }
                 drop(permit);
             });
@@ -82,16 +82,16 @@ async fn shake_hands(
         let stream = TcpStream::from_std(stream).ok()?;
         stream.set_nodelay(true).ok()?;
         // A health check that only connects is no fault.
-        if !tls::begins_with_tls(&stream).await? {
+        if !carousel_tls::begins_with_tls(&stream).await? {
             log("it sent plain text to a TLS port");
-            tls::refuse(stream, format!("-{NEEDS_TLS}\r\n").as_bytes()).await;
+            carousel_tls::refuse(stream, format!("-{NEEDS_TLS}\r\n").as_bytes()).await;
             return None;
         }
         let config = view.tls.load().for_clients().inspect_err(|why| log(why)).ok()?;
         let _place = HANDSHAKES.acquire().await.expect("never closed");
         tokio::select! {
             biased;
-            stream = tls::accept(Lane::Clients, config, stream, |error: &io::Error| log(&tls::explain(error))) => stream,
+            stream = carousel_tls::accept(Lane::Clients, config, stream, |error: &io::Error| log(&carousel_tls::explain(error))) => stream,
             () = crowded_out() => {
                 log("it was slow while many handshakes were in progress");
                 None

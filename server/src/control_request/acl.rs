@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use carousel_acl::{DEFAULT_USER, user_name};
 use carousel_cluster::limits::USERS_BYTES_MAX;
 use carousel_protocol::resp::Argv;
 
 use super::is;
-use crate::acl::{DEFAULT_USER, user_name};
 
 /// A request about the users. Its `Debug` form leaves out the rules, which contain passwords.
 #[derive(Clone, PartialEq, Eq)]

@@ -2,8 +2,7 @@
 
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
-
-use crate::settings::HostPort;
+use carousel_settings::HostPort;
 
 /// A request of this module. All are answered with a status.
 #[derive(Clone, PartialEq, Eq, Debug)]

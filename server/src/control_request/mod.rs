@@ -5,20 +5,19 @@ pub(crate) mod cluster;
 pub(crate) mod function;
 pub(crate) mod meet;
 
+pub use acl::AclRequest;
 use carousel_cluster::controller::Event;
 use carousel_cluster::limits::{BANDWIDTH_MIN, REPLICAS_SETTING_MAX, WEIGHT_MAX};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, Version};
-use futures::channel::oneshot;
-
-pub use acl::AclRequest;
+use carousel_settings::SettingsChange;
 pub use cluster::ClusterRequest;
 pub use function::FunctionRequest;
+use futures::channel::oneshot;
 pub use meet::JoinRequest;
 
 use crate::config::SlotRange;
-use crate::settings::SettingsChange;
 
 /// A message to the control thread.
 pub enum ToControl {

@@ -4,27 +4,26 @@ use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 use std::rc::Rc;
 
+use carousel_acl::{Context, Reason};
 use carousel_commands::{DirtyFlag, KeyPlace, OUT_OF_MEMORY, filled_slots};
 use carousel_protocol::command_table::{CommandId, EntryId, Flags};
 use carousel_protocol::resp::ReplyWriter;
 use carousel_protocol::{ShardId, SlotId};
+use carousel_settings::{AppendFsync, Settings};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::{CommitWait, Refusal, Shard};
 use futures::FutureExt as _;
 
 use super::coordinator::Coordinator;
 use super::locks::{Locks, TOO_LONG_TOGETHER, record_bytes_here};
-use super::migrate;
 use super::migrate_target::PollGone;
 use super::plan::{CROSS_SLOT, Plan, Target, View, first_slot, is_write, may_write, route, uses_all_slots};
 use super::squash::{Part, Squashed};
 use super::transaction::{Inline, Transaction};
-use super::{Failure, caller, each_shard, hooks, script, split, view};
-use crate::acl::{Context, Reason};
+use super::{Failure, caller, each_shard, hooks, migrate, script, split, view};
 use crate::admin::{run_connection_command, wait_aof_reply};
 use crate::clients::session::Session;
 use crate::control_request::{ControlRequest, SaveRequest};
-use crate::settings::{AppendFsync, Settings};
 use crate::worker::{ShardHandle, Stopped};
 use crate::{Now, limits};
 

@@ -6,12 +6,13 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::os::fd::AsFd;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use carousel_commands::Migration;
 use carousel_protocol::resp::{Reply, encode_request, parse_reply};
 use carousel_runtime::{Reader, Stream, Writer, current};
+use carousel_tls::{ShardReader, ShardStream, ShardWriter, explain};
 use carousel_wal::background;
 use carousel_wal::background::Share;
 use futures::FutureExt as _;
@@ -22,9 +23,7 @@ use rustix::net::{getpeername, getsockname};
 use crate::clients::ClientAddr;
 use crate::limits;
 use crate::node::NodeView;
-use crate::tls::{ShardReader, ShardStream, ShardWriter, explain};
 use crate::worker::ShardHandle;
-use std::task::Context;
 
 /// How long a step may still take once the client has disconnected. Also the interval of checks for a write pause.
 const LAST_WAIT: Duration = Duration::from_secs(1);

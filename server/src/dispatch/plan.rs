@@ -1,5 +1,6 @@
 //! The planner: decides whether a command may run, and where. It is a pure function of the command and a [`View`].
 
+use carousel_acl::Account;
 use carousel_commands::subcommand::wrong_subcommand;
 use carousel_commands::{
     cluster_scan_has_slot, looks_up_keys, may_block, parse_scan_cursor, scan_cursor_shard, spans_slots,
@@ -9,8 +10,6 @@ use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::{ShardId, SlotId, key_slot};
 use carousel_shard::command::{Caller, Scope};
-
-use crate::acl::Account;
 
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
@@ -76,7 +75,7 @@ pub(crate) enum Rejection {
     /// The subcommand is unknown or has the wrong number of arguments.
     Subcommand,
     NoAuth,
-    /// The user lacks a command, key or channel: see [`crate::acl::Denial`].
+    /// The user lacks a command, key or channel: see [`carousel_acl::Denial`].
     NoPermission,
     Loading,
     Busy,

@@ -133,8 +133,9 @@ fn credentials(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
 
 #[cfg(test)]
 mod tests {
+    use carousel_settings::Settings;
+
     use super::*;
-    use crate::settings::Settings;
 
     #[test]
     fn beyond_loopback_a_password_must_be_set_and_given() {

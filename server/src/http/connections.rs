@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
+use carousel_tls::{SharedTls, begins_with_tls, refuse};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -16,7 +17,6 @@ use tokio::task::AbortHandle;
 use tokio_rustls::TlsAcceptor;
 
 use super::access::Listener;
-use crate::tls::{SharedTls, begins_with_tls, refuse};
 
 /// Open connections. One more closes the oldest, so that clients which hold connections open cannot lock out a probe.
 pub(crate) const CONNECTIONS_MAX: u32 = 64;

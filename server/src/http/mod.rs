@@ -19,12 +19,12 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use carousel_settings::Settings;
 use tokio::sync::mpsc::WeakUnboundedSender;
 
 pub(crate) use self::connections::CONNECTIONS_MAX;
 use crate::control_request::ToControl;
 use crate::node::NodeView;
-use crate::settings::Settings;
 
 /// Sent with every response. The console loads nothing but its own files, and its scripts cannot turn a string into markup.
 const SECURITY_HEADERS: [(&str, &str); 5] = [

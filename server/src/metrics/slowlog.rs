@@ -5,8 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
-
-use crate::settings::foreign::is_secret;
+use carousel_settings::foreign::is_secret;
 
 /// Arguments of an entry, and bytes of one, as in Redis.
 const ARGS_MAX: usize = 32;

@@ -5,9 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Epoch, NodeId, SlotId, SlotRun};
+use carousel_settings::{EndpointType, Settings};
 
 use crate::config::{ClusterState, Member};
-use crate::settings::{EndpointType, Settings};
 
 /// Forms of a reply: per protocol version, endpoint type and transport.
 const FORMS: usize = 4 * EndpointType::ALL.len();

@@ -17,7 +17,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use carousel_protocol::ShardId;
 use carousel_protocol::command_table::EntryId;
+use carousel_settings::{Renames, Settings};
 use carousel_shard::MemoryBoard;
+use carousel_tls::SharedTls;
 use carousel_wal::Progress;
 pub(crate) use map_view::Coverage;
 pub use map_view::{MapView, PrimaryRange};
@@ -33,8 +35,6 @@ use crate::metrics::{
     Totals, process,
 };
 use crate::scripting::Scripts;
-use crate::settings::{Renames, Settings};
-use crate::tls::SharedTls;
 
 /// The version of Redis whose behaviour clients may count on.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -367,8 +367,8 @@ impl NodeView {
     }
 
     /// Rewrites the configuration file with the settings in force.
-    pub fn rewrite_settings(&self) -> Result<(), crate::settings::RewriteError> {
-        crate::settings::rewrite_file(&self.settings.load())
+    pub fn rewrite_settings(&self) -> Result<(), carousel_settings::RewriteError> {
+        carousel_settings::rewrite_file(&self.settings.load())
     }
 }
 

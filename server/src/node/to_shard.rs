@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_cluster::controller::SealReply;
+use carousel_peer::dial::Dialer;
+use carousel_peer::hello::ShardLinkHello;
 use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId};
 use carousel_shard::{Reservation, Shard};
 use carousel_wal::{DiskStorage, Log, LogPosition, LogReport, SyncError};
@@ -14,8 +16,6 @@ use super::checkpoint_request::CheckpointRequest;
 use crate::clients::ClientAddr;
 use crate::clients::places::ClientPlace;
 use crate::config::ClusterState;
-use crate::peer::dial::Dialer;
-use crate::peer::hello::ShardLinkHello;
 
 /// A log to append to, and what was found in it.
 pub type OpenLog = (Log<DiskStorage>, LogReport);
@@ -47,7 +47,7 @@ pub enum ToShard {
     /// A client was accepted.
     Client {
         /// Its socket, TCP or Unix.
-        stream: crate::tls::Socket,
+        stream: carousel_tls::Socket,
         /// The client's address.
         addr: ClientAddr,
         /// The local address.
@@ -60,14 +60,14 @@ pub enum ToShard {
         /// Its hello.
         hello: ShardLinkHello,
         /// Its socket.
-        stream: crate::tls::Socket,
+        stream: carousel_tls::Socket,
     },
     /// Another node's proxy has dialled this shard.
     ProxyLink {
         /// Its hello.
         hello: ShardLinkHello,
         /// Its socket.
-        stream: crate::tls::Socket,
+        stream: carousel_tls::Socket,
     },
     /// The agreed state has changed.
     Map {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use carousel_acl::{Account, Context, Denial, DenialLog, Event, Reason, Table};
 use carousel_cluster::config::Users;
 use carousel_protocol::Database;
 use carousel_protocol::command_table::CommandSpec;
@@ -11,7 +12,6 @@ use carousel_shard::command::{OwnedCommand, User};
 
 use super::{NodeView, Published};
 use crate::Now;
-use crate::acl::{Account, Context, Denial, DenialLog, Event, Reason, Table};
 use crate::clients::session::Session;
 
 /// The users and the log of their denials.

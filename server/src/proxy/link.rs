@@ -16,9 +16,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
-use carousel_runtime::current;
-use carousel_runtime::{LocalNotify, Reader, Stream, Writer};
+use carousel_peer::hello::{LinkKind, ShardLinkHello};
+use carousel_runtime::{LocalNotify, Reader, Stream, Writer, current};
 use carousel_shard::distributed::Undelivered;
+use carousel_tls::Socket;
 use futures::channel::oneshot;
 use futures::future::select;
 use serde::Serialize;
@@ -28,8 +29,6 @@ use super::message::{Call, Response};
 use super::routes::Target;
 use super::serve::{self, Context};
 use crate::limits::{CONNECTION_BUFFER_BYTES_KEPT, PEER_READ_BYTES};
-use crate::peer::hello::{LinkKind, ShardLinkHello};
-use crate::tls::Socket;
 use crate::worker::ShardHandle;
 use crate::worker::link::{Protection, connect, is_from_member, notice_silence, until_forbidden};
 

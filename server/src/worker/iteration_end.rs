@@ -10,6 +10,7 @@ use std::time::Duration;
 use carousel_cluster::controller::{Event, SealReply};
 use carousel_protocol::{Epoch, ShardId, SlotId};
 use carousel_runtime::{LocalNotify, current};
+use carousel_settings::AppendFsync;
 use carousel_shard::slot::{LinkId, PeerIndex};
 use carousel_wal::{AppendError, CloseError, set_aside};
 use futures::channel::oneshot;
@@ -18,7 +19,6 @@ use super::ShardHandle;
 use crate::config::ClusterState;
 use crate::control_request::ToControl;
 use crate::metrics::event;
-use crate::settings::AppendFsync;
 
 /// While a link has this much queued, replica lag is checked in every iteration instead of every tick.
 const LAG_CHECKED_BYTES: usize = 256 * 1024;

@@ -10,18 +10,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_protocol::{NodeId, ShardId};
 use carousel_runtime::{LocalNotify, Reader, Stream, Writer, current};
 use carousel_shard::Membership;
 use carousel_shard::slot::{LinkId, PeerIndex};
+use carousel_tls::{ShardStream, Socket};
 use futures::future::{Either, select};
 use rustix::net::sockopt;
 
 use super::ShardHandle;
 use crate::limits::{PEER_OUT_BYTES_MAX, PEER_READ_BYTES};
 use crate::metrics::ShardMetrics;
-use crate::peer::hello::{LinkKind, ShardLinkHello};
-use crate::tls::{ShardStream, Socket};
 
 /// First pause after a failed dial, and after a lost link.
 const REDIAL_FIRST: Duration = Duration::from_millis(20);

@@ -18,7 +18,7 @@ impl ShardHandle {
     /// Wraps an open log in a journal that reports its syncs to this shard.
     pub(super) fn journal_on(&self, (log, report): OpenLog) -> std::io::Result<Journal> {
         let to_self = self.mailboxes[self.id.index()].clone();
-        let policy = crate::settings::sync_policy(self.node.settings().appendfsync);
+        let policy = carousel_settings::sync_policy(self.node.settings().appendfsync);
         Journal::new(log, &report, policy, move |synced| {
             to_self.send(Message::Control(ToShard::Synced(synced)))
         })

@@ -1,11 +1,11 @@
 //! The messages in a shard's mailbox.
 
+use carousel_peer::hello::ShardLinkHello;
 use carousel_protocol::ShardId;
 
 use super::forwarded::ForwardedBatch;
 use super::transactions::Work;
 use crate::node::ToShard;
-use crate::peer::hello::ShardLinkHello;
 
 /// A message from another thread.
 pub enum Message {
@@ -27,7 +27,7 @@ pub enum Message {
 /// What a shard's worker leaves to the proxy of its thread.
 pub(crate) enum ToProxy {
     /// See [`ToShard::ProxyLink`].
-    Link(ShardLinkHello, crate::tls::Socket),
+    Link(ShardLinkHello, carousel_tls::Socket),
     /// A transaction across nodes is overdue.
     Recovery(carousel_shard::distributed::Recovery),
 }

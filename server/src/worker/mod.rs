@@ -37,6 +37,7 @@ use std::task::{Poll, Waker};
 
 use carousel_protocol::{Incarnation, ShardId, SlotId};
 use carousel_runtime::{LocalNotify, clock, current, turns};
+use carousel_settings::CrossSlot;
 use carousel_shard::Shard;
 use carousel_shard::slot::{LinkId, PeerIndex};
 use futures::channel::oneshot;
@@ -62,7 +63,6 @@ use crate::clients::{Client, ClientAddr};
 use crate::control_request::{ControlRequest, ToControl};
 use crate::metrics::ShardMetrics;
 use crate::node::{NodeView, OpenLog, ToShard};
-use crate::settings::CrossSlot;
 use crate::{Now, limits};
 
 /// What the tasks of a shard share.
@@ -93,7 +93,7 @@ pub struct ShardHandle {
     pub(crate) links_out: RefCell<BTreeMap<PeerIndex, Rc<LinkOut>>>,
     pub(crate) links_in: RefCell<BTreeMap<LinkId, Rc<LinkIn>>>,
     /// Makes the links to other nodes; set once the control thread has one.
-    pub(crate) dialer: std::cell::OnceCell<crate::peer::dial::Dialer>,
+    pub(crate) dialer: std::cell::OnceCell<carousel_peer::dial::Dialer>,
     /// Set when the thread has started its proxy.
     pub(crate) to_proxy: std::cell::OnceCell<futures::channel::mpsc::UnboundedSender<ToProxy>>,
     next_link: Cell<u64>,
@@ -138,7 +138,7 @@ pub struct ShardContext {
 
 /// A client's socket, on its way to the shard that serves it.
 pub(crate) struct Accepted {
-    pub(crate) stream: crate::tls::Socket,
+    pub(crate) stream: carousel_tls::Socket,
     pub(crate) addr: ClientAddr,
     pub(crate) laddr: ClientAddr,
     pub(crate) place: ClientPlace,
@@ -449,7 +449,7 @@ impl ShardHandle {
         self.bulk_bytes_max.set(settings.proto_max_bulk_len as usize);
         self.commit_timeout_ns.set(settings.write_timeout_ms * 1_000_000);
         if let Some(log) = self.log.borrow_mut().as_mut() {
-            log.set_policy(crate::settings::sync_policy(settings.appendfsync));
+            log.set_policy(carousel_settings::sync_policy(settings.appendfsync));
         }
         self.core.borrow_mut().share_memory(self.node.memory_board.clone(), self.id);
         self.refresh_memory_rules();

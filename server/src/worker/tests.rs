@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use carousel_protocol::{NodeId, ShardId, key_slot};
 use carousel_runtime::epoll::Epoll;
 use carousel_runtime::{RunOptions, Runtime as _};
+use carousel_settings::Settings;
 use carousel_shard::testing::{one_of_shards, run};
 use carousel_wal::{Progress, SyncError};
 use futures::channel::oneshot;
@@ -15,7 +16,6 @@ use futures::executor::block_on;
 
 use super::mailbox::{Sender, mailbox};
 use super::*;
-use crate::settings::Settings;
 use crate::shard_thread::run_shard;
 
 const COUNT: u16 = 2;

@@ -3,12 +3,12 @@
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
 use carousel_runtime::clock;
+use carousel_settings::Settings;
 use carousel_shard::command::OwnedCommand;
 
 use super::ShardHandle;
 use crate::Now;
 use crate::metrics::{SlowEntry, event, shown_args};
-use crate::settings::Settings;
 
 /// With a slow log threshold below this, every request is timed individually.
 const TOGETHER_MICROS_MIN: u64 = 1000;

@@ -1,4 +1,4 @@
-//! The event loops that run the shards. (The control thread uses tokio directly.)
+//! The event loops that run the shards. (The control thread uses tokio directly, with the timers of [`cadence`].)
 //!
 //! A shard is one thread, one event loop and futures that are `!Send`. Three libraries can drive it: compio on
 //! io_uring ([`uring::Uring`]), tokio on epoll ([`epoll::Epoll`], where io_uring is blocked, as container
@@ -18,6 +18,7 @@
 //!   having been woken. Work whose order matters belongs in a spawned task.
 
 pub mod affinity;
+pub mod cadence;
 pub mod cgroup;
 mod choice;
 pub mod clock;
@@ -27,6 +28,7 @@ pub mod epoll;
 pub mod glommio;
 pub mod hang_up;
 mod local_notify;
+pub mod random;
 pub mod turns;
 pub mod uring;
 

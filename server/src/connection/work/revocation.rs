@@ -3,9 +3,9 @@
 use std::future::poll_fn;
 use std::pin::pin;
 
+use carousel_acl::Context;
 use carousel_shard::command::OwnedCommand;
 
-use crate::acl::Context;
 use crate::clients::Unblock;
 use crate::connection::blocking::Waited;
 use crate::connection::serve::Connection;

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use carousel_cluster::pinned;
 use carousel_protocol::{Epoch, NodeId, SlotId, SlotMap, SlotRun};
+use carousel_settings::HostPort;
 
 use crate::config::{Quorums, SlotRange};
 use crate::control::join::{DEFAULT_REPLICAS, Newcomer};
 use crate::control::probe::Probe;
 use crate::control::run::Control;
-use crate::settings::HostPort;
 
 const USE_MIGRATE: &str =
     "Every slot of a cluster has a primary. Use 'cluster-admin migrate' to give it another";

@@ -238,7 +238,8 @@ impl Control {
     /// Returns the migration's name.
     fn start_migration(&self, ranges: Vec<SlotRange>, target: NodeId, origin: Origin) -> String {
         self.on_shards(&slots_of(&ranges), move |shard, slots| shard.request_hand_over(slots, Some(target)));
-        let (name, unix_s) = (NodeId(crate::random::random_bytes()).to_string(), now().unix_ms / 1000);
+        let (name, unix_s) =
+            (NodeId(carousel_runtime::random::random_bytes()).to_string(), now().unix_ms / 1000);
         self.view.slot_moves.lock().migrations.push(Migration {
             name: name.clone(),
             origin,

@@ -5,12 +5,12 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use carousel_cluster::config::{Libraries, LibraryChange};
+use carousel_settings::SettingsError;
 use carousel_store::rdb;
 use carousel_wal::DiskStorage;
 use carousel_wal::storage::replace_file;
 
 use super::check;
-use crate::settings::SettingsError;
 
 const FILE: &str = "functions";
 /// The same file after a merge that left some libraries out.

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use carousel_cluster::config::{ConfigCommand, ConfigReply, IfExists, Libraries, LibraryChange};
 use carousel_protocol::NodeId;
+use carousel_raft::ConfigGroup;
+use carousel_settings::SettingsError;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
@@ -21,8 +23,6 @@ use super::admin::PROPOSE_TIMEOUT;
 use super::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::control_request::function::{FunctionRequest, RestorePolicy};
 use crate::node::NodeView;
-use crate::raft::ConfigGroup;
-use crate::settings::SettingsError;
 
 /// How long the code of one request may run.
 const LOAD_TIME_MAX: Duration = Duration::from_secs(1);

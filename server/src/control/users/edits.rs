@@ -1,12 +1,11 @@
 //! Computes the edits that a command or a changed file makes to the stored users.
 
+use carousel_acl::file::Definitions;
+use carousel_acl::{DEFAULT_USER, RuleError, User};
 use carousel_cluster::config::{StoredUser, UserEdits, Users};
 use carousel_protocol::NodeId;
+use carousel_runtime::random::random_bytes;
 use sha2::{Digest as _, Sha256};
-
-use crate::acl::file::Definitions;
-use crate::acl::{DEFAULT_USER, RuleError, User};
-use crate::random::random_bytes;
 
 /// `ACL SETUSER`, received by the node `me`.
 pub(super) fn set_user(

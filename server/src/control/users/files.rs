@@ -6,12 +6,11 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use carousel_acl::file::{self, Definitions};
 use carousel_cluster::config::Users;
 use carousel_protocol::text;
+use carousel_settings::{Settings, SettingsError};
 use serde::{Deserialize, Serialize};
-
-use crate::acl::file::{self, Definitions};
-use crate::settings::{Settings, SettingsError};
 
 const FILE: &str = "users";
 /// The users that a node had before it joined a cluster with other ones, in the format of `aclfile`.

@@ -14,9 +14,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use carousel_acl::file::{self, Definitions};
+use carousel_acl::{DEFAULT_USER, User};
 use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, UserChange, UserEdits, Users};
 use carousel_cluster::controller::incarnation_of;
 use carousel_protocol::NodeId;
+use carousel_raft::ConfigGroup;
+use carousel_settings::SettingsError;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -24,12 +28,8 @@ use tokio::time::{sleep, timeout};
 use self::files::Local;
 use super::admin::PROPOSE_TIMEOUT;
 use super::node_rpc::{NodeReply, NodeRequest, ask};
-use crate::acl::file::{self, Definitions};
-use crate::acl::{DEFAULT_USER, User};
 use crate::control_request::acl::AclRequest;
 use crate::node::NodeView;
-use crate::raft::ConfigGroup;
-use crate::settings::SettingsError;
 
 /// How long a change waits for the other members to enforce it.
 const SPREAD_TIME_MAX: Duration = Duration::from_secs(2);

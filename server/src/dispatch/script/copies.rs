@@ -5,25 +5,25 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use carousel_acl::Account;
 use carousel_commands::{Case, OUT_OF_MEMORY, glob_match};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_runtime::current;
 use carousel_script::LogLevel;
+use carousel_settings::Resolved;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::{Computation, Computed, Workspace};
 
 use super::host::{NOT_ALLOWED, SLICE, UNKNOWN, check_flags, is_publish, log, permits, plan_call};
 use super::program::Program;
 use super::{Interpreter, with_interpreter};
-use crate::acl::Account;
 use crate::clients::pubsub::Kind;
 use crate::clients::session::Session;
 use crate::dispatch::coroutine::Suspender;
 use crate::dispatch::exec::execute_in_session;
 use crate::dispatch::plan::{Plan, View, is_script, uses_all_slots};
 use crate::dispatch::view;
-use crate::settings::Resolved;
 use crate::worker::ShardHandle;
 
 /// How long the scripts of one transaction may run. Their keys are held meanwhile.

@@ -7,17 +7,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use carousel_acl::{Account, Context};
 use carousel_commands::OUT_OF_MEMORY;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, lookup};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_runtime::current;
 use carousel_script::{Engine, LogLevel};
+use carousel_settings::Resolved;
 use carousel_shard::command::{Caller, OwnedCommand, Scope, slots_of};
 use carousel_shard::{Refusal, Shard};
 
 use super::program::{Code, Program};
-use crate::acl::{Account, Context};
 use crate::clients::session::Session;
 use crate::control_request::{ControlRequest, SaveRequest};
 use crate::dispatch::coordinator::{Changes, Coordinator};
@@ -32,7 +33,6 @@ use crate::dispatch::transaction::Transaction;
 use crate::dispatch::{CANNOT_SAVE, Failure, hooks, view};
 use crate::limits;
 use crate::scripting::RunGuard;
-use crate::settings::Resolved;
 use crate::worker::ShardHandle;
 
 /// A script that ends sooner cannot be killed or listed, which saves it the node's registry.

@@ -17,6 +17,7 @@ use carousel_commands::OUT_OF_MEMORY;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::Flags;
 use carousel_protocol::resp::ReplyWriter;
+use carousel_runtime::random::random_bytes;
 use carousel_script::{Engine, Options};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::distributed::{Check, REPLY_TOO_LONG};
@@ -30,10 +31,8 @@ use super::coroutine::{Stack, Suspender};
 use super::plan::{Target, is_script, may_write};
 use super::transaction::{Inline, Transaction};
 use super::{Failure, detached_session, reply_of};
-
 use crate::clients::session::Session;
 use crate::limits;
-use crate::random::random_bytes;
 use crate::worker::{ScriptLock, ShardHandle, Stopped};
 
 thread_local! {

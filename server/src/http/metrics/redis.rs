@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use carousel_acl::Reason;
 use carousel_commands::DatabaseKeys;
 use carousel_protocol::command_table::EntryId;
 
 use super::seconds;
 use super::text::Exposition;
-use crate::acl::Reason;
 use crate::clients::pubsub::Kind;
 use crate::metrics::{CheckpointKind, CommandTotals, Totals};
 use crate::node::{NodeView, REDIS_VERSION};

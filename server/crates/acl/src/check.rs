@@ -1,0 +1,194 @@
+//! Checks a command against a user's selectors.
+
+use carousel_commands::{Case, glob_match, looks_up_keys};
+use carousel_protocol::command_table::coordination::Batch;
+use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Flags};
+use carousel_protocol::resp::Argv;
+
+use super::coordination::{has_open_end, uses_prefix};
+use super::log::Reason;
+use super::selector::{READ, Selector, WRITE};
+use super::user::User;
+
+/// What a user lacks for a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Denial<'a> {
+    Command(EntryId),
+    Key(&'a [u8]),
+    Channel(&'a [u8]),
+    /// `BY` or `GET` of `SORT`, with its pattern. It needs permission to read all keys.
+    SortPattern(&'static str, &'a [u8]),
+}
+
+impl Denial<'_> {
+    pub fn reason(self) -> Reason {
+        match self {
+            Self::Command(_) => Reason::Command,
+            Self::Key(_) | Self::SortPattern(..) => Reason::Key,
+            Self::Channel(_) => Reason::Channel,
+        }
+    }
+
+    /// The command, key or channel.
+    pub fn object(self) -> Vec<u8> {
+        match self {
+            Self::Command(entry) => entry.name().into_bytes(),
+            Self::Key(name) | Self::Channel(name) | Self::SortPattern(_, name) => name.into(),
+        }
+    }
+
+    /// The reply of `ACL DRYRUN`, which names the key or channel.
+    pub fn explain(self, user: &str) -> Vec<u8> {
+        let verb = if matches!(self, Self::Command(_)) { "run" } else { "access" };
+        let start = format!("User {user} has no permissions to {verb} the '");
+        [start.as_bytes(), &self.object(), b"' ", self.reason().name().as_bytes()].concat()
+    }
+
+    /// The error for the client. `prefix` depends on where the command ran.
+    pub fn error(self, prefix: &str, user: &str) -> String {
+        match self {
+            Self::Command(_) => format!("{prefix} {}", String::from_utf8_lossy(&self.explain(user))),
+            Self::Key(_) | Self::Channel(_) => {
+                format!("{prefix} No permissions to access a {}", self.reason().name())
+            }
+            Self::SortPattern(option, _) => {
+                format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
+            }
+        }
+    }
+}
+
+impl User {
+    /// Whether the user may run a command whose arity is right.
+    ///
+    /// # Errors
+    /// What is missing in the selector that came closest.
+    pub fn check<'a>(&self, spec: &CommandSpec, argv: Argv<'a>) -> Result<(), Denial<'a>> {
+        let mut closest = (0, Denial::Command(spec.entry_for(argv)));
+        for selector in &self.selectors {
+            match selector.check(spec, argv) {
+                Ok(()) if spec.id == CommandId::CoExec => return self.check_batch(argv),
+                Ok(()) => return Ok(()),
+                Err(failure) if failure.0 > closest.0 => closest = failure,
+                Err(_) => {}
+            }
+        }
+        Err(closest.1)
+    }
+
+    /// Checks the commands of a `CO.EXEC`. As in a script, each may use another selector. The handler refuses a batch that
+    /// does not parse.
+    fn check_batch<'a>(&self, argv: Argv<'a>) -> Result<(), Denial<'a>> {
+        Batch::parse(argv).into_iter().flat_map(|batch| batch.commands).try_for_each(|(spec, command)| {
+            match spec.id {
+                // Nobody may nest batches, and the recursion must be bounded.
+                CommandId::CoExec => Err(Denial::Command(spec.id.into())),
+                _ => self.check(spec, command),
+            }
+        })
+    }
+
+    /// Whether the user may keep a subscription.
+    pub fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.selectors.iter().any(|selector| selector.has_channel(name, is_pattern))
+    }
+}
+
+impl Selector {
+    /// An error comes with the index of the argument at which the check failed.
+    fn check<'a>(&self, spec: &CommandSpec, argv: Argv<'a>) -> Result<(), (usize, Denial<'a>)> {
+        let entry = spec.entry_for(argv);
+        let has_first_arg = |(id, word): &(CommandId, String)| {
+            *id == spec.id && argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(word.as_bytes())
+        };
+        if !self.allowed[entry.index()]
+            && !spec.flags.contains(Flags::NOAUTH)
+            && !self.first_args.iter().any(has_first_arg)
+        {
+            return Err((0, Denial::Command(entry)));
+        }
+        if !self.all_keys && !spec.routes_by_other_than_keys() {
+            self.check_keys(spec, argv)?;
+        }
+        let channels = match spec.id {
+            CommandId::Publish | CommandId::SPublish => 1..2,
+            CommandId::Subscribe | CommandId::SSubscribe | CommandId::PSubscribe => 1..argv.len(),
+            _ => return Ok(()),
+        };
+        let mut denied =
+            channels.filter(|at| !self.has_channel(argv.get(*at), spec.id == CommandId::PSubscribe));
+        denied.next().map_or(Ok(()), |at| Err((at, Denial::Channel(argv.get(at)))))
+    }
+
+    fn check_keys<'a>(&self, spec: &CommandSpec, argv: Argv<'a>) -> Result<(), (usize, Denial<'a>)> {
+        let sub = if spec.is_container() { spec.subcommand(argv.get(1)) } else { None };
+        let keys = sub.map_or(spec.keys, |sub| sub.keys);
+        let mut access = 0;
+        for (nth, at) in keys.indices(argv.len(), |index| argv.get(index)).enumerate() {
+            // All keys after the first are used alike.
+            if nth < 2 {
+                access = access_of(
+                    sub.map_or_else(|| spec.key_flags_in(argv, nth), |sub| sub.access_in(nth).words()),
+                );
+            }
+            if !self.has_key(argv.get(at), access) {
+                return Err((at, Denial::Key(argv.get(at))));
+            }
+        }
+        if spec.id.is_coordination() {
+            let covers = |(pattern, granted): &(Vec<u8>, u8)| {
+                granted & access == access && has_open_end(pattern) && matches(pattern, argv.get(1))
+            };
+            if uses_prefix(spec.id, argv) && !self.keys.iter().any(covers) {
+                return Err((1, Denial::Key(argv.get(1))));
+            }
+            if spec.id == CommandId::CoExec
+                && let Ok(batch) = Batch::parse(argv)
+                && let Some((key, _)) = batch.conditions.iter().find(|(key, _)| !self.has_key(key, READ))
+            {
+                return Err((2, Denial::Key(key)));
+            }
+        }
+        if matches!(spec.id, CommandId::Sort | CommandId::SortRo)
+            && looks_up_keys(spec, argv)
+            && !self.keys.iter().any(|(pattern, access)| pattern == b"*" && access & READ != 0)
+        {
+            return Err((argv.len(), sort_pattern(argv)));
+        }
+        Ok(())
+    }
+
+    fn has_key(&self, key: &[u8], access: u8) -> bool {
+        self.keys.iter().any(|(pattern, granted)| granted & access == access && matches(pattern, key))
+    }
+
+    /// A pattern of `PSUBSCRIBE` must equal one of the selector's.
+    fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        let covers = |pattern: &Vec<u8>| if is_pattern { pattern == name } else { matches(pattern, name) };
+        self.all_channels || self.channels.iter().any(covers)
+    }
+}
+
+fn matches(pattern: &[u8], name: &[u8]) -> bool {
+    pattern == b"*" || glob_match(pattern, name, Case::Sensitive)
+}
+
+/// The permissions that the flags of a key specification require. A command that reads only metadata needs none, but
+/// the key must still match a pattern.
+fn access_of(flags: &[&str]) -> u8 {
+    flags.iter().fold(0, |access, flag| match *flag {
+        "access" => access | READ,
+        "update" | "insert" | "delete" => access | WRITE,
+        _ => access,
+    })
+}
+
+/// The first option of a `SORT` that looks up keys.
+fn sort_pattern(argv: Argv<'_>) -> Denial<'_> {
+    let option_at = |at: usize| {
+        let option =
+            ["BY", "GET"].into_iter().find(|name| argv.get(at).eq_ignore_ascii_case(name.as_bytes()))?;
+        argv.get(at + 1).contains(&b'*').then(|| Denial::SortPattern(option, argv.get(at + 1)))
+    };
+    (2..argv.len() - 1).find_map(option_at).unwrap_or(Denial::Key(argv.get(1)))
+}

@@ -1,0 +1,20 @@
+//! Users and their permissions: the rules of `ACL SETUSER`, and the check of a command against them.
+//!
+//! The control thread stores the users (`control/users`) and publishes them as a [`Table`]. The planner checks the
+//! commands of a client whose user has any restriction.
+
+#![allow(missing_docs, reason = "only the server uses this crate, and obvious items have no comment")]
+
+mod check;
+mod coordination;
+pub mod file;
+mod log;
+mod selector;
+mod table;
+mod user;
+
+pub use check::Denial;
+pub use log::{Context, DenialLog, Event, Reason};
+pub use selector::{Selector, entries_in};
+pub use table::{Account, Table};
+pub use user::{DEFAULT_USER, RuleError, User, hex, user_name};

@@ -1,0 +1,272 @@
+//! The agreed state, as the Raft library drives it: commands in, snapshots out and in, each new state published.
+//!
+//! The state itself is in memory only; the disk has the last snapshot and the entries after it.
+
+use std::io::Cursor;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use carousel_cluster::config::{ClusterState, ConfigReply, PEER_VERSION, PEER_VERSION_MIN, apply};
+use openraft::storage::{RaftStateMachine, Snapshot};
+use openraft::{EntryPayload, RaftSnapshotBuilder, StorageIOError};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::disk::{Disk, FILE, Op, OpenError, SnapshotSource};
+use super::log_store::LogView;
+use super::message::decode;
+use super::types::{Entry, LogId, Membership, Replies, SnapshotMeta, StorageError, TypeConfig};
+
+/// Version of a snapshot's layout: this byte, then [`Content`] in MessagePack with field names.
+const FORMAT: u8 = 3;
+/// The same layout, once the cluster has left peer protocol 2. Builds of that protocol refuse it. They would otherwise
+/// drop the fields that they do not know.
+const FORMAT_RAISED: u8 = 4;
+/// Earlier layouts, in postcard. They are still read.
+const FORMAT_1: u8 = 1;
+const FORMAT_2: u8 = 2;
+
+/// What a snapshot holds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Content {
+    state: Arc<ClusterState>,
+    replies: Replies,
+}
+
+impl Content {
+    /// A snapshot's bytes.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes =
+            vec![if self.state.peer_version() > PEER_VERSION_MIN { FORMAT_RAISED } else { FORMAT }];
+        rmp_serde::encode::write_named(&mut bytes, self).expect("plain data always encodes");
+        bytes
+    }
+
+    pub(super) fn state_mut(&mut self) -> &mut ClusterState {
+        Arc::make_mut(&mut self.state)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        match bytes.split_first() {
+            Some((&(FORMAT | FORMAT_RAISED), content)) => {
+                let content: Self = rmp_serde::from_slice(content).map_err(|error| error.to_string())?;
+                match content.state.peer_version() {
+                    ..=PEER_VERSION => Ok(content),
+                    newer => Err(format!(
+                        "the cluster uses peer protocol {newer}, this version at most {PEER_VERSION}: upgrade this node"
+                    )),
+                }
+            }
+            Some((&format @ (FORMAT_1 | FORMAT_2), content)) => {
+                let old = match format {
+                    FORMAT_1 => ClusterState::decode_format_1(content),
+                    _ => ClusterState::decode_format_2(content),
+                };
+                let (state, rest) = old.map_err(|error| error.to_string())?;
+                Ok(Self { state: Arc::new(state), replies: decode(rest)? })
+            }
+            Some((format, _)) => Err(format!(
+                "a snapshot of format {format}, this version reads {FORMAT_1} to {FORMAT_RAISED}"
+            )),
+            None => Err("an empty snapshot".into()),
+        }
+    }
+}
+
+/// The state machine. Clones are handles on the same one.
+#[derive(Clone)]
+pub(super) struct StateMachine {
+    disk: Disk,
+    machine: Arc<Mutex<Machine>>,
+    published: Arc<watch::Sender<Arc<ClusterState>>>,
+    /// Set after `published`.
+    applied: watch::Sender<Option<LogId>>,
+}
+
+/// Reads the state machine. Does not keep the disk thread alive.
+pub(super) struct MachineView(Arc<Mutex<Machine>>);
+
+impl MachineView {
+    /// What the content would be if all entries of the log were applied.
+    pub(super) fn content_after(&self, log: &LogView) -> Content {
+        let mut machine = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for entry in log.entries_after(machine.applied) {
+            machine.apply(entry);
+        }
+        machine.content
+    }
+}
+
+#[derive(Clone)]
+struct Machine {
+    content: Content,
+    applied: Option<LogId>,
+    membership: Membership,
+    snapshot: Option<(SnapshotMeta, Arc<Vec<u8>>)>,
+}
+
+impl StateMachine {
+    /// The state as of the snapshot that the disk had, if any; the library replays what follows.
+    ///
+    /// # Errors
+    /// The snapshot of the config group's file in `dir` cannot be read.
+    pub(super) fn new(
+        disk: Disk,
+        dir: &Path,
+        snapshot: Option<(SnapshotMeta, Vec<u8>)>,
+    ) -> Result<Self, OpenError> {
+        let mut machine = Machine {
+            content: Content::default(),
+            applied: None,
+            membership: Membership::default(),
+            snapshot: None,
+        };
+        if let Some((meta, bytes)) = snapshot {
+            machine.content = Content::decode(&bytes).map_err(|reason| {
+                let (path, what) = (dir.join(FILE), "snapshot".into());
+                OpenError::Damaged { path, what, reason }
+            })?;
+            machine.applied = meta.last_log_id;
+            machine.membership = meta.last_membership.clone();
+            machine.snapshot = Some((meta, Arc::new(bytes)));
+        }
+        let published = Arc::new(watch::Sender::new(machine.content.state.clone()));
+        let applied = watch::Sender::new(machine.applied);
+        Ok(Self { disk, machine: Arc::new(Mutex::new(machine)), published, applied })
+    }
+
+    /// Every state from now on; published after each batch of entries.
+    pub(super) fn watch(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.published.subscribe()
+    }
+
+    /// The last entry that the published state includes.
+    pub(super) fn watch_applied(&self) -> watch::Receiver<Option<LogId>> {
+        self.applied.subscribe()
+    }
+
+    pub(super) fn view(&self) -> MachineView {
+        MachineView(self.machine.clone())
+    }
+
+    fn machine(&self) -> MutexGuard<'_, Machine> {
+        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Machine {
+    fn apply(&mut self, entry: Entry) -> ConfigReply {
+        self.applied = Some(entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => ConfigReply::Done,
+            EntryPayload::Membership(membership) => {
+                self.membership = Membership::new(Some(entry.log_id), membership);
+                ConfigReply::Done
+            }
+            EntryPayload::Normal(proposal) => {
+                if let Some(reply) = self.content.replies.get(proposal.id) {
+                    return reply.clone();
+                }
+                let reply = apply(Arc::make_mut(&mut self.content.state), &proposal.command);
+                self.content.replies.put(proposal.id, reply.clone());
+                reply
+            }
+        }
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), StorageError> {
+        let machine = self.machine();
+        Ok((machine.applied, machine.membership.clone()))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<ConfigReply>, StorageError>
+    where
+        I: IntoIterator<Item = Entry> + Send,
+        I::IntoIter: Send,
+    {
+        let mut machine = self.machine();
+        let replies = entries.into_iter().map(|entry| machine.apply(entry)).collect();
+        let (state, applied) = (machine.content.state.clone(), machine.applied);
+        drop(machine);
+        self.published.send_if_modified(|now| {
+            let new = !Arc::ptr_eq(now, &state);
+            *now = state;
+            new
+        });
+        self.applied.send_replace(applied);
+        Ok(replies)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
+        Ok(Box::default())
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: Box<Cursor<Vec<u8>>>,
+    ) -> Result<(), StorageError> {
+        let received = snapshot.into_inner();
+        let failed = |error: &std::io::Error| StorageIOError::write_snapshot(Some(meta.signature()), error);
+        let content = Content::decode(&received).map_err(|why| failed(&std::io::Error::other(why)))?;
+        let source = SnapshotSource::Received(received);
+        let written = self.disk.write(|done| Op::Snapshot(meta.clone(), source, done)).await;
+        let bytes = written.map_err(|error| failed(&error))?;
+        let state = content.state.clone();
+        {
+            let mut machine = self.machine();
+            machine.content = content;
+            machine.applied = meta.last_log_id;
+            machine.membership = meta.last_membership.clone();
+            machine.snapshot = Some((meta.clone(), bytes));
+        }
+        self.published.send_replace(state);
+        self.applied.send_replace(meta.last_log_id);
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
+        let machine = self.machine();
+        Ok(machine.snapshot.as_ref().map(|(meta, bytes)| Snapshot {
+            meta: meta.clone(),
+            snapshot: Box::new(Cursor::new(bytes.to_vec())),
+        }))
+    }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
+        let (meta, content) = {
+            let machine = self.machine();
+            let applied = machine.applied;
+            // Two snapshots at one place of the log are equal, so the place names them.
+            let snapshot_id = applied.map_or_else(|| "empty".into(), |id| id.to_string());
+            let meta = SnapshotMeta {
+                last_log_id: applied,
+                last_membership: machine.membership.clone(),
+                snapshot_id,
+            };
+            (meta, machine.content.clone())
+        };
+        let source = SnapshotSource::Content(content);
+        let written = self.disk.write(|done| Op::Snapshot(meta.clone(), source, done)).await;
+        let bytes =
+            written.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
+        let snapshot = Box::new(Cursor::new(bytes.to_vec()));
+        let mut machine = self.machine();
+        // A leader's newer snapshot may have come in meanwhile.
+        if machine.snapshot.as_ref().is_none_or(|(newest, _)| newest.last_log_id <= meta.last_log_id) {
+            machine.snapshot = Some((meta.clone(), bytes));
+        }
+        drop(machine);
+        Ok(Snapshot { meta, snapshot })
+    }
+}

@@ -1,0 +1,99 @@
+//! Reading and applying the arguments of `CONFIG SET`.
+
+use carousel_protocol::resp::Argv;
+
+use super::foreign::{self, ForeignSetting};
+use super::{SettingSpec, Settings, table};
+
+/// What a `CONFIG SET` asks for: names, as they were given, and values.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SettingsChange(pub Vec<(String, String)>);
+
+/// What Redis says of addresses that it cannot listen on.
+pub const NOT_BOUND: &str = "Failed to bind to specified addresses.";
+
+impl SettingsChange {
+    /// Checks the names, but not yet the values. The error is the reply for the first problem.
+    pub fn read(argv: Argv<'_>) -> Result<Self, String> {
+        let mut changes: Vec<(String, String)> = Vec::new();
+        let mut targets = Vec::new();
+        for i in (2..argv.len()).step_by(2) {
+            let name = String::from_utf8_lossy(argv.get(i)).into_owned();
+            let target = Target::find(&name).ok_or_else(|| {
+                format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
+            })?;
+            if let Some(why) = target.fixed() {
+                return Err(Self::failed(&name, why));
+            }
+            if targets.contains(&target.name()) {
+                return Err(Self::failed(&name, "duplicate parameter"));
+            }
+            targets.push(target.name());
+            let value = std::str::from_utf8(argv.get(i + 1))
+                .map_err(|_| Self::failed(&name, "argument must be UTF-8"))?
+                .into();
+            changes.push((name, value));
+        }
+        Ok(Self(changes))
+    }
+
+    /// Makes the change in `settings`.
+    ///
+    /// # Errors
+    /// The text of an error reply; some of the change is in `settings` then.
+    pub fn apply(&self, settings: &mut Settings) -> Result<(), String> {
+        self.0.iter().try_for_each(|(name, value)| {
+            let target = Target::find(name).expect("found when it was read");
+            target.set(settings, value).map_err(|why| match target.name() {
+                // Clients know Redis' words.
+                "bind" => Self::failed(name, &format!("{NOT_BOUND} {why}")),
+                _ => Self::failed(name, &why),
+            })
+        })
+    }
+
+    /// The error reply for a change that cannot be, perhaps because of the setting `name`.
+    pub fn failed(name: &str, why: &str) -> String {
+        format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
+    }
+}
+
+/// A setting of either kind.
+#[derive(Clone, Copy)]
+enum Target {
+    Own(&'static SettingSpec),
+    Foreign(&'static ForeignSetting),
+}
+
+impl Target {
+    fn find(name: &str) -> Option<Self> {
+        table::find(name).map(Self::Own).or_else(|| foreign::find(name).map(Self::Foreign))
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Own(spec) => spec.name,
+            Self::Foreign(setting) => setting.name,
+        }
+    }
+
+    /// Why it cannot be changed, if it cannot.
+    fn fixed(self) -> Option<&'static str> {
+        match self {
+            // Redis could change it, and does not by default.
+            Self::Own(spec) if spec.name == "dir" => Some("can't set protected config"),
+            Self::Own(spec) => (!spec.mutable).then_some("can't set immutable config"),
+            Self::Foreign(setting) => setting.fixed,
+        }
+    }
+
+    fn set(self, settings: &mut Settings, value: &str) -> Result<(), String> {
+        match self {
+            Self::Own(spec) => spec.set(settings, value),
+            Self::Foreign(setting) => {
+                settings.foreign.insert(setting.name, setting.read(value)?);
+                Ok(())
+            }
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The ports on which the cluster answers as one server.
+
+use super::Settings;
+use super::spec::{Kind, SettingSpec};
+
+impl Settings {
+    pub fn has_proxy_port(&self) -> bool {
+        self.proxy_port != 0 || self.proxy_tls_port != 0
+    }
+
+    /// Whether a client that has connected to this local port is a client of the proxy.
+    pub fn is_proxy_port(&self, port: u16) -> bool {
+        port != 0 && [self.proxy_port, self.proxy_tls_port].contains(&port)
+    }
+
+    /// Checks that the node uses these ports for nothing else.
+    pub(super) fn check_proxy_ports(&self) -> Result<(), String> {
+        if self.proxy_tls_port != 0 && self.tls.port == 0 {
+            return Err("proxy-tls-port needs tls-port and its certificates".into());
+        }
+        let others = [("peer-port", self.peer_port()), ("admin-port", self.admin_port)];
+        let all = self.client_ports().map(|(name, port, _)| (name, port)).chain(others);
+        for (other, port) in all.filter(|(_, port)| *port != 0) {
+            let own = [(PORT.name, self.proxy_port), (TLS_PORT.name, self.proxy_tls_port)];
+            if let Some((name, _)) = own.iter().find(|(name, own)| *name != other && *own == port) {
+                return Err(format!("{name} {port} is also used by {other}: choose another"));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) const PORT: SettingSpec = SettingSpec {
+    name: "proxy-port",
+    default: "0",
+    unit: "",
+    kind: Kind::Integer {
+        min: 0,
+        max: u16::MAX as u64,
+        get: |settings| settings.proxy_port.into(),
+        set: |settings, value| settings.proxy_port = value as u16,
+    },
+    mutable: false,
+    doc: "A TCP port on which the whole cluster answers as one standalone server, for clients without cluster support. It \
+          requires TLS on a node with `port 0`. 0 means none.",
+};
+
+pub(super) const TLS_PORT: SettingSpec = SettingSpec {
+    name: "proxy-tls-port",
+    default: "0",
+    unit: "",
+    kind: Kind::Integer {
+        min: 0,
+        max: u16::MAX as u64,
+        get: |settings| settings.proxy_tls_port.into(),
+        set: |settings, value| settings.proxy_tls_port = value as u16,
+    },
+    mutable: false,
+    doc: "The same for TLS clients, if `tls-port` is set. 0 means none.",
+};

@@ -3,7 +3,7 @@
 import js from "@eslint/js";
 import globals from "globals";
 
-const browser = ["server/src/http/console/*.js"];
+const browser = ["server/crates/http/src/console/*.js"];
 
 export default [
   js.configs.recommended,

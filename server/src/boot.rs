@@ -1,6 +1,6 @@
 //! From settings to a running node, and back down.
 //!
-//! Order: ports, data directory, shards, control thread, and then what is on disk ([`crate::load`]). Nothing is served
+//! Order: ports, data directory, shards, control thread, and then what is on disk ([`carousel_control::load`]). Nothing is served
 //! before that is in memory, and clients are told so; nothing is acknowledged before the start is noted on disk.
 
 use std::sync::Arc;
@@ -8,9 +8,18 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use anyhow::anyhow;
+use carousel_control::accept::listen;
+use carousel_control::address::ephemeral_port_warning;
+use carousel_control::door::{Door, UnixDoor};
+use carousel_control::service_manager::tell_ready;
+use carousel_control::{ControlSeat, FoundOnDisk, run_control};
+use carousel_node::limits::ShardLimits;
+use carousel_node::metrics::process::memory_limit_warning;
+use carousel_node::{MapView, NodeView, ProcessIdentity, ShardSender, ToShard};
 use carousel_peer::secret::Secret;
 use carousel_protocol::{NodeId, ShardId};
 use carousel_runtime::default_shards;
+use carousel_runtime::mailbox::{Mailbox, Sender, mailbox};
 use carousel_settings::{LogLevel, Settings, SettingsError, foreign, version};
 use carousel_shard::{Shard, ShardOptions};
 use carousel_tls::AuthClients;
@@ -19,18 +28,9 @@ use futures::channel::oneshot;
 use tokio::sync::mpsc;
 
 use crate::config::host_port;
-use crate::control::accept::listen;
-use crate::control::address::ephemeral_port_warning;
-use crate::control::door::{Door, UnixDoor};
-use crate::control::service_manager::tell_ready;
-use crate::control::{ControlSeat, FoundOnDisk, run_control};
 use crate::descriptors::clients_possible;
-use crate::limits::ShardLimits;
-use crate::metrics::process::memory_limit_warning;
 pub use crate::moved::boot::*;
-use crate::node::{MapView, NodeView, ProcessIdentity, ShardSender, ToShard};
 use crate::shard_start::spawn_shards;
-use crate::worker::mailbox::{Mailbox, Sender, mailbox};
 use crate::worker::{Cores, Message, ShardContext};
 
 /// Runs a node until it is told to stop. `set_log_level` is called when the setting `loglevel` changes.
@@ -53,9 +53,9 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     doors.extend(UnixDoor::open(&settings).map_err(anyhow::Error::msg)?.map(Door::Unix));
     let peers = listen(&settings, settings.peer_port(), "--peer-port")
         .map_err(|error| anyhow!("peer port: {error}"))?;
-    let admin_listeners = crate::http::listen(&settings).map_err(anyhow::Error::msg)?;
+    let admin_listeners = carousel_http::listen(&settings).map_err(anyhow::Error::msg)?;
     let (selected, waiting) = spawn_shards(&settings, shard_count)?;
-    let for_http = if admin_listeners.is_empty() { 0 } else { crate::http::CONNECTIONS_MAX };
+    let for_http = if admin_listeners.is_empty() { 0 } else { carousel_http::CONNECTIONS_MAX };
     let clients_possible = clients_possible(shard_count).saturating_sub(for_http).max(1);
     let clients_wanted = settings.maxclients;
     settings.maxclients = clients_wanted.min(clients_possible);
@@ -84,14 +84,14 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         pid: std::process::id(),
         runtime: selected.kind.name(),
         clients_possible,
-        started: crate::control::accept::now(),
+        started: carousel_control::accept::now(),
         executable: std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default(),
     };
     let view = Arc::new(NodeView::new(settings.clone(), MapView::lone(me), shard_count, process_identity));
     view.tls.publish(tls);
     view.loading.begin(view.process.started.unix_ms);
     if !admin_listeners.is_empty() {
-        crate::control::users::enforce_stored_users(&view)?;
+        carousel_control::users::enforce_stored_users(&view)?;
     }
     let (senders, mailboxes): (Vec<Sender<Message>>, Vec<Mailbox<Message>>) =
         (0..shard_count).map(|_| mailbox()).unzip();
@@ -112,7 +112,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         };
         threads.push(shard.start(selected.kind, seat));
     }
-    crate::http::start(admin_listeners, &view, to_control.downgrade())
+    carousel_http::start(admin_listeners, &view, to_control.downgrade())
         .map_err(|error| anyhow!("cannot serve admin-port: {error}"))?;
     drop(to_control);
     let from_control =

@@ -5,6 +5,8 @@
 #![allow(missing_docs, reason = "each item is documented where it is defined")]
 
 pub(crate) mod root {
+    pub use carousel_control::{load, refusal};
+    pub use carousel_node::limits;
     pub use carousel_protocol::varint;
     pub use carousel_raft as raft;
     pub use carousel_settings as settings;
@@ -12,19 +14,17 @@ pub(crate) mod root {
     pub use carousel_wal as persist;
 
     pub mod command {
-        pub use carousel_commands::{DirtyFlag as Trip, WeakDirtyFlag as WeakTrip, *};
-        pub use carousel_settings::{NOT_BOUND, SettingsChange};
-
-        pub use crate::admin::{
+        pub use carousel_admin::{
             debug_refusal, monitor_line, replicas_acknowledging, replicas_wanted, wait_aof_reply,
         };
-        pub use crate::clients::session::WaitAof;
+        pub use carousel_commands::{DirtyFlag as Trip, WeakDirtyFlag as WeakTrip, *};
+        pub use carousel_node::clients::session::WaitAof;
+        pub use carousel_settings::{NOT_BOUND, SettingsChange};
 
         pub mod session {
+            pub use carousel_admin::run_connection_command;
             pub use carousel_commands::subcommand::wrong_subcommand;
-
-            pub use crate::admin::run_connection_command;
-            pub use crate::clients::session::{Replies, Session};
+            pub use carousel_node::clients::session::{Replies, Session};
         }
     }
 
@@ -35,6 +35,23 @@ pub(crate) mod root {
         pub mod errand {
             pub use crate::worker::forwarded::{ForwardedBatch as Errand, Progress};
         }
+    }
+
+    pub mod control {
+        pub use carousel_control::*;
+        pub use carousel_node::control_request::{ControlRequest, JoinRequest, SaveRequest, ToControl};
+    }
+
+    pub mod metrics {
+        pub use carousel_node::clients::{
+            ClientTracking as Caches, Tracker as Cache, TrackingHandle as CacheHandle,
+            TrackingMode as Choice, TrackingTable as CachedKeys, TrackingTotals as CacheTotals,
+            registry as clients, *,
+        };
+        pub use carousel_node::metrics::*;
+        pub use carousel_node::{
+            CAROUSEL_VERSION, MapView, NodeView, PrimaryRange, ProcessIdentity, Published, REDIS_VERSION,
+        };
     }
 
     pub mod peer {
@@ -54,16 +71,18 @@ pub(crate) mod root {
     }
 
     pub mod shard {
+        pub use carousel_runtime::mailbox;
         pub use carousel_shard::{
             CommitWait as Hold, CommitWaitState as HoldState, LockRequest as Wanted, LogReservation as Room,
             Membership as Standing, *,
         };
 
-        pub use crate::worker::{journal, mailbox};
+        pub use crate::worker::journal;
 
         pub mod drive {
-            pub use crate::node::ToShard;
-            pub use crate::node::checkpoint_request::*;
+            pub use carousel_node::ToShard;
+            pub use carousel_node::checkpoint_request::*;
+
             pub use crate::shard_thread::run_shard;
             pub use crate::worker::{ShardContext as ShardSeat, *};
         }
@@ -92,22 +111,4 @@ pub(crate) mod root {
 pub(crate) mod boot {
     pub use carousel_runtime::random::random_bytes;
     pub use carousel_settings::sync_policy;
-}
-
-pub(crate) mod control {
-    pub use crate::control_request::{ControlRequest, JoinRequest, SaveRequest, ToControl};
-}
-
-pub(crate) mod control_accept {
-    pub use crate::clients::places::ClientPlace;
-}
-
-pub(crate) mod metrics {
-    pub use crate::clients::{
-        ClientTracking as Caches, Tracker as Cache, TrackingHandle as CacheHandle, TrackingMode as Choice,
-        TrackingTable as CachedKeys, TrackingTotals as CacheTotals, registry as clients, *,
-    };
-    pub use crate::node::{
-        CAROUSEL_VERSION, MapView, NodeView, PrimaryRange, ProcessIdentity, Published, REDIS_VERSION,
-    };
 }

@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
+use carousel_node::clients::session::Session;
 use carousel_runtime::current;
 
-use crate::clients::session::Session;
 use crate::connection::serve;
 use crate::dispatch::multi_shard::{Batches, batch_loop};
 use crate::proxy::Proxy;

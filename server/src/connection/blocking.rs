@@ -10,12 +10,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use carousel_commands::{awaited_keys, block_timeout_ms, must_wait, reply_still_waiting};
+use carousel_node::clients::{Client, Unblock};
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::{Argv, Version};
 use carousel_protocol::{ShardId, key_slot};
 use carousel_runtime::current;
 use carousel_shard::blocking::{Claim, Waiter};
-use carousel_shard::command::OwnedCommand;
+use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::{Refusal, Shard};
 use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
@@ -25,11 +26,9 @@ use super::input::Input;
 use super::serve::{Connection, Pause};
 use super::work::Work;
 use crate::Now;
-use crate::clients::{Client, Unblock};
 use crate::dispatch::plan::Target;
 use crate::dispatch::{Coordinator, Failure, reply_of};
 use crate::worker::{Released, ShardHandle, Stopped, Wakeup};
-use carousel_shard::command::Caller;
 
 /// A blocking command that has found nothing, or has not run yet.
 pub(super) struct Block {

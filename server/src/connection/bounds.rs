@@ -1,7 +1,8 @@
 //! Limits on a connection's memory: incomplete requests and unread replies.
 
+use carousel_node::limits;
+
 use super::serve::Connection;
-use crate::limits;
 
 /// Clears a buffer for reuse, and frees it if it has grown large.
 #[inline]

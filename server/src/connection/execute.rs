@@ -3,8 +3,11 @@
 use std::ops::ControlFlow;
 
 use carousel_acl::Context;
+use carousel_admin::{debug_refusal, run_connection_command};
 use carousel_commands::subcommand::wrong_subcommand;
 use carousel_commands::{cluster_scan_without_slot, is_flush};
+use carousel_node::LOADING;
+use carousel_node::control_request::ControlRequest;
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Place};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId};
@@ -19,11 +22,8 @@ use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
 use super::work::Work;
 use crate::Now;
-use crate::admin::{debug_refusal, run_connection_command};
-use crate::control_request::ControlRequest;
 use crate::dispatch::plan::{CROSS_SLOT, Plan, Rejection, Target, may_write, plan};
 use crate::dispatch::{self, Failure, hooks, multi_shard, script};
-use crate::node::LOADING;
 use crate::proxy::Kind;
 
 impl Connection {
@@ -41,7 +41,7 @@ impl Connection {
             return self.reject_for(rejection, spec, argv);
         }
         if self.session.is_resp2_subscriber()
-            && let Some(text) = crate::admin::pubsub::refusal(spec, argv)
+            && let Some(text) = carousel_admin::pubsub::refusal(spec, argv)
         {
             return self.reject(spec, &text);
         }

@@ -4,12 +4,12 @@
 use std::hint::black_box;
 
 use carousel_commands::is_flush;
+use carousel_node::control_request::{ControlRequest, SaveRequest};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::{ShardId, SlotId};
 use carousel_runtime::current;
 
 use super::serve::Connection;
-use crate::control_request::{ControlRequest, SaveRequest};
 
 /// Memory that a flush needs per slot, until its record is written and its keys are freed.
 const BYTES_PER_SLOT: usize = 224;

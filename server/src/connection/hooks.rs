@@ -2,6 +2,9 @@
 
 use std::ops::ControlFlow;
 
+use carousel_node::clients::PauseKind;
+use carousel_node::clients::session::Replies;
+use carousel_node::metrics::CheckpointKind;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::{Argv, RequestParser};
 use carousel_shard::command::OwnedCommand;
@@ -12,12 +15,9 @@ use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
 use super::work::Work;
 use crate::Now;
-use crate::clients::PauseKind;
-use crate::clients::session::Replies;
 use crate::dispatch::CANNOT_SAVE;
 use crate::dispatch::hooks::tell_monitors;
 use crate::dispatch::plan::{is_permitted, is_write, may_write};
-use crate::metrics::CheckpointKind;
 use crate::worker::timing::TimingSettings;
 
 impl Connection {

@@ -4,12 +4,11 @@ use std::collections::VecDeque;
 use std::io;
 use std::task::{Context, Poll, ready};
 
+use carousel_node::limits;
 use carousel_runtime::Reader;
 use carousel_tls::ShardReader;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-
-use crate::limits;
 
 /// A read that owns its reader and buffer, and returns them.
 type Reading = LocalBoxFuture<'static, (ShardReader, io::Result<usize>, Vec<u8>)>;

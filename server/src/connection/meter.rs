@@ -3,9 +3,9 @@
 //! Two clock reads would cost more than a `GET`. So consecutive quick requests of a window are timed together and share
 //! the time evenly. If `slowlog-log-slower-than` is below a millisecond, every request is timed individually.
 
+use carousel_node::metrics::ShardMetrics;
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId};
 
-use crate::metrics::ShardMetrics;
 use crate::worker::timing::TimingSettings;
 
 /// Most runs that are timed together.

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 
 use carousel_commands::{DirtyFlag, KeyPlace};
+use carousel_node::limits;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, key_slot};
@@ -11,7 +12,6 @@ use carousel_shard::command::OwnedCommand;
 
 use crate::dispatch::plan::may_write;
 use crate::dispatch::split::by_shard;
-use crate::limits;
 use crate::proxy::RemoteWatch;
 use crate::worker::ShardHandle;
 

@@ -12,13 +12,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
+use carousel_node::clients::Client;
+use carousel_node::limits;
 use carousel_runtime::{LocalNotify, Writer, current};
 use carousel_tls::ShardWriter;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
-use crate::clients::Client;
-use crate::limits;
 use crate::worker::ShardHandle;
 
 /// A write that owns its writer and buffer, and returns them.

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
+use carousel_admin::debug_refusal;
 use carousel_commands::{block_timeout_ms, reply_still_waiting};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
@@ -19,7 +20,6 @@ use super::input::Input;
 use super::serve::{Connection, Pause};
 use super::work::Work;
 use crate::Now;
-use crate::admin::debug_refusal;
 use crate::dispatch::exec::execute_in_session;
 use crate::dispatch::plan::Plan;
 use crate::dispatch::reply_of;

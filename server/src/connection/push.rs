@@ -10,6 +10,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use carousel_node::clients::{Activity, Client, start_wakeups};
 use carousel_runtime::{Writer as _, current};
 use futures::future::LocalBoxFuture;
 
@@ -18,7 +19,6 @@ use super::input::Input;
 use super::output::Output;
 use super::serve::Connection;
 use super::work::Work;
-use crate::clients::{Activity, Client, start_wakeups};
 use crate::worker::ShardHandle;
 
 impl Connection {

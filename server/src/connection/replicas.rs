@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use carousel_admin::{replicas_acknowledging, replicas_wanted};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId};
@@ -20,7 +21,6 @@ use super::blocking::{Block, Condition, Wait};
 use super::serve::{Connection, Pause};
 use super::work::Work;
 use crate::Now;
-use crate::admin::{replicas_acknowledging, replicas_wanted};
 use crate::dispatch::exec::syncs_always;
 use crate::dispatch::reply_of;
 use crate::worker::ShardHandle;

@@ -8,13 +8,13 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::task::Poll;
 
+use carousel_node::limits;
 use carousel_runtime::{Writer as _, current};
 use carousel_tls::ShardWriter;
 
 use super::input::Input;
 use super::output::Output;
 use super::serve::Connection;
-use crate::limits;
 
 /// Success if everything was sent or fits the backlog, and the buffer for reuse.
 type Sent = (io::Result<()>, Vec<u8>);

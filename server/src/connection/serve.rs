@@ -5,6 +5,9 @@ use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use carousel_node::clients::session::{Session, WaitAof};
+use carousel_node::control_request::ControlRequest;
+use carousel_node::limits;
 use carousel_protocol::command_table::EntryId;
 use carousel_protocol::resp::{ARG_BYTES_MIN, Limits, ReplyWriter, RequestParser, Version};
 use carousel_runtime::hang_up::HangUp;
@@ -22,14 +25,12 @@ use super::output::Output;
 use super::replicas::WrittenSlots;
 use super::window::{Window, WindowEnd};
 use super::work::Work;
-use crate::clients::session::{Session, WaitAof};
-use crate::control_request::ControlRequest;
+use crate::Now;
 use crate::dispatch::multi_shard::Batches;
 use crate::dispatch::plan::View;
 use crate::dispatch::{self, execute_locked};
 use crate::proxy::Proxy;
 use crate::worker::ShardHandle;
-use crate::{Now, limits};
 
 /// Why a batch ended before its input did.
 pub(super) enum Pause {

@@ -3,13 +3,13 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use carousel_admin::wait_aof_reply;
+use carousel_node::clients::session::WaitAof;
 use carousel_protocol::resp::ReplyWriter;
 use carousel_runtime::current;
 use futures::future::{Either, join_all, select};
 
 use super::serve::Connection;
-use crate::admin::wait_aof_reply;
-use crate::clients::session::WaitAof;
 use crate::dispatch::exec::syncs_always;
 
 impl Connection {

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::task::Context;
 
 use carousel_commands::{DirtyFlag, KeyPlace};
+use carousel_node::clients::session::Replies;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, EntryId};
 use carousel_shard::command::OwnedCommand;
@@ -15,7 +16,6 @@ use super::blocking::{self, Block, Waited};
 use super::input::Input;
 use super::replicas::WrittenSlots;
 use super::serve::Connection;
-use crate::clients::session::Replies;
 use crate::dispatch::exec::{Exec, execute_in_session};
 use crate::dispatch::plan::{Target, may_write};
 use crate::dispatch::{Failure, debug, each_shard, hooks, migrate, reply_of, script};

@@ -11,6 +11,7 @@ use std::borrow::Cow;
 use carousel_commands::{
     Effect, EffectIter, EffectsBuf, ItemPosition, KeyPlace, SaidUse, Tracking, next_items,
 };
+use carousel_node::limits;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::{Database, SlotId, key_slot};
 use carousel_runtime::current;
@@ -19,13 +20,9 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::route::TRY_AGAIN;
 use carousel_store::EntryRef;
 
-use super::coordinator::Coordinator;
+use super::coordinator::{Coordinator, args_of};
 use super::locks::Need;
-use super::reply_of;
-
-use super::coordinator::args_of;
-use super::cross;
-use crate::limits;
+use super::{cross, reply_of};
 use crate::worker::Stopped;
 
 /// Whether the key is big enough to be copied in steps.

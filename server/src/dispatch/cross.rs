@@ -8,9 +8,10 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use carousel_commands::{
-    Effect, EffectIter, EffectSink, EffectsBuf, Exec, KeyEvent, LogRoom, Tables, block_timeout_ms,
+    Effect, EffectIter, EffectSink, EffectsBuf, Exec, KeyEvent, LogRoom, SplitRead, Tables, block_timeout_ms,
     effects_as, execute_with_events, looked_up_keys,
 };
+use carousel_node::limits;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, KeyAccess};
 use carousel_protocol::resp::{Reply, ReplyWriter, parse_reply};
 use carousel_protocol::{Database, SlotId, key_slot};
@@ -18,17 +19,12 @@ use carousel_shard::command::OwnedCommand;
 use carousel_shard::{Refusal, Shard};
 use carousel_store::{KeyHasher, Passing};
 
-use super::Failure;
-use super::coordinator::Coordinator;
-use super::coordinator::args_of;
+use super::coordinator::{Coordinator, args_of};
 use super::locks::Need;
-use super::reply_of;
-
 use super::plan::reads_unnamed_keys;
-use super::split;
+use super::{Failure, reply_of, split};
+use crate::Now;
 use crate::worker::{ShardHandle, Stopped};
-use crate::{Now, limits};
-use carousel_commands::SplitRead;
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 

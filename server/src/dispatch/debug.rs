@@ -3,24 +3,19 @@
 use std::rc::Rc;
 
 use carousel_commands::DataDigest;
+use carousel_node::control_request::{ControlRequest, SaveRequest};
 use carousel_protocol::ShardId;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_runtime::current;
 use carousel_shard::Refusal;
-use carousel_shard::command::OwnedCommand;
+use carousel_shard::command::{Caller, OwnedCommand};
 
-use super::Failure;
-use super::coordinator::Coordinator;
-use super::coordinator::args_of;
-use super::reply_of;
-
+use super::coordinator::{Coordinator, args_of};
 use super::locks::Locks;
 use super::plan::{CROSS_SLOT, first_slot, route};
 use super::squash::{Part, execute_parts};
-use super::view;
-use crate::control_request::{ControlRequest, SaveRequest};
+use super::{Failure, reply_of, view};
 use crate::worker::{ShardHandle, Stopped};
-use carousel_shard::command::Caller;
 
 /// Most keys, and roughly the most bytes, that `POPULATE` creates in one transaction.
 const PIECE_KEYS: usize = 512;

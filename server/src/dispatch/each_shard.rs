@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use carousel_commands::{draw, parse_scan_cursor, scan_cursor_shard};
+use carousel_node::limits;
 use carousel_protocol::command_table::Merge;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
@@ -15,7 +16,6 @@ use futures::future::{join_all, select};
 
 use super::plan::Target;
 use super::{Failure, reply_of, split};
-use crate::limits;
 use crate::worker::{ShardHandle, Stopped};
 
 /// Executes a command whose plan is `EachShard`.

@@ -5,7 +5,11 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use carousel_acl::{Context, Reason};
+use carousel_admin::{run_connection_command, wait_aof_reply};
 use carousel_commands::{DirtyFlag, KeyPlace, OUT_OF_MEMORY, filled_slots};
+use carousel_node::clients::session::Session;
+use carousel_node::control_request::{ControlRequest, SaveRequest};
+use carousel_node::limits;
 use carousel_protocol::command_table::{CommandId, EntryId, Flags};
 use carousel_protocol::resp::ReplyWriter;
 use carousel_protocol::{ShardId, SlotId};
@@ -21,11 +25,8 @@ use super::plan::{CROSS_SLOT, Plan, Target, View, first_slot, is_write, may_writ
 use super::squash::{Part, Squashed};
 use super::transaction::{Inline, Transaction};
 use super::{Failure, caller, each_shard, hooks, migrate, script, split, view};
-use crate::admin::{run_connection_command, wait_aof_reply};
-use crate::clients::session::Session;
-use crate::control_request::{ControlRequest, SaveRequest};
+use crate::Now;
 use crate::worker::{ShardHandle, Stopped};
-use crate::{Now, limits};
 
 /// The shards of a transaction wait until it ends, and opening sockets and logs takes too long for that.
 const NOT_IN_EXEC: &str =

@@ -1,14 +1,15 @@
 //! Hooks that run for every command, wherever it executes: `MONITOR` and client tracking.
 
+use carousel_admin::monitor_line;
+use carousel_node::clients::session::Session;
+use carousel_node::limits;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::key_slot;
 use carousel_protocol::resp::Argv;
 
 use super::plan::is_script;
-use crate::admin::monitor_line;
-use crate::clients::session::Session;
+use crate::Now;
 use crate::worker::ShardHandle;
-use crate::{Now, limits};
 
 /// Sends a command to the clients that run `MONITOR`.
 #[inline]

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_commands::{OUT_OF_MEMORY, filled_slots, is_flush};
+use carousel_node::limits;
 use carousel_protocol::command_table::{CommandSpec, Flags, Place};
 use carousel_protocol::{ShardId, SlotId};
 use carousel_runtime::current;
@@ -24,7 +25,6 @@ use futures::future::{Either, join_all, select};
 use super::coordinator::Coordinator;
 use super::plan::{is_script, is_write, may_write, uses_all_slots};
 use super::{Failure, split};
-use crate::limits;
 use crate::worker::{ShardHandle, Stopped};
 
 /// How long a transaction that holds locks first waits for a slow transaction before it releases its own locks.

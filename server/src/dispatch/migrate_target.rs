@@ -10,6 +10,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use carousel_commands::Migration;
+use carousel_node::clients::ClientAddr;
+use carousel_node::{NodeView, limits};
 use carousel_protocol::resp::{Reply, encode_request, parse_reply};
 use carousel_runtime::{Reader, Stream, Writer, current};
 use carousel_tls::{ShardReader, ShardStream, ShardWriter, explain};
@@ -20,9 +22,6 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 use rustix::net::{getpeername, getsockname};
 
-use crate::clients::ClientAddr;
-use crate::limits;
-use crate::node::NodeView;
 use crate::worker::ShardHandle;
 
 /// How long a step may still take once the client has disconnected. Also the interval of checks for a write pause.
@@ -58,7 +57,7 @@ pub(crate) enum TargetError {
 }
 
 /// Bounds the waits for the target. Each step gets the client's timeout. It gets at most [`LAST_WAIT`] more once the
-/// client has disconnected, or once the node [waits for transactions to end](crate::clients::Pause::hold_writes).
+/// client has disconnected, or once the node [waits for transactions to end](carousel_node::clients::Pause::hold_writes).
 pub(crate) struct Timeouts<'c> {
     step: Duration,
     node: Arc<NodeView>,

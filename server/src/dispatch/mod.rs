@@ -31,6 +31,8 @@ pub(crate) mod split;
 mod squash;
 mod transaction;
 
+use carousel_node::clients::ClientRegistry;
+use carousel_node::clients::session::Session;
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_shard::Refusal;
 use carousel_shard::command::Caller;
@@ -38,8 +40,6 @@ use carousel_shard::command::Caller;
 pub(crate) use self::coordinator::{Coordinator, execute_locked};
 pub(crate) use self::copy::takes_steps;
 use self::plan::View;
-use crate::clients::ClientRegistry;
-use crate::clients::session::Session;
 use crate::worker::{ShardHandle, Stopped};
 
 pub(crate) const CANNOT_SAVE: &str = "MISCONF The last checkpoint has failed, and without a log a restart finds nothing newer: writes are refused \

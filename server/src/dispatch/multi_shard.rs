@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
+use carousel_node::limits;
 use carousel_protocol::command_table::{CommandSpec, Flags, Merge};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{ShardId, SlotId};
@@ -23,13 +24,11 @@ use futures::channel::oneshot;
 use parking_lot::MutexGuard;
 
 use super::Failure;
-use super::coordinator::Coordinator;
-use super::coordinator::part_on;
+use super::coordinator::{Coordinator, part_on};
 use super::plan::is_write;
-
 use super::split::{self, Share};
+use crate::Now;
 use crate::worker::{Released, ShardHandle, Stopped};
-use crate::{Now, limits};
 
 /// Most argument bytes in a batch. No further read starts once the replies reach this size either. The shards do
 /// nothing else while a batch runs.
@@ -187,7 +186,7 @@ struct States<'a> {
     transaction: Option<TransactionId>,
     wrote: BTreeSet<ShardId>,
     now: Now,
-    /// Writes are [paused](crate::clients::Pause), including those that were queued before the pause.
+    /// Writes are [paused](carousel_node::clients::Pause), including those that were queued before the pause.
     holds_writes: bool,
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use carousel_node::limits;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::Argv;
@@ -14,8 +15,8 @@ use carousel_wal::transactions::TransactionId;
 use super::coordinator::{Changes, Coordinator};
 use super::hooks;
 use super::plan::Target;
+use crate::Now;
 use crate::worker::ShardHandle;
-use crate::{Now, limits};
 
 pub(super) enum Transaction {
     Inline(Inline),

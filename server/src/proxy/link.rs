@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
+use carousel_node::limits::{CONNECTION_BUFFER_BYTES_KEPT, PEER_READ_BYTES};
 use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_runtime::{LocalNotify, Reader, Stream, Writer, current};
 use carousel_shard::distributed::Undelivered;
@@ -28,7 +29,6 @@ use super::lost;
 use super::message::{Call, Response};
 use super::routes::Target;
 use super::serve::{self, Context};
-use crate::limits::{CONNECTION_BUFFER_BYTES_KEPT, PEER_READ_BYTES};
 use crate::worker::ShardHandle;
 use crate::worker::link::{Protection, connect, is_from_member, notice_silence, until_forbidden};
 

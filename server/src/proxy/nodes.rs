@@ -5,6 +5,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use carousel_node::clients::pubsub::{Forward, Kind, Message};
+use carousel_node::clients::session::Session;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
 use carousel_runtime::current;
@@ -16,8 +18,6 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use super::Proxy;
 use super::kind::is_cluster_wide_setting;
 use super::message::{Call, Command, Response};
-use crate::clients::pubsub::{Forward, Kind, Message};
-use crate::clients::session::Session;
 use crate::dispatch::exec::execute_in_session;
 use crate::dispatch::{detached_session, reply_of};
 use crate::worker::ShardHandle;

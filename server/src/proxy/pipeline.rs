@@ -18,6 +18,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use carousel_commands::KeyAt;
+use carousel_node::limits;
 use carousel_protocol::command_table::{CommandSpec, EntryId, Flags, Place, lookup};
 use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, SlotId};
@@ -32,7 +33,6 @@ use super::serve::{self, WAIT_NS_MAX, refusal_of_node};
 use super::stages::{Role, stages};
 use super::{Proxy, Retries, given_up, outcome_unknown};
 use crate::dispatch::{Failure, execute_locked};
-use crate::limits;
 use crate::worker::ShardHandle;
 
 /// A call's further requests are deferred once its replies are this long.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use carousel_node::MapView;
 use carousel_protocol::{NodeId, ShardId, SlotId};
 use carousel_shard::distributed::Undelivered;
 
 use super::{Proxy, lost};
 use crate::config::Feature;
-use crate::node::MapView;
 
 /// A shard of some node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_commands::{DirtyFlag, is_flush, must_wait};
+use carousel_node::control_request::{ControlRequest, SaveRequest};
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Database, SlotId};
@@ -22,7 +23,6 @@ use futures::future::{Either, pending, select};
 use super::message::{Call, Command, Response, Run};
 use super::{lost, nodes, pipeline};
 use crate::Now;
-use crate::control_request::{ControlRequest, SaveRequest};
 use crate::dispatch::plan::may_write;
 use crate::dispatch::{CANNOT_SAVE, Failure, hooks, script};
 use crate::worker::ShardHandle;

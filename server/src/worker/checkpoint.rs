@@ -16,6 +16,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use carousel_node::checkpoint_request::{
+    CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage, Waiting,
+};
+use carousel_node::limits;
 use carousel_runtime::current;
 use carousel_shard::checkpoint::CheckpointStep;
 use carousel_wal::background::Share;
@@ -32,8 +36,6 @@ use tokio::sync::mpsc;
 use super::ShardHandle;
 use super::journal::Journal;
 use super::pace::{self, SLICE_NS};
-use crate::limits;
-use crate::node::checkpoint_request::{CheckpointPlace, CheckpointRequest, Moment, Prepared, Stage, Waiting};
 
 /// Polling interval of its waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

@@ -3,10 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use carousel_node::ToShard;
+use carousel_node::clients::pubsub::{Forward, Message};
+
 use super::ShardHandle;
 use crate::Now;
-use crate::clients::pubsub::{Forward, Message};
-use crate::node::ToShard;
 
 impl ShardHandle {
     /// Publishes the keyspace events whose writes have been committed.

@@ -6,7 +6,9 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use carousel_commands::KeyAt;
+use carousel_node::limits;
 use carousel_protocol::ShardId;
+use carousel_runtime::mailbox::Mailbox;
 use carousel_runtime::{LocalNotify, current};
 use carousel_shard::Shard;
 use futures::future::{Either, select};
@@ -14,9 +16,7 @@ use hashbrown::HashMap;
 use parking_lot::MutexGuard;
 
 use super::forwarded::{ForwardedBatch, Progress};
-use super::mailbox::Mailbox;
 use super::{Message, ShardHandle};
-use crate::limits;
 
 /// Most finished batches that are kept for reuse.
 const SPARE_MAX: usize = 64;

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_cluster::controller::{Event, SealReply};
+use carousel_node::control_request::ToControl;
+use carousel_node::metrics::event;
 use carousel_protocol::{Epoch, ShardId, SlotId};
 use carousel_runtime::{LocalNotify, current};
 use carousel_settings::AppendFsync;
@@ -17,8 +19,6 @@ use futures::channel::oneshot;
 
 use super::ShardHandle;
 use crate::config::ClusterState;
-use crate::control_request::ToControl;
-use crate::metrics::event;
 
 /// While a link has this much queued, replica lag is checked in every iteration instead of every tick.
 const LAG_CHECKED_BYTES: usize = 256 * 1024;

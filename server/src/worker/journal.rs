@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use carousel_node::limits::{LOG_NOTES_BYTES, LOG_REMOVALS_BYTES, LOG_START_BYTES};
 use carousel_protocol::Incarnation;
 use carousel_wal::background::Share;
 use carousel_wal::extent::CheckpointExtent;
@@ -17,8 +18,6 @@ use carousel_wal::{
     LogSync, Progress, SyncError, SyncPolicy, Syncer, append_clean_stop, append_start, background,
 };
 use futures::channel::oneshot;
-
-use crate::limits::{LOG_NOTES_BYTES, LOG_REMOVALS_BYTES, LOG_START_BYTES};
 
 /// Most bytes that may wait for space on a full disk. Beyond that the log fails.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -10,6 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use carousel_node::limits::{PEER_OUT_BYTES_MAX, PEER_READ_BYTES};
+use carousel_node::metrics::ShardMetrics;
 use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_protocol::{NodeId, ShardId};
 use carousel_runtime::{LocalNotify, Reader, Stream, Writer, current};
@@ -20,8 +22,6 @@ use futures::future::{Either, select};
 use rustix::net::sockopt;
 
 use super::ShardHandle;
-use crate::limits::{PEER_OUT_BYTES_MAX, PEER_READ_BYTES};
-use crate::metrics::ShardMetrics;
 
 /// First pause after a failed dial, and after a lost link.
 const REDIAL_FIRST: Duration = Duration::from_millis(20);

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use carousel_node::{OpenLog, ToShard};
 use carousel_runtime::current;
 use carousel_wal::{DiskStorage, Log, LogReport};
 
 use super::journal::Journal;
 use super::{Message, ShardHandle};
-use crate::node::{OpenLog, ToShard};
 
 /// Polling interval while waiting for running transactions.
 const PAUSE: Duration = Duration::from_millis(1);

@@ -1,11 +1,11 @@
 //! The messages in a shard's mailbox.
 
+use carousel_node::ToShard;
 use carousel_peer::hello::ShardLinkHello;
 use carousel_protocol::ShardId;
 
 use super::forwarded::ForwardedBatch;
 use super::transactions::Work;
-use crate::node::ToShard;
 
 /// A message from another thread.
 pub enum Message {

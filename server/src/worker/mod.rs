@@ -18,7 +18,6 @@ mod iteration_end;
 pub mod journal;
 pub mod link;
 mod logging;
-pub mod mailbox;
 mod message;
 mod pace;
 mod publishing;
@@ -35,7 +34,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use carousel_node::clients::places::ClientPlace;
+use carousel_node::clients::{Client, ClientAddr};
+use carousel_node::control_request::{ControlRequest, ToControl};
+use carousel_node::metrics::ShardMetrics;
+use carousel_node::{NodeView, OpenLog, ToShard, limits};
 use carousel_protocol::{Incarnation, ShardId, SlotId};
+use carousel_runtime::mailbox::{Mailbox, Sender};
 use carousel_runtime::{LocalNotify, clock, current, turns};
 use carousel_settings::CrossSlot;
 use carousel_shard::Shard;
@@ -43,7 +48,6 @@ use carousel_shard::slot::{LinkId, PeerIndex};
 use futures::channel::oneshot;
 use journal::Journal;
 use link::{LinkIn, LinkOut};
-use mailbox::{Mailbox, Sender};
 
 pub(crate) use self::blocking::Wakeup;
 use self::core_cell::CoreCell;
@@ -58,12 +62,7 @@ use self::timing::TimingSettings;
 pub(crate) use self::transactions::Released;
 pub use self::transactions::Stopped;
 use self::transactions::Transactions;
-use crate::clients::places::ClientPlace;
-use crate::clients::{Client, ClientAddr};
-use crate::control_request::{ControlRequest, ToControl};
-use crate::metrics::ShardMetrics;
-use crate::node::{NodeView, OpenLog, ToShard};
-use crate::{Now, limits};
+use crate::Now;
 
 /// What the tasks of a shard share.
 pub struct ShardHandle {

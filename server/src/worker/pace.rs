@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::node::checkpoint_request::Waiting;
+use carousel_node::checkpoint_request::Waiting;
 
 /// Length of one step of the walk. A request's latency may grow by this much.
 pub(super) const SLICE_NS: u64 = 250_000;

@@ -14,7 +14,7 @@ const IDLE_PERIODS: u64 = 5;
 const SURVEY_TICKS: usize = 16;
 
 /// The periodic publishing. Figures that need a look at every slot are taken once per
-/// [`crate::limits::KEYS_COUNTED_EVERY`], in different ticks.
+/// [`carousel_node::limits::KEYS_COUNTED_EVERY`], in different ticks.
 #[derive(Default)]
 pub(super) struct Publisher {
     activity: [u64; 6],

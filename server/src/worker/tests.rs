@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use carousel_protocol::{NodeId, ShardId, key_slot};
 use carousel_runtime::epoll::Epoll;
+use carousel_runtime::mailbox::{Sender, mailbox};
 use carousel_runtime::{RunOptions, Runtime as _};
 use carousel_settings::Settings;
 use carousel_shard::testing::{one_of_shards, run};
@@ -14,7 +15,6 @@ use carousel_wal::{Progress, SyncError};
 use futures::channel::oneshot;
 use futures::executor::block_on;
 
-use super::mailbox::{Sender, mailbox};
 use super::*;
 use crate::shard_thread::run_shard;
 
@@ -31,7 +31,7 @@ impl Shards {
         let me = NodeId([7; 20]);
         let cores = Cores::new((0..COUNT).map(|id| one_of_shards(me, ShardId(id), COUNT)));
         let (mailboxes, inboxes): (Vec<_>, Vec<_>) = (0..COUNT).map(|_| mailbox()).unzip();
-        let node = Arc::new(crate::node::testing::node());
+        let node = Arc::new(carousel_node::testing::node());
         let start = |(id, mailbox)| {
             let (cores, mailboxes, node) = (cores.clone(), mailboxes.clone(), node.clone());
             let (control, _) = tokio::sync::mpsc::unbounded_channel();

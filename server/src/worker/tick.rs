@@ -6,6 +6,8 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use carousel_commands::{Evicted, EvictionRules, OUT_OF_MEMORY};
+use carousel_node::limits;
+use carousel_node::metrics::{ShardMetrics, event};
 use carousel_protocol::SlotId;
 use carousel_runtime::current;
 use carousel_shard::memory::MemoryRules;
@@ -15,8 +17,7 @@ use carousel_wal::Cut;
 
 use super::publishing::Publisher;
 use super::{ShardHandle, ToProxy};
-use crate::metrics::{ShardMetrics, event};
-use crate::{Now, limits};
+use crate::Now;
 
 impl ShardHandle {
     /// Tells the log how much disk space to leave for the checkpoints of all shards. If they cannot fit anyway, it

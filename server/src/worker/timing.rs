@@ -1,5 +1,6 @@
 //! Notes how long commands took: in the statistics, the slow log and the latency monitor.
 
+use carousel_node::metrics::{SlowEntry, event, shown_args};
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
 use carousel_runtime::clock;
@@ -8,7 +9,6 @@ use carousel_shard::command::OwnedCommand;
 
 use super::ShardHandle;
 use crate::Now;
-use crate::metrics::{SlowEntry, event, shown_args};
 
 /// With a slow log threshold below this, every request is timed individually.
 const TOGETHER_MICROS_MIN: u64 = 1000;

@@ -28,6 +28,7 @@ pub mod epoll;
 pub mod glommio;
 pub mod hang_up;
 mod local_notify;
+pub mod mailbox;
 pub mod random;
 pub mod turns;
 pub mod uring;

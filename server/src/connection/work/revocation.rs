@@ -4,9 +4,9 @@ use std::future::poll_fn;
 use std::pin::pin;
 
 use carousel_acl::Context;
+use carousel_node::clients::Unblock;
 use carousel_shard::command::OwnedCommand;
 
-use crate::clients::Unblock;
 use crate::connection::blocking::Waited;
 use crate::connection::serve::Connection;
 use crate::dispatch::plan::is_permitted;

@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use carousel_acl::Account;
 use carousel_commands::{Case, OUT_OF_MEMORY, glob_match};
+use carousel_node::clients::pubsub::Kind;
+use carousel_node::clients::session::Session;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use carousel_runtime::current;
@@ -18,8 +20,6 @@ use carousel_shard::distributed::{Computation, Computed, Workspace};
 use super::host::{NOT_ALLOWED, SLICE, UNKNOWN, check_flags, is_publish, log, permits, plan_call};
 use super::program::Program;
 use super::{Interpreter, with_interpreter};
-use crate::clients::pubsub::Kind;
-use crate::clients::session::Session;
 use crate::dispatch::coroutine::Suspender;
 use crate::dispatch::exec::execute_in_session;
 use crate::dispatch::plan::{Plan, View, is_script, uses_all_slots};

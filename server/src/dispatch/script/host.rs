@@ -9,6 +9,10 @@ use std::time::Duration;
 
 use carousel_acl::{Account, Context};
 use carousel_commands::OUT_OF_MEMORY;
+use carousel_node::clients::session::Session;
+use carousel_node::control_request::{ControlRequest, SaveRequest};
+use carousel_node::limits;
+use carousel_node::scripting::RunGuard;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, lookup};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
@@ -19,8 +23,6 @@ use carousel_shard::command::{Caller, OwnedCommand, Scope, slots_of};
 use carousel_shard::{Refusal, Shard};
 
 use super::program::{Code, Program};
-use crate::clients::session::Session;
-use crate::control_request::{ControlRequest, SaveRequest};
 use crate::dispatch::coordinator::{Changes, Coordinator};
 use crate::dispatch::coroutine::Suspender;
 use crate::dispatch::exec::execute_in_session;
@@ -31,8 +33,6 @@ use crate::dispatch::plan::{
 };
 use crate::dispatch::transaction::Transaction;
 use crate::dispatch::{CANNOT_SAVE, Failure, hooks, view};
-use crate::limits;
-use crate::scripting::RunGuard;
 use crate::worker::ShardHandle;
 
 /// A script that ends sooner cannot be killed or listed, which saves it the node's registry.

@@ -14,6 +14,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use carousel_commands::OUT_OF_MEMORY;
+use carousel_node::clients::session::Session;
+use carousel_node::limits;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::Flags;
 use carousel_protocol::resp::ReplyWriter;
@@ -31,8 +33,6 @@ use super::coroutine::{Stack, Suspender};
 use super::plan::{Target, is_script, may_write};
 use super::transaction::{Inline, Transaction};
 use super::{Failure, detached_session, reply_of};
-use crate::clients::session::Session;
-use crate::limits;
 use crate::worker::{ScriptLock, ShardHandle, Stopped};
 
 thread_local! {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
+use carousel_node::scripting::{LocalScripts, NO_FUNCTION, NOSCRIPT};
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, Version};
@@ -10,7 +11,6 @@ use carousel_script::{Engine, Flags, Function, Host, Script};
 use carousel_shard::command::OwnedCommand;
 
 use crate::dispatch::plan::{is_script, may_write};
-use crate::scripting::{LocalScripts, NO_FUNCTION, NOSCRIPT};
 use crate::worker::ShardHandle;
 
 thread_local! {

@@ -5,18 +5,18 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use carousel_node::ToShard;
+use carousel_node::control_request::ToControl;
 use carousel_protocol::{Epoch, Incarnation, SlotId, SlotRun};
 use carousel_runtime::epoll::Epoll;
+use carousel_runtime::mailbox::{Sender, mailbox};
 use carousel_runtime::{RunOptions, Runtime as _};
 use carousel_shard::testing::shard_of;
 use carousel_wal::SyncError;
 
 use super::*;
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
-use crate::control_request::ToControl;
-use crate::node::ToShard;
 use crate::shard_thread::run_shard;
-use crate::worker::mailbox::{Sender, mailbox};
 use crate::worker::{Cores, Message, ShardContext};
 
 #[test]
@@ -127,7 +127,7 @@ impl Follower {
         let cores = Cores::new([shard_of(me)]);
         let (shard, inbox) = mailbox();
         let (to_control, control) = tokio::sync::mpsc::unbounded_channel();
-        let node = Arc::new(crate::node::testing::node());
+        let node = Arc::new(carousel_node::testing::node());
         let mailboxes = vec![shard.clone()];
         let id = ShardId(0);
         let context =

@@ -1,0 +1,29 @@
+//! Commands about the connection, the node or the cluster. They touch no keys.
+
+#![allow(missing_docs, reason = "only the server uses this crate, and obvious items have no comment")]
+
+mod acl;
+mod client;
+mod cluster;
+pub(crate) mod commands;
+mod connection;
+mod debug;
+mod info;
+mod info_commands;
+mod introspect;
+mod latency;
+mod memory;
+mod monitor;
+pub mod pubsub;
+mod quorum;
+mod scripting;
+mod server;
+mod slot_map;
+mod slowlog;
+mod standalone;
+mod tracking;
+
+pub use commands::run_connection_command;
+pub use debug::debug_refusal;
+pub use monitor::monitor_line;
+pub use standalone::{replicas_acknowledging, replicas_wanted, wait_aof_reply};

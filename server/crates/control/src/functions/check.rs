@@ -1,0 +1,48 @@
+//! Runs new libraries to learn their functions.
+//!
+//! That happens on a thread of its own: a slow library must not hold up a shard or the renewal of a lease.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use carousel_cluster::config::StoredLibrary;
+use carousel_node::scripting::stored;
+use carousel_script::Library;
+use carousel_store::rdb::{self, LoadError};
+use tokio::sync::oneshot;
+
+const STACK_BYTES: usize = 8 << 20;
+
+/// The libraries, or the text of an error reply.
+type Checked = Result<Vec<Arc<StoredLibrary>>, String>;
+
+pub(super) async fn sources(sources: Vec<Vec<u8>>, time_max: Option<Duration>) -> Checked {
+    on_thread(move || load_all(&sources, time_max)).await
+}
+
+/// Checks the libraries in a payload of `FUNCTION DUMP`.
+pub(super) async fn payload(payload: Vec<u8>, time_max: Option<Duration>) -> Checked {
+    on_thread(move || match rdb::functions::load(&payload) {
+        Ok(sources) => load_all(&sources, time_max),
+        Err(LoadError::VersionOrChecksum) => Err("ERR DUMP payload version or checksum are wrong".into()),
+        Err(_) => Err("ERR the payload is not one of FUNCTION DUMP".into()),
+    })
+    .await
+}
+
+fn load_all(sources: &[Vec<u8>], time_max: Option<Duration>) -> Checked {
+    let started = Instant::now();
+    let mut is_late = || time_max.is_some_and(|time_max| started.elapsed() > time_max);
+    let load = |source: &Vec<u8>| Library::load(source, &mut is_late).map(|library| stored(&library));
+    sources.iter().map(load).collect::<Result<_, _>>().map_err(|error| error.to_string())
+}
+
+async fn on_thread(work: impl FnOnce() -> Checked + Send + 'static) -> Checked {
+    let (sender, result) = oneshot::channel();
+    std::thread::Builder::new()
+        .name("function-load".into())
+        .stack_size(STACK_BYTES)
+        .spawn(move || drop(sender.send(work())))
+        .map_err(|error| format!("ERR cannot start a thread to check the library: {error}"))?;
+    result.await.expect("the thread sends its result")
+}

@@ -1,0 +1,218 @@
+//! What nodes ask each other besides the config group's own messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use carousel_cluster::config::{PEER_VERSION, SlotRange};
+use carousel_cluster::controller::{Grant, Renewal, SealReply};
+use carousel_node::metrics::ShardMetrics;
+use carousel_node::{NodeView, ShardSender, ToShard, limits};
+use carousel_protocol::{Epoch, NodeId, ShardId, SlotId};
+use carousel_raft::{ConfigGroup, NodeHandler, PeerTarget};
+use carousel_shard::replication::progress::Lag;
+use futures::channel::oneshot;
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use super::activity::{Activity, activity_here};
+use super::controller::Input;
+use super::pubsub::{Chunk, Receiver};
+
+/// A question to another node's control thread.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum NodeRequest {
+    /// Promise to refuse everything below this epoch for these slots, and report.
+    Seal {
+        /// The epoch.
+        epoch: Epoch,
+        /// Ranges of slots, inclusive.
+        slots: Vec<(SlotId, SlotId)>,
+    },
+    /// How much do you hold?
+    Stats,
+    /// To the config leader: extend my lease.
+    Renew(Renewal),
+    /// Deliver these published messages to your subscribers.
+    Publish(Chunk),
+    /// Which version of the cluster's state are your function libraries from?
+    FunctionsVersion,
+    /// Which is the newest peer protocol that you speak?
+    PeerVersion,
+    /// Which revision of the cluster's users do you enforce?
+    UsersRevision,
+    /// Report your load, latency and slow log.
+    Activity,
+}
+
+/// The answer.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum NodeReply {
+    /// To [`NodeRequest::Seal`]; `None` if no shard could answer.
+    Sealed(Option<SealReply>),
+    /// To [`NodeRequest::Stats`].
+    Stats(NodeStats),
+    /// The question came from another version.
+    NotUnderstood(String),
+    /// To [`NodeRequest::Renew`]; `None` if the lease is refused.
+    Granted(Option<Grant>),
+    /// To [`NodeRequest::Publish`]; false if the chunk is refused.
+    Published(bool),
+    /// To [`NodeRequest::FunctionsVersion`].
+    FunctionsVersion(u64),
+    /// To [`NodeRequest::PeerVersion`].
+    PeerVersion(u16),
+    /// To [`NodeRequest::UsersRevision`].
+    UsersRevision(u64),
+    /// To [`NodeRequest::Activity`].
+    Activity(Box<Activity>),
+}
+
+/// Sums over a node's shards.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct NodeStats {
+    /// Keys in all slots held.
+    pub keys: u64,
+    /// Keys in the slots led.
+    pub keys_led: u64,
+    /// Bytes of keys and values held.
+    pub bytes: u64,
+    /// Bytes that its `maxmemory` leaves for them; 0 for no limit.
+    pub(crate) bytes_max: u64,
+    /// Keys sent in transfers since the current plan began.
+    pub keys_sent: u64,
+    /// Bytes sent in transfers since the current plan began.
+    pub bytes_sent: u64,
+    /// Its process takes part: it is registered.
+    pub has_begun: bool,
+    /// Its peer port is open beyond loopback, and it has no secret.
+    pub(crate) peer_port_is_open: bool,
+    /// Its copies may lack acknowledged writes.
+    pub catching_up: bool,
+    /// How far the replicas of its primary slots are behind, by their node.
+    pub replica_lag: BTreeMap<NodeId, Lag>,
+}
+
+/// Answers the calls of other nodes, and this node's own.
+pub(super) fn node_handler(
+    view: &Arc<NodeView>,
+    shards: &[ShardSender],
+    controller: &mpsc::UnboundedSender<Input>,
+) -> NodeHandler {
+    let shared = Arc::new((view.clone(), shards.to_vec(), controller.clone(), Receiver::default()));
+    Arc::new(move |from, bytes| {
+        let shared = shared.clone();
+        Box::pin(async move {
+            let (view, shards, controller, messages) = &*shared;
+            encode(&match postcard::from_bytes(&bytes) {
+                Ok(NodeRequest::Seal { epoch, slots }) => {
+                    NodeReply::Sealed(seal_here(view, shards, epoch, &slots).await)
+                }
+                Ok(NodeRequest::Stats) => NodeReply::Stats(stats_here(view, shards).await),
+                Ok(NodeRequest::Renew(renewal)) => {
+                    let (answer, granted) = tokio::sync::oneshot::channel();
+                    let _ = controller.send(Input::Renewal(renewal, answer));
+                    NodeReply::Granted(granted.await.ok().flatten())
+                }
+                Ok(NodeRequest::Publish(chunk)) => {
+                    NodeReply::Published(messages.receive(view, from, chunk).await)
+                }
+                Ok(NodeRequest::FunctionsVersion) => {
+                    NodeReply::FunctionsVersion(view.scripts.state_version())
+                }
+                Ok(NodeRequest::PeerVersion) => NodeReply::PeerVersion(PEER_VERSION),
+                Ok(NodeRequest::UsersRevision) => {
+                    NodeReply::UsersRevision(view.acl.revision.load(Ordering::Acquire))
+                }
+                Ok(NodeRequest::Activity) => activity_here(view).await,
+                Err(error) => NodeReply::NotUnderstood(error.to_string()),
+            })
+        })
+    })
+}
+
+/// Has all shards of this node count what they hold. Of one that does not come to it in time, its last count is taken.
+///
+/// Unasked they count once a second, each node at another moment: in a sum of those, the keys of a slot that has just moved would be
+/// twice, or missing.
+pub(super) async fn stats_here(view: &NodeView, shards: &[ShardSender]) -> NodeStats {
+    let counted = join_all(shards.iter().map(|shard| {
+        let (reply, counted) = oneshot::channel();
+        shard.send(ToShard::PublishFigures(reply));
+        counted
+    }));
+    let _ = tokio::time::timeout(limits::PUBLISH_PATIENCE, counted).await;
+    let (totals, map, settings) = (view.totals(), view.map(), view.settings());
+    let is_exposed = settings.listen_on().iter().any(|address| !address.ip.to_canonical().is_loopback());
+    NodeStats {
+        keys: totals.keys,
+        keys_led: totals.keys_led,
+        bytes: totals.used_bytes,
+        bytes_max: view.bytes_for_data(),
+        keys_sent: totals.plan_keys,
+        bytes_sent: totals.plan_bytes,
+        has_begun: map.joined() && map.registered,
+        peer_port_is_open: is_exposed && settings.peer_port() != 0 && settings.cluster_secret_file.is_empty(),
+        catching_up: view.catches_up.load(Ordering::Relaxed),
+        replica_lag: totals.replica_lag,
+    }
+}
+
+/// Has the shards of this node seal their slots. A shard that hangs or has lost its log reports nothing.
+async fn seal_here(
+    view: &NodeView,
+    shards: &[ShardSender],
+    epoch: Epoch,
+    slots: &[(SlotId, SlotId)],
+) -> Option<SealReply> {
+    let mut by_shard: BTreeMap<ShardId, Vec<SlotId>> = BTreeMap::new();
+    for slot in slots.iter().flat_map(|&(first, last)| SlotRange { first, last }.slots()) {
+        by_shard.entry(ShardId::of_slot(slot, shards.len() as u16)).or_default().push(slot);
+    }
+    let sealing = by_shard.into_iter().map(|(shard, slots)| async move {
+        let (reply, sealed) = oneshot::channel();
+        shards[shard.index()].send(ToShard::Seal { epoch, slots: Arc::new(slots), reply });
+        tokio::select! {
+            sealed = sealed => sealed.ok(),
+            () = hangs(&view.shards[shard.index()]) => None,
+        }
+    });
+    join_all(sealing).await.into_iter().flatten().reduce(|mut all, one| {
+        all.reports.extend(one.reports);
+        all
+    })
+}
+
+/// Completes when the shard's event loop has stopped.
+async fn hangs(shard: &ShardMetrics) {
+    loop {
+        let ticks = shard.ticks.get();
+        tokio::time::sleep(limits::SHARD_HUNG_AFTER).await;
+        if shard.ticks.get() == ticks {
+            return;
+        }
+    }
+}
+
+/// How a question or an answer travels.
+fn encode<T: Serialize>(message: &T) -> Vec<u8> {
+    postcard::to_stdvec(message).expect("messages of plain data always encode")
+}
+
+/// Asks `node`.
+///
+/// # Errors
+/// One line: who did not answer, and why.
+pub(super) async fn ask(
+    group: &ConfigGroup,
+    node: NodeId,
+    request: &NodeRequest,
+    timeout: Duration,
+) -> Result<NodeReply, String> {
+    let answer = group.peer_rpc(&PeerTarget::Node(node), encode(request), timeout).await;
+    let bytes = answer.map_err(|error| format!("node {node}: {error}"))?;
+    postcard::from_bytes(&bytes)
+        .map_err(|_| format!("node {node} answered what this version does not understand"))
+}

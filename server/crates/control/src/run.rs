@@ -1,0 +1,302 @@
+//! The control thread's life.
+
+use std::net::TcpListener;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use carousel_cluster::config::MemberSpec;
+use carousel_node::clients::places::ClientPlaces;
+use carousel_node::control_request::ToControl;
+use carousel_node::{NodeView, ShardSender, ToShard};
+use carousel_peer::hello::{LinkKind, ShardLinkHello};
+use carousel_peer::secret::Secret;
+use carousel_protocol::{Incarnation, NodeId};
+use carousel_raft::{ConfigGroup, GroupOptions};
+use carousel_runtime::cadence::next_tick;
+use carousel_settings::{LogLevel, SettingsError};
+use carousel_shard::ShardOptions;
+use carousel_wal::{DataDir, DiskStorage};
+use tokio::sync::{Notify, mpsc};
+
+use super::activate::FoundOnDisk;
+use super::address::{host_to_register, peer_address_to_offer};
+use super::checkpoint::Checkpoints;
+use super::controller::{Input, run_controller};
+use super::door::Door;
+use super::entrances::Entrances;
+use super::functions::FunctionStore;
+use super::identity::Identity;
+use super::loading::load_shards;
+use super::node_rpc::node_handler;
+use super::publish::Publisher;
+use super::reservation::Reserved;
+use super::service_manager::{Watchdog, tell_stopping};
+use super::stop_signals::{StopSignals, outlive_others};
+use super::users::{self, UserStore};
+
+/// How often rates are sampled.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What the control thread is given.
+pub struct ControlSeat {
+    /// This node.
+    pub me: NodeId,
+    /// Random number of this process.
+    pub process: u64,
+    /// What the node publishes.
+    pub view: Arc<NodeView>,
+    /// Mailboxes of the shards.
+    pub shards: Vec<ShardSender>,
+    /// Messages from connections and shards.
+    pub mailbox: mpsc::UnboundedReceiver<ToControl>,
+    /// Sockets for clients.
+    pub clients: Vec<Door>,
+    /// Clients that there are descriptors for.
+    pub clients_possible: usize,
+    /// Sockets for other nodes.
+    pub peers: Vec<TcpListener>,
+    /// What `cluster-secret-file` holds.
+    pub secret: Option<Secret>,
+    /// The data directory.
+    pub dir: DataDir<DiskStorage>,
+    /// Of the shards to be built from it.
+    pub options: Vec<ShardOptions>,
+    /// Called when the node accepts clients.
+    pub ready: Box<dyn FnOnce()>,
+    /// Called when the setting `loglevel` changes.
+    pub set_log_level: Box<dyn Fn(LogLevel)>,
+}
+
+/// What the control thread's tasks share.
+pub(super) struct Control {
+    pub(super) me: NodeId,
+    pub(super) process: u64,
+    pub(super) view: Arc<NodeView>,
+    pub(super) shards: Vec<ShardSender>,
+    pub(super) group: ConfigGroup,
+    pub(super) stop: Arc<Notify>,
+    pub(super) checkpoints: Arc<Checkpoints>,
+    pub(super) functions: Arc<FunctionStore>,
+    pub(super) users: Arc<UserStore>,
+    /// Held by whoever makes nodes members: one at a time, as they share the node's reservations.
+    pub(super) joining: tokio::sync::Mutex<()>,
+    /// Whether the node waits to become a member, as what it is now. Held while its settings change.
+    pub(super) reserved: tokio::sync::Mutex<Option<Reserved>>,
+    /// What is on disk is that of a member, whatever the config group says by now.
+    pub(super) was_member: bool,
+    /// The host that this process registers; unset to keep the one that the cluster knows.
+    pub(super) host: OnceLock<String>,
+    pub(super) identity: std::sync::Mutex<Identity>,
+    /// What the node listens on.
+    pub(super) entrances: tokio::sync::Mutex<Entrances>,
+}
+
+impl Control {
+    /// What this process says of itself.
+    pub(super) fn spec(&self) -> MemberSpec {
+        let settings = self.view.settings();
+        let shards = self.shards.len() as u16;
+        MemberSpec {
+            id: self.me,
+            host: self.host.get().cloned().unwrap_or_default(),
+            port: settings.announced_port(),
+            peer_port: settings.announced_peer_port(),
+            shards,
+            weight: if settings.weight == 0 { shards.into() } else { settings.weight },
+            zone: settings.zone.clone(),
+            process: self.process,
+        }
+    }
+}
+
+/// Runs until a signal or SHUTDOWN asks the node to stop; returns what is needed to close the data directory, unless that
+/// was before it was read.
+///
+/// # Errors
+/// The logs cannot be read, the config group's log cannot be opened, a socket not be used, or the start not be noted on
+/// disk.
+pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk>> {
+    let ControlSeat {
+        me,
+        process,
+        view,
+        shards,
+        mut mailbox,
+        clients,
+        clients_possible,
+        peers,
+        secret,
+        dir,
+        options,
+        ready,
+        set_log_level,
+    } = seat;
+    let mut log_level = LogLevelWatch { applied: view.settings().loglevel, apply: set_log_level };
+    let found_users = users::OnDisk::load(&view)?;
+    let places = ClientPlaces::new(clients_possible, shards.len());
+    let mut entrances = Entrances::open(clients, shards.clone(), view.clone(), places)?;
+    // From here on one listens all the time: a signal that nobody listens for at its moment would be lost.
+    let mut signals = StopSignals::listen()?;
+    outlive_others()?;
+    let is_directory_new = dir.previous_run().is_none();
+    let host = host_to_register(&view.settings());
+    let loaded = load_shards(dir, options, &view, &shards, &mut mailbox, &mut signals).await?;
+    let Some(mut found) = loaded else { return Ok(None) };
+    let stop = Arc::new(Notify::new());
+    let announce = Some(peer_address_to_offer(&view.settings(), host.as_deref()));
+    let options = GroupOptions {
+        announce,
+        secret,
+        tls: view.tls.clone(),
+        ..GroupOptions::new(found.dir().config_dir(), me)
+    };
+    let (to_controller, inputs) = mpsc::unbounded_channel();
+    let group = ConfigGroup::open(options, node_handler(&view, &shards, &to_controller)).await?;
+    for shard in &shards {
+        shard.send(ToShard::Dialer(group.dialer()));
+    }
+    // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
+    let has_begun = group.has_begun().await;
+    let was_member = has_begun || found.holds_copies || found.dir().was_members();
+    found.was_joining = group.is_invited();
+    if was_member && view.settings().client_port() == 0 {
+        let reason = "a member of a cluster needs a TCP port. Set port".into();
+        return Err(SettingsError { place: "settings".into(), reason }.into());
+    }
+    let functions = FunctionStore::open(me, view.clone(), group.clone(), was_member).await?;
+    let users = UserStore::open(found_users, (me, process), view.clone(), group.clone(), was_member).await?;
+    if was_member {
+        if !has_begun {
+            group.follow_again().await?;
+            tracing::warn!(
+                "this member has lost its cluster configuration, and waits for the other nodes to restore it. To start a new \
+                 node instead, stop this one and empty its data directory"
+            );
+        }
+        // Nobody is served, and nothing dropped, until the state names this process.
+        let state = group.state().borrow().clone();
+        for shard in &shards {
+            shard.send(ToShard::Map { state: state.clone(), incarnation: None });
+        }
+    } else {
+        found.begin(&shards, Incarnation(0), false).await.map_err(anyhow::Error::msg)?;
+    }
+    let links = shards.clone();
+    let on_link: carousel_peer::listener::OnShardLink =
+        Arc::new(move |kind, hello: ShardLinkHello, stream| {
+            if let Some(shard) = links.get(hello.to_shard.index()) {
+                shard.send(match kind {
+                    LinkKind::Replication => ToShard::Link { hello, stream },
+                    LinkKind::Proxy => ToShard::ProxyLink { hello, stream },
+                });
+            }
+        });
+    entrances.open_to_peers(peers, group.service(), on_link)?;
+    let checkpoints =
+        Checkpoints::new(view.clone(), shards.clone(), found.dir.clone(), found.is_logged.clone());
+    let control = Arc::new(Control {
+        checkpoints: checkpoints.clone(),
+        functions: functions.clone(),
+        users: users.clone(),
+        me,
+        process,
+        view: view.clone(),
+        shards: shards.clone(),
+        group: group.clone(),
+        stop,
+        joining: tokio::sync::Mutex::new(()),
+        reserved: tokio::sync::Mutex::new(None),
+        was_member,
+        host: host.map(OnceLock::from).unwrap_or_default(),
+        identity: std::sync::Mutex::default(),
+        entrances: tokio::sync::Mutex::new(entrances),
+    });
+    control.reserve_again().await;
+    control.guard_identity(is_directory_new).await;
+    control.use_seeds().await;
+    tokio::spawn(control.clone().note_own_address());
+    tokio::spawn(super::hash_seed::keep_hash_seed(control.clone()));
+    tokio::spawn(control.clone().raise_peer_version());
+    let (registering, channel, note) =
+        (control.clone(), (to_controller.clone(), inputs), found.dir().registration_note());
+    tokio::spawn(async move {
+        registering.settle_host().await;
+        run_controller(registering, channel, note).await;
+    });
+    view.loading.end();
+    shards.iter().for_each(|shard| shard.send(ToShard::Open));
+    ready();
+
+    let log_failed = Arc::new(Notify::new());
+    let publisher = Publisher {
+        group: group.clone(),
+        me,
+        process,
+        shards,
+        view: view.clone(),
+        was_member,
+        functions,
+        users,
+        log_failed: log_failed.clone(),
+    };
+    let publishing = publisher.run(&mut found);
+    let serving = async {
+        let mut sample = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        let mut watchdog = Watchdog::from_environment();
+        loop {
+            tokio::select! {
+                message = mailbox.recv() => match message {
+                    Some(ToControl::Request { request, reply }) => {
+                        let control = control.clone();
+                        tokio::spawn(async move {
+                            let _ = reply.send(control.answer(request).await);
+                        });
+                    }
+                    Some(ToControl::Controller(event)) => {
+                        let _ = to_controller.send(Input::Event(event));
+                    }
+                    // (A log that has only just begun is given up by who has begun it.)
+                    Some(ToControl::LogFailed) if !checkpoints.is_logged() => {}
+                    Some(ToControl::LogFailed) => log_failed.notify_one(),
+                    None => return anyhow::Ok(()),
+                },
+                () = &mut sample => {
+                    sample.set(next_tick(SAMPLE_INTERVAL));
+                    view.sample(super::accept::now());
+                    log_level.follow(&view);
+                    watchdog.check(&view);
+                    checkpoints.tick();
+                }
+                () = signals.any() => control.shut_down(),
+                () = control.stop.notified() => return Ok(()),
+            }
+        }
+    };
+    tokio::select! {
+        served = serving => served?,
+        published = publishing => published.map_err(anyhow::Error::msg)?,
+        why = group.stopped() => anyhow::bail!("the config group stopped: {why}"),
+    }
+    log_level.follow(&view);
+    tracing::info!("stopping");
+    tell_stopping();
+    control.entrances.lock().await.close_to_peers().await;
+    group.shutdown().await;
+    Ok(Some(found))
+}
+
+/// Makes a change of `loglevel` take effect.
+struct LogLevelWatch {
+    applied: LogLevel,
+    apply: Box<dyn Fn(LogLevel)>,
+}
+
+impl LogLevelWatch {
+    fn follow(&mut self, view: &NodeView) {
+        let wanted = view.settings().loglevel;
+        if wanted != self.applied {
+            (self.apply)(wanted);
+            self.applied = wanted;
+        }
+    }
+}

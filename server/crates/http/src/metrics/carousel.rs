@@ -1,0 +1,216 @@
+//! The metrics that Redis does not have: replication, leases, failovers and moves.
+
+use std::sync::atomic::Ordering;
+
+use carousel_control::has_write_quorum;
+use carousel_node::metrics::Totals;
+use carousel_node::{CAROUSEL_VERSION, MapView, NodeView};
+use carousel_protocol::{SlotId, SlotRun};
+use carousel_runtime::clock;
+use carousel_shard::replication::progress::Lag;
+
+use super::seconds;
+use super::text::Exposition;
+use crate::probes::readiness;
+
+/// Buckets of `carousel_commit_wait_seconds`.
+const COMMIT_BOUNDS: [(u64, &str); 16] = [
+    (25_000, "0.000025"),
+    (50_000, "0.00005"),
+    (100_000, "0.0001"),
+    (250_000, "0.00025"),
+    (500_000, "0.0005"),
+    (1_000_000, "0.001"),
+    (2_500_000, "0.0025"),
+    (5_000_000, "0.005"),
+    (10_000_000, "0.01"),
+    (25_000_000, "0.025"),
+    (50_000_000, "0.05"),
+    (100_000_000, "0.1"),
+    (250_000_000, "0.25"),
+    (500_000_000, "0.5"),
+    (1_000_000_000, "1"),
+    (2_500_000_000, "2.5"),
+];
+
+pub(super) fn write(out: &mut Exposition, view: &NodeView, totals: &Totals) {
+    let map = view.map();
+    node(out, view, &map, totals);
+    if map.joined() {
+        slots(out, &map);
+        replication(out, view, &map, totals);
+        leases(out, view, &map);
+        moves(out, &map, totals);
+    }
+}
+
+fn node(out: &mut Exposition, view: &NodeView, map: &MapView, totals: &Totals) {
+    let labels = [
+        ("version", CAROUSEL_VERSION),
+        ("node_id", &map.me.to_string()),
+        ("address", &if map.joined() { map.state.address_of(map.me) } else { String::new() }),
+        ("cluster_id", &map.state.cluster_id.map(|id| id.to_string()).unwrap_or_default()),
+        ("zone", &view.settings().zone),
+        ("runtime", view.process.runtime),
+    ];
+    out.gauges("carousel_node_info", "The node's identity.").sample(&labels, 1);
+    out.flag("carousel_ready", "1 if the node is loaded, registered and caught up.", readiness(view).is_ok());
+    out.gauge("carousel_keys", "Keys in all copies on this node, including replicas.", totals.keys);
+    if let Some(unix_s) = view.tls.load().expires_unix_s() {
+        out.gauge(
+            "carousel_tls_certificate_expiry_timestamp_seconds",
+            "When the node's certificate expires.",
+            unix_s,
+        );
+    }
+    let data_max = view.bytes_for_data();
+    out.gauge(
+        "carousel_memory_data_max_bytes",
+        "What maxmemory leaves for keys and values; 0 for no limit.",
+        data_max,
+    );
+    let mut busy =
+        out.counters("carousel_shard_busy_seconds_total", "Time that a shard's event loop has worked.");
+    for (shard, metrics) in view.shards.iter().enumerate() {
+        busy.sample(&[("shard", &shard.to_string())], seconds(metrics.turn_ns.get()));
+    }
+    out.histograms(
+        "carousel_commit_wait_seconds",
+        "Time that a batch of replies waited for the log and the write quorum.",
+    )
+    .histogram(&[], &view.commit_waits(), &COMMIT_BOUNDS, seconds(totals.commit_wait_ns));
+}
+
+fn slots(out: &mut Exposition, map: &MapView) {
+    let state = &map.state;
+    let count = |wanted: &dyn Fn(&SlotRun) -> bool| -> usize {
+        state.slots.runs().iter().filter(|run| wanted(run)).map(SlotRun::len).sum()
+    };
+    let served = count(&|run| {
+        !run.recovering && !map.is_suspect(run) && has_write_quorum(state, run, &map.unreachable)
+    });
+    let copies =
+        state.members.keys().filter(|node| state.weight_of(**node) > 0).count().min(state.replicas.into());
+    let short =
+        count(&|run| run.replicas.iter().filter(|node| !map.unreachable.contains(node)).count() < copies);
+    for (name, help, value) in [
+        (
+            "carousel_slots_primary",
+            "Slots whose primary is this node.",
+            count(&|run| run.primary() == map.me),
+        ),
+        (
+            "carousel_slots_held",
+            "Slots that have a copy on this node.",
+            count(&|run| run.replicas.contains(&map.me)),
+        ),
+        (
+            "carousel_slots_down",
+            "Slots without a primary or a write quorum.",
+            usize::from(SlotId::COUNT) - served,
+        ),
+        ("carousel_slots_under_replicated", "Slots with fewer reachable copies than wanted.", short),
+        ("carousel_replicas", "N, the copies of each slot.", state.replicas.into()),
+        ("carousel_write_quorum", "W, the copies that must hold a write.", state.write_quorum.into()),
+    ] {
+        out.gauge(name, help, value);
+    }
+    let mut family = out.gauges("carousel_member_up", "1 if this node can reach a member.");
+    for node in state.members.keys() {
+        let labels = [("member", &*state.address_of(*node)), ("member_id", &node.to_string())];
+        family.sample(&labels, u8::from(!map.unreachable.contains(node)));
+    }
+}
+
+fn replication(out: &mut Exposition, view: &NodeView, map: &MapView, totals: &Totals) {
+    // The id is a label too, because a node can share its address with the one that it replaces.
+    let mut by_replica = |name, help, value: fn(&Lag) -> f64| {
+        let mut family = out.gauges(name, help);
+        for (node, lag) in &totals.replica_lag {
+            family.sample(
+                &[("replica", &map.state.address_of(*node)), ("replica_id", &node.to_string())],
+                value(lag),
+            );
+        }
+    };
+    by_replica("carousel_replica_lag_seconds", "Age of the oldest unacknowledged record.", |lag| {
+        lag.ms as f64 / 1e3
+    });
+    by_replica("carousel_replica_lag_records", "Records that a replica has not acknowledged.", |lag| {
+        lag.records as f64
+    });
+    by_replica("carousel_replica_slots_out_of_sync", "Slots whose copy there is not in sync.", |lag| {
+        lag.slots_out_of_sync.into()
+    });
+    let dropped = totals.replicas_dropped;
+    out.counter(
+        "carousel_replica_disconnections_total",
+        "Links closed because a replica was too slow.",
+        dropped,
+    );
+    let is_catching_up = view.catches_up.load(Ordering::Relaxed);
+    out.flag(
+        "carousel_catching_up",
+        "1 while this node's copies may lack acknowledged writes.",
+        is_catching_up,
+    );
+}
+
+fn leases(out: &mut Exposition, view: &NodeView, map: &MapView) {
+    let stats = &view.cluster_stats;
+    let (lease, failovers, leader) = (stats.lease(clock::now_ns()), stats.failovers(), stats.leader());
+    out.gauge(
+        "carousel_lease_remaining_seconds",
+        "Time until this node's lease ends.",
+        seconds(lease.remaining_ns),
+    );
+    out.flag(
+        "carousel_config_has_leader",
+        "1 if this node knows a leader of the config group.",
+        leader.is_some(),
+    );
+    out.flag("carousel_config_is_leader", "1 if this node leads the config group.", leader == Some(map.me));
+    out.gauge("carousel_config_version", "Version of the cluster's state on this node.", map.state.version);
+    for (name, help, value) in [
+        ("carousel_lease_renewals_total", "Leases granted to this node.", lease.renewals),
+        (
+            "carousel_lease_expirations_total",
+            "Times that its lease ended before a renewal.",
+            lease.expirations,
+        ),
+        ("carousel_failovers_total", "Failures of members that had primary slots.", failovers.nodes),
+        (
+            "carousel_failover_slots_total",
+            "Slots recovered after a failure or restart of their primary.",
+            failovers.slots,
+        ),
+        (
+            "carousel_data_loss_events_total",
+            "Recoveries that may have lost acknowledged writes.",
+            failovers.losses,
+        ),
+    ] {
+        out.counter(name, help, value);
+    }
+}
+
+fn moves(out: &mut Exposition, map: &MapView, totals: &Totals) {
+    let plan = map.state.plan.as_ref();
+    let remaining: usize = plan.map_or(0, |plan| plan.targets.runs().iter().map(SlotRun::len).sum());
+    out.gauge(
+        "carousel_move_slots_planned",
+        "Slots that the running move changes.",
+        plan.map_or(0, |plan| plan.slots_total),
+    );
+    out.gauge("carousel_move_slots_remaining", "Those that it has not changed yet.", remaining);
+    out.counter(
+        "carousel_transfer_keys_total",
+        "Keys sent to move slots or to fill replicas.",
+        totals.transfer_keys,
+    );
+    out.counter(
+        "carousel_transfer_bytes_total",
+        "Bytes sent to move slots or to fill replicas.",
+        totals.transfer_bytes,
+    );
+}

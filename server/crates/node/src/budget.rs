@@ -1,0 +1,58 @@
+//! How `maxmemory` is divided among keys, replication and everything else.
+
+use super::NodeView;
+use crate::limits;
+
+impl NodeView {
+    /// The part of `maxmemory` that the shards share for keys and their tables; `None` for no limit.
+    ///
+    /// A member sets a fixed part aside for replication, so that no key is evicted because a buffer grows for a while.
+    pub fn limit_for_keys(&self, is_member: bool) -> Option<u64> {
+        let maxmemory = Some(self.settings().maxmemory).filter(|bytes| *bytes > 0)?;
+        let beside = match is_member {
+            true => {
+                let overhead = self.memory_beside_keys().saturating_sub(limits::MEMBER_OVERHEAD_BYTES);
+                overhead.min(maxmemory / limits::OVERHEAD_PART_OF_MAXMEMORY) + self.memory_for_replication()
+            }
+            false => self.memory_beside_keys(),
+        };
+        Some(maxmemory.saturating_sub(beside))
+    }
+
+    /// Bytes of keys and tables that the node can be given as a member without evicting or refusing writes; 0 for no limit.
+    pub fn bytes_for_data(&self) -> u64 {
+        let usable = |limit| self.memory_board.usable_bytes(limit as usize).max(1) as u64;
+        self.limit_for_keys(true).map_or(0, usable)
+    }
+
+    /// Bytes in use that do not count towards `maxmemory`, while replication takes `replication_bytes`.
+    pub fn memory_not_counted(&self, replication_bytes: u64) -> u64 {
+        let maxmemory = self.settings().maxmemory;
+        let set_aside = self.limit_for_keys(self.map().joined()).map(|limit| maxmemory.saturating_sub(limit));
+        let beside_keys = replication_bytes + self.memory_beside_keys();
+        self.memory_when_empty() + set_aside.map_or(0, |bytes| beside_keys.saturating_sub(bytes))
+    }
+
+    /// The part of `maxmemory` that a member sets aside for replication.
+    fn memory_for_replication(&self) -> u64 {
+        let tails = (self.tail_bytes_per_shard() * self.shards.len()) as u64;
+        (limits::SLOT_STATE_BYTES + tails)
+            .min(self.settings().maxmemory / limits::REPLICATION_PART_OF_MAXMEMORY)
+    }
+
+    /// Bytes of records that each shard keeps for replicas that fall behind.
+    pub fn tail_bytes_per_shard(&self) -> usize {
+        let part = self.part_per_shard(limits::TAILS_PART_OF_MAXMEMORY);
+        part.map_or(limits::TAIL_BYTES_MAX, |bytes| bytes.min(limits::TAIL_BYTES_MAX))
+    }
+
+    /// Bytes that may wait for the slow replicas of each shard; `None` without `maxmemory`.
+    pub fn lag_bytes_per_shard(&self) -> Option<usize> {
+        self.part_per_shard(limits::LAG_PART_OF_MAXMEMORY).map(|bytes| bytes.max(limits::LAG_BYTES_MIN))
+    }
+
+    fn part_per_shard(&self, part: u64) -> Option<usize> {
+        let maxmemory = self.settings().maxmemory;
+        (maxmemory > 0).then(|| (maxmemory / part) as usize / self.shards.len())
+    }
+}

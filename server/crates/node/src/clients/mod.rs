@@ -1,0 +1,18 @@
+//! The clients of a node: the registry, sessions, push queues, tracking, pub/sub, monitors and pauses.
+
+mod monitors;
+mod pause;
+pub mod places;
+pub mod pubsub;
+mod push;
+pub mod registry;
+pub mod session;
+#[cfg(test)]
+mod testing;
+mod tracking;
+
+pub use monitors::{MonitorHandle, Monitors};
+pub use pause::{HeldWrites, Pause, PauseKind};
+pub use push::{Activity, start_wakeups};
+pub use registry::{Client, ClientAddr, ClientHandle, ClientNames, ClientRegistry, Unblock};
+pub use tracking::{ClientTracking, Tracker, TrackingHandle, TrackingMode, TrackingTable, TrackingTotals};

@@ -1,0 +1,201 @@
+//! The state of one connection.
+
+use std::sync::Arc;
+
+use carousel_acl::{Account, Table};
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::Version;
+use carousel_protocol::{Database, ShardId};
+use carousel_settings::{Settings, SettingsChange};
+use carousel_shard::Consistency;
+use carousel_shard::command::User;
+
+use super::monitors::MonitorHandle;
+use super::pubsub::SubscriberHandle;
+use super::registry::{ClientAddr, ClientHandle};
+use super::tracking::TrackingHandle;
+
+/// What a connection remembers between requests.
+pub struct Session {
+    /// The client's id, as `CLIENT ID` tells.
+    pub id: u64,
+    /// Its entry in the registry, with its names; it leaves with the session.
+    pub client: ClientHandle,
+    /// What the client understands.
+    pub version: Version,
+    /// The database that it has selected.
+    pub database: Database,
+    /// What it asks is a use of the keys it asks for: it has not said `CLIENT NO-TOUCH ON`.
+    pub counts_as_use: bool,
+    /// It may execute commands without the flag `no_auth`.
+    pub authenticated: bool,
+    /// Its user's permissions.
+    pub login: Login,
+    /// It is to be closed once the replies so far have left.
+    pub closing: bool,
+    /// Which replies it wants.
+    pub replies: Replies,
+    /// What the connection is to wait for before it answers `WAITAOF`.
+    pub wait_aof: Option<WaitAof>,
+    /// What `CONFIG SET` asks for, where it takes more than new values: the control thread is to do it, and to answer.
+    pub settings_change: Option<SettingsChange>,
+    /// All shards are to stand still for so long before the reply leaves: `DEBUG SLEEP`.
+    pub standstill: Option<std::time::Duration>,
+    /// Its place among those who watch all commands, after `MONITOR`.
+    pub monitor: Option<MonitorHandle>,
+    /// Its client tracking, after `CLIENT TRACKING on`.
+    pub tracking: Option<TrackingHandle>,
+    /// Its subscriptions, once it has had any.
+    pub subscriber: Option<SubscriberHandle>,
+    /// Its own W, from `CLIENT QUORUM`.
+    pub write_quorum: Option<u8>,
+    /// Its own R, from `CLIENT QUORUM`.
+    pub read_quorum: Option<u8>,
+    /// Its connection uses TLS.
+    pub is_tls: bool,
+    /// It came by this shard's own port. Commands on the whole keyspace then cover only that shard.
+    pub only_shard: Option<ShardId>,
+    /// It came by `proxy-port`, where the cluster answers as one standalone server.
+    pub is_proxy: bool,
+    /// It has said `READONLY`.
+    is_readonly: bool,
+    /// It came by `replica-port`.
+    is_on_replica_port: bool,
+}
+
+/// What each command needs to know of the connection's user.
+pub struct Login {
+    /// The version of the node's users that this was read from.
+    pub version: u64,
+    pub user: User,
+    /// The user, if its commands must be checked.
+    pub limits: Option<Arc<Account>>,
+    /// See [`Table::is_open`].
+    pub is_open: bool,
+}
+
+/// Which replies a client wants: `CLIENT REPLY`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Replies {
+    /// All.
+    #[default]
+    On,
+    /// None.
+    Off,
+    /// All but that of the next request.
+    SkipNext,
+    /// All but that of this one, which is being executed.
+    SkipThis,
+}
+
+impl Session {
+    /// The session of a client that just connected.
+    pub fn new(client: ClientHandle, settings: &Settings) -> Self {
+        let is_proxy = matches!(client.laddr, ClientAddr::Tcp(local) if settings.is_proxy_port(local.port()));
+        if is_proxy {
+            client.set_on_proxy_port();
+        }
+        Self {
+            id: client.id,
+            is_proxy,
+            is_on_replica_port: matches!(client.laddr, ClientAddr::Tcp(local) if local.port() == settings.replica_port),
+            write_quorum: None,
+            read_quorum: None,
+            is_tls: false,
+            only_shard: None,
+            is_readonly: false,
+            client,
+            version: Version::Resp2,
+            database: Database::MAIN,
+            counts_as_use: true,
+            authenticated: settings.password().is_none(),
+            login: Login { version: 0, user: User::Unlimited, limits: None, is_open: true },
+            closing: false,
+            replies: Replies::On,
+            monitor: None,
+            tracking: None,
+            subscriber: None,
+            wait_aof: None,
+            settings_change: None,
+            standstill: None,
+        }
+    }
+
+    /// Gives it a user of `table`, which has this version.
+    pub fn set_user(&mut self, account: &Arc<Account>, table: &Table, version: u64) {
+        let limits = account.is_limited.then(|| account.clone());
+        let user = if account.is_limited { User::Limited(account.serial) } else { User::Unlimited };
+        self.login = Login { version, user, limits, is_open: table.is_open() };
+        self.client.set_account(account.clone());
+    }
+
+    /// The quorums of its requests.
+    #[inline]
+    pub fn consistency(&self) -> Consistency {
+        Consistency {
+            write_quorum: self.write_quorum,
+            read_quorum: self.read_quorum.or(self.is_on_replica_port.then_some(1)),
+            // A replica sends no invalidations, so a client that caches keys reads at the primary.
+            reads_at_replicas: self.is_readonly && self.tracking.is_none(),
+        }
+    }
+
+    /// Whether the connection is in RESP2's subscriber mode, which allows few commands.
+    #[inline]
+    pub fn is_resp2_subscriber(&self) -> bool {
+        self.subscriber.is_some() && self.version == Version::Resp2 && self.client.is_subscriber()
+    }
+
+    /// Moves queued messages in front of the reply that begins at `start`, if the command requires that. No message may
+    /// follow the reply that ends its source, and clients send `PING` to learn that they have all earlier messages.
+    #[inline]
+    pub fn push_before_reply(&self, spec: &CommandSpec, out: &mut Vec<u8>, start: usize) {
+        use CommandId::{Hello, PUnsubscribe, Ping, Quit, Reset, SUnsubscribe, Unsubscribe};
+        if self.client.has_pushes()
+            && self.replies == Replies::On
+            && matches!(spec.id, Unsubscribe | PUnsubscribe | SUnsubscribe | Ping | Hello | Reset | Quit)
+        {
+            out.splice(start..start, self.client.take_messages());
+        }
+    }
+
+    pub fn set_readonly(&mut self, on: bool) {
+        self.is_readonly = on;
+        self.client.set_readonly(on);
+    }
+
+    pub fn set_database(&mut self, database: Database) {
+        self.database = database;
+        self.client.set_database(database);
+    }
+
+    pub fn set_no_touch(&mut self, on: bool) {
+        self.counts_as_use = !on;
+        self.client.set_no_touch(on);
+    }
+
+    pub fn set_version(&mut self, version: Version) {
+        let leaves_resp3 = self.version == Version::Resp3 && version == Version::Resp2;
+        self.version = version;
+        self.client.set_resp3(version == Version::Resp3);
+        if leaves_resp3 && self.client.redirect() == 0 {
+            // The client could not receive invalidations any more.
+            self.set_tracking(None);
+        }
+    }
+
+    pub fn set_tracking(&mut self, tracking: Option<TrackingHandle>) {
+        let handle = tracking.as_ref();
+        self.client.set_tracking(handle.map(|handle| handle.mode), handle.and_then(TrackingHandle::redirect));
+        self.tracking = tracking;
+    }
+}
+
+/// What a client waits for by `WAITAOF`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WaitAof {
+    /// Until this node's logs are synced.
+    pub local: bool,
+    /// For so long at most; 0 for as long as it takes.
+    pub timeout_ms: u64,
+}

@@ -1,0 +1,172 @@
+//! Client tracking: invalidation messages for clients that cache keys (`CLIENT TRACKING`).
+//!
+//! By default the node records which keys a client reads, before it reads them, and sends one invalidation when such a
+//! key changes. In broadcast mode the client names prefixes, and every change of a matching key is sent. A write checks
+//! one word of its shard to learn whether anything is tracked.
+
+mod table;
+mod tracker;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use carousel_protocol::{ShardId, SlotId};
+use parking_lot::Mutex;
+pub use table::TrackingTable;
+pub use tracker::Tracker;
+
+use super::Client;
+use super::push::Grouping;
+
+/// The client tracking of a node.
+pub struct ClientTracking {
+    /// One per shard.
+    tables: Box<[Arc<TrackingTable>]>,
+    /// By client id.
+    trackers: Mutex<BTreeMap<u64, Arc<Tracker>>>,
+}
+
+/// Which keys a client tracks.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum TrackingMode {
+    /// Those that it reads.
+    #[default]
+    All,
+    /// Those that it reads after `CLIENT CACHING yes`.
+    OptIn,
+    /// Those that it reads, except after `CLIENT CACHING no`.
+    OptOut,
+    /// Those with one of its prefixes, whether it reads them or not.
+    Broadcast,
+}
+
+/// The figures for `INFO`.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct TrackingTotals {
+    /// Clients that have tracking on.
+    pub clients: usize,
+    /// Tracked keys.
+    pub keys: usize,
+    /// Pairs of a tracked key and a client.
+    pub items: usize,
+    /// Distinct prefixes in broadcast mode.
+    pub prefixes: usize,
+}
+
+/// A session's tracking state. Tracking ends when it is dropped.
+pub struct TrackingHandle {
+    tracking: Arc<ClientTracking>,
+    tracker: Arc<Tracker>,
+    /// Which keys are tracked.
+    pub mode: TrackingMode,
+    /// `CLIENT CACHING` applies to the next command.
+    pub caching_override: bool,
+    prefixes: BTreeSet<Box<[u8]>>,
+}
+
+impl ClientTracking {
+    /// Empty tables for a node that starts.
+    pub fn new(shard_count: u16) -> Self {
+        Self { tables: (0..shard_count).map(|_| Arc::default()).collect(), trackers: Mutex::default() }
+    }
+
+    /// The tracked keys of a shard.
+    pub fn table(&self, shard: ShardId) -> &Arc<TrackingTable> {
+        &self.tables[shard.index()]
+    }
+
+    /// Turns tracking on for a client.
+    pub fn join(self: &Arc<Self>, client: Arc<Client>, mode: TrackingMode) -> TrackingHandle {
+        let grouping = if mode == TrackingMode::Broadcast { Grouping::Together } else { Grouping::PerKey };
+        let tracker = Arc::new(Tracker::new(client, grouping));
+        self.trackers.lock().insert(tracker.client.id, tracker.clone());
+        TrackingHandle {
+            tracking: self.clone(),
+            tracker,
+            mode,
+            caching_override: false,
+            prefixes: BTreeSet::new(),
+        }
+    }
+
+    /// Invalidates all keys for all clients, after a flush.
+    pub fn invalidate_all(&self) {
+        let trackers = self.trackers.lock();
+        if !trackers.is_empty() {
+            self.tables.iter().for_each(|table| table.forget_all());
+            trackers.values().for_each(|tracker| tracker.invalidate(None));
+        }
+    }
+
+    /// Sums over all shards.
+    pub fn totals(&self) -> TrackingTotals {
+        let mut totals = TrackingTotals { clients: self.trackers.lock().len(), ..TrackingTotals::default() };
+        for (keys, items) in self.tables.iter().map(|table| table.counts()) {
+            totals.keys += keys;
+            totals.items += items;
+        }
+        // Every table has all prefixes.
+        totals.prefixes = self.tables.first().map_or(0, |table| table.prefixes());
+        totals
+    }
+}
+
+impl TrackingHandle {
+    /// The client is about to execute a command on a key of that shard and slot.
+    pub fn note_request(&self, shard: ShardId, slot: SlotId, key: &[u8], is_read: bool) {
+        // Nothing orders the messages on another connection with the replies on this one.
+        if self.redirect().is_none_or(|id| id == self.tracker.client.id) {
+            self.tracker.client.defer_invalidation(key);
+        }
+        let is_tracked = match self.mode {
+            TrackingMode::All => true,
+            TrackingMode::OptIn => self.caching_override,
+            TrackingMode::OptOut => !self.caching_override,
+            TrackingMode::Broadcast => false,
+        };
+        if is_read && is_tracked {
+            self.tracking.table(shard).track(slot, key, &self.tracker);
+        }
+    }
+
+    /// The id of the client that receives the invalidations instead, if any.
+    pub fn redirect(&self) -> Option<u64> {
+        self.tracker.redirect.lock().as_ref().map(|target| target.id)
+    }
+
+    /// See [`Self::redirect`].
+    pub fn set_redirect(&self, target: Option<Arc<Client>>) {
+        *self.tracker.redirect.lock() = target;
+    }
+
+    /// The prefixes of broadcast mode.
+    pub fn prefixes(&self) -> &BTreeSet<Box<[u8]>> {
+        &self.prefixes
+    }
+
+    /// Tracks all keys with that prefix from now on.
+    pub fn add_prefix(&mut self, prefix: &[u8]) {
+        if self.prefixes.insert(prefix.into()) {
+            self.tracking.tables.iter().for_each(|table| table.add_prefix(prefix, &self.tracker));
+        }
+    }
+
+    /// Whether the client's own writes invalidate nothing.
+    pub fn no_loop(&self) -> bool {
+        self.tracker.no_loop.load(Ordering::Relaxed)
+    }
+
+    /// See [`Self::no_loop`].
+    pub fn set_no_loop(&self, no_loop: bool) {
+        self.tracker.no_loop.store(no_loop, Ordering::Relaxed);
+    }
+}
+
+impl Drop for TrackingHandle {
+    fn drop(&mut self) {
+        self.tracking.trackers.lock().remove(&self.tracker.client.id);
+        self.tracker.end();
+        self.tracking.tables.iter().for_each(|table| table.remove_tracker(&self.tracker));
+    }
+}

@@ -1,0 +1,24 @@
+//! What the threads of a node share: the [`NodeView`], the clients, the counters, and the messages between the shards and the
+//! control thread.
+
+#![allow(missing_docs, reason = "only the server uses this crate, and obvious items have no comment")]
+
+mod budget;
+pub mod checkpoint_request;
+pub mod clients;
+pub mod control_request;
+pub mod limits;
+mod map_view;
+pub mod metrics;
+mod published;
+mod pubsub;
+pub mod scripting;
+pub mod slot_moves;
+mod to_shard;
+pub mod users;
+mod view;
+
+pub use map_view::{Coverage, MapView, PrimaryRange};
+pub use published::Published;
+pub use to_shard::{OpenLog, ShardSender, ToShard};
+pub use view::*;

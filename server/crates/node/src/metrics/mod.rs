@@ -1,0 +1,20 @@
+//! Counters, histograms and the slow log.
+
+mod cluster;
+mod histogram;
+mod latency;
+mod loading;
+mod persistence;
+pub mod process;
+pub(crate) mod rates;
+mod shard;
+mod slowlog;
+
+pub use cluster::ClusterStats;
+pub use histogram::{Histogram, Times};
+pub use latency::{LatencyMonitor, Series, Spike, event};
+pub use loading::Loading;
+pub use persistence::{CheckpointKind, Persistence};
+pub use rates::Rates;
+pub use shard::{CommandTotals, Counter, Greatest, ShardMetrics, Totals};
+pub use slowlog::{SlowEntry, SlowLog, revealed, shown_args};

@@ -1,0 +1,168 @@
+//! What the operating system and the allocator know about this process.
+
+use std::sync::OnceLock;
+
+use carousel_commands::Now;
+use carousel_runtime::cgroup;
+
+use super::shard::Totals;
+
+/// Memory and processor time of the process. Zero where the system does not tell.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub struct ProcessUsage {
+    /// Bytes that the program asked the allocator for.
+    pub allocated_bytes: u64,
+    /// Bytes of pages that hold allocations.
+    pub active_bytes: u64,
+    /// Bytes of the allocator's pages that are in memory.
+    pub resident_bytes: u64,
+    /// Bytes of the process in memory.
+    pub rss_bytes: u64,
+    /// Seconds of processor time in the program.
+    pub cpu_user_s: f64,
+    /// Seconds of processor time in the kernel.
+    pub cpu_system_s: f64,
+}
+
+/// Bytes that the program has asked the allocator for and not given back. Takes some microseconds.
+pub fn allocated_bytes() -> u64 {
+    // The allocator's numbers are those of the last epoch.
+    let _ = tikv_jemalloc_ctl::epoch::advance();
+    tikv_jemalloc_ctl::stats::allocated::read().unwrap_or(0) as u64
+}
+
+/// The last result of [`allocated_bytes`]. An idle node reuses it, because the call would be much of its work.
+#[derive(Default)]
+pub struct AllocatorReading {
+    bytes: u64,
+    read_ns: u64,
+    activity: [u64; 6],
+    active_ns: u64,
+}
+
+impl AllocatorReading {
+    /// A node is idle after this time without activity, and then reads once in this time.
+    const IDLE_NS: u64 = 1_000_000_000;
+
+    pub fn bytes(&mut self, now: Now, totals: &Totals) -> u64 {
+        let Totals { net_in_bytes, net_out_bytes, peer_in_bytes, used_bytes, passing_bytes, freeing, .. } =
+            *totals;
+        let activity = [net_in_bytes, net_out_bytes, peer_in_bytes, used_bytes, passing_bytes, freeing];
+        if std::mem::replace(&mut self.activity, activity) != activity || self.bytes == 0 {
+            self.active_ns = now.mono_ns;
+        }
+        if now.mono_ns < self.active_ns + Self::IDLE_NS || now.mono_ns >= self.read_ns + Self::IDLE_NS {
+            (self.bytes, self.read_ns) = (allocated_bytes(), now.mono_ns);
+        }
+        self.bytes
+    }
+}
+
+/// Asks the allocator and the kernel. Takes tens of microseconds.
+pub fn usage() -> ProcessUsage {
+    use tikv_jemalloc_ctl::stats;
+    let allocated_bytes = allocated_bytes();
+    let bytes = |result: tikv_jemalloc_ctl::Result<usize>| result.unwrap_or(0) as u64;
+    let (cpu_user_s, cpu_system_s) = cpu_seconds().unwrap_or_default();
+    ProcessUsage {
+        allocated_bytes,
+        active_bytes: bytes(stats::active::read()),
+        resident_bytes: bytes(stats::resident::read()),
+        rss_bytes: rss_bytes().unwrap_or(0),
+        cpu_user_s,
+        cpu_system_s,
+    }
+}
+
+/// Gives the memory that the allocator keeps for later back to the system.
+pub fn purge() -> bool {
+    // SAFETY: the name ends with a zero, and the control takes and returns nothing: jemalloc(3), `arena.<i>.purge`, with
+    // the number that stands for all arenas.
+    unsafe {
+        let nothing = std::ptr::null_mut();
+        tikv_jemalloc_sys::mallctl(
+            c"arena.4096.purge".as_ptr(),
+            nothing,
+            std::ptr::null_mut(),
+            std::ptr::null_mut(),
+            0,
+        ) == 0
+    }
+}
+
+/// What the allocator tells of itself.
+pub fn allocator_report() -> String {
+    let mut text = Vec::new();
+    // Writing to memory cannot fail.
+    let _ = tikv_jemalloc_ctl::stats_print::stats_print(&mut text, Default::default());
+    String::from_utf8_lossy(&text).into_owned()
+}
+
+/// User and system time. Source: proc(5), fields 14 and 15 of `/proc/self/stat`.
+fn cpu_seconds() -> Option<(f64, f64)> {
+    let text = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // The name in parentheses may hold spaces; field 3 follows it.
+    let fields: Vec<&str> = text[text.rfind(')')? + 1..].split_ascii_whitespace().collect();
+    let ticks_per_s = rustix::param::clock_ticks_per_second() as f64;
+    let seconds = |field: usize| Some(fields.get(field - 3)?.parse::<f64>().ok()? / ticks_per_s);
+    Some((seconds(14)?, seconds(15)?))
+}
+
+/// Source: proc(5), second field of `/proc/self/statm`, in pages.
+fn rss_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let pages: u64 = text.split_ascii_whitespace().nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
+}
+
+/// Bytes of memory that the process may use: the machine's, or its cgroup's limit if that is lower.
+pub fn total_memory_bytes() -> u64 {
+    static TOTAL: OnceLock<u64> = OnceLock::new();
+    *TOTAL.get_or_init(|| {
+        let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+        let kib = text.strip_prefix("MemTotal:").and_then(|rest| rest.split_ascii_whitespace().next());
+        let machine = kib.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib * 1024);
+        machine.into_iter().chain(cgroup::memory_limit_bytes()).min().unwrap_or(0)
+    })
+}
+
+/// A warning if the kernel would kill the process before `maxmemory` (in bytes, 0 for none) takes effect.
+pub fn memory_limit_warning(maxmemory: u64) -> Option<String> {
+    let limit = cgroup::memory_limit_bytes().filter(|limit| *limit <= total_memory_bytes())?;
+    let problem = match maxmemory {
+        0 => "is not set",
+        _ if maxmemory > limit / 10 * 9 => "is above 90 % of that",
+        _ => return None,
+    };
+    let limit_mib = limit >> 20;
+    Some(format!(
+        "the cgroup limits this process to {limit_mib} MiB, and maxmemory {problem}. The kernel kills the node at the limit. \
+         Set maxmemory to about {}mb",
+        limit_mib * 3 / 4
+    ))
+}
+
+/// The kernel's name, release and machine, as `uname -srm` prints them.
+pub fn operating_system() -> String {
+    let name = rustix::system::uname();
+    let text = |part: &std::ffi::CStr| part.to_string_lossy().into_owned();
+    format!("{} {} {}", text(name.sysname()), text(name.release()), text(name.machine()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_process_has_memory_and_processor_time() {
+        let mut work = 0u64;
+        // A tick is 10 ms: compute until the kernel has counted one.
+        while usage().cpu_user_s + usage().cpu_system_s == 0.0 {
+            work = (0..1_000_000).fold(work, |sum, i| sum.wrapping_mul(31).wrapping_add(i));
+        }
+        let usage = usage();
+        assert!(usage.rss_bytes > 1 << 20, "{work} {usage:?}");
+        assert!(total_memory_bytes() > usage.rss_bytes);
+        assert!(operating_system().starts_with("Linux "));
+    }
+}

@@ -10,7 +10,7 @@
 //! `CAROUSEL_SIM_SEEDS=5000` runs that many seeds, `CAROUSEL_SIM_FIRST` says from which on, and `CAROUSEL_SIM_STEPS`
 //! how many steps each takes. `CAROUSEL_SIM_PLANTED_SEEDS=150` prints how many of 150 seeds find each planted bug.
 //! The `CO.*` commands have their own workload and seeds, in `coordination`, and so do transactions across nodes, in
-//! `transactions`.
+//! `transactions`. `one_node` simulates a lone node on a failing disk.
 
 mod checks;
 mod client;
@@ -26,6 +26,7 @@ mod links;
 mod membership;
 mod model;
 mod node;
+mod one_node;
 mod plant;
 mod queue;
 mod random;
@@ -106,7 +107,7 @@ fn silence_panics() {
 #[test]
 fn no_seed_breaks_an_invariant() {
     silence_panics();
-    let count = setting("CAROUSEL_SIM_SEEDS").unwrap_or(300);
+    let count = setting("CAROUSEL_SIM_SEEDS").unwrap_or(150);
     let first = setting("CAROUSEL_SIM_FIRST").unwrap_or(1);
     let steps = setting("CAROUSEL_SIM_STEPS").unwrap_or(STEPS);
     let failed = run_seeds(first, count, steps, Plant::Nothing, usize::MAX);

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use carousel_tests::Server;
 
-use crate::manifest::{Entry, Manifest};
-use crate::nodes::{Node, Nodes};
+use crate::formats::manifest::{Entry, Manifest};
+use crate::formats::nodes::{Node, Nodes};
 
 pub struct Fixture {
     /// Not started yet.

@@ -8,7 +8,7 @@ use carousel_tests::{LIMIT, Server, eventually};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, RedisResult, cmd};
 
-use crate::manifest::Entry;
+use crate::formats::manifest::Entry;
 
 /// The default of the setting `databases`.
 const DATABASES: u16 = 16;

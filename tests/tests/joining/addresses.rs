@@ -5,7 +5,7 @@ use carousel_tests::cluster::{admin, run_admin, status_at, try_admin};
 use carousel_tests::{Cluster, Server, free_port, keys};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::{await_error, await_members, call, node, started};
+use crate::joining::{await_error, await_members, call, node, started};
 
 /// The node that redirects for the key `k`, and the one that serves it.
 async fn by_key_owner(nodes: [&Server; 2]) -> [&Server; 2] {

@@ -3,7 +3,7 @@
 use carousel_tests::cluster::{admin, try_admin};
 use carousel_tests::{Cluster, Server, keys};
 
-use crate::{assert_serves_no_data, await_error, call, node, started};
+use crate::joining::{assert_serves_no_data, await_error, call, node, started};
 
 const KEYS: u32 = 100;
 const CALLED: &str = "A cluster expects its member";

@@ -3,7 +3,7 @@
 use carousel_tests::cluster::{admin, status_at};
 use carousel_tests::{Cluster, Server};
 
-use crate::{assert_serves_no_data, await_members, call, node, started};
+use crate::joining::{assert_serves_no_data, await_members, call, node, started};
 
 #[tokio::test]
 async fn nodes_with_the_same_seeds_wait_for_create_and_the_others_join_by_themselves() {

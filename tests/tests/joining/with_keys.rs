@@ -7,7 +7,7 @@ use carousel_protocol::resp::Reply;
 use carousel_tests::cluster::{admin, status_at, try_admin};
 use carousel_tests::{Cluster, Server, eventually, keys};
 
-use crate::{call, node, started};
+use crate::joining::{call, node, started};
 
 const KEYS: u32 = 300;
 

@@ -4,8 +4,8 @@ use carousel_tests::cluster::{admin, run_admin};
 use carousel_tests::wait::same;
 use carousel_tests::{Cluster, Server, eventually};
 
-use crate::router::fill;
-use crate::{PATIENT, PROMPT, sizes, three_nodes};
+use crate::keyspace::router::fill;
+use crate::keyspace::{PATIENT, PROMPT, sizes, three_nodes};
 
 /// Few enough to leave most slots empty. Those move at once, which shows that a move is under way.
 const KEYS: usize = 3000;

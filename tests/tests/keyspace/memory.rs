@@ -4,8 +4,8 @@ use carousel_tests::cluster::admin;
 use carousel_tests::wait::same;
 use carousel_tests::{Cluster, Server, eventually};
 
-use crate::router::{fill, run, run_all, sets};
-use crate::{PATIENT, PROMPT, number, sizes, three_nodes};
+use crate::keyspace::router::{fill, run, run_all, sets};
+use crate::keyspace::{PATIENT, PROMPT, number, sizes, three_nodes};
 
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 8000;

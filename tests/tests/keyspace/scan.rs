@@ -6,8 +6,8 @@ use carousel_tests::cluster::admin;
 use carousel_tests::wait::same;
 use carousel_tests::{Cluster, Server, eventually};
 
-use crate::router::{fill, run};
-use crate::{PROMPT, three_nodes};
+use crate::keyspace::router::{fill, run};
+use crate::keyspace::{PROMPT, three_nodes};
 
 const ITEMS: usize = 2000;
 

@@ -3,7 +3,7 @@
 use carousel_tests::{Raw, Server, bulk, eventually};
 use redis::{AsyncCommands, RedisResult, Value};
 
-use crate::each_kind;
+use crate::single_node::each_kind;
 
 #[tokio::test]
 async fn strings_answer_as_documented() {

@@ -8,8 +8,8 @@ use redis::AsyncCommands;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::each_kind;
-use crate::transactions::blocked;
+use crate::single_node::each_kind;
+use crate::single_node::transactions::blocked;
 
 #[tokio::test]
 async fn hello_switches_the_protocol_and_says_who_is_there() {

@@ -3,7 +3,7 @@
 use carousel_protocol::resp::Reply;
 use carousel_tests::{Raw, Server, bulk, eventually, same};
 
-use crate::each_kind;
+use crate::single_node::each_kind;
 
 fn integer(reply: Reply) -> i64 {
     match reply {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use carousel_protocol::resp::Reply;
 use carousel_tests::{Raw, Server, bulk, eventually};
 
-use crate::each_with_a_log;
+use crate::single_node::each_with_a_log;
 
 /// Of each collection: enough for several steps.
 const ITEMS: usize = 6000;

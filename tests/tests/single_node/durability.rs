@@ -29,7 +29,7 @@ pub async fn assert_holds(server: &Server, keys: std::ops::Range<usize>) {
 /// What is timed is the waiting for the log, not what came before it.
 #[tokio::test]
 async fn a_request_that_takes_longer_than_write_timeout_is_confirmed_all_the_same() {
-    for server in crate::each_kind().await {
+    for server in crate::single_node::each_kind().await {
         let mut client = server.client().await;
         let () =
             redis::cmd("CONFIG").arg(&["SET", "write-timeout", "1"]).exec_async(&mut client).await.unwrap();

@@ -150,7 +150,7 @@ async fn a_reply_that_is_too_long_ends_its_connection_before_it_is_made() {
 #[tokio::test]
 async fn a_client_that_pipelines_and_never_reads_is_cut_off() {
     for limit in ["normal 0 256kb 1", "normal 30mb 0 0"] {
-        for server in crate::each_kind().await {
+        for server in crate::single_node::each_kind().await {
             is_cut_off_by(limit, &server).await;
         }
     }
@@ -266,7 +266,7 @@ fn sockets(server: &Server) -> usize {
 
 #[tokio::test]
 async fn a_client_that_is_cut_off_leaves_nothing_behind_though_it_stays() {
-    for server in crate::each_kind().await {
+    for server in crate::single_node::each_kind().await {
         let mut other = server.raw().await;
         limit_output(&mut other, "normal 30mb 0 0").await;
         other.call_args(&[b"SET", b"big", &vec![b'v'; 1_000_000]]).await;
@@ -293,7 +293,7 @@ async fn a_client_that_is_cut_off_leaves_nothing_behind_though_it_stays() {
 #[tokio::test]
 async fn a_client_that_has_read_what_waited_owes_nothing_and_hears_of_its_copies() {
     const REQUESTS: usize = 200;
-    for server in crate::each_kind().await {
+    for server in crate::single_node::each_kind().await {
         let mut other = server.raw().await;
         limit_output(&mut other, "normal 100mb 1mb 60").await;
         other.call_args(&[b"SET", b"big", &[b'v'; 100_000]]).await;
@@ -323,7 +323,7 @@ async fn a_client_that_has_read_what_waited_owes_nothing_and_hears_of_its_copies
 #[tokio::test]
 async fn replies_that_waited_come_while_a_later_command_waits_for_something_else() {
     const REQUESTS: usize = 20_000;
-    for server in crate::each_kind().await {
+    for server in crate::single_node::each_kind().await {
         let mut other = server.raw().await;
         limit_output(&mut other, "normal 100mb 0 0").await;
         let mut client = server.raw().await;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use redis::AsyncCommands;
 
-use crate::each_kind;
+use crate::single_node::each_kind;
 
 #[tokio::test]
 async fn the_keyspace_is_one_over_all_shards() {

@@ -6,7 +6,7 @@ use carousel_protocol::PEER_PORT_OFFSET;
 use carousel_protocol::resp::Reply;
 use carousel_tests::{Raw, Server, bulk, free_port, free_ports};
 
-use crate::each_kind;
+use crate::single_node::each_kind;
 
 /// What a `CONFIG SET` says: `OK` or its error.
 async fn set(raw: &mut Raw, words: &[&str]) -> String {

@@ -9,7 +9,7 @@ use carousel_tests::{LIMIT, Raw, Server, bulk, eventually, free_port, within};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::copies::{KEYS, content, fill};
+use crate::single_node::copies::{KEYS, content, fill};
 
 /// Longer than any test waits, in milliseconds.
 const FOR_EVER: &str = "600000";

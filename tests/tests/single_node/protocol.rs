@@ -3,7 +3,7 @@
 use carousel_protocol::resp::encode_request;
 use carousel_tests::eventually;
 
-use crate::each_kind;
+use crate::single_node::each_kind;
 
 #[tokio::test]
 async fn requests_may_be_cut_anywhere() {

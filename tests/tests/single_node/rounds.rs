@@ -3,8 +3,8 @@
 use carousel_protocol::resp::{Reply, encode_request};
 use carousel_tests::{Server, bulk, size};
 
-use crate::each_kind;
-use crate::greedy::peak_bytes;
+use crate::single_node::each_kind;
+use crate::single_node::greedy::peak_bytes;
 
 fn request(into: &mut Vec<u8>, words: &str) {
     encode_request(into, &words.split(' ').map(str::as_bytes).collect::<Vec<_>>());

@@ -11,7 +11,7 @@ use carousel_tests::{Server, eventually, within};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::each_kind;
+use crate::single_node::each_kind;
 
 /// The message fills what the system keeps for both directions, so that the node can send no more of it until the client reads.
 #[tokio::test]

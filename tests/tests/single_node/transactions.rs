@@ -8,7 +8,7 @@ use carousel_protocol::resp::Reply;
 use carousel_tests::wait::same;
 use carousel_tests::{Server, eventually};
 
-use crate::{each_kind, each_with_a_log};
+use crate::single_node::{each_kind, each_with_a_log};
 
 fn bulk(text: &str) -> Reply {
     Reply::Bulk(text.as_bytes().to_vec())

@@ -241,7 +241,7 @@ fn memory(text: &mut Text, facts: &Facts<'_>) {
     text.bytes("used_memory_scripts", (cache.bytes() + function_bytes) as u64);
     text.line("used_memory_scripts_eval", cache.bytes());
     text.line("used_memory_functions", function_bytes);
-    text.line("number_of_cached_scripts", cache.len());
+    text.line("number_of_cached_scripts", cache.count());
     text.line("number_of_functions", functions.function_count());
     text.line("number_of_libraries", functions.library_count());
     text.constants(&[

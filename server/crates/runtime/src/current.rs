@@ -106,6 +106,7 @@ pub async fn connect(addr: SocketAddr) -> io::Result<AnyStream> {
 macro_rules! enum_of_runtimes {
     ($(#[$doc:meta])* $name:ident, $of:ident) => {
         $(#[$doc])*
+        #[allow(clippy::large_enum_variant, reason = "a box would cost every read and write")]
         pub enum $name {
             /// On io_uring.
             Uring($of<Uring>),

@@ -64,7 +64,7 @@ fn server(out: &mut Exposition, view: &NodeView) {
         "Always 0. Replicas are per slot: see carousel_replica_lag_seconds.",
         0,
     );
-    out.gauge("redis_number_of_cached_scripts", "Scripts in the cache.", view.scripts.cache.len());
+    out.gauge("redis_number_of_cached_scripts", "Scripts in the cache.", view.scripts.cache.count());
     let last = view.slowlog.newest(1).pop();
     let (id, micros) = last.map_or((0, 0), |entry| (entry.id, entry.micros));
     out.gauge("redis_slowlog_length", "Entries in the slow log.", view.slowlog.len());

@@ -135,7 +135,7 @@ impl ScriptCache {
         self.generation.load(Ordering::Acquire)
     }
 
-    pub fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.contents.lock().scripts.len()
     }
 
@@ -172,7 +172,7 @@ mod tests {
         }
         assert!(local.by_sha(&scripts, hex("return 'idle'").as_bytes()).is_none());
         assert!(local.by_sha(&scripts, hex("return 'loaded'").as_bytes()).is_some());
-        assert_eq!(scripts.cache.len(), EVAL_SCRIPTS_MAX + 1);
+        assert_eq!(scripts.cache.count(), EVAL_SCRIPTS_MAX + 1);
     }
 
     #[test]
@@ -183,6 +183,6 @@ mod tests {
         scripts.cache.flush();
         assert!(local.by_sha(&scripts, sha.as_bytes()).is_none());
         assert!(local.by_source(&scripts, b"return +").is_err());
-        assert_eq!((scripts.cache.len(), scripts.cache.bytes()), (0, 0));
+        assert_eq!((scripts.cache.count(), scripts.cache.bytes()), (0, 0));
     }
 }

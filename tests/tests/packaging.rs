@@ -1,7 +1,7 @@
 //! What `packaging/` says is what the server knows: its settings, ports, exit codes. Nothing is started.
 
-use carousel_server::refusal::REFUSED;
-use carousel_server::settings::{Invocation, Settings, invoke};
+use carousel_control::refusal::REFUSED;
+use carousel_settings::{Invocation, Settings, invoke};
 
 const UNIT: &str = include_str!("../../packaging/carousel-server.service");
 const DOCKERFILE: &str = include_str!("../../packaging/Dockerfile");

@@ -8,10 +8,10 @@ use carousel_server::Now;
 use carousel_server::persist::transactions::TransactionId;
 use carousel_server::shard::{Hold, HoldState, Wanted};
 
-use crate::commands::{command_on, slots};
-use crate::history::Known;
-use crate::life::{Order, World};
-use crate::seat::{Died, Seat};
+use super::commands::{command_on, slots};
+use super::history::Known;
+use super::life::{Order, World};
+use super::seat::{Died, Seat};
 
 /// How many there are at a time at most.
 const MAX: usize = 3;
@@ -36,7 +36,7 @@ enum Part {
 
 impl World {
     /// Begins one, or goes on with one.
-    pub(crate) fn transaction(&mut self, seats: &mut [Seat]) -> Result<(), Died> {
+    pub(super) fn transaction(&mut self, seats: &mut [Seat]) -> Result<(), Died> {
         if self.running.is_empty() || self.running.len() < MAX && self.rng.one_in(6) {
             self.begin_transaction(seats);
             return Ok(());
@@ -152,14 +152,14 @@ impl World {
                 self.history.wrote(running.known, shard);
             }
         }
-        self.history.note(crate::state::states_of(&seat.core), Some(running.known));
+        self.history.note(super::state::states_of(&seat.core), Some(running.known));
         if self.rng.one_in(3) {
             running.left.push(shard);
         }
     }
 
     /// The present time.
-    pub(crate) fn now(&self) -> Now {
+    pub(super) fn now(&self) -> Now {
         Now { mono_ns: self.passed_ms * 1_000_000, unix_ms: self.unix_ms, unix_us_part: 0 }
     }
 }

@@ -4,13 +4,13 @@ use std::io::{ErrorKind, Read};
 use std::net::TcpListener;
 use std::thread;
 
-use carousel_server::runtime::{Reader, Runtime, Stream, Writer};
-use carousel_server::shard::mailbox::mailbox;
+use carousel_runtime::mailbox::mailbox;
+use carousel_runtime::{Reader, Runtime, Stream, Writer};
 use futures::channel::oneshot;
 use futures::future::{abortable, join, join_all};
 use futures::poll;
 
-use crate::{pattern, read_exactly, run, socket_pair, start, write_all};
+use crate::runtime_contract::{pattern, read_exactly, run, socket_pair, start, write_all};
 
 async fn echo<S: Stream>(stream: S) {
     let (mut reader, mut writer) = stream.split();

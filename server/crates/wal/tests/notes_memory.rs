@@ -2,8 +2,10 @@
 //!
 //! One test only: the figure is the whole process'.
 
+#![allow(clippy::disallowed_methods, reason = "the figure comes from a file in /proc")]
+
 use carousel_protocol::{ShardId, SlotId};
-use carousel_server::persist::transactions::{LogNotes, Note, TransactionId, decide};
+use carousel_wal::transactions::{LogNotes, Note, TransactionId, decide};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -7,8 +7,8 @@ use carousel_server::persist::transactions::TransactionId;
 use carousel_server::persist::{CheckpointEnd, CheckpointWriter, LogPosition};
 use carousel_server::shard::checkpoint::{CheckpointExtent, CheckpointStep};
 
-use crate::life::{Order, World};
-use crate::seat::{Died, Seat};
+use super::life::{Order, World};
+use super::seat::{Died, Seat};
 
 /// A checkpoint under way.
 pub struct Checkpoint {
@@ -58,7 +58,7 @@ impl Stage {
 }
 
 impl World {
-    pub(crate) fn go_on_with_checkpoint(&mut self, seats: &mut [Seat]) -> Result<(), Died> {
+    pub(super) fn go_on_with_checkpoint(&mut self, seats: &mut [Seat]) -> Result<(), Died> {
         let Some(mut checkpoint) = self.checkpoint.take() else {
             let parts = seats.iter().map(|_| Part {
                 writer: None,

@@ -2,10 +2,10 @@
 
 use std::thread;
 
-use carousel_server::runtime::{Reader, RunOptions, Runtime, Stream, Writer};
-use carousel_server::shard::mailbox::mailbox;
+use carousel_runtime::mailbox::mailbox;
+use carousel_runtime::{Reader, RunOptions, Runtime, Stream, Writer};
 
-use crate::{read_exactly, run, socket_pair, start, write_all};
+use crate::runtime_contract::{read_exactly, run, socket_pair, start, write_all};
 
 pub fn messages_of_many_threads_arrive_in_order_per_sender<R: Runtime>() {
     const SENDERS: usize = 4;

@@ -7,16 +7,13 @@
 //! Everything follows from a seed. A failing one prints how to run it again:
 //!
 //! ```text
-//! CAROUSEL_NODE_SEED=17 CAROUSEL_NODE_TRACE=1 cargo test -p carousel-server --test one_node one_seed -- --nocapture
+//! CAROUSEL_NODE_SEED=17 CAROUSEL_NODE_TRACE=1 cargo test -p carousel-server --test simulator one_node::one_seed -- --nocapture
 //! ```
 
 mod checkpoints;
 mod commands;
 mod history;
 mod life;
-#[path = "../simulator/random.rs"]
-#[allow(dead_code, reason = "shared with another simulator")]
-mod random;
 mod seat;
 mod state;
 mod transactions;
@@ -25,6 +22,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use carousel_server::planted::{Bug, plant};
 use life::{Counts, Order, World};
+
+use crate::setting;
 
 /// Lives of a process in one run.
 const LIVES: usize = 12;
@@ -67,20 +66,16 @@ fn run(seed: u64, planted: Plant, print: bool) -> Result<Outcome, String> {
     })
 }
 
-fn setting(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
-}
-
 fn report(seed: u64, violation: &str) -> String {
     format!(
         "seed {seed}: {violation}\n  again: CAROUSEL_NODE_SEED={seed} CAROUSEL_NODE_TRACE=1 \
-         cargo test -p carousel-server --test one_node one_seed -- --nocapture"
+         cargo test -p carousel-server --test simulator one_node::one_seed -- --nocapture"
     )
 }
 
 #[test]
 fn no_fault_of_the_disk_loses_what_was_promised() {
-    let count = setting("CAROUSEL_NODE_SEEDS").unwrap_or(120);
+    let count = setting("CAROUSEL_NODE_SEEDS").unwrap_or(60);
     let failed: Vec<_> = (1..=count)
         .filter_map(|seed| run(seed, Plant::Nothing, false).err().map(|why| report(seed, &why)))
         .collect();

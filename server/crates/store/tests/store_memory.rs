@@ -2,8 +2,10 @@
 //!
 //! One test only: the figure is the whole process'.
 
+#![allow(clippy::disallowed_methods, reason = "the figure comes from a file in /proc")]
+
 use carousel_protocol::key_slot;
-use carousel_server::store::{KeyHasher, Stamp, Table};
+use carousel_store::{KeyHasher, Stamp, Table};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

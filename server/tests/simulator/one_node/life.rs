@@ -15,13 +15,13 @@ use carousel_server::persist::{
 use carousel_server::shard::{Shard, ShardOptions};
 use carousel_server::store;
 
-use crate::checkpoints::Checkpoint;
-use crate::commands::{command, slots};
-use crate::history::History;
+use super::checkpoints::Checkpoint;
+use super::commands::{command, slots};
+use super::history::History;
+use super::seat::{Died, Seat};
+use super::state::states_of;
+use super::transactions::Running;
 use crate::random::Rng;
-use crate::seat::{Died, Seat};
-use crate::state::states_of;
-use crate::transactions::Running;
 
 /// Small, so that logs have many segments.
 const OPTIONS: LogOptions = LogOptions { segment_bytes: 1500 };
@@ -68,20 +68,20 @@ pub struct Counts {
 
 /// The disk, and what is known of it.
 pub struct World {
-    pub(crate) rng: Rng,
-    pub(crate) storage: MemoryStorage,
-    pub(crate) order: Order,
+    pub(super) rng: Rng,
+    pub(super) storage: MemoryStorage,
+    pub(super) order: Order,
     print: bool,
     /// What has passed, in milliseconds, and the wall clock, which somebody sets now and then.
-    pub(crate) passed_ms: u64,
-    pub(crate) unix_ms: u64,
-    pub(crate) incarnation: u64,
+    pub(super) passed_ms: u64,
+    pub(super) unix_ms: u64,
+    pub(super) incarnation: u64,
     shards: u16,
     /// Of the last process.
-    pub(crate) history: History,
+    pub(super) history: History,
     /// Of this process.
-    pub(crate) running: Vec<Running>,
-    pub(crate) checkpoint: Option<Checkpoint>,
+    pub(super) running: Vec<Running>,
+    pub(super) checkpoint: Option<Checkpoint>,
     /// Transactions end soon.
     is_hasty: bool,
     pub hash: u64,
@@ -111,7 +111,7 @@ impl World {
         }
     }
 
-    pub(crate) fn say(&mut self, text: std::fmt::Arguments<'_>) {
+    pub(super) fn say(&mut self, text: std::fmt::Arguments<'_>) {
         let line = text.to_string();
         if self.print {
             eprintln!("{line}");
@@ -395,7 +395,7 @@ impl World {
     }
 
     /// What the shard has done goes into its log.
-    pub(crate) fn end_turn(&mut self, seats: &mut [Seat], at: usize) -> Result<(), Died> {
+    pub(super) fn end_turn(&mut self, seats: &mut [Seat], at: usize) -> Result<(), Died> {
         while store::sweep(usize::MAX) {}
         // (Ending a turn may make a slot writable again, and what that makes is part of what the next turn ends.)
         let is_written = seats[at].end_turn()?;
@@ -407,7 +407,7 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn sync(&mut self, seat: &mut Seat, at: usize) -> Result<(), Died> {
+    pub(super) fn sync(&mut self, seat: &mut Seat, at: usize) -> Result<(), Died> {
         if seat.sync().is_err() {
             self.counts.failed_syncs += 1;
             return Err(Died);

@@ -11,7 +11,7 @@ pub type SlotState = BTreeMap<(Database, Vec<u8>), String>;
 
 /// What the shard holds, by slot: of those that commands have keys of, and all others are empty.
 pub fn states_of(shard: &Shard) -> BTreeMap<SlotId, SlotState> {
-    let mut slots = crate::commands::slots();
+    let mut slots = super::commands::slots();
     slots.retain(|slot| ShardId::of_slot(*slot, shard.tables.local_slots().shard_count()) == shard.id());
     let state = |slot| {
         let mut state = SlotState::new();

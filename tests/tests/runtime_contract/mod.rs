@@ -2,7 +2,7 @@
 //!
 //! Where io_uring does not work its tests fail, so that nobody believes in a run that never touched it; set
 //! `CAROUSEL_NO_URING=1` to accept that and run the rest. glommio is there with the cargo feature of its name:
-//! `cargo test -p carousel-server --features glommio --test runtime_contract glommio`.
+//! `cargo test -p carousel-tests --features glommio runtime_contract::glommio`.
 
 mod mailbox;
 mod streams;
@@ -15,7 +15,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use carousel_server::runtime::{RunOptions, Runtime};
+use carousel_runtime::{RunOptions, Runtime};
 
 /// Far beyond what any test takes, so that a lost wake-up is a failure and not a hang.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -82,7 +82,7 @@ macro_rules! contract {
             $($(#[test]
             fn $name() {
                 if !super::uring_is_excused() {
-                    crate::$group::$name::<carousel_server::runtime::uring::Uring>();
+                    crate::runtime_contract::$group::$name::<carousel_runtime::uring::Uring>();
                 }
             })+)+
         }
@@ -91,14 +91,14 @@ macro_rules! contract {
             $($(#[test]
             fn $name() {
                 if !super::uring_is_excused() {
-                    crate::$group::$name::<carousel_server::runtime::glommio::Glommio>();
+                    crate::runtime_contract::$group::$name::<carousel_runtime::glommio::Glommio>();
                 }
             })+)+
         }
         mod epoll {
             $($(#[test]
             fn $name() {
-                crate::$group::$name::<carousel_server::runtime::epoll::Epoll>();
+                crate::runtime_contract::$group::$name::<carousel_runtime::epoll::Epoll>();
             })+)+
         }
     };

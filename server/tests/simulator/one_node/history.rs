@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::{ShardId, SlotId};
 
-use crate::state::SlotState;
+use super::state::SlotState;
 
 /// A transaction, as the history numbers them.
 pub type Known = usize;

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use carousel_server::runtime::{LocalNotify, Reader, Runtime, Stream};
+use carousel_runtime::{LocalNotify, Reader, Runtime, Stream};
 use futures::channel::oneshot;
 use futures::future::{Either, join_all, pending, select};
 
-use crate::{run, socket_pair, start, write_all};
+use crate::runtime_contract::{run, socket_pair, start, write_all};
 
 pub fn run_gives_the_result_and_drops_what_is_left<R: Runtime>() {
     struct SetOnDrop(Arc<AtomicBool>);

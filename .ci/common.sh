@@ -1,12 +1,5 @@
 # Shared by the scripts in this directory. Source it from the repository root.
 
-# Nothing here is built twice or debugged. A panic still names its line.
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_TEST_DEBUG=0 CFLAGS="${CFLAGS:-} -g0"
-# One code generation unit per crate is less work in total, and there are enough crates to keep a few cores busy.
-export CARGO_PROFILE_TEST_CODEGEN_UNITS=1
-RUSTC_WORKSPACE_WRAPPER=$(realpath "$(dirname "${BASH_SOURCE[0]}")/rustc")
-export RUSTC_WORKSPACE_WRAPPER
-
 target_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 timings=()
 

@@ -21,15 +21,12 @@ WORKDIR /src
 COPY . .
 # The cache mounts keep what earlier builds fetched and compiled. Cargo tells by its time whether a file has changed, and one that is copied
 # here may be older than the last build and differ from what that was made of: `touch` makes all of them new, but not the dependencies.
-# The binaries go without the tables of line numbers, which are four fifths of them.
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,target=/src/target,sharing=locked \
     find . -path ./target -prune -o -type f -exec touch {} + && \
-    cargo build --locked --release && \
+    cargo build --locked --profile dist && \
     mkdir /out && \
-    for program in carousel-server cluster-admin; do \
-        strip --strip-debug -o /out/$program target/release/$program || exit; \
-    done
+    cp target/dist/carousel-server target/dist/cluster-admin /out/
 
 FROM debian:bookworm-slim
 COPY --from=build /out/carousel-server /out/cluster-admin /usr/local/bin/

@@ -4,19 +4,7 @@ use crate::epoll::Epoll;
 #[cfg(feature = "glommio")]
 use crate::glommio;
 use crate::uring::UringUnavailable;
-use crate::{Runtime, uring};
-
-/// A runtime to start shards with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RuntimeKind {
-    /// [`uring::Uring`].
-    Uring,
-    /// [`Epoll`].
-    Epoll,
-    /// [`glommio::Glommio`].
-    #[cfg(feature = "glommio")]
-    Glommio,
-}
+use crate::{Runtime, RuntimeKind, uring};
 
 impl RuntimeKind {
     /// See [`Runtime::name`].

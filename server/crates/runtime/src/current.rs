@@ -3,7 +3,6 @@
 //! The server uses these instead of a [`Runtime`] type parameter, so it is compiled once and not once per runtime. That costs
 //! a branch per call. The functions panic on a thread that runs no runtime.
 
-use std::cell::Cell;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -14,22 +13,9 @@ use futures::future::{Either, LocalBoxFuture};
 use crate::epoll::Epoll;
 #[cfg(feature = "glommio")]
 use crate::glommio::Glommio;
+use crate::kind::kind;
 use crate::uring::Uring;
 use crate::{Reader, Runtime, RuntimeKind, Stream, Writer};
-
-thread_local! {
-    static KIND: Cell<Option<RuntimeKind>> = const { Cell::new(None) };
-}
-
-/// Each runtime calls this before it runs its first task.
-pub(crate) fn enter(kind: RuntimeKind) {
-    KIND.set(Some(kind));
-}
-
-#[inline]
-fn kind() -> RuntimeKind {
-    KIND.get().expect("a runtime drives this thread")
-}
 
 /// Calls a function of the current runtime that returns a future. The call happens now, not at the first poll.
 macro_rules! future_of {

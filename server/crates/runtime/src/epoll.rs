@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-use crate::{RunOptions, Runtime, RuntimeKind, Stream, affinity, current, turns};
+use crate::{RunOptions, Runtime, RuntimeKind, Stream, affinity, kind, turns};
 
 /// The runtime that works on any Linux.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ impl Runtime for Epoll {
             .event_interval(crate::TASKS_PER_TURN)
             .on_thread_park(turns::ended)
             .build_local(tokio::runtime::LocalOptions::default())?;
-        current::enter(RuntimeKind::Epoll);
+        kind::enter(RuntimeKind::Epoll);
         turns::measure();
         Ok(runtime.block_on(future))
     }

@@ -21,7 +21,7 @@ use glommio::net::TcpStream;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use hashbrown::HashMap;
 
-use crate::{RunOptions, Runtime, RuntimeKind, Stream, affinity, current};
+use crate::{RunOptions, Runtime, RuntimeKind, Stream, affinity, kind};
 
 /// Entries of each of the executor's three rings.
 const RING_ENTRIES: usize = 1024;
@@ -113,7 +113,7 @@ impl Runtime for Glommio {
         if let Some(cpu) = options.cpu {
             affinity::bind_thread(cpu)?;
         }
-        current::enter(RuntimeKind::Glommio);
+        kind::enter(RuntimeKind::Glommio);
         Ok(build()?.run(async {
             let output = future.await;
             end_tasks().await;

@@ -27,6 +27,7 @@ pub mod epoll;
 #[cfg(feature = "glommio")]
 pub mod glommio;
 pub mod hang_up;
+mod kind;
 mod local_notify;
 pub mod mailbox;
 pub mod random;
@@ -40,7 +41,8 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 pub use affinity::{CpuId, Pinning, default_shards};
-pub use choice::{RuntimeChoice, RuntimeKind, SelectError, Selected};
+pub use choice::{RuntimeChoice, SelectError, Selected};
+pub use kind::RuntimeKind;
 pub use local_notify::LocalNotify;
 
 /// Tasks run in one turn before the runtime looks for new I/O and due timers.

@@ -23,7 +23,7 @@ use rustix::net::SendFlags;
 
 pub use reader::UringReader;
 
-use crate::{RunOptions, Runtime, RuntimeKind, Stream, affinity, current, turns};
+use crate::{RunOptions, Runtime, RuntimeKind, Stream, affinity, kind, turns};
 
 /// Entries of the submission queue; a full one is submitted early. The completion queue has twice as many.
 const RING_ENTRIES: u32 = 1024;
@@ -67,7 +67,7 @@ thread_local! {
 /// The runtime's own `block_on`, which also says when a turn ends, and wakes those that have yielded only in the next:
 /// compio runs a task that wakes itself again and again in one turn, up to [`crate::TASKS_PER_TURN`] times.
 fn run_loop<F: Future>(runtime: compio::runtime::Runtime, future: F) -> F::Output {
-    current::enter(RuntimeKind::Uring);
+    kind::enter(RuntimeKind::Uring);
     turns::measure();
     let result = catch_unwind(AssertUnwindSafe(|| {
         runtime.enter(|| {

@@ -84,7 +84,7 @@ impl OnDisk {
 /// Puts the users of the node's files in force, for a port that opens before the control thread starts.
 ///
 /// # Errors
-/// As [`OnDisk::load`].
+/// As `OnDisk::load`.
 pub fn enforce_stored_users(view: &NodeView) -> Result<(), SettingsError> {
     OnDisk::load(view).map(drop)
 }

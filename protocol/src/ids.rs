@@ -55,6 +55,7 @@ impl fmt::Display for SlotId {
 ///
 /// Only the part between the first `{` and the next `}` counts where that part is not empty, so that
 /// keys with the same *hash tag* share a slot. Source: the Redis Cluster specification, "Hash tags".
+#[inline]
 pub fn key_slot(key: &[u8]) -> SlotId {
     SlotId(crc16_of(hash_tag(key)) % SlotId::COUNT)
 }
@@ -64,7 +65,26 @@ pub fn has_hash_tag(key: &[u8]) -> bool {
     hash_tag(key).len() < key.len()
 }
 
+/// Whether a key is short and has no `{`, as most are. A call of `memchr` would cost more than their checksum.
+#[inline]
+fn is_plain(key: &[u8]) -> bool {
+    const ONES: u64 = u64::MAX / 0xff;
+    let has_brace = |word: &[u8; 8]| {
+        let zero_at_brace = u64::from_ne_bytes(*word) ^ (ONES * u64::from(b'{'));
+        zero_at_brace.wrapping_sub(ONES) & !zero_at_brace & (ONES << 7) != 0
+    };
+    match key.last_chunk() {
+        Some(last) => key.len() <= 64 && !has_brace(last) && !key.as_chunks().0.iter().any(has_brace),
+        None => key.iter().all(|byte| *byte != b'{'),
+    }
+}
+
+#[inline]
 fn hash_tag(key: &[u8]) -> &[u8] {
+    if is_plain(key) { key } else { find_hash_tag(key) }
+}
+
+fn find_hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr(b'{', key) else { return key };
     let rest = &key[open + 1..];
     match memchr(b'}', rest) {
@@ -229,6 +249,14 @@ pub struct Position {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hash_tag_is_found_wherever_it_is() {
+        for (before, after) in (0..70).flat_map(|before| (0..20).map(move |after| (before, after))) {
+            let key = [vec![b'z'; before], b"{t}".to_vec(), vec![0xfb; after]].concat();
+            assert_eq!(hash_tag(&key), b"t", "{before} bytes before it and {after} after it");
+        }
+    }
 
     #[test]
     fn key_slots_are_those_of_redis_cluster() {

@@ -30,7 +30,6 @@ pub(crate) mod root {
 
     pub mod conn {
         pub use crate::connection::serve;
-        pub use crate::dispatch::multi_shard::{Batches as Rounds, batch_loop as round_loop};
 
         pub mod errand {
             pub use crate::worker::forwarded::{ForwardedBatch as Errand, Progress};

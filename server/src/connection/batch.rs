@@ -1,14 +1,14 @@
 //! The replies of one batch, and what they still wait for.
 
-use std::ops::Deref;
+use std::ops::Range;
 
 use carousel_protocol::ShardId;
-use carousel_shard::{CommitWait, CommitWaitState, Request, Shard};
+use carousel_shard::{CommitWait, Request};
 
 use super::bounds::reuse;
 use crate::proxy::Pipeline;
+use crate::worker::Released;
 use crate::worker::forwarded::ForwardedBatch;
-use crate::worker::forwarded::write_unknown;
 
 /// Replies in request order. Some wait for a commit, and some come from other shards.
 #[derive(Default)]
@@ -17,6 +17,10 @@ pub(super) struct Batch {
     pub(super) out: Vec<u8>,
     /// Replies that wait for a commit, with their ranges in `out`.
     held: Vec<Held>,
+    /// How many of those waits have ended.
+    ended: usize,
+    /// The ranges of the replies whose waits have failed, with the errors that replace them.
+    failed: Vec<(Range<usize>, Vec<u8>)>,
     /// Where in `out` the replies of forwarded requests belong.
     holes: Vec<Hole>,
     /// The forwarded batches, one per shard.
@@ -34,6 +38,7 @@ pub(super) struct Mark {
 }
 
 struct Held {
+    shard: ShardId,
     wait: CommitWait,
     start: usize,
     end: usize,
@@ -72,12 +77,12 @@ pub(super) enum Settled {
 impl Batch {
     /// Makes the reply in `out[start..]` wait for `wait`.
     #[inline]
-    pub(super) fn add_wait(&mut self, wait: CommitWait, start: usize) {
+    pub(super) fn add_wait(&mut self, shard: ShardId, wait: CommitWait, start: usize) {
         if wait == CommitWait::None {
             return;
         }
         let end = self.out.len();
-        self.held.push(Held { wait, start, end });
+        self.held.push(Held { shard, wait, start, end });
     }
 
     /// Where the next reply begins.
@@ -133,50 +138,37 @@ impl Batch {
         self.held.is_empty() && !self.has_forwarded() && self.holes.is_empty()
     }
 
-    /// Checks whether all replies may be sent. Once `overdue`, each uncommitted reply becomes an error.
-    ///
-    /// Calls `shard` only if a reply waits for a commit, because taking the state may block while another thread holds
-    /// it.
-    pub(super) fn settle<S: Deref<Target = Shard>>(
-        &mut self,
-        shard: impl FnOnce() -> S,
-        overdue: bool,
-    ) -> Settled {
+    /// Checks whether all replies may be sent. `outcome` is that of a wait, or `None` while it goes on.
+    pub(super) fn settle(&mut self, outcome: impl Fn(ShardId, CommitWait) -> Option<Released>) -> Settled {
         if self.forwarded.iter().any(|sent| sent.batch.is_none()) {
             return Settled::Unanswered;
         }
-        if self.held.is_empty() {
-            self.fill_holes();
-            return Settled::Yes;
+        while let Some(&Held { shard, wait, start, end }) = self.held.get(self.ended) {
+            let Some(outcome) = outcome(shard, wait) else { return Settled::Held };
+            self.failed.extend(outcome.err().map(|error| (start..end, error)));
+            self.ended += 1;
         }
-        let shard = &*shard();
-        // A failed wait stays in the list until `assemble` replaces its reply.
-        let mut waits = self.held.iter().map(|held| held.wait);
-        if !overdue && waits.any(|wait| shard.hold_state(wait) == CommitWaitState::Held) {
-            return Settled::Held;
+        self.held.clear();
+        self.ended = 0;
+        reuse(&mut self.held);
+        if self.failed.is_empty() {
+            self.fill_holes()
+        } else {
+            self.assemble()
         }
-        self.assemble(shard);
         Settled::Yes
     }
 
-    /// Puts all replies into `out`, in order.
-    fn assemble(&mut self, shard: &Shard) {
-        let failed: Vec<_> = self
-            .held
-            .drain(..)
-            .filter(|held| shard.hold_state(held.wait) != CommitWaitState::Released)
-            .collect();
-        reuse(&mut self.held);
-        if failed.is_empty() {
-            return self.fill_holes();
-        }
+    /// Puts all replies into `out`, in order, with errors in place of those that have failed.
+    #[cold]
+    fn assemble(&mut self) {
         let mut whole = Vec::with_capacity(self.out.len() + 256);
         let mut at = 0;
-        let mut failed = failed.into_iter().peekable();
+        let mut failed = std::mem::take(&mut self.failed).into_iter().peekable();
         let mut holes = self.holes.drain(..).peekable();
         loop {
             let next_hole = holes.peek().map_or(usize::MAX, |hole| hole.at);
-            let next_failed = failed.peek().map_or(usize::MAX, |held| held.start);
+            let next_failed = failed.peek().map_or(usize::MAX, |(range, _)| range.start);
             if next_hole == usize::MAX && next_failed == usize::MAX {
                 break;
             }
@@ -186,12 +178,12 @@ impl Batch {
                 at = hole.at;
                 whole.extend_from_slice(reply_of((&self.forwarded, &self.proxied), &hole));
             } else {
-                let held = failed.next().expect("peeked");
+                let (held, error) = failed.next().expect("peeked");
                 if held.start < at {
                     continue; // a reply that waited for several slots, of which one failed already
                 }
                 whole.extend_from_slice(&self.out[at..held.start]);
-                write_unknown(shard, held.wait, &mut whole);
+                whole.extend(error);
                 at = held.end;
             }
         }
@@ -233,13 +225,14 @@ mod tests {
     use carousel_shard::testing::lone_shard;
 
     use super::*;
+    use crate::worker::outcome_on;
 
     // The first iteration of these shards never becomes durable, so a wait for it never ends.
 
     fn reply(batch: &mut Batch, text: &str, holds: &[CommitWait]) {
         let start = batch.out.len();
         batch.out.extend_from_slice(text.as_bytes());
-        holds.iter().for_each(|hold| batch.add_wait(*hold, start));
+        holds.iter().for_each(|hold| batch.add_wait(ShardId(0), *hold, start));
     }
 
     fn replies(mut bytes: &[u8]) -> Vec<String> {
@@ -257,8 +250,8 @@ mod tests {
         let (shard, mut batch) = (lone_shard(), Batch::default());
         reply(&mut batch, "+PONG\r\n", &[]);
         (0..3).for_each(|_| reply(&mut batch, "+OK\r\n", &[CommitWait::Turn(0)]));
-        assert_eq!(batch.settle(|| &shard, false), Settled::Held);
-        assert_eq!(batch.settle(|| &shard, true), Settled::Yes);
+        assert_eq!(batch.settle(|_, wait| outcome_on(&shard, wait, false)), Settled::Held);
+        assert_eq!(batch.settle(|_, wait| outcome_on(&shard, wait, true)), Settled::Yes);
         let left = replies(&batch.out);
         assert_eq!((left.len(), left[0].as_str()), (4, "+PONG"));
         assert!(left[1..].iter().all(|text| text.starts_with("-NOQUORUM")), "{left:?}");
@@ -270,7 +263,7 @@ mod tests {
         reply(&mut batch, "$1\r\n5\r\n", &[CommitWait::Turn(0)]);
         shard.lose_log();
         assert!(shard.take_news(), "those who wait are told");
-        assert_eq!(batch.settle(|| &shard, false), Settled::Yes);
+        assert_eq!(batch.settle(|_, wait| outcome_on(&shard, wait, false)), Settled::Yes);
         let left = replies(&batch.out);
         assert!(left[0].starts_with("-NOQUORUM The log of this shard has failed"), "{left:?}");
     }
@@ -280,7 +273,7 @@ mod tests {
         let (shard, mut batch) = (lone_shard(), Batch::default());
         reply(&mut batch, "*0\r\n", &[CommitWait::Turn(0), CommitWait::Turn(1), CommitWait::Turn(2)]);
         reply(&mut batch, "+PONG\r\n", &[]);
-        assert_eq!(batch.settle(|| &shard, true), Settled::Yes);
+        assert_eq!(batch.settle(|_, wait| outcome_on(&shard, wait, true)), Settled::Yes);
         let left = replies(&batch.out);
         assert!(left[0].starts_with("-NOQUORUM") && left[1] == "+PONG" && left.len() == 2, "{left:?}");
     }
@@ -289,7 +282,7 @@ mod tests {
     fn what_a_long_request_took_is_given_back() {
         let (shard, mut batch) = (lone_shard(), Batch::default());
         reply(&mut batch, ":0\r\n", &vec![CommitWait::Turn(0); 100_000]);
-        assert_eq!(batch.settle(|| &shard, true), Settled::Yes);
+        assert_eq!(batch.settle(|_, wait| outcome_on(&shard, wait, true)), Settled::Yes);
         assert!(batch.is_settled() && batch.held.capacity() < 10_000, "{}", batch.held.capacity());
     }
 
@@ -302,7 +295,7 @@ mod tests {
         batch.forward(ShardId(1), Default::default, |_| 0);
         batch.mute_since(mark);
         reply(&mut batch, ":1\r\n", &[]);
-        assert_eq!(batch.settle(|| &shard, false), Settled::Yes);
+        assert_eq!(batch.settle(|_, wait| outcome_on(&shard, wait, false)), Settled::Yes);
         assert_eq!(replies(&batch.out), ["+PONG", ":1"]);
     }
 }

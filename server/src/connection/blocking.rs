@@ -15,9 +15,9 @@ use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::{Argv, Version};
 use carousel_protocol::{ShardId, key_slot};
 use carousel_runtime::current;
+use carousel_shard::Refusal;
 use carousel_shard::blocking::{Claim, Waiter};
 use carousel_shard::command::{Caller, OwnedCommand};
-use carousel_shard::{Refusal, Shard};
 use futures::StreamExt as _;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::LocalBoxFuture;
@@ -27,8 +27,8 @@ use super::serve::{Connection, Pause};
 use super::work::Work;
 use crate::Now;
 use crate::dispatch::plan::Target;
-use crate::dispatch::{Coordinator, Failure, reply_of};
-use crate::worker::{Released, ShardHandle, Stopped, Wakeup};
+use crate::dispatch::{Failure, Footprint, Transaction, reply_of};
+use crate::worker::{ShardHandle, Stopped, Wakeup, waits_on};
 
 /// A blocking command that has found nothing, or has not run yet.
 pub(super) struct Block {
@@ -39,7 +39,7 @@ pub(super) struct Block {
     pub(super) since_ns: u64,
     /// Time of the first attempt. It is reported as the command's duration, because waiting does not count.
     pub(super) looked_ns: u64,
-    /// Set if the client is already blocked on this shard.
+    /// Set if the client is already blocked.
     pub(super) waits_here: Option<Wait>,
     /// What it waits for, if not for elements.
     pub(super) condition: Option<Condition>,
@@ -76,19 +76,22 @@ impl Wait {
         Self { claim: Claim::new(move || client.is_there()), wakeup, wakeups, shards: Vec::new() }
     }
 
-    /// Blocks the client on this shard. `request` is the command with this shard's keys.
-    pub(super) fn begin_here(
-        &mut self,
-        handle: &ShardHandle,
-        core: &mut Shard,
-        connection: u64,
-        request: OwnedCommand,
-        version: Version,
-    ) {
-        let claim = self.claim.clone();
-        let waiter = Waiter { connection, claim, request, whole: None, version };
-        handle.block(core, waiter, self.wakeup.clone());
-        self.shards.push(handle.id);
+    /// Blocks the client on the shards of its keys. Nothing may have changed them since its command found nothing.
+    fn begin(&mut self, handle: &ShardHandle, connection: u64, command: &OwnedCommand, version: Version) {
+        let (argv, owner) = (command.argv(), |key: &[u8]| handle.owner(key_slot(key)));
+        let shards: BTreeSet<_> = match command.spec.id.is_coordination() {
+            true => BTreeSet::from([owner(argv.get(1))]),
+            false => awaited_keys(command.spec, argv).map(|index| owner(argv.get(index))).collect(),
+        };
+        let whole = (shards.len() > 1).then(|| Arc::new(command.clone()));
+        for shard in shards {
+            let request =
+                if whole.is_some() { command.waiting_on(|key| owner(key) == shard) } else { command.clone() };
+            let waiter =
+                Waiter { connection, claim: self.claim.clone(), request, whole: whole.clone(), version };
+            handle.block(shard, waiter, self.wakeup.clone());
+            self.shards.push(shard);
+        }
     }
 }
 
@@ -111,28 +114,34 @@ impl Connection {
         }
         let command = self.owned(spec, argv);
         let mut waits_here = None;
-        if matches!(target, Target::One(shard, ..) if shard == self.handle.id) {
+        // The commands that were forwarded before it come first.
+        if let Target::One(shard, ..) = target
+            && (shard == self.handle.id || self.batch.forwarded.is_empty())
+            && self.enter_for(now, shard, spec)
+        {
             let handle = self.handle.clone();
             let (start, version) = (self.batch.out.len(), self.session.version);
-            let reserve_log = |bytes| handle.reserve_log(bytes);
-            let mut core = handle.core.borrow_mut();
-            let result = command.execute(&mut core, now, version, &mut self.batch.out, &reserve_log);
+            let reserve_log = |bytes| handle.reserve_log_of(shard, bytes);
+            let result = handle.core_of(shard).on_behalf_of(self.session.id, |core| {
+                command.execute(core, now, version, &mut self.batch.out, &reserve_log)
+            });
             let is_done = match result {
                 Ok(_) if is_nothing(&command, &self.batch.out[start..], version) => {
                     let mut wait = Wait::new(&self.session.client);
-                    wait.begin_here(&handle, &mut core, self.session.id, command.clone(), version);
+                    wait.begin(&handle, self.session.id, &command, version);
+                    self.blocked_on = Some(shard);
                     waits_here = Some(wait);
                     self.batch.out.truncate(start);
                     None
                 }
                 Ok(waits) => {
-                    self.add_commit_waits(waits, true, start);
+                    self.add_commit_waits(waits_on(shard, waits), true, start);
                     Some(Ok(()))
                 }
                 Err(Refusal::NotAlone | Refusal::Locked) => None,
                 Err(refusal) => Some(Err(refusal)),
             };
-            drop(core);
+            handle.leave(shard);
             if let Some(result) = is_done {
                 return self.answer(spec, result, now, start);
             }
@@ -190,7 +199,7 @@ pub(super) async fn wait(
         Ok(Some(reply)) => Ok(Waited::Reply(reply)),
         Err(failure) => Ok(failure.into_reply(version).map_or(Waited::Over, Waited::Reply)),
     };
-    waiting.end();
+    waiting.end().await;
     waited.unwrap_or_else(Waited::from)
 }
 
@@ -218,41 +227,19 @@ impl Waiting<'_> {
     /// Executes the command, or blocks the client if it finds nothing. Both happen under the same locks, so no write is
     /// missed.
     async fn begin(&mut self, caller: Caller, since_ns: u64) -> Result<Option<Vec<u8>>, Failure> {
-        let (handle, command, version) = (self.handle.clone(), self.command.clone(), self.version);
-        let mut coordinator = Coordinator::lock_for(&handle, caller, &command).await?;
-        if has_gone(self.client, since_ns, handle.now()) {
-            let _: Released = coordinator.finish().await?;
-            return Ok(None);
-        }
-        let reply = coordinator.execute(&command).await?;
-        if is_nothing(&command, &reply, version) {
-            let parts = self.parts();
-            let whole = (parts.len() > 1).then(|| Arc::new(command.clone()));
-            for (shard, request) in parts {
-                let whole = whole.clone();
-                let (connection, claim, wakeup) =
-                    (self.connection, self.wait.claim.clone(), self.wait.wakeup.clone());
-                self.wait.shards.push(shard);
-                let began = coordinator.act(shard, move |handle, core| {
-                    handle.block(core, Waiter { connection, claim, request, whole, version }, wakeup);
-                });
-                began.await?;
+        let Self { handle, command, version, .. } = self;
+        let footprint = Footprint::of_command(handle, command.spec, command.argv()).with_locks();
+        let mut transaction = Transaction::begin(handle, caller, footprint).await?;
+        if !has_gone(self.client, since_ns, handle.now()) {
+            let reply = transaction.reply_to(command);
+            if !is_nothing(command, &reply, *version) {
+                return Ok(Some(transaction.finish_with(reply).await));
             }
-            // No reply is sent yet, so a failed commit does not matter.
-            let _: Released = coordinator.finish().await?;
-            return Ok(None);
+            self.wait.begin(handle, self.connection, command, *version);
         }
-        Ok(Some(coordinator.finish().await?.err().unwrap_or(reply)))
-    }
-
-    /// The shards to block on, each with the command reduced to that shard's keys.
-    fn parts(&self) -> Vec<(ShardId, OwnedCommand)> {
-        let command = &self.command;
-        let owner = |key: &[u8]| self.handle.owner(key_slot(key));
-        let shards: BTreeSet<ShardId> = command
-            .with_argv(|argv| awaited_keys(command.spec, argv).map(|index| owner(argv.get(index))).collect());
-        let part = |shard| (shard, command.waiting_on(|key| owner(key) == shard));
-        shards.into_iter().map(part).collect()
+        // No reply is sent yet, so nothing waits for the commit.
+        drop(transaction.finish());
+        Ok(None)
     }
 
     async fn wait_for_wakeup(&mut self, input: &mut Input) -> Result<Waited, Stopped> {
@@ -272,9 +259,9 @@ impl Waiting<'_> {
         let is_coordination = self.command.spec.id.is_coordination();
         if let (Event::TimeOver, true, Some(&shard)) = (&event, is_coordination, self.wait.shards.first()) {
             // The reply depends on the slot's state and waits for its commit, so the shard makes it.
-            let connection = self.connection;
             self.timer = None;
-            self.handle.post(shard, move |handle| handle.time_out(connection));
+            self.handle.enter(shard).await;
+            self.handle.time_out(shard, self.connection);
             event = self.event(input).await?;
         }
         if matches!(event, Event::TimeOver | Event::Gone) && !self.wait.claim.take() {
@@ -282,9 +269,8 @@ impl Waiting<'_> {
             event = poll_fn(|context| self.poll_ended(context)).await?;
         }
         match event {
-            Event::Served((reply, released)) => {
-                let released = released.await.map_err(Stopped::from)?;
-                Ok(Waited::Reply(released.err().unwrap_or(reply)))
+            Event::Served(Wakeup { reply, waits, .. }) => {
+                Ok(Waited::Reply(self.handle.when_released((reply, waits)).await))
             }
             Event::TimeOver | Event::Unblocked(Unblock::Timeout) => {
                 Ok(Waited::Reply(match &self.condition {
@@ -327,10 +313,10 @@ impl Waiting<'_> {
     }
 
     /// Unblocks the client on all its shards.
-    fn end(&mut self) {
-        let connection = self.connection;
+    async fn end(&mut self) {
         for shard in self.wait.shards.drain(..) {
-            self.handle.post(shard, move |handle| handle.unblock(connection));
+            self.handle.enter(shard).await;
+            self.handle.unblock(shard, self.connection);
         }
     }
 }

@@ -23,8 +23,9 @@ use super::window::{Ahead, Window};
 use super::work::Work;
 use crate::Now;
 use crate::dispatch::plan::{CROSS_SLOT, Plan, Rejection, Target, may_write, plan};
-use crate::dispatch::{self, Failure, hooks, multi_shard, script};
+use crate::dispatch::{self, Failure, Footprint, OVERTAKEN_NS, Transaction, hooks, is_brief, script};
 use crate::proxy::Kind;
+use crate::worker::Waits;
 
 impl Connection {
     /// Plans one request and executes it.
@@ -53,7 +54,7 @@ impl Connection {
         }
         self.handle.metrics.command(entry);
         match plan {
-            _ if self.session.is_proxy => self.run_proxied(now, (plan, request.slot), spec, argv),
+            _ if self.session.is_proxy => self.run_proxied(now, plan, spec, argv),
             Plan::Data(Target::One(shard, Scope::Slot, slot)) => {
                 self.run_on(now, (shard, Scope::Slot, slot), spec, argv)
             }
@@ -77,9 +78,7 @@ impl Connection {
             Plan::Data(Target::One(..)) if spec.place == Place::AllShards => {
                 return self.run_on_all(now, spec, argv);
             }
-            Plan::Copy(Target::One(shard, ..)) if self.copy_takes_steps(shard, argv) => {
-                return self.run_locked(spec, argv);
-            }
+            Plan::Copy(_) if self.copy_takes_steps(argv) => return self.run_locked(spec, argv),
             Plan::Data(Target::One(shard, scope, slot)) | Plan::Copy(Target::One(shard, scope, slot)) => {
                 if spec.id == CommandId::Debug
                     && let Some(text) = debug_refusal(&self.session, &self.handle.node)
@@ -88,7 +87,9 @@ impl Connection {
                 }
                 return self.run_on(now, (shard, scope, slot), spec, argv);
             }
-            Plan::Data(Target::Several) | Plan::Copy(_) => return self.run_on_several(now, spec, argv),
+            Plan::Data(Target::Several) | Plan::Copy(_) => {
+                return self.run_as_transaction(now, Target::Several, spec, argv);
+            }
             Plan::Data(Target::All) => return self.run_on_all(now, spec, argv),
             Plan::Blocking(target) => return self.run_blocking(now, spec, target, argv),
             Plan::Script(slot) => return self.run_script(now, spec, slot, argv),
@@ -124,7 +125,7 @@ impl Connection {
             Plan::AnySlot(slot) => {
                 let redirect = self.handle.core.borrow().redirect(slot);
                 match redirect {
-                    Some(text) => return self.refused(spec, Refusal::Answer(text), now),
+                    Some(text) => return self.refused(spec, Refusal::Redirect(text), now),
                     None if self.asks_for_more_copies() => return self.refuse(spec, ANY_SLOT_WITH_QUORUM),
                     None => Work::Proxied(self.owned(spec, argv), Kind::Batch),
                 }
@@ -136,7 +137,7 @@ impl Connection {
         ControlFlow::Break(Pause::Work(work))
     }
 
-    /// Executes a command of one shard here, or adds it to the batch that is forwarded there.
+    /// Executes a command on its shard's state. In a cluster, a command for another shard is forwarded instead.
     #[inline]
     fn run_on(
         &mut self,
@@ -152,29 +153,90 @@ impl Connection {
             {
                 return flow;
             }
-            self.forward((shard, scope, slot), spec, argv);
-            return ControlFlow::Continue(());
+            if self.handle.has_other_members() {
+                self.forward((shard, scope, slot), spec, argv);
+                return ControlFlow::Continue(());
+            }
+            if !self.enter_for(now, shard, spec) {
+                return self.refused(spec, Refusal::Locked, now);
+            }
+            if !is_brief(&self.handle.core_of(shard), self.session.database, spec, argv) {
+                return self.run_as_transaction(now, Target::One(shard, scope, slot), spec, argv);
+            }
         }
         let (request, consistency) =
             ((scope, self.caller().request(spec, slot, argv)), self.consistency(now));
         let (start, mut waits) = (self.batch.out.len(), (CommitWait::None, Vec::new()));
         // Nearly every reply waits for one thing at most, and that needs no allocation.
         let wait = |wait| if waits.0 == CommitWait::None { waits.0 = wait } else { waits.1.push(wait) };
-        let reserve_log = |bytes| self.handle.reserve_log(bytes);
-        let result = self.handle.core.borrow_mut().execute_in(
-            now,
-            request,
-            consistency,
-            &mut self.batch.out,
-            reserve_log,
-            wait,
-        );
-        if let Err(Refusal::NotAlone) = result {
-            return self.run_locked(spec, argv);
+        let reserve_log = |bytes| self.handle.reserve_log_of(shard, bytes);
+        let result = self.handle.core_of(shard).on_behalf_of(self.session.id, |core| {
+            core.execute_in(now, request, consistency, &mut self.batch.out, reserve_log, wait)
+        });
+        if self.view.shard_count > 1 {
+            self.handle.leave(shard);
         }
-        self.batch.add_wait(waits.0, start);
-        waits.1.into_iter().for_each(|wait| self.batch.add_wait(wait, start));
-        self.answer(spec, result, now, start)
+        if let Err(refusal) = result {
+            return self.not_executed(now, (shard, scope, slot), (spec, argv), refusal);
+        }
+        self.batch.add_wait(shard, waits.0, start);
+        waits.1.into_iter().for_each(|wait| self.batch.add_wait(shard, wait, start));
+        self.answer(spec, Ok(()), now, start)
+    }
+
+    /// Takes a shard's mutex for a command. Returns false if the command must wait.
+    #[inline]
+    pub(super) fn enter_for(&self, now: Now, shard: ShardId, spec: &CommandSpec) -> bool {
+        // A pause may have begun since the window did. It has then checked the other shard, but not yet this thread's.
+        shard == self.handle.id
+            || self.handle.try_enter(shard) && !(may_write(spec) && self.handle.is_paused(now))
+    }
+
+    /// A shard has refused a command. This thread still holds its mutex.
+    #[cold]
+    fn not_executed(
+        &mut self,
+        now: Now,
+        (shard, scope, slot): (ShardId, Scope, SlotId),
+        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        refusal: Refusal,
+    ) -> ControlFlow<Pause> {
+        let handle = self.handle.clone();
+        let holder = || handle.core_of(shard).holder_of(slot);
+        match refusal {
+            Refusal::NotAlone => {
+                return self.run_as_transaction(now, Target::One(shard, scope, slot), spec, argv);
+            }
+            Refusal::Locked if scope == Scope::Slot && holder().is_some() => {
+                let mut backoff = handle.backoff();
+                while holder().is_some_and(|holder| backoff.pause_for(holder)) {
+                    if holder().is_none() {
+                        return self.run_on(now, (shard, scope, slot), spec, argv);
+                    }
+                }
+                // If one transaction follows another, only a claim gets this command in between.
+                let (holder, now_ns) = (holder().expect("seen under the same mutex"), handle.now().mono_ns);
+                let (first, since_ns) = *self.blocker.get_or_insert((holder, now_ns));
+                if holder != first
+                    && now_ns > since_ns + OVERTAKEN_NS
+                    && self.session.consistency().is_plain()
+                {
+                    return self.run_locked(spec, argv);
+                }
+            }
+            Refusal::Locked
+                if scope == Scope::Shard
+                    && spec.place == Place::AllShards
+                    && self.session.only_shard.is_none() =>
+            {
+                return self.run_locked(spec, argv);
+            }
+            _ => {}
+        }
+        if refusal.waits() {
+            handle.await_news_of(shard);
+        }
+        self.refused(spec, refusal, now)
     }
 
     fn forward(
@@ -183,8 +245,8 @@ impl Connection {
         spec: &'static CommandSpec,
         argv: Argv<'_>,
     ) {
+        let context = (self.caller(), self.session.consistency());
         let Self { handle, session, .. } = self;
-        let context = (session.database, session.version, session.consistency());
         self.batch.forward(
             shard,
             || handle.new_forwarded(session.id, session.counts_as_use),
@@ -194,17 +256,31 @@ impl Connection {
         self.meter.exclude_last();
     }
 
-    fn run_on_several(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
-        // Forwarded commands of this client come first.
-        let now_or_later = self
-            .batch
-            .forwarded
-            .is_empty()
-            .then(|| multi_shard::execute_now(&self.handle, &self.batches, self.caller(), spec, argv));
-        let Some(reply) = now_or_later.flatten() else { return self.run_locked(spec, argv) };
+    /// Executes a command as a transaction of its own: at once if its slots are free.
+    fn run_as_transaction(
+        &mut self,
+        now: Now,
+        target: Target,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> ControlFlow<Pause> {
+        // The commands that were forwarded before it come first.
+        if !self.batch.forwarded.is_empty() {
+            return self.run_locked(spec, argv);
+        }
+        let footprint = Footprint::of_command(&self.handle, spec, argv).with_locks();
+        let mut transaction = match Transaction::try_begin(&self.handle, self.caller(), now, footprint) {
+            Ok(transaction) => transaction,
+            Err((refusal, _)) if refusal.waits() => return self.run_locked(spec, argv),
+            Err((refusal, _)) => return self.refused(spec, refusal, now),
+        };
         let start = self.batch.out.len();
-        self.batch.out.extend_from_slice(&reply);
-        self.answer(spec, Ok(()), now, start)
+        let result = transaction.execute((spec, argv), target, &mut self.batch.out);
+        let waits = transaction.finish();
+        if result.is_ok() {
+            self.add_commit_waits(waits, may_write(spec), start);
+        }
+        self.answer(spec, result, now, start)
     }
 
     fn run_on_all(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
@@ -221,23 +297,24 @@ impl Connection {
             }
         }
         if self.view.shard_count > 1 && self.session.only_shard.is_none() {
-            return self.run_on_several(now, spec, argv);
+            return self.run_as_transaction(now, Target::All, spec, argv);
         }
         let flow = self.run_on(now, (self.handle.id, Scope::Shard, self.view.own_slot), spec, argv);
         hooks::note_flush(&self.handle, spec);
         flow
     }
 
-    /// Ends the batch for a command that needs a multi-shard batch or locks.
+    /// Ends the batch for a command that waits for locks, or runs in steps.
     #[cold]
     fn run_locked(&self, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
-        ControlFlow::Break(Pause::Work(Work::Commands(vec![self.owned(spec, argv)])))
+        ControlFlow::Break(Pause::Work(Work::Locked(self.owned(spec, argv))))
     }
 
-    /// Assumes so for a key of another shard, because only that shard knows its size.
-    fn copy_takes_steps(&self, shard: ShardId, argv: Argv<'_>) -> bool {
-        shard != self.handle.id
-            || dispatch::takes_steps(&self.handle.core.borrow(), self.session.database, argv.get(1))
+    /// Assumes so if the key's shard is busy.
+    fn copy_takes_steps(&self, argv: Argv<'_>) -> bool {
+        let (key, shard) = (argv.get(1), self.handle.owner(carousel_protocol::key_slot(argv.get(1))));
+        !self.handle.try_enter(shard)
+            || dispatch::takes_steps(&self.handle.core_of(shard), self.session.database, key)
     }
 
     fn run_script(
@@ -247,8 +324,16 @@ impl Connection {
         slot: Option<SlotId>,
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
-        // Forwarded commands of this client come first. `MONITOR` shows a script before its commands.
-        if !self.batch.forwarded.is_empty() || !self.handle.node.monitors.is_empty() {
+        // `MONITOR` shows a script before its commands.
+        let is_monitored = !self.handle.node.monitors.is_empty();
+        if let Some(slot) = slot.filter(|_| self.handle.has_other_members() && !is_monitored)
+            && self.handle.owner(slot) != self.handle.id
+        {
+            self.forward((self.handle.owner(slot), Scope::Slot, slot), spec, argv);
+            return ControlFlow::Continue(());
+        }
+        // A script without keys may use a slot for which commands were forwarded before it.
+        if is_monitored || slot.is_none() && !self.batch.forwarded.is_empty() {
             return ControlFlow::Break(Pause::Work(Work::Script(self.owned(spec, argv), slot, None)));
         }
         match self.handle.start(script::execute(
@@ -333,9 +418,11 @@ impl Connection {
     }
 
     /// Makes the reply from `start` on wait for `waits`. A write also waits for the connection's own W.
-    pub(super) fn add_commit_waits(&mut self, waits: Vec<CommitWait>, writes: bool, start: usize) {
+    pub(super) fn add_commit_waits(&mut self, waits: Waits, writes: bool, start: usize) {
         let write_quorum = self.session.write_quorum.filter(|_| writes);
-        waits.into_iter().for_each(|wait| self.batch.add_wait(wait.at_least(write_quorum), start));
+        waits
+            .into_iter()
+            .for_each(|(shard, wait)| self.batch.add_wait(shard, wait.at_least(write_quorum), start));
     }
 
     #[inline]
@@ -370,7 +457,7 @@ impl Connection {
     pub(super) fn refused(&mut self, spec: &CommandSpec, refusal: Refusal, now: Now) -> ControlFlow<Pause> {
         let waits = match refusal {
             Refusal::Locked => true,
-            Refusal::Park(_) => {
+            Refusal::Park(_) | Refusal::Held => {
                 let since = *self.parked_since_ns.get_or_insert(now.mono_ns);
                 now.mono_ns < since + self.handle.park_ns_for(&refusal)
             }

@@ -5,8 +5,8 @@ use std::hint::black_box;
 
 use carousel_commands::is_flush;
 use carousel_node::control_request::{ControlRequest, SaveRequest};
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_protocol::{ShardId, SlotId};
 use carousel_runtime::current;
 
 use super::serve::Connection;
@@ -32,9 +32,11 @@ impl Connection {
     /// Before a flush in a cluster, makes its shards pause the hand-overs that would delay it.
     pub(super) fn make_way_for_flush(&self, spec: &CommandSpec) {
         if is_flush(spec) && self.handle.is_member() {
-            let shards = (0..self.handle.shard_count).map(ShardId);
-            for shard in shards.filter(|shard| self.session.only_shard.is_none_or(|only| only == *shard)) {
-                self.handle.post(shard, |handle| handle.core.borrow_mut().make_way_for_flush(handle.now()));
+            let now = self.handle.now();
+            for shard in
+                self.handle.shards().filter(|shard| self.session.only_shard.is_none_or(|only| only == *shard))
+            {
+                self.handle.visit(shard, move |core| core.make_way_for_flush(now));
             }
         }
     }

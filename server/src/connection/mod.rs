@@ -1,7 +1,7 @@
 //! A client's connection: reads requests, and sends their replies in order.
 //!
-//! The requests from one read form a *batch*. They execute in order, and those for other shards are forwarded in one
-//! message per shard. When all replies are committed, one write sends them and the next batch begins. So a client that
+//! The requests from one read form a *batch*. They execute in order on this thread. In a cluster, those for other shards are
+//! forwarded in one message per shard. When all replies are committed, one write sends them and the next batch begins. So a client that
 //! does not read its replies gets nothing more executed, unless `client-output-buffer-limit` allows a backlog.
 
 mod batch;
@@ -14,7 +14,6 @@ mod input;
 mod meter;
 mod multi;
 mod output;
-mod pipeline;
 mod proxied;
 mod push;
 mod replicas;

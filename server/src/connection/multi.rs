@@ -11,7 +11,6 @@ use carousel_protocol::{Database, key_slot};
 use carousel_shard::command::OwnedCommand;
 
 use crate::dispatch::plan::may_write;
-use crate::dispatch::split::by_shard;
 use crate::proxy::RemoteWatch;
 use crate::worker::ShardHandle;
 
@@ -124,12 +123,6 @@ impl Multi {
         }
     }
 
-    /// Restores the queue for an `EXEC` that is parked.
-    pub(super) fn reopen(&mut self, commands: Vec<OwnedCommand>) {
-        let bytes = commands.iter().map(OwnedCommand::memory_bytes).sum();
-        self.queue = Some(Queue { commands, bytes, is_broken: false });
-    }
-
     /// `DISCARD` and `RESET`. Returns false if no transaction is open.
     pub(super) fn discard(&mut self) -> bool {
         self.queue.take().is_some()
@@ -186,13 +179,10 @@ impl Multi {
             self.watches.clear();
             return remote.end();
         }
-        for (shard, places) in by_shard(handle, std::mem::take(&mut self.watches), |place| place.0) {
+        for place in std::mem::take(&mut self.watches) {
             let dirty = dirty.clone();
-            handle.post(shard, move |handle| {
-                let mut core = handle.core.borrow_mut();
-                core.change_interest(|interest| {
-                    places.iter().for_each(|place| interest.unwatch(place, &dirty));
-                });
+            handle.visit(handle.owner(place.0), move |core| {
+                core.change_interest(|interest| interest.unwatch(&place, &dirty))
             });
         }
     }

@@ -8,7 +8,6 @@ use std::rc::Rc;
 
 use carousel_admin::debug_refusal;
 use carousel_commands::{block_timeout_ms, reply_still_waiting};
-use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_shard::command::OwnedCommand;
@@ -43,11 +42,11 @@ impl Connection {
     pub(super) fn run_proxied(
         &mut self,
         now: Now,
-        (plan, slot): (Plan, Option<SlotId>),
+        plan: Plan,
         spec: &'static CommandSpec,
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
-        match kind_of(spec, argv, slot) {
+        match kind_of(plan, spec, argv) {
             Kind::Slot(slot) => {
                 if spec.id == CommandId::Debug
                     && let Some(text) = debug_refusal(&self.session, &self.handle.node)

@@ -1,19 +1,20 @@
 //! The loop of one connection.
 
 use std::ops::ControlFlow;
-use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::os::fd::{AsFd as _, AsRawFd as _, RawFd};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use carousel_node::clients::session::{Session, WaitAof};
 use carousel_node::control_request::ControlRequest;
 use carousel_node::limits;
+use carousel_protocol::ShardId;
 use carousel_protocol::command_table::EntryId;
-use carousel_protocol::resp::{ARG_BYTES_MIN, Limits, ReplyWriter, RequestParser, Version};
+use carousel_protocol::resp::{ARG_BYTES_MIN, Limits, ReplyWriter, RequestParser};
 use carousel_runtime::hang_up::HangUp;
 use carousel_runtime::{Stream, Writer as _, current, turns};
-use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_tls::ShardStream;
+use carousel_wal::transactions::TransactionId;
 
 use super::batch::{Batch, Settled};
 use super::bounds::grow;
@@ -25,12 +26,10 @@ use super::output::Output;
 use super::replicas::WrittenSlots;
 use super::window::{Window, WindowEnd};
 use super::work::Work;
-use crate::Now;
-use crate::dispatch::multi_shard::Batches;
 use crate::dispatch::plan::View;
-use crate::dispatch::{self, execute_locked};
 use crate::proxy::Proxy;
 use crate::worker::ShardHandle;
+use crate::{Now, dispatch};
 
 /// Why a batch ended before its input did.
 pub(super) enum Pause {
@@ -51,30 +50,42 @@ pub(super) enum Pause {
 }
 
 /// Serves a client until it disconnects, is killed or violates the protocol.
-pub async fn serve(
+pub fn serve(
     handle: Rc<ShardHandle>,
-    batches: Rc<Batches>,
     proxy: Rc<Proxy>,
     stream: ShardStream,
     session: Session,
-) {
-    let mut connection = Connection::new(handle.clone(), batches, proxy, session);
-    serve_requests(&mut connection, stream).await;
-    // The connection may have ended between blocking on a key and waiting for it.
-    handle.unblock(connection.session.id);
-    connection.multi.unwatch(&handle);
-}
-
-async fn serve_requests(connection: &mut Connection, stream: ShardStream) {
-    let (socket, line) = (stream.as_fd().as_raw_fd(), Arc::new(HangUp::default()));
+) -> impl Future<Output = ()> {
+    // An idle client costs the size of this future. As arguments of an `async fn`, the stream and the session would be in it twice.
+    let mut connection = Connection::new(handle.clone(), proxy, session);
+    let socket = stream.as_fd().as_raw_fd();
     let (reader, writer) = stream.split();
     let (mut input, mut output) = (Input::new(reader), Output::new(writer));
-    // SAFETY: the socket is open until both halves are dropped, and what is declared last is dropped first.
+    async move {
+        serve_requests(&mut connection, socket, (&mut input, &mut output)).await;
+        drop((input, output));
+        // The connection may have ended between blocking on a key and waiting for it.
+        if let Some(shard) = connection.blocked_on {
+            handle.enter(shard).await;
+            handle.unblock(shard, connection.session.id);
+        }
+        connection.multi.unwatch(&handle);
+    }
+}
+
+/// `input` and `output` are the halves of `socket`.
+async fn serve_requests(
+    connection: &mut Connection,
+    socket: RawFd,
+    (input, output): (&mut Input, &mut Output),
+) {
+    let line = Arc::new(HangUp::default());
+    // SAFETY: the socket is open until both halves are dropped, and they are borrowed for longer than the guard lives.
     let _open = unsafe { line.open(socket) };
     // `CLIENT KILL` shuts the socket down, which wakes this task.
     connection.session.client.set_line(line.clone());
     connection.attach_pushes().await;
-    serve_until_end(connection, &mut input, &mut output).await;
+    serve_until_end(connection, input, output).await;
     if output.waiting_bytes() > 0 {
         // The client is about to be unregistered, so stop the task that writes its backlog.
         connection.session.client.kill();
@@ -93,6 +104,7 @@ async fn serve_until_end(connection: &mut Connection, input: &mut Input, output:
         }
         // An `EXEC` under locks may have killed its own client. That client still gets the reply.
         let pause = if connection.session.closing { Pause::Close } else { connection.run_batch() };
+        let wakes = connection.handle.wakes();
         if !connection.batch.is_settled() {
             let forwarded = connection.batch.forwarded_count();
             let longest = connection.wait_until_settled().await;
@@ -159,10 +171,12 @@ async fn serve_until_end(connection: &mut Connection, input: &mut Input, output:
             }
             Pause::Full => {}
             Pause::Parked if connection.flush_memory == FlushMemory::Wanted => {
-                connection.fetch_memory().await
+                Box::pin(connection.fetch_memory()).await
             }
+            // The news may have come while the replies were sent.
+            Pause::Parked if connection.handle.wakes() != wakes => {}
             Pause::Parked => {
-                let is_paused = connection.handle.node.pause.kind(connection.handle.now().unix_ms).is_some();
+                let is_paused = connection.handle.is_paused(connection.handle.now());
                 connection.handle.metrics.blocked_clients.add(1);
                 connection.handle.news().await;
                 connection.handle.metrics.blocked_clients.sub(1);
@@ -177,11 +191,11 @@ async fn serve_until_end(connection: &mut Connection, input: &mut Input, output:
                 }
             }
             Pause::Control(request) => {
-                if connection.ask_control(request).await.is_break() {
+                if Box::pin(connection.ask_control(request)).await.is_break() {
                     return;
                 }
             }
-            Pause::Sync(wait) => connection.wait_for_sync(wait).await,
+            Pause::Sync(wait) => Box::pin(connection.wait_for_sync(wait)).await,
             Pause::Close => {
                 // The client may not have read its error yet; a close with unread input would reset it away.
                 if let Ok(writer) = Box::pin(connection.all_sent(output, input)).await {
@@ -202,7 +216,6 @@ fn parser_limits(handle: &ShardHandle) -> Limits {
 
 pub(super) struct Connection {
     pub(super) handle: Rc<ShardHandle>,
-    pub(super) batches: Rc<Batches>,
     pub(super) proxy: Rc<Proxy>,
     /// The node as of the current window of requests.
     pub(super) view: View,
@@ -227,6 +240,10 @@ pub(super) struct Connection {
     pub(super) entry: Option<EntryId>,
     /// When the next request was first parked, monotonic.
     pub(super) parked_since_ns: Option<u64>,
+    /// The first transaction that the next request has found on its slot, and when.
+    pub(super) blocker: Option<(TransactionId, u64)>,
+    /// The last shard on which a batch has blocked the client.
+    pub(super) blocked_on: Option<ShardId>,
     /// When the processing of the last read began, monotonic.
     pub(super) input_since_ns: Option<u64>,
     /// For `WAIT`, in a cluster.
@@ -234,13 +251,12 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    fn new(handle: Rc<ShardHandle>, batches: Rc<Batches>, proxy: Rc<Proxy>, mut session: Session) -> Self {
+    fn new(handle: Rc<ShardHandle>, proxy: Rc<Proxy>, mut session: Session) -> Self {
         handle.node.log_out(&mut session);
         let parser = RequestParser::new(parser_limits(&handle));
         Self {
             view: dispatch::view(&handle),
             handle,
-            batches,
             proxy,
             session,
             multi: Multi::default(),
@@ -256,6 +272,8 @@ impl Connection {
             flush_memory: FlushMemory::default(),
             entry: None,
             parked_since_ns: None,
+            blocker: None,
+            blocked_on: None,
             input_since_ns: None,
             written: WrittenSlots::default(),
         }
@@ -330,9 +348,15 @@ impl Connection {
             // No known command has arrived yet, but the client is not idle.
             None => self.session.client.note_active(now),
         }
-        // The order matters: inline execution releases this shard's state, and another thread may then hold it.
-        self.handle.end_batch();
+        if !matches!(pause, Pause::Parked) {
+            self.blocker = None;
+        }
+        // With several shards, each request has done this for its own.
+        if self.view.shard_count == 1 {
+            self.handle.end_batch();
+        }
         self.forward_batches();
+        self.handle.core.let_go();
         pause
     }
 
@@ -352,12 +376,7 @@ impl Connection {
             if !self.handle.node.renames.is_empty() {
                 window.translate(&self.handle.node.renames, parser, input);
             }
-            {
-                let core = self.handle.core.borrow();
-                window.prefetch(input, &core, self.session.database, |slot| {
-                    self.handle.owner(slot) == self.handle.id
-                });
-            }
+            window.prefetch(input, &self.handle, self.session.database);
             for n in 0..window.len() {
                 let (request, argv) = window.get(parser, input, n);
                 let is_apart = self.begin_request(window, n, parser, input);
@@ -374,12 +393,7 @@ impl Connection {
                         self.done = request.end;
                     }
                     self.time(window, n + 1, parser, input);
-                    return match pause {
-                        Pause::Work(Work::Commands(run)) => {
-                            Pause::Work(Work::Commands(self.extend_run(run, window, n, parser, input)))
-                        }
-                        _ => pause,
-                    };
+                    return pause;
                 }
                 self.done = request.end;
                 if is_apart {
@@ -426,7 +440,7 @@ impl Connection {
         // The timeout starts with the wait, because executing the batch may have taken longer than the timeout.
         let (mut deadline_ns, mut overdue) = (None, false);
         loop {
-            let settled = self.batch.settle(|| self.handle.core.borrow(), overdue);
+            let settled = self.batch.settle(|shard, wait| self.handle.outcome(shard, wait, overdue));
             match settled {
                 Settled::Yes => {
                     if let Some(deadline_ns) = deadline_ns {
@@ -443,45 +457,18 @@ impl Connection {
                     return longest;
                 }
                 Settled::Held => {
-                    let now_ns = self.handle.now().mono_ns;
-                    overdue = now_ns >= *deadline_ns.get_or_insert(now_ns + self.handle.commit_timeout_ns());
-                    if !overdue {
-                        self.handle.news().await;
-                    }
+                    let deadline_ns = *deadline_ns
+                        .get_or_insert_with(|| self.handle.now().mono_ns + self.handle.commit_timeout_ns());
+                    self.handle.woken().await;
+                    overdue = self.handle.now().mono_ns >= deadline_ns;
                 }
                 Settled::Unanswered => {
-                    let (shard, mut batch) = self.handle.next_returned(self.session.id).await;
-                    if let Some((request, version)) = batch.next_request() {
-                        // Boxed, so that this future does not enlarge every idle connection.
-                        let reply = Box::pin(self.execute_returned(&request, version)).await;
-                        batch.answer_next(&reply);
-                        self.handle.send_forwarded(shard, batch);
-                        continue;
-                    }
+                    let (shard, batch) = self.handle.next_returned(self.session.id).await;
                     let sent = self.batch.forwarded.iter_mut().find(|sent| sent.shard == shard);
                     sent.expect("a batch returns from the shard that it was sent to").batch = Some(batch);
                 }
             }
         }
-    }
-
-    /// Executes a forwarded request that its shard could not execute alone, and returns the reply.
-    #[cold]
-    async fn execute_returned(&self, request: &OwnedCommand, version: Version) -> Vec<u8> {
-        let caller = Caller { version, ..self.caller() };
-        let reply = match execute_locked(&self.handle, caller, request).await {
-            Ok((reply, spent_ns)) => {
-                self.took(request, spent_ns);
-                reply
-            }
-            Err(failure) => match failure.into_reply(version) {
-                Ok(reply) => reply,
-                // The process is ending.
-                Err(_) => std::future::pending().await,
-            },
-        };
-        self.handle.metrics.command_answered(request.entry(), &reply);
-        reply
     }
 
     /// Replies with the control thread's answer. A stopping node closes the connection without a reply, as Redis does

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 
+use super::blocking::Block;
 use super::serve::{Connection, Pause};
 use super::window::Ahead;
 use super::work::Work;
@@ -21,9 +22,7 @@ impl Connection {
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
         note_keys(&self.handle, &self.session, spec, argv);
-        self.handle.core.borrow_mut().effects.set_author(self.session.id);
         let flow = self.run(now, request, argv);
-        self.handle.core.borrow_mut().effects.set_author(0);
         let is_to_come = matches!(flow, ControlFlow::Break(Pause::Parked | Pause::Work(_)));
         if spec.id != CommandId::Client && !is_to_come {
             self.clear_caching_override();
@@ -42,16 +41,13 @@ impl Connection {
 
     /// Records the keys of a command that is about to execute between two batches. The earlier replies have been sent.
     pub(super) fn note_work(&self, work: &Work) {
-        let commands = match work {
-            Work::Commands(commands) => commands,
-            Work::EachShard(command, _) | Work::Migrate(command) | Work::Script(command, _, None) => {
-                std::slice::from_ref(command)
-            }
-            Work::Block(block) => std::slice::from_ref(&block.command),
-            _ => return,
-        };
-        commands
-            .iter()
-            .for_each(|command| note_keys(&self.handle, &self.session, command.spec, command.argv()));
+        if let Work::Locked(command)
+        | Work::EachShard(command, _)
+        | Work::Migrate(command)
+        | Work::Script(command, _, None)
+        | Work::Block(Block { command, .. }) = work
+        {
+            note_keys(&self.handle, &self.session, command.spec, command.argv());
+        }
     }
 }

@@ -4,24 +4,23 @@ use std::ops::ControlFlow;
 
 use carousel_commands::{DirtyFlag, KeyPlace};
 use carousel_protocol::SlotId;
-use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
+use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_shard::command::{OwnedCommand, slots_of};
+use carousel_shard::Refusal;
+use carousel_shard::command::slots_of;
 
 use super::multi::Queued;
 use super::serve::{Connection, Pause};
 use super::work::Work;
 use crate::Now;
-use crate::dispatch::exec::{Exec, NotInline, aborted_because};
-use crate::dispatch::plan::{CROSS_SLOT, is_write};
-use crate::dispatch::split;
-use crate::worker::Stopped;
+use crate::dispatch::exec::{Exec, NotNow, aborted_because};
+use crate::dispatch::key_slots;
+use crate::dispatch::plan::{CROSS_SLOT, may_write};
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
 impl Connection {
     /// Queues a command after `MULTI`.
-    #[cold]
     pub(super) fn queue(
         &mut self,
         now: Now,
@@ -30,19 +29,20 @@ impl Connection {
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
         let is_proxy = self.session.is_proxy;
-        if let Some(text) =
-            slot.filter(|_| !is_proxy).and_then(|slot| self.handle.core.borrow().redirect(slot))
+        if let Some(text) = slot
+            .filter(|_| !is_proxy && self.handle.is_member())
+            .and_then(|slot| self.handle.core.borrow().redirect(slot))
         {
             return self.refuse(spec, &text);
         }
         // As in Redis, check memory for any command, because the queue takes memory too. Without keys, check this
         // shard.
-        let slots = slots_of(spec, argv).into_iter().chain(slot.is_none().then(|| self.handle.first_slot()));
+        let slots = key_slots(spec, argv).chain(slot.is_none().then(|| self.handle.first_slot()));
         if spec.id != CommandId::Unwatch
             && !is_proxy
-            && let Err(text) = self.handle.make_room(now, slots)
+            && let Err(refusal) = self.handle.make_room(now, slots)
         {
-            return self.refuse(spec, &text);
+            return self.refuse(spec, &refusal.into_text());
         }
         match self.multi.push(spec, self.session.database, argv) {
             Ok(()) => {
@@ -55,7 +55,6 @@ impl Connection {
     }
 
     /// MULTI, EXEC, DISCARD, WATCH, UNWATCH.
-    #[cold]
     pub(super) fn run_transaction(
         &mut self,
         now: Now,
@@ -118,7 +117,7 @@ impl Connection {
         if !self.handle.may_cross_slots() && slots.iter().any(|slot| *slot != slots[0]) {
             return self.fail(spec, CROSS_SLOT);
         }
-        for &slot in &slots {
+        for &slot in slots.iter().filter(|_| self.handle.is_member()) {
             let redirect = self.handle.core.borrow().redirect(slot);
             if let Some(text) = redirect {
                 return self.fail(spec, &text);
@@ -134,10 +133,12 @@ impl Connection {
             Err(text) => return self.fail(spec, text),
         };
         self.session.client.set_watch(&dirty);
-        if self.session.is_proxy || new.iter().any(|(slot, ..)| self.handle.owner(*slot) != self.handle.id) {
-            return ControlFlow::Break(Pause::Work(Work::Watch(new, dirty)));
+        for (n, key) in new.iter().enumerate() {
+            if self.session.is_proxy || !self.handle.try_enter(self.handle.owner(key.0)) {
+                return ControlFlow::Break(Pause::Work(Work::Watch(new[n..].to_vec(), dirty)));
+            }
+            self.watch_key(now, key, &dirty);
         }
-        self.handle.core.borrow_mut().watch(now, &new, &dirty);
         self.reply().ok();
         ControlFlow::Continue(())
     }
@@ -154,27 +155,19 @@ impl Connection {
         if self.session.is_proxy {
             return ControlFlow::Break(Pause::Work(Work::ProxiedExec(self.owned(spec, argv), commands)));
         }
-        // As in Redis, the memory check comes before the check of watched keys.
-        let growing =
-            commands.iter().filter(|command| command.spec.flags_for(command.argv()).contains(Flags::DENYOOM));
-        if let Err(text) = self.handle.make_room(now, growing.flat_map(OwnedCommand::slots)) {
-            self.handle.metrics.command_not_executed(spec.id.into());
-            return self.abort(spec, &text);
-        }
-        let Some(mut exec) = Exec::plan(commands, self.multi.watches(), self.session.only_shard, &self.view)
+        let Some(exec) =
+            Exec::plan(&self.handle, commands, self.multi.watches(), self.session.only_shard, &self.view)
         else {
             self.multi.unwatch(&self.handle);
             return self.fail(spec, CROSS_SLOT);
         };
         exec.commands().for_each(|command| self.make_way_for_flush(command.spec));
-        let (start, writes) = (self.batch.out.len(), exec.commands().any(|command| is_write(command.spec)));
+        let (start, writes) = (self.batch.out.len(), exec.commands().any(|command| may_write(command.spec)));
         let is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
-        // A subscriber that reacts to a message must see the writes that were forwarded before it.
-        let overtakes = !self.batch.forwarded.is_empty()
-            && exec.commands().any(|command| command.spec.flags.contains(Flags::PUBSUB));
-        let executed = match is_saved || overtakes {
-            true => Err(NotInline::NeedsLocks),
-            false => exec.execute_inline(
+        // The commands that were forwarded before it come first.
+        let executed = match is_saved || !self.batch.forwarded.is_empty() {
+            true => Err(NotNow::Waits(exec)),
+            false => exec.execute_now(
                 &self.handle,
                 now,
                 (&mut self.session, self.multi.watched()),
@@ -193,39 +186,35 @@ impl Connection {
                     ControlFlow::Continue(())
                 }
             }
-            Err(NotInline::NeedsLocks) => {
+            Err(NotNow::Waits(exec)) => {
                 return ControlFlow::Break(Pause::Work(Work::Exec(self.owned(spec, argv), exec)));
             }
-            Err(NotInline::Aborted(text)) => self.fail(spec, &text),
-            Err(NotInline::Refused(refusal)) => {
-                let flow = self.refused(spec, refusal, now);
-                if flow.is_break() {
-                    // It is parked, and will be tried again.
-                    self.multi.reopen(exec.into_commands());
-                    return flow;
-                }
-                flow
-            }
+            Err(NotNow::Refused(refusal)) => self.refused(spec, refusal_of_exec(refusal), now),
         };
         self.multi.unwatch(&self.handle);
         flow
     }
 
-    pub(super) async fn watch_across(
-        &mut self,
-        new: Vec<KeyPlace>,
-        dirty: DirtyFlag,
-    ) -> Result<Vec<u8>, Stopped> {
-        if self.session.is_proxy {
-            return Ok(self.watch_proxied(new, &dirty).await);
-        }
-        for (shard, watched) in split::by_shard(&self.handle, new, |(slot, ..)| *slot) {
-            let dirty = dirty.clone();
-            let watch = self.handle.on_shard(shard, move |handle| {
-                handle.core.borrow_mut().watch(handle.now(), &watched, &dirty);
-            });
-            watch.await?;
-        }
-        Ok(b"+OK\r\n".to_vec())
+    fn watch_key(&self, now: Now, key: &KeyPlace, dirty: &DirtyFlag) {
+        let shard = self.handle.owner(key.0);
+        self.handle.core_of(shard).watch(now, std::slice::from_ref(key), dirty);
+        self.handle.leave(shard);
     }
+
+    /// Watches keys whose shards are busy or on other nodes.
+    pub(super) async fn watch_later(&mut self, new: Vec<KeyPlace>, dirty: DirtyFlag) -> Vec<u8> {
+        if self.session.is_proxy {
+            return self.watch_proxied(new, &dirty).await;
+        }
+        for key in &new {
+            self.handle.enter(self.handle.owner(key.0)).await;
+            self.watch_key(self.handle.now(), key, &dirty);
+        }
+        b"+OK\r\n".to_vec()
+    }
+}
+
+/// What a client hears of the refusal of its `EXEC`.
+pub(super) fn refusal_of_exec(refusal: Refusal) -> Refusal {
+    if refusal.aborts_exec() { Refusal::Answer(aborted_because(&refusal.into_text())) } else { refusal }
 }

@@ -8,11 +8,11 @@ use carousel_protocol::command_table::{self, CommandSpec, Place};
 use carousel_protocol::resp::{ArgRange, Argv, Parsed, ProtocolError, RequestParser};
 use carousel_protocol::{Database, SlotId};
 use carousel_settings::{Renames, Resolved};
-use carousel_shard::Shard;
 use carousel_shard::command::OwnedCommand;
 
 use super::bounds::reuse;
 use crate::dispatch::plan::first_slot;
+use crate::worker::ShardHandle;
 
 /// Requests parsed ahead.
 const REQUESTS_MAX: usize = 16;
@@ -185,38 +185,48 @@ impl Window {
         (request, argv)
     }
 
-    /// Prefetches the table memory for the window's keys in slots that are `mine`.
-    pub(super) fn prefetch(
-        &mut self,
-        input: &[u8],
-        shard: &Shard,
-        database: Database,
-        mine: impl Fn(SlotId) -> bool,
-    ) {
+    /// Prefetches the table memory for the window's keys, on each shard that this thread will use and that is free.
+    pub(super) fn prefetch(&mut self, input: &[u8], handle: &ShardHandle, database: Database) {
         if let [Ahead { slot: Some(slot), .. }] = self.requests[..] {
             // With one request, deeper prefetching would only move the wait.
-            if mine(slot) {
-                shard.prefetch_slot(slot, database);
+            if handle.shard_count == 1 {
+                handle.core.borrow().prefetch_slot(slot, database);
             }
             return;
         }
-        self.keys.clear();
         // One bit per request. A key's shard is unpredictable, so a branch on it would often be mispredicted.
-        let mut own = 0u32;
+        let (mut shards, mut left) = ([handle.id; REQUESTS_MAX], 0u32);
         for (n, request) in self.requests.iter().enumerate() {
-            own |= u32::from(request.slot.is_some_and(&mine)) << n;
-        }
-        while own != 0 {
-            let n = own.trailing_zeros() as usize;
-            own &= own - 1;
-            if let Ahead { spec: Some(spec), slot: Some(slot), start, end, .. } = self.requests[n]
-                && spec.place == Place::Key
+            if let Ahead { spec: Some(CommandSpec { place: Place::Key, .. }), slot: Some(slot), .. } =
+                *request
             {
-                let argv = Argv::new(&input[start..end], &self.args[n]);
-                self.keys.push(shard.tables.key_at(slot, database, argv.get(spec.keys.first as usize)));
+                shards[n] = handle.owner(slot);
+                left |= u32::from(shards[n] == handle.id || !handle.has_other_members()) << n;
             }
         }
-        shard.prefetch(&self.keys);
+        while left != 0 {
+            let shard = shards[left.ilog2() as usize];
+            let mut own =
+                left & (0..).zip(shards).fold(0, |bits, (n, of)| bits | u32::from(of == shard) << n);
+            left &= !own;
+            // One key is not worth a mutex.
+            let Some(core) = (own.count_ones() > 1).then(|| handle.core_if_free(shard)).flatten() else {
+                continue;
+            };
+            self.keys.clear();
+            while own != 0 {
+                let n = own.trailing_zeros() as usize;
+                own &= own - 1;
+                if let Ahead { spec: Some(spec), slot: Some(slot), start, end, source: Source::Input } =
+                    self.requests[n]
+                    && (spec.keys.first as usize) < self.args[n].len()
+                {
+                    let argv = Argv::new(&input[start..end], &self.args[n]);
+                    self.keys.push(core.tables.key_at(slot, database, argv.get(spec.keys.first as usize)));
+                }
+            }
+            core.prefetch(&self.keys);
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Requests that a connection awaits between two batches, because they need other shards or time.
+//! Requests that a connection awaits between two batches, because they must wait or take long.
 
 mod revocation;
 
@@ -16,14 +16,16 @@ use super::blocking::{self, Block, Waited};
 use super::input::Input;
 use super::replicas::WrittenSlots;
 use super::serve::Connection;
+use super::transaction::refusal_of_exec;
 use crate::dispatch::exec::{Exec, execute_in_session};
 use crate::dispatch::plan::{Target, may_write};
-use crate::dispatch::{Failure, debug, each_shard, hooks, migrate, reply_of, script};
+use crate::dispatch::{Failure, debug, each_shard, execute_locked, hooks, migrate, reply_of, script};
 use crate::proxy::Kind;
+use crate::worker::Waits;
 
 pub(super) enum Work {
-    /// A command that needs a multi-shard batch or locks, and the pipelined ones of its kind behind it.
-    Commands(Vec<OwnedCommand>),
+    /// A command that waits for locks, or runs in steps.
+    Locked(OwnedCommand),
     EachShard(OwnedCommand, Target),
     Session(OwnedCommand),
     Report(OwnedCommand),
@@ -33,7 +35,7 @@ pub(super) enum Work {
     Script(OwnedCommand, Option<SlotId>, Option<oneshot::Receiver<script::Executed>>),
     /// The `EXEC` as it was sent, and its commands.
     Exec(OwnedCommand, Exec),
-    /// `WATCH` of keys, some of which are on other shards.
+    /// `WATCH` of keys, whose shards are busy or on other nodes.
     Watch(Vec<KeyPlace>, DirtyFlag),
     Block(Block),
     /// A command that the proxy executes outside a pipeline.
@@ -51,8 +53,8 @@ impl Work {
     /// Its first command.
     fn command(&self) -> Option<&OwnedCommand> {
         match self {
-            Self::Commands(commands) => commands.first(),
-            Self::EachShard(command, _)
+            Self::Locked(command)
+            | Self::EachShard(command, _)
             | Self::Session(command)
             | Self::Report(command)
             | Self::Debug(command)
@@ -66,10 +68,9 @@ impl Work {
         }
     }
 
-    /// The slots that it writes to, if it has one reply.
+    /// The slots that it writes to.
     fn written_slots(&self) -> Option<WrittenSlots> {
         let commands: Vec<_> = match self {
-            Self::Commands(commands) if commands.len() > 1 => return None,
             // Their slots are on other nodes, and their own W applies.
             Self::Proxied(..) | Self::ProxiedExec(..) => return None,
             Self::Exec(_, exec) => exec.commands().collect(),
@@ -103,19 +104,19 @@ impl Connection {
         let is_report = matches!(work, Work::Report(_));
         let (result, command) = match work {
             Work::EachShard(command, target) => {
-                (each_shard::execute(&handle, caller.version, &command, target).await, command)
+                (each_shard::execute(&handle, caller, &command, target).await, command)
             }
             Work::Debug(command) => (debug::execute(&handle, caller, &command).await, command),
             Work::Migrate(command) => {
                 (migrate::execute(&handle, caller, &command, &mut poll_gone).await, command)
             }
-            Work::Script(command, slot, None) => {
-                (script::execute_and_wait(handle.clone(), caller, command.clone(), slot).await, command)
+            Work::Script(command, slot, running) => {
+                let executed = match running {
+                    Some(running) => running.await.unwrap_or(Err(Failure::Stopped)),
+                    None => Box::pin(script::execute(handle.clone(), caller, command.clone(), slot)).await,
+                };
+                (self.when_released(executed).await, command)
             }
-            Work::Script(command, _, Some(running)) => (
-                script::wait_for_commit(&handle, running.await.unwrap_or(Err(Failure::Stopped))).await,
-                command,
-            ),
             Work::Session(command) | Work::Report(command) => {
                 if is_report {
                     each_shard::publish_metrics(&handle).await;
@@ -124,20 +125,29 @@ impl Connection {
                 execute_in_session(&command, &mut self.session, &handle, &mut reply, handle.now());
                 (Ok(reply), command)
             }
-            Work::Commands(commands) => {
-                let flow = self.execute_run(&commands).await;
-                self.save_after(commands.iter().any(|command| self.is_saved_after(command.spec))).await;
-                return flow;
+            Work::Locked(command) => {
+                let executed = execute_locked(&handle, caller, &command).await;
+                let executed = executed.inspect(|(_, spent_ns)| self.took(&command, *spent_ns));
+                let result =
+                    self.when_released(executed.map(|(executed, _)| executed).map_err(Failure::from)).await;
+                self.save_after(self.is_saved_after(command.spec)).await;
+                return self.end_work(entry, result);
             }
             Work::Watch(new, dirty) => {
-                let result = self.watch_across(new, dirty).await;
-                return self.end_work(entry, result.map_err(Failure::from));
+                let reply = self.watch_later(new, dirty).await;
+                return self.end_work(entry, Ok(reply));
             }
             Work::Exec(command, exec) => {
                 let wanted = self.session.replies;
                 let is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
                 let client = (&mut self.session, self.multi.watched());
-                let result = exec.execute_locked(&handle, client, &command, &mut poll_gone).await;
+                let executed = match exec.execute(&handle, client, &mut poll_gone).await {
+                    Err(Failure::Refused(refusal)) => Err(refusal_of_exec(refusal).into()),
+                    executed => executed,
+                };
+                handle.spread_settings();
+                hooks::tell_monitors(&handle, &self.session, command.spec, command.argv(), handle.now());
+                let result = self.when_released(executed).await;
                 self.save_after(is_saved).await;
                 return self.end_exec(entry, result, wanted);
             }
@@ -169,6 +179,10 @@ impl Connection {
         };
         self.took(&command, handle.now().mono_ns - begun.mono_ns);
         self.end_work(entry, result)
+    }
+
+    async fn when_released(&self, executed: Result<(Vec<u8>, Waits), Failure>) -> Result<Vec<u8>, Failure> {
+        Ok(self.handle.when_released(executed?).await)
     }
 
     /// As [`Self::end_work`], for an `EXEC`. `wanted` is the client's `CLIENT REPLY` mode from before it.

@@ -6,24 +6,21 @@
 //! The copy grows under an unused name in its destination slot, and is renamed when it is complete. If the disk fills
 //! up before that, the partial copy is deleted and neither key has changed.
 
-use std::borrow::Cow;
-
 use carousel_commands::{
-    Effect, EffectIter, EffectsBuf, ItemPosition, KeyPlace, SaidUse, Tracking, next_items,
+    CommandError, Effect, EffectIter, EffectSink, EffectsBuf, Exec, ItemPosition, KeyEvent, KeyPlace,
+    LogRoom, SaidUse, Tables, execute_with_events, next_items,
 };
 use carousel_node::limits;
-use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::resp::ReplyWriter;
 use carousel_protocol::{Database, SlotId, key_slot};
-use carousel_runtime::current;
-use carousel_shard::Shard;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::route::TRY_AGAIN;
-use carousel_store::EntryRef;
+use carousel_shard::{Refusal, Shard};
+use carousel_store::{EntryRef, KeyHasher};
 
-use super::coordinator::{Coordinator, args_of};
-use super::locks::Need;
-use super::{cross, reply_of};
-use crate::worker::Stopped;
+use super::footprint::Need;
+use super::{Transaction, reply_of};
 
 /// Whether the key is big enough to be copied in steps.
 pub(crate) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool {
@@ -32,141 +29,160 @@ pub(crate) fn takes_steps(core: &Shard, database: Database, key: &[u8]) -> bool 
     })
 }
 
-/// The LFU counter of a key that is about to be renamed, under an LFU policy. Effects do not carry the counter, and
-/// without it a hot key would be among the first to be evicted under its new name.
-pub(crate) async fn use_of_renamed(
-    c: &mut Coordinator,
-    command: &OwnedCommand,
-) -> Result<Option<SaidUse>, Stopped> {
-    if !matches!(command.spec.id, CommandId::Rename | CommandId::RenameNx)
-        || !matches!(c.handle.node.settings().tracking(), Tracking::Frequency { .. })
-    {
-        return Ok(None);
-    }
-    let (database, key, now_ms) =
-        (command.database, command.with_argv(|argv| argv.get(1).to_vec()), c.unix_ms);
-    let slot = key_slot(&key);
-    c.act(c.handle.owner(slot), move |_, core| {
-        let at = core.tables.key_at(slot, database, &key);
-        core.tables.begin_command(now_ms, false);
-        core.tables.peek(at, &key, now_ms).and(core.tables.use_to_take_along(at, &key))
-    })
-    .await
-}
-
-/// Gives the new name the counter that [`use_of_renamed`] found, if the rename has happened.
-pub(crate) async fn pass_use_on(
-    c: &mut Coordinator,
-    command: &OwnedCommand,
-    used: SaidUse,
-) -> Result<(), Stopped> {
-    if use_of_renamed(c, command).await?.is_some() {
-        return Ok(());
-    }
-    let (database, key) = (command.database, command.with_argv(|argv| argv.get(2).to_vec()));
-    let (slot, now_ms) = (key_slot(&key), c.unix_ms);
-    c.act(c.handle.owner(slot), move |_, core| {
-        core.tables.begin_command(now_ms, false);
-        core.tables.note_said(core.tables.key_at(slot, database, &key), &key, used);
-    })
-    .await
-}
-
 /// A key's entry, even if it has expired.
 fn entry_of<'t>(core: &'t Shard, slot: SlotId, database: Database, key: &[u8]) -> Option<EntryRef<'t>> {
     core.tables.table(slot, database).get(core.tables.hasher().hash(key), key)
 }
 
-/// Executes a command that copies a key that [`takes_steps`]; returns its reply.
-pub(crate) async fn in_steps(c: &mut Coordinator, command: &OwnedCommand) -> Result<Vec<u8>, Stopped> {
-    let args = args_of(command);
-    // Run the command on small stand-in keys to learn its effects.
-    let (reply, groups, events) = cross::on_stand_ins(c, command, &args[1..3]).await?;
-    let source: KeyPlace = (key_slot(&args[1]), command.database, args[1].clone().into());
-    let (mut changes, mut grown) = (Vec::new(), None);
-    for (slot, payload) in groups {
+/// Executes a command that copies a key that [`takes_steps`], and returns its reply.
+pub(super) async fn in_steps(transaction: &mut Transaction, command: &OwnedCommand) -> Vec<u8> {
+    transaction.prepare_to_wait();
+    let mut partial = None;
+    copy(transaction, command, &mut partial).await.unwrap_or_else(|refusal| {
+        if let Some((slot, database, key)) = partial {
+            let mut deletion = EffectsBuf::default();
+            deletion.push(database, &Effect::Delete { key: &key });
+            change(transaction, slot, &deletion.take());
+        }
+        reply_of(transaction.caller.version, |out| out.error(&refusal.into_text()))
+    })
+}
+
+/// `partial` gets the place of the growing copy.
+async fn copy(
+    transaction: &mut Transaction,
+    command: &OwnedCommand,
+    partial: &mut Option<KeyPlace>,
+) -> Result<Vec<u8>, Refusal> {
+    if transaction.writes_lock(command) {
+        return Err(Refusal::Answer(CommandError::WrongType.to_string()));
+    }
+    let (name, now_ms) = (command.argv().get(1), transaction.now.unix_ms);
+    let source: KeyPlace = (key_slot(name), command.database, name.into());
+    let used = use_of(transaction, &source).filter(|_| command.spec.id != CommandId::Copy);
+    let (reply, effects, events) = on_stand_ins(transaction, command);
+    let (mut changes, mut copied) = (Vec::new(), None);
+    for (slot, payload) in effects.groups() {
         let mut change = EffectsBuf::default();
-        for effect in EffectIter::new(&payload) {
-            let (database, effect) = effect.expect("own effects decode");
-            match effect {
-                // The copy.
-                Effect::Set { key, value, expire_at_ms } if *value == *source.2 => {
-                    let place = unused_place(c, (slot, database, key.into())).await?;
-                    if let Err(text) = grow(c, command.spec, &source, &place).await? {
-                        return fail(c, Some(place), &text).await;
-                    }
+        for effect in EffectIter::new(payload) {
+            match effect.expect("own effects decode") {
+                (database, Effect::Set { key, value, expire_at_ms }) if value == name => {
+                    let place = partial.insert(unused_place(transaction, (slot, database, key.into())));
+                    grow(transaction, &source, place).await?;
                     change.push(database, &Effect::Rename { key: &place.2, database, to: key });
                     if expire_at_ms.is_some() {
                         change.push(database, &Effect::Expire { key, expire_at_ms });
                     }
-                    grown = Some(place);
+                    copied = Some((slot, database, key));
                 }
-                other => change.push(database, &other),
+                (database, other) => change.push(database, &other),
             }
         }
         changes.push((slot, change.take()));
     }
-    match cross::apply_effects(c, command.spec, changes).await? {
-        Ok(()) => c.queue_events(events).await.map(|()| reply),
-        Err(text) => fail(c, grown, &text).await,
+    for (slot, payload) in &changes {
+        let need = Need { log_bytes: payload.len(), ..Need::default() };
+        need.reserve(&transaction.handle, transaction.handle.owner(*slot), true)?;
     }
-}
-
-/// Deletes the partial copy, and returns the error reply.
-async fn fail(c: &mut Coordinator, grown: Option<KeyPlace>, text: &str) -> Result<Vec<u8>, Stopped> {
-    if let Some((slot, database, key)) = grown {
-        let mut change = EffectsBuf::default();
-        change.push(database, &Effect::Delete { key: &key });
-        let change = change.take();
-        c.act(c.handle.owner(slot), move |handle, core| core.change(handle.now(), slot, &change)).await?;
+    changes.iter().for_each(|(slot, payload)| change(transaction, *slot, payload));
+    for event in events {
+        transaction.act(transaction.handle.owner(event.slot), |core| core.queue_events(vec![event]));
     }
-    Ok(reply_of(c.caller.version, |out| out.error(text)))
-}
-
-/// Copies a big collection to `place`, without its expiry. The inner error is the reply if space runs out. A partial
-/// copy may remain then.
-async fn grow(
-    c: &mut Coordinator,
-    spec: &'static CommandSpec,
-    source: &KeyPlace,
-    place: &KeyPlace,
-) -> Result<Result<(), Cow<'static, str>>, Stopped> {
-    let ([from, to], is_exec) = ([source.0, place.0].map(|slot| c.handle.owner(slot)), c.is_exec);
-    let mut next = None;
-    loop {
-        let (of, at) = (source.clone(), place.clone());
-        let Some((piece, behind)) = c.act(from, move |_, core| piece_of(core, &of, next, &at)).await? else {
-            // The slot has changed its primary meanwhile.
-            return Ok(Err(TRY_AGAIN.into()));
-        };
-        let (slot, names) = (place.0, 4 * (source.2.len() + place.2.len()));
-        let grown = c.act(to, move |handle, core| {
-            // Also reserve space for the effects that follow the last piece.
-            let need = Need::of(spec, piece.len() + names + limits::COPY_STEP_BYTES);
-            need.take(is_exec, handle, core)?;
-            core.change(handle.now(), slot, &piece);
-            Ok(())
+    if let Some((used, (slot, database, key))) = used.zip(copied) {
+        transaction.act(transaction.handle.owner(slot), |core| {
+            core.tables.begin_command(now_ms, false);
+            core.tables.note_said(core.tables.key_at(slot, database, key), key, used);
         });
-        if let Err(text) = grown.await? {
-            return Ok(Err(text));
+    }
+    Ok(reply)
+}
+
+fn change(transaction: &mut Transaction, slot: SlotId, payload: &[u8]) {
+    let now = transaction.now;
+    transaction.act(transaction.handle.owner(slot), |core| core.change(now, slot, payload));
+}
+
+/// The LFU counter of a key, under an LFU policy. Effects do not carry it, and without it a hot key would be among the first to
+/// be evicted under its new name.
+fn use_of(transaction: &mut Transaction, (slot, database, key): &KeyPlace) -> Option<SaidUse> {
+    let now_ms = transaction.now.unix_ms;
+    transaction.act(transaction.handle.owner(*slot), |core| {
+        core.tables.begin_command(now_ms, false);
+        core.tables.use_to_take_along(core.tables.key_at(*slot, *database, key), key)
+    })
+}
+
+/// Executes a command as if each existing key were a string that holds its own name. Returns the reply, the effects and the
+/// keyspace events.
+fn on_stand_ins(
+    transaction: &mut Transaction,
+    command: &OwnedCommand,
+) -> (Vec<u8>, EffectSink, Vec<KeyEvent>) {
+    let (handle, now, argv) = (transaction.handle.clone(), transaction.now, command.argv());
+    let mut tables = Tables::for_copies(KeyHasher::new(handle.core.borrow().tables.hasher().hash(b"copies")));
+    for key in [argv.get(1), argv.get(2)] {
+        let (slot, core) = (key_slot(key), handle.core_of(handle.owner(key_slot(key))));
+        // `COPY` can name a second database.
+        for (database, _) in core.tables.tables_of(slot) {
+            if let Some(entry) = core.tables.peek(core.tables.key_at(slot, database, key), key, now.unix_ms) {
+                tables.apply(
+                    slot,
+                    database,
+                    &Effect::Set { key, value: key, expire_at_ms: entry.expire_at_ms() },
+                );
+            }
         }
-        current::yield_now().await;
+    }
+    let (mut out, mut effects) = (Vec::new(), EffectSink::new());
+    effects.set_recording(true);
+    effects.set_event_classes(handle.node.settings().notify_keyspace_events);
+    let mut exec = Exec {
+        now,
+        tables: &mut tables,
+        effects: &mut effects,
+        reply: ReplyWriter::new(&mut out, transaction.caller.version),
+        slot: key_slot(argv.get(1)),
+        database: command.database,
+        database_count: handle.node.settings().databases,
+        value_bytes_max: handle.bulk_bytes_max(),
+        owned: &|_| true,
+        room: LogRoom::new(&|_| Ok(())),
+        is_alone: true,
+        looks_beyond_slot: true,
+    };
+    let events = execute_with_events(command.spec, &mut exec, argv);
+    (out, effects, events)
+}
+
+/// Copies a big collection to `place`, without its expiry.
+async fn grow(transaction: &mut Transaction, source: &KeyPlace, place: &KeyPlace) -> Result<(), Refusal> {
+    let handle = transaction.handle.clone();
+    let ([from, to], mut next) = ([source.0, place.0].map(|slot| handle.owner(slot)), None);
+    loop {
+        // The source is gone only if its slot has changed its primary.
+        let piece = piece_of(&handle.core_of(from), source, next, place);
+        let (piece, behind) = piece.ok_or_else(|| Refusal::Unavailable(TRY_AGAIN.into()))?;
+        if !transaction.has_begun {
+            handle.make_room_on(to, handle.now(), &[place.0])?;
+        }
+        // Also reserve space for the effects that follow the last piece.
+        let log_bytes = piece.len() + 4 * (source.2.len() + place.2.len()) + limits::COPY_STEP_BYTES;
+        Need { log_bytes, grows: true, flushes: false }.reserve(&handle, to, transaction.has_begun)?;
+        change(transaction, place.0, &piece);
+        transaction.yield_now().await;
         next = behind;
         if next.is_none() {
-            return Ok(Ok(()));
+            return Ok(());
         }
     }
 }
 
 /// An unused key name in that slot and database. It need not hash to that slot, because it is gone before the unlock.
-async fn unused_place(c: &mut Coordinator, (slot, database, near): KeyPlace) -> Result<KeyPlace, Stopped> {
-    let shard = c.handle.owner(slot);
-    c.act(shard, move |_, core| {
-        let names = (0u32..).map(|number| [&near[..], b"\0copy", &number.to_le_bytes()].concat());
-        let mut unused = names.filter(|name| entry_of(core, slot, database, name).is_none());
-        (slot, database, unused.next().expect("a table has fewer keys than there are names").into())
-    })
-    .await
+fn unused_place(transaction: &Transaction, (slot, database, near): KeyPlace) -> KeyPlace {
+    let core = transaction.handle.core_of(transaction.handle.owner(slot));
+    let names = (0u32..).map(|number| [&near[..], b"\0copy", &number.to_le_bytes()].concat());
+    let mut unused = names.filter(|name| entry_of(&core, slot, database, name).is_none());
+    (slot, database, unused.next().expect("a table has fewer keys than there are names").into())
 }
 
 /// Encodes about [`limits::COPY_STEP_BYTES`] of a collection's items, starting at `from`, as effects on the destination

@@ -14,17 +14,17 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 /// Address space only: pages are mapped when they are first used.
 const STACK_BYTES: usize = 8 << 20;
 
-pub(super) struct Stack(DefaultStack);
+pub(crate) struct Stack(DefaultStack);
 
 /// Lets the code on a [`Stack`] wait.
-pub(super) struct Suspender<'a> {
+pub(crate) struct Suspender<'a> {
     yielder: &'a Yielder<Waker, ()>,
     waker: Waker,
 }
 
 impl Suspender<'_> {
     /// Waits for a future. The thread runs other tasks meanwhile.
-    pub(super) fn wait<T>(&mut self, future: impl Future<Output = T>) -> T {
+    pub(crate) fn wait<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         loop {
             match future.as_mut().poll(&mut Context::from_waker(&self.waker)) {
@@ -36,12 +36,12 @@ impl Suspender<'_> {
 }
 
 impl Stack {
-    pub(super) fn new() -> std::io::Result<Self> {
+    pub(crate) fn new() -> std::io::Result<Self> {
         DefaultStack::new(STACK_BYTES).map(Self)
     }
 
     /// Runs `work` on this stack, and gives the stack back with the result.
-    pub(super) async fn run<T: 'static>(self, work: impl FnOnce(Suspender<'_>) -> T + 'static) -> (T, Self) {
+    pub(crate) async fn run<T: 'static>(self, work: impl FnOnce(Suspender<'_>) -> T + 'static) -> (T, Self) {
         // If the task is dropped, the process is ending. Leak the coroutine then: Lua's frames cannot be unwound.
         let mut coroutine = ManuallyDrop::new(Coroutine::with_stack(self.0, |yielder, waker| {
             work(Suspender { yielder, waker })

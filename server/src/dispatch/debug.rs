@@ -4,17 +4,13 @@ use std::rc::Rc;
 
 use carousel_commands::DataDigest;
 use carousel_node::control_request::{ControlRequest, SaveRequest};
-use carousel_protocol::ShardId;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_runtime::current;
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 
-use super::coordinator::{Coordinator, args_of};
-use super::locks::Locks;
-use super::plan::{CROSS_SLOT, first_slot, route};
-use super::squash::{Part, execute_parts};
-use super::{Failure, reply_of, view};
+use super::plan::CROSS_SLOT;
+use super::{Failure, Footprint, Transaction, reply_of};
 use crate::worker::{ShardHandle, Stopped};
 
 /// Most keys, and roughly the most bytes, that `POPULATE` creates in one transaction.
@@ -27,7 +23,7 @@ pub(crate) async fn execute(
     caller: Caller,
     command: &OwnedCommand,
 ) -> Result<Vec<u8>, Failure> {
-    let args = args_of(command);
+    let args: Vec<_> = command.argv().iter().map(<[u8]>::to_vec).collect();
     match args[1].to_ascii_uppercase().as_slice() {
         b"POPULATE" => populate(handle, caller, command, &args[2..]).await,
         b"DIGEST" => digest(handle, caller).await,
@@ -50,7 +46,7 @@ async fn populate(
     let count = number(&args[0])?;
     let prefix = args.get(1).map_or(&b"key"[..], Vec::as_slice);
     let size = args.get(2).map(number).transpose()?.unwrap_or(0);
-    if size > handle.core.borrow().value_bytes_max {
+    if size > handle.bulk_bytes_max() {
         return Err(Failure::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
     if !handle.may_cross_slots() {
@@ -67,17 +63,14 @@ async fn populate(
     };
     for from in (0..count).step_by(piece_keys) {
         let commands: Vec<_> = (from..count.min(from + piece_keys)).map(set).collect();
-        let mut coordinator =
-            Coordinator::lock(handle, caller, Locks::of(handle, commands.iter(), [])?).await?;
-        let view = view(handle);
-        let part = |command: OwnedCommand| {
-            let slot = first_slot(command.spec, command.argv());
-            let plan = route(command.spec, command.argv(), slot, None, &view);
-            (handle.owner(slot.expect("it has a key")), Part { command, plan, caller })
-        };
-        let replies = execute_parts(&mut coordinator, commands.into_iter().map(part).collect(), 0).await?;
-        let error = replies.into_iter().find(|reply| reply.starts_with(b"-"));
-        if let Some(error) = coordinator.finish().await?.err().or(error) {
+        let footprint =
+            Footprint::of(handle, commands.iter().map(|command| (command.spec, command.argv())), []);
+        let mut transaction = Transaction::begin(handle, caller, footprint).await?;
+        let error = commands
+            .iter()
+            .map(|command| transaction.reply_to(command))
+            .find(|reply| reply.starts_with(b"-"));
+        if let Some(error) = handle.released(&transaction.finish()).await.err().or(error) {
             return Ok(error);
         }
         current::yield_now().await;
@@ -86,28 +79,26 @@ async fn populate(
 }
 
 /// Locks all slots, so that nothing changes between two steps. Commands without keys still run.
-async fn lock_all(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Coordinator, Failure> {
-    Coordinator::lock(handle, caller, Locks::all(handle)).await
+async fn lock_all(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Transaction, Refusal> {
+    Transaction::begin(handle, caller, Footprint::of_shards(handle.shards()).with_locks()).await
 }
 
 /// `DEBUG DIGEST`: one fingerprint of all keys in all databases.
 async fn digest(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Vec<u8>, Failure> {
-    let mut coordinator = lock_all(handle, caller).await?;
-    let (unix_ms, mut digest) = (coordinator.unix_ms, DataDigest::default());
-    for shard in (0..handle.shard_count).map(ShardId) {
+    let mut transaction = lock_all(handle, caller).await?;
+    let (unix_ms, mut digest) = (transaction.now.unix_ms, DataDigest::default());
+    for shard in handle.shards() {
         let mut next = Some(0);
         while let Some(from) = next {
-            (digest, next) = coordinator
-                .act(shard, move |_, core| {
-                    let next = digest.take_in(&core.tables, from, &|slot| core.leads(slot), unix_ms);
-                    (digest, next)
-                })
-                .await?;
-            current::yield_now().await;
+            let take_in = |core: &mut carousel_shard::Shard| {
+                digest.take_in(&core.tables, from, &|slot| core.leads(slot), unix_ms)
+            };
+            next = transaction.act(shard, take_in);
+            transaction.yield_now().await;
         }
     }
     let reply = reply_of(caller.version, |out| out.simple(&digest.into_text()));
-    Ok(coordinator.finish().await?.err().unwrap_or(reply))
+    Ok(transaction.finish_with(reply).await)
 }
 
 /// `DEBUG RELOAD [MERGE] [NOFLUSH] [NOSAVE]`: takes a checkpoint, then encodes each slot as a checkpoint does and loads
@@ -122,14 +113,14 @@ async fn reload(handle: &Rc<ShardHandle>, caller: Caller, options: &[Vec<u8>]) -
         let saved = handle.ask_control(ControlRequest::Save(SaveRequest::BegunSince)).await.ok_or(Stopped)?;
         saved.map_err(|text| Failure::Refused(Refusal::Answer(text)))?;
     }
-    let coordinator = lock_all(handle, caller).await?;
+    let transaction = lock_all(handle, caller).await?;
     if !saves && has_unsaved_changes(handle).await? {
-        coordinator.finish().await?.ok();
+        drop(transaction.finish());
         return Err(Failure::error(
             "ERR not supported: NOSAVE would take back what has changed since the last checkpoint",
         ));
     }
-    read_again(handle, caller, coordinator).await
+    read_again(handle, caller, transaction).await
 }
 
 /// `DEBUG LOADAOF`: the log has all changes, so loading it gives the current data.
@@ -137,13 +128,13 @@ async fn load_log(handle: &Rc<ShardHandle>, caller: Caller) -> Result<Vec<u8>, F
     if !handle.node.settings().appendonly {
         return Err(Failure::error("ERR there is no log to load: appendonly is no"));
     }
-    let coordinator = lock_all(handle, caller).await?;
-    read_again(handle, caller, coordinator).await
+    let transaction = lock_all(handle, caller).await?;
+    read_again(handle, caller, transaction).await
 }
 
 /// Whether the last checkpoint may lack a change.
 async fn has_unsaved_changes(handle: &Rc<ShardHandle>) -> Result<bool, Failure> {
-    for shard in (0..handle.shard_count).map(ShardId) {
+    for shard in handle.shards() {
         handle.on_shard(shard, |handle| handle.publish_metrics()).await?;
     }
     let changes = handle.node.totals_since_start().changes;
@@ -153,14 +144,14 @@ async fn has_unsaved_changes(handle: &Rc<ShardHandle>) -> Result<bool, Failure> 
 async fn read_again(
     handle: &Rc<ShardHandle>,
     caller: Caller,
-    mut coordinator: Coordinator,
+    mut transaction: Transaction,
 ) -> Result<Vec<u8>, Failure> {
-    for shard in (0..handle.shard_count).map(ShardId) {
+    for shard in handle.shards() {
         let mut next = Some(0);
         while let Some(from) = next {
-            next = coordinator.act(shard, move |_, core| core.read_again(from)).await?;
-            current::yield_now().await;
+            next = transaction.act(shard, |core| core.read_again(from));
+            transaction.yield_now().await;
         }
     }
-    Ok(coordinator.finish().await?.err().unwrap_or_else(|| reply_of(caller.version, |out| out.ok())))
+    Ok(transaction.finish_with(reply_of(caller.version, |out| out.ok())).await)
 }

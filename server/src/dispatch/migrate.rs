@@ -13,22 +13,14 @@ use std::rc::Rc;
 use carousel_commands::{CommandError, DumpPosition, Migration, PAYLOAD_BYTES_MAX, dump_piece};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Database, key_slot};
-use carousel_runtime::current;
 use carousel_shard::Shard;
-use carousel_shard::command::OwnedCommand;
+use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::route::TRY_AGAIN;
 use carousel_store::rdb::Seal;
 
-use super::Failure;
-use super::coordinator::Coordinator;
-use super::coordinator::args_of;
-use super::reply_of;
-
-use super::cross;
-use super::migrate_target::PollGone;
-use super::migrate_target::{Target, TargetError, Timeouts};
-use crate::worker::{ShardHandle, Stopped};
-use carousel_shard::command::Caller;
+use super::migrate_target::{PollGone, Target, TargetError, Timeouts};
+use super::{Failure, Footprint, Transaction, reply_of};
+use crate::worker::ShardHandle;
 
 /// Most keys that are sent before their replies are read. Enough to hide the round trip, and few enough that the unread
 /// replies fit the socket's buffers.
@@ -52,9 +44,10 @@ pub(crate) async fn execute(
         Ok(migration) => migration,
         Err(error) => return Ok(reply_of(version, |out| out.error(&error.to_string()))),
     };
-    let mut coordinator = Coordinator::lock_for(handle, caller, command).await?;
-    let is_there = is_any_there(&mut coordinator, command).await?;
-    if let Err(unknown) = coordinator.finish().await? {
+    let footprint = Footprint::of_command(handle, command.spec, command.argv()).with_locks();
+    let transaction = Transaction::begin(handle, caller, footprint.clone()).await?;
+    let is_there = is_any_there(&transaction, command);
+    if let Err(unknown) = handle.released(&transaction.finish()).await {
         return Ok(unknown);
     }
     if !is_there {
@@ -65,28 +58,30 @@ pub(crate) async fn execute(
         Ok(target) => target,
         Err(error) => return Ok(reply_of(version, |out| out.error(&error.to_string()))),
     };
-    let mut coordinator = Coordinator::lock_for(handle, caller, command).await?;
-    let reply = move_keys(&mut coordinator, command, &migration, &mut target).await?;
-    Ok(coordinator.finish().await?.err().unwrap_or(reply))
+    let mut transaction = Transaction::begin(handle, caller, footprint).await?;
+    let reply = move_keys(&mut transaction, command, &migration, &mut target).await;
+    Ok(transaction.finish_with(reply).await)
 }
 
-/// Executes a MIGRATE of a transaction that has locked the slots of its keys.
+/// Executes a `MIGRATE` of a transaction that has the slots of its keys.
 pub(super) async fn execute_within(
-    c: &mut Coordinator,
+    transaction: &mut Transaction,
     command: &OwnedCommand,
     client: &mut PollGone<'_>,
-) -> Result<Vec<u8>, Stopped> {
+) -> Vec<u8> {
+    let version = transaction.caller.version;
     let migration = match command.with_argv(Migration::parse) {
         Ok(migration) => migration,
-        Err(error) => return Ok(reply_of(c.caller.version, |out| out.error(&error.to_string()))),
+        Err(error) => return reply_of(version, |out| out.error(&error.to_string())),
     };
-    if !is_any_there(c, command).await? {
-        return Ok(no_key(c.caller.version));
+    transaction.prepare_to_wait();
+    if !is_any_there(transaction, command) {
+        return no_key(version);
     }
-    let timeouts = Timeouts::new(migration.timeout_ms, &c.handle, client);
-    match Target::open(&migration, &c.handle.node, timeouts).await {
-        Ok(mut target) => move_keys(c, command, &migration, &mut target).await,
-        Err(error) => Ok(reply_of(c.caller.version, |out| out.error(&error.to_string()))),
+    let timeouts = Timeouts::new(migration.timeout_ms, &transaction.handle, client);
+    match Target::open(&migration, &transaction.handle.node, timeouts).await {
+        Ok(mut target) => move_keys(transaction, command, &migration, &mut target).await,
+        Err(error) => reply_of(version, |out| out.error(&error.to_string())),
     }
 }
 
@@ -94,26 +89,30 @@ fn no_key(version: Version) -> Vec<u8> {
     reply_of(version, |out| out.simple("NOKEY"))
 }
 
-async fn is_any_there(c: &mut Coordinator, command: &OwnedCommand) -> Result<bool, Stopped> {
-    let args = args_of(command);
-    let indices = command.with_argv(|argv| command.spec.key_indices(argv).collect());
-    Ok(!cross::keys_there(c, command.database, &args, indices).await?.is_empty())
+fn is_any_there(Transaction { handle, now, .. }: &Transaction, command: &OwnedCommand) -> bool {
+    let argv = command.argv();
+    command.spec.key_indices(argv).map(|index| (argv.get(index), key_slot(argv.get(index)))).any(
+        |(key, slot)| {
+            let tables = &handle.core_of(handle.owner(slot)).tables;
+            tables.peek(tables.key_at(slot, command.database, key), key, now.unix_ms).is_some()
+        },
+    )
 }
 
 /// Sends the keys, deletes the confirmed ones unless `COPY` was given, and returns the reply. As in Redis, a refused
 /// key does not stop the others, and the first error is the reply.
 async fn move_keys(
-    c: &mut Coordinator,
+    transaction: &mut Transaction,
     command: &OwnedCommand,
     migration: &Migration,
     target: &mut Target<'_>,
-) -> Result<Vec<u8>, Stopped> {
-    if c.writes_lock(command).await? {
-        return Ok(reply_of(c.caller.version, |out| out.error(&CommandError::WrongType.to_string())));
+) -> Vec<u8> {
+    if transaction.writes_lock(command) {
+        return reply_of(transaction.caller.version, |out| out.error(&CommandError::WrongType.to_string()));
     }
     let database = command.database;
     // A target that is importing the slot accepts only `RESTORE-ASKING`.
-    let restore = if c.handle.core.borrow().cluster().is_some() { "RESTORE-ASKING" } else { "RESTORE" };
+    let restore = if transaction.handle.is_member() { "RESTORE-ASKING" } else { "RESTORE" };
     let (mut keys, mut error, mut count) = (migration.keys.iter(), None, 0);
     loop {
         let (mut pieces, mut sent) = (Pieces::default(), Vec::new());
@@ -121,7 +120,7 @@ async fn move_keys(
             && pieces.bytes < TOGETHER_BYTES
             && let Some(key) = keys.next()
         {
-            match dump(c, database, key).await? {
+            match dump(transaction, database, key).await {
                 Ok(None) => {}
                 Ok(Some(dumped)) => {
                     pieces.put_restore(restore, key, dumped, migration.replaces);
@@ -137,10 +136,11 @@ async fn move_keys(
         let mut confirmed = vec![&b"DEL"[..]];
         let outcome = send_together(target, pieces, &sent, &mut confirmed, &mut error).await;
         if confirmed.len() > 1 && !migration.copies {
-            let deleted = c.execute_parts(&OwnedCommand::command(database, &confirmed)).await?;
+            let deleted = transaction.reply_to(&OwnedCommand::command(database, &confirmed));
+            transaction.prepare_to_wait();
             if deleted.first() == Some(&b'-') {
                 // The slot has changed its primary meanwhile. The client must ask the new one.
-                return Ok(deleted);
+                return deleted;
             }
         }
         if let Err(failed) = outcome {
@@ -148,12 +148,12 @@ async fn move_keys(
             break;
         }
     }
-    Ok(match error {
-        Some(text) => reply_of(c.caller.version, |out| out.error(&text)),
+    match error {
+        Some(text) => reply_of(transaction.caller.version, |out| out.error(&text)),
         // The keys have expired since the first check.
-        None if count == 0 => no_key(c.caller.version),
-        None => reply_of(c.caller.version, |out| out.ok()),
-    })
+        None if count == 0 => no_key(transaction.caller.version),
+        None => reply_of(transaction.caller.version, |out| out.ok()),
+    }
 }
 
 /// Sends a `RESTORE` for each key, and adds the restored keys to `confirmed`. `error` gets the first refusal.
@@ -181,47 +181,44 @@ struct Dumped {
     payload: Vec<Vec<u8>>,
 }
 
-/// Serializes a key, one piece per event-loop iteration. `None` if it does not exist. The inner error is the reply's
-/// text.
+/// Serializes a key, one piece per event-loop iteration. `None` if it does not exist. The error is the reply's text.
 async fn dump(
-    c: &mut Coordinator,
+    transaction: &mut Transaction,
     database: Database,
     key: &[u8],
-) -> Result<Result<Option<Dumped>, String>, Stopped> {
-    let (shard, unix_ms) = (c.handle.owner(key_slot(key)), c.unix_ms);
+) -> Result<Option<Dumped>, String> {
+    let (shard, unix_ms) = (transaction.handle.owner(key_slot(key)), transaction.now.unix_ms);
     let (mut payload, mut bytes, mut seal, mut ttl_ms) = (Vec::new(), 0, Seal::new(), 0);
     let mut next: Option<DumpPosition> = None;
     loop {
-        let (name, from) = (key.to_vec(), next);
-        let read = move |handle: &Rc<ShardHandle>, core: &mut Shard| {
-            let at = core.tables.key_at(key_slot(&name), database, &name);
-            let entry = core.tables.peek(at, &name, unix_ms)?;
-            let piece = dump_piece(entry.value(), core.tables.hasher(), from)?;
-            // Use the current time, not the time at which the slots were locked.
-            let left = entry.expire_at_ms().map(|at_ms| at_ms.saturating_sub(handle.now().unix_ms));
-            Some((piece, left))
+        // Use the current time, not the time at which the slots were locked.
+        let now_ms = transaction.handle.now().unix_ms;
+        let read = |core: &mut Shard| {
+            let entry = core.tables.peek(core.tables.key_at(key_slot(key), database, key), key, unix_ms)?;
+            let piece = dump_piece(entry.value(), core.tables.hasher(), next)?;
+            Some((piece, entry.expire_at_ms().map(|at_ms| at_ms.saturating_sub(now_ms))))
         };
-        let Some((piece, left)) = c.act(shard, read).await? else {
+        let Some((piece, left)) = transaction.act(shard, read) else {
             // A key vanishes between two pieces only if its slot has changed its primary.
-            return Ok(if next.is_none() { Ok(None) } else { Err(TRY_AGAIN.into()) });
+            return if next.is_none() { Ok(None) } else { Err(TRY_AGAIN.into()) };
         };
         if next.is_none() {
             ttl_ms = match left {
-                Some(0) => return Ok(Ok(None)),
+                Some(0) => return Ok(None),
                 left => left.unwrap_or(0),
             };
         }
         seal.add(&piece.bytes);
         bytes += piece.bytes.len();
         if bytes > PAYLOAD_BYTES_MAX {
-            return Ok(Err(CommandError::PayloadTooLong { max: PAYLOAD_BYTES_MAX }.to_string()));
+            return Err(CommandError::PayloadTooLong { max: PAYLOAD_BYTES_MAX }.to_string());
         }
         payload.push(piece.bytes);
-        current::yield_now().await;
+        transaction.yield_now().await;
         next = piece.next;
         if next.is_none() {
             payload.push(seal.end().to_vec());
-            return Ok(Ok(Some(Dumped { ttl_ms, payload })));
+            return Ok(Some(Dumped { ttl_ms, payload }));
         }
     }
 }

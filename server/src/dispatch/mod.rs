@@ -1,46 +1,43 @@
 //! Plans a request and executes it. Nothing here needs a socket.
 //!
-//! [`plan`] decides where a command runs. What runs it depends on where its keys are:
+//! [`plan`] decides where a command runs. There are three ways to run it:
 //!
-//! | keys | mechanism | module |
+//! | way | when | where |
 //! |---|---|---|
-//! | one shard | executed there, directly or in a forwarded batch | `carousel_shard::command` |
-//! | several shards, short | a multi-shard batch, with the shards' states in hand | [`multi_shard`] |
-//! | several shards otherwise | lock the slots, execute, commit | [`locks`], [`coordinator`] |
-//!
-//! `EXEC` ([`exec`]) and scripts ([`script`]) run their commands in a [`transaction::Transaction`]. It takes no locks while
-//! it stays on one shard and does not wait.
+//! | direct | a brief command on one shard, or any on this thread's shard | `carousel_shard::command`, under the shard's mutex |
+//! | [transaction](transaction) | `EXEC`, scripts, commands on several shards, slow commands on another shard | this thread |
+//! | forwarded | in a cluster, a command or script on another shard | [`crate::worker::forwarded`] |
 
-mod coordinator;
 mod copy;
-mod coroutine;
-mod cross;
+pub(crate) mod coroutine;
 pub(crate) mod debug;
 pub(crate) mod each_shard;
-mod events;
 pub(crate) mod exec;
+mod footprint;
 pub(crate) mod hooks;
-mod locks;
 pub(crate) mod migrate;
 mod migrate_target;
-pub(crate) mod multi_shard;
 pub(crate) mod plan;
-mod ready_keys;
 pub(crate) mod script;
-pub(crate) mod split;
-mod squash;
 mod transaction;
+
+use std::rc::Rc;
 
 use carousel_node::clients::ClientRegistry;
 use carousel_node::clients::session::Session;
 use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_shard::CommitWait;
 use carousel_shard::Refusal;
 use carousel_shard::command::Caller;
+use carousel_shard::command::OwnedCommand;
+use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
 
-pub(crate) use self::coordinator::{Coordinator, execute_locked};
 pub(crate) use self::copy::takes_steps;
+pub(crate) use self::footprint::{Footprint, key_slots};
 use self::plan::View;
-use crate::worker::{ShardHandle, Stopped};
+pub(crate) use self::transaction::{OVERTAKEN_NS, Transaction, is_brief};
+use crate::worker::{ShardHandle, Stopped, Waits};
 
 pub(crate) const CANNOT_SAVE: &str = "MISCONF The last checkpoint has failed, and without a log a restart finds nothing newer: writes are refused \
 until one succeeds. The server's log says why (setting stop-writes-on-bgsave-error)";
@@ -52,6 +49,12 @@ pub(crate) enum Failure {
     Refused(Refusal),
     /// The process is about to end.
     Stopped,
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
 }
 
 impl From<Stopped> for Failure {
@@ -70,6 +73,47 @@ impl Failure {
         let Self::Refused(refusal) = self else { return Err(Stopped) };
         Ok(reply_of(version, |out| out.error(&refusal.into_text())))
     }
+}
+
+/// Executes a command on keys as a transaction that may wait. Returns its reply with its commit waits, and the nanoseconds that
+/// it took without the wait for its locks.
+pub(crate) async fn execute_locked(
+    handle: &Rc<ShardHandle>,
+    caller: Caller,
+    command: &OwnedCommand,
+) -> Result<((Vec<u8>, Waits), u64), Refusal> {
+    let (spec, argv) = (command.spec, command.argv());
+    let footprint = Footprint::of_command(handle, spec, argv).with_locks();
+    let mut transaction = Transaction::begin(handle, caller, footprint).await?;
+    let reply = match transaction.copies_in_steps(spec, argv) {
+        true => Box::pin(copy::in_steps(&mut transaction, command)).await,
+        false => transaction.reply_to(command),
+    };
+    let spent_ns = handle.now().mono_ns - transaction.now.mono_ns;
+    Ok(((reply, transaction.finish()), spent_ns))
+}
+
+/// See [`crate::worker::RunAlone`].
+pub(crate) fn run_alone(
+    handle: Rc<ShardHandle>,
+    caller: Caller,
+    command: OwnedCommand,
+) -> LocalBoxFuture<'static, Result<(Vec<u8>, Vec<CommitWait>), Refusal>> {
+    let run = async move {
+        let (reply, waits) = if plan::is_script(command.spec) {
+            let slot = plan::first_slot(command.spec, command.argv());
+            match script::execute(handle.clone(), caller, command, slot).await {
+                Ok(executed) => executed,
+                Err(Failure::Refused(refusal)) => return Err(refusal),
+                Err(Failure::Stopped) => std::future::pending().await,
+            }
+        } else {
+            execute_locked(&handle, caller, &command).await?.0
+        };
+        let (own, others): (Waits, Waits) = waits.into_iter().partition(|(shard, _)| *shard == handle.id);
+        Ok((handle.when_released((reply, others)).await, own.into_iter().map(|(_, wait)| wait).collect()))
+    };
+    run.boxed_local()
 }
 
 /// The bytes that `write` writes.

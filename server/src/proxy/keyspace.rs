@@ -8,8 +8,8 @@ use carousel_protocol::command_table::{CommandId, Merge};
 use carousel_protocol::resp::Version;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::{SlotId, key_slot};
+use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
-use carousel_shard::distributed::is_transient;
 use carousel_shard::merge::merge;
 use carousel_shard::slot_list::Found;
 use futures::future::join_all;
@@ -67,7 +67,9 @@ impl Proxy {
                 join_all(by_target.iter().map(|(target, slots)| self.call(*target, list(slots)))).await;
             for (slots, response) in by_target.into_values().zip(responses) {
                 match response {
-                    Ok(Response::Listed { reason, .. }) if !reason.is_empty() && !is_transient(&reason) => {
+                    Ok(Response::Listed { reason, .. })
+                        if !reason.is_empty() && !Refusal::decode(&reason).is_transient() =>
+                    {
                         return Err(reason);
                     }
                     Ok(Response::Listed { found, missed, reason: why }) => {

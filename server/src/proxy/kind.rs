@@ -1,11 +1,12 @@
-//! Decides how a command from the proxy port is executed.
+//! Decides how a command from the proxy port is executed, given the planner's decision.
 
-use carousel_commands::spans_slots;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{SlotId, key_slot};
 
-use crate::dispatch::plan::{is_script, reads_unnamed_keys};
+use carousel_shard::command::Scope;
+
+use crate::dispatch::plan::{Plan, Target, reads_unnamed_keys};
 
 const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
 
@@ -32,21 +33,20 @@ pub(crate) enum Kind {
     Refused(&'static str),
 }
 
-/// The kind of a command that has passed the planner's checks. `first` is the slot of its first key.
+/// The kind of a command with this plan. The planner must have been told that commands may cross slots.
 #[inline]
-pub(crate) fn kind_of(spec: &'static CommandSpec, argv: Argv<'_>, first: Option<SlotId>) -> Kind {
-    use CommandId::{ClusterScan, CoExec, SortRo};
-    match (spec.place_for(argv), first) {
-        (Place::Key, Some(slot))
-            if spec.keys.is_one() && !matches!(spec.id, SortRo | ClusterScan | CoExec) =>
+pub(crate) fn kind_of(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Kind {
+    match plan {
+        Plan::Data(Target::One(_, Scope::Slot, slot))
+            if spec.keys.is_one() && !matches!(spec.id, CommandId::SortRo | CommandId::ClusterScan) =>
         {
             Kind::Slot(slot)
         }
-        (place, _) => kind_of_other(spec, argv, place),
+        _ => kind_of_other(plan, spec, argv),
     }
 }
 
-fn kind_of_other(spec: &'static CommandSpec, argv: Argv<'_>, place: Place) -> Kind {
+fn kind_of_other(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Kind {
     let is = |name: &str| argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(name.as_bytes());
     match spec.id {
         CommandId::Cluster | CommandId::ClusterScan => Kind::Refused(NO_CLUSTER),
@@ -56,7 +56,7 @@ fn kind_of_other(spec: &'static CommandSpec, argv: Argv<'_>, place: Place) -> Ki
         CommandId::Client if is("TRACKING") && argv.get(2).eq_ignore_ascii_case(b"ON") => {
             Kind::Refused("ERR CLIENT TRACKING is not available on the proxy port")
         }
-        CommandId::Debug if place == Place::Slot => one_slot(argv.skip(2).iter())
+        CommandId::Debug if spec.place_for(argv) == Place::Slot => one_slot(argv.skip(2).iter())
             .map_or(Kind::Refused("ERR on the proxy port, DEBUG takes the keys of one slot"), Kind::Slot),
         CommandId::Publish | CommandId::SPublish => Kind::Nodes,
         CommandId::PubSub if !is("HELP") => Kind::Nodes,
@@ -67,15 +67,18 @@ fn kind_of_other(spec: &'static CommandSpec, argv: Argv<'_>, place: Place) -> Ki
         }
         CommandId::PSubscribe | CommandId::SSubscribe => Kind::Subscribe,
         CommandId::Subscribe if argv.iter().any(|channel| channel.starts_with(b"__key")) => Kind::Subscribe,
-        CommandId::CoExec if spans_slots(argv) => Kind::Batch,
-        _ if is_script(spec) || reads_unnamed_keys(spec, argv) => Kind::Atomic,
-        _ => match place {
-            Place::Blocking if carousel_commands::may_block(spec, argv) => Kind::Blocking,
-            Place::Key | Place::Blocking => {
-                one_slot(spec.key_indices(argv).map(|index| argv.get(index))).map_or(Kind::Atomic, Kind::Slot)
+        _ if reads_unnamed_keys(spec, argv) => Kind::Atomic,
+        _ => match plan {
+            Plan::AnySlot(_) => Kind::Batch,
+            Plan::Blocking(_) => Kind::Blocking,
+            Plan::EachShard(_) | Plan::Data(Target::All | Target::One(_, Scope::Shard, _)) => Kind::AllKeys,
+            Plan::Data(Target::One(_, Scope::Slot, slot)) | Plan::Copy(Target::One(_, Scope::Slot, slot))
+                if spec.key_indices(argv).next().is_some() =>
+            {
+                Kind::Slot(slot)
             }
-            Place::Slot | Place::AllShards => Kind::AllKeys,
-            Place::Connection | Place::Control | Place::Transaction | Place::Remote => Kind::Local,
+            Plan::Data(_) | Plan::Copy(_) | Plan::Script(_) => Kind::Atomic,
+            _ => Kind::Local,
         },
     }
 }

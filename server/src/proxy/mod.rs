@@ -8,6 +8,8 @@
 //! | `kind` | decides how a command is executed |
 //! | `pipeline` | commands on one slot |
 //! | `transaction` | scripts, `EXEC`, `WATCH`, and commands over several slots |
+//! | `one_slot` | executes such a request at its primary, if it has one slot |
+//! | `compute` | executes it on copies of its keys otherwise |
 //! | `blocking` | commands that wait for a key |
 //! | `keyspace` | commands on all keys |
 //! | `nodes` | commands that every node executes, such as `PUBLISH` |
@@ -15,11 +17,13 @@
 //! | `serve` | executes a call at its shard |
 
 mod blocking;
+mod compute;
 mod keyspace;
 mod kind;
 mod link;
 mod message;
 mod nodes;
+mod one_slot;
 mod pipeline;
 mod routes;
 mod serve;

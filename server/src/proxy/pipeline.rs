@@ -23,7 +23,7 @@ use carousel_protocol::command_table::{CommandSpec, EntryId, Flags, Place, looku
 use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, SlotId};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
-use carousel_shard::distributed::{Blob, is_transient};
+use carousel_shard::distributed::Blob;
 use carousel_shard::{CommitWait, CommitWaitState, Consistency, Refusal, Request};
 use futures::future::join_all;
 
@@ -32,7 +32,7 @@ use super::routes::Target;
 use super::serve::{self, WAIT_NS_MAX, refusal_of_node};
 use super::stages::{Role, stages};
 use super::{Proxy, Retries, given_up, outcome_unknown};
-use crate::dispatch::{Failure, execute_locked};
+use crate::dispatch::execute_locked;
 use crate::worker::ShardHandle;
 
 /// A call's further requests are deferred once its replies are this long.
@@ -279,7 +279,7 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
                     core.execute_in(now, (Scope::Slot, request), consistency, &mut out, room, wait)
                 });
             match executed {
-                Err(Refusal::Locked | Refusal::Park(_)) if now.mono_ns < until_ns => {
+                Err(refusal) if refusal.waits() && now.mono_ns < until_ns => {
                     handle.end_batch();
                     handle.news().await;
                     now = handle.now();
@@ -288,11 +288,10 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
                     let command = OwnedCommand::of_caller(caller, spec, request.argv);
                     break match Box::pin(execute_locked(handle, caller, &command)).await {
                         Ok((executed, _)) => {
-                            out.extend(executed);
+                            out.extend(handle.when_released(executed).await);
                             None
                         }
-                        Err(Failure::Refused(refusal)) => Some(refusal),
-                        Err(Failure::Stopped) => return Blob::default(),
+                        Err(refusal) => Some(refusal),
                     };
                 }
                 other => break other.err(),
@@ -303,7 +302,7 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
             None if out.len() <= handle.output_bytes_max() => Status::Answered,
             None => write_error(&mut out, start, REPLY_TOO_LONG),
             Some(_) if is_deferred => Status::Deferred,
-            Some(Refusal::Answer(text)) if !is_transient(&text) => write_error(&mut out, start, &text),
+            Some(refusal) if !refusal.is_transient() => write_error(&mut out, start, &refusal.into_text()),
             Some(refusal) => {
                 // The slot's later requests must not overtake this one.
                 refused_slots.insert(slot);

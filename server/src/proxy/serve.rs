@@ -13,7 +13,7 @@ use carousel_protocol::{Database, SlotId};
 use carousel_runtime::current;
 use carousel_shard::blocking::{Claim, Waiter};
 use carousel_shard::command::{Caller, OwnedCommand, User};
-use carousel_shard::distributed::{Answer, Blob, Delivery, Step, StepContext, is_transient};
+use carousel_shard::distributed::{Answer, Blob, Delivery, Step, StepContext};
 use carousel_shard::slot_list::Listed;
 use carousel_shard::{CommitWait, CommitWaitState, Refusal};
 use futures::StreamExt as _;
@@ -21,11 +21,11 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, pending, select};
 
 use super::message::{Call, Command, Response, Run};
-use super::{lost, nodes, pipeline};
+use super::{lost, nodes, one_slot, pipeline};
 use crate::Now;
 use crate::dispatch::plan::may_write;
-use crate::dispatch::{CANNOT_SAVE, Failure, hooks, script};
-use crate::worker::ShardHandle;
+use crate::dispatch::{CANNOT_SAVE, hooks, script};
+use crate::worker::{ShardHandle, Wakeup};
 
 /// How long a request waits for its slot or key before it goes back to its proxy, which sends it again.
 pub(super) const WAIT_NS_MAX: u64 = 500_000_000;
@@ -93,15 +93,15 @@ pub(super) fn refusal_of_node(
 ) -> Result<(), Refusal> {
     let node = &handle.node;
     Err(if handle.owner(slot) != handle.id {
-        Refusal::Answer("TRYAGAIN The primary has restarted with another number of shards".into())
+        Refusal::Unavailable("TRYAGAIN The primary has restarted with another number of shards".into())
     } else if handle.is_loading() {
-        Refusal::Answer("LOADING The slot's primary is loading its data".into())
+        Refusal::Unavailable("LOADING The slot's primary is loading its data".into())
     } else if node.scripts.running.is_busy() {
-        Refusal::Answer(node.scripts.running.busy_error().into())
+        Refusal::Unavailable(node.scripts.running.busy_error().into())
     } else if writes && node.pause.kind(now.unix_ms).is_some() {
         Refusal::Park("TRYAGAIN The slot's primary has paused writes".into())
     } else if writes && node.cannot_save() {
-        Refusal::Answer(CANNOT_SAVE.into())
+        Refusal::NoStorage(CANNOT_SAVE.into())
     } else {
         return Ok(());
     })
@@ -153,7 +153,7 @@ async fn execute_steps(
                 });
             match executed {
                 Ok((answer, waits)) => results[index] = (Ok(answer), waits),
-                Err(Refusal::Locked | Refusal::Park(_)) if now.mono_ns < until_ns => open.push(index),
+                Err(refusal) if refusal.waits() && now.mono_ns < until_ns => open.push(index),
                 Err(refusal) => results[index].0 = refusal.into_delivery(),
             }
         }
@@ -170,7 +170,7 @@ async fn execute_steps(
 }
 
 async fn run(handle: &Rc<ShardHandle>, request: Run) -> Delivery {
-    let Run { slot, mut commands, is_exec, watched, sources, user, version } = request;
+    let Run { slot, commands, is_exec, watched, sources, user, version } = request;
     let writes = commands.iter().any(|command| may_write(command.spec));
     if let Err(refusal) = refusal_of_node(handle, handle.now(), slot, writes) {
         return refusal.into_delivery();
@@ -183,24 +183,14 @@ async fn run(handle: &Rc<ShardHandle>, request: Run) -> Delivery {
         caller.user = Some(User::Limited(account.serial));
     }
     sources.iter().for_each(|source| script::cache(handle, source));
-    let executed = if is_exec {
-        script::execute_all(handle, caller, slot, commands, &watched).await
-    } else {
-        let command = commands.pop().ok_or_else(super::garbled)?;
-        let caller = Caller { database: command.database, counts_as_use: command.counts_as_use, ..caller };
-        let executed = script::execute_for_proxy(handle.clone(), caller, command, slot).await;
-        executed.map(|(reply, waits)| (Some(vec![reply]), waits))
-    };
-    let (replies, waits) = match executed {
-        Ok(executed) => executed,
-        Err(Failure::Refused(Refusal::Answer(text))) if text.starts_with("NOQUORUM") => return unconfirmed(),
-        Err(Failure::Refused(refusal)) => return refusal.into_delivery(),
-        Err(Failure::Stopped) => return unconfirmed(),
-    };
-    handle.end_batch();
-    wait_for_commits(handle, waits.iter().copied()).await;
+    let (replies, waits) =
+        match one_slot::execute(handle, (caller, slot), commands, (is_exec, &watched)).await {
+            Ok(executed) => executed,
+            Err(refusal) => return refusal.into_delivery(),
+        };
+    let released = handle.released(&waits).await;
     match replies {
-        _ if !are_released(handle, &waits) => unconfirmed(),
+        _ if released.is_err() => unconfirmed(),
         None => Ok(Answer::Conflict),
         Some(replies) if replies.iter().map(Vec::len).sum::<usize>() > handle.output_bytes_max() => {
             Ok(Answer::Refused("ERR the request was executed, but its reply is too long".into()))
@@ -237,15 +227,14 @@ async fn await_key(
     LAST_WAITER.set(connection);
     let waiter = Waiter { connection, claim: Claim::new(|| true), request, whole: None, version };
     match spec.id.is_coordination() {
-        true => handle.block(&mut handle.core.borrow_mut(), waiter, wakeup),
+        true => handle.block(handle.id, waiter, wakeup),
         false => handle.await_ready(waiter, wakeup),
     }
     handle.end_batch();
     let time_out = async {
         if let Some(ms) = timeout_ms {
             current::sleep(Duration::from_millis(ms)).await;
-            handle.time_out(connection);
-            handle.end_batch();
+            handle.time_out(handle.id, connection);
         }
         pending::<()>().await;
     };
@@ -253,13 +242,11 @@ async fn await_key(
         Either::Left((served, _)) => served,
         Either::Right(_) => None,
     };
-    handle.unblock(connection);
-    let Some((reply, released)) = served else { return unconfirmed() };
-    let error = reply.strip_prefix(b"-").map(String::from_utf8_lossy).filter(|text| is_transient(text));
-    match error {
-        Some(text) => Refusal::Answer(text.trim_end().into()).into_delivery(),
-        None if matches!(released.await, Ok(Ok(()))) => one_reply(reply),
-        None => unconfirmed(),
+    handle.unblock(handle.id, connection);
+    match served {
+        Some(Wakeup { refusal: Some(refusal), .. }) if refusal.is_transient() => refusal.into_delivery(),
+        Some(Wakeup { reply, waits, .. }) if handle.released(&waits).await.is_ok() => one_reply(reply),
+        _ => unconfirmed(),
     }
 }
 

@@ -163,7 +163,7 @@ impl Proxy {
         let user = self.handle.node.limits_of(caller.user).map(|account| account.name.clone());
         let run = Run { slot, commands, is_exec, watched, sources, user, version };
         match self.run_at_primary(&run, is_gone.as_ref()).await {
-            Outcome::Refused(text) if text == script::NEEDS_OTHER_SLOTS => {
+            Outcome::Refused(text) if text == super::one_slot::NEEDS_OTHER_SLOTS => {
                 self.coordinate(caller, Transaction::new(run.commands, run.watched, version), is_gone).await
             }
             outcome => outcome,
@@ -229,7 +229,7 @@ impl Proxy {
                 match this.drive(&mut task).await {
                     Next::Compute(computation) => {
                         let computed;
-                        (computed, messages) = script::compute(handle, caller, computation).await;
+                        (computed, messages) = super::compute::compute(handle, caller, computation).await;
                         task.coordinator.computed(handle.now(), computed);
                     }
                     Next::Reply(outcome) => break outcome,

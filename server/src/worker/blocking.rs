@@ -1,78 +1,81 @@
-//! The clients that are blocked on this shard's keys, and the delivery of their replies.
+//! The clients that are blocked on a shard's keys, and the delivery of their replies.
 
-use std::cell::RefCell;
-
+use carousel_protocol::ShardId;
+use carousel_shard::Refusal;
 use carousel_shard::blocking::{Served, Waiter};
 use futures::channel::mpsc::UnboundedSender;
-use futures::channel::oneshot;
-use hashbrown::HashMap;
 
-use super::{Released, ShardHandle};
+use super::{ShardHandle, Waits, waits_on};
 
-/// A blocked client's reply, and the commit that the reply waits for.
-pub(crate) type Wakeup = (Vec<u8>, oneshot::Receiver<Released>);
-
-/// The reply channel of each blocked connection.
-#[derive(Default)]
-pub(super) struct BlockedClients(RefCell<HashMap<u64, UnboundedSender<Wakeup>>>);
+/// How a client's wait has ended.
+pub(crate) struct Wakeup {
+    pub(crate) reply: Vec<u8>,
+    pub(crate) waits: Waits,
+    /// See [`Served::refusal`].
+    pub(crate) refusal: Option<Refusal>,
+}
 
 impl ShardHandle {
-    /// Blocks a client.
-    pub(crate) fn block(
-        &self,
-        core: &mut carousel_shard::Shard,
-        waiter: Waiter,
-        wakeup: UnboundedSender<Wakeup>,
-    ) {
-        self.blocked.0.borrow_mut().insert(waiter.connection, wakeup);
-        core.block(waiter);
+    /// Blocks a client on a shard.
+    pub(crate) fn block(&self, shard: ShardId, waiter: Waiter, wakeup: UnboundedSender<Wakeup>) {
+        self.core.blocked_of(shard).insert(waiter.connection, wakeup);
+        self.core_of(shard).block(waiter);
     }
 
     /// See [`carousel_shard::Shard::await_ready`].
     pub(crate) fn await_ready(&self, waiter: Waiter, wakeup: UnboundedSender<Wakeup>) {
-        self.blocked.0.borrow_mut().insert(waiter.connection, wakeup);
+        self.core.blocked_of(self.id).insert(waiter.connection, wakeup);
         self.core.borrow_mut().await_ready(waiter);
-        self.serve_blocked();
+        self.serve_blocked(self.id);
     }
 
     /// Unblocks a client.
-    pub(crate) fn unblock(&self, connection: u64) {
-        if self.blocked.0.borrow_mut().remove(&connection).is_some() {
-            self.core.borrow_mut().unblock(connection);
-            self.serve_blocked();
+    pub(crate) fn unblock(&self, shard: ShardId, connection: u64) {
+        if self.core.blocked_of(shard).remove(&connection).is_some() {
+            self.core_of(shard).unblock(connection);
+            self.serve_blocked(shard);
+            self.leave(shard);
         }
     }
 
     /// Answers a blocked `CO.LOCK` or `CO.WATCH` whose time is over.
-    pub(crate) fn time_out(&self, connection: u64) {
-        self.core.borrow_mut().time_out(self.now(), connection, &|bytes| self.reserve_log(bytes));
-        self.wake_served();
+    pub(crate) fn time_out(&self, shard: ShardId, connection: u64) {
+        self.core_of(shard).time_out(self.now(), connection, &|bytes| self.reserve_log_of(shard, bytes));
+        self.leave(shard);
+        self.wake_served(shard);
     }
 
     /// Serves blocked clients that could not be served when their keys became ready.
-    pub(crate) fn serve_blocked(&self) {
-        let mut core = self.core.borrow_mut();
+    pub(crate) fn serve_blocked(&self, shard: ShardId) {
+        let mut core = self.core_of(shard);
         if core.has_to_serve() && core.may_serve_blocked() {
-            core.serve_blocked(self.now(), &|bytes| self.reserve_log(bytes));
+            core.serve_blocked(self.now(), &|bytes| self.reserve_log_of(shard, bytes));
         }
     }
 
-    /// Sends a blocked client its reply.
-    pub(crate) fn answer_waiting(&self, connection: u64, reply: Vec<u8>) {
-        if let Some(client) = self.blocked.0.borrow().get(&connection) {
-            let _ = client.unbounded_send((reply, self.released(Vec::new())));
-        }
+    /// The reply channel of a client that is blocked on a shard.
+    pub(crate) fn blocked_client(&self, shard: ShardId, connection: u64) -> Option<UnboundedSender<Wakeup>> {
+        self.core.blocked_of(shard).get(&connection).cloned()
     }
 
-    /// Sends the served clients their replies.
-    pub(super) fn wake_served(&self) {
-        let served = self.core.borrow_mut().take_served();
-        for Served { connection, reply, holds } in served {
-            let wakeup = (reply, self.register_waits(holds));
-            // If the client has disconnected by now, its element is lost, as in Redis.
-            if let Some(client) = self.blocked.0.borrow().get(&connection) {
-                let _ = client.unbounded_send(wakeup);
-            }
+    /// Sends the clients that a shard has served their replies.
+    pub(super) fn wake_served(&self, shard: ShardId) {
+        let served = self.core.of(shard).take_served();
+        let wakeup = |Served { connection, reply, holds, refusal }| {
+            Some((
+                self.blocked_client(shard, connection)?,
+                Wakeup { reply, waits: waits_on(shard, holds), refusal },
+            ))
+        };
+        self.send_wakeups(served.into_iter().filter_map(wakeup).collect());
+    }
+
+    /// If a client has disconnected by now, its element is lost, as in Redis.
+    pub(crate) fn send_wakeups(&self, wakeups: Vec<(UnboundedSender<Wakeup>, Wakeup)>) {
+        for (client, wakeup) in wakeups {
+            // Waking a task of another thread may have to wait for that thread, which may be waiting for the mutex.
+            self.core.let_go();
+            let _ = client.unbounded_send(wakeup);
         }
     }
 }

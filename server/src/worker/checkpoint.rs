@@ -74,7 +74,7 @@ pub(super) async fn take(handle: Rc<ShardHandle>, request: CheckpointRequest) {
     let changes = handle.core.borrow().changes();
     let walked = walk(&handle, place, &waiting).await;
     handle.core.borrow_mut().end_checkpoint();
-    if let Some(log) = handle.log.borrow_mut().as_mut() {
+    if let Some(log) = handle.core.log().as_mut() {
         log.set_checkpoint_room(false);
     }
     let (writing, end, bytes) = match walked {
@@ -120,6 +120,15 @@ impl Sealed {
             (core.log_position(), core.lock_holders())
         };
         await_end(&self.handle, holders).await?;
+        // One that has ended here may not have reached its other shards yet.
+        let board = &self.handle.node.commit_board;
+        let (last, until_ns) = (board.last(), self.handle.now().mono_ns + TRANSACTIONS_END_NS);
+        while !board.is_logged(last) {
+            if self.handle.now().mono_ns > until_ns {
+                return Err("a transaction does not reach the logs of all its shards".into());
+            }
+            current::sleep(POLL_INTERVAL).await;
+        }
         self.before = before;
         Ok(())
     }
@@ -140,8 +149,7 @@ impl Sealed {
     async fn publish(&self) -> Result<(), String> {
         self.writing.ask(Order::Publish).await??;
         if let Some(retention) = self.retention {
-            let cut =
-                self.handle.log.borrow_mut().as_mut().map(|log| log.cut(self.end, self.bytes, retention));
+            let cut = self.handle.core.log().as_mut().map(|log| log.cut(self.end, self.bytes, retention));
             self.handle.publish_metrics();
             if let Some(cut) = cut {
                 self.writing.ask(|reply| Order::Cut { cut, reply }).await?;
@@ -155,7 +163,7 @@ impl ShardHandle {
     /// Waits until the log is written up to `position`.
     async fn await_written(&self, position: LogPosition) -> Result<(), String> {
         loop {
-            match self.log.borrow().as_ref() {
+            match self.core.log().as_ref() {
                 None => return Err("the shard keeps no log".into()),
                 Some(log) if log.has_written(position)? => return Ok(()),
                 Some(_) => {}
@@ -219,7 +227,7 @@ async fn walk(
             }
             end_full_segment(handle).await;
             let started = Some(handle.incarnation.get());
-            let mut log = handle.log.borrow_mut();
+            let mut log = handle.core.log();
             let log = log.as_mut().ok_or("the shard keeps no log")?;
             let (header, dir) =
                 log.begin_checkpoint(started, handle.core.borrow().tables.used_bytes_of_keys() as u64);
@@ -244,7 +252,7 @@ async fn walk(
         (Some(extent), _) => {
             // The log must contain everything in the checkpoint before that is published.
             handle.await_written(extent.end).await?;
-            handle.log.borrow().as_ref().ok_or("the shard keeps no log")?.end_checkpoint(extent)
+            handle.core.log().as_ref().ok_or("the shard keeps no log")?.end_checkpoint(extent)
         }
         (None, Some(moment)) => {
             let extent = end_together(handle, &writing, moment).await?;
@@ -262,10 +270,10 @@ async fn end_full_segment(handle: &ShardHandle) {
     const ITERATIONS_MAX: usize = 100;
     for _ in 0..ITERATIONS_MAX {
         if handle.core.borrow().turn_log_bytes() == 0 {
-            if let Some(log) = handle.log.borrow_mut().as_mut() {
+            if let Some(log) = handle.core.log().as_mut() {
                 log.end_full_segment();
             }
-            return handle.note_log_position();
+            return handle.note_log_position(handle.id);
         }
         handle.touch();
         current::yield_now().await;
@@ -276,11 +284,11 @@ async fn end_full_segment(handle: &ShardHandle) {
 /// need. If a full log is refusing writes, the checkpoint is tried anyway, because it may need less.
 async fn reserve_disk_space(handle: &ShardHandle, writing: &Writing) -> Result<(), String> {
     let used_bytes = handle.core.borrow().tables.used_bytes_of_keys() as u64;
-    let bytes = handle.log.borrow().as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
+    let bytes = handle.core.log().as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
     let mut tries = 0;
     let taken = loop {
         let Err(error) = writing.ask(|reply| Order::Reserve { bytes, reply }).await? else { break Ok(true) };
-        let cut = handle.log.borrow_mut().as_mut().and_then(Journal::give_up_oldest);
+        let cut = handle.core.log().as_mut().and_then(Journal::give_up_oldest);
         if let Some(cut) = cut {
             writing.ask(|reply| Order::Cut { cut, reply }).await?;
         } else if tries < RESERVE_TRIES_MAX {
@@ -294,7 +302,7 @@ async fn reserve_disk_space(handle: &ShardHandle, writing: &Writing) -> Result<(
         }
     };
     handle.metrics.wants_room.set(0);
-    if let Some(log) = handle.log.borrow_mut().as_mut() {
+    if let Some(log) = handle.core.log().as_mut() {
         log.set_checkpoint_room(taken.as_ref().is_ok_and(|has_room| *has_room));
     }
     taken.map(drop)
@@ -322,7 +330,10 @@ async fn step(
         if handle.core.borrow().checkpoint_is_walked() {
             break;
         }
+        // The walk may be waiting for a slot that another thread wants to return.
+        handle.core.let_go();
     }
+    handle.end_batch();
     for chunk in chunks.into_iter().filter(|chunk| !chunk.is_empty()) {
         *written_bytes += chunk.len() as u64;
         writing.send(Order::Write(chunk)).await?;

@@ -5,14 +5,18 @@ use std::time::Duration;
 
 use carousel_node::ToShard;
 use carousel_node::clients::pubsub::{Forward, Message};
+use carousel_protocol::ShardId;
 
 use super::ShardHandle;
 use crate::Now;
 
 impl ShardHandle {
     /// Publishes the keyspace events whose writes have been committed.
-    pub(super) fn publish_key_events(&self) {
-        let mut core = self.core.borrow_mut();
+    pub(super) fn publish_key_events(&self, shard: ShardId) {
+        let mut core = self.core.of(shard);
+        if core.has_pending_events() && core.may_await_other_logs() {
+            self.core.shared().logged.subscribe(shard, &self.mailboxes[shard.index()]);
+        }
         let (events, classes) = (core.take_committed_events(), core.effects.event_classes());
         let dropped = core.take_dropped_events();
         drop(core);
@@ -21,7 +25,7 @@ impl ShardHandle {
         }
         for event in events {
             event.messages(classes, |channel, payload| {
-                self.node.publish(Message { is_sharded: false, channel, payload }, Forward::EventOf(self.id));
+                self.node.publish(Message { is_sharded: false, channel, payload }, Forward::EventOf(shard));
             });
         }
     }

@@ -1,11 +1,13 @@
-//! Forwarded batches: requests that one shard executes for a connection of another.
+//! Forwarded batches: requests that one shard of a cluster's node executes for a connection of another.
 
 use std::ops::Range;
 
+use super::outcome_on;
 use carousel_commands::KeyAt;
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Flags, Place};
 use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, ShardId, SlotId};
+use carousel_shard::command::{Caller, User};
 use carousel_shard::command::{OwnedCommand, ReserveLog, Scope};
 use carousel_shard::{CommitWait, CommitWaitState, Consistency, Refusal, Request, Shard};
 
@@ -52,6 +54,8 @@ struct ForwardedRequest {
     database: Database,
     version: Version,
     consistency: Consistency,
+    /// Whose permissions apply inside a script.
+    user: Option<User>,
     /// The ends of its ranges in `args` and `bytes`. They start where the previous request's end.
     args_end: usize,
     bytes_end: usize,
@@ -81,9 +85,8 @@ pub enum Progress {
     Done,
     /// Try again when the shard has news.
     Waiting,
-    /// The next request [needs several shards](Refusal::NotAlone). Its connection executes it under locks, and forwards
-    /// the batch again.
-    NotAlone,
+    /// The next request is a script, or needs locks. It runs by itself, and then the batch goes on.
+    Alone,
 }
 
 impl ForwardedBatch {
@@ -121,7 +124,7 @@ impl ForwardedBatch {
         &mut self,
         spec: &'static CommandSpec,
         (scope, slot): (Scope, SlotId),
-        (database, version, consistency): (Database, Version, Consistency),
+        (Caller { database, version, user, .. }, consistency): (Caller, Consistency),
         argv: Argv<'_>,
     ) -> usize {
         // Redis does not flag `SET` as fast because it may free a big value. Carousel frees those in the background.
@@ -139,6 +142,7 @@ impl ForwardedBatch {
             database,
             version,
             consistency,
+            user,
             args_end,
             bytes_end,
         });
@@ -161,18 +165,43 @@ impl ForwardedBatch {
         self.ends.is_empty()
     }
 
-    /// The next unexecuted request, for the connection to execute if its shard cannot. `None` if all are done.
-    pub(crate) fn next_request(&self) -> Option<(OwnedCommand, Version)> {
+    /// The request that has to run [alone](Progress::Alone), and its caller.
+    pub(super) fn next_request(&self) -> (Caller, OwnedCommand) {
         let next = self.ends.len();
-        let ForwardedRequest { spec, database, version, .. } = self.requests.get(next)?;
-        let request = OwnedCommand::of(spec, *database, self.argv(next)).counting_as_use(self.counts_as_use);
-        Some((request, *version))
+        let ForwardedRequest { spec, database, version, user, .. } = self.requests[next];
+        let (counts_as_use, client) = (self.counts_as_use, self.connection);
+        let caller = Caller { user, database, version, counts_as_use, client, only_shard: None };
+        (caller, OwnedCommand::of_caller(caller, spec, self.argv(next)))
     }
 
-    /// Appends the reply to the [next request](Self::next_request).
-    pub(crate) fn answer_next(&mut self, reply: &[u8]) {
-        self.replies.extend_from_slice(reply);
+    /// Takes the result of that request: its reply with its waits on this shard, or its refusal.
+    pub(super) fn answer_next(
+        &mut self,
+        result: Result<(Vec<u8>, Vec<CommitWait>), Refusal>,
+        handle: &ShardHandle,
+    ) {
+        let next = self.ends.len();
+        let ForwardedRequest { spec, consistency, .. } = self.requests[next];
+        match result {
+            Ok((reply, waits)) => {
+                handle.metrics.command_answered(spec.entry_for(self.argv(next)), &reply);
+                self.replies.extend(reply);
+                let write_quorum = consistency.write_quorum.filter(|_| !spec.flags.contains(Flags::READONLY));
+                self.waits.extend(waits.into_iter().map(|wait| (wait.at_least(write_quorum), next)));
+            }
+            Err(refusal) => self.refuse_next(refusal, handle),
+        }
+        self.deadline_ns = None;
         self.ends.push(self.replies.len());
+    }
+
+    fn refuse_next(&mut self, refusal: Refusal, handle: &ShardHandle) {
+        let next = self.ends.len();
+        let ForwardedRequest { spec, version, .. } = self.requests[next];
+        let (entry, text) = (spec.entry_for(self.argv(next)), refusal.into_text());
+        handle.metrics.command_rejected(entry, text.as_bytes());
+        self.refused.push(entry);
+        ReplyWriter::new(&mut self.replies, version).error(&text);
     }
 
     /// The bytes of all replies.
@@ -253,16 +282,13 @@ impl ForwardedBatch {
         if has_waited {
             handle.note_commit_wait(deadline);
         }
-        let failed: Vec<_> = self
-            .waits
-            .drain(..)
-            .filter(|(wait, _)| shard.hold_state(*wait) != CommitWaitState::Released)
-            .collect();
+        let failure = |(wait, reply)| Some((outcome_on(shard, wait, true)?.err()?, reply));
+        let failed: Vec<_> = self.waits.drain(..).filter_map(failure).collect();
         if !failed.is_empty() {
             let (mut replies, mut ends) = (Vec::new(), Vec::new());
             for i in 0..self.ends.len() {
                 match failed.iter().find(|(_, reply)| *reply == i) {
-                    Some((wait, _)) => write_unknown(shard, *wait, &mut replies),
+                    Some((error, _)) => replies.extend_from_slice(error),
                     None => replies.extend_from_slice(self.reply(i)),
                 }
                 ends.push(replies.len());
@@ -302,6 +328,9 @@ impl ForwardedBatch {
         let reply = self.ends.len();
         let &ForwardedRequest { spec, slot, scope, database, version, consistency, .. } =
             &self.requests[reply];
+        if spec.group == "scripting" {
+            return Some(Progress::Alone);
+        }
         if !run.takes(spec, handle) {
             *run = Run { at: reply, spec: None, count: 0, since_ns: self.note_time(run, handle) };
         }
@@ -316,10 +345,10 @@ impl ForwardedBatch {
             shard.execute_in(now, (scope, request), (consistency, arrived_ns), out, reserve_log, note);
         match executed {
             Ok(()) => metrics.command_answered(spec.entry_for(argv), &out[start..]),
-            Err(Refusal::NotAlone) => return Some(Progress::NotAlone),
+            Err(Refusal::NotAlone) => return Some(Progress::Alone),
             Err(Refusal::Locked) => return Some(Progress::Waiting),
             Err(refusal) => {
-                if let Refusal::Park(_) = refusal {
+                if refusal.is_parked() {
                     if consistency.reads_at_replicas && self.deadline_ns.is_none() {
                         for request in self.requests[reply + 1..]
                             .iter()
@@ -328,16 +357,14 @@ impl ForwardedBatch {
                             shard.probe_ahead(now, request.slot, (request.consistency, arrived_ns));
                         }
                     }
-                    let park_ns = if refusal.is_held_key() { handle.park_ns_for(&refusal) } else { park_ns };
+                    let park_ns =
+                        if refusal == Refusal::Held { handle.park_ns_for(&refusal) } else { park_ns };
                     let deadline = *self.deadline_ns.get_or_insert(now.mono_ns + park_ns);
                     if now.mono_ns < deadline {
                         return Some(Progress::Waiting);
                     }
                 }
-                let (entry, text) = (spec.entry_for(argv), refusal.into_text());
-                metrics.command_rejected(entry, text.as_bytes());
-                self.refused.push(entry);
-                ReplyWriter::new(out, version).error(&text);
+                self.refuse_next(refusal, handle);
             }
         }
         self.deadline_ns = None;
@@ -353,27 +380,4 @@ fn argv_of<'a>(requests: &[ForwardedRequest], args: &'a [ArgRange], bytes: &'a [
         i.checked_sub(1).map_or((0, 0), |before| (requests[before].args_end, requests[before].bytes_end));
     let ForwardedRequest { args_end, bytes_end, .. } = requests[i];
     Argv::new(&bytes[bytes_start..bytes_end], &args[args_start..args_end])
-}
-
-/// Writes the error for a reply whose commit is not confirmed. It reports an unknown outcome, never a failure.
-pub(crate) fn write_unknown(shard: &Shard, wait: CommitWait, out: &mut Vec<u8>) {
-    let (copies, needed) = shard.copies_of(wait);
-    let text = match shard.hold_state(wait) {
-        CommitWaitState::Lost => {
-            "-NOQUORUM The slot's primary changed before the write was confirmed, outcome unknown\r\n"
-                .to_string()
-        }
-        CommitWaitState::Unlogged => {
-            "-NOQUORUM The log of this shard has failed, see the server's log: what the command wrote or saw may not be on \
-             the disk, outcome unknown\r\n"
-                .to_string()
-        }
-        CommitWaitState::Held if matches!(wait, CommitWait::Confirm { .. }) && copies >= needed => {
-            "-NOQUORUM Too few replicas confirm that this node is still the slot's primary, outcome unknown\r\n".to_string()
-        }
-        CommitWaitState::Held | CommitWaitState::Released => {
-            format!("-NOQUORUM {copies} of {needed} replicas hold the write, outcome unknown\r\n")
-        }
-    };
-    out.extend_from_slice(text.as_bytes());
 }

@@ -6,14 +6,17 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use carousel_commands::KeyAt;
+use carousel_commands::Now;
 use carousel_node::limits;
 use carousel_protocol::ShardId;
 use carousel_runtime::mailbox::Mailbox;
 use carousel_runtime::{LocalNotify, current};
-use carousel_shard::Shard;
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::{CommitWait, Refusal};
+use futures::future::LocalBoxFuture;
 use futures::future::{Either, select};
 use hashbrown::HashMap;
-use parking_lot::MutexGuard;
+use std::rc::Rc;
 
 use super::forwarded::{ForwardedBatch, Progress};
 use super::{Message, ShardHandle};
@@ -26,11 +29,15 @@ const SPARE_MAX: usize = 64;
 /// worst doubles the cost of a wait, and usually lowers it.
 const POLL_DURATION: Duration = Duration::from_micros(20);
 
-/// How long [`ShardHandle::with_state`] waits for another thread.
-const STATE_WAIT: Duration = Duration::from_micros(100);
+/// Executes a request of a forwarded batch that is a script or needs locks. Returns its reply, and what that still waits for
+/// on this shard.
+pub(crate) type RunAlone = fn(
+    Rc<ShardHandle>,
+    Caller,
+    OwnedCommand,
+) -> LocalBoxFuture<'static, Result<(Vec<u8>, Vec<CommitWait>), Refusal>>;
 
 /// The forwarded batches that this shard has received or sent.
-#[derive(Default)]
 #[expect(clippy::vec_box, reason = "batches move between threads in their boxes")]
 pub(super) struct Forwarding {
     /// Unfinished batches from other shards.
@@ -47,6 +54,7 @@ pub(super) struct Forwarding {
     sent: LocalNotify,
     /// Number of this shard's batches that have not returned.
     in_flight: Cell<usize>,
+    run_alone: RunAlone,
 }
 
 #[derive(Default)]
@@ -57,6 +65,11 @@ struct Returned {
 }
 
 impl Forwarding {
+    pub(super) fn new(run_alone: RunAlone) -> Self {
+        let (received, returned, spare, keys, unwoken, sent, in_flight) = Default::default();
+        Self { received, returned, spare, keys, unwoken, sent, in_flight, run_alone }
+    }
+
     /// Queues a batch from another shard.
     pub(super) fn accept(&self, batch: Box<ForwardedBatch>) {
         self.received.borrow_mut().push(batch);
@@ -90,14 +103,6 @@ impl ShardHandle {
         self.forwarding.forget(connection);
     }
 
-    /// Runs `work` on a shard's state in this thread. `None` if another thread keeps that state for too long.
-    pub(crate) fn with_state<T>(&self, shard: ShardId, work: impl FnOnce(&mut Shard) -> T) -> Option<T> {
-        if shard == self.id {
-            return Some(work(&mut self.core.borrow_mut()));
-        }
-        Some(work(&mut self.gather(std::iter::once(shard), STATE_WAIT)?[0]))
-    }
-
     /// An empty forwarded batch for a connection of this shard.
     pub(crate) fn new_forwarded(&self, connection: u64, counts_as_use: bool) -> Box<ForwardedBatch> {
         let mut batch = self.forwarding.spare.borrow_mut().pop().unwrap_or_default();
@@ -116,18 +121,18 @@ impl ShardHandle {
     /// Executes a batch on another shard's state in this thread, if that state is free. Returns false if any work
     /// remains. The caller must then [send](Self::send_forwarded) the batch.
     pub(crate) fn execute_inline(&self, shard: ShardId, batch: &mut ForwardedBatch) -> bool {
-        // If earlier batches are unanswered, the state's holder has probably been preempted, and spinning would be
-        // wasted.
-        if !batch.is_brief() || self.forwarding.in_flight.get() > 0 && self.cores.is_taken(shard.index()) {
+        // The shard's thread would have to be woken to replicate a write anyway. If earlier batches are unanswered, the
+        // state's holder has probably been preempted, and spinning would be wasted.
+        if !batch.is_brief()
+            || batch.writes()
+            || self.forwarding.in_flight.get() > 0 && self.core.is_taken(shard)
+        {
             return false;
         }
-        // Otherwise two threads could spin for each other's state.
-        self.core.let_go();
-        let Some(mut core) = self.cores.visit(shard.index()) else { return false };
-        // Only the shard's own thread can reserve log space and apply new settings.
-        if batch.writes() && core.makes_records() || core.settings_version != self.settings_version.get() {
+        if !self.core.try_take(shard, Duration::ZERO) {
             return false;
         }
+        let mut core = self.core_of(shard);
         batch.prefetch(&core, &mut self.forwarding.keys.borrow_mut());
         let reserve_log = |_| Ok(());
         let progress = batch.advance(
@@ -140,20 +145,6 @@ impl ShardHandle {
         );
         // The shard's own thread must handle any output, such as the reply for a blocked client.
         progress == Progress::Done && !core.has_output()
-    }
-
-    /// Takes the states of these shards, in ascending order, if each is free within about `wait`.
-    pub(crate) fn gather(
-        &self,
-        shards: impl Iterator<Item = ShardId>,
-        wait: Duration,
-    ) -> Option<Vec<MutexGuard<'_, Shard>>> {
-        self.core.let_go();
-        let cores = self.cores.gather(shards.map(ShardId::index), wait)?;
-        // Only a shard's own thread can apply new settings.
-        let is_up_to_date =
-            |core: &MutexGuard<'_, Shard>| core.settings_version == self.settings_version.get();
-        cores.iter().all(is_up_to_date).then_some(cores)
     }
 
     /// Sends a batch to another shard of this node.
@@ -221,14 +212,23 @@ impl ShardHandle {
     }
 
     /// Continues the batches from other shards.
-    pub(super) fn advance_forwarded(&self) {
-        let mut received = self.forwarding.received.take();
+    pub(super) fn advance_forwarded(self: &Rc<Self>) {
+        let received = self.forwarding.received.take();
         if received.is_empty() {
             return;
         }
         self.refresh_settings();
         let (now, mut waiting) = (self.now(), Vec::new());
-        for mut batch in received.drain(..) {
+        for batch in received {
+            waiting.extend(self.advance(batch, now));
+        }
+        self.wake_shards();
+        self.forwarding.received.borrow_mut().splice(..0, waiting);
+    }
+
+    /// Executes as much of a batch as possible. Returns the batch if it has to wait for news.
+    fn advance(self: &Rc<Self>, mut batch: Box<ForwardedBatch>, mut now: Now) -> Option<Box<ForwardedBatch>> {
+        loop {
             let progress = {
                 let mut core = self.core.borrow_mut();
                 if batch.is_new() {
@@ -237,16 +237,29 @@ impl ShardHandle {
                 let reserve_log = |bytes| self.reserve_log(bytes);
                 batch.advance(&mut core, now, self.park_ns(), self.commit_timeout_ns(), self, &reserve_log)
             };
-            if progress == Progress::Waiting {
-                waiting.push(batch);
-                continue;
+            match progress {
+                Progress::Waiting => return Some(batch),
+                Progress::Done => break,
+                Progress::Alone => {}
             }
-            let (home, _) = batch.home();
-            self.send_quietly(home, Message::Returned { shard: self.id, batch });
+            let (caller, command) = batch.next_request();
+            match self.start((self.forwarding.run_alone)(self.clone(), caller, command)) {
+                Either::Left(result) => batch.answer_next(result, self),
+                Either::Right(running) => {
+                    let handle = self.clone();
+                    current::spawn(async move {
+                        let Ok(result) = running.await else { return };
+                        batch.answer_next(result, &handle);
+                        handle.forwarding.accept(batch);
+                        handle.advance_forwarded();
+                        handle.end_batch();
+                    });
+                    return None;
+                }
+            }
+            now = self.now();
         }
-        self.wake_shards();
-        let mut all = self.forwarding.received.borrow_mut();
-        debug_assert!(all.is_empty(), "batches arrive only between calls");
-        *all = if waiting.is_empty() { received } else { waiting };
+        self.send_quietly(batch.home().0, Message::Returned { shard: self.id, batch });
+        None
     }
 }

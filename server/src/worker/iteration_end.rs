@@ -13,6 +13,7 @@ use carousel_node::metrics::event;
 use carousel_protocol::{Epoch, ShardId, SlotId};
 use carousel_runtime::{LocalNotify, current};
 use carousel_settings::AppendFsync;
+use carousel_shard::TurnOutput;
 use carousel_shard::slot::{LinkId, PeerIndex};
 use carousel_wal::{AppendError, CloseError, set_aside};
 use futures::channel::oneshot;
@@ -30,7 +31,8 @@ const DEFERRAL_MAX: Duration = Duration::from_millis(2);
 #[derive(Default)]
 pub(super) struct IterationEnd {
     /// Set when the iteration has output.
-    pub(super) asked: LocalNotify,
+    asked: LocalNotify,
+    is_asked: Cell<bool>,
     /// Set when frames for replicas have been deferred, or a transfer waits for bandwidth.
     has_deferred_frames: LocalNotify,
     /// Iterations that wait for `fdatasync`, each with the messages to send afterwards.
@@ -94,28 +96,48 @@ impl ShardHandle {
         }
     }
 
+    /// Schedules the end of the iteration.
+    pub(crate) fn touch(&self) {
+        self.iteration_end.is_asked.set(true);
+        self.iteration_end.asked.set();
+    }
+
+    /// Whether the end of the iteration is scheduled.
+    pub(super) fn is_iteration_ending(&self) -> bool {
+        self.iteration_end.is_asked.get()
+    }
+
+    /// Appends an iteration's records to a shard's log. Returns whether they must wait for a sync.
+    pub(super) fn write_log(&self, shard: ShardId, output: &mut TurnOutput) -> Result<bool, AppendError> {
+        let appended = self.core.log_of(shard).as_mut().map_or(Ok(false), |log| {
+            self.watch_time(event::AOF_WRITE, || log.append(&output.log, output.turn, output.needs_sync))
+        });
+        self.note_log_position(shard);
+        self.core.of(shard).recycle(std::mem::take(&mut output.log));
+        appended
+    }
+
+    /// Tells a shard that its log has all iterations up to this one.
+    pub(super) fn note_durable(&self, shard: ShardId, iteration: u64) {
+        self.core.of(shard).durable(iteration);
+        self.core.post_durable(shard);
+        self.core.shared().logged.raise();
+    }
+
     /// Ends the iteration. Returns whether more work is ready.
     fn end_iteration(self: &Rc<Self>) -> bool {
         if !self.is_running.get() {
             // The log is closed. Later changes are neither logged nor acknowledged.
             return false;
         }
-        let output = self.core.borrow_mut().end_turn();
-        for (peer, node, shard) in output.dial {
+        let mut output = self.core.borrow_mut().end_turn();
+        for (peer, node, shard) in output.dial.drain(..) {
             self.spawn_freezable(super::link::lead(self.clone(), peer, node, shard));
         }
-        self.send_to_replicas(output.to_replicas);
+        self.send_to_replicas(std::mem::take(&mut output.to_replicas));
         self.set_aside(&output.set_aside);
         let seals = self.iteration_end.seals.take();
-        let log = match self.log.borrow_mut().as_mut() {
-            None => Ok(false),
-            Some(log) => {
-                self.watch_time(event::AOF_WRITE, || log.append(&output.log, output.turn, output.needs_sync))
-            }
-        };
-        self.note_log_position();
-        self.core.borrow_mut().recycle(output.log);
-        match log {
+        match self.write_log(self.id, &mut output) {
             Ok(syncs) => {
                 let since_ns = self.watches_sync(syncs).then(|| self.now().mono_ns);
                 let (iteration, to_primaries) = (output.turn, output.to_primaries);
@@ -129,6 +151,8 @@ impl ShardHandle {
             Err(error) => self.log_failed(&error),
         }
         self.tell_news();
+        // They have not looked at their waits while the iteration was about to end.
+        self.wake_tasks();
         // A slot change depends only on earlier iterations, so it is proposed even if this one failed. Its slot waits
         // for the outcome.
         if !output.changes.is_empty() {
@@ -166,16 +190,33 @@ impl ShardHandle {
     }
 
     /// Wakes the waiting requests if the shard has news for them.
-    fn tell_news(&self) {
-        self.publish_key_events();
-        if self.core.borrow_mut().take_news() {
+    fn tell_news(self: &Rc<Self>) {
+        if self.tell_others(self.id) {
             self.wake_waiting();
         }
         self.end_batch();
     }
 
+    /// Publishes a shard's committed events. If it has news, wakes its served clients and the other threads that wait for it,
+    /// and returns true.
+    pub(super) fn tell_others(&self, shard: ShardId) -> bool {
+        self.publish_key_events(shard);
+        let has_news = self.core.of(shard).take_news();
+        if has_news {
+            self.core.posted(shard).news.raise_except(Some(self.id));
+            self.wake_served(shard);
+        }
+        has_news
+    }
+
+    /// Handles a [`Message::News`](super::Message::News).
+    pub(super) fn take_news_of_others(self: &Rc<Self>) {
+        self.publish_key_events(self.id);
+        self.wake_waiting();
+    }
+
     /// This shard's log has all iterations up to this one, as durably as `appendfsync` requires.
-    pub(super) fn synced(&self, iteration: u64) {
+    pub(super) fn synced(self: &Rc<Self>, iteration: u64) {
         if self.core.borrow().has_lost_log() {
             // The failed log may be another shard's.
             return;
@@ -189,8 +230,8 @@ impl ShardHandle {
     }
 
     /// Releases the acks and replies of all iterations up to this one.
-    fn acknowledge(&self, iteration: u64) {
-        self.core.borrow_mut().durable(iteration);
+    fn acknowledge(self: &Rc<Self>, iteration: u64) {
+        self.note_durable(self.id, iteration);
         loop {
             let mut unsynced = self.iteration_end.unsynced.borrow_mut();
             let Some(next) = unsynced.pop_front_if(|next| next.iteration <= iteration) else { break };
@@ -239,7 +280,7 @@ impl ShardHandle {
         self.core.close();
         // The server's last log line uses these counters to report unsaved changes.
         self.publish_metrics();
-        let Some(log) = self.log.take() else { return true };
+        let Some(log) = self.core.log().take() else { return true };
         if !self.core.borrow().has_begun() {
             // Nothing was written, so the previous process's marks are still right for the next start.
             return true;
@@ -270,16 +311,16 @@ impl ShardHandle {
         if self.core.borrow().turn_log_bytes() > 0 {
             return;
         }
-        let retried = self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.retry());
+        let retried = self.core.log().as_mut().map_or(Ok(()), |log| log.retry());
         if let Err(error) = retried {
             self.log_failed(&error);
         }
-        self.note_log_position();
+        self.note_log_position(self.id);
     }
 
     /// A multi-shard write, and everything after it in its slots, survives a crash only if all its shards have logged
     /// it. So while one log's sync is overdue, no shard acknowledges more than all logs have synced.
-    fn waits_for_other_logs(&self) -> bool {
+    pub(super) fn waits_for_other_logs(&self) -> bool {
         self.iteration_end.is_any_late.get() && self.counts_with_others()
     }
 
@@ -292,8 +333,8 @@ impl ShardHandle {
 
     /// Checks whether any log's sync is overdue, and acknowledges the deferred iterations that need not wait any
     /// longer.
-    pub(super) fn compare_logs(&self) {
-        if let Some(log) = &*self.log.borrow() {
+    pub(super) fn compare_logs(self: &Rc<Self>) {
+        if let Some(log) = &*self.core.log() {
             self.metrics.log_synced.set(log.progress().synced().0);
         }
         self.iteration_end.is_any_late.set(self.node.has_late_log());
@@ -329,7 +370,7 @@ impl ShardHandle {
     }
 
     fn lose_log(&self) -> bool {
-        if let Some(log) = self.log.borrow_mut().as_mut() {
+        if let Some(log) = self.core.log().as_mut() {
             log.fail();
         }
         // While logging is being turned on, this shard may not be using its log yet.
@@ -349,6 +390,7 @@ impl ShardHandle {
 pub(super) async fn flush_loop(handle: Rc<ShardHandle>) {
     loop {
         handle.iteration_end.asked.wait().await;
+        handle.iteration_end.is_asked.set(false);
         if handle.end_iteration() {
             handle.touch();
             current::yield_now().await;

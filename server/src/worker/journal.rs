@@ -461,14 +461,6 @@ impl<S: Storage> Journal<S> {
         self.admit(bytes).or_else(|text| if is_short || self.failed.is_some() { Ok(()) } else { Err(text) })
     }
 
-    /// Bytes that are already reserved: an iteration may write them without calling [`Self::admit`].
-    pub fn room_bytes(&self) -> usize {
-        match self.failed.is_some() || !self.backlog.is_empty() {
-            true => 0,
-            false => self.log.room_bytes().saturating_sub(LOG_NOTES_BYTES),
-        }
-    }
-
     /// Marks the log as failed, so that this shard acknowledges nothing more.
     pub fn fail(&mut self) {
         self.failed = Some(self.log.dir().to_owned());

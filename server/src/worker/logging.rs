@@ -1,5 +1,6 @@
 //! Turns the log on or off while the shard serves: `CONFIG SET appendonly`.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_node::{OpenLog, ToShard};
@@ -34,7 +35,7 @@ impl ShardHandle {
         self.replace_log(Some(journal));
         let until_ns = self.now().mono_ns + TRANSACTIONS_END_NS;
         loop {
-            self.note_log_position();
+            self.note_log_position(self.id);
             // Check and switch in one borrow, because other threads may use the shard's state in between.
             if self.core.borrow_mut().begin_log() {
                 self.publish_metrics();
@@ -51,8 +52,8 @@ impl ShardHandle {
 
     /// Writes the remaining records and stops logging. A transaction that takes too long may be logged only in part,
     /// and a restart then discards it.
-    pub(super) async fn end_log(&self) -> Result<(), String> {
-        if self.log.borrow().is_none() {
+    pub(super) async fn end_log(self: &Rc<Self>) -> Result<(), String> {
+        if self.core.log().is_none() {
             return Ok(());
         }
         let until_ns = self.now().mono_ns + TRANSACTIONS_END_NS;

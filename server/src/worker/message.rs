@@ -5,7 +5,7 @@ use carousel_peer::hello::ShardLinkHello;
 use carousel_protocol::ShardId;
 
 use super::forwarded::ForwardedBatch;
-use super::transactions::Work;
+use super::tasks::Work;
 
 /// A message from another thread.
 pub enum Message {
@@ -22,6 +22,10 @@ pub enum Message {
     },
     /// A closure to run on the shard's thread.
     Work(Work),
+    /// Another thread has used the shard, and leaves the end of the iteration to its own thread.
+    Flush,
+    /// Something has happened that this thread has subscribed to.
+    News,
 }
 
 /// What a shard's worker leaves to the proxy of its thread.

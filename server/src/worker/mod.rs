@@ -5,13 +5,15 @@
 //!   log, and releases acks and replies.
 //! * The *mailbox* task handles messages from other threads.
 //! * The *tick* task runs expiry and eviction, and checks deadlines.
-//! * The *free* task frees deleted values in steps, and the *grant* task grants slot locks.
+//! * The *free* task frees deleted values in steps.
+//! * A second flush task writes the logs of the other shards that this thread has [visited](visits).
 //! * One task per link to a shard of another node ([`self::link`]).
 
 mod blocking;
 mod checkpoint;
 mod clients;
-mod core_cell;
+mod commits;
+mod contention;
 pub(crate) mod forwarded;
 mod forwarding;
 mod iteration_end;
@@ -21,12 +23,14 @@ mod logging;
 mod message;
 mod pace;
 mod publishing;
+mod signal;
+mod states;
 mod tasks;
 #[cfg(test)]
 mod tests;
 mod tick;
 pub(crate) mod timing;
-mod transactions;
+mod visits;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -50,18 +54,19 @@ use journal::Journal;
 use link::{LinkIn, LinkOut};
 
 pub(crate) use self::blocking::Wakeup;
-use self::core_cell::CoreCell;
-pub use self::core_cell::Cores;
+pub(crate) use self::commits::{Released, Waits, outcome_on, waits_on};
 use self::forwarding::Forwarding;
+pub(crate) use self::forwarding::RunAlone;
 use self::iteration_end::IterationEnd;
 pub use self::message::Message;
 pub(crate) use self::message::ToProxy;
+pub use self::states::Cores;
+use self::states::States;
 use self::tasks::Freeze;
 pub(crate) use self::tasks::ScriptLock;
+pub use self::tasks::Stopped;
 use self::timing::TimingSettings;
-pub(crate) use self::transactions::Released;
-pub use self::transactions::Stopped;
-use self::transactions::Transactions;
+use self::visits::Visits;
 use crate::Now;
 
 /// What the tasks of a shard share.
@@ -70,23 +75,22 @@ pub struct ShardHandle {
     pub id: ShardId,
     /// Shards of the node.
     pub shard_count: u16,
-    /// The state machine. Never borrowed across an await.
-    pub core: CoreCell,
-    /// The state machines of all shards of the node.
-    cores: Cores,
+    /// The states of this shard and of the others. Never borrowed across an await.
+    pub core: States,
     /// What the node publishes.
     pub node: Arc<NodeView>,
     pub(crate) metrics: Arc<ShardMetrics>,
-    pub(crate) log: RefCell<Option<Journal>>,
     iteration_end: IterationEnd,
     forwarding: Forwarding,
-    transactions: Transactions,
+    visits: Visits,
+    impatience: contention::Impatience,
     freeze: Freeze,
     /// Set when a tick could not free everything that has been deleted.
     has_garbage: LocalNotify,
     publications: Cell<publishing::Publications>,
-    blocked: blocking::BlockedClients,
     waiting: RefCell<Vec<Waker>>,
+    /// How often those have been woken.
+    wakes: Cell<u64>,
     mailboxes: Vec<Sender<Message>>,
     control: tokio::sync::mpsc::UnboundedSender<ToControl>,
     pub(crate) links_out: RefCell<BTreeMap<PeerIndex, Rc<LinkOut>>>,
@@ -114,6 +118,8 @@ pub struct ShardHandle {
     /// The node is loading its data. Only commands with the `loading` flag run.
     is_loading: Cell<bool>,
     is_member: Cell<bool>,
+    has_other_members: Cell<bool>,
+    has_memory_limit: Cell<bool>,
     incarnation: Cell<Incarnation>,
 }
 
@@ -144,26 +150,25 @@ pub(crate) struct Accepted {
 }
 
 /// Starts a shard's background tasks. [`run`] must follow.
-pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>) {
+pub(crate) fn start(context: ShardContext, run_alone: RunAlone) -> (Rc<ShardHandle>, Mailbox<Message>) {
     let ShardContext { id, cores, log, mailbox, mailboxes, control, node } = context;
     let metrics = node.shard_metrics(id);
     let is_loading = node.loading.is_active();
     let handle = Rc::new(ShardHandle {
         id,
         shard_count: cores.count() as u16,
-        core: cores.cell(id.index()),
-        cores,
+        visits: Visits::new(cores.count()),
+        impatience: Default::default(),
+        core: cores.for_thread_of(id),
         metrics,
         node,
-        log: RefCell::default(),
         iteration_end: IterationEnd::default(),
-        forwarding: Forwarding::default(),
-        transactions: Transactions::default(),
+        forwarding: Forwarding::new(run_alone),
         freeze: Freeze::default(),
         has_garbage: LocalNotify::default(),
         publications: Cell::default(),
-        blocked: blocking::BlockedClients::default(),
         waiting: RefCell::default(),
+        wakes: Cell::new(0),
         mailboxes,
         control,
         links_out: RefCell::default(),
@@ -186,6 +191,8 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
         is_running: Cell::new(true),
         is_loading: Cell::new(is_loading),
         is_member: Cell::new(false),
+        has_other_members: Cell::new(false),
+        has_memory_limit: Cell::new(false),
         incarnation: Cell::default(),
     });
     handle.replace_log(log);
@@ -199,7 +206,7 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
     handle.spawn_freezable(iteration_end::release_loop(handle.clone()));
     handle.spawn_freezable(tick::tick_loop(handle.clone()));
     current::spawn(tick::free_loop(handle.clone()));
-    current::spawn(transactions::grant_loop(handle.clone()));
+    current::spawn(visits::flush_loop(handle.clone()));
     (handle, mailbox)
 }
 
@@ -221,6 +228,8 @@ pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, 
                     }
                 }
                 Message::Work(work) => work(&handle),
+                Message::Flush => handle.touch(),
+                Message::News => handle.take_news_of_others(),
                 Message::Control(ToShard::Stop(done)) => {
                     let _ = done.send(handle.stop());
                     return;
@@ -256,11 +265,6 @@ impl ShardHandle {
         Now { mono_ns, unix_ms: unix_us / 1000, unix_us_part: (unix_us % 1000) as u16 }
     }
 
-    /// The current time with a given Unix time. A transaction uses one Unix time on all its shards.
-    pub(crate) fn now_at(&self, unix_ms: u64) -> Now {
-        Now { unix_ms, ..self.now() }
-    }
-
     /// Reads the wall clock.
     fn set_wall_clock(&self) {
         let unix = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
@@ -285,8 +289,9 @@ impl ShardHandle {
         let journal = log.map(|log| self.journal_on(log));
         self.replace_log(journal.transpose()?);
         *self.core.borrow_mut() = core;
+        self.core.post_durable(self.id);
         self.settings_changed();
-        self.note_log_position();
+        self.note_log_position(self.id);
         self.publish_metrics();
         Ok(())
     }
@@ -294,22 +299,32 @@ impl ShardHandle {
     /// Replaces the log, and returns the previous one.
     fn replace_log(&self, log: Option<Journal>) -> Option<Journal> {
         self.node.set_log(self.id, log.as_ref().map(|log| log.progress().clone()));
-        self.log.replace(log)
+        std::mem::replace(&mut self.core.log(), log)
     }
 
-    /// Tells the state machine the next log position and the space that is reserved there.
-    fn note_log_position(&self) {
-        if let Some(log) = self.log.borrow().as_ref() {
-            let mut core = self.core.borrow_mut();
-            core.set_log_position(log.next_position());
-            core.set_log_room(log.room_bytes());
-            self.metrics.log_written.set(log.progress().written().0);
+    /// Tells a shard's state machine the next position in its log.
+    fn note_log_position(&self, shard: ShardId) {
+        if let Some(log) = self.core.log_of(shard).as_ref() {
+            self.core.of(shard).set_log_position(log.next_position());
+            self.node.shards[shard.index()].log_written.set(log.progress().written().0);
         }
     }
 
     /// Any slot of this shard.
+    #[inline]
     pub(crate) fn first_slot(&self) -> SlotId {
-        self.core.borrow().slot_at(0)
+        self.first_slot_of(self.id)
+    }
+
+    /// Any slot of a shard.
+    #[inline]
+    pub(crate) fn first_slot_of(&self, shard: ShardId) -> SlotId {
+        SlotId::new(shard.0 * limits::SLOTS_PER_GROUP).expect("every shard owns slots")
+    }
+
+    /// The shards of this node.
+    pub(crate) fn shards(&self) -> impl DoubleEndedIterator<Item = ShardId> + use<> {
+        (0..self.shard_count).map(ShardId)
     }
 
     /// The shard of this node that owns a slot.
@@ -324,13 +339,14 @@ impl ShardHandle {
     }
 
     /// Whether writes, or all commands, are paused.
-    pub(crate) fn is_paused(&self) -> bool {
-        self.node.pause.kind(self.now().unix_ms).is_some()
+    #[inline]
+    pub(crate) fn is_paused(&self, now: Now) -> bool {
+        self.node.pause.kind(now.unix_ms).is_some()
     }
 
     /// Whether the node is in a cluster with other nodes.
     pub(crate) fn has_other_members(&self) -> bool {
-        self.core.borrow().cluster().is_some_and(|state| state.members.len() > 1)
+        self.has_other_members.get()
     }
 
     /// Reserves log space for an iteration that writes up to `bytes`.
@@ -339,15 +355,21 @@ impl ShardHandle {
     /// The text of the error reply, if the space is not available.
     #[inline]
     pub(crate) fn reserve_log(&self, bytes: usize) -> Result<(), &'static str> {
-        self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.admit(bytes))
+        self.reserve_log_of(self.id, bytes)
+    }
+
+    /// As [`Self::reserve_log`], in any shard's log.
+    #[inline]
+    pub(crate) fn reserve_log_of(&self, shard: ShardId, bytes: usize) -> Result<(), &'static str> {
+        self.core.log_of(shard).as_mut().map_or(Ok(()), |log| log.admit(bytes))
     }
 
     /// As [`Self::reserve_log`], for commands of a transaction that has begun: see [`Journal::admit_within`].
     ///
     /// # Errors
     /// As [`Self::reserve_log`].
-    pub(crate) fn reserve_log_within(&self, bytes: usize) -> Result<(), &'static str> {
-        self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.admit_within(bytes))
+    pub(crate) fn reserve_log_within(&self, shard: ShardId, bytes: usize) -> Result<(), &'static str> {
+        self.core.log_of(shard).as_mut().map_or(Ok(()), |log| log.admit_within(bytes))
     }
 
     /// How long a request is parked.
@@ -357,7 +379,7 @@ impl ShardHandle {
 
     /// How long a request is parked after this refusal.
     pub(crate) fn park_ns_for(&self, refusal: &carousel_shard::Refusal) -> u64 {
-        if refusal.is_held_key() { self.commit_timeout_ns() } else { self.park_ns() }
+        if *refusal == carousel_shard::Refusal::Held { self.commit_timeout_ns() } else { self.park_ns() }
     }
 
     /// How long a reply waits for its commit.
@@ -422,7 +444,7 @@ impl ShardHandle {
     /// every shard, for example after it has raised `maxmemory`.
     pub(crate) fn spread_settings(self: &Rc<Self>) {
         if self.refresh_settings() {
-            for shard in (0..self.mailboxes.len() as u16).map(ShardId).filter(|shard| *shard != self.id) {
+            for shard in self.shards().filter(|shard| *shard != self.id) {
                 self.post(shard, |handle| {
                     handle.refresh_settings();
                 });
@@ -447,40 +469,51 @@ impl ShardHandle {
         self.park_ns.set(settings.handover_timeout_ms * 1_000_000);
         self.bulk_bytes_max.set(settings.proto_max_bulk_len as usize);
         self.commit_timeout_ns.set(settings.write_timeout_ms * 1_000_000);
-        if let Some(log) = self.log.borrow_mut().as_mut() {
+        self.has_memory_limit.set(settings.maxmemory > 0);
+        self.apply_settings(self.id);
+    }
+
+    /// Gives a shard's state the settings that this thread has read.
+    #[cold]
+    fn apply_settings(&self, shard: ShardId) {
+        let settings = self.node.settings();
+        if let Some(log) = self.core.log_of(shard).as_mut() {
             log.set_policy(carousel_settings::sync_policy(settings.appendfsync));
         }
-        self.core.borrow_mut().share_memory(self.node.memory_board.clone(), self.id);
-        self.refresh_memory_rules();
-        let tracked = self.node.tracking.table(self.id);
+        self.core.of(shard).share_memory(self.node.memory_board.clone(), shard);
+        self.core.of(shard).share_commits(self.node.commit_board.clone());
+        self.refresh_memory_rules(shard);
+        let tracked = self.node.tracking.table(shard);
         tracked.set_keys_max(match settings.tracking_table_max_keys {
             0 => usize::MAX,
             keys => keys.div_ceil(u64::from(self.shard_count)) as usize,
         });
-        let mut core = self.core.borrow_mut();
+        let mut core = self.core.of(shard);
         core.effects.set_tracker(tracked.clone());
         core.effects.set_event_classes(settings.notify_keyspace_events);
-        core.value_bytes_max = self.bulk_bytes_max.get();
-        core.is_cross_slot_strict = self.is_cross_slot_strict.get();
+        core.rules.value_bytes_max = self.bulk_bytes_max.get();
+        core.rules.is_cross_slot_strict = self.is_cross_slot_strict.get();
         core.refusals.endpoint_type = settings.cluster_preferred_endpoint_type;
-        core.settings_version = self.settings_version.get();
+        core.rules.version = self.settings_version.get();
     }
 
-    /// Call this after using the shard. If there is something to send or log, it schedules the end of the iteration.
+    /// As [`Self::leave`], for this thread's shard.
     #[inline]
     pub(crate) fn end_batch(&self) {
-        if self.core.borrow().has_output() {
-            self.touch();
-        }
+        self.leave(self.id);
     }
 
-    /// Schedules the end of the iteration.
-    pub(crate) fn touch(&self) {
-        self.iteration_end.asked.set();
-    }
-
-    /// Completes at the next tick, or earlier on an event that a waiting request should check.
+    /// Completes at the next tick, or earlier on an event of this shard that a waiting request should check.
     pub(crate) fn news(&self) -> impl Future<Output = ()> {
+        // Another thread may end this shard's iteration, or unlock its slots.
+        if !self.is_member() {
+            self.await_news_of(self.id);
+        }
+        self.woken()
+    }
+
+    /// Completes when this thread next wakes its waiting requests: at the latest on its next tick.
+    pub(crate) fn woken(&self) -> impl Future<Output = ()> {
         let mut asked = false;
         std::future::poll_fn(move |context| {
             if asked {
@@ -492,16 +525,23 @@ impl ShardHandle {
         })
     }
 
-    /// Makes all waiting requests check again.
-    pub(crate) fn wake_waiting(&self) {
+    /// Makes all waiting requests check again, including forwarded and blocked ones.
+    pub(crate) fn wake_waiting(self: &Rc<Self>) {
         self.advance_forwarded();
-        for waker in self.waiting.take() {
-            waker.wake();
-        }
-        self.serve_blocked();
-        self.wake_served();
-        self.tell_released();
-        self.locks_freed();
+        self.wake_tasks();
+        self.serve_blocked(self.id);
+        self.wake_served(self.id);
+    }
+
+    /// Changes whenever [`Self::woken`] completes.
+    #[inline]
+    pub(crate) fn wakes(&self) -> u64 {
+        self.wakes.get()
+    }
+
+    fn wake_tasks(&self) {
+        self.wakes.update(|wakes| wakes + 1);
+        self.waiting.borrow_mut().drain(..).for_each(Waker::wake);
     }
 
     /// Asks all shards to sync their logs.
@@ -536,6 +576,9 @@ impl ShardHandle {
     }
 
     fn deliver(self: &Rc<Self>, message: ToShard) {
+        if matches!(message, ToShard::Map { .. } | ToShard::Seal { .. } | ToShard::Run(_)) {
+            self.recall_loans();
+        }
         match message {
             ToShard::Loaded { core, log, reply } => {
                 let _ = reply.send(self.take_over(*core, log.map(|log| *log)));
@@ -568,10 +611,11 @@ impl ShardHandle {
             ToShard::Lease { version, until_ns } => self.core.borrow_mut().grant_lease(version, until_ns),
             ToShard::Map { state, incarnation } => {
                 self.is_member.set(true);
+                self.has_other_members.set(state.members.len() > 1);
                 let incarnation = incarnation.filter(|_| !self.core.borrow().is_removed_since(&state));
                 self.core.borrow_mut().apply_map(state, incarnation);
                 self.core.borrow_mut().redirect_blocked();
-                self.serve_blocked();
+                self.serve_blocked(self.id);
             }
             ToShard::Unreachable(nodes) => self.core.borrow_mut().set_unreachable(nodes),
             ToShard::Run(work) => work(&mut self.core.borrow_mut()),
@@ -593,7 +637,7 @@ impl ShardHandle {
                 let _ = reply.send(());
             }
             ToShard::Synced(Ok(position)) => {
-                let iteration = self.log.borrow_mut().as_mut().and_then(|log| log.synced(position));
+                let iteration = self.core.log().as_mut().and_then(|log| log.synced(position));
                 if let Some(iteration) = iteration {
                     self.synced(iteration);
                 }
@@ -609,13 +653,13 @@ impl ShardHandle {
                 self.core.borrow_mut().begin(whole);
                 // The control thread reads from the metrics whether the copies are intact.
                 self.publish_metrics();
-                let noted = self.log.borrow_mut().as_mut().map_or(Ok(()), |log| log.begin(incarnation));
-                self.note_log_position();
+                let noted = self.core.log().as_mut().map_or(Ok(()), |log| log.begin(incarnation));
+                self.note_log_position(self.id);
                 let _ = reply.send(noted);
                 self.seal_early_ones();
             }
             ToShard::Sync(reply) => {
-                if let Some(log) = self.log.borrow_mut().as_mut() {
+                if let Some(log) = self.core.log().as_mut() {
                     log.sync_soon(reply);
                 }
             }

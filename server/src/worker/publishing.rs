@@ -165,7 +165,6 @@ impl ShardHandle {
         self.metrics.transfer_keys.set(core.counters.keys_sent);
         self.metrics.transfer_bytes.set(core.counters.bytes_sent);
         self.metrics.freeing.set(store::waiting() as u64);
-        self.metrics.passing_bytes.set(store::passing_bytes());
         let (turns, took) = turns::all();
         self.metrics.turns.set(turns);
         self.metrics.turn_ns.set(took.as_nanos() as u64);
@@ -176,7 +175,7 @@ impl ShardHandle {
         self.metrics.busiest_turn.note(turns::take_busiest().as_nanos() as u64);
         self.metrics.changes.set(core.changes());
         self.metrics.log_lost.set(core.has_lost_log().into());
-        let log = self.log.borrow();
+        let log = self.core.log();
         let of_log = |figure: fn(&Journal) -> u64| log.as_ref().map_or(0, figure);
         self.metrics.log_full.set(of_log(|log| log.is_full().into()));
         self.metrics.log_bytes.set(of_log(Journal::bytes_to_replay));

@@ -1,10 +1,8 @@
-//! Starting tasks on a shard's thread, and freezing the shard while a busy script is suspended.
+//! Starting tasks on this or another shard's thread, and freezing the shard while a busy script is suspended.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use carousel_protocol::ShardId;
@@ -12,21 +10,24 @@ use carousel_runtime::current;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::Either;
-use futures::lock::{Mutex, OwnedMutexGuard};
+use futures::lock::OwnedMutexGuard;
 
-use super::{Message, ShardHandle, Stopped};
-
-/// How often a thread tries the script lock before its task sleeps: for about as long as a short script runs.
-const SCRIPT_LOCK_SPINS: usize = 100;
+use super::{Message, ShardHandle};
 
 /// The right to run a script that locks slots as it goes. Two such scripts could deadlock, so a node has one.
 pub(crate) type ScriptLock = OwnedMutexGuard<()>;
 
-/// What the shards of a node share about the script that locks slots as it goes.
-#[derive(Default)]
-pub(super) struct Scripts {
-    lock: Arc<Mutex<()>>,
-    is_waiting: AtomicBool,
+/// A piece of work for a shard's thread.
+pub type Work = Box<dyn FnOnce(&Rc<ShardHandle>) + Send>;
+
+/// A shard of this node has stopped: the process is about to end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stopped;
+
+impl From<oneshot::Canceled> for Stopped {
+    fn from(_: oneshot::Canceled) -> Self {
+        Self
+    }
 }
 
 /// While a shard is frozen it answers clients, but it does not replicate, log, take checkpoints or follow the slot map.
@@ -104,33 +105,49 @@ impl ShardHandle {
         self.post(shard, move |handle| {
             let (future, after) = (make(handle.clone()), handle.clone());
             handle.start(async move {
-                let _ = done.send(future.await);
+                let result = future.await;
                 after.end_batch();
+                // Waking a task of another thread may have to wait for that thread, which may be waiting for the mutex.
+                after.core.let_go();
+                let _ = done.send(result);
             });
         });
         Ok(result.await?)
     }
 
-    /// Says whether the script that has the script lock waits for a slot.
-    pub(crate) fn set_script_waiting(&self, is_waiting: bool) {
-        self.cores.1.is_waiting.store(is_waiting, Ordering::Relaxed);
+    /// As [`Self::run_on`], for work that does not wait.
+    ///
+    /// # Errors
+    /// The shard has stopped.
+    pub(crate) async fn on_shard<T: Send + 'static>(
+        self: &Rc<Self>,
+        shard: ShardId,
+        work: impl FnOnce(&Rc<Self>) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        self.run_on(shard, move |handle| std::future::ready(work(&handle))).await
     }
 
-    /// If so, a transaction that has only some of its locks must give them back.
-    pub(crate) fn is_script_waiting(&self) -> bool {
-        self.cores.1.is_waiting.load(Ordering::Relaxed)
+    /// Runs `work` on a shard's thread, without waiting for it.
+    pub(crate) fn post(self: &Rc<Self>, shard: ShardId, work: impl FnOnce(&Rc<Self>) + Send + 'static) {
+        if shard == self.id {
+            work(self);
+            self.end_batch();
+        } else {
+            self.mailboxes[shard.index()].send(Message::Work(Box::new(work)));
+        }
     }
 
     /// Takes the node's script lock.
     pub(crate) async fn lock_scripts(&self) -> ScriptLock {
-        for _ in 0..SCRIPT_LOCK_SPINS {
-            if let Some(lock) = self.cores.1.lock.try_lock_owned() {
+        let mut backoff = self.backoff();
+        loop {
+            if let Some(lock) = self.core.shared().script_lock.try_lock_owned() {
                 return lock;
             }
-            // The script that has the lock may need this shard's state.
-            self.core.let_go();
-            std::hint::spin_loop();
+            if !backoff.pause() {
+                break;
+            }
         }
-        self.cores.1.lock.clone().lock_owned().await
+        self.core.shared().script_lock.clone().lock_owned().await
     }
 }

@@ -101,7 +101,10 @@ fn while_the_disk_is_at_one_log_for_too_long_all_shards_wait() {
         run(&mut core, &format!("SET {key} value"));
         let wait = core.hold_of_turn();
         drop(core);
-        handle.released(vec![wait])
+        handle.end_batch();
+        let (waiter, (done, released)) = (handle.clone(), oneshot::channel());
+        current::spawn(async move { drop(done.send(waiter.released(&[(waiter.id, wait)]).await)) });
+        released
     });
     await_look();
     assert_eq!(released.try_recv(), Ok(None), "it waits");

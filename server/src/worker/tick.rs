@@ -1,14 +1,12 @@
 //! A shard's periodic work: expiry, eviction and deadlines.
 
-use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-use carousel_commands::{Evicted, EvictionRules, OUT_OF_MEMORY};
+use carousel_commands::{Evicted, EvictionRules};
 use carousel_node::limits;
 use carousel_node::metrics::{ShardMetrics, event};
-use carousel_protocol::SlotId;
+use carousel_protocol::{ShardId, SlotId};
 use carousel_runtime::current;
 use carousel_shard::memory::MemoryRules;
 use carousel_shard::{Refusal, Shard};
@@ -25,7 +23,7 @@ impl ShardHandle {
     /// segment that a restart does not need.
     pub(super) fn leave_room_for_checkpoints(&self) {
         let sum = |figure: fn(&ShardMetrics) -> u64| self.node.shards.iter().map(|shard| figure(shard)).sum();
-        let cut = self.log.borrow_mut().as_mut().and_then(|log| {
+        let cut = self.core.log().as_mut().and_then(|log| {
             let needed = sum(|shard| shard.checkpoint_needed.get());
             log.set_leave_free(match self.node.persistence.checkpoints_fit() {
                 true => needed,
@@ -39,39 +37,46 @@ impl ShardHandle {
         }
     }
 
-    /// Checks memory for commands that may grow these slots. This shard evicts as it does before a command. For other
-    /// shards, their status at their last tick decides.
+    /// Checks memory for commands that may grow these slots. Their shards evict as they do before a command.
     ///
     /// # Errors
     /// A shard is out of memory and cannot evict.
-    pub(crate) fn make_room(
-        &self,
-        now: Now,
-        slots: impl IntoIterator<Item = SlotId>,
-    ) -> Result<(), Cow<'static, str>> {
-        // Usually every shard has memory, and then the slots are not computed. A status from older settings does not
-        // count.
-        let by_these = 1 + self.node.settings.version();
-        let is_full = |shard: &ShardMetrics| shard.out_of_memory.get() == by_these;
-        let others_have = || !self.node.shards.iter().any(|shard| is_full(shard));
-        if !self.core.borrow().needs_room() && others_have() {
+    #[inline]
+    pub(crate) fn make_room(&self, now: Now, slots: impl IntoIterator<Item = SlotId>) -> Result<(), Refusal> {
+        if !self.may_need_room() {
             return Ok(());
         }
-        let slots: Vec<SlotId> = slots.into_iter().collect();
-        let shards: BTreeSet<_> = slots.iter().map(|slot| self.owner(*slot)).collect();
-        for shard in shards {
-            if shard == self.id {
-                let made = self.core.borrow_mut().make_room(now, &|bytes| self.reserve_log(bytes));
-                made.map_err(Refusal::into_text)?;
-                let mut own = slots.iter().filter(|slot| self.owner(**slot) == self.id);
-                if own.any(|slot| self.core.borrow().has_full_replica(*slot)) {
-                    return Err(OUT_OF_MEMORY.into());
-                }
-            } else if is_full(&self.node.shards[shard.index()]) {
-                return Err(OUT_OF_MEMORY.into());
+        for slot in slots {
+            let shard = self.owner(slot);
+            // The request will wait for a busy shard, and check again.
+            if self.try_enter(shard) {
+                let made = self.make_room_on(shard, now, &[slot]);
+                self.leave(shard);
+                made?;
             }
         }
         Ok(())
+    }
+
+    /// Whether any memory limit applies. A replica may have one although this node has none.
+    #[inline]
+    pub(crate) fn may_need_room(&self) -> bool {
+        self.has_memory_limit.get() || self.has_other_members()
+    }
+
+    /// As [`Self::make_room`], for slots of one shard.
+    ///
+    /// # Errors
+    /// As [`Self::make_room`].
+    pub(crate) fn make_room_on(&self, shard: ShardId, now: Now, slots: &[SlotId]) -> Result<(), Refusal> {
+        let mut core = self.core_of(shard);
+        core.make_room(now, &|bytes| self.reserve_log_of(shard, bytes))?;
+        if slots.iter().any(|slot| core.has_full_replica(*slot)) { Err(Refusal::OutOfMemory) } else { Ok(()) }
+    }
+
+    /// Whether a shard was out of memory at its last tick, under the current settings.
+    pub(crate) fn was_out_of_memory(&self, shard: ShardId) -> bool {
+        self.node.shards[shard.index()].out_of_memory.get() == 1 + self.node.settings.version()
     }
 
     /// Closes the link of the slowest replica if more waits for slow replicas than `maxmemory` allows. Its copies are brought into
@@ -122,8 +127,8 @@ impl ShardHandle {
         store::sweep(pieces) | self.node.tracking.table(self.id).sweep(pieces)
     }
 
-    /// Updates the shard's memory limit and eviction rules.
-    pub(super) fn refresh_memory_rules(&self) {
+    /// Updates a shard's memory limit and eviction rules.
+    pub(super) fn refresh_memory_rules(&self, shard: ShardId) {
         let settings = self.node.settings();
         let (scope, order) = settings.maxmemory_policy.scope_and_order();
         let samples = (settings.maxmemory_samples as usize).min(limits::EVICT_SAMPLES_MAX);
@@ -131,15 +136,15 @@ impl ShardHandle {
         let eviction = EvictionRules { scope, order, samples };
         let rules =
             MemoryRules { limit_bytes, eviction, tracking: settings.tracking(), packing: settings.packing() };
-        let mut core = self.core.borrow_mut();
+        let mut core = self.core.of(shard);
         core.set_memory(self.now(), rules);
         core.set_tail_bytes(self.node.tail_bytes_per_shard());
-        self.metrics.out_of_memory.set(if core.is_out_of_memory() {
+        self.node.shards[shard.index()].out_of_memory.set(if core.is_out_of_memory() {
             1 + self.settings_version.get()
         } else {
             0
         });
-        core.reply_bytes_max = self.output_bytes_max();
+        core.rules.reply_bytes_max = self.output_bytes_max();
     }
 }
 
@@ -174,14 +179,13 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
             remove(&handle, event::EXPIRE_CYCLE, Shard::expire_sessions).await;
         }
         handle.refresh_settings();
-        handle.refresh_memory_rules();
+        handle.refresh_memory_rules(handle.id);
         let evict = |core: &mut Shard, now| core.evict(now) == Evicted::Some;
         remove(&handle, event::EVICTION_CYCLE, evict).await;
         handle.close_idle_clients(now);
         handle.close_slow_readers(now);
         handle.leave_room_for_checkpoints();
         handle.compare_logs();
-        handle.complete_doubtful();
         handle.core.borrow_mut().tick_replication(now);
         handle.core.borrow_mut().tick_flushes(now);
         handle.core.borrow_mut().end_idle_slot_reads(now);

@@ -444,21 +444,20 @@ impl World {
                 seat.waiting.push(Waiting { client, attempt, deadline, state: Kept::Held(hold, out) });
                 self.after(HOLD, Event::Deadline(at));
             }
-            Err(Refusal::Answer(text)) => self.reply(client, attempt, error(&text)),
-            Err(Refusal::Park(_)) if self.now < park_until => {
+            Err(refusal) if refusal.is_parked() && self.now < park_until => {
                 let waiting = Waiting { client, attempt, deadline: park_until, state: Kept::Parked };
                 self.live_seat(at.node, at.seat).waiting.push(waiting);
                 if park_until == self.now + PARK {
                     self.at(park_until, Event::Deadline(at));
                 }
             }
-            Err(Refusal::Park(text)) => self.reply(client, attempt, error(&text)),
             // No transaction locks slots here, so the slot's writers are throttled.
             Err(Refusal::Locked) => {
                 let waiting = Waiting { client, attempt, deadline: park_until, state: Kept::Parked };
                 self.live_seat(at.node, at.seat).waiting.push(waiting);
             }
             Err(Refusal::NotAlone) => unreachable!("no client waits to move elements here"),
+            Err(refusal) => self.reply(client, attempt, error(&refusal.into_text())),
         }
     }
 

@@ -93,7 +93,7 @@ impl Plant {
                 &[(Plan, 10), (Kill, 20), (AddNode, 2)]
             }
             Self::Core(Bug::CheckpointForgetsPending) => &[(Kill, 20), (Isolate, 5)],
-            Self::Core(Bug::CheckpointNameUnsynced) => {
+            Self::Core(Bug::CheckpointNameUnsynced | Bug::ReplyBeforeOtherLog) => {
                 unreachable!("storage is not simulated here")
             }
             Self::Core(

@@ -76,6 +76,34 @@ async fn the_keys_are_spread_while_their_clients_see_no_error_and_outlive_their_
 }
 
 #[tokio::test]
+async fn a_client_that_locks_all_slots_without_pause_does_not_starve_their_move() {
+    const IN_A_ROW: usize = 10;
+    let holder = holder(&[("shards", "4"), ("handover-timeout", "30000")]).await;
+    let [other] = started([node(&[])]).await;
+    let (is_moved, mut raw) = (Cell::new(false), holder.raw().await);
+    let cluster = Cluster { nodes: vec![holder, other] };
+    let grow = async {
+        admin(&cluster.nodes[0], &["create", &cluster.nodes[0].address(), &cluster.nodes[1].address()]).await;
+        cluster.await_rebalanced().await;
+        is_moved.set(true);
+    };
+    let lock = async {
+        // One pipeline is always waiting at the server.
+        let requests = b"DBSIZE\r\n".repeat(IN_A_ROW);
+        raw.send(&requests).await;
+        while !is_moved.get() {
+            raw.send(&requests).await;
+            for _ in 0..IN_A_ROW {
+                assert_eq!(raw.reply().await.as_error(), None);
+            }
+        }
+    };
+    tokio::join!(grow, lock);
+    assert_eq!(cluster.led().await, [8192; 2]);
+    assert_has_all_keys(&cluster).await;
+}
+
+#[tokio::test]
 async fn a_cluster_of_one_keeps_its_keys_over_checkpoints_and_another_number_of_shards() {
     let mut cluster = Cluster { nodes: vec![holder(&[]).await] };
     admin(&cluster.nodes[0], &["create", &cluster.nodes[0].address()]).await;

@@ -292,6 +292,28 @@ async fn a_transaction_that_hangs_is_in_nobodys_way_who_does_not_want_its_slots(
     }
 }
 
+#[tokio::test]
+async fn a_transaction_that_waits_for_a_slot_leaves_the_processor_idle() {
+    const WAIT: Duration = Duration::from_secs(1);
+    let server = Server::start_new(&[("shards", "2")]).await;
+    let processor_s = async || {
+        let times = [server.info("used_cpu_user").await, server.info("used_cpu_sys").await];
+        times.iter().map(|seconds| seconds.parse::<f64>().unwrap()).sum::<f64>()
+    };
+    let (mut client, mut waiting, (silent, port)) = (server.raw().await, server.raw().await, listen().await);
+    // `a` is on the first shard, and `p` on the second.
+    client.call("SET p 0").await;
+    send_migrate(&mut client, port, &format!("p 0 {FOR_EVER}")).await;
+    let hung = hang_at_restore(&silent).await;
+    waiting.send(b"EXISTS a p\r\n").await;
+    let before = processor_s().await;
+    tokio::time::sleep(WAIT).await;
+    let used = processor_s().await - before;
+    assert!(used < WAIT.as_secs_f64() / 4.0, "{used} s");
+    drop(hung);
+    assert_eq!(waiting.reply().await, Reply::Integer(1));
+}
+
 /// Each of its slots is held for longer than anybody waits with locks of other shards, by one after the other.
 #[tokio::test]
 async fn who_wants_many_slots_that_are_held_for_long_gets_them_in_the_end() {

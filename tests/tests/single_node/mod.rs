@@ -1,5 +1,6 @@
 //! One node on its own, as a stock client sees it: with one shard and with several, on both runtimes.
 
+mod across_shards;
 mod checkpoints;
 mod commands;
 mod connections;

@@ -62,6 +62,8 @@ pub enum Bug {
     DecisionBeforeCommit,
     /// Reads do not wait for held keys.
     ReadPastIntent,
+    /// A reply that depends on a transaction over several shards does not wait for the logs of the other shards.
+    ReplyBeforeOtherLog,
 }
 
 #[cfg(feature = "planted")]

@@ -137,6 +137,3 @@ const _: () = assert!(
 );
 const _: () =
     assert!(TRANSFER_CHUNK_BYTES <= TRANSFER_TURN_BYTES && TRANSFER_TURN_BYTES <= TRANSFER_WINDOW_BYTES);
-
-/// Bytes of a big collection's copy that travel in one effect, from shard to shard of a node.
-pub const COPY_PIECE_BYTES: usize = 64 * 1024;

@@ -10,7 +10,7 @@ use carousel_commands::Now;
 use carousel_protocol::ShardId;
 use carousel_protocol::command_table::EntryId;
 use carousel_settings::{Renames, Settings};
-use carousel_shard::MemoryBoard;
+use carousel_shard::{CommitBoard, MemoryBoard};
 use carousel_tls::SharedTls;
 use carousel_wal::Progress;
 
@@ -93,6 +93,8 @@ pub struct NodeView {
     pub scripts: Scripts,
     /// What each shard takes of `maxmemory`.
     pub memory_board: MemoryBoard,
+    /// Which transactions on several shards are in all their logs.
+    pub commit_board: CommitBoard,
     /// Events, failovers and leases.
     pub cluster_stats: ClusterStats,
     /// Commands that took long.
@@ -175,6 +177,7 @@ impl NodeView {
             acl: crate::users::Acl::default(),
             scripts: Scripts::default(),
             memory_board: MemoryBoard::new(shard_count),
+            commit_board: CommitBoard::default(),
             cluster_stats: ClusterStats::default(),
             slowlog: SlowLog::default(),
             latency: LatencyMonitor::default(),
@@ -315,8 +318,7 @@ impl NodeView {
             return;
         }
         let mut beside_keys = self.beside_keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let lasting = allocated.saturating_sub(totals.passing_bytes);
-        let (bytes, empty) = beside_keys.sample(lasting, totals.used_bytes, totals.replication_bytes());
+        let (bytes, empty) = beside_keys.sample(allocated, totals.used_bytes, totals.replication_bytes());
         self.beside_keys_bytes.store(bytes, Ordering::Relaxed);
         self.empty_bytes.store(empty, Ordering::Relaxed);
     }

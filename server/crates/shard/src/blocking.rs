@@ -4,7 +4,7 @@
 //! those who wait are served before anything else is executed, in the order in which they came: their command is executed
 //! for them, as if it had been sent now. A client that waits on several shards is served by the one that *claims* it first;
 //! so is the end of its patience a claim. What a transaction over several shards has filled is served by that transaction
-//! (`dispatch/ready_keys.rs`), and a command that may bring what somebody waits to move to another shard becomes one: see `Moves`.
+//! (`dispatch/transaction/ready_keys.rs`), and a command that may bring what somebody waits to move to another shard becomes one: see `Moves`.
 //! `CO.LOCK` and `CO.WATCH` wait in the same way, on a name in the slot's coordination state.
 //! Source: `blocked.c` of Redis 7.2.
 
@@ -79,6 +79,8 @@ pub struct Served {
     pub reply: Vec<u8>,
     /// What the reply waits for.
     pub holds: Vec<CommitWait>,
+    /// Why its command was not executed, if the reply says so.
+    pub refusal: Option<Refusal>,
 }
 
 /// From which slots clients wait to move elements to which others (`BLMOVE`, `BRPOPLPUSH`), and how many do.
@@ -262,7 +264,7 @@ impl Shard {
             .request
             .reply(self, now, waiter.version, &|bytes| if writes { Ok(()) } else { room(bytes) });
         self.blocked.is_serving = was_serving;
-        self.blocked.served.push(Served { connection, reply, holds });
+        self.blocked.served.push(Served { connection, reply, holds, refusal: None });
     }
 
     fn coordination_wait(&self, connection: u64) -> Option<(&Waiter, &Wanted)> {
@@ -345,36 +347,31 @@ impl Shard {
         self.tables.local_slots().has(slot)
     }
 
+    /// Whether any client waits to move an element to another slot.
+    #[inline]
+    pub fn has_blocked_moves(&self) -> bool {
+        !self.blocked.moves.0.is_empty()
+    }
+
     /// The slots to which clients wait to move elements from these.
     pub fn moved_to(&self, filled: &BTreeSet<SlotId>) -> Vec<SlotId> {
         filled.iter().flat_map(|slot| self.blocked.moves.from(*slot)).collect()
     }
 
-    /// Which of these slots, of this shard, cannot be had, also by who waits for them.
-    pub fn refused_among(&self, slots: &BTreeSet<SlotId>) -> Vec<SlotId> {
-        let is_refused = |slot: &SlotId| !matches!(self.admit(*slot, true), Ok(()) | Err(Refusal::Locked));
-        slots.iter().copied().filter(|slot| self.is_here(*slot) && is_refused(slot)).collect()
-    }
-
     /// Gives this error to those who wait to move elements to one of these slots, which cannot be had.
-    pub fn fail_moves(&mut self, to: &BTreeSet<SlotId>, text: &str) {
+    pub fn fail_moves(&mut self, to: &BTreeSet<SlotId>, refusal: &Refusal) {
         let moves_there =
             |waiter: &&Waiter| slots_of_move(&waiter.request).is_some_and(|(_, slot)| to.contains(&slot));
         let failed = self.blocked.waiters.values().filter(moves_there);
         for connection in failed.map(|waiter| waiter.connection).collect::<Vec<_>>() {
-            self.fail_waiting(connection, text);
+            self.end_waiting(connection, Some(refusal.clone()));
         }
         self.turn.news = true;
     }
 
-    /// Ends a client's waiting with an error.
-    fn fail_waiting(&mut self, connection: u64, text: &str) {
-        self.end_waiting(connection, Some(text));
-    }
-
     /// Ends a client's waiting without executing its command. A `CO.LOCK` gets no error, because that would say that it
     /// has made no entry.
-    fn end_waiting(&mut self, connection: u64, error: Option<&str>) {
+    fn end_waiting(&mut self, connection: u64, refusal: Option<Refusal>) {
         let executed = match self.coordination_wait(connection) {
             Some((_, Wanted::Coordination { executed, .. })) => Some(*executed),
             _ => None,
@@ -383,12 +380,13 @@ impl Shard {
         if claim.take() {
             let (mut reply, is_lock) = (Vec::new(), request.spec.id == CommandId::CoLock);
             let mut out = ReplyWriter::new(&mut reply, version);
-            match error.filter(|_| !is_lock) {
-                Some(text) => out.error(text),
+            let refusal = refusal.filter(|_| !is_lock);
+            match refusal.clone() {
+                Some(refusal) => out.error(&refusal.into_text()),
                 None => reply_still_waiting(request.spec, request.argv(), &mut out),
             }
             let holds = executed.filter(|_| is_lock).into_iter().collect();
-            self.blocked.served.push(Served { connection, reply, holds });
+            self.blocked.served.push(Served { connection, reply, holds, refusal });
         }
     }
 
@@ -409,6 +407,7 @@ impl Shard {
     }
 
     /// Whether somebody waits for a key that may have something for him.
+    #[inline]
     pub fn has_to_serve(&self) -> bool {
         self.effects.interest().has_changed() || !self.blocked.postponed.is_empty()
     }
@@ -454,7 +453,7 @@ impl Shard {
                     let is_grant = request.spec.id == CommandId::CoLock;
                     let room = |bytes| if is_grant { Ok(()) } else { room(bytes) };
                     let (reply, holds) = request.reply(self, now, waiter.version, &room);
-                    self.blocked.served.push(Served { connection, reply, holds });
+                    self.blocked.served.push(Served { connection, reply, holds, refusal: None });
                 }
             }
         }
@@ -493,9 +492,9 @@ impl Shard {
                     *at += 1;
                     continue;
                 }
-                Err(Refusal::Locked | Refusal::Park(_)) => return Next::Later,
-                Err(refusal @ (Refusal::Answer(_) | Refusal::NotAlone)) => {
-                    self.fail_waiting(connection, &refusal.into_text());
+                Err(refusal) if refusal.waits() => return Next::Later,
+                Err(refusal) => {
+                    self.end_waiting(connection, Some(refusal));
                     continue;
                 }
             }
@@ -507,7 +506,12 @@ impl Shard {
                     continue;
                 }
                 self.blocked.noticed.extend(takes.then(|| place.clone()));
-                self.blocked.served.push(Served { connection, reply: Vec::new(), holds: Vec::new() });
+                self.blocked.served.push(Served {
+                    connection,
+                    reply: Vec::new(),
+                    holds: Vec::new(),
+                    refusal: None,
+                });
                 self.unblock(connection);
                 continue;
             }
@@ -554,7 +558,7 @@ impl Shard {
         let awaited = match wanted {
             Wanted::Elements(awaited) => awaited,
             Wanted::Coordination { reign, .. } if *reign != self.slot(place.0).reign() => {
-                return Err(Refusal::Answer(TRY_AGAIN.into()));
+                return Err(Refusal::Unavailable(TRY_AGAIN.into()));
             }
             Wanted::Coordination { wait, .. } => return Ok(wait.is_over(&self.tables)),
         };
@@ -803,9 +807,9 @@ mod tests {
         assert_eq!(shard.moved_to(&[slot("a")].into()), [slot(&far)]);
         assert_eq!(shard.moved_to(&[slot(&far)].into()), []);
 
-        shard.fail_moves(&[slot(&other)].into(), "ERR full");
+        shard.fail_moves(&[slot(&other)].into(), &Refusal::Answer("ERR full".into()));
         assert_eq!(served(&mut shard), []);
-        shard.fail_moves(&[slot(&far)].into(), "ERR full");
+        shard.fail_moves(&[slot(&far)].into(), &Refusal::Answer("ERR full".into()));
         assert_eq!(served(&mut shard), [(2, "-ERR full|".into())]);
         assert_eq!(run(&mut shard, "RPUSH a 1"), ":1|");
         assert!(nobody_waits(&shard) && shard.blocked.moves.0.is_empty());

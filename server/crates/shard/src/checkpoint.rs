@@ -20,10 +20,13 @@
 use bytes::Bytes;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{EffectIter, SlotKeys};
+use carousel_protocol::ShardId;
 use carousel_protocol::{Epoch, Seq, SlotId};
 pub use carousel_wal::extent::{CheckpointExtent, SlotStart};
 use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record, append_record_with};
+use carousel_wal::transactions::TransactionId;
 
+use crate::LockRequest;
 use crate::Shard;
 use crate::transfer::Walk;
 
@@ -33,6 +36,9 @@ const SLOTS_PER_STEP: usize = 64;
 const CHUNK_BYTES_MIN: usize = 64 * 1024;
 /// What most of them find room in, so that they are not moved while they grow.
 const CHUNK_BYTES_USUAL: usize = 2 * CHUNK_BYTES_MIN;
+
+/// Names the checkpoint in its claim on a slot. Transactions are numbered from 1.
+const CHECKPOINT: TransactionId = TransactionId { process: 0, shard: ShardId(0), number: 0 };
 
 /// A checkpoint under way.
 pub struct CheckpointWalk {
@@ -70,12 +76,6 @@ impl Shard {
         self.turn.log_begins = position;
     }
 
-    /// So many bytes of a turn find room in the log without its being asked: to be told with its position, where there are
-    /// visitors.
-    pub fn set_log_room(&mut self, bytes: usize) {
-        self.turn.log_room_bytes = bytes;
-    }
-
     /// Changes to keys by requests since the start, and by expiry.
     pub fn changes(&self) -> u64 {
         self.effects.pushed()
@@ -106,6 +106,7 @@ impl Shard {
     /// Gives up the checkpoint under way, if there is one.
     pub fn end_checkpoint(&mut self) {
         self.checkpoint = None;
+        self.withdraw_claim(CHECKPOINT);
         self.refresh_recording();
     }
 
@@ -143,7 +144,14 @@ impl Shard {
         let limits = self.options.limits;
         let before = checkpoint.out.len();
         let mut keys = 0;
+        self.withdraw_claim(CHECKPOINT);
         for _ in 0..SLOTS_PER_STEP {
+            let index = checkpoint.slot.as_ref().map_or(checkpoint.walked.len(), |slot| slot.index);
+            if self.locks.is_lent(index) {
+                // Without a claim, one borrower after the other could keep the slot away.
+                self.claim(CHECKPOINT, 0, &LockRequest::Slots(vec![self.slot_at(index)]));
+                break;
+            }
             let Some(mut slot) = checkpoint.slot.take() else {
                 let next = checkpoint.walked.len();
                 if next == self.slots.len() && checkpoint.has_all {

@@ -102,7 +102,7 @@ impl Shard {
                     out,
                     reserve_log,
                 ) {
-                    // Waiting for several slots takes a place in each lock queue, or the request could starve.
+                    // Waiting for several slots takes a claim on them, or the request could starve.
                     Err(Refusal::Locked) => Err(Refusal::NotAlone),
                     other => other,
                 }

@@ -107,6 +107,11 @@ impl Shard {
         committed
     }
 
+    /// Whether events wait for their commit.
+    pub fn has_pending_events(&self) -> bool {
+        !self.events.pending.is_empty()
+    }
+
     /// How many events were dropped for lack of memory since the last call.
     pub fn take_dropped_events(&mut self) -> u64 {
         std::mem::take(&mut self.events.dropped)

@@ -129,13 +129,7 @@ impl Shard {
         out: &mut Vec<u8>,
         room: impl LogReservation,
     ) -> Result<Vec<CommitWait>, Refusal> {
-        // (One in doubt may keep its slots for ever, and is not to be waited for.)
-        if let Err(refusal) = self.admit_to_all() {
-            if refusal == Refusal::Locked {
-                self.note_kept_out();
-            }
-            return Err(refusal);
-        }
+        self.admit_to_all()?;
         let mut taken = 0;
         if request.spec.flags.contains(Flags::WRITE) {
             self.admit_write_on_all()?;
@@ -182,7 +176,7 @@ impl Shard {
     pub fn admit_to_all(&self) -> Result<(), Refusal> {
         self.admit_data()?;
         match self.has_locks() && !self.is_acting() {
-            true if self.has_doubts() => Err(Refusal::Answer(IN_DOUBT.into())),
+            true if self.has_doubts() => Err(Refusal::NoStorage(IN_DOUBT.into())),
             true => Err(Refusal::Locked),
             false => Ok(()),
         }
@@ -205,7 +199,7 @@ impl Shard {
         let records = (request.argv.len() + slots) * limits::RECORD_OVERHEAD_BYTES;
         let bytes = self.turn_log_bytes() + arguments + records;
         let left = self.log_bytes_left(request.spec.flags_for(request.argv).contains(Flags::DENYOOM));
-        room(bytes + left).map_err(|text| Refusal::Answer(text.into()))?;
+        room(bytes + left).map_err(Refusal::of_log)?;
         Ok(bytes)
     }
 
@@ -250,9 +244,7 @@ impl Shard {
         out: &mut Vec<u8>,
         room: &dyn Fn(usize) -> Result<(), &'static str>,
     ) {
-        // To use keys is all that TOUCH is for, whatever CLIENT NO-TOUCH has said.
-        let counts_as_use = request.counts_as_use || request.spec.id == CommandId::Touch;
-        self.tables.begin_command(now.unix_ms, counts_as_use && is_use(request.spec.id));
+        self.tables.begin_command(now.unix_ms, counts_as_use(request));
         let (serve, slots, local) = (&self.serve, &self.slots, self.tables.local_slots());
         let has_lease = !self.lease.has_expired;
         let owned = |slot: SlotId| {
@@ -277,15 +269,15 @@ impl Shard {
             now,
             tables: &mut self.tables,
             effects: &mut self.effects,
-            reply: ReplyWriter::new(out, request.version).up_to(self.reply_bytes_max),
+            reply: ReplyWriter::new(out, request.version).up_to(self.rules.reply_bytes_max),
             slot: request.slot,
             database: request.database,
             database_count: self.options.databases,
-            value_bytes_max: self.value_bytes_max,
+            value_bytes_max: self.rules.value_bytes_max,
             owned: &owned,
             room: LogRoom::new(room),
             is_alone,
-            looks_beyond_slot: is_alone && !self.is_cross_slot_strict,
+            looks_beyond_slot: is_alone && !self.rules.is_cross_slot_strict,
         };
         if exec.effects.event_classes().is_enabled() {
             let events = execute_with_events(request.spec, &mut exec, request.argv);
@@ -327,18 +319,15 @@ impl Shard {
                 let (seq, bytes) = (self.slot(request.slot).last_seq.next(), self.tables.used_bytes());
                 self.note_growth(request.slot, seq, bytes as i64 - bytes_before as i64);
             }
-            self.record_as_one();
+            self.record_having_seen(if reads_any_slot(request) { &[] } else { seen });
         }
         self.keep_memory_posted();
         if is_planted(Bug::GrantBeforeCommit) && request.spec.id == CommandId::CoLock {
             return CommitWait::None;
         }
         match self.standing {
-            // What their patterns name may be anywhere.
-            Membership::Lone | Membership::Reserved { .. }
-                if matches!(request.spec.id, CommandId::Sort | CommandId::SortRo) =>
-            {
-                self.hold_of_turn()
+            Membership::Lone | Membership::Reserved { .. } if reads_any_slot(request) => {
+                self.hold_of_seen(&[])
             }
             Membership::Lone | Membership::Reserved { .. } => self.hold_of_seen(seen),
             Membership::Member { .. } => self.hold_of(request.slot),
@@ -395,8 +384,15 @@ impl Shard {
         match hold {
             CommitWait::None => CommitWaitState::Released,
             CommitWait::Turn(turn) if turn < self.turn.durable => CommitWaitState::Released,
-            CommitWait::Turn(_) if self.has_lost_log() => CommitWaitState::Unlogged,
-            CommitWait::Turn(_) => CommitWaitState::Held,
+            CommitWait::AllLogs { iterations, number }
+                if iterations <= self.turn.durable && self.other_logs.is_logged(number) =>
+            {
+                CommitWaitState::Released
+            }
+            CommitWait::Turn(_) | CommitWait::AllLogs { .. } if self.has_lost_log() => {
+                CommitWaitState::Unlogged
+            }
+            CommitWait::Turn(_) | CommitWait::AllLogs { .. } => CommitWaitState::Held,
             CommitWait::Confirm { slot, seq, reign, round } => {
                 let replication = self.slot(slot).replication.as_ref().filter(|now| now.reign == reign);
                 match replication.and_then(|replication| replication.lead.as_ref()) {
@@ -440,7 +436,7 @@ impl Shard {
     /// Copies that hold everything up to `hold`, of how many needed: for NOQUORUM.
     pub fn copies_of(&self, hold: CommitWait) -> (usize, usize) {
         let (slot, seq, asked) = match hold {
-            CommitWait::None | CommitWait::Turn(_) => return (0, 1),
+            CommitWait::None | CommitWait::Turn(_) | CommitWait::AllLogs { .. } => return (0, 1),
             CommitWait::Commit { slot, seq, .. } | CommitWait::Confirm { slot, seq, .. } => (slot, seq, None),
             CommitWait::Copies { slot, seq, copies, .. } => (slot, seq, Some(copies.into())),
         };
@@ -472,6 +468,12 @@ impl Shard {
     }
 }
 
+/// The keys that the patterns of `SORT` name may be anywhere.
+#[inline]
+fn reads_any_slot(request: Request<'_>) -> bool {
+    matches!(request.spec.id, CommandId::Sort | CommandId::SortRo)
+}
+
 /// Whether KEYS, SCAN, DBSIZE and RANDOMKEY see the slot. One that changes hands is its primary's until the map says otherwise, so
 /// that its keys are not missing on both nodes.
 fn is_listed(serve: Serve, slot: &Slot) -> bool {
@@ -484,19 +486,21 @@ fn is_listed(serve: Serve, slot: &Slot) -> bool {
 
 /// Whether a command uses the keys that it looks at, rather than asking about them. As in Redis.
 #[inline]
-fn is_use(id: CommandId) -> bool {
-    !matches!(
-        id,
-        CommandId::Object
-            | CommandId::Type
-            | CommandId::Exists
-            | CommandId::Ttl
-            | CommandId::PTtl
-            | CommandId::ExpireTime
-            | CommandId::PExpireTime
-            | CommandId::Memory
-            | CommandId::Debug
-    )
+pub(crate) fn counts_as_use(request: Request<'_>) -> bool {
+    // `TOUCH` always does, whatever `CLIENT NO-TOUCH` has said.
+    (request.counts_as_use || request.spec.id == CommandId::Touch)
+        && !matches!(
+            request.spec.id,
+            CommandId::Object
+                | CommandId::Type
+                | CommandId::Exists
+                | CommandId::Ttl
+                | CommandId::PTtl
+                | CommandId::ExpireTime
+                | CommandId::PExpireTime
+                | CommandId::Memory
+                | CommandId::Debug
+        )
 }
 
 #[cold]
@@ -544,7 +548,7 @@ mod tests {
 
     #[test]
     fn a_write_finds_the_log_full_only_where_it_would_be_executed() {
-        assert_eq!(set_without_room(Serve::Leading), Err(Refusal::Answer(NO_ROOM.into())));
+        assert_eq!(set_without_room(Serve::Leading), Err(Refusal::NoStorage(NO_ROOM.into())));
         let redirected = set_without_room(Serve::Elsewhere).unwrap_err().into_text();
         assert!(redirected.starts_with("CLUSTERDOWN"), "{redirected}");
         assert!(matches!(set_without_room(Serve::LeadingReadOnly), Err(Refusal::Park(_))));
@@ -553,7 +557,7 @@ mod tests {
     #[test]
     fn a_reply_that_is_too_long_ends_or_does_not_begin() {
         let mut shard = lone_shard();
-        shard.reply_bytes_max = 1000;
+        shard.rules.reply_bytes_max = 1000;
         ["SADD s a", "HSET h a b", "ZADD z 1 a"].into_iter().for_each(|line| drop(run(&mut shard, line)));
         for line in ["SRANDMEMBER s -150", "HRANDFIELD h -150 WITHVALUES", "ZRANDMEMBER z -150 WITHSCORES"] {
             let reply = run(&mut shard, line);

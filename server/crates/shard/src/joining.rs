@@ -56,7 +56,7 @@ impl Shard {
         let outside = |slot: &Slot| slot.replication.as_ref().is_none_or(|r| r.role == Role::Outside);
         assert!(self.slots.iter().all(outside), "a lone node is in no set");
         let serve = self.serve_when_unlocked();
-        self.serve.fill(serve);
+        self.serve.iter_mut().filter(|old| **old != Serve::Locked).for_each(|old| *old = serve);
         self.turn.news = true;
     }
 
@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(shard.try_lock(id, &LockRequest::Slots(vec![key_slot(b"k")]), true), Ok(true));
         shard.refuse_data("CLUSTERDOWN no".into());
         shard.unlock(id);
-        let refused = Err(Refusal::Answer("CLUSTERDOWN no".into()));
+        let refused = Err(Refusal::Unavailable("CLUSTERDOWN no".into()));
         assert_eq!(try_run(&mut shard, "GET k"), refused);
         assert_eq!(shard.reserve(1), Reservation::Made);
         shard.release(1);

@@ -22,11 +22,14 @@ pub mod limits;
 pub mod memory;
 pub mod merge;
 pub mod message;
+mod queues;
+mod refusal;
 pub(crate) mod refusals;
 pub mod replay;
 pub mod replication;
 mod request;
 pub mod route;
+mod rules;
 mod sessions;
 pub mod slot;
 pub mod slot_list;
@@ -38,23 +41,22 @@ pub mod transfer;
 pub mod turn;
 pub mod walk;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use carousel_cluster::config::ClusterState;
-use carousel_commands::{DatabaseKeys, EffectSink, Evictor, ExpireCycle, Tables};
+use carousel_commands::{DatabaseKeys, EffectSink, ExpireCycle, Tables};
 use carousel_protocol::{Incarnation, NodeId, Seq, ShardId, SlotId};
 use carousel_store::{KeyHasher, Packing};
-
 pub use consistency::{Consistency, too_few_copies};
 pub use endpoint::EndpointType;
 pub use memory::MemoryRules;
 pub use memory::share::MemoryBoard;
+pub use refusal::Refusal;
 pub use request::{CommitWait, CommitWaitState, LogReservation, Request};
-pub use route::Refusal;
-pub use transaction::{LockRequest, WantedSlots};
+pub use rules::RequestRules;
+pub use transaction::{Borrower, CommitBoard, Loan, LockRequest};
 pub use turn::{ReadyChange, TurnOutput};
 
 use crate::limits::ShardLimits;
@@ -150,6 +152,7 @@ pub struct Shard {
     /// Collects the changes that commands make.
     pub effects: EffectSink,
     pub(crate) locks: transaction::Locks,
+    other_logs: transaction::OtherLogs,
     pub(crate) blocked: blocking::Blocked,
     pub(crate) sessions: sessions::Sessions,
     participation: distributed::Participation,
@@ -164,39 +167,20 @@ pub struct Shard {
     pub(crate) unreachable: Arc<BTreeSet<NodeId>>,
     /// How requests are refused.
     pub refusals: refusals::Refusals,
-    pub(crate) last_attach: u64,
+    pub(crate) rounds: replication::rounds::Rounds,
     pub(crate) lease: lease::Lease,
-    /// The number of the latest confirmation round of any slot.
-    pub(crate) last_round: u64,
-    /// For so many more ticks, every acknowledgement wakes waiting requests.
-    pub(crate) acks_watched_ticks: Cell<u8>,
-    /// When a change of W is next confirmed to the config group.
-    pub(crate) next_confirmation_ns: u64,
     pub(crate) recent: RecentRecords,
-    /// Bounds the memory of all slots' tails: slots in the order of their records.
-    pub(crate) tail_order: VecDeque<(usize, Seq)>,
-    pub(crate) tail_bytes: usize,
-    /// Slots whose change waits for its turn.
-    pub(crate) changes_queued: VecDeque<SlotId>,
-    /// Changes begun and not ended.
-    pub(crate) changes_active: usize,
+    pub(crate) tails: replication::tails::Tails,
+    pub(crate) changes: transfer::queue::ChangeQueue,
     pub(crate) pacing: Pacing,
     pub(crate) batching: Batching,
     pub(crate) flushes: crate::replication::flush::FlushHolds,
     pub(crate) expire_cycle: ExpireCycle,
     pub(crate) memory: MemoryRules,
     share: memory::share::MemoryShare,
-    /// Bytes of a client's replies after which no more are made for it.
-    pub reply_bytes_max: usize,
-    /// Bytes of the longest string that a command may make.
-    pub value_bytes_max: usize,
-    /// The setting `cross-slot` is `strict`.
-    pub is_cross_slot_strict: bool,
-    pub(crate) evictor: Evictor,
-    /// Version of the settings that `memory` follows.
-    pub settings_version: u64,
-    /// The last step has found nothing that may go.
-    pub(crate) nothing_to_evict: bool,
+    /// The settings that apply to each request.
+    pub rules: RequestRules,
+    eviction: memory::EvictionState,
     /// The checkpoint under way.
     pub(crate) checkpoint: Option<Box<checkpoint::CheckpointWalk>>,
     /// The slots that backups are reading.
@@ -305,6 +289,7 @@ impl Shard {
             serve,
             effects,
             locks: transaction::Locks::default(),
+            other_logs: transaction::OtherLogs::default(),
             blocked: blocking::Blocked::default(),
             sessions: sessions::Sessions::default(),
             participation: distributed::Participation::default(),
@@ -318,28 +303,19 @@ impl Shard {
             links: BTreeMap::new(),
             unreachable: Arc::default(),
             refusals: refusals::Refusals::default(),
-            last_attach: 0,
+            rounds: Default::default(),
             lease: lease::Lease::LONE,
-            last_round: 0,
-            acks_watched_ticks: Cell::new(0),
-            next_confirmation_ns: 0,
             recent: RecentRecords::default(),
-            tail_order: VecDeque::new(),
-            tail_bytes: 0,
-            changes_queued: VecDeque::new(),
-            changes_active: 0,
+            tails: Default::default(),
+            changes: Default::default(),
             pacing: Pacing::default(),
             batching: Batching::default(),
             flushes: Default::default(),
             expire_cycle: ExpireCycle::new(),
             memory: MemoryRules::default(),
             share: memory::share::MemoryShare::default(),
-            reply_bytes_max: limits::REPLY_BYTES_MAX,
-            value_bytes_max: limits::BULK_BYTES_DEFAULT as usize,
-            is_cross_slot_strict: false,
-            settings_version: 0,
-            evictor: Evictor::default(),
-            nothing_to_evict: false,
+            rules: RequestRules::default(),
+            eviction: Default::default(),
             checkpoint: None,
             slot_reads: backup::SlotReads::default(),
             counters: Counters::default(),
@@ -374,7 +350,8 @@ impl Shard {
 
     /// How many keys there are.
     pub fn key_counts(&self) -> KeyCounts {
-        let mut counts = KeyCounts::default();
+        let lent = self.tables.lent_keys();
+        let mut counts = KeyCounts { led: lent, held: lent };
         for (index, slot) in self.tables.slots().enumerate() {
             let keys = self.tables.keys_of(slot) as u64;
             counts.held += keys;
@@ -437,32 +414,17 @@ impl Shard {
 
     /// Bytes of a record read from the buffer of a link or of a turn.
     pub(crate) fn keep_tail(&mut self, index: usize, seq: Seq, record: Bytes) {
-        let len = record.len();
-        self.slots[index].replication_mut().tail.push_back(slot::TailRecord { seq, record });
-        self.tail_order.push_back((index, seq));
-        self.tail_bytes += len;
+        self.tails.push(&mut self.slots, index, seq, record);
         self.trim_tails();
     }
 
     /// Drops the oldest kept records until they are within their limit.
     pub(crate) fn trim_tails(&mut self) {
-        while let Some(&(oldest, seq)) = self.tail_order.front() {
-            let tail = &mut self.slots[oldest].replication_mut().tail;
-            // A tail may have been cleared since; then its entries are gone already.
-            let gone = tail.front().is_none_or(|front| front.seq != seq);
-            if !gone {
-                if self.tail_bytes <= self.options.limits.tail_bytes {
-                    break;
-                }
-                self.tail_bytes -= tail.pop_front().expect("has a front").record.len();
-            }
-            self.tail_order.pop_front();
-        }
+        self.tails.trim(&mut self.slots, self.options.limits.tail_bytes);
     }
 
     /// Forgets the tail of a slot whose history changed.
     pub(crate) fn clear_tail(&mut self, index: usize) {
-        let tail = std::mem::take(&mut self.slots[index].replication_mut().tail);
-        self.tail_bytes -= tail.iter().map(|kept| kept.record.len()).sum::<usize>();
+        self.tails.clear(&mut self.slots[index]);
     }
 }

@@ -1,11 +1,11 @@
 //! Keeping a shard within its share of the memory.
 
-mod buffers;
+pub(crate) mod buffers;
 mod fair;
 mod room;
 pub(crate) mod share;
 
-use carousel_commands::{Evicted, EvictionRules, Now, OUT_OF_MEMORY, Removal, Scope, StepBounds, Tracking};
+use carousel_commands::{Evicted, EvictionRules, Now, Removal, Scope, StepBounds, Tracking};
 use carousel_protocol::command_table::Flags;
 use carousel_protocol::{ShardId, SlotId};
 use carousel_store::Packing;
@@ -31,6 +31,14 @@ pub struct MemoryRules {
     pub packing: Packing,
 }
 
+/// Where eviction stands.
+#[derive(Default)]
+pub(crate) struct EvictionState {
+    evictor: carousel_commands::Evictor,
+    /// The last step has found nothing to evict.
+    found_nothing: bool,
+}
+
 impl Shard {
     /// Puts rules in force. A limit that is lower than what is used is reached by [`Self::evict`].
     pub fn set_memory(&mut self, now: Now, rules: MemoryRules) {
@@ -40,7 +48,7 @@ impl Shard {
         self.tables.set_packing(rules.packing);
         self.tables.set_bytes_max(rules.limit_bytes.map(|of_node| self.share.limit_or_part(of_node)));
         if self.memory.eviction.scope != rules.eviction.scope {
-            self.nothing_to_evict = false;
+            self.eviction.found_nothing = false;
             self.refresh_rooms();
         }
         self.memory = rules;
@@ -130,7 +138,7 @@ impl Shard {
     #[inline]
     pub(super) fn admit_by_replicas(&self, flags: Flags, slot: SlotId) -> Result<(), Refusal> {
         match self.has_full_replica(slot) && flags.contains(Flags::DENYOOM) && self.may_serve_blocked() {
-            true => Err(Refusal::Answer(OUT_OF_MEMORY.into())),
+            true => Err(Refusal::OutOfMemory),
             false => Ok(()),
         }
     }
@@ -189,7 +197,7 @@ impl Shard {
     }
 
     fn has_nothing_to_evict(&self) -> bool {
-        self.nothing_to_evict || self.memory.eviction.scope == Scope::Nothing
+        self.eviction.found_nothing || self.memory.eviction.scope == Scope::Nothing
     }
 
     #[cold]
@@ -204,11 +212,11 @@ impl Shard {
             return Ok(());
         }
         let bytes = self.turn_log_bytes() + limits::EVICT_LOG_BYTES;
-        room(bytes).map_err(|text| Refusal::Answer(text.into()))?;
+        room(bytes).map_err(Refusal::of_log)?;
         match self.evict(now) {
             // As in Redis a command goes on while evicting helps: the next ones and the ticks do the rest.
             Evicted::Enough | Evicted::Some | Evicted::Later => Ok(()),
-            Evicted::Nothing => Err(Refusal::Answer(OUT_OF_MEMORY.into())),
+            Evicted::Nothing => Err(Refusal::OutOfMemory),
         }
     }
 
@@ -222,7 +230,7 @@ impl Shard {
                 evicted = self.evict_step(now, None, excess);
                 self.share.rooms.is_stuck = evicted == Evicted::Nothing;
             }
-            self.nothing_to_evict = evicted == Evicted::Nothing;
+            self.eviction.found_nothing = evicted == Evicted::Nothing;
             self.keep_memory_posted();
             if excess > 0 && evicted != Evicted::Nothing {
                 let has_more = evicted == Evicted::Enough && self.full_replicas() > 0;
@@ -277,7 +285,7 @@ impl Shard {
         let limit = self.tables.used_bytes().saturating_sub(bytes);
         let tracks_growth = self.tracks_growth();
         let of_replica = replica.and_then(|peer| self.share.rooms.replicas.get_mut(&peer));
-        let evictor = of_replica.map_or(&mut self.evictor, |room| &mut room.evictor);
+        let evictor = of_replica.map_or(&mut self.eviction.evictor, |room| &mut room.evictor);
         let rules = self.memory.eviction;
         let evicted =
             evictor.step(&mut self.tables, &mut self.effects, rules, &removal, (limit, bounds), now.unix_ms);
@@ -294,6 +302,7 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
+    use carousel_commands::OUT_OF_MEMORY;
     use carousel_commands::Order;
     use carousel_protocol::command_table::lookup;
     use carousel_protocol::resp::{ArgRange, Argv, Version};

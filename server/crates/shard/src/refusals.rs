@@ -53,7 +53,7 @@ impl Shard {
     /// Refuses a request about all slots while the node serves no data, unless its transaction has begun.
     pub(crate) fn admit_data(&self) -> Result<(), Refusal> {
         match &self.refusals.of_data {
-            Some(error) if !self.is_acting() => Err(Refusal::Answer(error.to_string())),
+            Some(error) if !self.is_acting() => Err(Refusal::Unavailable(error.to_string())),
             _ => Ok(()),
         }
     }

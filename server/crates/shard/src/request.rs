@@ -28,6 +28,13 @@ pub enum CommitWait {
     None,
     /// The log write of this event-loop iteration, on a lone node.
     Turn(u64),
+    /// On a lone node, this shard's log and the logs of a transaction on several shards.
+    AllLogs {
+        /// The number of this shard's event-loop iterations that must be durable.
+        iterations: u64,
+        /// The transaction's number on the [`CommitBoard`](crate::CommitBoard).
+        number: u64,
+    },
     /// W copies of everything that the slot had when the request executed. Reads wait too, because the data that they
     /// saw could still be lost.
     Commit {

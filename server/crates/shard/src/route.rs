@@ -1,44 +1,12 @@
 //! Who answers a request: this shard, later, or another node.
 
-use std::borrow::Cow;
-
 use carousel_cluster::config::ClusterState;
 use carousel_protocol::{NodeId, SlotId};
 
+pub use crate::refusal::{Refusal, TRY_AGAIN};
 use crate::slot::Serve;
 use crate::{Membership, Shard};
 
-/// Why a shard does not execute a request now.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Refusal {
-    /// Wait for the slot's state to change, for at most `handover-timeout`; then answer this error.
-    Park(Cow<'static, str>),
-    /// Wait until a transaction has given the slot back: it will, without any help from outside.
-    Locked,
-    /// Execute it as a transaction over several shards: a client waits to move what it may bring to a slot of another one.
-    NotAlone,
-    /// Answer this error: `MOVED ...`, `CLUSTERDOWN ...`.
-    Answer(String),
-}
-
-impl Refusal {
-    /// Whether the request waits for a transaction across nodes. It may then be parked for `write-timeout`.
-    pub fn is_held_key(&self) -> bool {
-        matches!(self, Self::Park(text) if text == crate::distributed::HELD)
-    }
-
-    /// The error reply.
-    pub fn into_text(self) -> Cow<'static, str> {
-        match self {
-            Self::Park(text) => text,
-            Self::Locked | Self::NotAlone => TRY_AGAIN.into(),
-            Self::Answer(text) => text.into(),
-        }
-    }
-}
-
-/// What a parked request gets when its time is up.
-pub const TRY_AGAIN: &str = "TRYAGAIN The slot is being handed over, try again";
 /// What a write gets while it could not be confirmed.
 pub const NO_REPLICAS: &str = "NOREPLICAS Not enough good replicas to write.";
 /// What requests on the slots of a transaction in doubt are answered.
@@ -68,7 +36,7 @@ impl Shard {
             Serve::LeadingReadOnly if self.is_throttled(slot) => Err(Refusal::Locked),
             Serve::LeadingReadOnly => Err(Refusal::Park(NO_REPLICAS.into())),
             Serve::Waiting | Serve::Deposed => Err(Refusal::Park(TRY_AGAIN.into())),
-            Serve::Locked if self.is_in_doubt(slot) => Err(Refusal::Answer(IN_DOUBT.into())),
+            Serve::Locked if self.is_in_doubt(slot) => Err(Refusal::NoStorage(IN_DOUBT.into())),
             Serve::Locked => Err(Refusal::Locked),
             Serve::Frozen => Err(self.ask(slot)),
             Serve::Elsewhere => Err(self.moved(slot)),
@@ -119,18 +87,20 @@ impl Shard {
 
     pub(crate) fn moved(&self, slot: SlotId) -> Refusal {
         if let Some(error) = &self.refusals.of_data {
-            return Refusal::Answer(self.redirect_after_removal(slot).unwrap_or_else(|| error.to_string()));
+            return self
+                .redirect_after_removal(slot)
+                .map_or_else(|| Refusal::Unavailable(error.to_string()), Refusal::Redirect);
         }
         let Membership::Member { state, incarnation } = &self.standing else {
             let lone = matches!(self.standing, Membership::Lone);
-            return Refusal::Answer(if lone { FORGOTTEN } else { JOINING }.into());
+            return Refusal::Unavailable(if lone { FORGOTTEN } else { JOINING }.into());
         };
         let Some(run) = state.slots.run_of(slot) else {
-            return Refusal::Answer("CLUSTERDOWN Hash slot not served".into());
+            return Refusal::Unavailable("CLUSTERDOWN Hash slot not served".into());
         };
         let primary = run.primary();
         if run.recovering {
-            return Refusal::Answer(format!(
+            return Refusal::Unavailable(format!(
                 "CLUSTERDOWN Hash slot {slot} is being recovered after the loss of its primary"
             ));
         }
@@ -139,14 +109,14 @@ impl Shard {
             // the address it is on.
             let reason =
                 if incarnation.is_some() { "is being taken over" } else { "waits for this node to register" };
-            return Refusal::Answer(format!("CLUSTERDOWN Hash slot {slot} {reason}"));
+            return Refusal::Unavailable(format!("CLUSTERDOWN Hash slot {slot} {reason}"));
         }
         if self.unreachable.contains(&primary) {
             let address = state.address_of(primary);
-            return Refusal::Answer(format!(
+            return Refusal::Unavailable(format!(
                 "CLUSTERDOWN Hash slot {slot} is led by {address}, which is down"
             ));
         }
-        Refusal::Answer(format!("MOVED {slot} {}", self.endpoint_of(state, primary, slot)))
+        Refusal::Redirect(format!("MOVED {slot} {}", self.endpoint_of(state, primary, slot)))
     }
 }

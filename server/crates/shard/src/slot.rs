@@ -323,6 +323,12 @@ pub struct Incoming {
 }
 
 impl Slot {
+    /// Whether it is a lone node's slot, and the log has all its records.
+    #[inline]
+    pub(crate) fn is_settled(&self) -> bool {
+        self.replication.is_none() && self.last_seq <= self.commit
+    }
+
     /// A lone node's slot: all are its own.
     pub fn lone() -> Self {
         Self { last_seq: Seq(0), commit: Seq(0), replication: None }

@@ -68,3 +68,13 @@ pub fn run_in(shard: &mut Shard, database: u16, line: &str) {
     let executed = request_in(database, line).execute(shard, NOW, Version::Resp2, &mut Vec::new(), &room);
     executed.unwrap_or_else(|refusal| panic!("{line}: {refusal:?}"));
 }
+
+/// The kinds of the records in these bytes of a log.
+pub fn kinds_in(mut log: &[u8]) -> Vec<carousel_wal::RecordKind> {
+    let mut kinds = Vec::new();
+    while let Some((header, _, bytes)) = carousel_wal::decode_record(log).expect("whole records") {
+        kinds.push(header.kind);
+        log = &log[bytes..];
+    }
+    kinds
+}

@@ -35,8 +35,6 @@ pub struct Turn {
     pub(crate) log: Vec<u8>,
     /// Where in the shard's log the records of this turn begin.
     pub(crate) log_begins: LogPosition,
-    /// How many bytes of records the turn may have without the log being asked for room.
-    pub(crate) log_room_bytes: usize,
     /// Those made here: slot index and seq.
     pub(crate) made: Vec<(usize, Seq)>,
     /// Those of them whose slot has followers to think of, with their place in `log`.
@@ -121,6 +119,7 @@ impl Shard {
     }
 
     /// Bytes of records that wait for the end of the turn.
+    #[inline]
     pub fn turn_log_bytes(&self) -> usize {
         self.turn.log.len()
             + self.turn.frozen.iter().map(Bytes::len).sum::<usize>()
@@ -315,7 +314,18 @@ impl Shard {
             }
         }
         self.turn.durable = self.turn.durable.max(turn + 1);
+        self.other_logs.durable(turn);
         self.turn.news = true;
+    }
+
+    /// The number of event-loop iterations whose records are durable.
+    pub fn durable_iterations(&self) -> u64 {
+        self.turn.durable
+    }
+
+    /// Whether [`Self::end_turn`] has nothing but the log's bytes to give.
+    pub fn has_only_log(&self) -> bool {
+        matches!(self.standing, Membership::Lone) && self.links.is_empty()
     }
 
     /// The log has failed for good: nothing is acknowledged any more, and nothing expires. Returns false where that was
@@ -325,7 +335,6 @@ impl Shard {
             return false;
         }
         self.turn.unsure.clear();
-        self.turn.log_room_bytes = 0;
         // Replies that wait for it are to look again.
         self.turn.news = true;
         true

@@ -27,6 +27,12 @@ impl KeyHasher {
         self.seed == seed
     }
 
+    /// Whether it sorts keys as `other` does.
+    #[inline]
+    pub fn has_seed_of(&self, other: &Self) -> bool {
+        self.seed == other.seed
+    }
+
     /// Names its order in cursors. It tells no more about the seed than the position of any key does.
     pub fn fingerprint(&self) -> u32 {
         self.hash(b"order") as u32

@@ -53,7 +53,6 @@ pub use structures::entry::{EntryRef, NewValue};
 pub use structures::expiring_hash::ExpiringHash;
 pub use structures::graveyard::{expect_dropped, sweep, waiting};
 pub use structures::list::{List, ListBackIter, ListIter};
-pub use structures::passing::{Passing, passing_bytes};
 pub use structures::segment::SEGMENT_ENTRIES_MAX;
 pub use structures::sorted_set::{SortedSet, SortedSetIter};
 pub use structures::stream::{

@@ -69,8 +69,7 @@ pub enum Note {
 impl Note {
     /// Appends it.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let bytes = postcard::to_stdvec(self).expect("lists of numbers always encode");
-        out.extend_from_slice(&bytes);
+        *out = postcard::to_extend(self, std::mem::take(out)).expect("lists of numbers always encode");
     }
 
     /// The header of its record, which is of no slot.

@@ -6,12 +6,13 @@
 use carousel_commands::{DirtyFlag, KeyPlace, data::exec::database_of, is_flush};
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::ReplyWriter;
+use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::Outcome;
 
 use crate::connection::serve::Connection;
 use crate::dispatch::exec::{aborted_because, denial_at_exec, execute_in_session};
-use crate::dispatch::plan::first_slot;
+use crate::dispatch::plan::{first_slot, route};
 use crate::dispatch::{each_shard, hooks, reply_of, script};
 use crate::proxy::{Kind, RemoteWatch, kind_of, reply_of_outcome};
 
@@ -68,7 +69,7 @@ impl Connection {
         };
         let mut replies = match outcome {
             Outcome::Executed(replies) => replies.into_iter(),
-            Outcome::Refused(text) if ["OOM", "MISCONF"].iter().any(|code| text.starts_with(code)) => {
+            Outcome::Refused(text) if Refusal::decode(&text).aborts_exec() => {
                 return aborted(&text);
             }
             other => return reply_of_outcome(other, caller.version),
@@ -105,7 +106,7 @@ impl Connection {
             if let Some(text) = denial_at_exec(handle, &self.session, command, handle.now()) {
                 return error(&text);
             }
-            match kind_of(spec, argv, first_slot(spec, argv)) {
+            match kind_of(route(spec, argv, first_slot(spec, argv), None, &self.view), spec, argv) {
                 Kind::Batch => error(BATCH_IN_EXEC),
                 _ if spec.id == CommandId::Debug && spec.place_for(argv) != spec.place => {
                     error("ERR this DEBUG subcommand is not allowed inside a transaction on the proxy port")

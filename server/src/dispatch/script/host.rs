@@ -1,7 +1,6 @@
 //! What a running script sees of the server: `redis.call`, and the checks between its instructions.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,37 +10,34 @@ use carousel_acl::{Account, Context};
 use carousel_commands::OUT_OF_MEMORY;
 use carousel_node::clients::session::Session;
 use carousel_node::control_request::{ControlRequest, SaveRequest};
-use carousel_node::limits;
 use carousel_node::scripting::RunGuard;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, lookup};
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
-use carousel_runtime::current;
 use carousel_script::{Engine, LogLevel};
 use carousel_settings::Resolved;
-use carousel_shard::command::{Caller, OwnedCommand, Scope, slots_of};
-use carousel_shard::{Refusal, Shard};
+use carousel_shard::Refusal;
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
 
 use super::program::{Code, Program};
-use crate::dispatch::coordinator::{Changes, Coordinator};
+use super::{Restart, Run};
 use crate::dispatch::coroutine::Suspender;
 use crate::dispatch::exec::execute_in_session;
-use crate::dispatch::locks::{Need, Needs, needs_of, record_bytes};
+use crate::dispatch::footprint::SlotSet;
 use crate::dispatch::plan::{
-    Plan, Rejection, Target, View, first_slot, is_copy, is_permitted, is_write, plan, reads_unnamed_keys,
+    Plan, Rejection, Target, View, first_slot, is_permitted, is_write, plan, reads_unnamed_keys,
     uses_all_slots,
 };
-use crate::dispatch::transaction::Transaction;
-use crate::dispatch::{CANNOT_SAVE, Failure, hooks, view};
+use crate::dispatch::{CANNOT_SAVE, Transaction, copy, hooks, key_slots, view};
 use crate::worker::ShardHandle;
 
 /// A script that ends sooner cannot be killed or listed, which saves it the node's registry.
 const REGISTERED_AFTER: Duration = Duration::from_millis(1);
 /// How long a script runs between two chances for other clients, where it gives them any.
-pub(super) const SLICE: Duration = Duration::from_millis(5);
+pub(crate) const SLICE: Duration = Duration::from_millis(5);
 
-pub(super) const UNKNOWN: &str = "ERR Unknown Redis command called from script";
-pub(super) const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+pub(crate) const UNKNOWN: &str = "ERR Unknown Redis command called from script";
+pub(crate) const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 const OTHER_NODE: &str = "ERR Script attempted to access a non local key in a cluster node";
 const WHOLE_KEYSPACE: &str =
@@ -49,70 +45,22 @@ const WHOLE_KEYSPACE: &str =
 const UNDECLARED: &str = "ERR On the proxy port a script that has written or published can use only the slot of its \
                           declared keys. Pass all its keys in KEYS";
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
-/// Never sent: it makes the shard's own thread execute the command.
-const NO_ROOM_HERE: &str = "ERR no log reservation";
-
-/// One execution of a program.
-pub(super) struct Run {
-    pub(super) transaction: Transaction,
-    pub(super) caller: Caller,
-    program: Program,
-    pub(super) command: OwnedCommand,
-    /// The slot of its keys, where it may use only one.
-    slot: Option<SlotId>,
-    /// The transaction has been admitted to write, so it is not refused for lack of memory any more.
-    pub(super) has_written: bool,
-    /// It has done nothing that others can see, so it can start again on another shard.
-    pub(super) may_restart: bool,
-    /// It declared no key and has named one of this slot, which it must start again to use.
-    pub(super) restarts_on: Option<SlotId>,
-    /// It comes from a proxy, which can run it again over several slots. `restarts_on` then asks for that.
-    pub(super) is_proxied: bool,
-    pub(super) reply: Vec<u8>,
-}
-
-impl Run {
-    pub(super) fn new(
-        transaction: Transaction,
-        caller: Caller,
-        program: Program,
-        command: OwnedCommand,
-        slot: Option<SlotId>,
-    ) -> Box<Self> {
-        Box::new(Self {
-            transaction,
-            caller,
-            program,
-            command,
-            slot,
-            has_written: false,
-            may_restart: false,
-            restarts_on: None,
-            is_proxied: false,
-            reply: Vec::new(),
-        })
-    }
-}
 
 pub(super) struct Host<'a> {
     handle: Rc<ShardHandle>,
     view: View,
     is_replicated: bool,
     transaction: &'a mut Transaction,
-    /// Its own database and protocol version: `SELECT` in a script does not change the client's.
-    caller: Caller,
     /// The caller's user as of the script's start, if its commands must be checked.
     limits: Option<Arc<Account>>,
     program: &'a Program,
     command: &'a OwnedCommand,
     slot: Option<SlotId>,
-    is_admitted: bool,
     has_written: bool,
+    /// It has done nothing that others can see.
     may_restart: bool,
     restarts_on: Option<SlotId>,
     is_proxied: bool,
-    /// Slots that it has used under locks, or had used when it took them.
-    locked: BTreeSet<SlotId>,
     session: &'a mut Session,
     suspender: Suspender<'a>,
     /// The first look at the clock, and the start of the current slice.
@@ -123,112 +71,51 @@ pub(super) struct Host<'a> {
 impl Host<'_> {
     /// Runs the program, and leaves its reply in `run`.
     pub(super) fn run(
-        mut run: Box<Run>,
+        run: &mut Run,
+        program: &Program,
         engine: &mut Engine,
         session: &mut Session,
         suspender: Suspender<'_>,
-    ) -> Box<Run> {
-        let (handle, is_proxied) = (run.transaction.handle().clone(), run.is_proxied);
-        let Run {
-            transaction,
-            caller,
-            program,
-            command,
-            slot,
-            has_written,
-            may_restart,
-            restarts_on,
-            reply,
-            ..
-        } = &mut *run;
-        session.is_proxy = is_proxied;
+    ) {
+        let Run { transaction, command, slot, restart, restarts_on, reply } = run;
+        let (handle, caller) = (transaction.handle.clone(), transaction.caller);
+        let is_checked_first =
+            program.has_flags && !program.is_read_only && !program.allows_oom && !transaction.has_begun;
+        if is_checked_first && transaction.is_out_of_memory(key_slots(command.spec, command.argv())) {
+            return ReplyWriter::new(reply, caller.version).error(OUT_OF_MEMORY);
+        }
+        (session.is_proxy, session.only_shard) =
+            (matches!(restart, Restart::ByProxy { .. }), caller.only_shard);
         let mut host = Host {
             view: View { is_busy: false, ..view(&handle) },
-            is_replicated: matches!(transaction, Transaction::Inline(inline) if inline.lock.is_some() || handle.has_other_members()),
+            is_replicated: handle.has_other_members(),
             limits: handle.node.limits_of(caller.user),
             handle,
             transaction,
-            caller: *caller,
             program,
             command,
             slot: *slot,
-            is_admitted: *has_written,
             has_written: false,
-            may_restart: *may_restart,
+            may_restart: matches!(restart, Restart::OnSlot | Restart::ByProxy { may: true }),
             restarts_on: None,
-            is_proxied,
-            locked: BTreeSet::new(),
+            is_proxied: session.is_proxy,
             session,
             suspender,
             clock_ns: None,
             registration: None,
         };
-        let is_checked_first = program.has_flags && !program.is_read_only && !host.is_admitted;
-        if is_checked_first && host.is_out_of_memory(&command.slots()) {
-            ReplyWriter::new(reply, caller.version).error(OUT_OF_MEMORY);
-            return run;
-        }
         program.run(engine, command.argv(), caller.version, &mut host, reply);
-        host.lock_destinations();
-        *restarts_on = host.restarts_on;
-        drop(host);
-        run
-    }
-
-    fn is_out_of_memory(&self, slots: &[SlotId]) -> bool {
-        let (handle, here) = (&self.handle, |slot: &SlotId| self.handle.owner(*slot) == self.handle.id);
-        let is_full_here =
-            (slots.is_empty() || slots.iter().any(here)) && handle.core.borrow().is_out_of_memory();
-        !self.program.allows_oom
-            && (is_full_here || handle.make_room(handle.now(), slots.iter().copied()).is_err())
-    }
-
-    /// Goes on under slot locks.
-    fn take_locks(&mut self) {
-        if let Transaction::Inline(inline) = self.transaction {
-            self.locked.extend(&inline.slots);
-            *self.transaction = Transaction::Locked(inline.continue_locked(self.caller));
-            if let Transaction::Locked(c) = self.transaction {
-                c.writes = !self.program.is_read_only;
-            }
+        if host.has_written && !host.is_replicated {
+            host.suspender.wait(host.transaction.extend_to_destinations());
         }
-    }
-
-    /// Blocked clients get what the script has added before anybody else can take it, also if they move it to another shard.
-    fn lock_destinations(&mut self) {
-        if !self.is_replicated && self.has_written && self.handle.core.borrow().has_to_serve_with_others() {
-            self.take_locks();
-        }
-        if let Transaction::Locked(c) = self.transaction {
-            // If a destination cannot be locked, the client that waits for it gets the error.
-            let _ = self.suspender.wait(c.extend_to_destinations(std::mem::take(&mut self.locked)));
-        }
-    }
-
-    /// A subscriber that reacts to a message must find the script's keys as the script leaves them.
-    fn lock_declared_keys(&mut self) {
-        let slots = self.command.slots();
-        match self.transaction {
-            _ if self.is_replicated => return,
-            Transaction::Inline(inline)
-                if slots.iter().all(|slot| {
-                    self.handle.owner(*slot) == self.handle.id
-                        && inline.act(|core| core.admit(*slot, false).and(core.admit_whole(*slot))).is_ok()
-                }) =>
-            {
-                return slots.into_iter().for_each(|slot| inline.note_slot(slot));
-            }
-            _ => self.take_locks(),
-        }
-        if let Transaction::Locked(c) = self.transaction {
-            // If a slot cannot be locked, the command that uses it gets the error.
-            let _ = self.suspender.wait(c.extend(slots, false));
-        }
+        // `SELECT` in a script does not change the client's database.
+        (*restarts_on, host.transaction.caller) = (host.restarts_on, caller);
     }
 
     /// Executes one command. An error is the text of its reply.
     fn execute(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
-        let (spec, plan) = plan_call(&self.handle, argv, self.caller, self.limits.as_deref(), &self.view)?;
+        let (spec, plan) =
+            plan_call(&self.handle, argv, self.transaction.caller, self.limits.as_deref(), &self.view)?;
         let (target, entry, at) = (plan.target(&self.view), spec.entry_for(argv), out.len());
         let checked = check_flags(self.program, spec, argv).and_then(|()| match plan {
             Plan::Reject(_) => Err(OTHER_SLOT),
@@ -246,14 +133,12 @@ impl Host<'_> {
         let executed = checked.map_err(Cow::from).and_then(|()| match target {
             Some(target) => self.execute_on_keys(spec, argv, target, out),
             None => {
-                if is_publish(spec) {
-                    self.may_restart = false;
-                    self.lock_declared_keys();
-                }
-                (self.session.database, self.session.version) = (self.caller.database, self.caller.version);
-                let command = OwnedCommand::of_caller(self.caller, spec, argv);
+                self.may_restart &= !is_publish(spec);
+                (self.session.database, self.session.version) =
+                    (self.transaction.caller.database, self.transaction.caller.version);
+                let command = OwnedCommand::of_caller(self.transaction.caller, spec, argv);
                 execute_in_session(&command, self.session, &self.handle, out, self.handle.now());
-                self.caller.database = self.session.database;
+                self.transaction.caller.database = self.session.database;
                 Ok(())
             }
         });
@@ -265,7 +150,7 @@ impl Host<'_> {
         metrics.command(entry);
         metrics.command_answered(entry, &out[at..]);
         if !self.handle.node.monitors.is_empty() {
-            self.session.database = self.caller.database;
+            self.session.database = self.transaction.caller.database;
             hooks::tell_monitors(&self.handle, self.session, spec, argv, self.handle.now());
         }
         Ok(())
@@ -280,21 +165,17 @@ impl Host<'_> {
         match (target, self.slot) {
             _ if self.view.may_cross_slots => Ok(()),
             _ if self.may_return_to_proxy() && reads_unnamed_keys(spec, argv) => Err(OTHER_SLOT),
-            (Target::One(_, Scope::Shard, _) | Target::All, _) => match &self.transaction {
-                _ if !self.is_replicated => Ok(()),
-                // Its client would take this node's keys for all keys.
-                _ if self.is_proxied => Err(WHOLE_KEYSPACE),
-                // Under a lock it has only the slots of that lock.
-                Transaction::Inline(inline)
-                    if self.view.shard_count == 1 && (inline.lock.is_none() || inline.is_all) =>
-                {
-                    Ok(())
-                }
-                _ => Err(WHOLE_KEYSPACE),
-            },
+            (Target::One(_, Scope::Shard, _) | Target::All, _) => {
+                // A proxy's client would take this node's keys for all keys.
+                let sees_all =
+                    !self.is_proxied && self.view.shard_count == 1 && self.transaction.may_use_whole_shard();
+                if sees_all || !self.is_replicated { Ok(()) } else { Err(WHOLE_KEYSPACE) }
+            }
             (Target::One(_, Scope::Slot, _), _) if first_slot(spec, argv).is_none() => Ok(()),
             (Target::One(_, Scope::Slot, slot), own)
-                if own != Some(slot) && self.handle.core.borrow().redirect(slot).is_some() =>
+                if own != Some(slot)
+                    && self.is_replicated
+                    && self.handle.core.borrow().redirect(slot).is_some() =>
             {
                 Err(OTHER_NODE)
             }
@@ -318,12 +199,10 @@ impl Host<'_> {
         target: Target,
         out: &mut Vec<u8>,
     ) -> Result<(), Cow<'static, str>> {
-        let is_first_write = is_write(spec) && !self.is_admitted;
-        if is_first_write
-            && spec.flags_for(argv).contains(Flags::DENYOOM)
-            && !self.program.has_flags
-            && self.is_out_of_memory(&slots_of(spec, argv))
-        {
+        let is_first_write = is_write(spec) && !self.transaction.has_begun;
+        let is_checked =
+            is_first_write && !self.program.has_flags && spec.flags_for(argv).contains(Flags::DENYOOM);
+        if is_checked && self.transaction.is_out_of_memory(key_slots(spec, argv)) {
             return Err(OUT_OF_MEMORY.into());
         }
         if is_write(spec) {
@@ -335,66 +214,51 @@ impl Host<'_> {
             }
             self.has_written = true;
         }
-        let is_here = match target {
-            Target::One(shard, ..) => shard == self.handle.id,
-            Target::All => self.view.shard_count == 1,
-            Target::Several => false,
-        };
-        if is_here && let Transaction::Inline(inline) = self.transaction {
-            let admitted = inline.act(|core| {
-                if reads_unnamed_keys(spec, argv) && self.view.may_cross_slots {
-                    core.admit_to_all()?;
+        self.execute_checked(spec, argv, target, out).map_err(Refusal::into_text)?;
+        self.transaction.has_begun |= is_first_write;
+        Ok(())
+    }
+
+    /// Takes the slots and the log space of a command, and executes it.
+    fn execute_checked(
+        &mut self,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+        target: Target,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let Self { handle, transaction, suspender, .. } = self;
+        let is_wide = uses_all_slots(spec, argv) && (self.view.may_cross_slots || spec.keys.first == 0);
+        match target {
+            Target::One(shard, Scope::Slot, slot) if !is_wide && transaction.has_slot(shard, slot) => {
+                if is_write(spec) && !transaction.has_begun {
+                    transaction.reserve_for(spec, argv, &[shard])?;
                 }
-                // It may have to lock these slots later, which a held key would prevent.
-                if !self.is_replicated && core.tables.has_coordination() {
-                    match uses_all_slots(spec, argv) {
-                        true => core.admit_all_whole()?,
-                        false => {
-                            slots_of(spec, argv).into_iter().try_for_each(|slot| core.admit_whole(slot))?
-                        }
-                    }
-                }
-                if is_first_write {
-                    reserve_log(&self.handle, core, spec, argv)?;
-                }
-                Ok(())
-            });
-            match admitted.and_then(|()| inline.execute(self.caller, (spec, argv), target, out)) {
-                Ok(()) => {
-                    match target {
-                        Target::One(_, Scope::Slot, slot) => inline.note_slot(slot),
-                        _ => slots_of(spec, argv).into_iter().for_each(|slot| inline.note_slot(slot)),
-                    }
-                    inline.is_all |=
-                        uses_all_slots(spec, argv) && (self.view.may_cross_slots || spec.keys.first == 0);
-                    self.is_admitted |= is_first_write;
-                    return Ok(());
-                }
-                Err(Refusal::Locked | Refusal::NotAlone | Refusal::Park(_)) if !self.is_replicated => {}
-                Err(refusal) => return Err(refusal.into_text()),
             }
-        } else if self.is_replicated {
-            return Err(OTHER_SLOT.into());
+            Target::One(shard, ..) if self.is_replicated && shard != handle.id => {
+                return Err(Refusal::Answer(OTHER_SLOT.into()));
+            }
+            _ => {
+                let slots =
+                    if is_wide { SlotSet::all(handle) } else { SlotSet::of(handle, key_slots(spec, argv)) };
+                let shards: Vec<_> = slots.parts().iter().map(|(shard, _)| *shard).collect();
+                suspender.wait(transaction.extend(slots))?;
+                if is_write(spec) {
+                    transaction.reserve_for(spec, argv, &shards)?;
+                }
+            }
         }
-        self.take_locks();
-        let Transaction::Locked(c) = self.transaction else { unreachable!("it has just taken locks") };
-        let command = OwnedCommand::of_caller(self.caller, spec, argv);
-        self.locked.extend(command.slots());
-        let client = std::mem::replace(&mut c.caller, self.caller);
-        let executed = self.suspender.wait(execute_locked(c, &command, target, is_first_write));
-        c.caller = client;
-        match executed {
-            Ok(reply) => out.extend(reply),
-            Err(Failure::Refused(refusal)) => return Err(refusal.into_text()),
-            Err(Failure::Stopped) => return Err("ERR the server is shutting down".into()),
+        if !transaction.copies_in_steps(spec, argv) {
+            return transaction.execute((spec, argv), target, out);
         }
-        self.is_admitted |= is_first_write;
+        let command = OwnedCommand::of_caller(transaction.caller, spec, argv);
+        out.extend(suspender.wait(copy::in_steps(transaction, &command)));
         Ok(())
     }
 }
 
 /// Finds and plans the command of a `redis.call`. An error is the text of its reply.
-pub(super) fn plan_call(
+pub(crate) fn plan_call(
     handle: &ShardHandle,
     argv: Argv<'_>,
     caller: Caller,
@@ -418,7 +282,7 @@ pub(super) fn plan_call(
 }
 
 /// Checks that scripts, and this one, may run the command.
-pub(super) fn check_flags(program: &Program, spec: &CommandSpec, argv: Argv<'_>) -> Result<(), &'static str> {
+pub(crate) fn check_flags(program: &Program, spec: &CommandSpec, argv: Argv<'_>) -> Result<(), &'static str> {
     if spec.flags_for(argv).contains(Flags::NOSCRIPT) {
         Err(NOT_ALLOWED)
     } else if program.is_read_only && (is_write(spec) || is_publish(spec)) {
@@ -429,7 +293,7 @@ pub(super) fn check_flags(program: &Program, spec: &CommandSpec, argv: Argv<'_>)
 }
 
 /// `redis.acl_check_cmd`
-pub(super) fn permits(handle: &ShardHandle, limits: Option<&Account>, argv: Argv<'_>) -> bool {
+pub(crate) fn permits(handle: &ShardHandle, limits: Option<&Account>, argv: Argv<'_>) -> bool {
     match handle.node.renames.resolve(argv) {
         Resolved::Unchanged => lookup(argv.get(0)).is_some_and(|spec| is_permitted(limits, spec, argv)),
         Resolved::Unknown => false,
@@ -438,7 +302,7 @@ pub(super) fn permits(handle: &ShardHandle, limits: Option<&Account>, argv: Argv
 }
 
 /// `redis.log`
-pub(super) fn log(level: LogLevel, text: &str) {
+pub(crate) fn log(level: LogLevel, text: &str) {
     match level {
         LogLevel::Debug | LogLevel::Verbose => tracing::debug!("script: {text}"),
         LogLevel::Notice => tracing::info!("script: {text}"),
@@ -446,69 +310,13 @@ pub(super) fn log(level: LogLevel, text: &str) {
     }
 }
 
-pub(super) fn is_publish(spec: &CommandSpec) -> bool {
+pub(crate) fn is_publish(spec: &CommandSpec) -> bool {
     matches!(spec.id, CommandId::Publish | CommandId::SPublish)
-}
-
-/// The first write of a script needs free room in the log. Later ones may use the reserve, so that it can finish.
-fn reserve_log(
-    handle: &ShardHandle,
-    core: &Shard,
-    spec: &CommandSpec,
-    argv: Argv<'_>,
-) -> Result<(), Refusal> {
-    let bytes = argv.parts().0.len() + 2 * argv.len() * limits::RECORD_OVERHEAD_BYTES;
-    let bytes =
-        core.turn_log_bytes() + bytes + core.log_bytes_left(spec.flags_for(argv).contains(Flags::DENYOOM));
-    handle.reserve_log(bytes).map_err(|text| Refusal::Answer(text.into()))
-}
-
-/// Locks the slots of a command and executes it.
-async fn execute_locked(
-    c: &mut Coordinator,
-    command: &OwnedCommand,
-    target: Target,
-    is_first_write: bool,
-) -> Result<Vec<u8>, Failure> {
-    let (spec, argv) = (command.spec, command.argv());
-    c.extend(command.slots(), uses_all_slots(spec, argv)).await?;
-    c.ready.note_keys_of(command);
-    if let Some(reply) = execute_on_neighbour(c, command, target) {
-        return Ok(reply);
-    }
-    if is_write(spec) && (is_first_write || !matches!(target, Target::One(..))) {
-        let mut needs = Needs::new();
-        needs_of(&c.handle, command, &mut needs);
-        // Memory has been checked.
-        needs.values_mut().for_each(Need::ignore_memory);
-        c.is_exec |= !is_first_write;
-        c.reserve(needs).await?.map_err(Failure::error)?;
-    }
-    c.is_exec |= is_write(spec);
-    Ok(c.execute_at(command, target).await?)
-}
-
-/// Executes a command on another shard's state in this thread, if that state is free and its log has room reserved.
-fn execute_on_neighbour(c: &mut Coordinator, command: &OwnedCommand, target: Target) -> Option<Vec<u8>> {
-    let Target::One(shard, Scope::Slot, _) = target else { return None };
-    if shard == c.handle.id || is_copy(command.spec, command.argv()) {
-        return None;
-    }
-    let (now, log_bytes) =
-        (c.handle.now_at(c.unix_ms), is_write(command.spec).then(|| record_bytes(command, 1)));
-    let (reply, changes) = c.handle.with_state(shard, |core| {
-        let bytes_max = core.record_bytes_max();
-        let room = |bytes| if bytes <= bytes_max { Ok(()) } else { Err(NO_ROOM_HERE) };
-        let execute = |core: &mut Shard| command.reply(core, now, c.caller.version, &room).0;
-        core.takes_now(&[], log_bytes).then(|| Changes::of(core, (c.id, c.caller.client), execute))
-    })??;
-    c.note(shard, &changes);
-    (!reply.starts_with(b"-") || !reply[1..].starts_with(NO_ROOM_HERE.as_bytes())).then_some(reply)
 }
 
 impl carousel_script::Host for Host<'_> {
     fn call(&mut self, argv: Argv<'_>, version: Version, out: &mut Vec<u8>) {
-        self.caller.version = version;
+        self.transaction.caller.version = version;
         let executed = match self.handle.node.renames.resolve(argv) {
             Resolved::Unchanged => self.execute(argv, out),
             Resolved::Unknown => Err(UNKNOWN.into()),
@@ -554,16 +362,11 @@ impl carousel_script::Host for Host<'_> {
         if is_busy {
             run.mark_busy();
         }
-        match self.transaction {
-            Transaction::Inline(inline) if self.is_replicated && is_busy => {
-                self.suspender.wait(inline.yield_frozen())
-            }
+        match (self.is_replicated, is_busy) {
+            (false, _) => self.suspender.wait(self.transaction.yield_now()),
+            (true, true) => self.suspender.wait(self.transaction.yield_frozen()),
             // The shard is not hung, so it must not be failed over.
-            Transaction::Inline(_) if self.is_replicated => self.handle.metrics.ticks.add(1),
-            _ => {
-                self.take_locks();
-                self.suspender.wait(current::yield_now());
-            }
+            (true, false) => self.handle.metrics.ticks.add(1),
         }
         self.clock_ns = self.clock_ns.map(|(began_ns, _)| (began_ns, self.handle.now().mono_ns));
         ControlFlow::Continue(())

@@ -18,21 +18,21 @@ thread_local! {
 }
 
 #[derive(Clone)]
-pub(super) enum Code {
+pub(crate) enum Code {
     Script(Rc<Script>),
     Function(Rc<Function>),
 }
 
 /// What a command runs.
-pub(super) struct Program {
-    pub(super) code: Code,
+pub(crate) struct Program {
+    pub(crate) code: Code,
     /// How many of the arguments are keys.
-    pub(super) key_count: usize,
-    pub(super) is_read_only: bool,
+    pub(crate) key_count: usize,
+    pub(crate) is_read_only: bool,
     /// It may write when memory is full.
-    pub(super) allows_oom: bool,
+    pub(crate) allows_oom: bool,
     /// It has declared its flags, so it is refused before it starts if it may write and memory is full.
-    pub(super) has_flags: bool,
+    pub(crate) has_flags: bool,
 }
 
 /// The source of the script that an `EVALSHA` names. `None` for any other command.
@@ -57,7 +57,7 @@ pub(crate) fn cache(handle: &ShardHandle, source: &[u8]) {
 
 impl Program {
     /// Runs it with the keys and arguments of its command.
-    pub(super) fn run(
+    pub(crate) fn run(
         &self,
         engine: &mut Engine,
         argv: Argv<'_>,
@@ -74,7 +74,7 @@ impl Program {
 
     /// # Errors
     /// The text of the error reply.
-    pub(super) fn find(handle: &ShardHandle, command: &OwnedCommand) -> Result<Self, Cow<'static, str>> {
+    pub(crate) fn find(handle: &ShardHandle, command: &OwnedCommand) -> Result<Self, Cow<'static, str>> {
         let (argv, shared) = (command.argv(), &handle.node.scripts);
         let is_function = matches!(command.spec.id, CommandId::FCall | CommandId::FCallRo);
         let key_count = match parse_i64(argv.get(2)) {

@@ -178,7 +178,7 @@ impl World {
                     self.keep(at, self.now + KEEP, State::Held(Recipient::Client(attempt), waits, out));
                 }
             },
-            Err(Refusal::Park(_) | Refusal::Locked) if self.now < park_until => {
+            Err(refusal) if refusal.waits() && self.now < park_until => {
                 self.keep(at, park_until, State::Parked(attempt, request));
             }
             Err(Refusal::Locked) => self.disconnect(attempt),

@@ -25,6 +25,8 @@ struct Part {
     /// The transactions that began before this, and that have not ended.
     before: LogPosition,
     holders: Option<Vec<TransactionId>>,
+    /// The last transaction with a number when they had ended here.
+    last: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,6 +68,7 @@ impl World {
                 end: None,
                 before: LogPosition(0),
                 holders: None,
+                last: None,
             });
             let (parts, left) = (parts.collect(), (0..seats.len()).collect());
             self.checkpoint = Some(Checkpoint { parts, stage: Stage::Begin, left });
@@ -162,7 +165,10 @@ impl World {
                     seat.core.lock_holders()
                 });
                 holders.retain(|transaction| seat.core.holds_lock(transaction));
-                Ok(Some(holders.is_empty()))
+                Ok(Some(
+                    holders.is_empty()
+                        && self.board.is_logged(*part.last.get_or_insert_with(|| self.board.last())),
+                ))
             }
             Stage::Sync => self.write_out_and_sync(seats, at),
             Stage::Settle => {

@@ -68,6 +68,23 @@ pub fn command_on(rng: &mut Rng, unix_ms: u64, slot: SlotId) -> Command {
     keyed(rng, unix_ms, TAGS[tag], Database::MAIN)
 }
 
+/// Some command on keys of two slots.
+pub fn command_across(rng: &mut Rng, slots: [SlotId; 2]) -> Command {
+    let tags = slots.map(|slot| TAGS.iter().find(|tag| slot_of(tag) == slot).expect("one of the slots"));
+    let (name, kind, rest): (_, _, &[&str]) = rng.pick(&[
+        ("LMOVE", "l", &["LEFT", "RIGHT"][..]),
+        ("SMOVE", "t", &["i1"]),
+        ("SUNIONSTORE", "t", &[]),
+        ("RENAME", "h", &[]),
+        ("COPY", "z", &["REPLACE"]),
+        ("DEL", "s", &[]),
+    ]);
+    let keys = tags.map(|tag| format!("{{{tag}}}{kind}{}", rng.below(NAMES)));
+    let argv: Vec<_> =
+        [name.into()].into_iter().chain(keys.clone()).chain(rest.iter().map(|word| (*word).into())).collect();
+    build(&argv, Some(keys[0].clone().into_bytes()), Database::MAIN)
+}
+
 fn keyed(rng: &mut Rng, unix_ms: u64, tag: &str, database: Database) -> Command {
     let number = rng.below(NAMES);
     let mut item = || match rng.below(12) {

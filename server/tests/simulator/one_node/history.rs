@@ -39,9 +39,14 @@ pub struct History {
     slots: BTreeMap<SlotId, Vec<Entry>>,
     logs: Vec<Reached>,
     transactions: Vec<Transaction>,
+    /// By slot, the last entry that a reply has confirmed.
+    acknowledged: BTreeMap<SlotId, usize>,
     /// What was not synced may be gone.
     lost_power: bool,
 }
+
+/// The entries that a reply has seen or made.
+pub type Seen = Vec<(SlotId, usize)>;
 
 impl History {
     /// A process that has found this.
@@ -55,6 +60,7 @@ impl History {
             slots: found.collect(),
             logs: vec![Reached::default(); shards.into()],
             transactions: Vec::new(),
+            acknowledged: BTreeMap::new(),
             lost_power: false,
         }
     }
@@ -80,7 +86,20 @@ impl History {
         }
     }
 
-    /// The transaction has written on that shard.
+    /// The current entries of these slots.
+    pub fn seen(&self, slots: impl IntoIterator<Item = SlotId>) -> Seen {
+        slots.into_iter().map(|slot| (slot, self.slots[&slot].len() - 1)).collect()
+    }
+
+    /// A reply has been sent.
+    pub fn acknowledge(&mut self, seen: Seen) {
+        for (slot, entry) in seen {
+            let last = self.acknowledged.entry(slot).or_default();
+            *last = entry.max(*last);
+        }
+    }
+
+    /// The transaction must commit on that shard.
     pub fn wrote(&mut self, transaction: Known, shard: usize) {
         self.transactions[transaction].wrote.insert(shard);
     }
@@ -175,13 +194,11 @@ impl History {
             self.survives(shard, entry.append)
                 && entry.transaction.is_none_or(|known| self.is_complete(known))
         };
-        if self.lost_power && !self.is_always {
-            // What came after something that was not synced was not promised either.
-            let taints = |entry: &Entry| entry.transaction.is_some_and(|known| doubtful.contains(&known));
-            let kept = entries.iter().take_while(|entry| is_promised(entry) && !taints(entry)).count();
-            return kept.saturating_sub(1);
-        }
-        entries.iter().rposition(is_promised).expect("what was found is promised")
+        // A restart discards what follows a discarded transaction.
+        let taints = |entry: &Entry| entry.transaction.is_some_and(|known| doubtful.contains(&known));
+        let kept = entries.iter().take_while(|entry| is_promised(entry) && !taints(entry)).count();
+        let acknowledged = self.acknowledged.get(&slot).filter(|_| self.is_always || !self.lost_power);
+        kept.saturating_sub(1).max(acknowledged.copied().unwrap_or(0))
     }
 
     /// Must every slot be as it was found?

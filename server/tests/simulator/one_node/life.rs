@@ -12,12 +12,13 @@ use carousel_server::persist::{
     DataDir, LogMarks, LogOptions, RecordHeader, append_clean_stop, append_record, append_start,
     decode_record,
 };
-use carousel_server::shard::{Shard, ShardOptions};
+use carousel_server::shard::{Hold, HoldState, Shard, ShardOptions};
 use carousel_server::store;
+use carousel_shard::transaction::CommitBoard;
 
 use super::checkpoints::Checkpoint;
 use super::commands::{command, slots};
-use super::history::History;
+use super::history::{History, Seen};
 use super::seat::{Died, Seat};
 use super::state::states_of;
 use super::transactions::Running;
@@ -44,7 +45,7 @@ pub enum Order {
     SettleUnsynced,
     /// And that at once when they end.
     SettleAtUnlock,
-    /// Slots are given back when not every shard has written the transaction's end.
+    /// A transaction without a number gives its slots back before every shard has written its end.
     UnlockEarly,
 }
 
@@ -54,6 +55,7 @@ pub struct Counts {
     pub commands: u64,
     pub refused: u64,
     pub transactions: u64,
+    pub loans: u64,
     pub taken_out: u64,
     pub checkpoints: u64,
     pub failed_checkpoints: u64,
@@ -81,6 +83,9 @@ pub struct World {
     pub(super) history: History,
     /// Of this process.
     pub(super) running: Vec<Running>,
+    pub(super) board: CommitBoard,
+    /// Replies that have not been sent, with what they wait for on each shard.
+    pub(super) replies: Vec<(Vec<(usize, Hold)>, Seen)>,
     pub(super) checkpoint: Option<Checkpoint>,
     /// Transactions end soon.
     is_hasty: bool,
@@ -104,6 +109,8 @@ impl World {
             shards,
             history: History::new(true, shards, nothing),
             running: Vec::new(),
+            board: CommitBoard::default(),
+            replies: Vec::new(),
             checkpoint: None,
             is_hasty: true,
             hash: 0,
@@ -151,8 +158,10 @@ impl World {
             if self.step(&mut seats).is_err() {
                 break;
             }
+            self.send_replies(&seats);
         }
         self.running.clear();
+        self.replies.clear();
         self.checkpoint = None;
         if !self.storage.is_dead() && self.rng.one_in(5) {
             self.storage.set_faults(Faults::default());
@@ -264,8 +273,18 @@ impl World {
         self.history = History::new(is_always, shard_count, found());
         let keys = self.history.keys();
         self.say(format_args!("starts with {shard_count} shards and {keys} keys, always {is_always}"));
+        self.board = CommitBoard::default();
+        shards.iter_mut().for_each(|shard| shard.share_commits(self.board.clone()));
         let seats = shards.into_iter().zip(logs).map(|(core, log)| Seat::new(core, log, is_always));
         Ok((dir, seats.collect()))
+    }
+
+    fn send_replies(&mut self, seats: &[Seat]) {
+        let is_released =
+            |(shard, wait): &(usize, Hold)| seats[*shard].core.hold_state(*wait) == HoldState::Released;
+        for (_, seen) in self.replies.extract_if(.., |(waits, _)| waits.iter().all(is_released)) {
+            self.history.acknowledge(seen);
+        }
     }
 
     fn step(&mut self, seats: &mut [Seat]) -> Result<(), Died> {
@@ -364,8 +383,8 @@ impl World {
                     false => Err("MISCONF no room"),
                 };
                 match &command.key {
-                    Some(_) => core.execute(now, command.request(), &mut reply, room).map(drop),
-                    None => core.execute_on_any(now, command.request(), &mut reply, room).map(drop),
+                    Some(_) => core.execute(now, command.request(), &mut reply, room).map(|wait| vec![wait]),
+                    None => core.execute_on_any(now, command.request(), &mut reply, room),
                 }
             };
             has_room &= done.is_ok();
@@ -384,6 +403,10 @@ impl World {
             if let Some(transaction) = transaction.filter(|_| done.is_ok()) {
                 self.history.wrote(transaction, at);
                 self.history.commit(transaction, at, &slots);
+            }
+            if let Ok(waits) = done {
+                let seen = self.history.seen(command.key.map_or(slots, |key| vec![key_slot(&key)]));
+                self.replies.push((waits.into_iter().map(|wait| (at, wait)).collect(), seen));
             }
         }
         let seat = &mut seats[at];

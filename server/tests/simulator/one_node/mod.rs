@@ -115,6 +115,7 @@ fn seeds_are_busy() {
     mean("commands", |counts| counts.commands, 300);
     mean("refused for want of room", |counts| counts.refused, 1);
     mean("transactions over several shards", |counts| counts.transactions, 10);
+    mean("commands on borrowed tables", |counts| counts.loans, 10);
     mean("transactions taken out", |counts| counts.taken_out, 1);
     mean("checkpoints", |counts| counts.checkpoints, 8);
     mean("checkpoints that failed", |counts| counts.failed_checkpoints, 1);
@@ -172,6 +173,11 @@ fn transactions_that_count_before_every_log_is_synced_are_found() {
 #[test]
 fn transactions_that_count_as_soon_as_they_end_are_found() {
     is_found(Plant::Order(Order::SettleAtUnlock));
+}
+
+#[test]
+fn a_reply_before_the_other_shards_log_is_written_is_found() {
+    is_found(Plant::Core(Bug::ReplyBeforeOtherLog));
 }
 
 #[test]

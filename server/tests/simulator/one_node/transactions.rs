@@ -1,5 +1,5 @@
-//! Transactions over several shards, as `dispatch::coordinator` runs them: lock, run, commit, and give back what was locked. Every
-//! shard does its part when it likes.
+//! Transactions over several shards, as `dispatch::transaction` runs them: lock, run, commit and unlock. Other steps come between
+//! any two shards' parts.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,10 @@ use carousel_protocol::{ShardId, SlotId};
 use carousel_server::Now;
 use carousel_server::persist::transactions::TransactionId;
 use carousel_server::shard::{Hold, HoldState, Wanted};
+use carousel_shard::transaction::Borrower;
 
-use super::commands::{command_on, slots};
-use super::history::Known;
+use super::commands::{command_across, command_on, slots};
+use super::history::{Known, Seen};
 use super::life::{Order, World};
 use super::seat::{Died, Seat};
 
@@ -25,6 +26,11 @@ pub struct Running {
     left: Vec<usize>,
     part: Part,
     holds: BTreeMap<usize, Hold>,
+    /// It keeps its slots until its logs are written, as on a cluster's member.
+    keeps_locks: bool,
+    /// Otherwise, its number once it has run and written.
+    number: Option<u64>,
+    seen: Seen,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,6 +55,7 @@ impl World {
         }
         let shard = running.left.swap_remove(self.rng.index(running.left.len()));
         match running.part {
+            Part::Run if self.rng.one_in(3) => self.run_borrowed(seats, &mut running, shard),
             Part::Run => self.run_part(seats, &mut running, shard),
             Part::Commit => {
                 let wrote: Vec<_> = self
@@ -57,19 +64,20 @@ impl World {
                     .into_iter()
                     .map(|shard| ShardId(shard as u16))
                     .collect();
-                let hold = seats[shard].core.commit(running.id, &wrote);
+                let hold = seats[shard].core.commit(running.id, &wrote, running.number);
                 running.holds.insert(shard, hold);
                 self.history.commit(running.known, shard, &running.slots[&shard]);
-            }
-            Part::Unlock => {
-                if self.order == Order::SettleAtUnlock {
-                    let position = seats[shard].core.log_position();
-                    seats[shard].core.settle_before(position);
+                running.seen.extend(self.history.seen(running.slots[&shard].iter().copied()));
+                if !running.keeps_locks {
+                    self.unlock(&mut seats[shard], running.id);
                 }
-                seats[shard].core.unlock(running.id);
             }
+            Part::Unlock => self.unlock(&mut seats[shard], running.id),
         }
-        if running.left.is_empty() && running.part == Part::Unlock {
+        if running.left.is_empty()
+            && running.part == if running.keeps_locks { Part::Unlock } else { Part::Commit }
+        {
+            self.replies.push((running.holds.into_iter().collect(), running.seen));
             self.counts.transactions += 1;
             let id = running.id.number;
             self.say(format_args!("transaction {id} of shard {} is over", running.id.shard.0));
@@ -77,6 +85,14 @@ impl World {
             self.running.push(running);
         }
         if self.rng.one_in(2) { self.end_turn(seats, shard) } else { Ok(()) }
+    }
+
+    fn unlock(&self, seat: &mut Seat, id: TransactionId) {
+        if self.order == Order::SettleAtUnlock {
+            let position = seat.core.log_position();
+            seat.core.settle_before(position);
+        }
+        seat.core.unlock(id);
     }
 
     fn begin_transaction(&mut self, seats: &mut [Seat]) {
@@ -112,6 +128,9 @@ impl World {
             left,
             part: Part::Run,
             holds: BTreeMap::new(),
+            keeps_locks: self.rng.one_in(4) || self.order == Order::UnlockEarly,
+            number: None,
+            seen: Seen::new(),
         });
     }
 
@@ -119,7 +138,14 @@ impl World {
     fn next_part(&mut self, seats: &[Seat], running: &mut Running) -> bool {
         running.left = running.slots.keys().copied().collect();
         match running.part {
-            Part::Run => running.part = Part::Commit,
+            Part::Run => {
+                running.part = Part::Commit;
+                if !self.history.written_by(running.known).is_empty() {
+                    running.left.iter().for_each(|shard| self.history.wrote(running.known, *shard));
+                    let count = running.left.len() as u16;
+                    running.number = (!running.keeps_locks).then(|| self.board.begin(count));
+                }
+            }
             Part::Commit => {
                 let is_released = |(shard, hold): (&usize, &Hold)| {
                     seats[*shard].core.hold_state(*hold) == HoldState::Released
@@ -156,6 +182,37 @@ impl World {
         if self.rng.one_in(3) {
             running.left.push(shard);
         }
+    }
+
+    /// A command on a slot of this shard and on another one, with borrowed tables.
+    fn run_borrowed(&mut self, seats: &mut [Seat], running: &mut Running, shard: usize) {
+        let (now, own) = (self.now(), self.rng.pick(&running.slots[&shard]));
+        let others = running.slots.iter().flat_map(|(shard, slots)| slots.iter().map(|slot| (*shard, *slot)));
+        let other = self.rng.pick(&others.filter(|(_, slot)| *slot != own).collect::<Vec<_>>());
+        let (command, mut borrower) =
+            (command_across(&mut self.rng, [own, other.1]), Borrower::new(&seats[0].core));
+        let parts = if other.0 == shard {
+            vec![(shard, vec![own, other.1])]
+        } else {
+            vec![(shard, vec![own]), (other.0, vec![other.1])]
+        };
+        let lend = |(shard, slots): (usize, Vec<SlotId>)| {
+            let (loan, _) = seats[shard]
+                .core
+                .act(running.id, |core| core.lend(now, command.request(), slots, &mut borrower));
+            (shard, loan.expect("the slots are locked"))
+        };
+        let loans: Vec<_> = parts.into_iter().map(lend).collect();
+        borrower.execute(now, command.request(), &mut Vec::new(), &|_| Ok(()));
+        for (shard, loan) in loans {
+            let core = &mut seats[shard].core;
+            if core.act(running.id, |core| core.take_back(now, loan, &mut borrower)).1 {
+                self.history.wrote(running.known, shard);
+            }
+            self.history.note(super::state::states_of(core), Some(running.known));
+        }
+        self.counts.loans += 1;
+        running.left.push(shard);
     }
 
     /// The present time.

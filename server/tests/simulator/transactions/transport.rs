@@ -211,12 +211,12 @@ impl World {
                     self.after_execution(&kept.message, &executed.0);
                     (kept.executed, kept.deadline) = (Some(executed), self.now + self.bank.timeout_ns);
                 }
-                Err(refusal @ (Refusal::Locked | Refusal::Park(_))) if self.now < kept.deadline => {
+                Err(refusal) if refusal.waits() && self.now < kept.deadline => {
                     let is_new = self.now + kept.message.wait_ns == kept.deadline;
                     let is_counted = is_new && matches!(kept.message.request, Request::Command(_));
                     self.bank
                         .tally
-                        .add("plain commands that met a held key", is_counted && refusal.is_held_key());
+                        .add("plain commands that met a held key", is_counted && refusal == Refusal::Held);
                     return self.bank.transport.kept.entry(at).or_default().push(kept);
                 }
                 Err(refusal) => return self.send_answer(at, &kept.message, refusal.into_delivery()),

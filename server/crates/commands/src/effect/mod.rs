@@ -155,6 +155,12 @@ pub enum Effect<'a> {
 }
 
 impl<'a> Effect<'a> {
+    /// The keys that it changes, if it is an effect on `database`.
+    pub fn written_keys(&self, database: Database) -> impl Iterator<Item = (Database, &'a [u8])> + use<'a> {
+        let renamed = if let Self::Rename { database, to, .. } = *self { Some((database, to)) } else { None };
+        self.key().map(|key| (database, key)).into_iter().chain(renamed)
+    }
+
     /// The key it changes; `None` where it is all of the database. [`Self::Rename`] changes another one too.
     pub fn key(&self) -> Option<&'a [u8]> {
         match *self {

@@ -7,7 +7,7 @@ use carousel_protocol::{Database, SlotId};
 
 use super::changes::{self, Cause, Change};
 use super::codec::put_database;
-use super::{Effect, Interest};
+use super::{Effect, EffectIter, Interest};
 use crate::event_classes::EventClasses;
 
 /// Makes one payload of several on the same slot, in their order: each begins with database 0.
@@ -124,8 +124,8 @@ struct Group {
     slot: SlotId,
     /// Where it ends in the bytes.
     end: usize,
-    /// What its last effect is about.
-    database: Database,
+    /// The database of its last effect, if that is known.
+    database: Option<Database>,
 }
 
 impl Kept {
@@ -317,12 +317,41 @@ impl EffectSink {
         }
         let Kept { bytes, groups } = &mut self.kept;
         if groups.last().is_none_or(|last| last.slot != slot) {
-            groups.push(Group { slot, end: 0, database: Database::MAIN });
+            groups.push(Group { slot, end: 0, database: Some(Database::MAIN) });
         }
         let group = groups.last_mut().expect("there is one");
-        put_database(bytes, Some(group.database), database);
+        put_database(bytes, group.database, database);
         effect.encode(bytes);
-        (group.end, group.database) = (bytes.len(), database);
+        (group.end, group.database) = (bytes.len(), Some(database));
+    }
+
+    /// As [`Self::push`], for encoded effects that another sink has kept. That one has made their keyspace events, and
+    /// [counts](Self::count) them.
+    pub fn adopt(&mut self, slot: SlotId, payload: &[u8]) {
+        let audience = self.audience.get() & (Audience::WAITERS | Audience::TRACKING);
+        if audience != 0 {
+            for effect in EffectIter::new(payload) {
+                let (database, effect) = effect.expect("own effects decode");
+                self.tell(audience, slot, database, &effect);
+            }
+        }
+        if self.is_recording {
+            let Kept { bytes, groups } = &mut self.kept;
+            bytes.extend_from_slice(payload);
+            groups.push(Group { slot, end: bytes.len(), database: None });
+        }
+    }
+
+    /// Adds to [`Self::pushed`].
+    #[inline]
+    pub fn count(&mut self, effects: u64) {
+        self.pushed += effects;
+    }
+
+    /// See [`Audience::get`].
+    #[inline]
+    pub fn audience(&self) -> u8 {
+        self.audience.get()
     }
 
     #[cold]

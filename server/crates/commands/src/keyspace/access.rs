@@ -57,6 +57,11 @@ impl Access {
         Self { tracking: Tracking::Off, began_ms: 0, now_ms: 0, counts: true, dice: Dice::new(seed) }
     }
 
+    /// Keeps the same of a key's use as `other`.
+    pub(super) fn imitate(&mut self, other: &Self) {
+        (self.tracking, self.began_ms) = (other.tracking, other.began_ms);
+    }
+
     /// Whether uses are to be noted now.
     #[inline]
     pub(super) fn is_noting(&self) -> bool {

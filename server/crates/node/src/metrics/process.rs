@@ -36,7 +36,7 @@ pub fn allocated_bytes() -> u64 {
 pub struct AllocatorReading {
     bytes: u64,
     read_ns: u64,
-    activity: [u64; 6],
+    activity: [u64; 5],
     active_ns: u64,
 }
 
@@ -45,9 +45,8 @@ impl AllocatorReading {
     const IDLE_NS: u64 = 1_000_000_000;
 
     pub fn bytes(&mut self, now: Now, totals: &Totals) -> u64 {
-        let Totals { net_in_bytes, net_out_bytes, peer_in_bytes, used_bytes, passing_bytes, freeing, .. } =
-            *totals;
-        let activity = [net_in_bytes, net_out_bytes, peer_in_bytes, used_bytes, passing_bytes, freeing];
+        let Totals { net_in_bytes, net_out_bytes, peer_in_bytes, used_bytes, freeing, .. } = *totals;
+        let activity = [net_in_bytes, net_out_bytes, peer_in_bytes, used_bytes, freeing];
         if std::mem::replace(&mut self.activity, activity) != activity || self.bytes == 0 {
             self.active_ns = now.mono_ns;
         }

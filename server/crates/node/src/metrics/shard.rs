@@ -178,8 +178,6 @@ metrics! {
         log_lost,
         /// Pieces of memory that were dropped and wait to be freed.
         freeing,
-        /// Bytes of entries that are there for one command only.
-        passing_bytes,
         /// Bytes of the log that the last checkpoint does not stand for.
         log_bytes,
         /// Records in them.

@@ -105,7 +105,7 @@ impl Shard {
         let mut reply = ReplyWriter::new(out, version);
         if writes {
             self.admit_coordination()?;
-            room(self.turn_log_bytes() + REVISION_LOG_BYTES).map_err(|text| Refusal::Answer(text.into()))?;
+            room(self.turn_log_bytes() + REVISION_LOG_BYTES).map_err(Refusal::of_log)?;
             reply.integer(self.raise_revision(now, slot, number) as i64);
         } else if !self.read_slot(now, slot, number, &mut reply) {
             return Ok(CommitWait::None);

@@ -13,15 +13,8 @@ use super::message::TxnId;
 use super::stored::HOLDS;
 use crate::{Refusal, Shard};
 
-/// What a request gets that has waited for a held key for `write-timeout`.
-pub(crate) const HELD: &str = "TRYAGAIN A transaction across nodes holds the key, try again";
-
 /// A waiting request asks again on every tick, so its mark need not last longer than this.
 const AWAITED_TICKS: u8 = 2;
-
-pub(super) fn held() -> Refusal {
-    Refusal::Park(HELD.into())
-}
 
 impl Shard {
     /// Whether a transaction holds any key of the slot.
@@ -63,7 +56,7 @@ impl Shard {
             let (key, slot) = (argv.get(index), key_slot(argv.get(index)));
             self.tables.local_slots().has(slot) && self.holder_of_key(slot, key).is_some()
         };
-        if spec.key_indices(argv).any(is_held) { Err(held()) } else { Ok(()) }
+        if spec.key_indices(argv).any(is_held) { Err(Refusal::Held) } else { Ok(()) }
     }
 
     /// Admits a request that may use any key of the slot, as far as held keys are concerned.
@@ -76,7 +69,7 @@ impl Shard {
             return Ok(());
         }
         self.participation.awaited.borrow_mut().insert(slot, AWAITED_TICKS);
-        Err(held())
+        Err(Refusal::Held)
     }
 
     /// As [`Self::admit_whole`], for all slots that are served here.
@@ -88,7 +81,7 @@ impl Shard {
             return Ok(());
         }
         self.participation.all_awaited.set(AWAITED_TICKS);
-        Err(held())
+        Err(Refusal::Held)
     }
 
     /// Whether a new transaction must let a waiting request have the slot first.

@@ -206,21 +206,17 @@ pub struct Undelivered {
 /// What became of a step.
 pub type Delivery = Result<Answer, Undelivered>;
 
-/// Whether an error says that a request was not executed, and may succeed later or at another node.
-pub fn is_transient(text: &str) -> bool {
-    let code = text.split(' ').next();
-    matches!(code, Some("MOVED" | "ASK" | "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "LOADING" | "BUSY"))
-}
-
 impl Refusal {
     /// What the sender of a step learns from this refusal.
     ///
     /// # Errors
     /// The step should be sent again.
     pub fn into_delivery(self) -> Delivery {
-        match self {
-            Self::Answer(text) if !is_transient(&text) => Ok(Answer::Refused(text)),
-            other => Err(Undelivered { reason: other.into_text().into_owned(), is_uncertain: false }),
+        let (is_transient, text) = (self.is_transient(), self.into_text().into_owned());
+        if is_transient {
+            Err(Undelivered { reason: text, is_uncertain: false })
+        } else {
+            Ok(Answer::Refused(text))
         }
     }
 }

@@ -51,9 +51,8 @@ use std::collections::BTreeMap;
 use carousel_protocol::SlotId;
 
 pub use self::coordinator::{Coordinator, Outcome};
-pub(crate) use self::holds::HELD;
 pub use self::message::{
-    Action, Answer, Blob, Check, Delivery, Step, Token, TxnId, Undelivered, is_transient, resp_version,
+    Action, Answer, Blob, Check, Delivery, Step, Token, TxnId, Undelivered, resp_version,
 };
 pub use self::participant::StepContext;
 pub use self::plan::Transaction;

@@ -7,7 +7,6 @@ use carousel_protocol::SlotId;
 use carousel_protocol::command_table::Flags;
 
 use super::BYTES_MAX;
-use super::holds::held;
 use super::message::{Action, Answer, Blob, Decision, End, Prepare, Step, Token, TxnId, Work};
 use super::stored::{HOLDS, INTENTS, Intent, IntentState, RECORDS, REQUESTS, Record, encode};
 use crate::command::ReserveLog;
@@ -155,7 +154,7 @@ impl Shard {
             _ => {}
         }
         match action.writes() {
-            true => room(self.turn_log_bytes() + bytes).map_err(|text| Refusal::Answer(text.into())),
+            true => room(self.turn_log_bytes() + bytes).map_err(Refusal::of_log),
             false => Ok(()),
         }
     }
@@ -172,7 +171,7 @@ impl Shard {
         Ok(match action {
             Action::Read(gather) => {
                 if names(&gather.keys).any(|key| is_held(self, key)) && !is_planted(Bug::ReadPastIntent) {
-                    return Err(held());
+                    return Err(Refusal::Held);
                 }
                 Answer::Vote(self.gather(now, (slot, self.stamp(slot)), gather, context)?)
             }
@@ -211,7 +210,7 @@ impl Shard {
             Action::Watch { id, keys } => {
                 // The holder may be committed already. Its change must not count as a later one.
                 if keys.iter().any(|(_, key)| is_held(self, key)) {
-                    return Err(held());
+                    return Err(Refusal::Held);
                 }
                 Answer::Watching(self.start_watch(now, (*id, slot), keys, &context.is_sender_gone))
             }
@@ -250,7 +249,7 @@ impl Shard {
         if let Some(once) = &prepare.once {
             self.reset_if_lossy(now, slot);
             if self.load::<()>(slot, REQUESTS, &once.name()).is_some() {
-                return Err(held());
+                return Err(Refusal::Held);
             }
             if let Some(reply) =
                 once.check(&self.tables, slot).map_err(|error| Refusal::Answer(error.to_string()))?
@@ -262,7 +261,7 @@ impl Shard {
         let gives_way = self.must_give_way(slot);
         if oldest_holder.is_some() || gives_way {
             let may_wait = slot == home || !gives_way && Some(id) < oldest_holder;
-            return if may_wait { Err(held()) } else { Ok(Answer::Conflict) };
+            return if may_wait { Err(Refusal::Held) } else { Ok(Answer::Conflict) };
         }
 
         self.participation.tokens_given += 1;

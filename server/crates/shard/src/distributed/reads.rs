@@ -83,7 +83,7 @@ impl Shard {
             slot,
             database: check.database,
             database_count: self.options.databases,
-            value_bytes_max: self.value_bytes_max,
+            value_bytes_max: self.rules.value_bytes_max,
             owned: &|_| false,
             room: LogRoom::new(&|_| Ok(())),
             is_alone: false,
@@ -145,7 +145,7 @@ impl Shard {
             let (database, counts_as_use, argv) = (*database, *counts_as_use, command.argv());
             let request = Request { spec, slot, argv, database, version, counts_as_use };
             self.execute_admitted(now, request, &[slot], &mut out, &room);
-            if out.len() > self.reply_bytes_max.min(*bytes_left) {
+            if out.len() > self.rules.reply_bytes_max.min(*bytes_left) {
                 out = Vec::new();
                 ReplyWriter::new(&mut out, version).error(REPLY_TOO_LONG);
             }

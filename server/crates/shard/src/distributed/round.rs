@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Refusal;
 use carousel_commands::Now;
 use carousel_protocol::SlotId;
 
@@ -78,7 +79,7 @@ impl Round {
     pub fn silence(&self) -> Option<String> {
         let slot = self.pending.keys().next()?;
         let reason =
-            self.reason.as_deref().filter(|text| !text.starts_with("MOVED") && !text.starts_with("ASK"));
+            self.reason.as_deref().filter(|text| !matches!(Refusal::decode(text), Refusal::Redirect(_)));
         Some(match reason.and_then(|text| text.split_once(' ')) {
             Some((_, words)) => format!("slot {slot} is not available ({words})"),
             None => format!("slot {slot} has not answered in time"),

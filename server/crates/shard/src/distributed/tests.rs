@@ -10,7 +10,7 @@ use super::*;
 use crate::command::OwnedCommand;
 use crate::memory::MemoryRules;
 use crate::testing::{NOW, lone_shard, request, room, run, try_run};
-use crate::{LockRequest, Shard};
+use crate::{LockRequest, Refusal, Shard};
 
 const ID: TxnId = TxnId { started_us: 1, process: 2, shard: 3, number: 4, attempt: 5 };
 /// `{b}` has the lower slot, so it is the home.
@@ -67,7 +67,7 @@ impl Undecided {
 }
 
 fn waits(shard: &mut Shard, line: &str) -> bool {
-    try_run(shard, line).is_err_and(|refusal| refusal.is_held_key())
+    try_run(shard, line).is_err_and(|refusal| refusal == Refusal::Held)
 }
 
 /// Whether the key is stored, expired or not.
@@ -231,7 +231,7 @@ fn intents_and_records_keep_their_encoding() {
 fn a_lock_on_all_slots_waits_for_held_keys_even_to_read() {
     let mut shard = lone_shard();
     let (transfer, reader) = (Undecided::new(&mut shard), shard.new_transaction());
-    assert!(shard.try_lock(reader, &LockRequest::All, false).is_err_and(|refusal| refusal.is_held_key()));
+    assert!(shard.try_lock(reader, &LockRequest::All, false).is_err_and(|refusal| refusal == Refusal::Held));
     transfer.commit(&mut shard);
     assert_eq!(shard.try_lock(reader, &LockRequest::All, false), Ok(true));
 }

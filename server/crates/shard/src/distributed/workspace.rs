@@ -78,8 +78,8 @@ impl Shard {
             keys: std::mem::take(&mut computation.keys),
             stop: None,
             database_count: self.options.databases,
-            value_bytes_max: self.value_bytes_max,
-            reply_bytes_max: self.reply_bytes_max,
+            value_bytes_max: self.rules.value_bytes_max,
+            reply_bytes_max: self.rules.reply_bytes_max,
         }
     }
 }

@@ -1,11 +1,10 @@
 //! The memory that replication takes besides the keys: measuring it, and keeping it in proportion to `maxmemory`.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 
 use carousel_commands::Now;
-use carousel_protocol::Seq;
 
+use crate::queues::{queue_bytes, shrink};
 use crate::slot::{Follower, PeerIndex, Replication};
 use crate::{InFlight, Shard};
 
@@ -25,17 +24,6 @@ pub struct ReplicationBytes {
     pub incoming: usize,
     /// The state of the slots.
     pub slots: usize,
-}
-
-fn queue_bytes<T>(queue: &VecDeque<T>) -> usize {
-    queue.capacity() * size_of::<T>()
-}
-
-/// Gives back the room that a burst has left in a queue.
-fn shrink<T>(queue: &mut VecDeque<T>) {
-    if queue.capacity() > 4 * queue.len() {
-        queue.shrink_to(2 * queue.len());
-    }
 }
 
 impl Shard {
@@ -58,7 +46,7 @@ impl Shard {
     /// Shrinks the oversized queues that belong to no slot.
     pub(super) fn shrink_shared_queues(&mut self) {
         self.peers.iter_mut().for_each(|peer| shrink(&mut peer.in_flight));
-        shrink(&mut self.tail_order);
+        self.tails.shrink();
     }
 
     /// What replication takes, except for the buffers of links. Looks at every slot.
@@ -70,8 +58,8 @@ impl Shard {
     }
 
     pub(crate) fn add_shared_bytes(&self, sum: &mut ReplicationBytes) {
-        sum.backlog += self.tail_bytes + self.recent.bytes();
-        sum.slots += queue_bytes::<(usize, Seq)>(&self.tail_order);
+        sum.backlog += self.tails.record_bytes() + self.recent.bytes();
+        sum.slots += self.tails.index_bytes();
     }
 
     pub(crate) fn add_slot_bytes(&self, indices: Range<usize>, sum: &mut ReplicationBytes) {

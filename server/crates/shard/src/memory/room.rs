@@ -189,6 +189,7 @@ impl Shard {
     }
 
     /// The number of links on which a replica has no room left.
+    #[inline]
     pub fn full_replicas(&self) -> usize {
         self.share.rooms.replicas.values().filter(|room| room.excess() > 0).count()
     }

@@ -71,7 +71,7 @@ impl Shard {
     /// Whether a link's buffer must be sent now. Nothing waits while a client asks for more copies than the quorum.
     pub(crate) fn is_urgent(&self, peer: PeerIndex) -> bool {
         let link = &self.peers[peer];
-        let may_wait = self.batching.is_busy && self.acks_watched_ticks.get() == 0;
+        let may_wait = self.batching.is_busy && !self.rounds.are_acks_watched();
         let waiting_max = if may_wait { link.batching.deferred_bytes.min(DEFERRED_BYTES_MAX) } else { 0 };
         link.out.len() > waiting_max
     }

@@ -37,8 +37,7 @@ impl Shard {
     pub(crate) fn start_round(&mut self, slot: SlotId, sync: bool) {
         let index = self.index(slot);
         let Some(lead) = self.slots[index].lead_mut() else { return };
-        self.last_round += 1;
-        lead.round = self.last_round;
+        lead.round = self.rounds.begin_round();
         for follower in lead.followers.iter().filter(|follower| follower.state == FollowerState::InStep) {
             ToReplica::Confirm { slot, round: lead.round, sync }.encode(&mut self.peers[follower.peer].out);
         }
@@ -87,7 +86,7 @@ impl Shard {
         if !self.leads(slot) || needs_write_quorum && !self.serves_without_lease(slot) {
             return;
         }
-        let round = self.last_round + 1;
+        let round = self.rounds.next_round();
         let pending = PendingProbe { peer, probe, round, needs_write_quorum, unix_ms: now.unix_ms };
         if self.answer_probe(slot, &pending) {
             return;

@@ -84,7 +84,7 @@ impl Shard {
         }
         let since_ns = self.flushes.displaced_since_ns.unwrap_or(now.mono_ns);
         if now.mono_ns < since_ns + WINDOW_NS && is_displaced(state, self.options.me) {
-            return Err(Refusal::Answer(DISPLACED.into()));
+            return Err(Refusal::Unavailable(DISPLACED.into()));
         }
         if now.mono_ns < self.flushes.expects_slot_until_ns || self.serve.contains(&Serve::Waiting) {
             return Err(Refusal::Park(TRY_AGAIN.into()));
@@ -183,7 +183,7 @@ impl Shard {
     }
 
     fn resume_hand_overs(&mut self) {
-        if self.changes_active > 0 {
+        if self.changes.active() > 0 {
             (0..self.slots.len()).for_each(|index| self.advance_change(index));
         }
     }

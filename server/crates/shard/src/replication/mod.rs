@@ -14,7 +14,9 @@ pub mod progress;
 pub(crate) mod recent;
 pub mod replica;
 pub(crate) mod replica_read;
+pub(crate) mod rounds;
 mod set_aside;
+pub(crate) mod tails;
 
 pub use carousel_cluster::{quorum, successor as recovery};
 

@@ -59,8 +59,7 @@ impl Shard {
         if follower.state != FollowerState::Detached || !(follower.member || begun) {
             return;
         }
-        self.last_attach += 1;
-        follower.attach = self.last_attach;
+        follower.attach = self.rounds.begin_attach();
         follower.state = FollowerState::Offered;
         (follower.acked, follower.synced) = (Seq(0), Seq(0));
         ToReplica::Offer { slot, epoch, attach: follower.attach }.encode(&mut self.peers[peer].out);
@@ -179,7 +178,7 @@ impl Shard {
     }
 
     fn follower_acked(&mut self, peer: PeerIndex, count: u64) {
-        self.turn.news |= self.acks_watched_ticks.get() > 0;
+        self.turn.news |= self.rounds.are_acks_watched();
         let mut handled = 0_usize;
         while self.peers[peer].in_flight.front().is_some_and(|sent| sent.count <= count) {
             if handled.is_multiple_of(GROUP_FRAMES) {
@@ -254,7 +253,7 @@ impl Shard {
         self.turn.news = true;
         if self.serve[index] == Serve::Waiting && commit >= barrier {
             self.serve[index] = Serve::Leading;
-            self.turn.more |= !self.changes_queued.is_empty();
+            self.turn.more |= self.changes.waiting() > 0;
             self.refresh_serve(index);
         }
         self.advance_change(index);

@@ -132,7 +132,7 @@ impl Shard {
 
     /// Makes the next acknowledgements wake waiting requests, even if they commit nothing, and suspends batching.
     pub(crate) fn watch_acks(&self) {
-        self.acks_watched_ticks.set(2);
+        self.rounds.watch_acks();
     }
 
     /// Periodic work of replication; to be called every few dozen milliseconds.
@@ -141,13 +141,13 @@ impl Shard {
         let Some(state) = self.cluster().filter(|_| self.active()).cloned() else { return };
         self.check_lease(now);
         self.tick_pacing(now);
-        self.acks_watched_ticks.update(|ticks| ticks.saturating_sub(1));
+        self.rounds.tick();
         self.peers.iter_mut().for_each(|peer| peer.note_time(now.mono_ns));
         // A draining node's best successor may change without a new map.
         if std::mem::take(&mut self.turn.retargets) || self.is_draining() {
             self.adopt_plan();
         }
-        let Some(change) = state.quorum_change.as_ref().filter(|_| now.mono_ns >= self.next_confirmation_ns)
+        let Some(change) = state.quorum_change.as_ref().filter(|_| self.rounds.is_report_due(now.mono_ns))
         else {
             return;
         };
@@ -158,6 +158,6 @@ impl Shard {
         let unconfirmed = self.tables.slots().filter(|slot| change.unconfirmed.contains(*slot));
         let slots = SlotRange::covering(unconfirmed.filter(is_held));
         self.turn.quorum_held = (!slots.is_empty()).then_some((change.id, slots));
-        self.next_confirmation_ns = now.mono_ns + CONFIRM_AGAIN_NS;
+        self.rounds.report_again_at(now.mono_ns + CONFIRM_AGAIN_NS);
     }
 }

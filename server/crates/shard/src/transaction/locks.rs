@@ -1,15 +1,14 @@
-//! Slot locks: which transaction holds a slot, and which slots are awaited.
+//! Slot locks: which transaction holds a slot, and which slots waiting transactions have claimed.
 
 use std::collections::BTreeMap;
 
-use carousel_commands::Now;
-use carousel_protocol::SlotId;
-use carousel_protocol::command_table::CommandSpec;
+use carousel_protocol::{Database, SlotId};
+use carousel_store::prefetch;
 use carousel_wal::record::LogPosition;
 use carousel_wal::transactions::TransactionId;
 
 use crate::slot::Serve;
-use crate::{Membership, Refusal, Shard};
+use crate::{CommitWait, Membership, Refusal, Shard};
 
 /// The slots that a transaction asks to lock on one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -20,46 +19,23 @@ pub enum LockRequest {
     All,
 }
 
-/// The slots of pending lock requests. It is a bit set, so a new request need not be compared with each earlier one.
-#[derive(Clone)]
-pub struct WantedSlots(Box<[u64; SLOT_WORDS]>);
-
-const SLOT_WORDS: usize = SlotId::COUNT as usize / 64;
-
-impl WantedSlots {
-    /// The empty set.
-    pub fn none() -> Self {
-        Self(Box::new([0; SLOT_WORDS]))
-    }
-
-    /// Whether the set contains a slot of the request.
-    pub fn overlaps(&self, request: &LockRequest) -> bool {
-        match request {
-            LockRequest::Slots(slots) => self.has_any(slots),
-            LockRequest::All => self.0.iter().any(|word| *word != 0),
-        }
-    }
-
-    /// Whether the set contains one of these slots.
-    pub fn has_any(&self, slots: &[SlotId]) -> bool {
-        slots.iter().any(|slot| self.0[usize::from(slot.get() / 64)] & 1 << (slot.get() % 64) != 0)
-    }
-
-    /// Adds the slots of a request.
-    pub fn add(&mut self, request: &LockRequest) {
-        match request {
-            LockRequest::Slots(slots) => {
-                slots.iter().for_each(|slot| self.0[usize::from(slot.get() / 64)] |= 1 << (slot.get() % 64));
+impl LockRequest {
+    /// Whether the two have a slot in common. The slots of `self` must be sorted.
+    fn overlaps(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Slots(own), Self::Slots(others)) => {
+                others.iter().any(|slot| own.binary_search(slot).is_ok())
             }
-            LockRequest::All => self.0.fill(u64::MAX),
+            (Self::All, _) | (_, Self::All) => true,
         }
     }
 }
 
-impl Default for WantedSlots {
-    fn default() -> Self {
-        Self::none()
-    }
+/// Slots that transactions which began later must not lock, so that a waiting one does not starve.
+struct Claim {
+    claimant: TransactionId,
+    since_ns: u64,
+    request: LockRequest,
 }
 
 /// What transactions hold on a shard.
@@ -72,16 +48,25 @@ pub(crate) struct Locks {
     pub(super) acting: Option<TransactionId>,
     /// Changes are not recorded until the whole transaction has run.
     pub(super) collecting: bool,
-    /// Slots that transactions wait for.
-    awaited: WantedSlots,
-    /// A whole-shard request has met a lock since the last [`Shard::take_kept_out`].
-    has_kept_out: bool,
-    /// Number of locks granted so far.
-    given: u64,
+    claims: Vec<Claim>,
     /// The last number given to a transaction of this shard.
     last_number: u64,
     /// Log position of the latest transaction that the log does not yet mark as settled.
     pub(super) unsettled: Option<LogPosition>,
+}
+
+impl Locks {
+    /// Notes whether the acting transaction has borrowed tables here.
+    pub(super) fn set_lent(&mut self, is_lent: bool) {
+        if let Some(held) = self.acting.and_then(|transaction| self.held.get_mut(&transaction)) {
+            held.has_borrowed = is_lent;
+        }
+    }
+
+    /// Whether the tables of the slot with this index may be [lent](Shard::lend).
+    pub(crate) fn is_lent(&self, index: usize) -> bool {
+        self.holders.get(index).and_then(|holder| self.held.get(holder)).is_some_and(|held| held.has_borrowed)
+    }
 }
 
 /// The transaction that holds each slot, by slot index. It takes no memory until a slot is locked.
@@ -104,10 +89,9 @@ impl Holders {
 #[derive(Default)]
 pub(super) struct HeldLock {
     pub(super) indices: Vec<usize>,
-    /// The leadership term of each slot when it was locked.
+    /// On a member, the leadership term of each slot when it was locked.
     pub(super) reigns: Vec<u32>,
-    /// Number of locks granted before this one.
-    order: u64,
+    has_borrowed: bool,
     pub(super) is_all: bool,
     /// The transaction has changed something here, and the log says that it began.
     pub(super) has_begun: bool,
@@ -145,6 +129,9 @@ impl Shard {
         if *request == LockRequest::All {
             self.admit_data()?;
         }
+        if let LockRequest::Slots(slots) = request {
+            slots.iter().for_each(|slot| self.prefetch_for_lock(*slot, writes));
+        }
         self.admit_unheld(request)?;
         let indices: Vec<usize> = match request {
             LockRequest::Slots(slots) => slots.iter().map(|slot| self.index(*slot)).collect(),
@@ -161,7 +148,7 @@ impl Shard {
             return Ok(false);
         }
         assert!(!self.holds_lock(&transaction), "a transaction locks a shard once");
-        self.add_to_lock(transaction, &indices, request).is_all = *request == LockRequest::All;
+        self.add_to_lock(transaction, indices, request).is_all = *request == LockRequest::All;
         Ok(true)
     }
 
@@ -196,9 +183,22 @@ impl Shard {
             }
         }
         let has_all = free.len() == indices.len();
-        let held = self.add_to_lock(transaction, &free, request);
-        held.is_all = has_all && *request == LockRequest::All;
+        if !free.is_empty() || self.holds_lock(&transaction) {
+            self.add_to_lock(transaction, free, request).is_all = has_all && *request == LockRequest::All;
+        }
         Ok(has_all)
+    }
+
+    /// Starts loading what a transaction will look at for a slot, so that the cache misses of its slots overlap.
+    #[inline]
+    fn prefetch_for_lock(&self, slot: SlotId, writes: bool) {
+        self.prefetch_slot(slot, Database::MAIN);
+        if let Some(holder) = self.locks.holders.0.get(self.index(slot)) {
+            prefetch(holder);
+        }
+        if writes || self.hold_of_turn() != CommitWait::None {
+            prefetch(self.slot(slot));
+        }
     }
 
     /// A lock waits for transactions across nodes.
@@ -214,10 +214,10 @@ impl Shard {
     fn add_to_lock(
         &mut self,
         transaction: TransactionId,
-        indices: &[usize],
+        indices: Vec<usize>,
         request: &LockRequest,
     ) -> &mut HeldLock {
-        for &index in indices {
+        for &index in &indices {
             self.serve[index] = Serve::Locked;
             self.locks.holders.set(index, Some(transaction));
         }
@@ -225,80 +225,49 @@ impl Shard {
         if let LockRequest::Slots(slots) = request {
             self.confirm_without_lease(slots);
         }
-        let Locks { held, given, .. } = &mut self.locks;
-        let held = held.entry(transaction).or_insert_with(|| {
-            *given += 1;
-            HeldLock { order: *given - 1, ..HeldLock::default() }
-        });
-        held.indices.extend(indices);
-        held.reigns.extend(indices.iter().map(|index| self.slots[*index].reign()));
+        let held = self.locks.held.entry(transaction).or_default();
+        if matches!(self.standing, Membership::Member { .. }) {
+            held.reigns.extend(indices.iter().map(|index| self.slots[*index].reign()));
+        }
+        if held.indices.is_empty() {
+            held.indices = indices
+        } else {
+            held.indices.extend(indices)
+        }
         held
     }
 
-    /// Number of locks granted so far.
-    pub fn locks_given(&self) -> u64 {
-        self.locks.given
+    /// A transaction other than `asking` that holds one of the requested slots.
+    pub fn holder_in(&self, request: &LockRequest, asking: TransactionId) -> Option<TransactionId> {
+        let is_other = |holder: &TransactionId| *holder != asking;
+        match request {
+            LockRequest::Slots(slots) => slots.iter().filter_map(|slot| self.holder_of(*slot)).find(is_other),
+            LockRequest::All => self.locks.held.keys().copied().find(is_other),
+        }
     }
 
-    /// Whether a requested slot is held by one of the first `given` locks.
-    pub fn is_held_by_first(&self, given: u64, request: &LockRequest) -> bool {
-        let is_first = |held: &HeldLock| held.order < given;
-        let holder = |slot: &SlotId| self.locks.held.get(self.locks.holders.get(self.index(*slot))?);
-        // Usually no lock matches, and then no slot is looked at.
-        self.locks.held.values().any(is_first)
-            && match request {
-                LockRequest::Slots(slots) => slots.iter().filter_map(holder).any(is_first),
-                LockRequest::All => true,
-            }
+    /// Claims slots for a transaction that has waited for them since `since_ns`, instead of its earlier claim.
+    pub fn claim(&mut self, claimant: TransactionId, since_ns: u64, request: &LockRequest) {
+        let mut request = request.clone();
+        if let LockRequest::Slots(slots) = &mut request {
+            slots.sort_unstable();
+        }
+        self.locks.claims.retain(|claim| claim.claimant != claimant);
+        self.locks.claims.push(Claim { claimant, since_ns, request });
     }
 
-    /// Whether another shard's thread can execute a command on these slots inline: it need not wait, and the log has
-    /// space for `log_bytes`. That is `None` for a read.
-    pub fn takes_now(&self, slots: &[SlotId], log_bytes: Option<usize>) -> bool {
-        let has_space = |bytes| {
-            !self.makes_records()
-                || !self.locks.awaited.has_any(slots)
-                    && self.turn_log_bytes() + bytes <= self.record_bytes_max()
-        };
-        slots.iter().all(|slot| self.admit(*slot, log_bytes.is_some()).is_ok() && !self.has_holds(*slot))
-            && log_bytes.is_none_or(has_space)
+    /// Undoes [`Self::claim`].
+    pub fn withdraw_claim(&mut self, claimant: TransactionId) {
+        let before = self.locks.claims.len();
+        self.locks.claims.retain(|claim| claim.claimant != claimant);
+        self.turn.news |= self.locks.claims.len() < before;
     }
 
-    /// Bytes of records that the iteration may make without a further log reservation.
-    pub fn record_bytes_max(&self) -> usize {
-        if self.options.log { self.turn.log_room_bytes } else { usize::MAX }
-    }
-
-    /// Whether there is memory for a command. It evicts first if necessary, as the shard's own thread would.
-    pub fn has_memory_for(&mut self, now: Now, spec: &CommandSpec) -> bool {
-        let bytes_max = self.record_bytes_max();
-        let reserve_log = |bytes| if bytes <= bytes_max { Ok(()) } else { Err("") };
-        self.make_room_for(now, spec.flags, &reserve_log).is_ok()
-    }
-
-    /// Whether a pending lock request has one of the requested slots.
-    pub fn is_awaited(&self, request: &LockRequest) -> bool {
-        self.locks.awaited.overlaps(request)
-    }
-
-    /// Adds the slots of a pending lock request.
-    pub fn await_slots(&mut self, request: &LockRequest) {
-        self.locks.awaited.add(request);
-    }
-
-    /// Replaces the set of slots that pending lock requests wait for. Later requests must not take those first.
-    pub fn set_awaited(&mut self, slots: WantedSlots) {
-        self.locks.awaited = slots;
-    }
-
-    /// Notes that a lock has blocked a whole-shard request.
-    pub(crate) fn note_kept_out(&mut self) {
-        self.locks.has_kept_out = true;
-    }
-
-    /// Whether a lock has blocked a whole-shard request since the last call.
-    pub fn take_kept_out(&mut self) -> bool {
-        std::mem::take(&mut self.locks.has_kept_out)
+    /// A transaction that has claimed one of the requested slots, and has waited since before `since_ns`.
+    #[inline]
+    pub fn claimant_before(&self, since_ns: u64, request: &LockRequest) -> Option<TransactionId> {
+        let mut older = self.locks.claims.iter().filter(|claim| claim.since_ns < since_ns);
+        older.find(|claim| claim.request.overlaps(request)).map(|claim| claim.claimant)
     }
 
     /// Releases a transaction's locks on this shard, if it has any.
@@ -309,8 +278,10 @@ impl Shard {
             self.locks.holders.set(index, None);
             if self.serve[index] == Serve::Locked {
                 self.serve[index] = self.serve_when_unlocked();
-                self.refresh_serve(index);
-                self.advance_change(index);
+                if matches!(self.standing, Membership::Member { .. }) {
+                    self.refresh_serve(index);
+                    self.advance_change(index);
+                }
             }
         }
         self.turn.news = true;
@@ -361,19 +332,14 @@ impl Shard {
         self.locks.acting.is_some() && self.locks.holders.get(self.index(slot)) == self.locks.acting.as_ref()
     }
 
-    /// Whether the transaction whose request is being executed holds a slot that [has a full replica](Self::has_full_replica).
-    pub fn acts_on_full_replica(&self) -> bool {
-        let held = self.locks.acting.and_then(|transaction| self.locks.held.get(&transaction));
-        held.is_some_and(|held| held.indices.iter().any(|index| self.has_full_replica(self.slot_at(*index))))
-    }
-
     /// The transaction that holds slots and whose request is being executed.
     pub(crate) fn acting_transaction(&self) -> Option<TransactionId> {
         self.locks.acting
     }
 
     /// The transaction that holds a slot.
-    pub(crate) fn holder_of(&self, slot: SlotId) -> Option<TransactionId> {
+    #[inline]
+    pub fn holder_of(&self, slot: SlotId) -> Option<TransactionId> {
         self.locks.holders.get(self.index(slot)).copied()
     }
 

@@ -4,27 +4,31 @@
 //! two notes in the log ([`RecordKind::Begin`] and [`RecordKind::Commit`]) enclose them.
 //!
 //! A transaction on several shards first *locks* its slots on each. Requests for those slots wait, and other slots stay
-//! available. Its commands then run on their keys' shards, and the locks are released once every shard has logged its
-//! `Commit`. This is two-phase locking, with shards in ascending order to prevent deadlock (Gray and Reuter,
-//! *Transaction Processing*, 1993, chapter 7).
+//! available. A command on one shard runs on that shard's state, and a command on several [borrows](loan) their tables. At
+//! the end the transaction appends a `Commit` on every shard where it holds slots.
 //!
-//! After a crash, a transaction survives only if every shard that it wrote on has its `Commit`: see
-//! [`carousel_wal::transactions`]. Later writes to its slots are discarded with it. That is why a slot stays locked
-//! until every shard has written the `Commit`, and under `appendfsync always` has synced it. If a shard's log is full
-//! or has failed, the transaction is *in doubt*. Its slots then answer an error until the `Commit` is written or the
-//! process ends.
+//! After a crash, a transaction survives only if all those shards have logged its `Commit`: see
+//! [`carousel_wal::transactions`]. Later writes to its slots are discarded with it. A lone node releases the slots at once,
+//! and later replies wait for [the other logs](other_logs). A member keeps them locked until every shard has logged the
+//! `Commit`, because its replicas know nothing of those logs. If a member's log is full or has failed, the transaction is
+//! *in doubt*. Its slots then answer an error until the `Commit` is written or the process ends.
 
+mod loan;
 mod locks;
+mod other_logs;
 
 use std::borrow::Cow;
 
 use carousel_commands::{DirtyFlag, EffectIter, Interest, KeyPlace, Now, join_payloads};
 use carousel_protocol::{Seq, ShardId, SlotId};
-use carousel_wal::record::{LogPosition, RecordKind};
+use carousel_wal::record::{LogPosition, RecordKind, append_record_with};
 use carousel_wal::transactions::{Note, TransactionId};
 
+pub use self::loan::{Borrower, Loan};
+pub use self::locks::LockRequest;
 pub(crate) use self::locks::Locks;
-pub use self::locks::{LockRequest, WantedSlots};
+pub use self::other_logs::CommitBoard;
+pub(crate) use self::other_logs::OtherLogs;
 use crate::limits::RECORD_OVERHEAD_BYTES;
 use crate::{CommitWait, LogReservation, Membership, Refusal, Shard};
 
@@ -72,7 +76,7 @@ impl Shard {
         reserve_log: impl LogReservation,
     ) -> Vec<CommitWait> {
         self.locks.collecting = false;
-        self.record_as_one();
+        self.record_having_seen(if is_all { &[] } else { slots });
         let mut waits = Vec::new();
         let mut add = |wait| waits.extend((wait != CommitWait::None).then_some(wait));
         match self.standing {
@@ -80,7 +84,7 @@ impl Shard {
                 let others = if is_all { self.holds_of_open() } else { Vec::new() };
                 slots.iter().map(|slot| self.hold_of(*slot)).chain(others).for_each(add);
             }
-            Membership::Lone | Membership::Reserved { .. } if is_all => add(self.hold_of_turn()),
+            Membership::Lone | Membership::Reserved { .. } if is_all => add(self.hold_of_seen(&[])),
             Membership::Lone | Membership::Reserved { .. } => add(self.hold_of_seen(slots)),
         }
         self.after_command(now, &reserve_log);
@@ -180,6 +184,39 @@ impl Shard {
         self.effects.reuse(effects);
     }
 
+    /// As [`Self::record_as_one`], for effects that may be derived from these slots. No slots means any slot.
+    ///
+    /// If a restart may still discard what one of the slots holds, it must discard the effects too. It does if a `Begin`
+    /// names that slot.
+    #[inline]
+    pub(crate) fn record_having_seen(&mut self, seen: &[SlotId]) {
+        if self.other_logs.is_any() && seen.len() != 1 {
+            return self.record_dependent(seen);
+        }
+        self.record_as_one();
+    }
+
+    #[inline(never)]
+    fn record_dependent(&mut self, seen: &[SlotId]) {
+        let is_own = !self.effects.is_empty() && !self.locks.collecting && !self.is_acting();
+        let is_one_slot = seen.first().is_some_and(|first| seen.iter().all(|slot| slot == first));
+        let Some(number) = self.pending_commit(seen).filter(|_| is_own && !is_one_slot) else {
+            return self.record_as_one();
+        };
+        let transaction = self.new_transaction();
+        self.log_transaction(&Note::Begin { transaction, slots: seen.to_vec() });
+        self.act(transaction, Self::record_as_one);
+        self.log_transaction(&Note::Commit { transaction, shards: vec![self.options.id] });
+        let indices = seen.iter().map(|slot| self.tables.local_index(*slot));
+        self.other_logs.depend((!seen.is_empty()).then_some(indices), number);
+    }
+
+    /// Whether changes are kept back, so that the caller must keep the shard to itself.
+    #[inline]
+    pub fn is_collecting(&self) -> bool {
+        self.locks.collecting
+    }
+
     /// Makes one record per slot. After a crash, all of them survive or none.
     fn record_groups<'a>(&mut self, groups: impl Iterator<Item = (SlotId, &'a [u8])> + Clone) {
         let (count, payload_bytes) =
@@ -263,22 +300,31 @@ impl Shard {
         self.record_as_one();
     }
 
-    /// Logs the transaction's `Commit`. `shards` are those that it has written on. Returns the wait for its durability.
-    pub fn commit(&mut self, transaction: TransactionId, shards: &[ShardId]) -> CommitWait {
-        if self.locks.held.get(&transaction).is_some_and(|held| held.has_begun) {
-            self.note_begin(transaction);
-            let note = Note::Commit { transaction, shards: shards.to_vec() };
-            self.log_transaction(&note);
-            // A note belongs to no slot, so only a wait for the whole iteration covers it.
-            return CommitWait::Turn(self.turn.number);
+    /// Logs the transaction's `Commit`, and returns what its reply waits for in the logs.
+    ///
+    /// `shards` are all those where it holds slots, or none if it has changed nothing. With a `number` from the
+    /// [`CommitBoard`], the slots may be unlocked at once. Otherwise a transaction that has written must keep them until
+    /// all its waits have ended.
+    pub fn commit(
+        &mut self,
+        transaction: TransactionId,
+        shards: &[ShardId],
+        number: Option<u64>,
+    ) -> CommitWait {
+        let Some(held) = self.locks.held.get(&transaction) else { return CommitWait::None };
+        let indices = (!held.is_all).then(|| held.indices.iter().copied());
+        let inherited = self.other_logs.pending(indices.clone());
+        if shards.is_empty() {
+            let is_settled = |index: usize| self.slots[index].is_settled();
+            let is_settled = indices.is_some_and(|mut indices| indices.all(is_settled));
+            return if is_settled { CommitWait::None } else { self.hold_of_turn() }.and_other_logs(inherited);
         }
-        match self.locks.held.get(&transaction) {
-            Some(held) if !held.is_all => {
-                let slots: Vec<_> = held.indices.iter().map(|index| self.slot_at(*index)).collect();
-                self.hold_of_seen(&slots)
-            }
-            _ => self.hold_of_turn(),
-        }
+        number.or(inherited).into_iter().for_each(|number| self.other_logs.depend(indices.clone(), number));
+        number.into_iter().for_each(|number| self.other_logs.expect(self.turn.number, number));
+        self.note_begin(transaction);
+        self.log_transaction(&Note::Commit { transaction, shards: shards.to_vec() });
+        // A note belongs to no slot, so only a wait for the whole iteration covers it.
+        CommitWait::Turn(self.turn.number).and_other_logs(number.or(inherited))
     }
 
     /// Starts logging. Earlier changes are in no record. Returns false and does nothing while a transaction is running,
@@ -335,28 +381,25 @@ impl Shard {
     }
 
     fn log_transaction(&mut self, note: &Note) {
-        let mut payload = Vec::new();
-        note.encode(&mut payload);
-        self.log_note(note.header(), &payload);
+        append_record_with(&mut self.turn.log, &note.header(), |out| note.encode(out));
     }
 
     /// The commit wait, on a lone node, of a reply that read these slots. No slots means any slot. If the slots are
     /// durable there is no wait, so a slow sync delays only the clients that read its data.
     #[inline]
     pub fn hold_of_seen(&self, slots: &[SlotId]) -> CommitWait {
-        let is_settled = |slot: &SlotId| {
-            let slot = self.slot(*slot);
-            slot.replication.is_none() && slot.last_seq <= slot.commit
-        };
-        match self.hold_of_turn() {
+        let own = match self.hold_of_turn() {
             CommitWait::None => CommitWait::None,
-            _ if !slots.is_empty() && slots.iter().all(is_settled) => CommitWait::None,
+            _ if !slots.is_empty() && slots.iter().all(|slot| self.slot(*slot).is_settled()) => {
+                CommitWait::None
+            }
             wait => wait,
-        }
+        };
+        if self.other_logs.is_any() { own.and_other_logs(self.pending_commit(slots)) } else { own }
     }
 
-    /// The commit wait, on a lone node, of a reply that may have read anything: the last iteration that is not durable
-    /// yet.
+    /// The wait for the last iteration that is not durable yet.
+    #[inline]
     pub fn hold_of_turn(&self) -> CommitWait {
         if self.turn.is_empty() && self.turn.durable >= self.turn.number {
             CommitWait::None
@@ -373,7 +416,6 @@ impl Shard {
 mod tests {
     use carousel_protocol::resp::Version;
     use carousel_protocol::{Database, key_slot};
-    use carousel_wal::record::decode_record;
 
     use super::*;
     use crate::route::IN_DOUBT;
@@ -385,30 +427,24 @@ mod tests {
 
     /// The kinds of the iteration's records.
     fn logged(shard: &mut Shard) -> Vec<RecordKind> {
-        let log = shard.end_turn().log.concat();
-        let (mut kinds, mut rest) = (Vec::new(), &log[..]);
-        while let Ok(Some((header, _, bytes))) = decode_record(rest) {
-            kinds.push(header.kind);
-            rest = &rest[bytes..];
-        }
-        assert!(rest.is_empty());
-        kinds
+        crate::testing::kinds_in(&shard.end_turn().log.concat())
     }
 
     #[test]
-    fn lock_requests_overlap_where_they_have_a_slot_in_common() {
-        let mut all = WantedSlots::none();
-        assert!(!all.overlaps(&LockRequest::All));
-        for slot in [0, 63, 64, 16_383].map(|slot| SlotId::new(slot).unwrap()) {
-            let wanted = LockRequest::Slots(vec![slot]);
-            assert!(!all.overlaps(&wanted), "{slot}");
-            all.add(&wanted);
-            assert!(all.overlaps(&wanted) && all.overlaps(&LockRequest::All), "{slot}");
+    fn a_claim_holds_up_later_requests_that_have_a_slot_in_common() {
+        let mut shard = lone_shard();
+        let claimant = shard.new_transaction();
+        assert_eq!(shard.claimant_before(6, &LockRequest::All), None);
+        shard.claim(claimant, 5, &slots(&["c", "a", "b"]));
+        for request in [slots(&["a"]), slots(&["x", "b"]), slots(&["c"]), LockRequest::All] {
+            assert_eq!(shard.claimant_before(6, &request), Some(claimant), "{request:?}");
+            assert_eq!(shard.claimant_before(5, &request), None, "{request:?}");
         }
-        let other = LockRequest::Slots(vec![SlotId::new(1).unwrap()]);
-        assert!(!all.overlaps(&other));
-        all.add(&LockRequest::All);
-        assert!(all.overlaps(&other));
+        assert_eq!(shard.claimant_before(6, &slots(&["x"])), None);
+        shard.claim(claimant, 5, &LockRequest::All);
+        assert_eq!(shard.claimant_before(6, &slots(&["x"])), Some(claimant));
+        shard.withdraw_claim(claimant);
+        assert_eq!(shard.claimant_before(6, &LockRequest::All), None);
     }
 
     #[test]
@@ -424,7 +460,7 @@ mod tests {
         shard.unlock(other);
         assert_eq!(shard.extend_lock(script, &slots(&["a", "b"]), true), Ok(true));
         shard.act(script, |shard| run(shard, "SET b 1"));
-        shard.commit(script, &[ShardId(0)]);
+        shard.commit(script, &[ShardId(0)], None);
         use RecordKind::{Begin, Commit, Effects};
         assert_eq!(logged(&mut shard), [Begin, Effects, Effects, Begin, Effects, Commit]);
         shard.unlock(script);
@@ -477,7 +513,7 @@ mod tests {
         assert_eq!(shard.try_lock(doubtful, &slots(&["a", "b"]), true), Ok(true));
         assert_eq!(try_run(&mut shard, "GET a"), Err(Refusal::Locked), "it will be over soon");
         shard.doubt(doubtful);
-        let in_doubt = || Refusal::Answer(IN_DOUBT.into());
+        let in_doubt = || Refusal::NoStorage(IN_DOUBT.into());
         for line in ["GET a", "SET b 1", "DBSIZE", "FLUSHALL"] {
             assert_eq!(try_run(&mut shard, line), Err(in_doubt()), "{line}");
         }
@@ -514,7 +550,7 @@ mod tests {
         assert!(!shard.act(id, |shard| run(shard, "GET a")).1);
         assert_eq!(logged(&mut shard), [], "it has only read");
         shard.act(id, |shard| ["INCR a", "INCR b"].map(|line| run(shard, line)));
-        assert_eq!(shard.commit(id, &[ShardId(0), ShardId(1)]), CommitWait::Turn(shard.turn.number));
+        assert_eq!(shard.commit(id, &[ShardId(0), ShardId(1)], None), CommitWait::Turn(shard.turn.number));
         shard.unlock(id);
         shard.settle_before(shard.log_position());
         assert_eq!(logged(&mut shard), [Begin, Effects, Effects, Commit, Settled]);

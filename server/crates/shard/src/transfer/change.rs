@@ -53,7 +53,7 @@ impl Shard {
             }
             if let Some(target) = target {
                 self.slots[index].lead_mut().expect("leads").change = Change::Queued { target };
-                self.changes_queued.push_back(slot);
+                self.changes.push(slot);
                 self.turn.more = true;
             }
         }
@@ -66,34 +66,34 @@ impl Shard {
         }
         self.unreachable = unreachable;
         self.adopt_plan();
-        self.changes_queued.clear();
+        self.changes.clear_waiting();
         for slot in self.tables.slots() {
             let index = self.index(slot);
             let unreachable = &self.unreachable;
             let Some(lead) = self.slots[index].lead_mut() else { continue };
             match &lead.change {
-                Change::Queued { .. } => self.changes_queued.push_back(slot),
+                Change::Queued { .. } => self.changes.push(slot),
                 Change::Filling { target } if waits_for_any(target, &lead.set, unreachable) => {
                     lead.change = Change::Queued { target: target.clone() };
-                    self.changes_active -= 1;
+                    self.changes.note_ended();
                     self.set_followers(slot);
                 }
                 _ => {}
             }
         }
-        self.turn.more |= !self.changes_queued.is_empty();
+        self.turn.more |= self.changes.waiting() > 0;
     }
 
     /// Begins queued changes while there is room.
     pub(crate) fn begin_changes(&mut self) {
-        for _ in 0..self.changes_queued.len() {
-            let slot = self.changes_queued.pop_front().expect("counted");
+        for _ in 0..self.changes.waiting() {
+            let slot = self.changes.pop().expect("counted");
             let index = self.index(slot);
             let serve = self.serve[index];
             let Some(lead) = self.slots[index].lead_mut() else { continue };
             let Change::Queued { target } = &lead.change else { continue };
-            if self.changes_active >= self.options.limits.changes_active {
-                return self.changes_queued.push_front(slot);
+            if self.changes.active() >= self.options.limits.changes_active {
+                return self.changes.put_back(slot);
             }
             if waits_for_any(target, &lead.set, &self.unreachable) {
                 // It is queued again by `set_unreachable`, and looked at by no turn before.
@@ -101,11 +101,11 @@ impl Shard {
             }
             if serve == Serve::Waiting {
                 // Its barrier is not committed; `recompute_commit` asks for another look when it is.
-                self.changes_queued.push_back(slot);
+                self.changes.push(slot);
                 continue;
             }
             lead.change = Change::Filling { target: target.clone() };
-            self.changes_active += 1;
+            self.changes.note_begun();
             self.set_followers(slot);
         }
     }
@@ -115,7 +115,7 @@ impl Shard {
         let filled = self.pacing.filled.len();
         let is_due = std::mem::take(&mut self.pacing.is_batch_due)
             || 2 * filled >= self.options.limits.changes_active
-            || filled >= self.changes_active;
+            || filled >= self.changes.active();
         if filled > 0 && is_due {
             for index in std::mem::take(&mut self.pacing.filled) {
                 self.step_change(index, true);
@@ -282,7 +282,7 @@ impl Shard {
         let lead = self.slots[index].lead_mut().expect("leads");
         let (epoch, replicas) = (lead.epoch, lead.set.clone());
         lead.change = Change::Proposed { target: replicas.clone() };
-        self.changes_active += 1;
+        self.changes.note_begun();
         // The set does not change, so it need not be asked what it holds.
         self.turn.changes.push(ReadyChange { slot, epoch, replicas, incarnations: Vec::new() });
     }
@@ -311,8 +311,8 @@ impl Shard {
         let active = !matches!(lead.change, Change::None | Change::Queued { .. });
         lead.change = Change::None;
         if active {
-            self.changes_active -= 1;
-            self.turn.more |= !self.changes_queued.is_empty();
+            self.changes.note_ended();
+            self.turn.more |= self.changes.waiting() > 0;
         }
     }
 }

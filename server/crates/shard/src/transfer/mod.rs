@@ -8,6 +8,7 @@
 
 pub mod change;
 pub(crate) mod pacing;
+pub(crate) mod queue;
 mod request;
 pub mod source;
 pub mod target;

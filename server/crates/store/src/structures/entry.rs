@@ -87,6 +87,7 @@ impl Shape {
         self.key_at() + self.key_len
     }
 
+    #[inline]
     fn class(self) -> usize {
         class_bytes(self.value_at() + self.value_len)
     }
@@ -452,6 +453,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// The big value.
+    #[inline]
     pub(super) fn big(&self) -> Option<&'a Big> {
         let place = self.big_place()?;
         // SAFETY: an entry of this form has the address of a `Big` that it owns there (`Entry::set_big`), and is not

@@ -108,8 +108,6 @@ thread_local! {
     /// Pieces that were made, and those that were freed here, since something waits.
     static MADE: Cell<usize> = const { Cell::new(0) };
     static FREED: Cell<usize> = const { Cell::new(0) };
-    /// Pieces that were freed here since the thread began.
-    static FREED_EVER: Cell<u64> = const { Cell::new(0) };
     /// Entries that were freed at once since the last sweep.
     static AT_ONCE: Cell<usize> = const { Cell::new(0) };
     static GRAVES: RefCell<VecDeque<Grave>> = const { RefCell::new(VecDeque::new()) };
@@ -177,11 +175,6 @@ pub fn waiting() -> usize {
     WAITING.get()
 }
 
-/// Pieces that this thread has dropped and freed since it began. What is dropped first is freed first.
-pub(super) fn freed() -> u64 {
-    FREED_EVER.get()
-}
-
 /// Frees about `budget` pieces of what this thread has dropped, or more where as many were made; see the head of the
 /// file. Returns whether there is more.
 pub fn sweep(budget: usize) -> bool {
@@ -194,7 +187,6 @@ pub fn sweep(budget: usize) -> bool {
         // Entries may own tables, which come here too: so the graves are not borrowed meanwhile.
         let gone = grave.take_apart(&mut left);
         FREED.set(FREED.get() + gone);
-        FREED_EVER.set(FREED_EVER.get() + gone as u64);
         WAITING.set(WAITING.get() - gone);
         if grave.pieces() > 0 {
             GRAVES.with_borrow_mut(|graves| graves.push_front(grave));

@@ -6,7 +6,6 @@ pub(crate) mod entry;
 pub(crate) mod expiring_hash;
 pub(crate) mod graveyard;
 pub(crate) mod list;
-pub(crate) mod passing;
 mod score_level;
 mod score_order;
 pub(crate) mod segment;

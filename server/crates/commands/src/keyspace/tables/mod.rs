@@ -1,10 +1,12 @@
 //! The slot tables of one shard.
 
 mod coordinated;
+mod lending;
 
 use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_store::{EntryRef, KeyHasher, Packing, PrefetchDepth, ScanPosition, Stamp, Table};
 
+pub use self::lending::Lent;
 use super::access::{Access, SaidUse, Tracking};
 use super::coordination::CoordinationWork;
 use super::databases::{DatabaseKeys, Databases, SlotKeys, WalkPosition, database_after};
@@ -52,6 +54,8 @@ pub struct Tables {
     volatile: SlotSet,
     /// Bytes of all tables' keys, and of the tables' own memory.
     table_bytes: usize,
+    /// The tables that commands have borrowed.
+    lent: Lent,
     access: Access,
     counters: KeyCounters,
     dice: Dice,
@@ -90,6 +94,7 @@ impl Tables {
             others,
             volatile: SlotSet::new(slots.len()),
             table_bytes: 0,
+            lent: Lent::default(),
             access: Access::new(hasher.hash(b"access")),
             counters: KeyCounters::default(),
             dice,
@@ -249,18 +254,23 @@ impl Tables {
         };
         self.tables.iter().enumerate().for_each(|(index, table)| add(Database::MAIN, index, table));
         self.others.each(add);
+        for lent in self.lent.keys.iter().filter(|lent| lent.keys > 0) {
+            let all = lending::entry_of(&mut found, lent.database);
+            (all.keys, all.volatile) = (all.keys + lent.keys, all.volatile + lent.volatile);
+        }
         found
     }
 
     /// Bytes that keys and tables take, exactly as the allocator's size classes have it.
     #[inline]
     pub fn used_bytes(&self) -> usize {
-        self.tables.capacity() * size_of::<Table>() + self.others.own_bytes() + self.table_bytes
+        self.tables.capacity() * size_of::<Table>() + self.others.own_bytes() + self.used_bytes_of_keys()
     }
 
     /// Of those, the bytes of keys and of the tables that hold any: nothing where there are none.
+    #[inline]
     pub fn used_bytes_of_keys(&self) -> usize {
-        self.table_bytes
+        self.table_bytes + self.lent.bytes
     }
 
     /// Of those, the bytes of a slot's keys in all databases.
@@ -319,11 +329,6 @@ impl Tables {
     /// What happened to keys since the start.
     pub fn counters(&self) -> KeyCounters {
         self.counters
-    }
-
-    /// Takes back the hits and misses since the [counters](Self::counters) were these.
-    pub fn forget_reads_since(&mut self, counted: KeyCounters) {
-        (self.counters.hits, self.counters.misses) = (counted.hits, counted.misses);
     }
 
     /// Applies an effect that another node or the log names.

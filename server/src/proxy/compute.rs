@@ -17,12 +17,13 @@ use carousel_settings::Resolved;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::{Computation, Computed, Workspace};
 
-use super::host::{NOT_ALLOWED, SLICE, UNKNOWN, check_flags, is_publish, log, permits, plan_call};
-use super::program::Program;
-use super::{Interpreter, with_interpreter};
 use crate::dispatch::coroutine::Suspender;
 use crate::dispatch::exec::execute_in_session;
 use crate::dispatch::plan::{Plan, View, is_script, uses_all_slots};
+use crate::dispatch::script::host::{
+    NOT_ALLOWED, SLICE, UNKNOWN, check_flags, is_publish, log, permits, plan_call,
+};
+use crate::dispatch::script::{Interpreter, Program, with_interpreter};
 use crate::dispatch::view;
 use crate::worker::ShardHandle;
 
@@ -43,7 +44,7 @@ struct State {
 }
 
 /// Returns the result, and the messages to publish once the transaction has committed.
-pub(crate) async fn compute(
+pub(super) async fn compute(
     handle: &Rc<ShardHandle>,
     caller: Caller,
     mut computation: Computation,

@@ -1,0 +1,102 @@
+//! Moves the tables of slots to another [`Tables`] for one command, and back.
+
+use carousel_protocol::{Database, SlotId};
+use carousel_store::Table;
+
+use super::{KeyAt, KeyCounters, Tables};
+use crate::keyspace::access::Tracking;
+use crate::keyspace::databases::DatabaseKeys;
+
+/// The size of tables that are lent. They still count at their owner.
+#[derive(Default, Debug)]
+pub struct Lent {
+    pub(super) bytes: usize,
+    pub(super) keys: Vec<DatabaseKeys>,
+}
+
+/// The entry of a database in a list that is sorted by database. It is added if it is missing.
+pub(super) fn entry_of(all: &mut Vec<DatabaseKeys>, database: Database) -> &mut DatabaseKeys {
+    let at = all.binary_search_by_key(&database, |of| of.database).unwrap_or_else(|at| {
+        all.insert(at, DatabaseKeys { database, keys: 0, volatile: 0, mean_ttl_ms: 0 });
+        at
+    });
+    &mut all[at]
+}
+
+impl Tables {
+    /// Makes these tables, which have no keys, treat keys as `owner` does.
+    pub fn imitate(&mut self, owner: &Self) {
+        (self.hasher, self.keeps_due, self.bytes_max) = (owner.hasher, owner.keeps_due, owner.bytes_max);
+        self.access.imitate(&owner.access);
+    }
+
+    /// Moves the users' tables of these slots to `borrower`. Coordination state stays here.
+    pub fn lend(&mut self, slots: &[SlotId], borrower: &mut Self) -> Lent {
+        // A shard begins to keep idle times when a client first asks it for one.
+        if borrower.tracking() == Tracking::Off {
+            borrower.access.imitate(&self.access);
+        }
+        slots.iter().for_each(|slot| carousel_store::prefetch(borrower.table(*slot, Database::MAIN)));
+        let mut lent = Lent::default();
+        for &slot in slots {
+            self.move_slot(slot, borrower, |database, table| {
+                lent.bytes += table.used_bytes();
+                let of = entry_of(&mut lent.keys, database);
+                of.keys += table.len() as u64;
+                of.volatile += table.volatile_len() as u64;
+            });
+        }
+        self.lent.bytes += lent.bytes;
+        for of in &lent.keys {
+            let all = entry_of(&mut self.lent.keys, of.database);
+            (all.keys, all.volatile) = (all.keys + of.keys, all.volatile + of.volatile);
+        }
+        lent
+    }
+
+    /// Undoes [`Self::lend`].
+    pub fn take_back(&mut self, slots: &[SlotId], lent: &Lent, borrower: &mut Self) {
+        slots.iter().for_each(|slot| borrower.move_slot(*slot, self, |_, _| {}));
+        self.lent.bytes -= lent.bytes;
+        for of in &lent.keys {
+            let all = entry_of(&mut self.lent.keys, of.database);
+            (all.keys, all.volatile) = (all.keys - of.keys, all.volatile - of.volatile);
+        }
+    }
+
+    #[inline]
+    fn move_slot(&mut self, slot: SlotId, to: &mut Self, mut seen: impl FnMut(Database, &Table)) {
+        let (index, mut next) = (self.slots.index_of(slot), Some(Database::MAIN));
+        while let Some(database) = next.filter(|database| *database != Database::RESERVED) {
+            let table = std::mem::take(self.table_mut(slot, database));
+            let bytes = table.used_bytes();
+            self.table_bytes -= bytes;
+            if !table.is_empty() {
+                seen(database, &table);
+                to.note_change(slot, (0, bytes), table.has_expiries());
+                let empty = std::mem::replace(to.made_table(slot, database).0, table);
+                to.table_bytes -= empty.used_bytes();
+            }
+            next = database.next().and_then(|from| self.others.next_used(index, from));
+        }
+    }
+
+    /// Moves the counters of `borrower` to these tables.
+    pub fn take_counters(&mut self, borrower: &mut Self) {
+        let KeyCounters { hits, misses, expired, evicted } = std::mem::take(&mut borrower.counters);
+        self.counters.hits += hits;
+        self.counters.misses += misses;
+        self.counters.expired += expired;
+        self.counters.evicted += evicted;
+    }
+
+    /// Notes that a borrower has written a key, in case the key is tracked.
+    pub fn note_borrowed_write(&mut self, at: KeyAt, key: &[u8]) {
+        self.note_write(at, key, false);
+    }
+
+    /// The number of keys that are lent.
+    pub fn lent_keys(&self) -> u64 {
+        self.lent.keys.iter().map(|of| of.keys).sum()
+    }
+}

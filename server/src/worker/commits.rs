@@ -1,0 +1,110 @@
+//! Waits until replies may be sent: for the logs, and in a cluster for the replicas.
+
+use carousel_protocol::ShardId;
+use carousel_shard::{CommitWait, CommitWaitState, Shard};
+
+use super::ShardHandle;
+
+/// What a reply waits for, on each of its shards.
+pub(crate) type Waits = Vec<(ShardId, CommitWait)>;
+
+/// The outcome of a wait. The error is the encoded reply.
+pub(crate) type Released = Result<(), Vec<u8>>;
+
+/// These waits of one shard.
+pub(crate) fn waits_on(shard: ShardId, waits: impl IntoIterator<Item = CommitWait>) -> Waits {
+    waits.into_iter().filter(|wait| *wait != CommitWait::None).map(|wait| (shard, wait)).collect()
+}
+
+/// The outcome of a wait on this shard, or `None` if it goes on. Once it is overdue, it fails instead.
+pub(crate) fn outcome_on(shard: &Shard, wait: CommitWait, is_overdue: bool) -> Option<Released> {
+    match shard.hold_state(wait) {
+        CommitWaitState::Released => Some(Ok(())),
+        CommitWaitState::Held if !is_overdue => None,
+        state => Some(Err(unknown_outcome(shard, wait, state).into_bytes())),
+    }
+}
+
+/// The error for a reply whose commit is not confirmed. It reports an unknown outcome, never a failure.
+#[cold]
+fn unknown_outcome(shard: &Shard, wait: CommitWait, state: CommitWaitState) -> String {
+    let (copies, needed) = shard.copies_of(wait);
+    let why = match state {
+        CommitWaitState::Lost => "The slot's primary changed before the write was confirmed".into(),
+        CommitWaitState::Unlogged => {
+            "The log of this shard has failed, see the server's log: what the command wrote or saw may not be on the disk".into()
+        }
+        CommitWaitState::Held if matches!(wait, CommitWait::Confirm { .. }) && copies >= needed => {
+            "Too few replicas confirm that this node is still the slot's primary".into()
+        }
+        CommitWaitState::Held | CommitWaitState::Released => format!("{copies} of {needed} replicas hold the write"),
+    };
+    format!("-NOQUORUM {why}, outcome unknown\r\n")
+}
+
+impl ShardHandle {
+    /// As [`outcome_on`], for any shard. After `None`, [`Self::woken`] completes when it is worth asking again.
+    #[inline]
+    pub(crate) fn outcome(&self, shard: ShardId, wait: CommitWait, is_overdue: bool) -> Option<Released> {
+        if self.is_logged(shard, wait) {
+            Some(Ok(()))
+        } else {
+            self.outcome_under_mutex(shard, wait, is_overdue)
+        }
+    }
+
+    /// Whether it is a wait for logs that has ended. This needs no mutex.
+    #[inline]
+    fn is_logged(&self, shard: ShardId, wait: CommitWait) -> bool {
+        match wait {
+            CommitWait::Turn(iteration) => iteration < self.core.durable_iterations(shard),
+            CommitWait::AllLogs { iterations, number } => {
+                iterations <= self.core.durable_iterations(shard) && self.node.commit_board.is_logged(number)
+            }
+            _ => wait == CommitWait::None,
+        }
+    }
+
+    fn outcome_under_mutex(&self, shard: ShardId, wait: CommitWait, is_overdue: bool) -> Option<Released> {
+        let is_for_logs = matches!(wait, CommitWait::Turn(_) | CommitWait::AllLogs { .. });
+        let is_flushed_next =
+            if shard == self.id { self.is_iteration_ending() } else { self.will_flush(shard) };
+        if is_for_logs && is_flushed_next && !is_overdue {
+            return None;
+        }
+        if let CommitWait::AllLogs { .. } = wait {
+            self.subscribe(&self.core.shared().logged);
+        }
+        if !self.try_enter(shard) {
+            return None;
+        }
+        let outcome = outcome_on(&self.core.of(shard), wait, is_overdue);
+        if outcome.is_none() && (shard != self.id || !self.is_member()) {
+            self.await_news_of(shard);
+        }
+        outcome
+    }
+
+    /// Waits until a reply may be sent, for at most `write-timeout`.
+    pub(crate) async fn released(&self, waits: &[(ShardId, CommitWait)]) -> Released {
+        let (mut deadline_ns, mut is_overdue) = (None, false);
+        for &(shard, wait) in waits {
+            loop {
+                if let Some(outcome) = self.outcome(shard, wait, is_overdue) {
+                    break outcome?;
+                }
+                let deadline_ns =
+                    *deadline_ns.get_or_insert_with(|| self.now().mono_ns + self.commit_timeout_ns());
+                self.woken().await;
+                is_overdue = self.now().mono_ns >= deadline_ns;
+            }
+        }
+        deadline_ns.into_iter().for_each(|deadline_ns| self.note_commit_wait(deadline_ns));
+        Ok(())
+    }
+
+    /// Waits until a reply may be sent. Returns it, or the error that replaces it.
+    pub(crate) async fn when_released(&self, (reply, waits): (Vec<u8>, Waits)) -> Vec<u8> {
+        self.released(&waits).await.err().unwrap_or(reply)
+    }
+}

@@ -23,6 +23,8 @@ const MOVED: [(&str, &str); 11] = [
 fn for_moved(directive: &str) -> impl Iterator<Item = String> {
     MOVED.into_iter().filter_map(move |(module, target)| {
         let rest = directive.strip_prefix("carousel_server")?;
+        // The crate's own directive covers its modules. One for a module would override a later one for the crate.
+        let rest = Some(rest).filter(|rest| rest.starts_with("::") || !target.contains("::"))?;
         let rest = rest.strip_prefix("::").map_or(Some(rest), |path| path.strip_prefix(module))?;
         rest.starts_with([':', '=', '[']).then(|| format!("{target}{rest}"))
     })
@@ -71,6 +73,7 @@ mod tests {
             assert_eq!(of_text(text).as_deref(), Ok(filter));
         }
         assert!(of_text("carousel_server=debug").unwrap().contains("carousel_control=debug"));
+        assert!(!of_text("carousel_server=warn,carousel_control=debug").unwrap().contains("::"));
         for text in ["inof", "info,verbos", "bogus==x"] {
             assert!(of_text(text).is_err(), "{text}");
         }

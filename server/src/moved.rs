@@ -56,7 +56,11 @@ pub(crate) mod root {
     pub mod peer {
         pub use carousel_peer::*;
 
-        pub use crate::worker::link;
+        pub mod link {
+            pub use carousel_control::give_dialer;
+
+            pub use crate::worker::link::*;
+        }
     }
 
     pub mod replication {

@@ -50,5 +50,5 @@ pub mod users;
 pub use activate::FoundOnDisk;
 pub use node_rpc::{NodeReply, NodeRequest};
 pub use probe::Probe;
-pub use run::{ControlSeat, run_control};
+pub use run::{ControlSeat, give_dialer, run_control};
 pub use status::has_write_quorum;

@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use carousel_peer::dial::Dialer;
 use carousel_cluster::config::MemberSpec;
 use carousel_node::clients::places::ClientPlaces;
 use carousel_node::control_request::ToControl;
@@ -152,9 +153,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     };
     let (to_controller, inputs) = mpsc::unbounded_channel();
     let group = ConfigGroup::open(options, node_handler(&view, &shards, &to_controller)).await?;
-    for shard in &shards {
-        shard.send(ToShard::Dialer(group.dialer()));
-    }
+    give_dialer(&shards, &group.dialer());
     // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
     let has_begun = group.has_begun().await;
     let was_member = has_begun || found.holds_copies || found.dir().was_members();
@@ -283,6 +282,11 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     control.entrances.lock().await.close_to_peers().await;
     group.shutdown().await;
     Ok(Some(found))
+}
+
+/// Gives the shards their dialer. They open no link before that.
+pub fn give_dialer(shards: &[ShardSender], dialer: &Dialer) {
+    shards.iter().for_each(|shard| shard.send(ToShard::Dialer(dialer.clone())));
 }
 
 /// Makes a change of `loglevel` take effect.

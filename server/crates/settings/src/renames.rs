@@ -119,6 +119,7 @@ impl Renames {
     }
 
     /// Translates a request, which is not empty.
+    #[inline]
     pub fn resolve(&self, argv: Argv<'_>) -> Resolved {
         if self.is_empty() {
             return Resolved::Unchanged;

@@ -268,11 +268,11 @@ impl Connection {
         if !self.batch.forwarded.is_empty() {
             return self.run_locked(spec, argv);
         }
-        let footprint = Footprint::of_command(&self.handle, spec, argv).with_locks();
-        let mut transaction = match Transaction::try_begin(&self.handle, self.caller(), now, footprint) {
+        let mut footprint = Footprint::of_command(&self.handle, spec, argv).with_locks();
+        let mut transaction = match Transaction::try_begin(&self.handle, self.caller(), now, &mut footprint) {
             Ok(transaction) => transaction,
-            Err((refusal, _)) if refusal.waits() => return self.run_locked(spec, argv),
-            Err((refusal, _)) => return self.refused(spec, refusal, now),
+            Err(refusal) if refusal.waits() => return self.run_locked(spec, argv),
+            Err(refusal) => return self.refused(spec, refusal, now),
         };
         let start = self.batch.out.len();
         let result = transaction.execute((spec, argv), target, &mut self.batch.out);

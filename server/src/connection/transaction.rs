@@ -166,7 +166,7 @@ impl Connection {
         let is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
         // The commands that were forwarded before it come first.
         let executed = match is_saved || !self.batch.forwarded.is_empty() {
-            true => Err(NotNow::Waits(exec)),
+            true => Err(NotNow::Waits(Box::new(exec))),
             false => exec.execute_now(
                 &self.handle,
                 now,
@@ -187,7 +187,7 @@ impl Connection {
                 }
             }
             Err(NotNow::Waits(exec)) => {
-                return ControlFlow::Break(Pause::Work(Work::Exec(self.owned(spec, argv), exec)));
+                return ControlFlow::Break(Pause::Work(Work::Exec(self.owned(spec, argv), *exec)));
             }
             Err(NotNow::Refused(refusal)) => self.refused(spec, refusal_of_exec(refusal), now),
         };

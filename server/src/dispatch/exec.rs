@@ -44,7 +44,7 @@ pub(crate) struct Exec {
 /// Why an `EXEC` did not run at once.
 pub(crate) enum NotNow {
     /// It must wait: see [`Exec::execute`].
-    Waits(Exec),
+    Waits(Box<Exec>),
     Refused(Refusal),
 }
 
@@ -88,7 +88,7 @@ impl Exec {
     /// # Errors
     /// Nothing was executed.
     pub(crate) fn execute_now(
-        self,
+        mut self,
         handle: &Rc<ShardHandle>,
         now: Now,
         (session, watches): (&mut Session, Watches<'_>),
@@ -99,17 +99,15 @@ impl Exec {
             plan => matches!(plan, Plan::Migrate | Plan::Report | Plan::Script(_)),
         };
         if self.steps.iter().any(may_wait) || !self.runs_on_this_thread(handle, session) {
-            return Err(NotNow::Waits(self));
+            return Err(NotNow::Waits(Box::new(self)));
         }
-        let Self { steps, footprint, owner } = self;
-        let transaction = match Transaction::try_begin(handle, caller(handle, session), now, footprint) {
-            Ok(transaction) => transaction,
-            Err((refusal, footprint)) if refusal.waits() => {
-                return Err(NotNow::Waits(Self { steps, footprint, owner }));
-            }
-            Err((refusal, _)) => return Err(NotNow::Refused(refusal)),
-        };
-        Ok(execute_steps(transaction, (session, watches), steps, None, out)
+        let transaction =
+            match Transaction::try_begin(handle, caller(handle, session), now, &mut self.footprint) {
+                Ok(transaction) => transaction,
+                Err(refusal) if refusal.waits() => return Err(NotNow::Waits(Box::new(self))),
+                Err(refusal) => return Err(NotNow::Refused(refusal)),
+            };
+        Ok(execute_steps(transaction, (session, watches), self.steps, None, out)
             .now_or_never()
             .expect("no step waits"))
     }

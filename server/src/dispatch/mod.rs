@@ -26,10 +26,8 @@ use std::rc::Rc;
 use carousel_node::clients::ClientRegistry;
 use carousel_node::clients::session::Session;
 use carousel_protocol::resp::{ReplyWriter, Version};
-use carousel_shard::CommitWait;
-use carousel_shard::Refusal;
-use carousel_shard::command::Caller;
-use carousel_shard::command::OwnedCommand;
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::{CommitWait, Refusal};
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
@@ -93,12 +91,15 @@ pub(crate) async fn execute_locked(
     Ok(((reply, transaction.finish()), spent_ns))
 }
 
+/// A reply, and what it waits for on its shard.
+type WaitingReply = (Vec<u8>, Vec<CommitWait>);
+
 /// See [`crate::worker::RunAlone`].
 pub(crate) fn run_alone(
     handle: Rc<ShardHandle>,
     caller: Caller,
     command: OwnedCommand,
-) -> LocalBoxFuture<'static, Result<(Vec<u8>, Vec<CommitWait>), Refusal>> {
+) -> LocalBoxFuture<'static, Result<WaitingReply, Refusal>> {
     let run = async move {
         let (reply, waits) = if plan::is_script(command.spec) {
             let slot = plan::first_slot(command.spec, command.argv());

@@ -302,17 +302,16 @@ impl Transaction {
     /// Begins a transaction without scripts, if that takes no more than a short wait.
     ///
     /// # Errors
-    /// The footprint comes back with the refusal. If that [waits](Refusal::waits), use [`Self::begin`].
+    /// The footprint stays with the caller. If the refusal [waits](Refusal::waits), use [`Self::begin`].
     pub(crate) fn try_begin(
         handle: &Rc<ShardHandle>,
         caller: Caller,
         now: Now,
-        mut footprint: Footprint,
-    ) -> Result<Self, (Refusal, Footprint)> {
-        match Self::attempt(&Attempt { handle, now, since_ns: u64::MAX }, &mut footprint) {
-            Ok(state) => Ok(Self::new(handle, caller, now, footprint, state)),
-            Err(failed) => Err((failed.refusal, footprint)),
-        }
+        footprint: &mut Footprint,
+    ) -> Result<Self, Refusal> {
+        let state = Self::attempt(&Attempt { handle, now, since_ns: u64::MAX }, footprint)
+            .map_err(|failed| failed.refusal)?;
+        Ok(Self::new(handle, caller, now, std::mem::take(footprint), state))
     }
 
     /// Repeats an attempt while the thread may wait for the holder of a slot.
@@ -459,41 +458,51 @@ impl Transaction {
         let (handle, mut parking) = (self.handle.clone(), Parking::default());
         let mut backoff = handle.backoff();
         loop {
-            let State::Locked { id, shards, .. } = &mut self.state else {
-                unreachable!("it has taken locks")
-            };
-            let mut core = handle.core_of(shard);
-            // A transaction that holds locks must not wait for a claim, because the claimant may wait for those locks.
-            let is_first = shards.is_empty();
-            let is_claimed = is_first && core.claimant_before(self.now.mono_ns, request).is_some();
-            let is_joining = matches!(core.standing, Membership::Reserved { .. }) && !core.holds_lock(id);
-            let extended = match is_claimed || is_joining {
-                true => Ok(false),
-                false => core.extend_lock(*id, request, self.footprint.writes),
-            };
-            if let (true, Err(at)) = (core.holds_lock(id), shards.binary_search(&shard)) {
-                shards.insert(at, shard);
-            }
-            let outcome = match extended {
-                Ok(true) => Some(Ok(())),
-                Ok(false) => None,
-                Err(refusal) if handle.has_other_members() => Some(Err(refusal)),
-                Err(refusal) => parking.check(&handle, refusal).err().map(Err),
-            };
-            if let Some(outcome) = outcome {
-                core.withdraw_claim(*id);
-                drop(core);
+            if let Some(outcome) = self.extend_or_claim(shard, request, &mut parking) {
                 handle.leave(shard);
                 return outcome;
             }
-            core.claim(*id, if shards.is_empty() { self.now.mono_ns } else { 0 }, request);
-            drop(core);
             handle.await_news_of(shard);
             if !backoff.pause() {
                 self.prepare_to_wait();
                 handle.woken().await;
             }
         }
+    }
+
+    /// Returns `None` if it must wait, and has claimed the slots.
+    fn extend_or_claim(
+        &mut self,
+        shard: ShardId,
+        request: &LockRequest,
+        parking: &mut Parking,
+    ) -> Option<Result<(), Refusal>> {
+        let handle = &self.handle;
+        let State::Locked { id, shards, .. } = &mut self.state else { unreachable!("it has taken locks") };
+        let mut core = handle.core_of(shard);
+        // A transaction that holds locks must not wait for a claim, because the claimant may wait for those locks.
+        let is_first = shards.is_empty();
+        let is_claimed = is_first && core.claimant_before(self.now.mono_ns, request).is_some();
+        let is_joining = matches!(core.standing, Membership::Reserved { .. }) && !core.holds_lock(id);
+        let extended = match is_claimed || is_joining {
+            true => Ok(false),
+            false => core.extend_lock(*id, request, self.footprint.writes),
+        };
+        if let (true, Err(at)) = (core.holds_lock(id), shards.binary_search(&shard)) {
+            shards.insert(at, shard);
+        }
+        let outcome = match extended {
+            Ok(true) => Some(Ok(())),
+            Ok(false) => None,
+            Err(refusal) if handle.has_other_members() => Some(Err(refusal)),
+            Err(refusal) => parking.check(handle, refusal).err().map(Err),
+        };
+        if let Some(outcome) = outcome {
+            core.withdraw_claim(*id);
+            return Some(outcome);
+        }
+        core.claim(*id, if shards.is_empty() { self.now.mono_ns } else { 0 }, request);
+        None
     }
 
     /// Checks the log space for a script's write. The first one needs free space, and later ones may use the reserve.

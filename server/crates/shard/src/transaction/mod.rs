@@ -4,12 +4,12 @@
 //! two notes in the log ([`RecordKind::Begin`] and [`RecordKind::Commit`]) enclose them.
 //!
 //! A transaction on several shards first *locks* its slots on each. Requests for those slots wait, and other slots stay
-//! available. A command on one shard runs on that shard's state, and a command on several [borrows](loan) their tables. At
+//! available. A command on one shard runs on that shard's state, and a command on several borrows their tables. At
 //! the end the transaction appends a `Commit` on every shard where it holds slots.
 //!
 //! After a crash, a transaction survives only if all those shards have logged its `Commit`: see
 //! [`carousel_wal::transactions`]. Later writes to its slots are discarded with it. A lone node releases the slots at once,
-//! and later replies wait for [the other logs](other_logs). A member keeps them locked until every shard has logged the
+//! and later replies wait for the other logs. A member keeps them locked until every shard has logged the
 //! `Commit`, because its replicas know nothing of those logs. If a member's log is full or has failed, the transaction is
 //! *in doubt*. Its slots then answer an error until the `Commit` is written or the process ends.
 

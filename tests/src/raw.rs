@@ -16,6 +16,11 @@ pub struct Raw {
 }
 
 impl Raw {
+    /// Closes the connection at once. After a plain drop it stays open while another test's new process has a copy of it.
+    pub async fn disconnect(mut self) {
+        self.stream.shutdown().await.expect("the connection is open");
+    }
+
     /// Connects to a node of this machine.
     ///
     /// # Errors

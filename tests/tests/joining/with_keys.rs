@@ -78,7 +78,7 @@ async fn the_keys_are_spread_while_their_clients_see_no_error_and_outlive_their_
 #[tokio::test]
 async fn a_client_that_locks_all_slots_without_pause_does_not_starve_their_move() {
     const IN_A_ROW: usize = 10;
-    let holder = holder(&[("shards", "4"), ("handover-timeout", "30000")]).await;
+    let holder = holder(&[("shards", "4"), ("weight", "1"), ("handover-timeout", "30000")]).await;
     let [other] = started([node(&[])]).await;
     let (is_moved, mut raw) = (Cell::new(false), holder.raw().await);
     let cluster = Cluster { nodes: vec![holder, other] };

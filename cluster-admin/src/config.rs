@@ -1,11 +1,11 @@
-//! `config get` and `config set`: the settings of all nodes at once.
+//! `config get`, `set` and `unset`: the settings of all nodes at once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use carousel_client::{Connection, Reply};
-use carousel_protocol::admin::Status;
+use carousel_protocol::admin::{ClusterSettings, Status, is_cluster_wide_setting};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::task::JoinSet;
@@ -15,6 +15,8 @@ use crate::{Format, Verdict, human, note};
 
 /// Changing `appendonly` takes a checkpoint.
 const SET_TIMEOUT: Duration = Duration::from_secs(300);
+/// The config group may take 10 s to decide.
+const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Their values are shown only if they are asked for by name.
@@ -29,7 +31,8 @@ Examples:
   cluster-admin --node 10.0.0.1:6379 config get --diff               only the settings in which nodes differ
   cluster-admin --node 10.0.0.1:6379 config set maxmemory 4gb maxmemory-policy allkeys-lru --rewrite
 
-Each node has its own settings. A node that joins later does not get those that were set here.
+`set` also stores cluster-wide settings, such as maxmemory-policy and notify-keyspace-events, in the cluster: a node that restarts
+or joins gets them, whatever its file says. Other settings are per node, and need --rewrite to survive a restart.
 `get` exits with 3 if a node does not answer. `set` exits with 1 unless every node has made the change.")]
 pub struct ConfigArgs {
     #[command(subcommand)]
@@ -66,6 +69,12 @@ enum Action {
         #[arg(long)]
         force: bool,
     },
+    /// Remove cluster-wide settings from the cluster's store. Each node keeps its value until it restarts
+    Unset {
+        /// Their names
+        #[arg(value_name = "NAME", required = true)]
+        names: Vec<String>,
+    },
 }
 
 /// What went wrong, by node address.
@@ -75,6 +84,8 @@ type Failures = BTreeMap<String, String>;
 struct Settings {
     /// By name, each distinct value. The most common comes first.
     settings: BTreeMap<String, Vec<Value>>,
+    /// The values that the cluster stores for them.
+    stored: BTreeMap<String, String>,
     failed: Failures,
 }
 
@@ -87,6 +98,8 @@ struct Value {
 #[derive(Serialize)]
 struct Changed {
     changed: Vec<String>,
+    /// The names of the settings that the cluster has stored.
+    stored: Vec<String>,
     failed: Failures,
 }
 
@@ -96,7 +109,39 @@ pub async fn run(target: &Target, args: ConfigArgs) -> Result<Verdict> {
     match args.action {
         Action::Get { patterns, diff } => get(target, &patterns, diff, format).await,
         Action::Set { pairs, rewrite, force } => set(target, &pairs, rewrite, force, format).await,
+        Action::Unset { names } => {
+            let left = change_stored(&target.connect().await?, "UNSET", &names).await?;
+            format.text(format!("the cluster no longer stores {}", names.join(", ")));
+            format.json(&left)?;
+            Ok(Verdict::Good)
+        }
     }
+}
+
+async fn change_stored(connection: &Connection, verb: &str, args: &[String]) -> Result<ClusterSettings> {
+    let reply = request(connection, &["CAROUSEL", "SETTINGS", verb], args, STORE_TIMEOUT).await?;
+    Ok(serde_json::from_slice(reply.as_bytes().unwrap_or_default())?)
+}
+
+/// Stores the cluster-wide ones among the settings, and returns their names. A lone node, or a cluster with older nodes, stores none.
+async fn store(connection: &Connection, pairs: &[String]) -> Result<Vec<String>> {
+    let shared = pairs.chunks(2).filter(|pair| is_cluster_wide_setting(pair[0].as_bytes()));
+    let shared: Vec<_> = shared.flatten().cloned().collect();
+    if shared.is_empty() {
+        return Ok(Vec::new());
+    }
+    let Err(error) = change_stored(connection, "SET", &shared).await else {
+        return Ok(shared.into_iter().step_by(2).collect());
+    };
+    let text = format!("{error:#}");
+    if ["peer protocol", "unknown subcommand"].iter().any(|words| text.contains(words)) {
+        note(
+            "the settings are not stored in the cluster, because not all nodes are upgraded. Set them again afterwards",
+        );
+    } else if !text.contains("in no cluster") {
+        return Err(error);
+    }
+    Ok(Vec::new())
 }
 
 async fn get(
@@ -109,7 +154,7 @@ async fn get(
     let mut settings: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     let mut answered = 0;
     for (node, connection) in &nodes {
-        match config(connection, "GET", patterns, TIMEOUT).await {
+        match request(connection, &["CONFIG", "GET"], patterns, TIMEOUT).await {
             Ok(reply) => {
                 answered += 1;
                 for (name, value) in pairs_of(reply) {
@@ -136,6 +181,10 @@ async fn get(
                 .for_each(|one| one.value = "(redacted)".into());
         }
     }
+    // A lone node and an older version refuse the question.
+    let ClusterSettings { mut stored, .. } =
+        target.carousel(&["SETTINGS"], TIMEOUT).await.unwrap_or_default();
+    stored.retain(|name, _| settings.contains_key(name));
     let width = settings.keys().map(String::len).max().unwrap_or(0);
     for (name, values) in &settings {
         if is_uniform(values) {
@@ -147,12 +196,17 @@ async fn get(
             format.text(format!("{:width$}    {} on {}", "", shown(value), nodes.join(", ")));
         }
     }
+    for (name, value) in
+        stored.iter().filter(|(name, value)| settings[*name].iter().any(|one| one.value != **value))
+    {
+        note(format!("the cluster stores {name} {}, which a node gets when it restarts", shown(value)));
+    }
     if settings.is_empty() {
         format.text(format!("no differences on {}", human::plural(answered as u64, "node")));
     }
     failed.iter().for_each(|(node, why)| note(format!("{node} is left out: {why}")));
     let verdict = if failed.is_empty() { Verdict::Good } else { Verdict::Bad };
-    format.json(&Settings { settings, failed })?;
+    format.json(&Settings { settings, stored, failed })?;
     Ok(verdict)
 }
 
@@ -171,22 +225,35 @@ async fn set(
         "nothing was changed, because not all nodes answer: {}. Use --force to change the others",
         list(&failed)
     );
-    let mut changed = Vec::new();
+    let (mut changed, mut last) = (Vec::new(), None);
     for (node, connection) in nodes {
-        if let Err(error) = config(&connection, "SET", pairs, SET_TIMEOUT).await {
+        if let Err(error) = request(&connection, &["CONFIG", "SET"], pairs, SET_TIMEOUT).await {
             // Most likely the others would refuse it too.
             ensure!(!changed.is_empty(), "{node}: {error:#}. No other node was changed");
             failed.insert(node, format!("{error:#}"));
             continue;
         }
-        if rewrite && let Err(error) = config(&connection, "REWRITE", &[], TIMEOUT).await {
+        if rewrite && let Err(error) = request(&connection, &["CONFIG", "REWRITE"], &[], TIMEOUT).await {
             failed.insert(node.clone(), format!("changed, but not written to its file: {error:#}"));
         }
-        changed.push(node);
+        changed.push(node.clone());
+        last = Some((node, connection));
+    }
+    let mut stored = Vec::new();
+    if let Some((node, connection)) = last {
+        match store(&connection, pairs).await {
+            Ok(names) => stored = names,
+            Err(error) => {
+                drop(failed.insert(node, format!("changed, but not stored in the cluster: {error:#}")))
+            }
+        }
     }
     let names: Vec<_> = pairs.iter().step_by(2).map(String::as_str).collect();
     format.text(format!("set {} on {}", names.join(", "), human::plural(changed.len() as u64, "node")));
-    let result = Changed { changed, failed };
+    if !stored.is_empty() {
+        format.text(format!("stored {} in the cluster, for nodes that restart or join", stored.join(", ")));
+    }
+    let result = Changed { changed, stored, failed };
     format.json(&result)?;
     ensure!(result.failed.is_empty(), "{}", list(&result.failed));
     Ok(Verdict::Good)
@@ -215,19 +282,20 @@ async fn connect_to_all(target: &Target) -> Result<(BTreeMap<String, Connection>
     Ok((nodes, failed))
 }
 
-async fn config(
+async fn request(
     connection: &Connection,
-    subcommand: &str,
+    command: &[&str],
     args: &[String],
     timeout: Duration,
 ) -> Result<Reply> {
-    let words = ["CONFIG", subcommand].into_iter().chain(args.iter().map(String::as_str));
+    let words = command.iter().copied().chain(args.iter().map(String::as_str));
     let words: Vec<&[u8]> = words.map(str::as_bytes).collect();
     let reply = tokio::time::timeout(timeout, connection.request(&words)).await;
     match reply.ok().with_context(|| format!("no answer within {} s", timeout.as_secs()))?? {
         Reply::Error(text) if text.starts_with("ERR unknown command") => {
             bail!(
-                "CONFIG is renamed or disabled there. Remove the rename-command line, or change the node's settings file"
+                "{} is renamed or disabled there. Remove the rename-command line, or change the node's settings file",
+                command[0]
             )
         }
         Reply::Error(text) => bail!("{}", text.strip_prefix("ERR ").unwrap_or(&text)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use carousel_client::Address;
 use carousel_protocol::SlotId;
-use carousel_protocol::admin::{Moves, NodeStatus, ReplicaLag, Status, StatusReport};
+use carousel_protocol::admin::{HealthReport, Moves, NodeStatus, ReplicaLag, Status, StatusReport};
 use comfy_table::{CellAlignment, Table, presets};
 
 use crate::ask::Target;
@@ -20,16 +20,25 @@ const DOWN_RANGES_SHOWN: usize = 20;
 
 /// `cluster-admin status`.
 pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
-    let mut report: StatusReport = target.carousel(&["STATUS"], TIMEOUT).await?;
-    if args.wait && report.status.rebalance.is_some() {
-        report = wait::for_running(target, report, Format::Text).await?;
+    let mut health: HealthReport = target.carousel(&["STATUS"], TIMEOUT).await?;
+    if args.wait && health.report.status.rebalance.is_some() {
+        health.report = wait::for_running(target, health.report, Format::Text).await?;
     }
     if args.json {
-        say(serde_json::to_string_pretty(&report)?);
+        say(serde_json::to_string_pretty(&health)?);
     } else {
-        say(show(&report, &target.node));
+        say(show(&health.report, &target.node));
+        failed_logs(&health, &target.node).for_each(say);
     }
-    Ok(verdict(&report.status))
+    Ok(if health.failed_logs.is_empty() { verdict(&health.report.status) } else { Verdict::Bad })
+}
+
+fn failed_logs(health: &HealthReport, asked: &Address) -> impl Iterator<Item = String> {
+    health.failed_logs.iter().map(move |id| {
+        let node = health.report.status.nodes.iter().find(|node| node.id == *id);
+        let address = node.map_or_else(|| asked.to_string(), |node| node.address.clone());
+        format!("LOG FAILED {address}: it acknowledges no writes. Repair its disk and restart it; its log file has the cause")
+    })
 }
 
 fn verdict(status: &Status) -> Verdict {

@@ -12,13 +12,16 @@
 //! | `CAROUSEL REBALANCE CANCEL` | [`Cancelled`] |
 //! | `CAROUSEL BANDWIDTH [bytes-per-second]` | [`Bandwidth`] |
 //! | `CAROUSEL RECOVERCONFIG ACCEPT-DATA-LOSS [DRYRUN]` | [`ConfigRecovered`] |
-//! | `CAROUSEL STATUS` | [`StatusReport`], which extends [`Status`] |
+//! | `CAROUSEL STATUS` | [`HealthReport`], which extends [`StatusReport`] and so [`Status`] |
+//! | `CAROUSEL SETTINGS [SET name value... \| UNSET name...]` | [`ClusterSettings`] |
 //! | `CAROUSEL QUORUM [REPLICAS n] [WRITE-QUORUM w] [READ-QUORUM r]` | [`Quorum`] |
 //! | `CAROUSEL FAILOVER node [ACCEPT-DATA-LOSS]` | [`FailedOver`] |
 //! | `CAROUSEL SLOTS` | [`ReplicaMap`] |
 //! | `CAROUSEL DIGEST first last` | [`Digests`] |
 //!
 //! Each reply is one bulk string of JSON; a refusal is a RESP error with one line that says what to do.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -184,6 +187,49 @@ pub struct StatusReport {
     /// Moves besides [`Status::rebalance`].
     #[serde(flatten)]
     pub moves: Moves,
+}
+
+/// The whole reply to `CAROUSEL STATUS`: the fields of [`StatusReport`] and the nodes' faults, in one JSON object.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HealthReport {
+    /// Members, slots and replication.
+    #[serde(flatten)]
+    pub report: StatusReport,
+    /// Ids of the nodes that acknowledge no more writes, because a log has failed.
+    #[serde(default)]
+    pub failed_logs: Vec<String>,
+}
+
+impl From<StatusReport> for HealthReport {
+    fn from(report: StatusReport) -> Self {
+        Self { report, failed_logs: Vec::new() }
+    }
+}
+
+/// The settings that the config group stores for all nodes.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterSettings {
+    /// The values by name.
+    pub stored: BTreeMap<String, String>,
+}
+
+/// Whether a setting applies to the whole cluster, so that the config group can store it. Such a setting is about how keys or
+/// failures are treated, not about one node's resources.
+pub fn is_cluster_wide_setting(name: &[u8]) -> bool {
+    const PREFIXES: [&str; 7] =
+        ["hash-max-", "set-max-", "zset-max-", "list-max-", "stream-node-", "hll-", "lfu-"];
+    const NAMES: [&str; 6] = [
+        "notify-keyspace-events",
+        "maxmemory-policy",
+        "proto-max-bulk-len",
+        "busy-timeout",
+        "replica-repair-delay",
+        "cluster-require-full-coverage",
+    ];
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
+    NAMES.contains(&&name[..]) || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Part of [`StatusReport`].

@@ -172,17 +172,15 @@ fn warn_of_redis_files(settings: &Settings) {
         .into_iter()
         .filter(|name| !name.is_empty() && settings.dir.join(name).exists())
         .collect();
-    let first = match found[..] {
-        [] => return,
-        [only] if only == dump => "",
-        _ => "first run SAVE in Redis, because its append-only files may be newer than its dump. Then ",
-    };
+    // An append-only file is at least as recent as the dump beside it, unless Redis no longer writes it.
+    let Some(newest) = [logs, log, dump].into_iter().find(|name| found.contains(name)) else { return };
+    let option = if newest == dump { "--rdb" } else { "--aof" };
     tracing::warn!(
-        "{} contains {} from Redis. Carousel has not loaded this data and does not update these files. To load it, {first}run \
-         `cluster-admin import --rdb {}`. Move the files away to end this warning",
+        "{} contains {} from Redis. Carousel has not loaded this data and does not update these files. To load it, run \
+         `cluster-admin import {option} {}`. Move the files away to end this warning",
         settings.dir.display(),
         found.join(" and "),
-        settings.dir.join(dump).display()
+        settings.dir.join(newest).display()
     );
 }
 
@@ -203,10 +201,9 @@ fn stop(
     for thread in threads {
         thread.join().map_err(|_| anyhow!("a shard's thread panicked; see the message above"))?;
     }
-    let has_failed = view.shards.iter().any(|shard| shard.log_lost.get() > 0);
     match ran? {
         // It may have failed only now, or the disk may not have taken the note until now.
-        Some(found) if has_failed => _ = found.note_sync_failure(),
+        Some(found) if view.has_failed_log() => _ = found.note_sync_failure(),
         Some(found) if clean => {
             let log_ends = view.shards.iter().map(|shard| LogPosition(shard.log_written.get()));
             found.dir().end_run(log_ends.collect())?;

@@ -79,13 +79,18 @@ fn main() -> ExitCode {
 
 /// A packaged crate is built without the workspace's `panic = "abort"`, but a node must not keep serving after a panic.
 fn abort_on_panic() {
-    if cfg!(all(panic = "unwind", not(debug_assertions))) {
-        let report = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |panic| {
-            report(panic);
-            std::process::abort()
-        }));
-    }
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if let Some(error) = carousel_control::refusal::behind_panic(panic) {
+            tracing::error!("{error:#}");
+            fail(&error);
+            std::process::exit(exit_code(&error).into());
+        }
+        report(panic);
+        if cfg!(not(debug_assertions)) {
+            std::process::abort();
+        }
+    }));
 }
 
 /// Ends with one line that says why.

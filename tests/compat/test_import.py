@@ -56,13 +56,10 @@ def origin(place):
 
 @pytest.fixture(scope="module")
 def trio(workspace):
-    """With long leases, so that a busy machine causes no failovers."""
     cluster = harness.Cluster(workspace)
     try:
         for port in harness.free_ports(3):
-            cluster.nodes.append(harness.carousel(workspace, port))
-            cluster.nodes[-1].argv += ["--failover-timeout", "20000"]
-            cluster.nodes[-1].start()
+            cluster.nodes.append(harness.carousel(workspace, port).start())
         harness.admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
         cluster.await_service()
         yield cluster

@@ -363,4 +363,7 @@ const CAROUSEL: &[SubcommandSpec] = &[
     SubcommandSpec::new("REVISION", Exactly(4), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Raises a slot's revision above a number, after a restore."),
+    SubcommandSpec::new("SETTINGS", AtLeast(2), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Changes or returns the settings that the cluster stores for all nodes."),
 ];

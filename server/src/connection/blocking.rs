@@ -143,9 +143,9 @@ impl Connection {
             };
             handle.leave(shard);
             if let Some(result) = is_done {
-                return self.answer(spec, result, now, start);
+                return self.answer(spec, result, start);
             }
-            self.parked_since_ns = None;
+            self.parked_since = None;
         }
         let looked_ns = self.meter.spent_ns(self.handle.now().mono_ns);
         let block = Block { command, timeout_ms, since_ns, looked_ns, waits_here, condition: None };

@@ -70,7 +70,7 @@ impl Connection {
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
         if self.session.only_shard.is_some()
-            && let Some(flow) = self.redirect_to_shard(now, plan, spec)
+            && let Some(flow) = self.redirect_to_shard(plan, spec)
         {
             return flow;
         }
@@ -92,9 +92,9 @@ impl Connection {
             }
             Plan::Data(Target::All) => return self.run_on_all(now, spec, argv),
             Plan::Blocking(target) => return self.run_blocking(now, spec, target, argv),
-            Plan::Script(slot) => return self.run_script(now, spec, slot, argv),
+            Plan::Script(slot) => return self.run_script(spec, slot, argv),
             Plan::Transaction => return self.run_transaction(now, spec, argv),
-            Plan::ClusterScanStart => return self.begin_cluster_scan(now, spec, argv),
+            Plan::ClusterScanStart => return self.begin_cluster_scan(spec, argv),
             // A subscriber that reacts to the message must see the writes that were forwarded before it.
             Plan::Session
                 if matches!(spec.id, CommandId::Publish | CommandId::SPublish)
@@ -125,7 +125,7 @@ impl Connection {
             Plan::AnySlot(slot) => {
                 let redirect = self.handle.core.borrow().redirect(slot);
                 match redirect {
-                    Some(text) => return self.refused(spec, Refusal::Redirect(text), now),
+                    Some(text) => return self.refused(spec, Refusal::Redirect(text)),
                     None if self.asks_for_more_copies() => return self.refuse(spec, ANY_SLOT_WITH_QUORUM),
                     None => Work::Proxied(self.owned(spec, argv), Kind::Batch),
                 }
@@ -148,8 +148,7 @@ impl Connection {
     ) -> ControlFlow<Pause> {
         if shard != self.handle.id {
             if self.session.only_shard.is_some()
-                && let Some(flow) =
-                    self.redirect_to_shard(now, Plan::Data(Target::One(shard, scope, slot)), spec)
+                && let Some(flow) = self.redirect_to_shard(Plan::Data(Target::One(shard, scope, slot)), spec)
             {
                 return flow;
             }
@@ -158,7 +157,7 @@ impl Connection {
                 return ControlFlow::Continue(());
             }
             if !self.enter_for(now, shard, spec) {
-                return self.refused(spec, Refusal::Locked, now);
+                return self.refused(spec, Refusal::Locked);
             }
             if !is_brief(&self.handle.core_of(shard), self.session.database, spec, argv) {
                 return self.run_as_transaction(now, Target::One(shard, scope, slot), spec, argv);
@@ -181,7 +180,7 @@ impl Connection {
         }
         self.batch.add_wait(shard, waits.0, start);
         waits.1.into_iter().for_each(|wait| self.batch.add_wait(shard, wait, start));
-        self.answer(spec, Ok(()), now, start)
+        self.answer(spec, Ok(()), start)
     }
 
     /// Takes a shard's mutex for a command. Returns false if the command must wait.
@@ -236,7 +235,7 @@ impl Connection {
         if refusal.waits() {
             handle.await_news_of(shard);
         }
-        self.refused(spec, refusal, now)
+        self.refused(spec, refusal)
     }
 
     fn forward(
@@ -272,7 +271,7 @@ impl Connection {
         let mut transaction = match Transaction::try_begin(&self.handle, self.caller(), now, &mut footprint) {
             Ok(transaction) => transaction,
             Err(refusal) if refusal.waits() => return self.run_locked(spec, argv),
-            Err(refusal) => return self.refused(spec, refusal, now),
+            Err(refusal) => return self.refused(spec, refusal),
         };
         let start = self.batch.out.len();
         let result = transaction.execute((spec, argv), target, &mut self.batch.out);
@@ -280,7 +279,7 @@ impl Connection {
         if result.is_ok() {
             self.add_commit_waits(waits, may_write(spec), start);
         }
-        self.answer(spec, result, now, start)
+        self.answer(spec, result, start)
     }
 
     fn run_on_all(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
@@ -289,7 +288,7 @@ impl Connection {
                 self.handle.metrics.command_not_executed(self.entry_of(spec));
                 return ControlFlow::Break(Pause::Parked);
             }
-            if self.parked_since_ns.is_none() {
+            if self.parked_since.is_none() {
                 self.make_way_for_flush(spec);
             }
             if self.is_saved_after(spec) {
@@ -319,7 +318,6 @@ impl Connection {
 
     fn run_script(
         &mut self,
-        now: Now,
         spec: &'static CommandSpec,
         slot: Option<SlotId>,
         argv: Argv<'_>,
@@ -346,9 +344,9 @@ impl Connection {
                 let start = self.batch.out.len();
                 self.batch.out.extend_from_slice(&reply);
                 self.add_commit_waits(waits, may_write(spec), start);
-                self.answer(spec, Ok(()), now, start)
+                self.answer(spec, Ok(()), start)
             }
-            Either::Left(Err(Failure::Refused(refusal))) => self.refused(spec, refusal, now),
+            Either::Left(Err(Failure::Refused(refusal))) => self.refused(spec, refusal),
             Either::Left(Err(Failure::Stopped)) => ControlFlow::Break(Pause::Close),
             Either::Right(running) => {
                 ControlFlow::Break(Pause::Work(Work::Script(self.owned(spec, argv), slot, Some(running))))
@@ -358,18 +356,13 @@ impl Connection {
 
     /// A CLUSTERSCAN whose cursor names no slot.
     #[cold]
-    fn begin_cluster_scan(
-        &mut self,
-        now: Now,
-        spec: &'static CommandSpec,
-        argv: Argv<'_>,
-    ) -> ControlFlow<Pause> {
+    fn begin_cluster_scan(&mut self, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
         if let Some(text) = &*self.handle.node.refusal.load() {
             return self.refuse(spec, text);
         }
         let start = self.batch.out.len();
         cluster_scan_without_slot(argv, &mut ReplyWriter::new(&mut self.batch.out, self.session.version));
-        self.answer(spec, Ok(()), now, start)
+        self.answer(spec, Ok(()), start)
     }
 
     /// A command that needs only the connection and what the node publishes.
@@ -441,25 +434,24 @@ impl Connection {
         &mut self,
         spec: &'static CommandSpec,
         result: Result<(), Refusal>,
-        now: Now,
         start: usize,
     ) -> ControlFlow<Pause> {
         match result {
             Ok(()) => self.handle.metrics.command_answered(self.entry_of(spec), &self.batch.out[start..]),
-            Err(refusal) => return self.refused(spec, refusal, now),
+            Err(refusal) => return self.refused(spec, refusal),
         }
-        self.parked_since_ns = None;
+        self.parked_since = None;
         ControlFlow::Continue(())
     }
 
     /// A shard refused a request: it is parked, or gets its error.
     #[cold]
-    pub(super) fn refused(&mut self, spec: &CommandSpec, refusal: Refusal, now: Now) -> ControlFlow<Pause> {
+    pub(super) fn refused(&mut self, spec: &CommandSpec, refusal: Refusal) -> ControlFlow<Pause> {
         let waits = match refusal {
             Refusal::Locked => true,
             Refusal::Park(_) | Refusal::Held => {
-                let since = *self.parked_since_ns.get_or_insert(now.mono_ns);
-                now.mono_ns < since + self.handle.park_ns_for(&refusal)
+                let since = *self.parked_since.get_or_insert_with(|| self.handle.since_now());
+                self.handle.waited_ns(since) < self.handle.park_ns_for(&refusal)
             }
             _ => false,
         };
@@ -467,7 +459,7 @@ impl Connection {
         if waits {
             return ControlFlow::Break(Pause::Parked);
         }
-        self.parked_since_ns = None;
+        self.parked_since = None;
         self.refuse(spec, &refusal.into_text())
     }
 

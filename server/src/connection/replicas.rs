@@ -169,7 +169,7 @@ impl Connection {
         }
         let wanted = usize::from(copies) - 1;
         let count = Cell::new(0);
-        let timeout = pin!(current::sleep(Duration::from_nanos(self.handle.commit_timeout_ns())));
+        let timeout = pin!(self.handle.time_out_after(self.handle.commit_timeout_ns()));
         select(pin!(count_replicas(&self.handle, slots, wanted, false, &count)), timeout).await;
         if count.get() < wanted {
             self.batch.out.clear();

@@ -238,8 +238,8 @@ pub(super) struct Connection {
     pub(super) flush_memory: FlushMemory,
     /// The statistics entry of the last request.
     pub(super) entry: Option<EntryId>,
-    /// When the next request was first parked, monotonic.
-    pub(super) parked_since_ns: Option<u64>,
+    /// When the next request was first parked.
+    pub(super) parked_since: Option<crate::worker::Since>,
     /// The first transaction that the next request has found on its slot, and when.
     pub(super) blocker: Option<(TransactionId, u64)>,
     /// The last shard on which a batch has blocked the client.
@@ -271,7 +271,7 @@ impl Connection {
             is_plain: true,
             flush_memory: FlushMemory::default(),
             entry: None,
-            parked_since_ns: None,
+            parked_since: None,
             blocker: None,
             blocked_on: None,
             input_since_ns: None,
@@ -438,13 +438,13 @@ impl Connection {
             Box::pin(self.batch.proxied.execute(&self.proxy)).await;
         }
         // The timeout starts with the wait, because executing the batch may have taken longer than the timeout.
-        let (mut deadline_ns, mut overdue) = (None, false);
+        let (mut since, mut overdue) = (None, false);
         loop {
             let settled = self.batch.settle(|shard, wait| self.handle.outcome(shard, wait, overdue));
             match settled {
                 Settled::Yes => {
-                    if let Some(deadline_ns) = deadline_ns {
-                        self.handle.note_commit_wait(deadline_ns);
+                    if let Some(since) = since {
+                        self.handle.note_commit_wait(since);
                     }
                     let mut longest = if self.session.is_proxy { self.batch.proxied.clear() } else { 0 };
                     for batch in self.batch.forwarded.drain(..).filter_map(|sent| sent.batch) {
@@ -457,10 +457,9 @@ impl Connection {
                     return longest;
                 }
                 Settled::Held => {
-                    let deadline_ns = *deadline_ns
-                        .get_or_insert_with(|| self.handle.now().mono_ns + self.handle.commit_timeout_ns());
+                    let since = *since.get_or_insert_with(|| self.handle.since_now());
                     self.handle.woken().await;
-                    overdue = self.handle.now().mono_ns >= deadline_ns;
+                    overdue = self.handle.is_overdue(since);
                 }
                 Settled::Unanswered => {
                     let (shard, batch) = self.handle.next_returned(self.session.id).await;

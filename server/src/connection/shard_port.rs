@@ -10,7 +10,6 @@ use carousel_shard::Refusal;
 use carousel_shard::command::Scope;
 
 use super::serve::{Connection, Pause};
-use crate::Now;
 use crate::config::ClusterState;
 use crate::dispatch::plan::{Plan, Target};
 
@@ -20,15 +19,10 @@ const NO_SLOT_CHANGES: &str = "ERR Slots belong to nodes, not to the shard endpo
 impl Connection {
     /// For a client on a shard's own port: answers `MOVED` if the slot map gives the request to another shard of this node.
     #[cold]
-    pub(super) fn redirect_to_shard(
-        &mut self,
-        now: Now,
-        plan: Plan,
-        spec: &CommandSpec,
-    ) -> Option<ControlFlow<Pause>> {
+    pub(super) fn redirect_to_shard(&mut self, plan: Plan, spec: &CommandSpec) -> Option<ControlFlow<Pause>> {
         let slot = slot_of(plan).filter(|slot| self.handle.owner(*slot) != self.handle.id)?;
         let text = self.moved_to_own_shard(slot)?;
-        Some(self.refused(spec, Refusal::Answer(text), now))
+        Some(self.refused(spec, Refusal::Answer(text)))
     }
 
     /// `None` unless the map that clients get lists this node's shard for the slot.

@@ -189,7 +189,7 @@ impl Connection {
             Err(NotNow::Waits(exec)) => {
                 return ControlFlow::Break(Pause::Work(Work::Exec(self.owned(spec, argv), *exec)));
             }
-            Err(NotNow::Refused(refusal)) => self.refused(spec, refusal_of_exec(refusal), now),
+            Err(NotNow::Refused(refusal)) => self.refused(spec, refusal_of_exec(refusal)),
         };
         self.multi.unwatch(&self.handle);
         flow

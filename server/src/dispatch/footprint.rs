@@ -157,6 +157,8 @@ pub(crate) struct Footprint {
     /// It may give elements to clients that are blocked in a move.
     pub(super) fills: bool,
     pub(super) has_scripts: bool,
+    /// Bytes of the arguments of its scripts.
+    pub(super) script_bytes: usize,
     /// It takes locks even on one shard, because it will wait or block a client.
     pub(super) needs_locks: bool,
     /// It is that of one command, which may borrow all of `slots`.
@@ -177,7 +179,10 @@ impl Footprint {
         let (mut this, mut is_all) = (Self::default(), false);
         for (spec, argv) in commands.clone() {
             is_all |= uses_all_slots(spec, argv);
-            this.has_scripts |= is_script(spec);
+            if is_script(spec) {
+                this.has_scripts = true;
+                this.script_bytes += argv.parts().0.len();
+            }
             this.writes |= may_write(spec);
             if is_write(spec) {
                 this.need.add(handle, spec, argv);

@@ -1,17 +1,17 @@
 //! Blocking commands. A client never waits *inside* a pop: it waits until a primary says that a key is ready, and then
 //! tries its command again. So it takes exactly one element from keys of any nodes, and a failover loses no request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use carousel_commands::{awaited_keys, is_move, is_stream_read, must_wait};
+use carousel_commands::{awaited_keys, is_move, is_stream_read, must_wait, with_keys_at};
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::Version;
 use carousel_protocol::{SlotId, key_slot};
 use carousel_runtime::current;
 use carousel_shard::command::{Caller, OwnedCommand};
-use carousel_shard::distributed::{Action, Answer};
-use futures::future::select_all;
+use carousel_shard::distributed::{Action, Answer, check_divisible};
+use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::message::{Call, Command};
 use super::transaction::{IsGone, reply_of_outcome};
@@ -22,16 +22,25 @@ fn like(command: &OwnedCommand, args: &[&[u8]]) -> OwnedCommand {
     OwnedCommand::command(command.database, args).counting_as_use(command.counts_as_use)
 }
 
+/// The indices of the keys that a command waits on, and the same by slot.
+fn awaited_by_slot(command: &OwnedCommand) -> (Vec<usize>, BTreeMap<SlotId, Vec<usize>>) {
+    let (argv, mut by_slot) = (command.argv(), BTreeMap::<_, Vec<_>>::new());
+    let awaited: Vec<_> = awaited_keys(command.spec, argv).collect();
+    awaited.iter().for_each(|index| by_slot.entry(key_slot(argv.get(*index))).or_default().push(*index));
+    (awaited, by_slot)
+}
+
 /// For each slot that a command waits on, a command that waits only there.
-fn parts(command: &OwnedCommand) -> BTreeMap<SlotId, OwnedCommand> {
-    let argv = command.argv();
-    let slots: BTreeSet<_> =
-        awaited_keys(command.spec, argv).map(|index| key_slot(argv.get(index))).collect();
-    let part = |slot| match is_move(command.spec) {
+fn parts(command: &OwnedCommand) -> Vec<(SlotId, OwnedCommand)> {
+    let (argv, (awaited, by_slot)) = (command.argv(), awaited_by_slot(command));
+    let part = |own: &[usize]| match is_move(command.spec) {
         true => like(command, &[b"BLPOP", argv.get(1), b"0"]),
-        false => command.waiting_on(|key| key_slot(key) == slot),
+        false => {
+            let args = with_keys_at(command.spec, argv, &awaited, own);
+            like(command, &args.iter().map(Vec::as_slice).collect::<Vec<_>>())
+        }
     };
-    slots.into_iter().map(|slot| (slot, part(slot))).collect()
+    by_slot.iter().map(|(slot, own)| (*slot, part(own))).collect()
 }
 
 impl Proxy {
@@ -44,16 +53,16 @@ impl Proxy {
         if command.spec.id != CommandId::XRead || !argv.iter().any(|arg| matches!(arg, b"$" | b"+")) {
             return Ok(command.clone());
         }
+        check_divisible(command)?;
         let answers = self
             .ask_slots(parts(command).into_iter().map(|(slot, part)| (slot, Action::FixIds(part))))
             .await?;
-        let (keys, mut args): (Vec<_>, Vec<_>) =
-            (command.spec.key_indices(argv).collect(), argv.iter().collect());
+        let ((keys, by_slot), mut args) = (awaited_by_slot(command), argv.iter().collect::<Vec<_>>());
         for (slot, answer) in &answers {
             let Answer::Replies(fixed) = answer else { continue };
             // The ids are the last arguments, in the order of the keys.
-            let own = keys.iter().filter(|index| key_slot(argv.get(**index)) == *slot);
-            own.rev().zip(fixed.iter().rev()).for_each(|(index, id)| args[index + keys.len()] = id);
+            let own = by_slot[slot].iter().rev();
+            own.zip(fixed.iter().rev()).for_each(|(index, id)| args[index + keys.len()] = id);
         }
         Ok(like(command, &args))
     }
@@ -89,7 +98,7 @@ impl Proxy {
                 current::sleep(PAUSE_MAX).await;
             }
         };
-        select_all(parts(&command).into_iter().map(|part| Box::pin(wait(part)))).await;
+        parts(&command).into_iter().map(&wait).collect::<FuturesUnordered<_>>().next().await;
     }
 
     /// The reply to a `CO.LOCK` or `CO.WATCH` with `BLOCK`. These wait at their primary, and may always be repeated.
@@ -114,7 +123,7 @@ impl Proxy {
                 Err(lost) => {
                     may_have_run |= lost.is_uncertain && command.spec.flags.contains(Flags::WRITE);
                     // The time that it has blocked for does not count.
-                    retries.until_ns += self.handle.now().mono_ns - sent_ns;
+                    retries.timeout_ns += self.handle.now().mono_ns - sent_ns;
                     if !retries.pause().await {
                         break if may_have_run {
                             outcome_unknown(slot)

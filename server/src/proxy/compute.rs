@@ -15,7 +15,7 @@ use carousel_runtime::current;
 use carousel_script::LogLevel;
 use carousel_settings::Resolved;
 use carousel_shard::command::{Caller, OwnedCommand};
-use carousel_shard::distributed::{Computation, Computed, Workspace};
+use carousel_shard::distributed::{BYTES_MAX, Computation, Computed, Workspace};
 
 use crate::dispatch::coroutine::Suspender;
 use crate::dispatch::exec::execute_in_session;
@@ -32,14 +32,17 @@ const RUN_NS_MAX: u64 = 1_000_000_000;
 
 const TOO_SLOW: &str = "LIMIT A script over several slots may run for at most 1 s. Nothing was changed";
 const REPLIES_TOO_LONG: &str = "LIMIT The replies exceed client-output-buffer-limit. Nothing was changed";
+const MESSAGES_TOO_LONG: &str =
+    "LIMIT A script over several slots may publish at most 64 MiB. Nothing was changed";
 const WHOLE_KEYSPACE: &str = "ERR On the proxy port a script cannot run this command on all keys";
 
-/// What goes from one command of a computation to the next.
+/// What goes from one command of a computation to the next. It is boxed, because at most 1 KiB can be moved to a script's stack.
 struct State {
     handle: Rc<ShardHandle>,
     workspace: Workspace,
     /// The scripts' `PUBLISH` commands. They take effect only if the transaction commits.
     messages: Vec<OwnedCommand>,
+    message_bytes: usize,
     until_ns: u64,
 }
 
@@ -52,7 +55,13 @@ pub(super) async fn compute(
     let now = handle.now();
     let workspace = handle.core.borrow_mut().workspace(now, &mut computation);
     let until_ns = handle.now().mono_ns + RUN_NS_MAX;
-    let mut state = Some(State { handle: handle.clone(), workspace, messages: Vec::new(), until_ns });
+    let mut state = Some(Box::new(State {
+        handle: handle.clone(),
+        workspace,
+        messages: Vec::new(),
+        message_bytes: 0,
+        until_ns,
+    }));
     let (mut replies, mut reply_bytes) = (Vec::new(), 0);
     for command in computation.commands {
         let Some(current) = state.as_mut().filter(|state| !state.workspace.is_stopped()) else { break };
@@ -63,9 +72,10 @@ pub(super) async fn compute(
             Some(Ok(program)) => {
                 let (database, counts_as_use) = (command.database, command.counts_as_use);
                 let caller = Caller { database, counts_as_use, version, ..caller };
-                let run = move |interpreter: &mut Interpreter, suspender: Suspender<'_>, state: State| {
-                    state.run(interpreter, suspender, caller, (&program, &command))
-                };
+                let run =
+                    move |interpreter: &mut Interpreter, suspender: Suspender<'_>, state: Box<State>| {
+                        state.run(interpreter, suspender, caller, (&program, &command))
+                    };
                 let (after, out) = with_interpreter(handle, state.take().expect("seen above"), run)
                     .await
                     .unwrap_or_else(|mut state| {
@@ -81,18 +91,18 @@ pub(super) async fn compute(
         }
         replies.push(reply);
     }
-    let State { workspace, messages, .. } = state.expect("put back after each script");
+    let State { workspace, messages, .. } = *state.expect("put back after each script");
     (workspace.finish(replies), messages)
 }
 
 impl State {
     fn run(
-        mut self,
+        mut self: Box<Self>,
         Interpreter { engine, session }: &mut Interpreter,
         suspender: Suspender<'_>,
         caller: Caller,
         (program, command): (&Program, &OwnedCommand),
-    ) -> (Self, Vec<u8>) {
+    ) -> (Box<Self>, Vec<u8>) {
         let (handle, mut reply) = (self.handle.clone(), Vec::new());
         session.is_proxy = true;
         let mut host = Host {
@@ -123,14 +133,19 @@ struct Host<'a, 's> {
 
 impl Host<'_, '_> {
     fn execute(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
-        let State { handle, workspace, messages, .. } = &mut *self.state;
+        let State { handle, workspace, messages, message_bytes, .. } = &mut *self.state;
         let (spec, plan) = plan_call(handle, argv, self.caller, self.limits.as_deref(), &self.view)?;
         check_flags(self.program, spec, argv)?;
         let (command, version) = (OwnedCommand::of_caller(self.caller, spec, argv), self.caller.version);
         match plan {
             Plan::Session if is_publish(spec) => {
                 ReplyWriter::new(out, version).integer(receivers_here(handle, spec, argv.get(1)) as i64);
-                messages.push(command);
+                *message_bytes += command.memory_bytes();
+                if *message_bytes > BYTES_MAX {
+                    workspace.refuse(MESSAGES_TOO_LONG)
+                } else {
+                    messages.push(command)
+                }
             }
             Plan::Session | Plan::Report => {
                 (self.session.database, self.session.version) = (self.caller.database, version);

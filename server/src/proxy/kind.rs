@@ -1,5 +1,6 @@
 //! Decides how a command from the proxy port is executed, given the planner's decision.
 
+use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{SlotId, key_slot};
@@ -86,14 +87,4 @@ fn kind_of_other(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Kind
 fn one_slot<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Option<SlotId> {
     let mut slots = keys.map(key_slot);
     slots.next().filter(|first| slots.all(|slot| slot == *first))
-}
-
-/// Whether `CONFIG SET` on the proxy port changes a setting on all nodes: it is about how keys behave, not about one
-/// node's resources.
-pub(super) fn is_cluster_wide_setting(name: &[u8]) -> bool {
-    const PREFIXES: [&str; 7] =
-        ["hash-max-", "set-max-", "zset-max-", "list-max-", "stream-node-", "hll-", "lfu-"];
-    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-    matches!(&name[..], "notify-keyspace-events" | "maxmemory-policy" | "proto-max-bulk-len")
-        || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }

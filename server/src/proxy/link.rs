@@ -11,18 +11,16 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
 use carousel_node::limits::{CONNECTION_BUFFER_BYTES_KEPT, PEER_READ_BYTES};
 use carousel_peer::hello::{LinkKind, ShardLinkHello};
-use carousel_runtime::{LocalNotify, Reader, Stream, Writer, current};
+use carousel_runtime::{LocalNotify, Reader, Writer, current};
 use carousel_shard::distributed::Undelivered;
 use carousel_tls::Socket;
 use futures::channel::oneshot;
-use futures::future::select;
 use serde::Serialize;
 
 use super::lost;
@@ -30,7 +28,7 @@ use super::message::{Call, Response};
 use super::routes::Target;
 use super::serve::{self, Context};
 use crate::worker::ShardHandle;
-use crate::worker::link::{Protection, connect, is_from_member, notice_silence, until_forbidden};
+use crate::worker::link::{Protection, connect, either, is_from_member, notice_silence, supervise};
 
 const HEADER_BYTES: usize = 12;
 /// How often a link with open calls looks at its node.
@@ -107,10 +105,6 @@ async fn read_frames(
     }
 }
 
-async fn either(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
-    select(pin!(one), pin!(other)).await;
-}
-
 /// The calling end.
 #[derive(Default)]
 pub(super) struct Link {
@@ -182,8 +176,8 @@ impl Link {
         let Some((stream, protection)) = connect(handle, LinkKind::Proxy, node, target.shard).await else {
             return;
         };
-        let ((mut reader, mut writer), is_accepted) = (stream.split(), LocalNotify::default());
-        let read = read_frames(&mut reader, handle, |number, body| {
+        let is_accepted = LocalNotify::default();
+        let take = |number, body: &[u8]| {
             self.silent_since_ns.set(handle.now().mono_ns);
             if number == 0 {
                 is_accepted.set();
@@ -191,12 +185,15 @@ impl Link {
                 let _ = caller.send(postcard::from_bytes(body).ok()?);
             }
             Some(())
-        });
-        let write = async {
-            is_accepted.wait().await;
-            self.out.write_to(&mut writer, handle, || self.written_number.set(self.last_number.get())).await;
         };
-        either(either(read, write), until_forbidden(handle, node, protection)).await;
+        supervise(handle, (node, protection), stream, async |reader, writer| {
+            let write = async {
+                is_accepted.wait().await;
+                self.out.write_to(writer, handle, || self.written_number.set(self.last_number.get())).await;
+            };
+            either(read_frames(reader, handle, take), write).await;
+        })
+        .await;
     }
 }
 
@@ -215,12 +212,11 @@ pub(super) async fn accept(handle: Rc<ShardHandle>, hello: ShardLinkHello, socke
     if notice_silence(&stream).is_err() {
         return;
     }
-    let (mut reader, mut writer) = stream.split();
     let (out, is_sender_gone) = (Rc::new(Outgoing::default()), DirtyFlag::default());
     // Dropping one of these cancels its call.
     let awaits = Rc::new(RefCell::new(BTreeMap::new()));
     out.send(0, &());
-    let read = read_frames(&mut reader, &handle, |number, body| {
+    let take = |number, body: &[u8]| {
         let (call, (is_wanted, cancelled)) = (postcard::from_bytes(body).ok()?, oneshot::channel());
         let awaits = match call {
             Call::Cancel => {
@@ -240,9 +236,11 @@ pub(super) async fn accept(handle: Rc<ShardHandle>, hello: ShardLinkHello, socke
             awaits.map(|awaits| awaits.borrow_mut().remove(&number));
         });
         Some(())
-    });
-    let traffic = either(read, out.write_to(&mut writer, &handle, || ()));
-    either(traffic, until_forbidden(&handle, hello.from, protection)).await;
+    };
+    supervise(&handle, (hello.from, protection), stream, async |reader, writer| {
+        either(read_frames(reader, &handle, take), out.write_to(writer, &handle, || ())).await;
+    })
+    .await;
     awaits.take();
     is_sender_gone.set();
 }

@@ -50,7 +50,7 @@ pub(crate) use self::pipeline::Pipeline;
 use self::routes::{Routes, Target};
 use self::serve::Context;
 pub(crate) use self::transaction::{RemoteWatch, reply_of_outcome};
-use crate::worker::{ShardHandle, ToProxy};
+use crate::worker::{ShardHandle, Since, ToProxy};
 
 /// The longest pause before a request is sent again.
 const PAUSE_MAX: Duration = Duration::from_millis(40);
@@ -130,7 +130,8 @@ impl Proxy {
         let handle = &*self.handle;
         Retries {
             handle,
-            until_ns: handle.now().mono_ns + handle.commit_timeout_ns(),
+            since: handle.since_now(),
+            timeout_ns: handle.commit_timeout_ns(),
             pause: Duration::from_millis(1),
         }
     }
@@ -139,7 +140,8 @@ impl Proxy {
 /// Paces the attempts of a request whose slot is moving or failing over, for at most `write-timeout`.
 struct Retries<'a> {
     handle: &'a ShardHandle,
-    until_ns: u64,
+    since: Since,
+    timeout_ns: u64,
     pause: Duration,
 }
 
@@ -148,7 +150,7 @@ impl Retries<'_> {
     async fn pause(&mut self) -> bool {
         let pause = self.pause;
         self.pause = (2 * pause).min(PAUSE_MAX);
-        if self.handle.now().mono_ns + pause.as_nanos() as u64 >= self.until_ns {
+        if self.handle.waited_ns(self.since) + pause.as_nanos() as u64 >= self.timeout_ns {
             return false;
         }
         current::sleep(pause).await;

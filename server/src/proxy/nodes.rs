@@ -5,8 +5,11 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use carousel_cluster::config::Feature;
 use carousel_node::clients::pubsub::{Forward, Kind, Message};
 use carousel_node::clients::session::Session;
+use carousel_node::control_request::{ControlRequest, parse_setting_edits};
+use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
 use carousel_runtime::current;
@@ -16,7 +19,6 @@ use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::Proxy;
-use super::kind::is_cluster_wide_setting;
 use super::message::{Call, Command, Response};
 use crate::dispatch::exec::execute_in_session;
 use crate::dispatch::{detached_session, reply_of};
@@ -81,18 +83,11 @@ impl Proxy {
             let all: BTreeSet<_> = patterns(&self.handle).chain(others).collect();
             return reply_of(version, |out| out.integer(all.len() as i64));
         }
-        let shared = match command.spec.id {
-            CommandId::Config => {
-                let args: Vec<_> = argv.iter().collect();
-                let pairs = args[2..].chunks(2).filter(|pair| is_cluster_wide_setting(pair[0])).flatten();
-                OwnedCommand::command(
-                    command.database,
-                    &args[..2].iter().chain(pairs).copied().collect::<Vec<_>>(),
-                )
-            }
-            _ => command.clone(),
-        };
-        let others = self.call_others(|| Call::Node(Command(shared.clone(), Version::Resp2))).await;
+        if command.spec.id == CommandId::Config {
+            let shared = self.share_settings(command).await;
+            return shared.map_or_else(|text| reply_of(version, |out| out.error(&text)), |()| own);
+        }
+        let others = self.call_others(|| Call::Node(Command(command.clone(), Version::Resp2))).await;
         let parse = |bytes: &[u8]| Some(parse_reply(bytes).ok()??.0);
         let replies: Vec<Reply> =
             parse(&own).into_iter().chain(others.iter().filter_map(|reply| parse(reply))).collect();
@@ -120,11 +115,32 @@ impl Proxy {
         }
     }
 
+    /// Gives the other nodes the cluster-wide settings of a `CONFIG SET` that this node has executed.
+    async fn share_settings(&self, command: &OwnedCommand) -> Result<(), String> {
+        let args: Vec<_> = command.argv().iter().collect();
+        let pairs = args[2..].chunks(2).filter(|pair| is_cluster_wide_setting(pair[0])).flatten();
+        let args: Vec<_> = args[..2].iter().chain(pairs).copied().collect();
+        let (map, mut outcome) = (self.handle.node.map(), Ok(()));
+        if map.joined() && map.state.supports(Feature::Settings) {
+            let words: Vec<_> = args[1..].iter().map(|arg| String::from_utf8_lossy(arg)).collect();
+            let request = ControlRequest::Settings(parse_setting_edits(&words)?);
+            let Some(Err(why)) = self.handle.ask_control(request).await else { return Ok(()) };
+            let why = why.trim_start_matches("ERR ");
+            outcome = Err(format!(
+                "ERR the nodes that are up have the setting, but may lose it at a restart: {why}"
+            ));
+        }
+        let shared = OwnedCommand::command(command.database, &args);
+        self.call_others(|| Call::Node(Command(shared.clone(), Version::Resp2))).await;
+        outcome
+    }
+
     /// The replies of the other nodes that answer in time.
     async fn call_others(&self, call: impl Fn() -> Call) -> Vec<Vec<u8>> {
         let mut calls: FuturesUnordered<_> =
             self.routes().others.iter().map(|node| self.call(*node, call())).collect();
-        let (mut timer, mut all) = (pin!(current::sleep(ANSWER_TIMEOUT)), Vec::new());
+        let (mut timer, mut all) =
+            (pin!(self.handle.time_out_after(ANSWER_TIMEOUT.as_nanos() as u64)), Vec::new());
         while let Either::Left((Some(response), _)) = select(calls.next(), &mut timer).await {
             if let Ok(Response::One(Ok(Answer::Replies(replies)))) = response {
                 all.extend(replies.into_iter().map(|reply| reply.0));

@@ -109,15 +109,14 @@ pub(super) fn refusal_of_node(
 
 /// Waits until none of `waits` is held, for at most `write-timeout`.
 pub(super) async fn wait_for_commits(handle: &ShardHandle, waits: impl Iterator<Item = CommitWait> + Clone) {
-    let mut deadline_ns = None;
+    let mut since = None;
     while waits.clone().any(|wait| handle.core.borrow().hold_state(wait) == CommitWaitState::Held) {
-        let now_ns = handle.now().mono_ns;
-        if now_ns >= *deadline_ns.get_or_insert(now_ns + handle.commit_timeout_ns()) {
+        if handle.is_overdue(*since.get_or_insert_with(|| handle.since_now())) {
             break;
         }
         handle.news().await;
     }
-    deadline_ns.into_iter().for_each(|deadline_ns| handle.note_commit_wait(deadline_ns));
+    since.into_iter().for_each(|since| handle.note_commit_wait(since));
 }
 
 fn are_released(handle: &ShardHandle, waits: &[CommitWait]) -> bool {

@@ -47,6 +47,10 @@ impl Protocol for Task {
     fn receive(&mut self, results: Vec<(SlotId, Delivery)>) {
         self.coordinator.receive(results);
     }
+
+    fn postpone(&mut self, ns: u64) {
+        self.coordinator.postpone(ns);
+    }
 }
 
 /// The keys that a client watches at their primaries.
@@ -228,8 +232,10 @@ impl Proxy {
             let outcome = loop {
                 match this.drive(&mut task).await {
                     Next::Compute(computation) => {
+                        let since = handle.since_now();
                         let computed;
                         (computed, messages) = super::compute::compute(handle, caller, computation).await;
+                        task.postpone(handle.excused_ns(since));
                         task.coordinator.computed(handle.now(), computed);
                     }
                     Next::Reply(outcome) => break outcome,
@@ -264,11 +270,13 @@ impl Proxy {
     /// Sends a protocol's steps and makes its pauses. Returns whatever else it asks for.
     pub(super) async fn drive(&self, protocol: &mut impl Protocol) -> Next {
         loop {
+            let since = self.handle.since_now();
             match protocol.next(self.handle.now()) {
                 Next::Send { steps, until_ns } => protocol.receive(self.send_steps(steps, until_ns).await),
                 Next::Pause(ns) => current::sleep(Duration::from_nanos(ns)).await,
                 other => return other,
             }
+            protocol.postpone(self.handle.excused_ns(since));
         }
     }
 
@@ -296,7 +304,7 @@ impl Proxy {
             slots.into_iter().zip(deliveries)
         };
         let mut calls: FuturesUnordered<_> = by_target.into_iter().map(&call).collect();
-        let mut timer = pin!(current::sleep(Duration::from_nanos(left_ns)));
+        let mut timer = pin!(self.handle.time_out_after(left_ns));
         while let Either::Left((Some(answered), _)) = select(calls.next(), &mut timer).await {
             results.extend(answered);
         }

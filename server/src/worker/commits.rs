@@ -87,19 +87,18 @@ impl ShardHandle {
 
     /// Waits until a reply may be sent, for at most `write-timeout`.
     pub(crate) async fn released(&self, waits: &[(ShardId, CommitWait)]) -> Released {
-        let (mut deadline_ns, mut is_overdue) = (None, false);
+        let (mut since, mut is_overdue) = (None, false);
         for &(shard, wait) in waits {
             loop {
                 if let Some(outcome) = self.outcome(shard, wait, is_overdue) {
                     break outcome?;
                 }
-                let deadline_ns =
-                    *deadline_ns.get_or_insert_with(|| self.now().mono_ns + self.commit_timeout_ns());
+                let since = *since.get_or_insert_with(|| self.since_now());
                 self.woken().await;
-                is_overdue = self.now().mono_ns >= deadline_ns;
+                is_overdue = self.is_overdue(since);
             }
         }
-        deadline_ns.into_iter().for_each(|deadline_ns| self.note_commit_wait(deadline_ns));
+        since.into_iter().for_each(|since| self.note_commit_wait(since));
         Ok(())
     }
 

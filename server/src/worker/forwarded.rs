@@ -12,7 +12,7 @@ use carousel_shard::command::{OwnedCommand, ReserveLog, Scope};
 use carousel_shard::{CommitWait, CommitWaitState, Consistency, Refusal, Request, Shard};
 
 use crate::Now;
-use crate::worker::ShardHandle;
+use crate::worker::{ShardHandle, Since};
 
 /// The requests of one connection batch for one other shard. It goes there with the parsed requests and returns with
 /// the replies. Its buffers are reused.
@@ -36,7 +36,7 @@ pub struct ForwardedBatch {
     /// See [`Self::refused`].
     refused: Vec<EntryId>,
     waits: Vec<(CommitWait, usize)>,
-    deadline_ns: Option<u64>,
+    waiting_since: Option<Since>,
     /// When its execution began. All its requests had arrived by then.
     arrived_ns: Option<u64>,
     /// See [`Self::is_brief`].
@@ -99,7 +99,7 @@ impl ForwardedBatch {
         self.ends.clear();
         self.refused.clear();
         self.waits.clear();
-        (self.deadline_ns, self.arrived_ns) = (None, None);
+        (self.waiting_since, self.arrived_ns) = (None, None);
         (self.is_brief, self.writes) = (true, false);
         (self.from, self.connection, self.counts_as_use) = (from, connection, counts_as_use);
     }
@@ -191,7 +191,7 @@ impl ForwardedBatch {
             }
             Err(refusal) => self.refuse_next(refusal, handle),
         }
-        self.deadline_ns = None;
+        self.waiting_since = None;
         self.ends.push(self.replies.len());
     }
 
@@ -240,14 +240,11 @@ impl ForwardedBatch {
         shard.prefetch(keys);
     }
 
-    /// Executes as many requests as possible, and checks whether the replies may be sent. `park_ns` bounds the wait for
-    /// a hand-over, and `commit_timeout_ns` the wait for a quorum.
+    /// Executes as many requests as possible, and checks whether the replies may be sent.
     pub fn advance(
         &mut self,
         shard: &mut Shard,
         now: Now,
-        park_ns: u64,
-        commit_timeout_ns: u64,
         handle: &ShardHandle,
         reserve_log: &ReserveLog<'_>,
     ) -> Progress {
@@ -262,25 +259,25 @@ impl ForwardedBatch {
         let mut stopped = None;
         shard.on_behalf_of(self.connection, |shard| {
             while stopped.is_none() && self.ends.len() < self.requests.len() {
-                stopped = self.execute_next(shard, now, park_ns, handle, &mut run, reserve_log);
+                stopped = self.execute_next(shard, now, handle, &mut run, reserve_log);
             }
         });
-        // The commit timeout starts now, because execution may have taken longer than the timeout.
-        let now_ns = self.note_time(&run, handle);
+        self.note_time(&run, handle);
         if let Some(progress) = stopped {
             return progress;
         }
         if self.waits.is_empty() {
             return Progress::Done;
         }
-        let has_waited = self.deadline_ns.is_some();
-        let deadline = *self.deadline_ns.get_or_insert(now_ns + commit_timeout_ns);
+        let has_waited = self.waiting_since.is_some();
+        // The commit timeout starts now, because execution may have taken longer than the timeout.
+        let since = *self.waiting_since.get_or_insert_with(|| handle.since_now());
         let is_pending = self.waits.iter().any(|(wait, _)| shard.hold_state(*wait) == CommitWaitState::Held);
-        if is_pending && now_ns < deadline {
+        if is_pending && !handle.is_overdue(since) {
             return Progress::Waiting;
         }
         if has_waited {
-            handle.note_commit_wait(deadline);
+            handle.note_commit_wait(since);
         }
         let failure = |(wait, reply)| Some((outcome_on(shard, wait, true)?.err()?, reply));
         let failed: Vec<_> = self.waits.drain(..).filter_map(failure).collect();
@@ -320,7 +317,6 @@ impl ForwardedBatch {
         &mut self,
         shard: &mut Shard,
         now: Now,
-        park_ns: u64,
         handle: &ShardHandle,
         run: &mut Run,
         reserve_log: &ReserveLog<'_>,
@@ -349,7 +345,7 @@ impl ForwardedBatch {
             Err(Refusal::Locked) => return Some(Progress::Waiting),
             Err(refusal) => {
                 if refusal.is_parked() {
-                    if consistency.reads_at_replicas && self.deadline_ns.is_none() {
+                    if consistency.reads_at_replicas && self.waiting_since.is_none() {
                         for request in self.requests[reply + 1..]
                             .iter()
                             .filter(|request| request.spec.place == Place::Key)
@@ -357,17 +353,15 @@ impl ForwardedBatch {
                             shard.probe_ahead(now, request.slot, (request.consistency, arrived_ns));
                         }
                     }
-                    let park_ns =
-                        if refusal == Refusal::Held { handle.park_ns_for(&refusal) } else { park_ns };
-                    let deadline = *self.deadline_ns.get_or_insert(now.mono_ns + park_ns);
-                    if now.mono_ns < deadline {
+                    let since = *self.waiting_since.get_or_insert_with(|| handle.since_now());
+                    if handle.waited_ns(since) < handle.park_ns_for(&refusal) {
                         return Some(Progress::Waiting);
                     }
                 }
                 self.refuse_next(refusal, handle);
             }
         }
-        self.deadline_ns = None;
+        self.waiting_since = None;
         self.ends.push(self.replies.len());
         (run.spec, run.count) = (Some(spec), run.count + 1);
         None

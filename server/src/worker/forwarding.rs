@@ -135,14 +135,7 @@ impl ShardHandle {
         let mut core = self.core_of(shard);
         batch.prefetch(&core, &mut self.forwarding.keys.borrow_mut());
         let reserve_log = |_| Ok(());
-        let progress = batch.advance(
-            &mut core,
-            self.now(),
-            self.park_ns(),
-            self.commit_timeout_ns(),
-            self,
-            &reserve_log,
-        );
+        let progress = batch.advance(&mut core, self.now(), self, &reserve_log);
         // The shard's own thread must handle any output, such as the reply for a blocked client.
         progress == Progress::Done && !core.has_output()
     }
@@ -235,7 +228,7 @@ impl ShardHandle {
                     batch.prefetch(&core, &mut self.forwarding.keys.borrow_mut());
                 }
                 let reserve_log = |bytes| self.reserve_log(bytes);
-                batch.advance(&mut core, now, self.park_ns(), self.commit_timeout_ns(), self, &reserve_log)
+                batch.advance(&mut core, now, self, &reserve_log)
             };
             match progress {
                 Progress::Waiting => return Some(batch),

@@ -110,6 +110,7 @@ impl ShardHandle {
     /// Appends an iteration's records to a shard's log. Returns whether they must wait for a sync.
     pub(super) fn write_log(&self, shard: ShardId, output: &mut TurnOutput) -> Result<bool, AppendError> {
         let appended = self.core.log_of(shard).as_mut().map_or(Ok(false), |log| {
+            self.node.liveness.shard(self.id).note_log_write(output.log.iter().map(|part| part.len()).sum());
             self.watch_time(event::AOF_WRITE, || log.append(&output.log, output.turn, output.needs_sync))
         });
         self.note_log_position(shard);

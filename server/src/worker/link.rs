@@ -5,12 +5,13 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, RawFd};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use carousel_node::limits::{PEER_OUT_BYTES_MAX, PEER_READ_BYTES};
+use carousel_node::liveness::LONG_WRITE_BYTES;
 use carousel_node::metrics::ShardMetrics;
 use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_protocol::{NodeId, ShardId};
@@ -42,6 +43,9 @@ pub struct LinkOut {
     queued: RefCell<Vec<u8>>,
     /// Bytes of the write in progress.
     writing_bytes: Cell<usize>,
+    /// The longest piece that was added to `queued`, and to the write in progress.
+    longest_queued: Cell<usize>,
+    longest_writing: Cell<usize>,
     more: LocalNotify,
     /// Data was lost or the link was closed. Nothing more may be sent on it.
     is_dead: Cell<bool>,
@@ -55,12 +59,12 @@ impl LinkOut {
             return;
         }
         let mut queued = self.queued.borrow_mut();
-        // Count only what is already queued: one record or transfer part may be longer than the limit.
-        if queued.len() > PEER_OUT_BYTES_MAX {
+        if self.backlog_of(&queued) > PEER_OUT_BYTES_MAX {
             drop(queued);
             self.close();
             return;
         }
+        self.longest_queued.update(|longest| longest.max(bytes.len()));
         if queued.is_empty() {
             *queued = bytes;
         } else {
@@ -69,9 +73,19 @@ impl LinkOut {
         self.more.set();
     }
 
-    /// Bytes that wait behind the write in progress.
+    /// Bytes that wait behind the write in progress. One long piece does not count: a single record may exceed any limit.
     pub fn queued_bytes(&self) -> usize {
-        self.queued.borrow().len()
+        self.backlog_of(&self.queued.borrow())
+    }
+
+    fn backlog_of(&self, queued: &[u8]) -> usize {
+        let longest = self.longest_queued.get();
+        queued.len() - if longest >= LONG_WRITE_BYTES { longest } else { 0 }
+    }
+
+    /// Whether it is writing a piece that may take long to arrive.
+    pub(super) fn is_sending_long_piece(&self) -> bool {
+        self.longest_writing.get() >= LONG_WRITE_BYTES
     }
 
     /// Bytes of memory in its buffers.
@@ -83,6 +97,7 @@ impl LinkOut {
     pub(crate) fn close(&self) {
         self.is_dead.set(true);
         self.queued.take();
+        self.longest_queued.take();
         self.died.set();
     }
 
@@ -95,6 +110,7 @@ impl LinkOut {
         loop {
             let bytes = self.queued.take();
             self.writing_bytes.set(bytes.capacity());
+            self.longest_writing.set(self.longest_queued.take());
             if bytes.is_empty() {
                 self.more.wait().await;
                 continue;
@@ -136,6 +152,20 @@ pub(crate) struct Protection {
     pub(crate) is_encrypted: bool,
 }
 
+/// Runs `traffic` on the halves of a link until it ends, or until the link is forbidden.
+pub(crate) async fn supervise(
+    handle: &ShardHandle,
+    (node, protection): (NodeId, Protection),
+    stream: ShardStream,
+    traffic: impl AsyncFnOnce(&mut <ShardStream as Stream>::Reader, &mut <ShardStream as Stream>::Writer),
+) {
+    let socket: RawFd = stream.as_fd().as_raw_fd();
+    let (mut reader, mut writer) = stream.split();
+    // SAFETY: the halves keep the socket open until this function returns.
+    let socket = unsafe { BorrowedFd::borrow_raw(socket) };
+    either(traffic(&mut reader, &mut writer), until_forbidden(handle, (node, protection), socket)).await;
+}
+
 /// A connection to the peer.
 pub(crate) async fn connect(
     handle: &ShardHandle,
@@ -152,13 +182,24 @@ pub(crate) async fn connect(
 }
 
 /// Completes when the peer is no longer a member, or the link lacks a protection that is now required.
-pub(crate) async fn until_forbidden(handle: &ShardHandle, node: NodeId, protection: Protection) {
+async fn until_forbidden(
+    handle: &ShardHandle,
+    (node, protection): (NodeId, Protection),
+    socket: BorrowedFd<'_>,
+) {
     let Protection { is_proven, is_encrypted } = protection;
     let lacks_tls = || !is_encrypted && handle.node.tls.load().is_between_nodes();
     let lacks_secret =
         || !is_proven && handle.dialer.get().is_some_and(|dialer| dialer.guard().is_required());
+    let mut was_busy = false;
     while !is_gone(handle, node) && !lacks_secret() && !lacks_tls() {
         current::sleep(REVIEW_PAUSE).await;
+        // A busy shard does not read, and the kernel takes a window that stays closed for silence.
+        let is_busy = handle.node.liveness.is_peer_busy(node);
+        if std::mem::replace(&mut was_busy, is_busy) != is_busy {
+            let extra_ms = if is_busy { handle.node.settings().busy_timeout_ms as u32 } else { 0 };
+            let _ = sockopt::set_tcp_user_timeout(socket, SILENCE_MAX.as_millis() as u32 + extra_ms);
+        }
     }
 }
 
@@ -199,21 +240,22 @@ pub async fn lead(handle: Rc<ShardHandle>, peer: PeerIndex, node: NodeId, shard:
     let mut pause = REDIAL_FIRST;
     while !is_gone(&handle, node) {
         if let Some((stream, protection)) = connect(&handle, LinkKind::Replication, node, shard).await {
-            let (mut reader, mut writer) = stream.split();
             let out = Rc::new(LinkOut::default());
             handle.links_out.borrow_mut().insert(peer, out.clone());
             handle.core.borrow_mut().link_up(peer);
             handle.touch();
-            let read = read_from(&mut reader, &handle.metrics, |bytes| {
+            let take = |bytes| {
                 pause = REDIAL_FIRST; // it is really there, and has this shard
                 let result = handle.core.borrow_mut().from_replica(handle.now(), peer, bytes);
                 handle.touch();
                 result
                     .inspect_err(|error| tracing::error!(%node, %shard, %error, "closing a peer link"))
                     .is_ok()
-            });
-            let traffic = either(read, out.write_to(&mut writer, &handle.metrics));
-            either(traffic, until_forbidden(&handle, node, protection)).await;
+            };
+            supervise(&handle, (node, protection), stream, async |reader, writer| {
+                either(read_from(reader, &handle.metrics, take), out.write_to(writer, &handle.metrics)).await;
+            })
+            .await;
             handle.links_out.borrow_mut().remove(&peer);
             handle.core.borrow_mut().link_down(peer);
             handle.touch();
@@ -234,7 +276,6 @@ pub async fn follow(handle: Rc<ShardHandle>, link: LinkId, hello: ShardLinkHello
     if notice_silence(&stream).is_err() {
         return; // it is closed already
     }
-    let (mut reader, mut writer) = stream.split();
     let from = hello.from;
     let inbound = Rc::new(LinkIn { dialler: hello, out: LinkOut::default() });
     for older in handle.links_in.borrow().values().filter(|older| replaces(&inbound.dialler, &older.dialler))
@@ -243,20 +284,23 @@ pub async fn follow(handle: Rc<ShardHandle>, link: LinkId, hello: ShardLinkHello
     }
     handle.links_in.borrow_mut().insert(link, inbound.clone());
     if handle.core.borrow_mut().inbound_up(link, from) {
-        let read = read_from(&mut reader, &handle.metrics, |bytes| {
+        let take = |bytes| {
             let result = handle.core.borrow_mut().from_primary(link, bytes);
             handle.touch();
             result.inspect_err(|error| tracing::error!(%from, %error, "closing a peer link")).is_ok()
-        });
-        let traffic = either(read, inbound.out.write_to(&mut writer, &handle.metrics));
-        either(traffic, until_forbidden(&handle, from, protection)).await;
+        };
+        supervise(&handle, (from, protection), stream, async |reader, writer| {
+            either(read_from(reader, &handle.metrics, take), inbound.out.write_to(writer, &handle.metrics))
+                .await;
+        })
+        .await;
         handle.core.borrow_mut().inbound_down(link);
         handle.touch();
     }
     handle.links_in.borrow_mut().remove(&link);
 }
 
-async fn either(a: impl Future<Output = ()>, b: impl Future<Output = ()>) {
+pub(crate) async fn either(a: impl Future<Output = ()>, b: impl Future<Output = ()>) {
     match select(std::pin::pin!(a), std::pin::pin!(b)).await {
         Either::Left(_) | Either::Right(_) => {}
     }

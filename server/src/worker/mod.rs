@@ -29,6 +29,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod tick;
+mod timeouts;
 pub(crate) mod timing;
 mod visits;
 
@@ -65,6 +66,7 @@ use self::states::States;
 use self::tasks::Freeze;
 pub(crate) use self::tasks::ScriptLock;
 pub use self::tasks::Stopped;
+pub(crate) use self::timeouts::Since;
 use self::timing::TimingSettings;
 use self::visits::Visits;
 use crate::Now;
@@ -153,6 +155,7 @@ pub(crate) struct Accepted {
 pub(crate) fn start(context: ShardContext, run_alone: RunAlone) -> (Rc<ShardHandle>, Mailbox<Message>) {
     let ShardContext { id, cores, log, mailbox, mailboxes, control, node } = context;
     let metrics = node.shard_metrics(id);
+    node.liveness.shard(id).watch_this_thread();
     let is_loading = node.loading.is_active();
     let handle = Rc::new(ShardHandle {
         id,
@@ -372,14 +375,9 @@ impl ShardHandle {
         self.core.log_of(shard).as_mut().map_or(Ok(()), |log| log.admit_within(bytes))
     }
 
-    /// How long a request is parked.
-    pub(crate) fn park_ns(&self) -> u64 {
-        self.park_ns.get()
-    }
-
     /// How long a request is parked after this refusal.
     pub(crate) fn park_ns_for(&self, refusal: &carousel_shard::Refusal) -> u64 {
-        if *refusal == carousel_shard::Refusal::Held { self.commit_timeout_ns() } else { self.park_ns() }
+        if *refusal == carousel_shard::Refusal::Held { self.commit_timeout_ns() } else { self.park_ns.get() }
     }
 
     /// How long a reply waits for its commit.

@@ -146,6 +146,7 @@ impl ShardHandle {
     }
 
     fn publish_counters(&self) {
+        self.metrics.copies_behind.set(self.core.borrow_mut().copies_behind() as u64);
         let core = self.core.borrow();
         let counted = core.tables.counters();
         self.metrics.keyspace_hits.set(counted.hits);

@@ -166,6 +166,7 @@ async fn remove(handle: &ShardHandle, event: &'static str, step: impl Fn(&mut Sh
 /// Ticks until the shard stops.
 pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
     let (mut tidied_ns, mut publisher) = (0, Publisher::default());
+    let mut ticked = handle.since_now();
     while handle.is_running.get() {
         current::sleep(limits::TICK).await;
         handle.set_wall_clock();
@@ -190,9 +191,14 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         handle.core.borrow_mut().tick_flushes(now);
         handle.core.borrow_mut().end_idle_slot_reads(now);
         handle.core.borrow_mut().repeat_notices();
+        let excused_ns = handle.excused_ns(std::mem::replace(&mut ticked, handle.since_now()));
+        handle.core.borrow_mut().postpone_recoveries(excused_ns);
         let recoveries = handle.core.borrow_mut().tick_transactions(now);
         recoveries.into_iter().for_each(|recovery| handle.tell_proxy(ToProxy::Recovery(recovery)));
         handle.drop_slow_replica(now);
+        if handle.links_out.borrow().values().any(|out| out.is_sending_long_piece()) {
+            handle.node.liveness.note_long_send();
+        }
         handle.metrics.ticks.add(1);
         if now.mono_ns >= tidied_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {
             tidied_ns = now.mono_ns;

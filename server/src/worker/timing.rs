@@ -7,7 +7,7 @@ use carousel_runtime::clock;
 use carousel_settings::Settings;
 use carousel_shard::command::OwnedCommand;
 
-use super::ShardHandle;
+use super::{ShardHandle, Since};
 use crate::Now;
 
 /// With a slow log threshold below this, every request is timed individually.
@@ -67,10 +67,10 @@ impl ShardHandle {
         }
     }
 
-    /// Notes the end of a commit wait that would have timed out at `deadline_ns`.
-    pub(crate) fn note_commit_wait(&self, deadline_ns: u64) {
+    /// Notes the end of a commit wait.
+    pub(crate) fn note_commit_wait(&self, since: Since) {
         if self.timing().distribution {
-            let waited_ns = (clock::now_ns() + self.commit_timeout_ns()).saturating_sub(deadline_ns);
+            let waited_ns = clock::now_ns() - since.mono_ns;
             self.metrics.commit_waits.record(waited_ns, 1);
             self.metrics.commit_wait_ns.add(waited_ns);
         }

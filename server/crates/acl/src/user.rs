@@ -31,6 +31,8 @@ pub enum RuleError {
     Unclosed(String),
     #[error("Error in ACL SETUSER modifier '{rule}': {why}")]
     Invalid { rule: String, why: &'static str },
+    #[error("A user may have at most {0} rules.")]
+    TooMany(usize),
 }
 
 impl RuleError {
@@ -42,7 +44,7 @@ impl RuleError {
                 "a word is not a rule (a password needs '>' in front)".into()
             }
             Self::Invalid { rule, why } => format!("rule '{rule}': {why}"),
-            Self::Unclosed(_) => self.to_string(),
+            Self::Unclosed(_) | Self::TooMany(_) => self.to_string(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! `CLIENT TRACKING`, `CACHING`, `TRACKINGINFO` and `GETREDIR`.
 
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use carousel_commands::subcommand::syntax_error;
@@ -119,18 +120,22 @@ fn overlap(prefixes: &[&[u8]], tracking: Option<&TrackingHandle>) -> Option<Vec<
         let which = which.as_bytes();
         [b"ERR Prefix '", own, b"' overlaps with ", which, b" prefix '", other, OVERLAP].concat()
     };
-    for (at, own) in prefixes.iter().enumerate() {
-        let overlaps = |other: &&[u8]| own.starts_with(other) || other.starts_with(own);
-        let mut named =
-            tracking.into_iter().flat_map(|tracking| tracking.prefixes().iter().map(|named| &**named));
-        if let Some(other) = named.find(overlaps) {
-            return Some(text(own, "an existing", other));
-        }
-        if let Some(other) = prefixes[at + 1..].iter().find(|other| overlaps(other)) {
-            return Some(text(own, "another provided", other));
+    if let Some(named) = tracking.map(TrackingHandle::prefixes) {
+        for own in prefixes {
+            // Apart from the empty one, the existing prefixes do not overlap, so only the neighbours in order can match.
+            let before = named.range::<[u8], _>((Unbounded, Excluded(*own))).next_back();
+            let after = named.range::<[u8], _>((Included(*own), Unbounded)).next();
+            let mut near = [named.first(), before, after].into_iter().flatten();
+            if let Some(other) = near.find(|other| own.starts_with(other) || other.starts_with(own)) {
+                return Some(text(own, "an existing", other));
+            }
         }
     }
-    None
+    let mut sorted: Vec<usize> = (0..prefixes.len()).collect();
+    sorted.sort_by_key(|index| prefixes[*index]);
+    let overlapping = sorted.windows(2).filter(|pair| prefixes[pair[1]].starts_with(prefixes[pair[0]]));
+    let (own, other) = overlapping.map(|pair| (pair[0].min(pair[1]), pair[0].max(pair[1]))).min()?;
+    Some(text(prefixes[own], "another provided", prefixes[other]))
 }
 
 const OVERLAP: &[u8] = b"'. Prefixes for a single client must not overlap.";

@@ -16,7 +16,7 @@ pub mod subcommand;
 
 pub use data::blocking::{
     Awaited, awaited_keys, block_timeout_ms, filled_keys, filled_slots, is_move, is_stream_read, may_block,
-    must_wait, reply_nothing, with_awaited_keys, with_fixed_ids,
+    must_wait, reply_nothing, with_awaited_keys, with_fixed_ids, with_keys_at,
 };
 pub use data::cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
 pub use data::coordination::any_slot::{
@@ -27,7 +27,7 @@ pub use data::coordination::backup::{
 };
 pub use data::coordination::{
     CoordinationWait, Forgotten, end_session, forget_planted, loss_epoch_of, reply_still_waiting,
-    reset_after_loss, sessions_of, version_tracked_writes, writes_lock,
+    reset_after_loss, sessions_of, store_time_left, time_left_ms, version_tracked_writes, writes_lock,
 };
 pub use data::database::is_flush;
 pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};

@@ -49,6 +49,7 @@ impl Control {
                 self.replace_bandwidth(expected, limit).await.and_then(json)
             }
             ControlRequest::RecoverConfig { dry_run } => self.recover_config(dry_run).await.and_then(json),
+            ControlRequest::Settings(edits) => self.change_settings(edits).await.and_then(json),
             ControlRequest::Status => json(self.status().await),
             ControlRequest::Activity => json(self.activity().await),
             ControlRequest::Probe => json(self.probe_here().await),

@@ -10,7 +10,6 @@ use carousel_cluster::controller::{
     Action, Controller, Event, Grant, Leadership, LocalNode, Purpose, Renewal, Ticket,
 };
 use carousel_node::ToShard;
-use carousel_node::limits::SHARD_HUNG_AFTER;
 use carousel_protocol::ShardId;
 use carousel_runtime::clock;
 use carousel_wal::{DiskStorage, RegistrationNote};
@@ -40,8 +39,6 @@ struct Driver {
     note: RegistrationNote<DiskStorage>,
     calls: BTreeMap<Ticket, oneshot::Sender<Option<Grant>>>,
     last_ticket: u64,
-    /// Per shard: its count of ticks, and when that was seen to change.
-    progress: Vec<(u64, Duration)>,
 }
 
 /// Runs until the config group stops.
@@ -63,7 +60,6 @@ pub(super) async fn run_controller(
         note,
         calls: BTreeMap::new(),
         last_ticket: 0,
-        progress: vec![(0, clock::now()); control.shards.len()],
     };
     loop {
         let sleep = Duration::from_nanos(driver.controller.wake_ns().saturating_sub(clock::now_ns()));
@@ -118,22 +114,16 @@ impl Driver {
             shard_ports: settings.announced_shard_ports(),
             hostname: settings.cluster_announce_hostname.clone(),
             repair_delay_ms: u64::from(settings.replica_repair_delay_s) * 1000,
-            failed_shards: self.failed_shards(now),
+            failed_shards: self.failed_shards(),
         };
         self.controller.step(now.as_nanos() as u64, &local, event, &mut actions);
         actions.into_iter().for_each(|action| self.perform(action));
     }
 
-    /// Shards whose event loop has stopped, or whose log has failed.
-    fn failed_shards(&mut self, now: Duration) -> Vec<ShardId> {
-        let shards = self.control.view.shards.iter().zip(&mut self.progress);
-        let has_failed = shards.map(|(metrics, progress)| {
-            let ticks = metrics.ticks.get();
-            if ticks != progress.0 {
-                *progress = (ticks, now);
-            }
-            now >= progress.1 + SHARD_HUNG_AFTER || metrics.log_lost.get() > 0
-        });
+    /// Shards that have hung, or whose log has failed.
+    fn failed_shards(&self) -> Vec<ShardId> {
+        let shards = self.control.view.shards.iter().zip(self.control.view.liveness.shards());
+        let has_failed = shards.map(|(metrics, shard)| shard.is_hung() || metrics.log_lost.get() > 0);
         (0..)
             .map(ShardId)
             .zip(has_failed)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use carousel_cluster::config::{PEER_VERSION, SlotRange};
 use carousel_cluster::controller::{Grant, Renewal, SealReply};
-use carousel_node::metrics::ShardMetrics;
+use carousel_node::liveness::ShardLiveness;
 use carousel_node::{NodeView, ShardSender, ToShard, limits};
 use carousel_protocol::{Epoch, NodeId, ShardId, SlotId};
 use carousel_raft::{ConfigGroup, NodeHandler, PeerTarget};
@@ -45,6 +45,10 @@ pub enum NodeRequest {
     UsersRevision,
     /// Report your load, latency and slow log.
     Activity,
+    /// One of my shards is busy, so my acknowledgements and replies may be late.
+    Busy,
+    /// Has one of your logs failed?
+    LogFailure,
 }
 
 /// The answer.
@@ -68,6 +72,10 @@ pub enum NodeReply {
     UsersRevision(u64),
     /// To [`NodeRequest::Activity`].
     Activity(Box<Activity>),
+    /// To [`NodeRequest::Busy`].
+    Noted,
+    /// To [`NodeRequest::LogFailure`].
+    LogFailure(bool),
 }
 
 /// Sums over a node's shards.
@@ -127,6 +135,11 @@ pub(super) fn node_handler(
                     NodeReply::UsersRevision(view.acl.revision.load(Ordering::Acquire))
                 }
                 Ok(NodeRequest::Activity) => activity_here(view).await,
+                Ok(NodeRequest::Busy) => {
+                    view.liveness.note_busy_peer(from);
+                    NodeReply::Noted
+                }
+                Ok(NodeRequest::LogFailure) => NodeReply::LogFailure(view.has_failed_log()),
                 Err(error) => NodeReply::NotUnderstood(error.to_string()),
             })
         })
@@ -160,7 +173,7 @@ pub(super) async fn stats_here(view: &NodeView, shards: &[ShardSender]) -> NodeS
     }
 }
 
-/// Has the shards of this node seal their slots. A shard that hangs or has lost its log reports nothing.
+/// Has the shards of this node seal their slots. A shard that stands still or has lost its log reports nothing.
 async fn seal_here(
     view: &NodeView,
     shards: &[ShardSender],
@@ -176,7 +189,7 @@ async fn seal_here(
         shards[shard.index()].send(ToShard::Seal { epoch, slots: Arc::new(slots), reply });
         tokio::select! {
             sealed = sealed => sealed.ok(),
-            () = hangs(&view.shards[shard.index()]) => None,
+            () = stands_still(view.liveness.shard(shard)) => None,
         }
     });
     join_all(sealing).await.into_iter().flatten().reduce(|mut all, one| {
@@ -185,12 +198,11 @@ async fn seal_here(
     })
 }
 
-/// Completes when the shard's event loop has stopped.
-async fn hangs(shard: &ShardMetrics) {
+/// Completes when the shard is busy or hung. It first gets some time to answer.
+async fn stands_still(shard: &ShardLiveness) {
     loop {
-        let ticks = shard.ticks.get();
         tokio::time::sleep(limits::SHARD_HUNG_AFTER).await;
-        if shard.ticks.get() == ticks {
+        if shard.stalled_for() >= limits::SHARD_HUNG_AFTER / 2 {
             return;
         }
     }

@@ -10,15 +10,19 @@ use carousel_cluster::controller::incarnation_of;
 use carousel_node::{MapView, NodeView, ShardSender, ToShard};
 use carousel_protocol::NodeId;
 use carousel_raft::ConfigGroup;
+use carousel_runtime::cadence::next_tick;
+use carousel_runtime::clock;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
 use super::activate::FoundOnDisk;
+use super::catch_up::CatchUp;
+use super::cluster_settings::AppliedSettings;
 use super::functions::FunctionStore;
 use super::users::UserStore;
 
-/// How often it is looked whether all copies have caught up, after a start that lost some.
-const WHOLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the node checks whether its copies have caught up.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often it is tried to note that a log has failed, on a disk that does not take the note either.
 const FAILURE_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,6 +36,7 @@ pub(super) struct Publisher {
     pub(super) view: Arc<NodeView>,
     /// The process started as a member.
     pub(super) was_member: bool,
+    pub(super) settings: Arc<AppliedSettings>,
     pub(super) functions: Arc<FunctionStore>,
     pub(super) users: Arc<UserStore>,
     /// Told when a shard's log has failed for good.
@@ -39,24 +44,31 @@ pub(super) struct Publisher {
 }
 
 impl Publisher {
-    /// Publishes every new state until the config group stops; then gives back the data directory, to be closed.
-    ///
-    /// # Errors
-    /// One line: the process' part could not begin, so it must stop.
-    pub(super) async fn run(self, found: &mut FoundOnDisk) -> Result<(), String> {
+    /// Publishes every new state. It ends only if the node must stop, and returns the cause.
+    pub(super) async fn run(self, found: &mut FoundOnDisk) -> String {
+        match self.publish_states(found).await {
+            Ok(()) => format!("the config group stopped: {}", self.group.stopped().await),
+            Err(why) => why,
+        }
+    }
+
+    /// Returns when the config group has stopped.
+    async fn publish_states(&self, found: &mut FoundOnDisk) -> Result<(), String> {
         let (mut states, mut reach) = (self.group.state(), self.group.unreachable());
+        self.view.catches_up.store(self.was_member, Ordering::Relaxed);
         self.view.cluster_stats.set_started_as_member(self.was_member);
         let mut begun = false;
         // The state whose events have been logged. A restart does not log again what happened before it.
         let mut logged: Option<Arc<ClusterState>> = (!self.was_member).then(Arc::default);
-        let mut noted_whole = false;
+        let (mut noted_whole, mut catch_up) = (false, CatchUp::new(self.was_member, clock::now()));
         // That a log has failed could not be noted.
         let mut is_unnoted = false;
         let mut failure_ticks = tokio::time::interval(FAILURE_INTERVAL);
         failure_ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             let state = states.borrow_and_update().clone();
-            // Before the map, so that a node that serves keys has the users and the functions too.
+            // Before the map, so that a node that serves keys has the settings, the users and the functions too.
+            self.settings.apply(&self.view, &state);
             self.users.publish();
             self.functions.publish();
             let unreachable = Arc::new(reach.borrow_and_update().clone());
@@ -69,7 +81,10 @@ impl Publisher {
                     self.group.has_caught_up().await.map_err(|error| error.to_string())?;
                     noted_whole = found.begin(&self.shards, incarnation, self.was_member).await?;
                     begun = true;
-                    self.view.catches_up.store(!noted_whole, Ordering::Relaxed);
+                    if !noted_whole {
+                        catch_up = CatchUp::new(true, clock::now());
+                        self.view.catches_up.store(true, Ordering::Relaxed);
+                    }
                 }
                 // First the shards: a client that sees the new map must not be sent back by an old one.
                 for shard in &self.shards {
@@ -83,20 +98,30 @@ impl Publisher {
                 let view = view.with_registered(incarnation.is_some());
                 super::pubsub::publish_map(&self.view, &self.group, self.process, view);
             }
-            tokio::select! {
-                changed = states.changed() => if changed.is_err() { return Ok(()) },
-                changed = reach.changed() => if changed.is_err() { return Ok(()) },
-                () = self.log_failed.notified() => is_unnoted = !found.note_sync_failure(),
-                _ = failure_ticks.tick(), if is_unnoted => is_unnoted = !found.note_sync_failure(),
-                () = tokio::time::sleep(WHOLE_INTERVAL), if begun && !noted_whole => {
-                    if self.view.totals().copies_not_whole == 0 {
-                        found.note_whole();
-                        tracing::info!("this node has caught up: its copies have everything that was acknowledged");
-                        noted_whole = true;
-                        self.view.catches_up.store(false, Ordering::Relaxed);
+            loop {
+                tokio::select! {
+                    changed = states.changed() => if changed.is_err() { return Ok(()) } else { break },
+                    changed = reach.changed() => if changed.is_err() { return Ok(()) } else { break },
+                    () = self.log_failed.notified() => is_unnoted = !found.note_sync_failure(),
+                    _ = failure_ticks.tick(), if is_unnoted => is_unnoted = !found.note_sync_failure(),
+                    () = next_tick(CATCH_UP_INTERVAL), if begun => {
+                        self.review_copies(found, &mut noted_whole, &mut catch_up);
                     }
                 }
             }
+        }
+    }
+
+    fn review_copies(&self, found: &mut FoundOnDisk, noted_whole: &mut bool, catch_up: &mut CatchUp) {
+        let shards = &self.view.shards;
+        if !*noted_whole && shards.iter().all(|shard| shard.copies_not_whole.get() == 0) {
+            found.note_whole();
+            *noted_whole = true;
+        }
+        let is_behind = !*noted_whole || shards.iter().any(|shard| shard.copies_behind.get() > 0);
+        let catches_up = catch_up.observe(clock::now(), is_behind);
+        if self.view.catches_up.swap(catches_up, Ordering::Relaxed) && !catches_up {
+            tracing::info!("this node has caught up: its copies have everything that was acknowledged");
         }
     }
 }

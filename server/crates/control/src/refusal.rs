@@ -19,6 +19,11 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
     if is_final { REFUSED } else { 1 }
 }
 
+/// For a panic hook: the refusal to report instead, if a damaged file has caused this thread's panic.
+pub fn behind_panic(panic: &std::panic::PanicHookInfo<'_>) -> Option<anyhow::Error> {
+    carousel_raft::damage_behind_panic(&panic.payload_as_str().unwrap_or("unreadable")).map(Into::into)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

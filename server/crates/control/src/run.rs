@@ -22,6 +22,7 @@ use tokio::sync::{Notify, mpsc};
 use super::activate::FoundOnDisk;
 use super::address::{host_to_register, peer_address_to_offer};
 use super::checkpoint::Checkpoints;
+use super::cluster_settings::AppliedSettings;
 use super::controller::{Input, run_controller};
 use super::door::Door;
 use super::entrances::Entrances;
@@ -77,6 +78,7 @@ pub(super) struct Control {
     pub(super) group: ConfigGroup,
     pub(super) stop: Arc<Notify>,
     pub(super) checkpoints: Arc<Checkpoints>,
+    pub(super) settings: Arc<AppliedSettings>,
     pub(super) functions: Arc<FunctionStore>,
     pub(super) users: Arc<UserStore>,
     /// Held by whoever makes nodes members: one at a time, as they share the node's reservations.
@@ -195,6 +197,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         Checkpoints::new(view.clone(), shards.clone(), found.dir.clone(), found.is_logged.clone());
     let control = Arc::new(Control {
         checkpoints: checkpoints.clone(),
+        settings: Arc::default(),
         functions: functions.clone(),
         users: users.clone(),
         me,
@@ -213,6 +216,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     control.reserve_again().await;
     control.guard_identity(is_directory_new).await;
     control.use_seeds().await;
+    tokio::spawn(control.clone().monitor_shards());
     tokio::spawn(control.clone().note_own_address());
     tokio::spawn(super::hash_seed::keep_hash_seed(control.clone()));
     tokio::spawn(control.clone().raise_peer_version());
@@ -234,6 +238,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         shards,
         view: view.clone(),
         was_member,
+        settings: control.settings.clone(),
         functions,
         users,
         log_failed: log_failed.clone(),
@@ -273,7 +278,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     };
     tokio::select! {
         served = serving => served?,
-        published = publishing => published.map_err(anyhow::Error::msg)?,
+        error = publishing => anyhow::bail!(error),
         why = group.stopped() => anyhow::bail!("the config group stopped: {why}"),
     }
     log_level.follow(&view);

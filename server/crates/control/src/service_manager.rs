@@ -5,11 +5,10 @@
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use carousel_node::NodeView;
-use carousel_node::metrics::ShardMetrics;
+use carousel_node::liveness::ShardLiveness;
 use sd_notify::NotifyState;
 
 /// How much more time a stop asks for at once.
@@ -65,14 +64,12 @@ fn send_to_abstract(name: &[u8], states: &[NotifyState<'_>]) -> std::io::Result<
         .map(drop)
 }
 
-/// Tells the service manager that the node is alive, where it asks for that (`WatchdogSec=`), for as long as every shard is.
+/// Tells a service manager that asks for it (`WatchdogSec=`) that the node is alive, while no shard has hung.
 #[derive(Debug)]
 pub struct Watchdog {
     /// Half of the time after which the service manager gives up; none where it does not watch.
     interval: Option<Duration>,
     told: Instant,
-    /// How often each shard had ticked then.
-    ticks: Vec<u64>,
 }
 
 impl Watchdog {
@@ -82,27 +79,23 @@ impl Watchdog {
     }
 
     fn new(interval: Option<Duration>) -> Self {
-        Self { interval, told: Instant::now(), ticks: Vec::new() }
+        Self { interval, told: Instant::now() }
     }
 
-    /// Tells it if it is time, and if all shards have gone on since it was told last.
+    /// Tells it if it is time.
     pub fn check(&mut self, view: &NodeView) {
-        if self.is_due(Instant::now(), &view.shards) {
+        if self.is_due(Instant::now(), view.liveness.shards()) {
             tell(&[NotifyState::Watchdog]);
         }
     }
 
-    fn is_due(&mut self, now: Instant, shards: &[Arc<ShardMetrics>]) -> bool {
-        let Some(interval) = self.interval else { return false };
-        if now.duration_since(self.told) < interval {
-            return false;
+    fn is_due(&mut self, now: Instant, shards: &[ShardLiveness]) -> bool {
+        let is_time = self.interval.is_some_and(|interval| now.duration_since(self.told) >= interval);
+        let is_due = is_time && !shards.iter().any(ShardLiveness::is_hung);
+        if is_due {
+            self.told = now;
         }
-        let ticks: Vec<u64> = shards.iter().map(|shard| shard.ticks.get()).collect();
-        if ticks.iter().zip(&self.ticks).any(|(now, then)| now == then) {
-            return false;
-        }
-        (self.told, self.ticks) = (now, ticks);
-        true
+        is_due
     }
 }
 
@@ -111,18 +104,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_watchdog_is_fed_only_while_every_shard_goes_on() {
+    fn the_watchdog_is_fed_only_while_no_shard_has_hung() {
         let second = Duration::from_secs(1);
         let mut watchdog = Watchdog::new(Some(second));
         let start = watchdog.told;
-        let shards = [Arc::new(ShardMetrics::default()), Arc::new(ShardMetrics::default())];
+        let shards = [ShardLiveness::default(), ShardLiveness::default()];
         let mut due = |at: u32| watchdog.is_due(start + second * at / 2, &shards);
         assert!(!due(1), "too early");
-        assert!(due(2), "the first time nothing is known of the shards");
-        shards[0].ticks.add(1);
-        assert!(!due(6), "the second shard stands still");
-        shards[1].ticks.add(1);
-        assert!(due(7));
+        assert!(due(2));
+        shards[1].set_verdict(second, true);
+        assert!(!due(6), "the second shard has hung");
+        shards[1].set_verdict(second, false);
+        assert!(due(7), "it is only busy");
         assert!(!due(8), "too early again");
     }
 

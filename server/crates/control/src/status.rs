@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use carousel_cluster::config::{ClusterState, MemberStatus};
 use carousel_protocol::admin::{
-    DownRange, Moves, NodeStatus, Progress, ReplicaLag, Status, StatusReport, Stopped,
+    DownRange, HealthReport, Moves, NodeStatus, Progress, ReplicaLag, Status, StatusReport, Stopped,
 };
 use carousel_protocol::{NodeId, SlotId, SlotRun};
 use carousel_shard::replication::progress::Lag;
@@ -23,7 +23,29 @@ const WAY_OUT: &str =
     "start the missing nodes with their data directories, or run 'failover --accept-data-loss'";
 
 impl Control {
-    pub(super) async fn status(&self) -> StatusReport {
+    pub(super) async fn status(&self) -> HealthReport {
+        let (report, failed_logs) = tokio::join!(self.report(), self.failed_logs());
+        let mut health = HealthReport::from(report);
+        health.failed_logs = failed_logs.iter().map(NodeId::to_string).collect();
+        health
+    }
+
+    /// The nodes that answer in time, and say that a log has failed.
+    async fn failed_logs(&self) -> Vec<NodeId> {
+        let state = self.group.state().borrow().clone();
+        let asked = state.members.keys().filter(|node| **node != self.me).map(|&node| async move {
+            let reply = ask(&self.group, node, &NodeRequest::LogFailure, STATS_TIMEOUT).await;
+            (reply == Ok(NodeReply::LogFailure(true))).then_some(node)
+        });
+        join_all(asked)
+            .await
+            .into_iter()
+            .flatten()
+            .chain(self.view.has_failed_log().then_some(self.me))
+            .collect()
+    }
+
+    async fn report(&self) -> StatusReport {
         let state = self.group.state().borrow().clone();
         let (stats, upgrade) = tokio::join!(self.stats(&state), self.upgrade_note(&state));
         let unreachable = self.group.unreachable().borrow().clone();

@@ -1,8 +1,8 @@
 //! `/healthz` and `/readyz`. They need no authentication, so their answers name no address, path or key.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -10,33 +10,26 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
 use carousel_node::NodeView;
+use carousel_node::liveness::ShardLiveness;
 
 use super::plain;
 
 /// A node is not ready while a shard has been stalled for this long.
 const STALL_UNREADY: Duration = Duration::from_secs(5);
 
-/// A node needs a restart once a shard has been stalled for this long. A long script or command is no reason for one.
+/// A node needs a restart once a shard is hung and has been stalled for this long.
 const STALL_UNHEALTHY: Duration = Duration::from_secs(60);
 
-struct Probes {
-    view: Arc<NodeView>,
-    /// Per shard: its count of ticks, and when a probe first saw that count.
-    progress: Mutex<Vec<(u64, Instant)>>,
-}
-
 pub(super) fn router(view: Arc<NodeView>) -> Router {
-    let progress = Mutex::new(vec![(0, Instant::now()); view.shards.len()]);
-    let probes = Arc::new(Probes { view, progress });
-    Router::new().route("/healthz", get(healthz)).route("/readyz", get(readyz)).with_state(probes)
+    Router::new().route("/healthz", get(healthz)).route("/readyz", get(readyz)).with_state(view)
 }
 
-async fn healthz(State(probes): State<Arc<Probes>>) -> Response {
-    answer(probes.check_progress(STALL_UNHEALTHY))
+async fn healthz(State(view): State<Arc<NodeView>>) -> Response {
+    answer(check_shards(&view, |shard| shard.is_hung() && shard.stalled_for() >= STALL_UNHEALTHY))
 }
 
-async fn readyz(State(probes): State<Arc<Probes>>) -> Response {
-    answer(readiness(&probes.view).and_then(|()| probes.check_progress(STALL_UNREADY)))
+async fn readyz(State(view): State<Arc<NodeView>>) -> Response {
+    answer(readiness(&view).and_then(|()| check_shards(&view, |shard| shard.stalled_for() >= STALL_UNREADY)))
 }
 
 fn answer(outcome: Result<(), &str>) -> Response {
@@ -46,20 +39,8 @@ fn answer(outcome: Result<(), &str>) -> Response {
     }
 }
 
-impl Probes {
-    fn check_progress(&self, limit: Duration) -> Result<(), &'static str> {
-        let (now, is_loading) = (Instant::now(), self.view.loading.is_active());
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        for (shard, seen) in self.view.shards.iter().zip(progress.iter_mut()) {
-            if shard.ticks.get() != seen.0 || is_loading {
-                *seen = (shard.ticks.get(), now);
-            }
-        }
-        match progress.iter().any(|(_, since)| now.duration_since(*since) >= limit) {
-            true => Err("a shard is not responding"),
-            false => Ok(()),
-        }
-    }
+fn check_shards(view: &NodeView, fails: fn(&ShardLiveness) -> bool) -> Result<(), &'static str> {
+    if view.liveness.shards().iter().any(fails) { Err("a shard is not responding") } else { Ok(()) }
 }
 
 /// Whether clients should be sent to this node, and if not, why.
@@ -78,7 +59,7 @@ pub(super) fn readiness(view: &NodeView) -> Result<(), &'static str> {
         Err("not registered with the cluster yet")
     } else if view.catches_up.load(Ordering::Relaxed) {
         Err("catching up with the other nodes")
-    } else if view.shards.iter().any(|shard| shard.log_lost.get() > 0) {
+    } else if view.has_failed_log() {
         Err("the log has failed")
     } else {
         Ok(())

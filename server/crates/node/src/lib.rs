@@ -8,6 +8,7 @@ pub mod checkpoint_request;
 pub mod clients;
 pub mod control_request;
 pub mod limits;
+pub mod liveness;
 mod map_view;
 pub mod metrics;
 mod published;

@@ -63,6 +63,10 @@ pub const ASKED_MAX: usize = 4096;
 /// in memory until it is written. The longest value is to fit.
 pub const EXEC_RESULTS_BYTES_MAX: usize = BULK_BYTES_MAX as usize + 1024 * RECORD_OVERHEAD_BYTES;
 
+/// Bytes of changes that a script or an `EXEC` may keep in memory, beyond its own arguments, before its writes are refused. They are
+/// copied for the log and for each replica.
+pub const PENDING_CHANGES_BYTES_MAX: usize = 256 * 1024 * 1024;
+
 /// Bytes of MONITOR's lines that may wait for a client, where `client-output-buffer-limit` does not allow less.
 pub const MONITOR_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -73,7 +77,7 @@ pub const SEND_PATIENCE: Duration = Duration::from_millis(10);
 /// How often deadlines, expiry and metrics are looked after.
 pub const TICK: Duration = Duration::from_millis(50);
 
-/// A shard that has not ticked for this long has hung: its lease is not renewed.
+/// A shard that has neither ticked nor worked for this long has hung: its lease is not renewed.
 pub const SHARD_HUNG_AFTER: Duration = Duration::from_millis(250);
 
 /// After so long in one turn of the event loop, clients wait for the next.

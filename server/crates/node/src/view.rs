@@ -16,6 +16,7 @@ use carousel_wal::Progress;
 
 use crate::clients::pubsub::PubSub;
 use crate::clients::{ClientRegistry, ClientTracking, Monitors, Pause};
+use crate::liveness::Liveness;
 use crate::metrics::rates::RateMeter;
 use crate::metrics::{
     CheckpointKind, ClusterStats, LatencyMonitor, Loading, Persistence, Rates, ShardMetrics, SlowLog, Times,
@@ -75,6 +76,8 @@ pub struct NodeView {
     pub slot_moves: crate::slot_moves::SharedSlotMoves,
     /// One per shard, each written by its shard's thread alone.
     pub shards: Box<[Arc<ShardMetrics>]>,
+    /// Which shards are busy or hung.
+    pub liveness: Liveness,
     /// The connected clients.
     pub clients: Arc<ClientRegistry>,
     /// This process.
@@ -119,7 +122,7 @@ pub struct NodeView {
     beside_keys_bytes: AtomicU64,
     empty_bytes: AtomicU64,
     hash_seed: AtomicU64,
-    /// As a member of a cluster: its copies may lack acknowledged writes, until the other nodes have brought them.
+    /// Its copies may lack acknowledged writes, which their primaries have yet to send.
     pub catches_up: AtomicBool,
 }
 
@@ -168,6 +171,7 @@ impl NodeView {
             refusal: Published::new(None),
             slot_moves: crate::slot_moves::SharedSlotMoves::default(),
             shards: (0..shard_count).map(|_| Arc::default()).collect(),
+            liveness: Liveness::new(shard_count),
             clients: Arc::default(),
             process,
             pause: Pause::default(),
@@ -209,6 +213,11 @@ impl NodeView {
             log.lock().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|log| log.is_behind())
         };
         self.logs.iter().any(is_late)
+    }
+
+    /// Whether a shard's log has failed for good.
+    pub fn has_failed_log(&self) -> bool {
+        self.shards.iter().any(|shard| shard.log_lost.get() > 0)
     }
 
     /// The settings in force.

@@ -15,6 +15,7 @@
 //! | `meta` | `snapshot-meta`, `snapshot` | postcard of `SnapshotMeta`; bytes of [`super::state_machine::Content`] |
 //! | `log` | index | postcard of the entry |
 
+use std::cell::Cell;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -115,6 +116,17 @@ fn way_out(file: &Path) -> String {
         "; restore the data directory from a backup, or move {dir} away: a node in no cluster loses nothing by that, and a member of \
          three or more is told again by the others, all of which must be up"
     )
+}
+
+thread_local! {
+    /// The file that this thread is opening.
+    static OPENING: Cell<Option<PathBuf>> = const { Cell::new(None) };
+}
+
+/// For a panic hook: the error to report if this thread has panicked while it opened the file. redb does that on some kinds of damage.
+pub fn damage_behind_panic(reason: &dyn std::fmt::Display) -> Option<OpenError> {
+    let path = OPENING.try_with(Cell::take).ok()??;
+    Some(OpenError::Damaged { path, what: "its structure".into(), reason: reason.to_string() })
 }
 
 /// What the file held.
@@ -232,7 +244,10 @@ impl Disk {
         let counted = commits.clone();
         let thread = std::thread::Builder::new().name("config-disk".into()).spawn(move || {
             let path = dir.join(FILE);
-            match open_and_load(&dir, &path) {
+            OPENING.set(Some(path.clone()));
+            let loaded = open_and_load(&dir, &path);
+            OPENING.take();
+            match loaded {
                 Ok((database, loaded)) => {
                     let snapshot_at = loaded.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
                     counted.count.store(loaded.commits, Ordering::Relaxed);

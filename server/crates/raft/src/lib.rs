@@ -40,7 +40,7 @@ mod timer;
 mod types;
 mod voters;
 
-pub use disk::OpenError;
+pub use disk::{OpenError, damage_behind_panic};
 pub use gate::Leadership;
 pub use group::{ConfigGroup, CreateError, GroupOptions, NodeHandler, PeerCallError, PeerTarget};
 pub use propose::{COMMAND_BYTES_MAX, ProposeError};

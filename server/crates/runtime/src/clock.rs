@@ -1,6 +1,6 @@
-//! The monotonic clock of all threads.
+//! The monotonic clock of all threads, and the clock of one thread's processor time.
 //!
-//! It is `CLOCK_BOOTTIME`, which unlike `std::time::Instant` goes on while the machine is suspended. A lease must expire
+//! The monotonic clock is `CLOCK_BOOTTIME`, which unlike `std::time::Instant` goes on while the machine is suspended. A lease must expire
 //! during a suspension too.
 
 use std::time::Duration;
@@ -17,4 +17,27 @@ pub fn now() -> Duration {
 /// [`now`] in nanoseconds.
 pub fn now_ns() -> u64 {
     now().as_nanos() as u64
+}
+
+/// The processor time of one thread. Any thread may read it.
+#[derive(Clone, Copy, Debug)]
+pub struct ThreadClock(libc::clockid_t);
+
+impl ThreadClock {
+    /// The clock of the calling thread.
+    pub fn of_this_thread() -> Self {
+        let mut id = 0;
+        // SAFETY: the thread is alive, and `id` is valid for a write.
+        let error = unsafe { libc::pthread_getcpuclockid(libc::pthread_self(), &raw mut id) };
+        assert_eq!(error, 0, "a running thread has a clock");
+        Self(id)
+    }
+
+    /// The time used so far. `None` once the thread has ended.
+    pub fn used(self) -> Option<Duration> {
+        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+        // SAFETY: `time` is valid for a write, and the kernel checks the clock's id.
+        let is_read = unsafe { libc::clock_gettime(self.0, &raw mut time) } == 0;
+        is_read.then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+    }
 }

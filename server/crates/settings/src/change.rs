@@ -58,6 +58,26 @@ impl SettingsChange {
     }
 }
 
+impl Settings {
+    /// The present name of a setting that `CONFIG SET` can change, given any of its names.
+    pub fn live_name(name: &str) -> Option<&'static str> {
+        Target::find(name).filter(|target| target.fixed().is_none()).map(Target::name)
+    }
+
+    /// Changes one such setting. Returns its value as `CONFIG GET` shows it.
+    ///
+    /// # Errors
+    /// What is wrong with the name or the value.
+    pub fn set_live(&mut self, name: &str, value: &str) -> Result<String, String> {
+        let target = Self::live_name(name).and_then(Target::find).ok_or("there is no such setting")?;
+        target.set(self, value)?;
+        Ok(match target {
+            Target::Own(spec) => spec.get(self),
+            Target::Foreign(setting) => setting.value(self).into(),
+        })
+    }
+}
+
 /// A setting of either kind.
 #[derive(Clone, Copy)]
 enum Target {

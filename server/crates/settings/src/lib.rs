@@ -143,6 +143,8 @@ pub struct Settings {
     pub cluster_enabled: bool,
     /// Milliseconds that a write waits for its quorum.
     pub write_timeout_ms: u64,
+    /// Milliseconds that a shard may work without a pause before it counts as hung.
+    pub busy_timeout_ms: u64,
     /// Host name or IP address that the node tells others; empty to find out.
     pub cluster_announce_ip: String,
     /// Client port that the node tells others; 0 for `port`.
@@ -262,6 +264,7 @@ impl Default for Settings {
             logfile: String::new(),
             handover_timeout_ms: 0,
             write_timeout_ms: 0,
+            busy_timeout_ms: 0,
             cluster_announce_ip: String::new(),
             cluster_announce_port: 0,
             cluster_announce_bus_port: 0,

@@ -28,6 +28,7 @@ impl Shard {
         let old = self.cluster().filter(|_| self.active()).cloned();
         self.standing = Membership::Member { state: state.clone(), incarnation };
         self.adopt_hash_seed();
+        self.may_be_behind = true;
         self.turn.news = true;
         let is_removed = state.removed.contains(&self.options.me);
         if incarnation.is_none() && !(is_removed && old.is_some()) {
@@ -146,6 +147,7 @@ impl Shard {
         replication.incoming = None;
         replication.complete = true;
         replication.whole = true;
+        replication.has_caught_up = true;
         replication.is_committed = false;
         replication.history.begin(run.epoch, barrier);
         replication.lead = Some(Lead {
@@ -271,6 +273,7 @@ impl Shard {
         replication.history = EpochHistory::default();
         replication.complete = false;
         replication.whole = false;
+        replication.has_caught_up = false;
         replication.is_committed = false;
         replication.link = None;
         replication.pending.clear();

@@ -165,6 +165,8 @@ pub struct Shard {
     pub(crate) links: BTreeMap<LinkId, Inbound>,
     /// Members that the node does not reach; their slots answer CLUSTERDOWN instead of MOVED.
     pub(crate) unreachable: Arc<BTreeSet<NodeId>>,
+    /// Unless set, [`Self::copies_behind`] is zero.
+    pub(crate) may_be_behind: bool,
     /// How requests are refused.
     pub refusals: refusals::Refusals,
     pub(crate) rounds: replication::rounds::Rounds,
@@ -302,6 +304,7 @@ impl Shard {
             peer_index: BTreeMap::new(),
             links: BTreeMap::new(),
             unreachable: Arc::default(),
+            may_be_behind: false,
             refusals: refusals::Refusals::default(),
             rounds: Default::default(),
             lease: lease::Lease::LONE,

@@ -76,6 +76,9 @@ pub struct Replication {
     /// The copy has everything that this node ever acknowledged; a start that lost some is whole again only
     /// when it has caught up with a primary.
     pub whole: bool,
+    /// The copy has reached the commit position of the last primary that made it an offer, or has been the primary's. False
+    /// after a start.
+    pub(crate) has_caught_up: bool,
     /// Grows whenever this node stops leading. A reply held in an earlier reign is lost, unless what it waits for was committed before
     /// that ended.
     pub reign: u32,

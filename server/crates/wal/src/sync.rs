@@ -15,6 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
+
 use crate::background;
 use crate::background::Share;
 use crate::segment::LogPosition;
@@ -39,6 +41,9 @@ const UNSYNCED_MAX: Duration = Duration::from_millis(900);
 
 /// How long `everysec` lets pass from the beginning of a sync to that of the next: as much is left for that one to end.
 pub(super) const SYNC_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The pause before a sync is repeated that found no free file descriptor.
+const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
 
 /// So much of a segment is handed to the disk at once: that takes a tenth of a millisecond or two. A multiple of any page, so that
 /// the one which is being appended to is left alone.
@@ -286,7 +291,10 @@ impl<S: Storage> Unsynced<S> {
             Ok(())
         });
         if let Err(error) = synced {
-            self.progress.failed.store(true, Ordering::SeqCst);
+            // If the directory could not even be opened, nothing was dropped, and the sync can be repeated.
+            let is_out_of_descriptors =
+                matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE));
+            self.progress.failed.store(!is_out_of_descriptors, Ordering::SeqCst);
             return Err(fail(error));
         }
         let last = covered.last().expect("the file being written").1;
@@ -372,8 +380,10 @@ fn run<S: Storage>(
         if is_wanted || progress.has_failed() {
             progress.idle.store(false, Ordering::SeqCst);
             last_sync = Some(Instant::now());
-            if let Err(error) = unsynced.sync() {
-                return on_sync(Err(error));
+            match unsynced.sync() {
+                Ok(_) => {}
+                Err(error) if progress.has_failed() => return on_sync(Err(error)),
+                Err(_) => thread::sleep(DESCRIPTOR_PAUSE),
             }
         } else if is_dirty && unsynced.write_back() {
             // One at a time: a sync may be due by now.

@@ -365,8 +365,7 @@ impl carousel_script::Host for Host<'_> {
         match (self.is_replicated, is_busy) {
             (false, _) => self.suspender.wait(self.transaction.yield_now()),
             (true, true) => self.suspender.wait(self.transaction.yield_frozen()),
-            // The shard is not hung, so it must not be failed over.
-            (true, false) => self.handle.metrics.ticks.add(1),
+            (true, false) => {}
         }
         self.clock_ns = self.clock_ns.map(|(began_ns, _)| (began_ns, self.handle.now().mono_ns));
         ControlFlow::Continue(())

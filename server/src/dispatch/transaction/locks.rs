@@ -20,7 +20,7 @@ use super::commit::unlock;
 use super::{Record, State, Transaction};
 use crate::Now;
 use crate::dispatch::footprint::{Footprint, Need, SlotSet};
-use crate::worker::ShardHandle;
+use crate::worker::{ShardHandle, Since};
 
 /// How long a request lets others overtake it before it claims its slots.
 pub(crate) const OVERTAKEN_NS: u64 = 2_000_000;
@@ -267,14 +267,14 @@ impl Claim {
 
 /// Bounds the wait for a slot that is being handed over or has held keys.
 #[derive(Default)]
-struct Parking(Option<u64>);
+struct Parking(Option<Since>);
 
 impl Parking {
     /// Returns the refusal if it is final.
     fn check(&mut self, handle: &ShardHandle, refusal: Refusal) -> Result<(), Refusal> {
-        let now_ns = handle.now().mono_ns;
-        let is_parked =
-            refusal.is_parked() && now_ns < *self.0.get_or_insert(now_ns) + handle.park_ns_for(&refusal);
+        let is_parked = refusal.is_parked()
+            && handle.waited_ns(*self.0.get_or_insert_with(|| handle.since_now()))
+                < handle.park_ns_for(&refusal);
         if is_parked || refusal == Refusal::Locked { Ok(()) } else { Err(refusal) }
     }
 }
@@ -294,6 +294,7 @@ impl Transaction {
             state,
             has_begun: false,
             record,
+            pending_bytes: 0,
             ready: Vec::new(),
             script_lock: None,
         }

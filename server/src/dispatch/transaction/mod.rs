@@ -28,12 +28,14 @@ use carousel_wal::transactions::TransactionId;
 pub(crate) use self::brief::is_brief;
 pub(crate) use self::locks::OVERTAKEN_NS;
 use super::footprint::Footprint;
-use super::plan::{Target, first_slot, is_copy, route};
+use super::plan::{Target, first_slot, is_copy, is_write, route};
 use super::{copy, each_shard, hooks, view};
 use crate::Now;
 use crate::worker::{ScriptLock, ShardHandle};
 
-/// See the module.
+const TOO_MANY_CHANGES: &str = "LIMIT A script or transaction may write at most 256 MiB more than its arguments. Its earlier writes stay";
+
+/// Commands that are being executed atomically, and the slots that they hold.
 pub(crate) struct Transaction {
     pub(crate) handle: Rc<ShardHandle>,
     pub(crate) caller: Caller,
@@ -45,6 +47,8 @@ pub(crate) struct Transaction {
     pub(super) has_begun: bool,
     /// Set while its changes must become one record.
     record: Option<Record>,
+    /// Bytes of its changes since the logs were last written.
+    pending_bytes: usize,
     /// Keys that it has changed under locks and that clients are blocked on, in the order of the changes.
     ready: Vec<KeyPlace>,
     script_lock: Option<ScriptLock>,
@@ -93,6 +97,13 @@ impl Transaction {
     #[inline]
     pub(crate) fn act<T>(&mut self, shard: ShardId, work: impl FnOnce(&mut Shard) -> T) -> T {
         let (mut core, client) = (self.handle.core_of(shard), self.caller.client);
+        let pending_bytes = &mut self.pending_bytes;
+        let work = |core: &mut Shard| {
+            let before = core.turn_log_bytes();
+            let result = work(core);
+            *pending_bytes += core.turn_log_bytes().saturating_sub(before);
+            result
+        };
         let State::Locked { id, has_written, .. } = &mut self.state else {
             return core.on_behalf_of(client, work);
         };
@@ -127,6 +138,9 @@ impl Transaction {
         target: Target,
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
+        if self.pending_bytes > limits::PENDING_CHANGES_BYTES_MAX && is_write(spec) {
+            self.check_pending_bytes()?;
+        }
         match target {
             // A malformed command has no key, and any shard can report its error.
             Target::One(_, Scope::Slot, _)
@@ -146,6 +160,16 @@ impl Transaction {
         }
         hooks::note_flush(&self.handle, spec);
         Ok(())
+    }
+
+    /// The command that crosses the limit runs, so anything that one command can do alone it can also do here.
+    #[cold]
+    fn check_pending_bytes(&self) -> Result<(), Refusal> {
+        let arguments = self.footprint.need.log_bytes + self.footprint.script_bytes;
+        match self.pending_bytes <= limits::PENDING_CHANGES_BYTES_MAX + arguments {
+            true => Ok(()),
+            false => Err(Refusal::Answer(TOO_MANY_CHANGES.into())),
+        }
     }
 
     /// A slow command on another shard borrows its tables, so that the shard's thread goes on serving other slots.
@@ -233,6 +257,7 @@ impl Transaction {
     pub(super) async fn yield_now(&mut self) {
         self.prepare_to_wait();
         current::yield_now().await;
+        self.pending_bytes = 0;
     }
 
     /// Must precede every await. The changes so far become records.

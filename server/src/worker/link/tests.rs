@@ -25,8 +25,12 @@ fn nothing_is_sent_after_a_loss() {
     out.send(b"first".to_vec());
     assert_eq!(*out.queued.borrow(), b"first");
     out.send(vec![0; PEER_OUT_BYTES_MAX]);
-    out.send(b"third".to_vec());
-    assert!(out.queued.borrow().is_empty(), "the third does not follow the first");
+    assert_eq!(out.queued_bytes(), 5, "one long record is no backlog");
+    out.send(vec![0; PEER_OUT_BYTES_MAX]);
+    assert!(!out.is_dead.get());
+    out.send(b"lost".to_vec());
+    out.send(b"last".to_vec());
+    assert!(out.queued.borrow().is_empty(), "the last does not follow the first");
 }
 
 #[test]

@@ -105,6 +105,10 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
         ConfigCommand::ChangeUsers(change) => check_created(state)
             .and_then(|()| state.users.apply(change))
             .map(|()| ConfigReply::Applied { version: state.version }),
+        ConfigCommand::ChangeSettings(edits) => check_created(state).map(|()| {
+            state.change_settings(edits);
+            ConfigReply::Applied { version: state.version }
+        }),
         ConfigCommand::CancelPlan { id, reason } => membership::cancel_plan(state, *id, reason),
         &ConfigCommand::SetBandwidth(bytes_per_second) => check_created(state).map(|()| {
             state.max_bandwidth = bytes_per_second;

@@ -10,6 +10,7 @@ mod libraries;
 mod membership;
 mod old_formats;
 mod quorums;
+mod settings;
 mod shard_ports;
 mod slot_table;
 mod state;
@@ -25,6 +26,7 @@ pub use failover::{Health, LEASE_MS_DEFAULT, MemberStatus, host_port};
 pub use libraries::{IfExists, Libraries, LibraryChange, StoredFunction, StoredLibrary};
 pub use membership::{MemberChange, StoppedPlan};
 pub use quorums::{QuorumChange, Quorums};
+pub use settings::{SettingEdits, StoredSetting};
 pub use shard_ports::ShardPorts;
 pub use slot_table::{SlotRange, SlotTable};
 pub use state::{

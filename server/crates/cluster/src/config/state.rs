@@ -6,8 +6,8 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Health, Libraries, LibraryChange, MemberChange, QuorumChange, Quorums, ShardPorts, SlotRange, SlotTable,
-    StoppedPlan, UserChange, Users,
+    Health, Libraries, LibraryChange, MemberChange, QuorumChange, Quorums, SettingEdits, ShardPorts,
+    SlotRange, SlotTable, StoppedPlan, StoredSetting, UserChange, Users,
 };
 
 /// What the config group agrees on. Equal on every node that applied the same commands.
@@ -70,6 +70,8 @@ pub struct ClusterState {
     pub tls_ports: BTreeMap<NodeId, u16>,
     /// The shard ports of each member that has `announce-shards yes`.
     pub shard_ports: BTreeMap<NodeId, ShardPorts>,
+    /// The settings that apply to all nodes, by name.
+    pub settings: BTreeMap<String, StoredSetting>,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -354,6 +356,8 @@ pub enum ConfigCommand {
         /// The new one.
         limit: u64,
     },
+    /// Changes [`ClusterState::settings`]. Replies [`ConfigReply::Applied`].
+    ChangeSettings(SettingEdits),
 }
 
 /// What applying a command answers to its proposer.

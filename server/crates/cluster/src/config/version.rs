@@ -8,7 +8,7 @@ use std::fmt;
 use super::{ClusterState, ConfigCommand};
 
 /// The newest peer protocol that this build speaks.
-pub const PEER_VERSION: u16 = 4;
+pub const PEER_VERSION: u16 = 5;
 /// The oldest one. A cluster that has stored no version uses it.
 pub const PEER_VERSION_MIN: u16 = 2;
 
@@ -27,6 +27,10 @@ pub enum Feature {
     ConditionalBandwidth,
     /// Transactions across nodes, and the links of `proxy-port`.
     Transactions,
+    /// Settings in the agreed state.
+    Settings,
+    /// The stored time left of a session that has not been heard since its slot changed hands.
+    SessionTimes,
 }
 
 impl Feature {
@@ -35,6 +39,7 @@ impl Feature {
         match self {
             Self::Coordination | Self::Users | Self::TlsPorts => 3,
             Self::ShardPorts | Self::ConditionalBandwidth | Self::Transactions => 4,
+            Self::Settings | Self::SessionTimes => 5,
         }
     }
 
@@ -46,6 +51,8 @@ impl Feature {
             Self::ShardPorts => "Shard ports",
             Self::ConditionalBandwidth => "Conditional bandwidth limits",
             Self::Transactions => "Requests across nodes",
+            Self::Settings => "Cluster-wide settings",
+            Self::SessionTimes => "Session times",
         }
     }
 }
@@ -132,6 +139,7 @@ impl ConfigCommand {
             Self::SetTlsPort { .. } => Some(Feature::TlsPorts),
             Self::SetShardPorts { .. } => Some(Feature::ShardPorts),
             Self::ReplaceBandwidth { .. } => Some(Feature::ConditionalBandwidth),
+            Self::ChangeSettings(_) => Some(Feature::Settings),
             // Their proposer has asked every member for its version.
             Self::CreateVersioned { .. } | Self::RaisePeerVersion(_) => None,
         }

@@ -148,13 +148,17 @@ pub fn with_awaited_keys(
     argv: Argv<'_>,
     kept: impl Fn(&[u8]) -> bool,
 ) -> Vec<Vec<u8>> {
-    let (kept, mut dropped): (Vec<_>, Vec<_>) =
-        awaited_keys(spec, argv).partition(|index| kept(argv.get(*index)));
-    if is_stream_read(spec) {
-        // The ids follow the keys in the same order.
-        let keys = kept.len() + dropped.len();
-        dropped.extend(dropped.clone().into_iter().map(|index| index + keys));
-    }
+    let awaited: Vec<_> = awaited_keys(spec, argv).collect();
+    let kept: Vec<_> = awaited.iter().copied().filter(|index| kept(argv.get(*index))).collect();
+    with_keys_at(spec, argv, &awaited, &kept)
+}
+
+/// As [`with_awaited_keys`], given the indices of all `awaited` keys and of the `kept` ones. Its cost does not depend on the others.
+pub fn with_keys_at(spec: &CommandSpec, argv: Argv<'_>, awaited: &[usize], kept: &[usize]) -> Vec<Vec<u8>> {
+    let first = awaited.first().copied().unwrap_or(argv.len());
+    // The ids of a stream read follow its keys, in the same order.
+    let lists = if is_stream_read(spec) { 2 } else { 1 };
+    let own = (0..lists).flat_map(|list| kept.iter().map(move |index| index + list * awaited.len()));
     let count_at = usize::from(spec.keys.count_at);
     let argument = |index| match index {
         _ if index == count_at && count_at > 0 && !is_stream_read(spec) => {
@@ -162,7 +166,7 @@ pub fn with_awaited_keys(
         }
         _ => argv.get(index).to_vec(),
     };
-    (0..argv.len()).filter(|index| dropped.binary_search(index).is_err()).map(argument).collect()
+    (0..first).chain(own).chain(first + lists * awaited.len()..argv.len()).map(argument).collect()
 }
 
 /// The arguments of an XREAD that has found nothing, with the present last id of each stream in the place of `$` and `+`.

@@ -1,5 +1,7 @@
 //! Commands on sets.
 
+use std::collections::BTreeSet;
+
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_store::{Item, KeyHasher, SetRef, Table};
@@ -306,7 +308,11 @@ fn combine(
     let now_ms = exec.now.unix_ms;
     let held =
         |(at, key): &Place<'_>| view::<SetRef<'_>>(exec.tables.peek(*at, key, now_ms)).expect("seen before");
-    let mut sets: Vec<Option<SetRef<'_>>> = places.iter().map(held).collect();
+    // A repeated key does not change the result, unless it is the first of a difference.
+    let mut distinct = BTreeSet::new();
+    let (kept, rest) = places.split_at(usize::from(matches!(operation, Operation::Difference)));
+    let places = kept.iter().chain(rest.iter().filter(|(_, key)| distinct.insert(*key)));
+    let mut sets: Vec<Option<SetRef<'_>>> = places.map(held).collect();
     match operation {
         Operation::Intersection => {
             // The fewer members to look for, the better.
@@ -332,8 +338,14 @@ fn combine(
         }
         Operation::Difference => {
             let Some((Some(first), others)) = sets.split_first() else { return };
+            // Smaller sets are merged, so that each set costs the lesser of its size and the first set's.
+            let (small, large): (Vec<SetRef<'_>>, Vec<_>) =
+                others.iter().flatten().partition(|set| others.len() > 2 && set.len() < first.len());
+            let merged: BTreeSet<Vec<u8>> =
+                small.iter().flat_map(|set| set.iter()).map(|member| member.as_bytes().to_vec()).collect();
             let is_in_none = |member: &Item<'_>| {
-                !others.iter().flatten().any(|set| set.contains(hasher, member.as_bytes()))
+                !merged.contains(member.as_bytes())
+                    && !large.iter().any(|set| set.contains(hasher, member.as_bytes()))
             };
             let mut left = first.iter().filter(is_in_none);
             while let Some(member) = left.next()

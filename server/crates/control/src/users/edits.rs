@@ -7,6 +7,9 @@ use carousel_protocol::NodeId;
 use carousel_runtime::random::random_bytes;
 use sha2::{Digest as _, Sha256};
 
+/// Rules of one user. Each is compared with the others, on the thread that also renews leases.
+const RULES_MAX: usize = 5000;
+
 /// `ACL SETUSER`, received by the node `me`.
 pub(super) fn set_user(
     users: &Users,
@@ -15,6 +18,9 @@ pub(super) fn set_user(
     me: NodeId,
     all_channels: bool,
 ) -> Result<UserEdits, RuleError> {
+    if rules.len() > RULES_MAX {
+        return Err(RuleError::TooMany(RULES_MAX));
+    }
     let (old, request) = (users.by_name.get(name), digest(rules));
     // Tools for Redis Cluster send the command to every node. A repeat must not add a selector again, or fail on a
     // password that is already removed.
@@ -27,6 +33,10 @@ pub(super) fn set_user(
         None => User::new(all_channels),
     };
     let rules = user.with_rules(rules.iter().map(Vec::as_slice), all_channels)?.describe();
+    let count = |rules: &[u8]| rules.split(|byte| *byte == b' ').count();
+    if count(&rules) > RULES_MAX.max(old.map_or(0, |old| count(&old.rules))) {
+        return Err(RuleError::TooMany(RULES_MAX));
+    }
     let new = StoredUser { last_request: Some((request, me)), ..stored(old, rules) };
     Ok([(name.to_owned(), Some(new))].into())
 }

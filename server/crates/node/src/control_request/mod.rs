@@ -4,9 +4,10 @@ pub mod acl;
 pub mod cluster;
 pub mod function;
 pub mod meet;
+mod settings;
 
 pub use acl::AclRequest;
-use carousel_cluster::config::SlotRange;
+use carousel_cluster::config::{SettingEdits, SlotRange};
 use carousel_cluster::controller::Event;
 use carousel_cluster::limits::{BANDWIDTH_MIN, REPLICAS_SETTING_MAX, WEIGHT_MAX};
 use carousel_protocol::SlotId;
@@ -17,6 +18,7 @@ pub use cluster::ClusterRequest;
 pub use function::FunctionRequest;
 use futures::channel::oneshot;
 pub use meet::JoinRequest;
+pub use settings::parse_setting_edits;
 
 /// A message to the control thread.
 pub enum ToControl {
@@ -103,6 +105,8 @@ pub enum ControlRequest {
         /// Only say what would be done.
         dry_run: bool,
     },
+    /// `CAROUSEL SETTINGS [SET name value... | UNSET name...]`
+    Settings(SettingEdits),
     /// `CAROUSEL STATUS`
     Status,
     /// The load of every member, for the web console.
@@ -282,6 +286,7 @@ impl ControlRequest {
                 }
             }
             [address] if is(sub, "ADDNODE") => Ok(Self::AddNode(address.clone())),
+            _ if is(sub, "SETTINGS") => parse_setting_edits(&rest).map(Self::Settings),
             [] if is(sub, "STATUS") => Ok(Self::Status),
             [] if is(sub, "PROBE") => Ok(Self::Probe),
             [ms, token] if is(sub, "RESERVE") => {
@@ -292,7 +297,7 @@ impl ControlRequest {
             _ => Err(format!(
                 "ERR unknown subcommand or wrong number of arguments for '{}'. Use cluster-admin, or CAROUSEL CREATE \
                  host:port..., ADDNODE host:port, REBALANCE [DRYRUN], STATUS, QUORUM, FAILOVER node, SLOTS, DIGEST first last, \
-                 REMOVENODE node, SETWEIGHT node weight, MIGRATE ranges node, BANDWIDTH.",
+                 REMOVENODE node, SETWEIGHT node weight, MIGRATE ranges node, BANDWIDTH, SETTINGS.",
                 String::from_utf8_lossy(sub)
             )),
         }

@@ -153,6 +153,8 @@ metrics! {
         keys,
         /// Copies that lack something which the node has acknowledged, as far as known.
         copies_not_whole,
+        /// Copies that have not caught up with their primary. All of them, until the shard knows that its process is registered.
+        copies_behind,
         /// Keys in the slots that it leads: what clients see.
         keys_led,
         /// Bytes of memory of all copies that it holds.

@@ -31,7 +31,17 @@ pub(super) const FAILOVER_TIMEOUT: SettingSpec = SettingSpec {
     kind: integer!(failover_timeout_ms, 300, 3_600_000),
     mutable: true,
     doc: "Length of this node's lease. If the node or one of its shards is silent for this long, other copies take over its \
-          slots. A command that runs longer than this causes a failover too.",
+          slots. A shard that is executing a slow command is not silent; see `busy-timeout`.",
+};
+
+pub(super) const BUSY_TIMEOUT: SettingSpec = SettingSpec {
+    name: "busy-timeout",
+    default: "30000",
+    unit: "ms",
+    kind: integer!(busy_timeout_ms, 250, 86_400_000),
+    mutable: true,
+    doc: "How long a shard may work on one command, script or record before other copies take over its slots. While a shard of any \
+          node is that busy, `write-timeout` is up to this much longer.",
 };
 
 pub(super) const REPLICA_REPAIR_DELAY: SettingSpec = SettingSpec {

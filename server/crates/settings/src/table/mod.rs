@@ -562,6 +562,7 @@ pub const TABLE: &[SettingSpec] = &[
     cluster::HANDOVER_TIMEOUT,
     cluster::WRITE_TIMEOUT,
     cluster::FAILOVER_TIMEOUT,
+    cluster::BUSY_TIMEOUT,
     cluster::REPLICA_REPAIR_DELAY,
     cluster::REQUIRE_FULL_COVERAGE,
     cluster::ENABLED,

@@ -478,4 +478,9 @@ impl Protocol for Coordinator {
     fn receive(&mut self, results: Vec<(SlotId, Delivery)>) {
         self.round.receive(results);
     }
+
+    fn postpone(&mut self, ns: u64) {
+        self.deadline_ns += ns;
+        self.round.postpone(ns);
+    }
 }

@@ -55,7 +55,7 @@ pub use self::message::{
     Action, Answer, Blob, Check, Delivery, Step, Token, TxnId, Undelivered, resp_version,
 };
 pub use self::participant::StepContext;
-pub use self::plan::Transaction;
+pub use self::plan::{Transaction, check_divisible};
 pub use self::reads::REPLY_TOO_LONG;
 pub use self::recovery::Recovery;
 pub use self::round::{Next, Protocol, Round};

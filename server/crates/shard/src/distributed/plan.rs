@@ -9,10 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use carousel_commands::{OnceRequest, check_uses_only_its_key, looks_up_keys};
+use carousel_commands::{OnceRequest, check_uses_only_its_key, is_stream_read, looks_up_keys};
 use carousel_protocol::command_table::coordination::{Batch, Condition};
 use carousel_protocol::command_table::{CommandId, Flags, Merge};
-use carousel_protocol::resp::Version;
+use carousel_protocol::resp::{ArgRange, Version};
 use carousel_protocol::{SlotId, key_slot};
 
 use super::composed::{self, Parts};
@@ -27,6 +27,8 @@ use crate::merge::merge;
 const KEPT_BYTES_MAX: usize = 1 << 20;
 /// The same for a `ONCE` request, whose session must get them.
 const ONCE_KEPT_BYTES_MAX: usize = 16 << 20;
+
+const COMMANDS_TOO_LONG: &str = "LIMIT A transaction over several slots may have at most 64 MiB of commands";
 
 /// Commands that are to be executed atomically, if all conditions hold.
 pub struct Transaction {
@@ -79,16 +81,41 @@ impl Transaction {
     fn check_limits(&self) -> Result<(), String> {
         let keys = self.commands.iter().map(|command| keys_of(command).count()).sum::<usize>();
         if keys + self.checks.len() + self.discovered.len() > KEYS_MAX {
-            return Err(format!("LIMIT A transaction over several slots may name at most {KEYS_MAX} keys"));
+            return Err(too_many_keys());
         }
         if self.len_bytes() > BYTES_MAX {
-            return Err("LIMIT A transaction over several slots may have at most 64 MiB of commands".into());
+            return Err(COMMANDS_TOO_LONG.into());
         }
         let mut commands = self.commands.iter();
         commands.try_for_each(|one| {
+            check_divisible(one)?;
             check_uses_only_its_key(one.spec, one.argv()).map_err(|error| error.to_string())
         })
     }
+}
+
+/// Checks a command that may be divided into one command per key, each with a copy of its other arguments.
+///
+/// # Errors
+/// The text of the error reply, if those commands together would exceed a limit.
+pub fn check_divisible(command: &OwnedCommand) -> Result<(), String> {
+    let (spec, argv) = (command.spec, command.argv());
+    if !spec.flags.contains(Flags::BLOCKING) {
+        return Ok(());
+    }
+    let keys: Vec<_> = spec.key_indices(argv).collect();
+    let (first, lists) = (keys.first().copied().unwrap_or(0), if is_stream_read(spec) { 2 } else { 1 });
+    let others = (0..first).chain(first + lists * keys.len()..argv.len());
+    let other_bytes: usize = others.map(|index| argv.get(index).len() + size_of::<ArgRange>()).sum();
+    match keys.len() {
+        count if count > KEYS_MAX => Err(too_many_keys()),
+        count if count > 1 && count * other_bytes > BYTES_MAX => Err(COMMANDS_TOO_LONG.into()),
+        _ => Ok(()),
+    }
+}
+
+fn too_many_keys() -> String {
+    format!("LIMIT A transaction over several slots may name at most {KEYS_MAX} keys")
 }
 
 /// One slot's part.

@@ -103,6 +103,10 @@ impl Protocol for Recovery {
     fn receive(&mut self, results: Vec<(SlotId, Delivery)>) {
         self.round.receive(results);
     }
+
+    fn postpone(&mut self, ns: u64) {
+        self.round.postpone(ns);
+    }
 }
 
 impl Shard {
@@ -123,6 +127,13 @@ impl Shard {
         recoveries
     }
 
+    /// Gives the open transactions more time, because some shard has been busy for this long.
+    pub fn postpone_recoveries(&mut self, ns: u64) {
+        for age in self.participation.ages.0.values_mut() {
+            (age.since_ns, age.next_ns) = (age.since_ns + ns, age.next_ns + ns);
+        }
+    }
+
     /// The transactions that have an intent or a record in a slot that is served here.
     pub fn open_transactions(&self) -> Vec<(SlotId, TxnId)> {
         let mut found = Vec::new();
@@ -140,7 +151,7 @@ impl Shard {
     }
 
     fn recovery_of(&self, now: Now, slot: SlotId, id: TxnId, age: &mut Age) -> Option<Recovery> {
-        let age_ns = now.mono_ns - age.since_ns;
+        let age_ns = now.mono_ns.saturating_sub(age.since_ns);
         let (step, then) = match self.record(slot, id) {
             Some(Record { decision: None, patience_ns, .. }) if age_ns < 2 * patience_ns => return None,
             Some(Record { decision: None, .. }) => ((slot, Action::Drop { id }), Then::Nothing),

@@ -43,6 +43,9 @@ pub trait Protocol {
 
     /// Takes the results of the last [`Next::Send`].
     fn receive(&mut self, results: Vec<(SlotId, Delivery)>);
+
+    /// Moves its deadlines back, because some shard has been busy for this long.
+    fn postpone(&mut self, ns: u64);
 }
 
 /// See the module. As a [`Protocol`] it is done when the round is over.
@@ -122,5 +125,9 @@ impl Protocol for Round {
         }
         self.uncertain.extend(self.pending.keys().filter(|slot| !not_executed.contains(slot)));
         self.is_pause_due = true;
+    }
+
+    fn postpone(&mut self, ns: u64) {
+        self.until_ns += ns;
     }
 }

@@ -229,3 +229,19 @@ fn a_replica_with_another_order_sends_a_scan_to_the_primary() {
     assert!(at_replica("0").is_ok());
     assert!(at_replica(&cursor).unwrap_err().into_text().starts_with("MOVED 0 "));
 }
+
+/// Found by seed 2262 of the simulator.
+#[test]
+fn a_superseded_process_commits_nothing_by_a_write_quorum_that_was_lowered_later() {
+    let mut pair = Pair::new();
+    pair.write(1);
+    let committed = pair.primary.slots[0].commit;
+    assert_eq!(run(&mut pair.primary, &format!("SET {TAG} unreplicated")), "+OK|");
+    pair.end_turns();
+    pair.state.version += 1;
+    pair.state.write_quorum = 1;
+    pair.primary.apply_map(Arc::new(pair.state.clone()), None);
+    pair.primary.link_down(0);
+    pair.end_turns();
+    assert_eq!(pair.primary.slots[0].commit, committed);
+}

@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use carousel_cluster::config::SlotRange;
 use carousel_commands::Now;
-use carousel_protocol::{NodeId, Seq, SlotId};
+use carousel_protocol::{NodeId, Seq, SlotId, SlotRun};
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
-use crate::slot::{Follower, FollowerState, Serve};
+use crate::slot::{Follower, FollowerState, Role, Serve, Slot};
 
 /// A confirmation of a new W is repeated after this time, until the agreed state has it.
 const CONFIRM_AGAIN_NS: u64 = 200_000_000;
@@ -128,6 +128,26 @@ impl Shard {
                 });
             }
         }
+    }
+
+    /// The copies that count for W here and have not caught up with their primary. Slots that are down because of other nodes are
+    /// left out: there is nobody to catch up with.
+    pub fn copies_behind(&mut self) -> usize {
+        let Some(state) = self.cluster().filter(|_| self.may_be_behind) else { return 0 };
+        if !self.active() {
+            return if state.removed.contains(&self.options.me) { 0 } else { self.slots.len() };
+        }
+        let is_down = |run: &SlotRun| {
+            let needed = if run.recovering { &run.replicas[..] } else { &run.replicas[..1] };
+            needed.iter().any(|node| self.unreachable.contains(node))
+        };
+        let is_behind = |(slot, copy): &(SlotId, &Slot)| {
+            copy.replication.as_ref().is_some_and(|copy| copy.role != Role::Outside && !copy.has_caught_up)
+                && !state.slots.run_of(*slot).is_none_or(is_down)
+        };
+        let count = self.tables.slots().zip(&self.slots).filter(is_behind).count();
+        self.may_be_behind = count > 0;
+        count
     }
 
     /// Makes the next acknowledgements wake waiting requests, even if they commit nothing, and suspends batching.

@@ -99,6 +99,7 @@ impl Shard {
                     let is_committed = self.slots[index].commit <= seq;
                     let replication = self.slots[index].replication_mut();
                     replication.whole |= caught_up;
+                    replication.has_caught_up |= caught_up;
                     replication.is_committed |= is_committed && replication.complete;
                 }
             }
@@ -191,6 +192,8 @@ impl Shard {
             return;
         }
         replication.link = Some(offer);
+        replication.has_caught_up = false;
+        self.may_be_behind = true;
         replication.followed = replication.followed.max(offer.epoch);
         replication.incoming = None;
         let copy = replication.standing(last_seq);
@@ -298,6 +301,7 @@ impl Shard {
         state.commit = position.seq;
         state.replication_mut().history = history;
         state.replication_mut().whole = true;
+        state.replication_mut().has_caught_up = true;
         state.replication_mut().is_committed = false;
         let payload = postcard::to_stdvec(&state.replication_mut().history).expect("numbers encode");
         let header =

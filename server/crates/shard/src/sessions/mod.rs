@@ -1,10 +1,13 @@
 //! Times the sessions of the slots that this shard serves, and resets a slot's coordination state after a loss.
 //!
-//! The timers are only in memory. A session must never end earlier than its ttl after the last answered heartbeat, so
+//! The timers are in memory. A session must never end earlier than its ttl after the last answered heartbeat, so
 //! whenever this shard may have missed heartbeats, it is generous:
 //!
 //! - When a slot starts to be served, after a restart, a failover, a move or an outage, its sessions get a full ttl.
 //! - The timers run on a clock that skips most of a stall of this thread. Heartbeats may be waiting in the sockets.
+//!
+//! A dead session must end although that happens again and again. So until a session is heard after such a start, the time that
+//! it has left is stored in its slot, and the next start gives it only that time. Its next heartbeat removes the stored time.
 
 #[cfg(test)]
 mod tests;
@@ -15,7 +18,7 @@ use carousel_cluster::config::Feature;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{
     Forgotten, Now, SessionId, TimerChange, end_session, forget_planted, loss_epoch_of, reset_after_loss,
-    sessions_of, version_tracked_writes, writes_lock,
+    sessions_of, store_time_left, time_left_ms, version_tracked_writes, writes_lock,
 };
 use carousel_protocol::SlotId;
 
@@ -24,12 +27,14 @@ use crate::{Refusal, Shard};
 
 /// The most that the timers' clock advances at once. Longer than a tick, and well below the shortest ttl.
 const STEP_NS_MAX: u64 = 250_000_000;
-/// Sessions that one step ends.
+/// The time left of a session that has not been heard is first stored after this long, and never more often.
+const STORE_AFTER_NS: u64 = 200_000_000;
+/// Sessions that one step ends or stores.
 const ENDED_PER_STEP: usize = 64;
 /// Bytes of records after which a step ends no further session.
 const LOG_BYTES_PER_STEP: usize = 64 * 1024;
 
-/// See the module.
+/// The session timers of a shard.
 #[derive(Default)]
 pub(crate) struct Sessions {
     /// Never advances faster than the monotonic clock.
@@ -51,6 +56,15 @@ pub(crate) struct Sessions {
 struct Timer {
     deadline_ns: u64,
     queued_ns: u64,
+    /// Set until the session is heard: the pause between two stores of its time left.
+    store_pause_ns: Option<u64>,
+}
+
+/// What a timer asks for.
+enum Due {
+    End,
+    /// Store that the session has so many milliseconds left.
+    Store(u32),
 }
 
 impl Sessions {
@@ -59,17 +73,39 @@ impl Sessions {
         self.advanced_ns = self.advanced_ns.max(now.mono_ns);
     }
 
+    /// The session has been heard.
     fn restart(&mut self, id: SessionId, ttl_ms: u32) {
         let deadline_ns = self.clock_ns + u64::from(ttl_ms) * 1_000_000;
         match self.timers.get_mut(&id) {
-            Some(timer) => timer.deadline_ns = deadline_ns,
+            Some(timer) => (timer.deadline_ns, timer.store_pause_ns) = (deadline_ns, None),
             None => self.schedule(id, deadline_ns),
         }
     }
 
+    /// The session's slot has begun to be served. `left_ms` is its stored time.
+    fn resume(&mut self, id: SessionId, ttl_ms: u32, left_ms: Option<u32>) {
+        let ttl_ns = u64::from(ttl_ms) * 1_000_000;
+        let was_just_heard = |timer: Timer| {
+            timer.store_pause_ns.is_none() && timer.deadline_ns + STEP_NS_MAX >= self.clock_ns + ttl_ns
+        };
+        if self.timers.get(&id).copied().is_some_and(was_just_heard) {
+            return self.restart(id, ttl_ms);
+        }
+        self.cancel(id);
+        let deadline_ns = self.clock_ns + left_ms.map_or(ttl_ns, |ms| u64::from(ms) * 1_000_000);
+        // A live client is heard within half of its ttl, so it costs one store.
+        let store_pause_ns = Some(STORE_AFTER_NS.max(ttl_ns / if left_ms.is_some() { 16 } else { 2 }));
+        let queued_ns = deadline_ns.min(self.clock_ns + STORE_AFTER_NS);
+        self.insert(id, Timer { deadline_ns, queued_ns, store_pause_ns });
+    }
+
     fn schedule(&mut self, id: SessionId, deadline_ns: u64) {
-        self.timers.insert(id, Timer { deadline_ns, queued_ns: deadline_ns });
-        self.queue.insert((deadline_ns, id));
+        self.insert(id, Timer { deadline_ns, queued_ns: deadline_ns, store_pause_ns: None });
+    }
+
+    fn insert(&mut self, id: SessionId, timer: Timer) {
+        self.timers.insert(id, timer);
+        self.queue.insert((timer.queued_ns, id));
     }
 
     fn cancel(&mut self, id: SessionId) -> Option<Timer> {
@@ -78,15 +114,20 @@ impl Sessions {
         Some(timer)
     }
 
-    /// Removes and returns a timer that has run out.
-    fn pop_due(&mut self) -> Option<SessionId> {
+    /// Returns a timer that needs something done. One that has run out is removed.
+    fn pop_due(&mut self) -> Option<(SessionId, Due)> {
         loop {
             let &(_, id) = self.queue.first().filter(|(queued_ns, _)| *queued_ns < self.clock_ns)?;
             let timer = self.cancel(id).expect("the queue has only timers");
-            if timer.deadline_ns < self.clock_ns {
-                return Some(id);
-            }
-            self.schedule(id, timer.deadline_ns);
+            let Some(left_ns) = timer.deadline_ns.checked_sub(self.clock_ns) else {
+                return Some((id, Due::End));
+            };
+            let Some(pause_ns) = timer.store_pause_ns else {
+                self.schedule(id, timer.deadline_ns);
+                continue;
+            };
+            self.insert(id, Timer { queued_ns: self.clock_ns + pause_ns.min(left_ns), ..timer });
+            return Some((id, Due::Store(left_ns.div_ceil(1_000_000) as u32)));
         }
     }
 }
@@ -108,9 +149,14 @@ impl Shard {
             if self.turn_log_bytes() > log_bytes_max {
                 break;
             }
-            let Some(id) = self.sessions.pop_due() else { return false };
+            let Some((id, due)) = self.sessions.pop_due() else { return false };
             let reign = self.slot(id.slot).reign();
             if self.sessions.timed_in[self.index(id.slot)] != Some(reign) || !self.leads(id.slot) {
+                self.sessions.cancel(id);
+                continue;
+            }
+            if let Due::Store(left_ms) = due {
+                self.store_time_left(now, id, left_ms);
                 continue;
             }
             if self.admit(id.slot, true).and_then(|()| self.admit_whole(id.slot)).is_err() {
@@ -125,6 +171,16 @@ impl Shard {
             self.change_timers(now);
         }
         true
+    }
+
+    /// Skipping this only gives the session more time.
+    fn store_time_left(&mut self, now: Now, id: SessionId, left_ms: u32) {
+        // An older primary would answer a heartbeat and leave the stored time.
+        let is_supported = self.cluster().is_none_or(|state| state.supports(Feature::SessionTimes));
+        if is_supported && self.admit(id.slot, true).is_ok() {
+            store_time_left(&mut self.tables, &mut self.effects, now, id, left_ms);
+            self.record_as_one();
+        }
     }
 
     /// Whether the command is a plain write, and one of its keys on this shard is a lock.
@@ -167,7 +223,7 @@ impl Shard {
                 self.record_as_one();
                 self.change_timers(now);
                 for (id, ttl_ms) in sessions_of(&self.tables, slot) {
-                    self.sessions.restart(id, ttl_ms);
+                    self.sessions.resume(id, ttl_ms, time_left_ms(&self.tables, id));
                 }
                 self.sessions.timed_in[index] = Some(reign);
             }

@@ -65,6 +65,7 @@ impl Shard {
             return;
         }
         self.unreachable = unreachable;
+        self.may_be_behind = true;
         self.adopt_plan();
         self.changes.clear_waiting();
         for slot in self.tables.slots() {

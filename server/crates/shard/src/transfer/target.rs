@@ -88,6 +88,7 @@ impl Shard {
         replication.history = history;
         replication.complete = true;
         replication.whole = true;
+        replication.has_caught_up = true;
         replication.is_committed = false;
         replication.pending.clear();
         drop(self.tables.replace(slot, incoming.keys));

@@ -1,7 +1,7 @@
 //! The `CO.*` commands: sessions, tracked keys, watches, conditional batches and locks.
 //!
 //! A slot's coordination state is ordinary values in [`Database::RESERVED`] (see [`state`]), changed through ordinary
-//! effects. So the log, checkpoints, replication and slot moves carry it without knowing of it. Only the session timers
+//! effects. So the log, checkpoints, replication and slot moves carry it without knowing of it. Only the running session timers
 //! are elsewhere: the primary's shard keeps them in memory.
 //!
 //! Like any handler, a command here checks everything before it changes anything.
@@ -31,7 +31,7 @@ pub use lock::writes_lock;
 pub use planted::{Forgotten, forget_planted};
 pub use reset::{loss_epoch_of, reset_after_loss};
 pub(super) use reset::{reset_for_flush, reset_for_swap};
-pub use session::{end_session, sessions_of};
+pub use session::{end_session, sessions_of, store_time_left, time_left_ms};
 pub use wait::{CoordinationWait, reply_still_waiting};
 pub(super) use wait::{block_ms, is_waiting_reply};
 

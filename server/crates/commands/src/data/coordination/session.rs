@@ -5,7 +5,9 @@ use carousel_protocol::{Database, SlotId};
 use carousel_store::{HashRef, SetRef};
 use serde::{Deserialize, Serialize};
 
-use super::state::{EPHEMERAL_KEYS, LOCK_ENTRIES, REPLIES, Reader, SESSION, Tracked, Writer, reserve};
+use super::state::{
+    EPHEMERAL_KEYS, LOCK_ENTRIES, REPLIES, Reader, SESSION, TIME_LEFT, Tracked, Writer, reserve,
+};
 use super::{Options, lock, number_from};
 use crate::Now;
 use crate::data::exec::{Exec, Outcome, integer};
@@ -102,6 +104,19 @@ pub fn end_session(tables: &mut Tables, effects: &mut EffectSink, now: Now, id: 
     }
 }
 
+/// What [`store_time_left`] has stored, unless a heartbeat has come since.
+pub fn time_left_ms(tables: &Tables, id: SessionId) -> Option<u32> {
+    Reader { tables, slot: id.slot, database: id.database }.time_left_ms(id.revision)
+}
+
+/// Stores how long a session has left without a heartbeat, for the slot's next primary.
+pub fn store_time_left(tables: &mut Tables, effects: &mut EffectSink, now: Now, id: SessionId, ms: u32) {
+    let mut state = Writer { tables, effects, now, slot: id.slot, database: id.database };
+    if state.read().session(id.revision).is_some() {
+        state.store(&state.name(TIME_LEFT, &id.revision.to_be_bytes()), &ms);
+    }
+}
+
 /// An `ACK` that has been worked out but not stored.
 pub(super) struct Acknowledgement {
     /// The session after it.
@@ -162,6 +177,10 @@ impl<'a> Reader<'a> {
         self.structure(&self.name(SESSION, &id.to_be_bytes()))
     }
 
+    fn time_left_ms(self, id: u64) -> Option<u32> {
+        self.structure(&self.name(TIME_LEFT, &id.to_be_bytes()))
+    }
+
     fn replies(self, id: u64) -> Option<HashRef<'a>> {
         self.collection(&self.name(REPLIES, &id.to_be_bytes()))
     }
@@ -214,7 +233,7 @@ impl Writer<'_> {
         for (number, entry) in lock::entries_of(self.read(), id) {
             lock::leave_queue(self, id, number, &entry);
         }
-        for kind in [SESSION, EPHEMERAL_KEYS, LOCK_ENTRIES, REPLIES] {
+        for kind in [SESSION, TIME_LEFT, EPHEMERAL_KEYS, LOCK_ENTRIES, REPLIES] {
             self.remove(&self.name(kind, &id.to_be_bytes()));
         }
         self.change_timer(id, TimerChange::Cancel);
@@ -240,10 +259,13 @@ pub(super) fn ping(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let up_to = up_to.map_or(Ok(0), |text| number_from(text, 0))?;
     let (id, session) = find(Reader::of(exec), argv.get(2))?;
     let ttl_ms = session.ttl_ms;
-    if !session.is_acknowledged(up_to) {
+    if !session.is_acknowledged(up_to) || Reader::of(exec).time_left_ms(id).is_some() {
         let acknowledgement = Acknowledgement::of(Reader::of(exec), id, session, up_to);
         reserve(exec, [])?;
-        acknowledgement.store(&mut Writer::of(exec), id, None);
+        let mut state = Writer::of(exec);
+        acknowledgement.store(&mut state, id, None);
+        // The reply waits for this record, so no later primary uses the old time.
+        state.remove(&state.name(TIME_LEFT, &id.to_be_bytes()));
     }
     Writer::of(exec).change_timer(id, TimerChange::Restart(ttl_ms));
     exec.reply.integer(ttl_ms.into());

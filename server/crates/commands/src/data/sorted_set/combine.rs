@@ -1,6 +1,6 @@
 //! Unions, intersections and differences of sorted sets, and of sets, in which every member's score is 1.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::resp::Argv;
 use carousel_store::{Item, KeyHasher, SetRef, SortedSetRef, Value};
@@ -250,8 +250,20 @@ impl<'a> Query<'a> {
             }),
             Operation::Difference => {
                 let [first, others @ ..] = &sources[..] else { unreachable!("there is at least one key") };
+                // Smaller sets are merged, so that each set costs the lesser of its size and the first set's.
+                let (small, large): (Vec<Source<'_>>, Vec<_>) =
+                    others.iter().partition(|other| others.len() > 2 && other.len() < first.len());
+                let mut merged = BTreeSet::new();
+                for other in &small {
+                    other.for_each(&mut |_, member| {
+                        merged.insert(member.as_bytes().to_vec());
+                        true
+                    });
+                }
                 first.for_each(&mut |score, member| {
-                    if others.iter().all(|other| other.score(hasher, member.as_bytes()).is_none()) {
+                    if !merged.contains(member.as_bytes())
+                        && large.iter().all(|other| other.score(hasher, member.as_bytes()).is_none())
+                    {
                         combined.push((score, member.as_bytes().to_vec()));
                     }
                     true

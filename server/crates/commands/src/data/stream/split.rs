@@ -17,8 +17,11 @@ const HEAD_BYTES: usize = 4;
 /// and passes the reply back.
 pub struct SplitRead {
     version: Version,
-    /// Each key, with a command on it.
-    steps: VecDeque<(Vec<u8>, Vec<Vec<u8>>)>,
+    /// What each check and each read has before its key. Kept once, because a group's name or the options may be long.
+    group: Option<Vec<u8>>,
+    options: Vec<Vec<u8>>,
+    /// Each key, with the id to read from. A check has none.
+    steps: VecDeque<(Vec<u8>, Option<Vec<u8>>)>,
     /// How many of the next replies only show whether a key is a stream and has the group.
     checks: usize,
     /// The error for an invalid id. It is the reply unless a check of that key or an earlier one fails.
@@ -33,6 +36,8 @@ impl SplitRead {
     pub fn new(spec: &CommandSpec, argv: Argv<'_>, version: Version) -> Self {
         let mut split = Self {
             version,
+            group: None,
+            options: Vec::new(),
             steps: VecDeque::new(),
             checks: 0,
             invalid_id: None,
@@ -50,31 +55,33 @@ impl SplitRead {
         let request = ReadRequest::parse(spec, argv)?;
         let invalid = request.keys.clone().find_map(|index| Some((index, request.start(index).err()?)));
         let checked = request.keys.start..invalid.as_ref().map_or(request.keys.end, |(index, _)| index + 1);
-        for key in checked.map(|index| argv.get(index)) {
-            // Nothing is delivered if any of the streams would fail.
-            let check: &[&[u8]] = match request.reader {
-                Some((group, _)) => &[b"XPENDING", key, group, b"-", b"+", b"0"],
-                None if invalid.is_some() => &[b"XLEN", key],
-                None => break,
-            };
-            self.steps.push_back((key.to_vec(), check.iter().map(|arg| arg.to_vec()).collect()));
-            self.checks += 1;
+        self.group = request.reader.map(|(group, _)| group.to_vec());
+        // Nothing is delivered if any of the streams would fail.
+        if self.group.is_some() || invalid.is_some() {
+            self.steps.extend(checked.map(|index| (argv.get(index).to_vec(), None)));
+            self.checks = self.steps.len();
         }
         if let Some((_, error)) = invalid {
             self.invalid_id = Some(error);
             return Ok(());
         }
-        for index in request.keys.clone() {
-            let indices = (0..request.keys.start).chain([index, request.id_index(index)]);
-            self.steps
-                .push_back((argv.get(index).to_vec(), indices.map(|at| argv.get(at).to_vec()).collect()));
-        }
+        self.options = argv.iter().take(request.keys.start).map(<[u8]>::to_vec).collect();
+        let read = |index| (argv.get(index).to_vec(), Some(argv.get(request.id_index(index)).to_vec()));
+        self.steps.extend(request.keys.clone().map(read));
         Ok(())
     }
 
     /// The next key and the command to run on it, its name first.
     pub fn next_step(&mut self) -> Option<(Vec<u8>, Vec<Vec<u8>>)> {
-        self.steps.pop_front().filter(|_| self.error.is_none())
+        let (key, id) = self.steps.pop_front().filter(|_| self.error.is_none())?;
+        let command = match (id, &self.group) {
+            (Some(id), _) => self.options.iter().cloned().chain([key.clone(), id]).collect(),
+            (None, Some(group)) => {
+                [b"XPENDING", &key[..], group, b"-", b"+", b"0"].map(<[u8]>::to_vec).into()
+            }
+            (None, None) => vec![b"XLEN".to_vec(), key.clone()],
+        };
+        Some((key, command))
     }
 
     /// Takes the reply to the last step.

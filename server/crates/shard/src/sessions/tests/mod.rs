@@ -177,6 +177,28 @@ fn a_stall_or_a_restart_ends_no_session() {
 }
 
 #[test]
+fn a_dead_session_ends_and_a_live_one_stays_although_their_timers_keep_starting_again() {
+    for served_ms in [300, 700, 1500, 2900] {
+        let mut node = Node::new();
+        node.check("CO.OPEN {a} 3000 => $dead\nCO.LOCK {a}d $dead 1 => _\nCO.OPEN {a} 3000 => $live");
+        for at_ms in (50..=12_000).step_by(50) {
+            node.pass(50);
+            if at_ms % served_ms == 0 {
+                node.restart(true);
+            }
+            if at_ms % 2900 == 0 {
+                node.check("CO.PING {a} $live => 3000");
+            }
+            if at_ms == 3000 {
+                node.check("EXISTS {a}d => 1");
+            }
+        }
+        node.check("EXISTS {a}d => 0\nCO.CLOSE {a} $live => 1");
+        assert_eq!(node.state_len(), 2, "no stored time is left");
+    }
+}
+
+#[test]
 fn a_session_is_not_timed_while_a_transaction_keeps_its_heartbeats_waiting() {
     let mut node = Node::new();
     node.check("CO.OPEN {a} 1000 => $s");

@@ -1,0 +1,50 @@
+//! `CAROUSEL SETTINGS`: the settings that the config group stores for all nodes.
+
+use carousel_cluster::config::SettingEdits;
+use carousel_protocol::admin::is_cluster_wide_setting;
+use carousel_settings::Settings;
+
+/// Reads the arguments: none, `SET name value...` or `UNSET name...`.
+///
+/// # Errors
+/// The text of an error reply.
+pub fn parse_setting_edits(words: &[impl AsRef<str>]) -> Result<SettingEdits, String> {
+    let Some((verb, rest)) = words.split_first() else { return Ok(SettingEdits::new()) };
+    let step = match verb.as_ref().to_ascii_uppercase().as_str() {
+        "SET" if !rest.is_empty() && rest.len().is_multiple_of(2) => 2,
+        "UNSET" if !rest.is_empty() => 1,
+        _ => return Err("ERR syntax error".into()),
+    };
+    let mut settings = Settings::default();
+    let edit = |words: &[_]| {
+        let given = AsRef::<str>::as_ref(&words[0]);
+        let name = Settings::live_name(given).filter(|name| is_cluster_wide_setting(name.as_bytes()));
+        let name = name.ok_or_else(|| format!("ERR '{given}' is not a cluster-wide setting"))?;
+        let value =
+            words.get(1).map(|value| settings.set_live(name, AsRef::<str>::as_ref(value))).transpose();
+        Ok((name.to_owned(), value.map_err(|why| format!("ERR {name}: {why}"))?))
+    };
+    rest.chunks(step).map(edit).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<SettingEdits, String> {
+        parse_setting_edits(&line.split_whitespace().collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn names_and_values_are_checked_and_stored_in_one_spelling() {
+        let set = parse("set HASH-MAX-ZIPLIST-ENTRIES 7 proto-max-bulk-len 2mb").unwrap();
+        let expected = [("hash-max-listpack-entries", "7"), ("proto-max-bulk-len", "2097152")];
+        assert_eq!(set, expected.map(|(name, value)| (name.to_owned(), Some(value.to_owned()))).into());
+        assert_eq!(parse("UNSET busy-timeout"), Ok([("busy-timeout".into(), None)].into()));
+        for line in
+            ["SET", "SET busy-timeout", "SET maxmemory 1gb", "SET busy-timeout soon", "UNSET lfu-x", "GET x"]
+        {
+            assert!(parse(line).is_err(), "{line}");
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Times the waits of requests. Time passes more slowly for them while a shard of any node is busy.
+
+use std::time::Duration;
+
+use carousel_runtime::current;
+
+use super::ShardHandle;
+
+/// The start of a wait.
+#[derive(Clone, Copy)]
+pub(crate) struct Since {
+    pub(super) mono_ns: u64,
+    excused_ns: u64,
+}
+
+impl ShardHandle {
+    /// Starts to time a wait.
+    #[inline]
+    pub(crate) fn since_now(&self) -> Since {
+        Since { mono_ns: self.now().mono_ns, excused_ns: self.node.liveness.excused_ns() }
+    }
+
+    /// The part of a wait that does not count for its timeout.
+    #[inline]
+    pub(crate) fn excused_ns(&self, since: Since) -> u64 {
+        self.node.liveness.excused_ns() - since.excused_ns
+    }
+
+    /// The part that counts.
+    #[inline]
+    pub(crate) fn waited_ns(&self, since: Since) -> u64 {
+        (self.now().mono_ns - since.mono_ns).saturating_sub(self.excused_ns(since))
+    }
+
+    /// Whether a wait has lasted for `write-timeout`.
+    #[inline]
+    pub(crate) fn is_overdue(&self, since: Since) -> bool {
+        self.waited_ns(since) >= self.commit_timeout_ns()
+    }
+
+    /// Completes when a wait that starts now has lasted for this long.
+    pub(crate) async fn time_out_after(&self, timeout_ns: u64) {
+        let since = self.since_now();
+        while let left_ns @ 1.. = timeout_ns.saturating_sub(self.waited_ns(since)) {
+            current::sleep(Duration::from_nanos(left_ns)).await;
+        }
+    }
+}

@@ -226,14 +226,14 @@ impl Applier {
         loop {
             let keys = self.stale.some_dirty(FETCH_KEYS_MAX);
             let Some(&(database, _)) = keys.first() else { return Ok(()) };
-            source
+            let mut before = source
                 .fetch_with_offsets(database, keys.iter().map(|(_, key)| &key[..]))
                 .await
                 .map_err(Fault::Source)?;
             let (mut batch, mut offsets) = (Batch::default(), Vec::new());
             for (_, key) in &keys {
                 let (item, copied_at) = source.take_with_offset(key).await.map_err(Fault::Source)?;
-                if copied_at < offset {
+                if before < offset {
                     return Err(Fault::Resync("the source's replication offset went backwards".to_owned()));
                 }
                 match &item.payload {
@@ -243,7 +243,7 @@ impl Applier {
                     }
                     None => batch.push(database, key, &[b"DEL", key]),
                 }
-                offsets.push(copied_at);
+                offsets.push(std::mem::replace(&mut before, copied_at)..=copied_at);
                 if batch.is_full() {
                     self.pipeline.write(std::mem::take(&mut batch)).await?;
                 }

@@ -12,6 +12,7 @@ use crate::loader::REPLACE_HELP;
 const AFTER_HELP: &str = "\
 Examples:
   cluster-admin --node 10.0.0.1:6379 import --rdb dump.rdb --verify
+  cluster-admin --node 10.0.0.1:6379 import --aof /var/lib/redis/appendonlydir
   cluster-admin --node 10.0.0.1:6379 import --from redis-1:6379                    copy a snapshot
   cluster-admin --node 10.0.0.1:6379 import --from redis-1:6379 --follow --verify  then follow until Ctrl-C
   cluster-admin --node 10.0.0.1:6379 import --from rediss://admin@redis-1:6380 --from-cacert ca.crt
@@ -26,18 +27,22 @@ Exits with 3 if the copy is incomplete: a key or a command was left out, --verif
 
 /// `import`.
 #[derive(Debug, Args)]
-#[command(after_help = AFTER_HELP, group(ArgGroup::new("source").required(true).args(["rdb", "from"])))]
+#[command(after_help = AFTER_HELP, group(ArgGroup::new("source").required(true).args(["rdb", "aof", "from"])))]
 pub struct ImportArgs {
     /// A dump file of Redis or Valkey; - is standard input
     #[arg(long, value_name = "FILE")]
     pub rdb: Option<PathBuf>,
+
+    /// An appendonlydir, or a single append-only file. It is replayed in this process's memory
+    #[arg(long, value_name = "PATH")]
+    pub aof: Option<PathBuf>,
 
     /// A running Redis or Valkey, or any node of a cluster: its address, or a redis:// or rediss:// URL
     #[arg(long, value_name = "HOST:PORT")]
     pub from: Option<Address>,
 
     /// After the snapshot, keep applying the source's writes until Ctrl-C or SIGTERM
-    #[arg(long, conflicts_with = "rdb")]
+    #[arg(long, conflicts_with_all = ["rdb", "aof"])]
     pub follow: bool,
 
     /// Stop following once the target is in sync and the source has had no write for this long
@@ -45,7 +50,7 @@ pub struct ImportArgs {
     pub until_idle: Option<u32>,
 
     /// Copy with SCAN and DUMP even if the source allows replication, so that it does not fork
-    #[arg(long, conflicts_with_all = ["rdb", "follow"])]
+    #[arg(long, conflicts_with_all = ["rdb", "aof", "follow"])]
     pub scan: bool,
 
     /// Delete the target's data first.

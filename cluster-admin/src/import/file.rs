@@ -1,7 +1,7 @@
-//! `--rdb FILE`.
+//! `--rdb` and `--aof`.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader, Read, Seek};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use carousel_store::rdb::file::{FileReader, Record};
 use crc_fast::{CrcAlgorithm, Digest};
 
+use super::aof::{self, Layout, PART_ALONE};
 use super::shared::Import;
 use super::snapshot::{Progress, Snapshot};
 use crate::human;
@@ -24,21 +25,48 @@ pub(super) type Reader = FileReader<BufReader<File>>;
 #[derive(Clone)]
 pub(super) struct DumpFile {
     path: PathBuf,
+    /// Stands in for an append-only file. Its readers share one position.
+    replayed: Option<Arc<File>>,
     /// `None` for a pipe, which can be read only once.
     pub(super) bytes: Option<u64>,
 }
 
 impl DumpFile {
-    pub(super) fn new(path: &Path, must_verify: bool) -> Result<Self> {
-        let path = if path == Path::new("-") { "/dev/stdin".into() } else { path.to_owned() };
+    /// Replays the file first if it is an append-only file.
+    pub(super) async fn new(import: &Import, path: &Path, must_verify: bool) -> Result<Self> {
+        let path: PathBuf = if path == Path::new("-") { "/dev/stdin".into() } else { path.to_owned() };
         let metadata = std::fs::metadata(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        ensure!(!metadata.is_dir(), "{} is a directory. Name the dump file in it", path.display());
-        ensure!(
-            metadata.is_file() || !must_verify,
-            "verifying needs a regular file, and {} is not one",
-            path.display()
-        );
-        Ok(Self { path, bytes: metadata.is_file().then_some(metadata.len()) })
+        if !metadata.is_file() && !metadata.is_dir() {
+            ensure!(!must_verify, "verifying needs a regular file, and {} is not one", path.display());
+            return Ok(Self { path, replayed: None, bytes: None });
+        }
+        let files = match Layout::of(&path)? {
+            Layout::Dump => return Ok(Self { path, replayed: None, bytes: Some(metadata.len()) }),
+            Layout::AppendOnly(files) => files,
+            Layout::Part => {
+                import.problem(PART_ALONE);
+                vec![path.clone()]
+            }
+        };
+        if files.len() > 1 {
+            let names: Vec<_> = files.iter().filter_map(|file| file.file_name()?.to_str()).collect();
+            import.note(format!("the append-only file consists of {}", names.join(", ")));
+        }
+        let replay = on_thread(move || aof::replay(&files));
+        let replayed = import.view.during(replay, || (None, format!("replaying {}", path.display()))).await?;
+        replayed.notes.into_iter().for_each(|note| import.note(note));
+        replayed.problems.iter().for_each(|problem| import.problem(problem));
+        Ok(Self {
+            path,
+            bytes: Some(replayed.dump.metadata()?.len()),
+            replayed: Some(Arc::new(replayed.dump)),
+        })
+    }
+
+    fn file(&self) -> std::io::Result<File> {
+        let Some(replayed) = &self.replayed else { return File::open(&self.path) };
+        let mut file = replayed.try_clone()?;
+        file.rewind().map(|()| file)
     }
 
     pub(super) fn name(&self) -> String {
@@ -47,7 +75,7 @@ impl DumpFile {
 
     /// Opens the file and reads its header. This blocks.
     pub(super) fn open(&self) -> Result<Reader> {
-        Ok(FileReader::new(BufReader::with_capacity(READ_BYTES, File::open(&self.path)?))?)
+        Ok(FileReader::new(BufReader::with_capacity(READ_BYTES, self.file()?))?)
     }
 
     pub(super) async fn import(&self, import: &Import) -> Result<()> {
@@ -63,12 +91,15 @@ impl DumpFile {
         let (snapshot, name) = (Snapshot { progress: progress.clone(), ..Snapshot::default() }, self.name());
         let load = destination.load(move |sink| {
             let copied = snapshot.copy(&mut reader, sink);
-            copied.and_then(|_| check_end(reader)).context(name)
+            copied.and_then(|copied| check_end(reader).map(|()| copied)).context(name)
         });
         let state = || {
             (progress.fraction(), format!("{} written", human::plural(destination.tally().written, "key")))
         };
-        view.during(load, state).await
+        if view.during(load, state).await?.is_aof_base {
+            import.problem(PART_ALONE);
+        }
+        Ok(())
     }
 
     /// Finds damage before anything is written. Returns the highest database if it has read every record, and 0 otherwise.
@@ -88,7 +119,7 @@ impl DumpFile {
 
     fn has_right_checksum(&self, bytes: u64) -> Result<bool> {
         let Some(summed) = bytes.checked_sub(8) else { return Ok(false) };
-        let (file, mut stored) = (File::open(&self.path)?, [0; 8]);
+        let (file, mut stored) = (self.file()?, [0; 8]);
         file.read_exact_at(&mut stored, summed)?;
         if stored == [0; 8] {
             return Ok(false);
@@ -112,8 +143,8 @@ pub(super) fn check_end(reader: Reader) -> Result<()> {
         return Ok(());
     }
     bail!(
-        "at offset {offset}: more data follows the end of the dump. If this is an append-only file, load it in Redis, \
-         and import from there"
+        "at offset {offset}: more data follows the end of the dump. If this is an append-only file, give its path instead \
+         of a pipe"
     )
 }
 

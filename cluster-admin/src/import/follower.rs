@@ -20,6 +20,7 @@ use super::shared::{Fault, Import};
 use super::slots::Role;
 use super::snapshot::{Progress, Snapshot};
 use super::source::{Client, Primary, Scan, Source};
+use super::witness::Witnesses;
 use crate::loader::{Batch, Pipeline, Value, info_field};
 
 const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
@@ -78,6 +79,7 @@ pub(super) struct Follower {
     primary: Primary,
     status: Rc<Status>,
     applier: Applier,
+    witnesses: Witnesses,
     /// How far the stream is applied. `None` while a snapshot is needed.
     position: Option<Position>,
     /// Whether the target may have keys of these slots.
@@ -99,6 +101,7 @@ impl Follower {
             primary,
             status,
             applier,
+            witnesses: Witnesses::default(),
             position,
             has_keys,
             run_id,
@@ -150,7 +153,13 @@ impl Follower {
     async fn find_primary(&mut self) -> bool {
         let Ok(primaries) = self.team.source.primaries().await else { return true };
         let found = primaries.into_iter().find(|primary| primary.slots == self.primary.slots);
-        found.map(|primary| self.primary = primary).is_some()
+        let Some(found) = found else { return false };
+        if found.node != self.primary.node {
+            // The former primary may still claim the slots.
+            self.witnesses = Witnesses::default();
+        }
+        self.primary = found;
+        true
     }
 
     async fn session(&mut self) -> Result<End, Fault> {
@@ -212,11 +221,27 @@ impl Follower {
         Ok(End::Replicated)
     }
 
-    async fn check_slots(&self, client: &mut Client) -> Result<(), Fault> {
+    /// Fails unless the node is still the primary of these slots, by its own account and by that of its replicas.
+    async fn check_slots(&mut self, client: &mut Client) -> Result<(), Fault> {
         match client.role().await.map_err(Fault::Source)? {
-            Role::Primary(slots) if slots == self.primary.slots => Ok(()),
-            Role::Primary(_) | Role::Migrating => Err(Fault::SlotsChanged),
-            Role::Replica => Err(Fault::Source(anyhow!("it is no longer a primary"))),
+            Role::Primary(slots) if slots == self.primary.slots => {}
+            Role::Primary(_) | Role::Migrating => return Err(Fault::SlotsChanged),
+            Role::Replica => return Err(Fault::Source(anyhow!("it is no longer a primary"))),
+        }
+        let source = &self.team.source;
+        match Box::pin(self.witnesses.successor(source, &self.primary, client))
+            .await
+            .map_err(Fault::Source)?
+        {
+            None => Ok(()),
+            Some(successor) if source.is_cluster => {
+                source.learn(&successor, true);
+                Err(Fault::Source(anyhow!("{successor} has taken over its slots")))
+            }
+            Some(successor) => Err(Fault::Fatal(anyhow!(
+                "{successor}, a replica of the source {}, has become a primary. Import again from the one that clients write to",
+                self.primary.node
+            ))),
         }
     }
 
@@ -284,7 +309,7 @@ impl Follower {
         let loaded = team.import.destination.load(move |sink| {
             let mut copy = || {
                 let mut reader = FileReader::new(&mut feed)?;
-                let database = snapshot.copy(&mut reader, sink)?;
+                let database = snapshot.copy(&mut reader, sink)?.stream_database;
                 let offset = reader.offset();
                 let is_end = match &framing {
                     Framing::Length(bytes) => offset == *bytes,

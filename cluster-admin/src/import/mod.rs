@@ -1,8 +1,9 @@
-//! `import`: copies a dump file, or a running Redis or Valkey, into a lone node or a cluster.
+//! `import`: copies a dump file, an append-only file, or a running Redis or Valkey, into a lone node or a cluster.
 //!
 //! A live import runs one follower for each primary of the source. `docs/decisions/0042-import-copies-a-key-again.md`
 //! explains how the followers keep the target exact.
 
+mod aof;
 mod apply;
 mod args;
 mod classify;
@@ -20,6 +21,7 @@ mod source;
 mod stale;
 mod verify;
 mod view;
+mod witness;
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -75,8 +77,8 @@ async fn copy_and_verify(import: &Rc<Import>, args: &ImportArgs) -> Result<Repor
     let must_verify = args.verify || args.verify_only;
     let (mut method, mut verification) = (Method::None, None);
     let name;
-    if let Some(path) = &args.rdb {
-        let file = file::DumpFile::new(path, must_verify)?;
+    if let Some(path) = args.rdb.as_ref().or(args.aof.as_ref()) {
+        let file = Box::pin(file::DumpFile::new(import, path, must_verify)).await?;
         name = file.name();
         if !args.verify_only {
             Box::pin(file.import(import)).await?;
@@ -86,7 +88,7 @@ async fn copy_and_verify(import: &Rc<Import>, args: &ImportArgs) -> Result<Repor
             verification = Some(Box::pin(verify::against_file(import, &file)).await?);
         }
     } else {
-        let node = args.from.as_ref().expect("clap requires --rdb or --from");
+        let node = args.from.as_ref().expect("clap requires a source");
         let source = Rc::new(Box::pin(Source::connect(args.source_at(node)?)).await?);
         name = source.name.clone();
         if !args.verify_only {

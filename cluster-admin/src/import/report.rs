@@ -50,7 +50,7 @@ impl Report {
         let destination = &import.destination;
         let target_keys = destination.databases().await?.values().sum();
         let mut tally = destination.tally();
-        let mut problems = Vec::new();
+        let mut problems = import.problems.borrow().clone();
         if method != Method::None {
             // Every primary of a cluster sends the same libraries.
             tally.libraries = destination.library_names().await?.len() as u64;

@@ -1,5 +1,6 @@
 //! The slots of one primary of the source.
 
+use carousel_client::Address;
 use carousel_protocol::{SlotId, key_slot};
 
 const WORDS: usize = SlotId::COUNT as usize / 64;
@@ -43,11 +44,35 @@ impl Slots {
     }
 }
 
+pub(super) const CUT_OFF: &str =
+    "it is cut off from most primaries of its cluster, so another node may have its slots";
+
+fn has_flag(line: &str, flag: &str) -> bool {
+    line.split(' ').nth(2).is_some_and(|flags| flags.split(',').any(|one| one == flag))
+}
+
+/// Whether the reply of `CLUSTER NODES` comes from a node that does not reach a majority of the primaries.
+pub(super) fn is_cut_off(nodes: &str) -> bool {
+    let voters =
+        || nodes.lines().filter(|line| has_flag(line, "master") && line.split_whitespace().nth(8).is_some());
+    let lost = voters().filter(|line| has_flag(line, "fail") || has_flag(line, "fail?")).count();
+    lost > 0 && 2 * lost >= voters().count()
+}
+
+/// The replicas of the node that gave this reply of `CLUSTER NODES`.
+pub(super) fn own_replicas(nodes: &str, by_hostname: bool) -> Vec<Address> {
+    let me = nodes.lines().find(|line| has_flag(line, "myself")).and_then(|line| line.split(' ').next());
+    let address = |line: &str| {
+        let (place, names) = line.split(' ').nth(1)?.split_once('@')?;
+        let (ip, port) = place.rsplit_once(':')?;
+        let hostname = names.split(',').nth(1).filter(|name| by_hostname && !name.is_empty());
+        Address::new(hostname.unwrap_or(ip), port.parse().ok()?)
+    };
+    nodes.lines().filter(|line| line.split(' ').nth(3) == me).filter_map(address).collect()
+}
+
 /// Reads the line `myself` in the reply of `CLUSTER NODES`.
 pub(super) fn own_role(nodes: &str) -> Option<Role> {
-    let has_flag = |line: &str, flag| {
-        line.split(' ').nth(2).is_some_and(|flags| flags.split(',').any(|one| one == flag))
-    };
     let line = nodes.lines().find(|line| has_flag(line, "myself"))?;
     if !has_flag(line, "master") {
         return Some(Role::Replica);
@@ -81,5 +106,20 @@ mod tests {
         assert_eq!(role("myself,master", "0-4 [3->-a]"), Some(Role::Migrating));
         assert_eq!(role("myself,slave", ""), Some(Role::Replica));
         assert_eq!(role("master", "0"), None);
+    }
+
+    #[test]
+    fn a_node_is_cut_off_without_a_majority_of_the_primaries_that_have_slots() {
+        let nodes = |second: &str, third: &str| {
+            format!(
+                "a h:1@2 myself,master - 0 0 1 connected 0\nb h:3@4 master{second} - 0 0 2 connected 1\n\
+                 c h:5@6 master{third} - 0 0 3 connected 2\nd h:7@8 master,fail - 0 0 0 connected\n\
+                 e 10.0.0.5:9@10,replica.test slave a 0 0 1 connected\nf h:11@12 slave b 0 0 2 connected\n"
+            )
+        };
+        assert!(!is_cut_off(&nodes(",fail", "")));
+        assert!(is_cut_off(&nodes(",fail", ",fail?")));
+        assert_eq!(own_replicas(&nodes("", ""), false), ["10.0.0.5:9".parse().unwrap()]);
+        assert_eq!(own_replicas(&nodes("", ""), true), ["replica.test:9".parse().unwrap()]);
     }
 }

@@ -44,10 +44,17 @@ pub(super) struct Snapshot {
     pub(super) counts_keys: bool,
 }
 
+/// What a dump says about itself.
+#[derive(Default)]
+pub(super) struct Copied {
+    /// The database in which a replication stream after it starts.
+    pub(super) stream_database: u64,
+    pub(super) is_aof_base: bool,
+}
+
 impl Snapshot {
-    /// Returns the database in which a replication stream after this snapshot starts.
-    pub(super) fn copy(&self, reader: &mut FileReader<impl BufRead>, sink: &mut Sink) -> Result<u64> {
-        let (mut payload, mut keys, mut stream_database) = (Vec::new(), 0, 0);
+    pub(super) fn copy(&self, reader: &mut FileReader<impl BufRead>, sink: &mut Sink) -> Result<Copied> {
+        let (mut payload, mut keys, mut copied) = (Vec::new(), 0, Copied::default());
         let is_wanted = |key: &[u8]| self.slots.as_ref().is_none_or(|slots| slots.has_key(key));
         while let Some(record) = reader.next_record()? {
             match record {
@@ -72,11 +79,12 @@ impl Snapshot {
                 }
                 Record::Library(source) => sink.library(source)?,
                 Record::Aux { name: b"repl-stream-db", value } => {
-                    stream_database = String::from_utf8_lossy(value).parse().unwrap_or(0);
+                    copied.stream_database = String::from_utf8_lossy(value).parse().unwrap_or(0);
                 }
+                Record::Aux { name: b"aof-base", value } => copied.is_aof_base = value == b"1",
                 Record::Key(_) | Record::Unsupported { .. } | Record::Aux { .. } => {}
             }
         }
-        Ok(stream_database)
+        Ok(copied)
     }
 }

@@ -10,7 +10,7 @@ use carousel_protocol::SlotId;
 use carousel_protocol::resp::encode_request;
 use carousel_store::rdb;
 
-use super::slots::{Role, Slots, own_role};
+use super::slots::{CUT_OFF, Role, Slots, is_cut_off, own_role};
 use crate::ask::Target;
 use crate::loader::{Wire, info_field, keys_by_database, scan_page, unix_ms};
 
@@ -89,6 +89,17 @@ impl Source {
         self.seed.at(node.clone())
     }
 
+    /// Adds a node to those that are asked for the slot map. One that has taken over from another is asked first.
+    pub(super) fn learn(&self, node: &Address, has_taken_over: bool) {
+        let mut known = self.known.borrow_mut();
+        if has_taken_over {
+            known.retain(|other| other != node);
+            known.insert(0, node.clone());
+        } else if !known.contains(node) {
+            known.push(node.clone());
+        }
+    }
+
     /// The primaries, which together have every slot.
     pub(super) async fn primaries(&self) -> Result<Vec<Primary>> {
         if !self.is_cluster {
@@ -98,13 +109,7 @@ impl Source {
         for node in &known {
             match tokio::time::timeout(LAYOUT_TIMEOUT, self.primaries_from(node)).await {
                 Ok(Ok(primaries)) => {
-                    let mut known = self.known.borrow_mut();
-                    let new: Vec<_> = primaries
-                        .iter()
-                        .map(|one| one.node.clone())
-                        .filter(|one| !known.contains(one))
-                        .collect();
-                    known.extend(new);
+                    primaries.iter().for_each(|primary| self.learn(&primary.node, false));
                     return Ok(primaries);
                 }
                 Ok(Err(error)) => fault = error,
@@ -115,7 +120,9 @@ impl Source {
     }
 
     async fn primaries_from(&self, asked: &Address) -> Result<Vec<Primary>> {
-        let reply = Wire::connect(&self.at(asked)).await?.call(&[b"CLUSTER", b"SLOTS"]).await?;
+        let mut client = self.client(asked).await?;
+        ensure!(!is_cut_off(&client.nodes().await?), "{asked}: {CUT_OFF}");
+        let reply = client.wire.call(&[b"CLUSTER", b"SLOTS"]).await?;
         let mut primaries: Vec<Primary> = Vec::new();
         for range in parse_cluster_slots(&reply, asked)? {
             let index = primaries.iter().position(|known| known.node == range.primary).unwrap_or_else(|| {
@@ -160,9 +167,13 @@ impl Client {
         if !self.is_cluster {
             return Ok(Role::Primary(Slots::all()));
         }
+        own_role(&self.nodes().await?).context("the reply to CLUSTER NODES does not describe the node itself")
+    }
+
+    /// The reply to `CLUSTER NODES`.
+    pub(super) async fn nodes(&mut self) -> Result<String> {
         let nodes = self.ask(&[b"CLUSTER", b"NODES"]).await?;
-        own_role(&String::from_utf8_lossy(nodes.as_bytes().unwrap_or_default()))
-            .context("the reply to CLUSTER NODES does not describe the node itself")
+        Ok(String::from_utf8_lossy(nodes.as_bytes().unwrap_or_default()).into_owned())
     }
 
     /// The end of its replication stream.
@@ -215,34 +226,28 @@ impl Client {
         encode_request(out, &[expiry, key]);
     }
 
-    /// Asks for each key together with the replication offset at which it has that value. Call [`Self::take_with_offset`]
-    /// for each.
+    /// Asks for keys, and for the replication offset before and after each. Returns the first offset. Call
+    /// [`Self::take_with_offset`] for each key. A transaction would give exact offsets, but a full Redis 7.0 refuses it.
     pub(super) async fn fetch_with_offsets(
         &mut self,
         database: u64,
         keys: impl Iterator<Item = &[u8]>,
-    ) -> Result<()> {
+    ) -> Result<u64> {
         self.select(database).await?;
         let mut out = Vec::new();
+        encode_request(&mut out, &[b"INFO", b"replication"]);
         for key in keys {
-            encode_request(&mut out, &[b"MULTI"]);
             self.encode_fetch(&mut out, key);
             encode_request(&mut out, &[b"INFO", b"replication"]);
-            encode_request(&mut out, &[b"EXEC"]);
         }
-        self.wire.send(&out).await
+        self.wire.send(&out).await?;
+        offset_in(&accepted(self.wire.reply().await?)?)
     }
 
+    /// The next key, and the offset after it was read.
     pub(super) async fn take_with_offset(&mut self, key: &[u8]) -> Result<(Item, u64)> {
-        let context = "cannot read a key with MULTI, DUMP, PEXPIRETIME and INFO";
-        for _ in 0..4 {
-            accepted(self.wire.reply().await?).context(context)?;
-        }
-        let Reply::Array(replies) = accepted(self.wire.reply().await?).context(context)? else {
-            bail!(context)
-        };
-        let Ok([dump, expiry, info]) = <[Reply; 3]>::try_from(replies) else { bail!(context) };
-        Ok((self.item(key.to_vec(), dump, expiry)?, offset_in(&info)?))
+        let (dump, expiry) = (self.wire.reply().await?, self.wire.reply().await?);
+        Ok((self.item(key.to_vec(), dump, expiry)?, offset_in(&accepted(self.wire.reply().await?)?)?))
     }
 
     fn item(&self, key: Vec<u8>, dump: Reply, expiry: Reply) -> Result<Item> {

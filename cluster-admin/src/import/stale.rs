@@ -4,6 +4,7 @@
 //! key is then *ahead* until the follower reaches that offset. Commands are replayed only on keys that are neither.
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 
 use super::filter::KeyFilter;
 
@@ -26,7 +27,8 @@ pub(super) enum State {
 #[derive(Default)]
 pub(super) struct StaleKeys {
     dirty: BTreeSet<Key>,
-    ahead: HashMap<Key, u64>,
+    /// The offsets before and after each was read.
+    ahead: HashMap<Key, RangeInclusive<u64>>,
     /// Further keys that may be ahead, up to this offset.
     spilled: Option<(KeyFilter, u64)>,
 }
@@ -39,7 +41,8 @@ impl StaleKeys {
         }
         let copied_at = if self.ahead.is_empty() { None } else { self.ahead.get(&(database, key.to_vec())) };
         match (copied_at, &self.spilled) {
-            (Some(copied_at), _) if offset <= *copied_at => State::Ahead,
+            (Some(copied_at), _) if offset <= *copied_at.start() => State::Ahead,
+            (Some(copied_at), _) if offset <= *copied_at.end() => State::Unknown,
             (None, Some((filter, until))) if offset <= *until && filter.may_contain(database, key) => {
                 State::Unknown
             }
@@ -65,22 +68,22 @@ impl StaleKeys {
         self.dirty.iter().take(count).take_while(|key| Some(key.0) == database).cloned().collect()
     }
 
-    /// The target now has the value that `key` had at `offset`.
-    pub(super) fn copied(&mut self, key: Key, offset: u64) {
+    /// The target now has the value that `key` had at one of these offsets.
+    pub(super) fn copied(&mut self, key: Key, offsets: RangeInclusive<u64>) {
         self.dirty.remove(&key);
-        self.ahead.insert(key, offset);
+        self.ahead.insert(key, offsets);
         if self.ahead.len() > AHEAD_KEYS_MAX {
             let (filter, until) = self.spilled.get_or_insert_with(|| (KeyFilter::new(SPILL_BITS), 0));
-            for ((database, key), offset) in self.ahead.drain() {
+            for ((database, key), offsets) in self.ahead.drain() {
                 filter.insert(database, &key);
-                *until = offset.max(*until);
+                *until = (*offsets.end()).max(*until);
             }
         }
     }
 
     /// The follower has applied everything up to `offset`.
     pub(super) fn reached(&mut self, offset: u64) {
-        self.ahead.retain(|_, copied_at| *copied_at > offset);
+        self.ahead.retain(|_, copied_at| *copied_at.end() > offset);
         self.spilled.take_if(|(_, until)| *until <= offset);
     }
 
@@ -110,7 +113,12 @@ mod tests {
         let mut keys = StaleKeys::default();
         keys.mark_dirty(1, b"k");
         assert_eq!((keys.state(1, b"k", 10), keys.state(0, b"k", 10)), (State::Unknown, State::Current));
-        keys.copied((1, b"k".to_vec()), 50);
+        keys.copied((1, b"k".to_vec()), 40..=45);
+        assert_eq!(
+            [40, 41, 45].map(|at| keys.state(1, b"k", at)),
+            [State::Ahead, State::Unknown, State::Unknown]
+        );
+        keys.copied((1, b"k".to_vec()), 50..=50);
         assert_eq!((keys.state(1, b"k", 50), keys.state(1, b"k", 51)), (State::Ahead, State::Current));
         assert!(keys.distrust_ahead(49));
         keys.swap(4, 1);
@@ -121,7 +129,7 @@ mod tests {
     fn keys_beyond_the_limit_are_never_taken_for_current() {
         let mut keys = StaleKeys::default();
         let names = || (0..AHEAD_KEYS_MAX + 10).map(|number| number.to_string().into_bytes());
-        names().for_each(|name| keys.copied((0, name), 70));
+        names().for_each(|name| keys.copied((0, name), 70..=70));
         assert!(keys.ahead.len() < 10);
         assert!(names().all(|name| keys.state(0, &name, 70) != State::Current));
         assert!(names().all(|name| keys.state(0, &name, 71) == State::Current));

@@ -124,7 +124,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
         start(older, CURRENT)
         await_healthy(cluster)
         for node in cluster.nodes:
-            harness.eventually(f"{node.name} uses protocol 4", lambda node=node: not upgrade_note(cluster, node))
+            harness.eventually(f"{node.name} uses protocol 5", lambda node=node: not upgrade_note(cluster, node))
         assert not any(b"-ERR" in reply for reply in try_new_commands(first))
         harness.eventually("the TLS port is published", lambda: tls_port in call(first, "CLUSTER", "SHARDS"))
         harness.eventually("the shard is listed", lambda: b":%d@" % shard_port in call(first, "CLUSTER", "NODES"))
@@ -141,7 +141,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
 
     # From now on the older build can neither join nor restart, even from a backup.
     stranger = start(harness.carousel(tmp_path), BEFORE)
-    with pytest.raises(AssertionError, match="speaks peer protocol 2, but the cluster needs 4"):
+    with pytest.raises(AssertionError, match="speaks peer protocol 2, but the cluster needs 5"):
         harness.admin(first, "add-node", stranger.address)
     older.stop()
     older.argv[0] = str(BEFORE / "carousel-server")
@@ -150,7 +150,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
     shutil.rmtree(older.directory)
     backup.rename(older.directory)
     start(older, BEFORE)
-    harness.eventually("it logs the reason", lambda: "speaks peer protocol version 4" in older.log_tail())
+    harness.eventually("it logs the reason", lambda: "speaks peer protocol version 5" in older.log_tail())
     older.kill()
     start(older, CURRENT)
     await_healthy(cluster)

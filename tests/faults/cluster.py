@@ -52,10 +52,12 @@ class Node:
         self.argv += ["--bind", self.host, "--port", str(PORT), "--protected-mode", "no"]
         self.argv += ["--dir", str(directory / "data" / self.host), "--shards", "1", "--pin", "no", *options]
         self.process: subprocess.Popen[bytes] | None = None
+        self.slow_disk_flag = directory / f"{self.host}.slow"
+        self.environment = {**os.environ, "SLOW_DISK_FLAG": str(self.slow_disk_flag)}
 
     def start(self) -> None:
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(self.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            self.process = subprocess.Popen(self.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.environment)
 
     def kill(self) -> None:
         if self.process:
@@ -176,12 +178,14 @@ def is_healthy(status: Any) -> bool:
 
 @asynccontextmanager
 async def running_cluster(
-    setup: Setup, directory: Path, size: int, options: Sequence[str] = ()
+    setup: Setup, directory: Path, size: int, options: Sequence[str] = (), preload: Path | None = None
 ) -> AsyncIterator[Cluster]:
     """A new cluster with the default quorums, N = 3 and W = 2. Prints the end of each log after a failure."""
     cluster = Cluster(setup, directory, size, options)
     try:
         for node in cluster.nodes.values():
+            if preload:
+                node.environment["LD_PRELOAD"] = str(preload)
             node.start()
         await cluster.await_answers()
         addresses = [f"{host}:{PORT}" for host in cluster.hosts]

@@ -11,6 +11,7 @@ from pathlib import Path
 import bank
 import coordination
 import moves
+import pressure
 import scenarios
 from cluster import Setup
 from network import Network
@@ -24,8 +25,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="chooses the faults and their order (default 1)")
     parser.add_argument(
         "--only",
-        choices=[*USUAL, "moves", "coordination", "bank"],
-        help="run one scenario (default: all but moves, coordination and bank)",
+        choices=[*USUAL, "moves", "coordination", "bank", "pressure"],
+        help="run one scenario (default: all but moves, coordination, bank and pressure)",
     )
     # Set by tests/faults/run.
     for name in ("--binaries", "--checker", "--work"):
@@ -46,6 +47,7 @@ def main() -> int:
         "moves": lambda path: moves.kills_during_moves(setup, path, arguments.seed, arguments.faults),
         "coordination": lambda path: coordination.coordination(setup, path, arguments.seed, arguments.faults),
         "bank": lambda path: bank.bank(setup, path, arguments.seed, arguments.faults),
+        "pressure": lambda path: pressure.pressure(setup, path, arguments.seed, arguments.faults),
     }
     names = [arguments.only] if arguments.only else USUAL
     failed = 0

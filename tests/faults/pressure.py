@@ -32,7 +32,9 @@ async def bulk_writes(cluster: Cluster) -> AsyncIterator[None]:
             if is_done:
                 return
             keys = [f"bulk:{batch}:{number}" for number in range(100)]
-            await asyncio.gather(send_once({key: ("SET", key, value) for key in keys}, cluster.hosts), asyncio.sleep(0.1))
+            await asyncio.gather(
+                send_once({key: ("SET", key, value) for key in keys}, cluster.hosts), asyncio.sleep(0.1)
+            )
 
     task = asyncio.create_task(write())
     try:
@@ -108,7 +110,13 @@ async def no_descriptors(cluster: Cluster, host: str) -> None:
             resource.prlimit(process.pid, resource.RLIMIT_NOFILE, limits)
 
 
-PRESSURES: list[Callable[[Cluster, str], Awaitable[None]]] = [catch_up, throttle, slow_disk, mass_expiry, no_descriptors]
+PRESSURES: list[Callable[[Cluster, str], Awaitable[None]]] = [
+    catch_up,
+    throttle,
+    slow_disk,
+    mass_expiry,
+    no_descriptors,
+]
 
 
 async def pressure(setup: Setup, directory: Path, seed: int, count: int) -> None:
@@ -126,7 +134,9 @@ async def pressure(setup: Setup, directory: Path, seed: int, count: int) -> None
                 await kind(cluster, host)
                 ended = time.monotonic()
                 await cluster.await_healthy()
-                writes = {outcome: n for (label, outcome), n in (history.outcomes - before).items() if label == "writes"}
+                writes = {
+                    outcome: n for (label, outcome), n in (history.outcomes - before).items() if label == "writes"
+                }
                 print(f"    healthy after {time.monotonic() - ended:.1f} s; writes: {writes}")
         await probe.assert_nothing_lost(cluster.hosts)
         code, output, _ = await cluster.admin(cluster.hosts[0], "status")

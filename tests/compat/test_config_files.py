@@ -100,7 +100,7 @@ def test_a_chart_starts_a_node_that_says_what_it_ignores(tmp_path):
         "a lone node accepts writes without a replica",
         "conf.d/*.conf: has no effect",
         "contains dump.rdb and appendonlydir from Redis",
-        f"cluster-admin import --rdb {node.directory}/dump.rdb",
+        f"cluster-admin import --aof {node.directory}/appendonlydir",
     ):
         assert said in log
 

@@ -105,7 +105,7 @@ def test_a_node_whose_config_file_cannot_grow_exits_with_the_cause(cluster):
     # Its standard error must stay writable.
     os.truncate(node.log_path, 0)
     resource.prlimit(node.child.pid, resource.RLIMIT_FSIZE, (4096, 4096))
-    harness.admin(other, "config", "set", "lfu-log-factor", "5", "--force")
+    call(other.port, "CAROUSEL", "SETTINGS", "SET", "lfu-log-factor", 5)
     assert node.child.wait(timeout=60) == 1
     assert "the config group stopped" in node.log_tail()
     node.end(signal.SIGKILL)

@@ -77,6 +77,7 @@ def test_a_single_file_keeps_extended_keys_and_drops_an_unfinished_transaction(p
         ("XADD", "stream", "2-1", "field", 2),
         ("PERSIST", "stream"),
         ("SETEX", "relative", 3600, 1),
+        ("PFCOUNT", "counted"),
     ]
     whole, path = b"".join(map(encode, commands)), place / "appendonly.aof"
     path.write_bytes(whole + encode(["MULTI"]) + encode(["INCR", "extended"]) + b"*1\r\n$4\r\nEX")
@@ -117,6 +118,26 @@ def test_a_standalone_source_whose_replica_is_promoted_fails_the_import(place, t
         call(replica, "REPLICAOF", "NO", "ONE")
         running.expect(f"{replica.address}, a replica of the source")
         assert running.wait() == 1
+
+
+def test_a_replica_that_leaves_and_falls_silent_makes_the_import_incomplete(place, target):
+    origin = source(place).start()
+    replica = source(place, "redis 8", "--replicaof", harness.HOST, origin.port).start()
+    eventually("the replica is in sync", lambda: b"link_status:up" in call(replica, "INFO", "replication"))
+    with following(target, origin) as running:
+        running.await_safe()
+        replica.kill()
+        running.expect("do not switch now")
+        assert replica.address in running.finish(3)["problems"][0]
+
+
+def test_an_old_file_that_redis_7_has_made_its_base_is_read_with_its_increment(place, target):
+    origin = source(place, "redis 7", "--appendonly", "yes")
+    (origin.directory / "appendonly.aof").write_bytes(encode(["SET", "old", 1]))
+    call(origin.start(), "SET", "new", 2)
+    origin.stop()
+    assert run_import(target, "--aof", origin.directory / "appendonlydir/appendonly.aof")[0] == 0
+    assert call(target, "MGET", "old", "new") == [b"1", b"2"]
 
 
 def test_a_full_source_is_followed_into_a_cluster(place, trio):

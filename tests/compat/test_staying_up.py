@@ -76,6 +76,17 @@ def test_a_script_that_rewrites_a_key_gets_an_error_before_memory_runs_out(clust
     assert call(node.port, "STRLEN", "key") == b":1048576\r\n"
 
 
+def test_results_that_repeat_a_value_are_refused(cluster):
+    with Raw(cluster.node_of("k").port, timeout=60) as raw:
+        raw.call("SET", "{k}1", b"x" * (1 << 20))
+        raw.call("RPUSH", "{k}list", *[1] * 4000)
+        assert raw.call("MGET", *["{k}1"] * 4000).startswith(b"-LIMIT")
+        assert raw.call("SORT", "{k}list", "GET", "{k}*", "STORE", "{k}stored").startswith(b"-LIMIT")
+        for request in (["MULTI"], *[["GET", "{k}1"]] * 300):
+            raw.call(*request)
+        assert raw.call("EXEC").endswith(b"already have 256 MiB\r\n")
+
+
 def test_a_restarted_node_is_ready_only_with_the_writes_that_it_missed(cluster):
     first, second, _ = cluster.nodes
     first.stop()

@@ -112,7 +112,7 @@ impl Follower {
     }
 
     pub(super) async fn run(mut self) -> Result<End> {
-        let import = self.team.import.clone();
+        let (import, mut shown) = (self.team.import.clone(), String::new());
         loop {
             let ended = Box::pin(self.session()).await;
             let node = &self.primary.node;
@@ -130,8 +130,10 @@ impl Follower {
                 }
                 Err(Fault::Source(error)) => {
                     self.status.phase.set(Phase::Reconnecting);
-                    if self.failing_since.is_none() {
-                        import.view.event(&format!("lost the source {node}: {error:#}; reconnecting"));
+                    let text = format!("lost the source {node}: {error:#}; reconnecting");
+                    if self.failing_since.is_none() || text != shown {
+                        import.view.event(&text);
+                        shown = text;
                     }
                     let waited = self.failing_since.get_or_insert_with(Instant::now).elapsed();
                     if waited >= import.options.patience || import.finish_at.get().is_some() {
@@ -233,7 +235,10 @@ impl Follower {
             .await
             .map_err(Fault::Source)?
         {
-            None => Ok(()),
+            None => {
+                *self.team.import.lost_replicas.borrow_mut() = self.witnesses.lost().cloned().collect();
+                Ok(())
+            }
             Some(successor) if source.is_cluster => {
                 source.learn(&successor, true);
                 Err(Fault::Source(anyhow!("{successor} has taken over its slots")))

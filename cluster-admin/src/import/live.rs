@@ -54,6 +54,8 @@ struct Supervisor {
     /// Since when a request of the supervisor to the source has been failing.
     failing_since: Option<Instant>,
     announced: Announced,
+    /// Whether the source had lost replicas at the last advice to switch.
+    had_lost_replicas: bool,
     method: Method,
 }
 
@@ -79,6 +81,7 @@ pub(super) async fn run(import: &Rc<Import>, source: &Rc<Source>) -> Result<Meth
         layout: None,
         failing_since: None,
         announced: Announced::Nothing,
+        had_lost_replicas: false,
         method: Method::Replication,
     };
     primaries.into_iter().for_each(|primary| supervisor.start(primary, false));
@@ -292,6 +295,7 @@ impl Supervisor {
             .filter(|at| is_connected && at.elapsed() < IN_SYNC_LAG && !import.functions_changed.get());
         let idle = in_sync.map_or(Duration::ZERO, |at| at.saturating_duration_since(import.last_write.get()));
         let is_written = synced_at.is_none_or(|at| at < import.last_write.get() + IDLE);
+        let has_lost_replicas = !import.lost_replicas.borrow().is_empty();
         match self.announced {
             Announced::Nothing if in_sync.is_some() => {
                 import.view.event(
@@ -308,7 +312,15 @@ impl Supervisor {
                         .to_owned(),
                     false => format!("the source is idle, but the target is INCOMPLETE: {}", gaps.join("; ")),
                 });
-                self.announced = Announced::Safe;
+                (self.announced, self.had_lost_replicas) = (Announced::Safe, has_lost_replicas);
+            }
+            Announced::Safe if has_lost_replicas != self.had_lost_replicas => {
+                if has_lost_replicas {
+                    import.view.event(
+                        "do not switch now: a replica has left the source, and may have been promoted",
+                    );
+                }
+                self.announced = Announced::InSync;
             }
             Announced::Safe if is_written || !is_connected => {
                 let why = if is_connected {

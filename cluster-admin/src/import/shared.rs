@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use carousel_client::Address;
 use carousel_protocol::command_table::{CommandId, Flags, lookup};
 use serde::Serialize;
 use tokio::sync::OnceCell;
@@ -55,6 +56,8 @@ pub(super) struct Import {
     pub(super) notes: RefCell<Vec<String>>,
     /// Ways in which the copy is incomplete, other than those that are counted.
     pub(super) problems: RefCell<Vec<String>>,
+    /// Replicas of a standalone source that may have been promoted.
+    pub(super) lost_replicas: RefCell<Vec<Address>>,
     /// Whether a signal ends the import in an orderly way.
     pub(super) can_finish: Cell<bool>,
     /// Following ends once the target has every write up to this time.
@@ -113,6 +116,7 @@ impl Import {
             counts: RefCell::default(),
             notes: RefCell::default(),
             problems: RefCell::default(),
+            lost_replicas: RefCell::default(),
             can_finish: Cell::new(false),
             finish_at: Cell::new(None),
             last_write: Cell::new(Instant::now()),
@@ -184,6 +188,9 @@ impl Import {
         if self.run_id.is_some() && run_id.is_some() && self.run_id != run_id {
             gaps.push("the target restarted, and may have lost keys: check it with --verify-only".to_owned());
         }
+        gaps.extend(self.lost_replicas.borrow().iter().map(|replica| {
+            format!("the replica {replica} has left the source and does not answer: if it was promoted, its writes are missing")
+        }));
         let refused = self.destination.tally().refused;
         if refused > 0 {
             gaps.push(format!("{} could not be imported", human::plural(refused, "key")));

@@ -16,6 +16,9 @@ use crate::loader::info_field;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 const SILENT_PAUSE: Duration = Duration::from_secs(2);
 
+/// A replica acknowledges its primary's stream every second.
+const LAG_S_MAX: u64 = 2;
+
 /// Every replica that the primary has had since it is followed.
 #[derive(Default)]
 pub(super) struct Witnesses(BTreeMap<Address, Witness>);
@@ -24,6 +27,8 @@ pub(super) struct Witnesses(BTreeMap<Address, Witness>);
 struct Witness {
     client: Option<Client>,
     failed_at: Option<Instant>,
+    /// A standalone primary no longer hears it.
+    has_left: bool,
 }
 
 impl Witnesses {
@@ -47,6 +52,9 @@ impl Witnesses {
             history = info_field(&info, "master_replid").map(String::from);
             replicas_in(&info)
         };
+        for (node, witness) in &mut self.0 {
+            witness.has_left = !source.is_cluster && !replicas.contains(node);
+        }
         for replica in replicas {
             source.learn(&replica, false);
             self.0.entry(replica).or_default();
@@ -64,6 +72,14 @@ impl Witnesses {
         let successor = join_all(asked).await.into_iter().flatten().next();
         ensure!(has_majority || successor.is_some(), CUT_OFF);
         Ok(successor)
+    }
+
+    /// The replicas that have left a standalone primary, and did not answer when they were last asked.
+    pub(super) fn lost(&self) -> impl Iterator<Item = &Address> {
+        self.0
+            .iter()
+            .filter(|(_, witness)| witness.has_left && witness.failed_at.is_some())
+            .map(|(node, _)| node)
     }
 }
 
@@ -91,11 +107,15 @@ impl Witness {
     }
 }
 
-/// The replicas in `INFO replication`. The import itself is listed without a port.
+/// The replicas in `INFO replication` that the primary has heard lately. The import itself is listed without a port.
 fn replicas_in(info: &Reply) -> Vec<Address> {
     let lines = (0..).map_while(|index| info_field(info, &format!("slave{index}")));
     let address = |line: &str| {
         let field = |name: &str| line.split(',').find_map(|pair| pair.strip_prefix(name));
+        let lag_s: u64 = field("lag=").and_then(|lag| lag.parse().ok()).unwrap_or(0);
+        if field("state=") == Some("online") && lag_s > LAG_S_MAX {
+            return None;
+        }
         Address::new(field("ip=")?, field("port=")?.parse().ok().filter(|port| *port != 0)?)
     };
     lines.filter_map(address).collect()

@@ -49,6 +49,12 @@ impl<'a> ReplyWriter<'a> {
         Self { bytes_max, ..self }
     }
 
+    /// The limit that [`Self::up_to`] has set.
+    #[inline]
+    pub fn limit_mut(&mut self) -> &mut usize {
+        &mut self.bytes_max
+    }
+
     /// Whether there is more than [`Self::up_to`] allows: whoever makes a long reply may stop.
     #[inline]
     pub fn is_over(&self) -> bool {

@@ -11,7 +11,7 @@ use carousel_node::clients::session::Session;
 use carousel_node::control_request::{ControlRequest, SaveRequest};
 use carousel_protocol::ShardId;
 use carousel_protocol::command_table::{CommandId, EntryId};
-use carousel_protocol::resp::ReplyWriter;
+use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_settings::{AppendFsync, Settings};
 use carousel_shard::Refusal;
 use carousel_shard::command::OwnedCommand;
@@ -277,7 +277,18 @@ fn end_reply(at: usize, entry: EntryId, out: &mut Vec<u8>, handle: &ShardHandle)
     handle.metrics.command_answered(entry, &out[at..]);
     if at > handle.output_bytes_max() {
         out.truncate(at);
+    } else if exceeds_exec_replies(handle, at) {
+        out.truncate(at);
+        ReplyWriter::new(out, Version::Resp2).error(EXEC_REPLIES_TOO_LONG);
     }
+}
+
+pub(crate) const EXEC_REPLIES_TOO_LONG: &str =
+    "LIMIT The command was executed, but the replies of this transaction already have 256 MiB";
+
+/// Whether an `EXEC` whose replies have so many bytes gets no more. An operator's `client-output-buffer-limit` replaces this limit.
+pub(crate) fn exceeds_exec_replies(handle: &ShardHandle, bytes: usize) -> bool {
+    bytes > carousel_commands::limits::REPEATED_BYTES_MAX && !handle.has_hard_output_limit()
 }
 
 /// Executes a command of a transaction that needs no shard. Nothing waits.

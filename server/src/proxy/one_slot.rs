@@ -7,6 +7,7 @@ use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::distributed::{Check, REPLY_TOO_LONG};
 
+use crate::dispatch::exec::{EXEC_REPLIES_TOO_LONG, exceeds_exec_replies};
 use crate::dispatch::plan::{Target, is_script, may_write};
 use crate::dispatch::script::{Program, Restart, execute_within};
 use crate::dispatch::{Footprint, Transaction, reply_of};
@@ -63,6 +64,8 @@ pub(super) async fn execute(
         }
         if is_exec && reply_bytes + reply.len() > handle.output_bytes_max() {
             reply = error(REPLY_TOO_LONG);
+        } else if exceeds_exec_replies(handle, reply_bytes) {
+            reply = error(EXEC_REPLIES_TOO_LONG);
         }
         reply_bytes += reply.len();
         replies.push(reply);

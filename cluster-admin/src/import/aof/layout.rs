@@ -31,6 +31,11 @@ impl Layout {
             return listed_in(path).map(Self::AppendOnly);
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
+        // Redis 7 makes the single file of an older version its base, under the same name.
+        let own_manifest = path.with_file_name(format!("{name}.manifest"));
+        if own_manifest.exists() {
+            return listed_in(&own_manifest).map(Self::AppendOnly);
+        }
         if let ["rdb" | "aof", "base" | "incr", _sequence, stem] =
             name.rsplitn(4, '.').collect::<Vec<_>>()[..]
         {

@@ -75,6 +75,8 @@ impl Replay {
         });
         match (classify(0, &args), spec) {
             (Step::Nothing, _) => {}
+            // Redis logs it, because it updates a cached count.
+            _ if args[0].eq_ignore_ascii_case(b"PFCOUNT") => {}
             (Step::Select(database), _) => self.select(database)?,
             (Step::Functions, _) => self.function(&args)?,
             (Step::Script, _) => {

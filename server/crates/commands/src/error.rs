@@ -277,6 +277,9 @@ pub enum CommandError {
     /// An index beyond either end.
     #[error("ERR index out of range")]
     Index,
+    /// See [`crate::limits::REPEATED_BYTES_MAX`].
+    #[error("LIMIT The result repeats values, and would be over 256 MiB longer than the data")]
+    Repeats,
     /// An integer argument for which Redis has words of its own.
     #[error("ERR {0}")]
     Argument(&'static str),

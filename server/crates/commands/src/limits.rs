@@ -35,3 +35,6 @@ pub const SESSION_REPLY_BYTES_MAX: u64 = 1 << 20;
 
 /// Bytes of the name of an ephemeral key or a lock. With [`SESSION_ITEMS_MAX`], it bounds the record that ends a session.
 pub const SESSION_NAME_BYTES_MAX: usize = 4096;
+
+/// Bytes by which the result of a command may exceed four times the data of its shard. Only one that repeats values gets that long.
+pub const REPEATED_BYTES_MAX: usize = 256 << 20;

@@ -167,6 +167,8 @@ pub struct Shard {
     pub(crate) unreachable: Arc<BTreeSet<NodeId>>,
     /// Unless set, [`Self::copies_behind`] is zero.
     pub(crate) may_be_behind: bool,
+    /// It has been zero since this process was registered.
+    pub(crate) was_caught_up: bool,
     /// How requests are refused.
     pub refusals: refusals::Refusals,
     pub(crate) rounds: replication::rounds::Rounds,
@@ -305,6 +307,7 @@ impl Shard {
             links: BTreeMap::new(),
             unreachable: Arc::default(),
             may_be_behind: false,
+            was_caught_up: false,
             refusals: refusals::Refusals::default(),
             rounds: Default::default(),
             lease: lease::Lease::LONE,

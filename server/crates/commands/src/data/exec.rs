@@ -58,6 +58,12 @@ impl Exec<'_> {
         (self.tables.key_at(self.slot, self.database, key), key)
     }
 
+    /// The longest reply or stored result.
+    #[inline]
+    pub(super) fn result_bytes_max(&self) -> usize {
+        limits::REPEATED_BYTES_MAX + 4 * self.tables.used_bytes_of_keys()
+    }
+
     /// Where a key is, in the selected database.
     pub(super) fn at(&self, key: &[u8]) -> KeyAt {
         self.tables.key_at(key_slot(key), self.database, key)
@@ -212,7 +218,11 @@ pub fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) 
     let start = exec.reply.out.len();
     let writes_lock =
         exec.tables.has_coordination() && coordination::writes_lock(exec.tables, spec, exec.database, argv);
+    let (callers_limit, end_max) = (*exec.reply.limit_mut(), start + exec.result_bytes_max());
+    *exec.reply.limit_mut() = callers_limit.min(end_max);
     let outcome = if writes_lock { Err(CommandError::WrongType) } else { dispatch(spec, exec, argv) };
+    *exec.reply.limit_mut() = callers_limit;
+    let outcome = if exec.reply.out.len() > end_max { Err(CommandError::Repeats) } else { outcome };
     finish(exec, start, outcome);
 }
 

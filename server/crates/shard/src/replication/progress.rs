@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use carousel_cluster::config::SlotRange;
+use carousel_cluster::config::{MemberStatus, SlotRange};
 use carousel_commands::Now;
 use carousel_protocol::{NodeId, Seq, SlotId, SlotRun};
 use serde::{Deserialize, Serialize};
@@ -139,7 +139,11 @@ impl Shard {
         }
         let is_down = |run: &SlotRun| {
             let needed = if run.recovering { &run.replicas[..] } else { &run.replicas[..1] };
-            needed.iter().any(|node| self.unreachable.contains(node))
+            // After a start, it is not enough that this node misses one: the others may still be writing with it.
+            needed.iter().any(|node| {
+                self.unreachable.contains(node)
+                    && (self.was_caught_up || state.health_of(*node).status == MemberStatus::Standby)
+            })
         };
         let is_behind = |(slot, copy): &(SlotId, &Slot)| {
             copy.replication.as_ref().is_some_and(|copy| copy.role != Role::Outside && !copy.has_caught_up)
@@ -147,6 +151,7 @@ impl Shard {
         };
         let count = self.tables.slots().zip(&self.slots).filter(is_behind).count();
         self.may_be_behind = count > 0;
+        self.was_caught_up |= count == 0;
         count
     }
 

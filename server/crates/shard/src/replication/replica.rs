@@ -37,6 +37,8 @@ impl Shard {
             let Some(replication) = self.slots[index].replication.as_mut() else { continue };
             if replication.link.is_some_and(|attached| attached.link == link) {
                 replication.link = None;
+                replication.has_caught_up &= replication.lead.is_some();
+                self.may_be_behind = true;
                 if self.serve[index] == Serve::Waiting {
                     self.expect_slot();
                 }

@@ -259,12 +259,14 @@ pub(super) fn ping(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let up_to = up_to.map_or(Ok(0), |text| number_from(text, 0))?;
     let (id, session) = find(Reader::of(exec), argv.get(2))?;
     let ttl_ms = session.ttl_ms;
-    if !session.is_acknowledged(up_to) || Reader::of(exec).time_left_ms(id).is_some() {
+    if !session.is_acknowledged(up_to) {
         let acknowledgement = Acknowledgement::of(Reader::of(exec), id, session, up_to);
         reserve(exec, [])?;
+        acknowledgement.store(&mut Writer::of(exec), id, None);
+    }
+    if Reader::of(exec).time_left_ms(id).is_some() {
+        // The reply waits for this record, so no later primary uses the old time. A full log must not fail the heartbeat.
         let mut state = Writer::of(exec);
-        acknowledgement.store(&mut state, id, None);
-        // The reply waits for this record, so no later primary uses the old time.
         state.remove(&state.name(TIME_LEFT, &id.to_be_bytes()));
     }
     Writer::of(exec).change_timer(id, TimerChange::Restart(ttl_ms));

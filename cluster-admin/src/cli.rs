@@ -223,6 +223,9 @@ Exits with 3 if it finds a problem.")]
     /// Show or change the settings of all nodes
     Config(ConfigArgs),
 
+    /// List the databases, or make an empty one unsharded or sharded
+    Database(crate::database::DatabaseArgs),
+
     /// Copy a dump file, or a running Redis or Valkey, into the cluster
     Import(Box<ImportArgs>),
 

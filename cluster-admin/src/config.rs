@@ -20,8 +20,14 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Their values are shown only if they are asked for by name.
-const SECRETS: [&str; 5] =
-    ["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
+const SECRETS: [&str; 6] = [
+    "requirepass",
+    "sentinel-password",
+    "masterauth",
+    "primaryauth",
+    "tls-key-file-pass",
+    "tls-client-key-file-pass",
+];
 
 /// `config`.
 #[derive(Debug, Args)]

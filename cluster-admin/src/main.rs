@@ -12,6 +12,7 @@ mod check;
 mod cli;
 mod config;
 mod copies;
+mod database;
 mod failover;
 mod follow;
 mod human;
@@ -137,6 +138,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Status(args) => status::run(&target, &args).await,
         Command::Check(args) => check::run(&target, &args).await,
         Command::Config(args) => config::run(&target, args).await,
+        Command::Database(args) => database::run(&target, &args).await,
         Command::Import(args) => Box::pin(import::run(&target, &args)).await,
         Command::Backup(args) => backup::create::run(&target, &args).await,
         Command::Restore(args) => backup::restore::run(&target, &args).await,

@@ -28,6 +28,10 @@ pub struct CreateArgs {
     #[arg(long, value_name = "W", value_parser = copies::parse, allow_negative_numbers = true)]
     pub write_quorum: Option<u8>,
 
+    /// Keep each database in one slot, so that it behaves as one Redis on the proxy port. The nodes must be empty
+    #[arg(long)]
+    pub unsharded: bool,
+
     /// If a node holds keys, stay until the rebalance has spread them, showing progress
     #[arg(long)]
     pub wait: bool,
@@ -93,6 +97,13 @@ pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
         let done = bandwidth::set(&first, limit).await;
         done.context("the cluster was created, but the limit is not set; use `rebalance --max-bandwidth`")?;
     }
+    if args.unsharded {
+        let notes = crate::database::unshard_all(&first).await;
+        created.notes.extend(
+            notes
+                .context("the cluster was created, but its databases are sharded; use `database unshard`")?,
+        );
+    }
     // A node that holds keys starts with all slots, and a rebalance spreads them.
     let mut is_moving = created.nodes.iter().any(|node| node.slots == 0);
     if args.wait {
@@ -140,7 +151,15 @@ pub async fn create_cluster(target: &Target, args: &CreateArgs) -> Result<Create
     }
     // Found out here, the fault names the node; and nothing is half done.
     for node in nodes {
-        target.at(node.clone()).connect().await?;
+        let connection = target.at(node.clone()).connect().await?;
+        if args.unsharded
+            && !crate::loader::keys_by_database(&connection.request(&[b"INFO", b"keyspace"]).await?)
+                .is_empty()
+        {
+            bail!(
+                "{node} has keys, and --unsharded needs empty nodes. Back it up, empty it, and restore into the new cluster"
+            );
+        }
     }
     let options = copies::words(&[("REPLICAS", args.replicas), ("WRITE-QUORUM", args.write_quorum)]);
     let mut words = vec!["CREATE"];

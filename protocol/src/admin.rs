@@ -14,6 +14,7 @@
 //! | `CAROUSEL RECOVERCONFIG ACCEPT-DATA-LOSS [DRYRUN]` | [`ConfigRecovered`] |
 //! | `CAROUSEL STATUS` | [`HealthReport`], which extends [`StatusReport`] and so [`Status`] |
 //! | `CAROUSEL SETTINGS [SET name value... \| UNSET name...]` | [`ClusterSettings`] |
+//! | `CAROUSEL DATABASE [SHARD \| UNSHARD number...]` | [`Databases`] |
 //! | `CAROUSEL QUORUM [REPLICAS n] [WRITE-QUORUM w] [READ-QUORUM r]` | [`Quorum`] |
 //! | `CAROUSEL FAILOVER node [ACCEPT-DATA-LOSS]` | [`FailedOver`] |
 //! | `CAROUSEL SLOTS` | [`ReplicaMap`] |
@@ -207,6 +208,34 @@ impl From<StatusReport> for HealthReport {
     }
 }
 
+/// The databases of a cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Databases {
+    /// All of them, by number.
+    pub databases: Vec<DatabaseStatus>,
+    /// Lines for the operator.
+    pub notes: Vec<String>,
+}
+
+/// Part of [`Databases`].
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DatabaseStatus {
+    /// What `SELECT` takes.
+    pub number: u16,
+    /// `sharded` or `unsharded`.
+    pub mode: String,
+    /// The slot of all its keys, if it is unsharded.
+    pub slot: Option<u16>,
+    /// The address of that slot's primary.
+    pub primary: Option<String>,
+    /// Its keys, at the primaries that have answered.
+    pub keys: u64,
+    /// The memory of one copy of those keys.
+    pub bytes: u64,
+}
+
 /// The settings that the config group stores for all nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -220,11 +249,12 @@ pub struct ClusterSettings {
 pub fn is_cluster_wide_setting(name: &[u8]) -> bool {
     const PREFIXES: [&str; 7] =
         ["hash-max-", "set-max-", "zset-max-", "list-max-", "stream-node-", "hll-", "lfu-"];
-    const NAMES: [&str; 6] = [
+    const NAMES: [&str; 7] = [
         "notify-keyspace-events",
         "maxmemory-policy",
         "proto-max-bulk-len",
         "busy-timeout",
+        "sentinel-names",
         "replica-repair-delay",
         "cluster-require-full-coverage",
     ];

@@ -93,9 +93,11 @@ fn find_hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// The number of a database, which `SELECT` chooses: part of a key's identity, but not of its slot.
+/// The number of a database, which `SELECT` chooses: part of a key's identity.
+///
+/// A request in an unsharded database also carries the slot of all its keys: see [`Self::with_home`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
-pub struct Database(u16);
+pub struct Database(u32);
 
 impl Database {
     /// How many there can be; the setting `databases` says how many there are.
@@ -105,38 +107,63 @@ impl Database {
     pub const MAIN: Self = Self(0);
 
     /// Where the server keeps a slot's coordination state. No client can select it, and [`Self::new`] never returns it.
-    pub const RESERVED: Self = Self(Self::COUNT_MAX);
+    pub const RESERVED: Self = Self(Self::COUNT_MAX as u32);
 
     /// The database of that number, or `None` where it is not below [`Self::COUNT_MAX`].
     pub const fn new(raw: u16) -> Option<Self> {
-        if raw < Self::COUNT_MAX { Some(Self(raw)) } else { None }
+        if raw < Self::COUNT_MAX { Some(Self(raw as u32)) } else { None }
     }
 
     /// The number.
     pub const fn get(self) -> u16 {
-        self.0
+        self.0 as u16
     }
 
     /// The number as an index.
     pub const fn index(self) -> usize {
-        self.0 as usize
+        self.get() as usize
     }
 
     /// Whether it is the one that a connection begins in.
     #[inline]
     pub const fn is_main(self) -> bool {
-        self.0 == 0
+        self.get() == 0
     }
 
     /// The one after it, or `None` after the last that there can be.
     pub const fn next(self) -> Option<Self> {
-        Self::new(self.0 + 1)
+        Self::new(self.get() + 1)
+    }
+
+    /// The same number, with the slot that has all its keys if it is unsharded. Values with different homes are not equal.
+    #[must_use]
+    pub fn with_home(self, home: Option<SlotId>) -> Self {
+        Self(u32::from(self.get()) | home.map_or(0, |slot| (u32::from(slot.get()) + 1) << 16))
+    }
+
+    /// What [`Self::with_home`] has set.
+    #[inline]
+    pub fn home(self) -> Option<SlotId> {
+        SlotId::new(((self.0 >> 16) as u16).wrapping_sub(1))
+    }
+
+    /// The number alone, under which keys are stored.
+    #[inline]
+    #[must_use]
+    pub const fn plain(self) -> Self {
+        Self(self.get() as u32)
+    }
+
+    /// The slot of a key in this database.
+    #[inline]
+    pub fn slot_of(self, key: &[u8]) -> SlotId {
+        self.home().unwrap_or_else(|| key_slot(key))
     }
 }
 
 impl fmt::Display for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.get().fmt(f)
     }
 }
 

@@ -54,9 +54,11 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     let peers = listen(&settings, settings.peer_port(), "--peer-port")
         .map_err(|error| anyhow!("peer port: {error}"))?;
     let admin_listeners = carousel_http::listen(&settings).map_err(anyhow::Error::msg)?;
+    let sentinel = carousel_sentinel::Listeners::open(&settings).map_err(anyhow::Error::msg)?;
     let (selected, waiting) = spawn_shards(&settings, shard_count)?;
     let for_http = if admin_listeners.is_empty() { 0 } else { carousel_http::CONNECTIONS_MAX };
-    let clients_possible = clients_possible(shard_count).saturating_sub(for_http).max(1);
+    let for_sentinel = sentinel.connections_max(clients_possible(shard_count));
+    let clients_possible = clients_possible(shard_count).saturating_sub(for_http + for_sentinel).max(1);
     let clients_wanted = settings.maxclients;
     settings.maxclients = clients_wanted.min(clients_possible);
     let dir = DataDir::open(DiskStorage, &settings.dir, LogOptions::of_process(settings.appendonly))?;
@@ -114,6 +116,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     }
     carousel_http::start(admin_listeners, &view, to_control.downgrade())
         .map_err(|error| anyhow!("cannot serve admin-port: {error}"))?;
+    sentinel.start(&view, for_sentinel).map_err(|error| anyhow!("cannot serve sentinel-port: {error}"))?;
     drop(to_control);
     let from_control =
         |sender: Sender<Message>| ShardSender::new(move |message| sender.send(Message::Control(message)));

@@ -11,7 +11,7 @@ concern replies of which only the shape is compared:
 - A message that a script publishes reaches the other nodes after the script's reply. A later message or subscription
   may overtake it, so the test waits for it.
 - INFO, CLIENT LIST, MONITOR, SLOWLOG and most settings describe the node that the client is connected to.
-- CLIENT TRACKING ON and MIGRATE are refused, because they work on the keys of one node.
+- MIGRATE is refused, because it works on the keys of one node.
 """
 
 import re

@@ -4,9 +4,6 @@ They run with their default settings and key names. Workers and producers use di
 """
 
 import itertools
-import math
-import os
-import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -21,19 +18,15 @@ from redis.crc import key_slot
 
 import harness
 import rq_tasks
+from deployment import databases, deployed, failed, primary_of
 from test_applications import python_program
 from test_failover import await_healthy
 from test_outages_through_proxy import PATIENT_WRITE_TIMEOUT_MS, VICTIM_LEASE_MS, configure
+from test_sentinel import JavaScriptClient, master_of
 
 WAIT_SECONDS = 60
-#: A job that has no result this long after a failover counts as lost.
-LOST_JOB_SECONDS = 10
 #: The slots of these keys go to the node that is killed.
-BUSY_KEYS = [b"celery", b"unacked", b"rq:queue:default", b"rq:queues", b":1:visits", b":1:in-flight"]
-
-
-class AbandonedError(Exception):
-    """The test has stopped waiting for a job."""
+BUSY_KEYS = [b"celery", b"unacked", b"rq:queue:default", b"rq:queues", b":1:visits"]
 
 
 class Application:
@@ -42,11 +35,6 @@ class Application:
     def __init__(self, node):
         self.url = f"redis://{harness.HOST}:{node.proxy_port}/{self.database}"
         self.rounds = 0
-        self.deadline = math.inf
-
-    def check_patience(self):
-        if time.monotonic() > self.deadline:
-            raise AbandonedError
 
 
 class CeleryApplication(Application):
@@ -61,7 +49,7 @@ class CeleryApplication(Application):
 
     def round(self, n):
         def result(work):
-            return work.get(WAIT_SECONDS, on_interval=lambda *_: self.check_patience())
+            return work.get(WAIT_SECONDS)
 
         assert result((self.task("add", n, 1) | self.task("add", 10))()) == n + 11
         terms = [self.task("add", n, term) for term in range(3)]
@@ -78,7 +66,7 @@ class RqApplication(Application):
     def round(self, n):
         terms = self.queue.enqueue_many([self.queue.prepare_data(rq_tasks.add, (n, term)) for term in range(2)])
         total = self.queue.enqueue(rq_tasks.total, depends_on=terms)
-        harness.eventually("the job finishes", lambda: self.check_patience() or total.is_finished, WAIT_SECONDS)
+        harness.eventually("the job finishes", lambda: total.is_finished, WAIT_SECONDS)
         assert total.return_value(refresh=True) == 2 * n + 1
 
 
@@ -149,32 +137,32 @@ def assert_no_error(producers):
         print(f"{type(application).__name__}: {application.rounds} rounds")
 
 
+def start_worker(stack, monkeypatch, name, node):
+    url = f"redis://{harness.HOST}:{node.proxy_port}"
+    arguments = {
+        "celery": ["celery", "--app", "celery_tasks", "worker", "--concurrency", "2"],
+        "rq": ["rq.cli", "worker", "--url", f"{url}/{RqApplication.database}", "--quiet"],
+    }
+    with monkeypatch.context() as patch:
+        for variable in ("CELERY_BROKER_URL", "CELERY_RESULT_BACKEND"):
+            patch.setenv(variable, f"{url}/{CeleryApplication.database}")
+        return stack.enter_context(python_program(*arguments[name]))
+
+
 class Deployment:
     """Four nodes, of which `victim` has no slots yet, and a worker each for Celery and RQ."""
 
     def __init__(self, stack, monkeypatch):
-        self.stack, self.monkeypatch = stack, monkeypatch
         self.cluster = harness.Cluster(stack.enter_context(harness.Workspace()), harness.LONG_LEASE_MS, proxy=True)
         stack.callback(self.cluster.stop)
         self.cluster.create(3)
         self.of_workers, self.of_producers, _ = self.cluster.nodes
-        self.workers = {name: self.start_worker(name) for name in ("celery", "rq")}
+        self.workers = {name: start_worker(stack, monkeypatch, name, self.of_workers) for name in ("celery", "rq")}
         for node in self.cluster.nodes:
             configure(node, "write-timeout", PATIENT_WRITE_TIMEOUT_MS)
         self.cluster.lease_ms = VICTIM_LEASE_MS
         self.victim = self.cluster.add()
         await_healthy(self.cluster)
-
-    def start_worker(self, name):
-        url = f"redis://{harness.HOST}:{self.of_workers.proxy_port}"
-        arguments = {
-            "celery": ["celery", "--app", "celery_tasks", "worker", "--concurrency", "2"],
-            "rq": ["rq.cli", "worker", "--url", f"{url}/{RqApplication.database}", "--quiet"],
-        }
-        with self.monkeypatch.context() as patch:
-            for variable in ("CELERY_BROKER_URL", "CELERY_RESULT_BACKEND"):
-                patch.setenv(variable, f"{url}/{CeleryApplication.database}")
-            return self.stack.enter_context(python_program(*arguments[name]))
 
     def ended_workers(self):
         return [name for name, process in self.workers.items() if process.poll() is not None]
@@ -212,31 +200,53 @@ def test_applications_see_no_error_in_a_rebalance_or_in_a_failover_between_their
     assert "redis.exceptions" not in output, "a worker has logged an error"
 
 
-@pytest.mark.long
-def test_applications_see_only_unknown_outcomes_if_a_primary_is_killed_during_their_writes(deployment):
-    """A write in flight to the killed node has an unknown outcome. It can fail or lose a job, or end a worker."""
-    deployment.move_to_victim()
-    with working(deployment.of_producers) as producers:
-        await_rounds(producers)
-        cache = DjangoApplication(deployment.of_producers).cache
-        cache.set("in-flight", 1)
-        # The node is silent until its failover, so that requests to it pile up.
-        deployment.victim.child.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, deployment.victim.child.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-        with pytest.raises(redis.ResponseError, match="outcome unknown"):
-            cache.set("in-flight", 2)
-        deployment.victim.kill()
-        for application in producers:
-            application.deadline = time.monotonic() + LOST_JOB_SECONDS
-    for application, thread in producers.items():
-        error = thread.exception()
-        print(f"{type(application).__name__}: {application.rounds} rounds, then {error!r}")
-        assert error is None or isinstance(error, AbandonedError) or "outcome unknown" in str(error)
+@pytest.mark.parametrize(
+    ("create", "kills"),
+    [(["--unsharded"], 2), *(pytest.param(create, 10, marks=pytest.mark.long) for create in (["--unsharded"], []))],
+    ids=["unsharded-2", "unsharded-10", "sharded-10"],
+)
+def test_workers_finish_every_job_while_their_primary_is_killed(create, kills, monkeypatch):
+    with deployed(*create) as cluster, ExitStack() as stack:
+        own, *others = cluster.nodes
+        workers = [start_worker(stack, monkeypatch, name, own) for name in ("celery", "rq")]
+        homes = [database["slot"] for database in databases(own)[:3]] if create else map(key_slot, BUSY_KEYS)
+        slots = ",".join(map(str, homes))
+        bullmq = [JavaScriptClient(stack, "bullmq_direct", [own.proxy_port])] if create else []
+        with working(own) as producers:
+            for victim in itertools.islice(itertools.cycle(others), kills):
+                harness.admin(own, "migrate", "--slots", slots, "--to", victim.address, "--wait")
+                await_rounds(producers)
+                with failed(cluster, victim):
+                    await_rounds(producers)
+                    for client in bullmq:
+                        client.await_progress()
+        assert_no_error(producers)
+        assert [worker.poll() for worker in workers] == [None, None]
+        for client in bullmq:
+            client.verify()
 
-    # A service manager would do the same.
-    for name in deployment.ended_workers():
-        print(f"the {name} worker has ended")
-        deployment.workers[name] = deployment.start_worker(name)
-    with working(deployment.of_producers) as producers:
-        await_rounds(producers)
-    assert_no_error(producers)
+
+def test_celery_follows_the_sentinels(monkeypatch):
+    with deployed("--unsharded") as cluster, ExitStack() as stack:
+        # The worst case: Celery asks the first Sentinel for each new connection, and that one dies.
+        old = primary_of(cluster)
+        nodes = sorted(cluster.nodes, key=lambda node: node is not old)
+        url = ";".join(f"sentinel://{harness.HOST}:{node.sentinel_port}" for node in nodes)
+        for variable in ("CELERY_BROKER_URL", "CELERY_RESULT_BACKEND"):
+            monkeypatch.setenv(variable, url)
+        worker = stack.enter_context(
+            python_program("celery", "--app", "celery_sentinel", "worker", "--concurrency", "1")
+        )
+
+        def add(term):
+            with celery.Celery(set_as_current=False) as app:
+                options = {"master_name": "mymaster", "sentinel_kwargs": {"retry": None}}
+                app.conf.update(broker_transport_options=options, result_backend_transport_options=options)
+                return app.send_task("celery_tasks.add", (term, 1)).get(WAIT_SECONDS)
+
+        assert add(1) == 2
+        with failed(cluster, old):
+            asked = next(node for node in cluster.nodes if node is not old)
+            harness.eventually("there is a new master", lambda: master_of(cluster, asked) is not old)
+            assert add(2) == 3
+        assert worker.poll() is None

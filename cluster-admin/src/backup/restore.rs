@@ -146,6 +146,9 @@ fn nothing_written(error: anyhow::Error) -> anyhow::Error {
 async fn check_databases(destination: &Destination, last: u64) -> Result<()> {
     if last > 0 {
         let selected = destination.on_each_primary(&[b"SELECT", last.to_string().as_bytes()]).await;
+        if selected.as_ref().is_err_and(|error| format!("{error:#}").contains("is unsharded")) {
+            return Ok(());
+        }
         selected.with_context(|| {
             format!(
                 "the backup has keys in database {last}, so every node needs `databases {}` or more",

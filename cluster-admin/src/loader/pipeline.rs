@@ -193,7 +193,10 @@ impl Link {
             return Ok(());
         };
         if self.session.is_none() {
-            self.session = Some(Box::pin(self.open(destination)).await?);
+            let mut session = Box::pin(self.open(destination)).await?;
+            // For unsharded databases. A version that refuses this has none.
+            session.wire.call(&[b"CLIENT", b"FORWARD", b"ON"]).await?;
+            self.session = Some(session);
         }
         let session = self.session.as_mut().expect("opened above");
         // If a SELECT failed inside the pipeline, the requests after it would write to the wrong database.

@@ -58,7 +58,9 @@ the port 10000 above its own, for the other nodes. Its web console is at the por
 Each node's proxy port is 200 above its own. The whole cluster answers there as one standalone server, so clients
 need no cluster support and commands may use any keys:
   cluster-admin --node 127.0.0.1:7200 cli mset a 1 b 2
-If a console's port or a proxy port is in use, the playground takes another one and prints it.
+Its Sentinel port is 600 above its own, and knows the name mymaster.
+
+If one of these ports is in use, the playground takes another one and prints it.
 
 To see a failover, stop a node by its process id. After `kill PID` it hands over its slots first; after
 `kill -9 PID` the other nodes take them in about a second. The playground prints the command that restarts it."
@@ -475,8 +477,14 @@ fn proxy_hint(me: &str, nodes: &[Node]) -> String {
     format!(
         "\nproxy ports: {}
 there the cluster answers as one server, for any keys and for clients without cluster support:
-  {me} --node 127.0.0.1:{first} cli mset a 1 b 2\n",
-        ports.join(", ")
+  {me} --node 127.0.0.1:{first} cli mset a 1 b 2
+Sentinel ports, for the name mymaster: {}\n",
+        ports.join(", "),
+        nodes
+            .iter()
+            .filter_map(|node| Some(node.optional.sentinel?.to_string()))
+            .collect::<Vec<_>>()
+            .join(", ")
     )
 }
 

@@ -93,6 +93,8 @@ impl Launch {
             "127.0.0.1",
             "--proxy-port",
             &optional.proxy.unwrap_or(0).to_string(),
+            "--sentinel-port",
+            &optional.sentinel.unwrap_or(0).to_string(),
         ];
         let mut args = words.map(str::to_owned).to_vec();
         if let Some(first) = self.shard_port(port) {
@@ -224,7 +226,10 @@ pub mod tests {
         assert_eq!((death.port, death.status.unwrap().code()), (7001, Some(7)));
         let data = directory.path().join("7001");
         let (console, proxy) = (node.optional.console.unwrap(), node.optional.proxy.unwrap());
-        let optional = format!("--admin-port {console} --admin-bind 127.0.0.1 --proxy-port {proxy}");
+        let sentinel = node.optional.sentinel.unwrap();
+        let optional = format!(
+            "--admin-port {console} --admin-bind 127.0.0.1 --proxy-port {proxy} --sentinel-port {sentinel}"
+        );
         assert_eq!(
             tail(&node.log),
             format!(

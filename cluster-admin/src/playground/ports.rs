@@ -1,5 +1,5 @@
 //! Which ports a playground takes: one per node for clients, the one 10000 above for the other nodes, a proxy
-//! port, and one for the web console.
+//! port, a Sentinel port, and one for the web console.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -13,10 +13,13 @@ const NEXT_TRIES: u16 = 100;
 
 /// A node's web console is this far above its client port, or at the first of the further distances where a port is free.
 /// They differ by more than a playground has nodes, so that nodes which start together choose different ports.
-const CONSOLE_OFFSETS: [u16; 4] = [400, 500, 600, 700];
+const CONSOLE_OFFSETS: [u16; 4] = [400, 500, 550, 700];
 
 /// The same for a node's proxy port.
 const PROXY_OFFSETS: [u16; 4] = [200, 300, 800, 900];
+
+/// The same for its Sentinel port.
+const SENTINEL_OFFSETS: [u16; 4] = [600, 650, 750, 850];
 
 /// The shards' ports begin this far above the lowest client port, which leaves room for the consoles and proxy ports.
 const SHARDS_OFFSET: u32 = 1000;
@@ -28,6 +31,8 @@ pub struct OptionalPorts {
     pub console: Option<u16>,
     /// Its `proxy-port`.
     pub proxy: Option<u16>,
+    /// Its `sentinel-port`, if it has a proxy port.
+    pub sentinel: Option<u16>,
 }
 
 /// The first of the `shards` ports of the node at `port`, where the nodes' ports begin at `lowest`.
@@ -98,13 +103,18 @@ pub fn check(port: u16) -> Result<()> {
     Ok(())
 }
 
-/// Finds free ports for the web console and the proxy of the node at `port`.
+/// Finds free ports for the web console, the proxy and the Sentinel of the node at `port`.
 pub fn optional(port: u16) -> OptionalPorts {
     let first_free = |offsets: [u16; 4]| {
         let mut ports = offsets.into_iter().filter_map(|offset| port.checked_add(offset));
         ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
     };
-    OptionalPorts { console: first_free(CONSOLE_OFFSETS), proxy: first_free(PROXY_OFFSETS) }
+    let proxy = first_free(PROXY_OFFSETS);
+    OptionalPorts {
+        console: first_free(CONSOLE_OFFSETS),
+        proxy,
+        sentinel: proxy.and(first_free(SENTINEL_OFFSETS)),
+    }
 }
 
 /// The first free port after `last`.

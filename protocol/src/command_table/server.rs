@@ -113,6 +113,10 @@ const CLIENT: &[SubcommandSpec] = &[
     SubcommandSpec::new("CACHING", Exactly(3), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
         .docs("6.0.0", "Includes or excludes the next command's keys under OPTIN or OPTOUT tracking."),
+    SubcommandSpec::new("FORWARD", Exactly(3), Place::Connection).flags(NOSCRIPT_ALWAYS).docs(
+        "0.1.0",
+        "Chooses whether commands on keys of unsharded databases are forwarded instead of refused.",
+    ),
     SubcommandSpec::new("GETNAME", Exactly(2), Place::Connection)
         .flags(NOSCRIPT_ALWAYS)
         .docs("2.6.9", "Reads the label set by CLIENT SETNAME."),
@@ -363,6 +367,9 @@ const CAROUSEL: &[SubcommandSpec] = &[
     SubcommandSpec::new("REVISION", Exactly(4), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Raises a slot's revision above a number, after a restore."),
+    SubcommandSpec::new("DATABASE", AtLeast(2), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Lists the databases, or makes empty ones sharded or unsharded."),
     SubcommandSpec::new("SETTINGS", AtLeast(2), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Changes or returns the settings that the cluster stores for all nodes."),

@@ -46,8 +46,22 @@ impl Connection {
         {
             return self.reject(spec, &text);
         }
+        let home = self.database.home();
+        if home.is_some()
+            && !self.session.is_proxy
+            && (request.slot.is_some()
+                || matches!(plan, Plan::Script(_))
+                || matches!(
+                    spec.id,
+                    CommandId::Keys | CommandId::Scan | CommandId::RandomKey | CommandId::FlushDb
+                ))
+            && spec.group != "pubsub"
+            && spec.id != CommandId::ClusterScan
+        {
+            return self.run_unsharded_on_client_port(spec, argv);
+        }
         if self.handle.is_member() && may_write(spec) {
-            self.written.note(request.slot);
+            self.written.note(home.or(request.slot));
         }
         if self.multi.is_open() && !is_never_queued(spec) {
             return self.queue(now, spec, request.slot, argv);
@@ -420,7 +434,8 @@ impl Connection {
 
     #[inline]
     pub(super) fn caller(&self) -> Caller {
-        dispatch::caller(&self.handle, &self.session)
+        let caller = dispatch::caller(&self.handle, &self.session);
+        if self.session.is_proxy { Caller { database: self.database, ..caller } } else { caller }
     }
 
     /// A copy of a request that outlives the batch.

@@ -82,6 +82,12 @@ impl Connection {
         self.view = crate::dispatch::view(&self.handle);
         self.view.may_cross_slots |= self.session.is_proxy;
         let node = &self.handle.node;
+        let version = node.map.version();
+        if self.routed_version.replace(version) != Some(version)
+            || self.database.plain() != self.session.database
+        {
+            self.database = node.map().state.databases.route(self.session.database);
+        }
         node.refresh_login(&mut self.session);
         self.is_plain = self.session.replies == Replies::On
             && self.session.monitor.is_none()

@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use carousel_commands::{DirtyFlag, KeyPlace};
 use carousel_node::limits;
+use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::Argv;
-use carousel_protocol::{Database, key_slot};
 use carousel_shard::command::OwnedCommand;
 
 use crate::dispatch::plan::may_write;
@@ -144,7 +144,7 @@ impl Multi {
         }
         let mut new: Vec<KeyPlace> = Vec::new();
         for key in argv.iter().skip(1) {
-            let watched: KeyPlace = (key_slot(key), database, key.into());
+            let watched: KeyPlace = (database.slot_of(key), database, key.into());
             if self.watches.insert(watched.clone()) {
                 self.watched_bytes += bytes(key);
                 new.push(watched);

@@ -10,7 +10,8 @@ use carousel_admin::debug_refusal;
 use carousel_commands::{block_timeout_ms, reply_still_waiting};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
-use carousel_shard::command::OwnedCommand;
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::databases::needs_proxy_port;
 use carousel_shard::replication::quorum::effective;
 use futures::FutureExt as _;
 
@@ -20,7 +21,7 @@ use super::serve::{Connection, Pause};
 use super::work::Work;
 use crate::Now;
 use crate::dispatch::exec::execute_in_session;
-use crate::dispatch::plan::Plan;
+use crate::dispatch::plan::{Plan, Target, route_unsharded};
 use crate::dispatch::reply_of;
 use crate::proxy::{Kind, kind_of};
 
@@ -46,7 +47,7 @@ impl Connection {
         spec: &'static CommandSpec,
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
-        match kind_of(plan, spec, argv) {
+        match kind_of(plan, spec, argv, self.database) {
             Kind::Slot(slot) => {
                 if spec.id == CommandId::Debug
                     && let Some(text) = debug_refusal(&self.session, &self.handle.node)
@@ -63,6 +64,24 @@ impl Connection {
         }
     }
 
+    /// Refuses a command on keys of an unsharded database, unless the client has sent `CLIENT FORWARD ON`.
+    #[cold]
+    pub(super) fn run_unsharded_on_client_port(
+        &mut self,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> ControlFlow<Pause> {
+        match route_unsharded(spec, argv, self.database, &self.view) {
+            Some(Plan::Data(Target::One(_, _, home))) if self.session.forwards && !self.multi.is_open() => {
+                self.handle.metrics.command(spec.entry_for(argv));
+                self.batch
+                    .proxy(Caller { database: self.database, ..self.caller() }.request(spec, home, argv));
+                ControlFlow::Continue(())
+            }
+            _ => self.reject(spec, &needs_proxy_port(self.database)),
+        }
+    }
+
     /// The reply to a command that does not wait for a key, and is not of [`Kind::Slot`].
     pub(super) async fn proxied_reply(&mut self, command: &OwnedCommand, kind: Kind) -> Vec<u8> {
         let (proxy, caller) = (self.proxy.clone(), self.caller());
@@ -72,12 +91,18 @@ impl Connection {
             Kind::AllKeys => proxy.execute_on_all(command, caller.version).await,
             Kind::Nodes => proxy.execute_on_nodes(command, &mut self.session).await,
             Kind::Refused(text) => reply_of(caller.version, |out| out.error(text)),
-            Kind::Subscribe | Kind::Local => {
+            Kind::Track if let Some(text) = proxy.tracking_refusal() => {
+                reply_of(caller.version, |out| out.error(&text))
+            }
+            Kind::Subscribe | Kind::Track | Kind::Local => {
                 if kind == Kind::Subscribe && !proxy.is_listening() {
                     proxy.listen().await;
                 }
                 let mut reply = Vec::new();
                 execute_in_session(command, &mut self.session, &self.handle, &mut reply, self.handle.now());
+                if kind == Kind::Track && self.session.tracking.is_some() {
+                    proxy.follow_changes().await;
+                }
                 reply
             }
         }
@@ -101,6 +126,16 @@ impl Connection {
             Ok(later) => later,
             Err(text) => return error(&text),
         };
+        if command.database.home().is_some() {
+            let client = self.session.client.clone();
+            if has_gone(&client, self.input_since_ns.unwrap_or(since_ns), self.handle.now()) {
+                return Waited::Over;
+            }
+            let reply = proxy.clone().pop_at_primary((command.clone(), later), caller.version, timeout_ms);
+            return self
+                .wait_for(command, (reply, reply_of(caller.version, |out| out.null_array())), None, input)
+                .await;
+        }
         let (mut attempt, arrived_ns) = (command, self.input_since_ns.unwrap_or(since_ns));
         let (client, handle) = (self.session.client.clone(), self.handle.clone());
         let is_gone = Rc::new(move || has_gone(&client, arrived_ns, handle.now()));

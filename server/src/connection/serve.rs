@@ -8,9 +8,9 @@ use std::sync::Arc;
 use carousel_node::clients::session::{Session, WaitAof};
 use carousel_node::control_request::ControlRequest;
 use carousel_node::limits;
-use carousel_protocol::ShardId;
 use carousel_protocol::command_table::EntryId;
 use carousel_protocol::resp::{ARG_BYTES_MIN, Limits, ReplyWriter, RequestParser};
+use carousel_protocol::{Database, ShardId};
 use carousel_runtime::hang_up::HangUp;
 use carousel_runtime::{Stream, Writer as _, current, turns};
 use carousel_tls::ShardStream;
@@ -220,6 +220,10 @@ pub(super) struct Connection {
     /// The node as of the current window of requests.
     pub(super) view: View,
     pub(super) session: Session,
+    /// The session's database, with its home if it is unsharded, as of the current window.
+    pub(super) database: Database,
+    /// The version of the map that it is from.
+    pub(super) routed_version: Option<u64>,
     pub(super) multi: Multi,
     pub(super) input: Vec<u8>,
     /// Bytes of `input` that are consumed.
@@ -258,6 +262,8 @@ impl Connection {
             view: dispatch::view(&handle),
             handle,
             proxy,
+            database: session.database,
+            routed_version: None,
             session,
             multi: Multi::default(),
             input: Vec::new(),
@@ -446,7 +452,8 @@ impl Connection {
                     if let Some(since) = since {
                         self.handle.note_commit_wait(since);
                     }
-                    let mut longest = if self.session.is_proxy { self.batch.proxied.clear() } else { 0 };
+                    let mut longest =
+                        if self.batch.proxied.len() > 0 { self.batch.proxied.clear() } else { 0 };
                     for batch in self.batch.forwarded.drain(..).filter_map(|sent| sent.batch) {
                         longest = longest.max(batch.reply_bytes());
                         for entry in batch.refused() {

@@ -21,7 +21,7 @@ impl Connection {
         spec: &CommandSpec,
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
-        note_keys(&self.handle, &self.session, spec, argv);
+        note_keys(&self.handle, &self.session, self.database, spec, argv);
         let flow = self.run(now, request, argv);
         let is_to_come = matches!(flow, ControlFlow::Break(Pause::Parked | Pause::Work(_)));
         if spec.id != CommandId::Client && !is_to_come {
@@ -44,10 +44,11 @@ impl Connection {
         if let Work::Locked(command)
         | Work::EachShard(command, _)
         | Work::Migrate(command)
+        | Work::Proxied(command, _)
         | Work::Script(command, _, None)
         | Work::Block(Block { command, .. }) = work
         {
-            note_keys(&self.handle, &self.session, command.spec, command.argv());
+            note_keys(&self.handle, &self.session, command.database, command.spec, command.argv());
         }
     }
 }

@@ -128,7 +128,7 @@ impl Connection {
             self.reply().ok();
             return ControlFlow::Continue(());
         }
-        let (new, dirty) = match self.multi.watch(self.session.database, argv) {
+        let (new, dirty) = match self.multi.watch(self.caller().database, argv) {
             Ok(watched) => watched,
             Err(text) => return self.fail(spec, text),
         };

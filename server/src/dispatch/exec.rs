@@ -198,7 +198,7 @@ async fn execute_steps(
             continue;
         }
         handle.metrics.command(entry);
-        hooks::note_keys(handle, session, spec, argv);
+        hooks::note_keys(handle, session, session.database, spec, argv);
         // Reading the clock twice would cost more than a quick command.
         let begun_ns = (!handle.timing().is_together(spec)).then(|| handle.now().mono_ns);
         let at = out.len();

@@ -5,6 +5,7 @@ use carousel_node::limits;
 use carousel_protocol::command_table::{CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{ShardId, SlotId, key_slot};
+use carousel_shard::command::OwnedCommand;
 use carousel_shard::{LockRequest, Refusal};
 
 use super::plan::{is_script, is_write, may_write, uses_all_slots};
@@ -176,9 +177,30 @@ impl Footprint {
         commands: impl Iterator<Item = (&'static CommandSpec, Argv<'a>)> + Clone,
         watched: impl IntoIterator<Item = SlotId>,
     ) -> Self {
-        let (mut this, mut is_all) = (Self::default(), false);
-        for (spec, argv) in commands.clone() {
-            is_all |= uses_all_slots(spec, argv);
+        let mut this = Self::of_needs(handle, commands.clone());
+        let is_all = commands.clone().any(|(spec, argv)| uses_all_slots(spec, argv));
+        let named = commands.flat_map(|(spec, argv)| key_slots(spec, argv)).chain(watched);
+        if is_all {
+            (this.slots, this.named) = (SlotSet::all(handle), named.collect());
+        } else {
+            this.slots = SlotSet::of(handle, named);
+        }
+        this
+    }
+
+    /// The footprint of commands that are known to use only this slot.
+    pub(crate) fn in_slot(handle: &ShardHandle, commands: &[OwnedCommand], slot: SlotId) -> Self {
+        let needs = Self::of_needs(handle, commands.iter().map(|command| (command.spec, command.argv())));
+        Self { slots: SlotSet::of(handle, [slot]), ..needs }
+    }
+
+    /// Everything but the slots.
+    fn of_needs<'a>(
+        handle: &ShardHandle,
+        commands: impl Iterator<Item = (&'static CommandSpec, Argv<'a>)>,
+    ) -> Self {
+        let mut this = Self::default();
+        for (spec, argv) in commands {
             if is_script(spec) {
                 this.has_scripts = true;
                 this.script_bytes += argv.parts().0.len();
@@ -188,12 +210,6 @@ impl Footprint {
                 this.need.add(handle, spec, argv);
                 this.fills |= filled_keys(spec, argv).next().is_some();
             }
-        }
-        let named = commands.flat_map(|(spec, argv)| key_slots(spec, argv)).chain(watched);
-        if is_all {
-            (this.slots, this.named) = (SlotSet::all(handle), named.collect());
-        } else {
-            this.slots = SlotSet::of(handle, named);
         }
         this
     }

@@ -3,8 +3,8 @@
 use carousel_admin::monitor_line;
 use carousel_node::clients::session::Session;
 use carousel_node::limits;
+use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
-use carousel_protocol::key_slot;
 use carousel_protocol::resp::Argv;
 
 use super::plan::is_script;
@@ -30,7 +30,13 @@ pub(crate) fn tell_monitors(
 }
 
 /// If the client has tracking on, records the keys of a command that is about to execute.
-pub(crate) fn note_keys(handle: &ShardHandle, session: &Session, spec: &CommandSpec, argv: Argv<'_>) {
+pub(crate) fn note_keys(
+    handle: &ShardHandle,
+    session: &Session,
+    database: Database,
+    spec: &CommandSpec,
+    argv: Argv<'_>,
+) {
     // The cursor of CLUSTERSCAN is no key.
     let Some(tracking) = session.tracking.as_ref().filter(|_| spec.id != CommandId::ClusterScan) else {
         return;
@@ -38,7 +44,7 @@ pub(crate) fn note_keys(handle: &ShardHandle, session: &Session, spec: &CommandS
     let is_read = spec.flags_for(argv).contains(Flags::READONLY) || is_script(spec);
     for index in spec.key_indices(argv) {
         let key = argv.get(index);
-        let slot = key_slot(key);
+        let slot = database.slot_of(key);
         tracking.note_request(handle.owner(slot), slot, key, is_read);
     }
 }

@@ -8,7 +8,7 @@ use carousel_commands::{
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, KeyOption, Merge, Place};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
-use carousel_protocol::{ShardId, SlotId, key_slot};
+use carousel_protocol::{Database, ShardId, SlotId, key_slot};
 use carousel_shard::command::{Caller, Scope};
 
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -105,7 +105,8 @@ pub(crate) fn plan(
     } else if view.is_busy && !spec.flags_for(argv).contains(Flags::ALLOW_BUSY) {
         Rejection::Busy
     } else {
-        return route(spec, argv, slot, caller.only_shard, view);
+        return route_unsharded(spec, argv, caller.database, view)
+            .unwrap_or_else(|| route(spec, argv, slot, caller.only_shard, view));
     })
 }
 
@@ -113,6 +114,28 @@ pub(crate) fn plan(
 #[inline]
 pub(crate) fn is_permitted(limits: Option<&Account>, spec: &CommandSpec, argv: Argv<'_>) -> bool {
     limits.is_none_or(|account| account.user.check(spec, argv).is_ok())
+}
+
+/// The plan of a command on keys of an unsharded database. It is a request on one slot, even if it names no key.
+#[inline]
+pub(crate) fn route_unsharded(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    database: Database,
+    view: &View,
+) -> Option<Plan> {
+    use CommandId::{ClusterScan, DbSize, Debug, FlushDb, Keys, RandomKey, Scan};
+    let home = database.home()?;
+    let target = Target::One(view.owner(home), Scope::Slot, home);
+    match (spec.place_for(argv), spec.id) {
+        _ if is_script(spec) => Some(Plan::Script(Some(home))),
+        (_, ClusterScan) => None,
+        (Place::Blocking, _) if may_block(spec, argv) => Some(Plan::Blocking(target)),
+        (Place::Key | Place::Blocking, _)
+        | (Place::Slot, Scan | Debug)
+        | (_, Keys | DbSize | RandomKey | FlushDb) => Some(Plan::Data(target)),
+        _ => None,
+    }
 }
 
 /// The routing half of [`plan`], for a command that has passed its checks. `only_shard` is [`Caller::only_shard`].
@@ -311,7 +334,6 @@ fn is_debug_on_all_keys(spec: &CommandSpec, argv: Argv<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use carousel_protocol::Database;
     use carousel_protocol::resp::Version;
     use carousel_shard::command::{OwnedCommand, User};
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use carousel_commands::{awaited_keys, is_move, is_stream_read, must_wait, with_keys_at};
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::Version;
-use carousel_protocol::{SlotId, key_slot};
 use carousel_runtime::current;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::{Action, Answer, check_divisible};
@@ -26,7 +26,9 @@ fn like(command: &OwnedCommand, args: &[&[u8]]) -> OwnedCommand {
 fn awaited_by_slot(command: &OwnedCommand) -> (Vec<usize>, BTreeMap<SlotId, Vec<usize>>) {
     let (argv, mut by_slot) = (command.argv(), BTreeMap::<_, Vec<_>>::new());
     let awaited: Vec<_> = awaited_keys(command.spec, argv).collect();
-    awaited.iter().for_each(|index| by_slot.entry(key_slot(argv.get(*index))).or_default().push(*index));
+    awaited.iter().for_each(|index| {
+        by_slot.entry(command.database.slot_of(argv.get(*index))).or_default().push(*index)
+    });
     (awaited, by_slot)
 }
 
@@ -94,7 +96,10 @@ impl Proxy {
     pub(crate) async fn until_ready(self: Rc<Self>, command: OwnedCommand) {
         let wait = async |(slot, part): (SlotId, OwnedCommand)| {
             let call = || Call::Await { command: Command(part.clone(), Version::Resp2), timeout_ms: None };
-            while !matches!(self.call_primary(slot, call()).await, Ok(Answer::Replies(_))) {
+            while !matches!(
+                self.call_primary(slot, call()).await,
+                Ok(Answer::Replies(_) | Answer::Refused(_))
+            ) {
                 current::sleep(PAUSE_MAX).await;
             }
         };
@@ -108,7 +113,7 @@ impl Proxy {
         version: Version,
         timeout_ms: Option<u64>,
     ) -> Vec<u8> {
-        let (slot, since_ns) = (key_slot(command.argv().get(1)), self.handle.now().mono_ns);
+        let (slot, since_ns) = (command.database.slot_of(command.argv().get(1)), self.handle.now().mono_ns);
         let (mut retries, mut may_have_run) = (self.retries(), false);
         let text = loop {
             let sent_ns = self.handle.now().mono_ns;

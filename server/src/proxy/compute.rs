@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use carousel_acl::Account;
+use carousel_commands::data::exec::database_of;
 use carousel_commands::{Case, OUT_OF_MEMORY, glob_match};
 use carousel_node::clients::pubsub::Kind;
 use carousel_node::clients::session::Session;
@@ -17,6 +18,7 @@ use carousel_settings::Resolved;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::{BYTES_MAX, Computation, Computed, Workspace};
 
+use super::transaction::MIXES_DATABASES;
 use crate::dispatch::coroutine::Suspender;
 use crate::dispatch::exec::execute_in_session;
 use crate::dispatch::plan::{Plan, View, is_script, uses_all_slots};
@@ -29,6 +31,9 @@ use crate::worker::ShardHandle;
 
 /// How long the scripts of one transaction may run. Their keys are held meanwhile.
 const RUN_NS_MAX: u64 = 1_000_000_000;
+
+/// See [`count_copies`].
+const HINT_BYTES: u64 = 64 << 20;
 
 const TOO_SLOW: &str = "LIMIT A script over several slots may run for at most 1 s. Nothing was changed";
 const REPLIES_TOO_LONG: &str = "LIMIT The replies exceed client-output-buffer-limit. Nothing was changed";
@@ -53,6 +58,7 @@ pub(super) async fn compute(
     mut computation: Computation,
 ) -> (Computed, Vec<OwnedCommand>) {
     let now = handle.now();
+    count_copies(handle, &computation);
     let workspace = handle.core.borrow_mut().workspace(now, &mut computation);
     let until_ns = handle.now().mono_ns + RUN_NS_MAX;
     let mut state = Some(Box::new(State {
@@ -93,6 +99,25 @@ pub(super) async fn compute(
     }
     let State { workspace, messages, .. } = *state.expect("put back after each script");
     (workspace.finish(replies), messages)
+}
+
+/// Counts the copied bytes, and logs a hint when their total reaches [`HINT_BYTES`] and each time it has doubled.
+fn count_copies(handle: &ShardHandle, computation: &Computation) {
+    let (counter, bytes) = (&handle.metrics.transaction_copied_bytes, computation.copied_bytes() as u64);
+    let before = counter.get();
+    counter.add(bytes);
+    if let Some(command) = computation.commands.first()
+        && (before + bytes) / HINT_BYTES > 0
+        && (before / HINT_BYTES).checked_ilog2() != ((before + bytes) / HINT_BYTES).checked_ilog2()
+    {
+        tracing::warn!(
+            "Scripts and commands over several slots have copied {} MiB of values, most recently {} in database {}. \
+             To avoid copies, give their keys the same hash tag, or use an unsharded database (cluster-admin database unshard)",
+            (before + bytes) >> 20,
+            command.spec.name.to_uppercase(),
+            command.database,
+        );
+    }
 }
 
 impl State {
@@ -148,6 +173,13 @@ impl Host<'_, '_> {
                 }
             }
             Plan::Session | Plan::Report => {
+                let selected =
+                    (spec.id == CommandId::Select).then(|| database_of(argv.get(1), u16::MAX).ok()).flatten();
+                if selected.is_some_and(|selected| {
+                    handle.node.map().state.databases.route(selected).home().is_some()
+                }) {
+                    return Err(MIXES_DATABASES.into());
+                }
                 (self.session.database, self.session.version) = (self.caller.database, version);
                 execute_in_session(&command, self.session, handle, out, handle.now());
                 self.caller.database = self.session.database;

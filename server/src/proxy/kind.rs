@@ -3,7 +3,7 @@
 use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::Argv;
-use carousel_protocol::{SlotId, key_slot};
+use carousel_protocol::{Database, SlotId, key_slot};
 
 use carousel_shard::command::Scope;
 
@@ -28,6 +28,8 @@ pub(crate) enum Kind {
     Nodes,
     /// It subscribes. Other nodes may have to be asked for their events first.
     Subscribe,
+    /// It turns tracking on. Its node must then hear of the changes on other nodes.
+    Track,
     /// This node executes it as on its client port.
     Local,
     /// It gets this error.
@@ -36,10 +38,11 @@ pub(crate) enum Kind {
 
 /// The kind of a command with this plan. The planner must have been told that commands may cross slots.
 #[inline]
-pub(crate) fn kind_of(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Kind {
+pub(crate) fn kind_of(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>, database: Database) -> Kind {
     match plan {
         Plan::Data(Target::One(_, Scope::Slot, slot))
-            if spec.keys.is_one() && !matches!(spec.id, CommandId::SortRo | CommandId::ClusterScan) =>
+            if spec.id != CommandId::ClusterScan
+                && (spec.keys.is_one() && spec.id != CommandId::SortRo || database.home().is_some()) =>
         {
             Kind::Slot(slot)
         }
@@ -54,9 +57,7 @@ fn kind_of_other(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Kind
         CommandId::SwapDb => Kind::Refused("ERR SWAPDB is not available on the proxy port"),
         CommandId::Migrate => Kind::Refused("ERR MIGRATE is not available on the proxy port"),
         CommandId::WaitAof => Kind::Refused("ERR WAITAOF is not available on the proxy port"),
-        CommandId::Client if is("TRACKING") && argv.get(2).eq_ignore_ascii_case(b"ON") => {
-            Kind::Refused("ERR CLIENT TRACKING is not available on the proxy port")
-        }
+        CommandId::Client if is("TRACKING") && argv.get(2).eq_ignore_ascii_case(b"ON") => Kind::Track,
         CommandId::Debug if spec.place_for(argv) == Place::Slot => one_slot(argv.skip(2).iter())
             .map_or(Kind::Refused("ERR on the proxy port, DEBUG takes the keys of one slot"), Kind::Slot),
         CommandId::Publish | CommandId::SPublish => Kind::Nodes,

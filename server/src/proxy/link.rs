@@ -148,7 +148,7 @@ impl Link {
         }
         self.calls.borrow_mut().insert(number, sender);
         self.out.send(number, call);
-        let _open = OpenCall { link: self, number, is_await: matches!(call, Call::Await { .. }) };
+        let _open = OpenCall { link: self, number, is_await: call.awaits() };
         response.await.map_err(|_| lost("its primary does not answer", number <= self.written_number.get()))
     }
 
@@ -217,19 +217,20 @@ pub(super) async fn accept(handle: Rc<ShardHandle>, hello: ShardLinkHello, socke
     let awaits = Rc::new(RefCell::new(BTreeMap::new()));
     out.send(0, &());
     let take = |number, body: &[u8]| {
-        let (call, (is_wanted, cancelled)) = (postcard::from_bytes(body).ok()?, oneshot::channel());
+        let (call, (is_wanted, cancelled)): (Call, _) =
+            (postcard::from_bytes(body).ok()?, oneshot::channel());
         let awaits = match call {
             Call::Cancel => {
                 awaits.borrow_mut().remove(&number);
                 return Some(());
             }
-            Call::Await { .. } => {
+            _ if call.awaits() => {
                 awaits.borrow_mut().insert(number, is_wanted);
                 Some(awaits.clone())
             }
             _ => None,
         };
-        let context = Context { is_sender_gone: is_sender_gone.clone(), cancelled };
+        let context = Context { sender: Some(hello.from), is_sender_gone: is_sender_gone.clone(), cancelled };
         let (executed, out) = (serve::execute(handle.clone(), call, context), out.clone());
         handle.start(async move {
             out.send(number, &executed.await);

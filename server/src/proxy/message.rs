@@ -1,9 +1,11 @@
 //! Calls and their responses. They are part of the peer protocol: add enum variants only at the end.
 
+use carousel_node::clients::FeedCursor;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{NodeId, SlotId};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::{Blob, Check, Delivery, Step, resp_version};
+use carousel_shard::receipts::{Inquiry, Settled, Ticket};
 use carousel_shard::slot_list::Found;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +31,33 @@ pub(super) enum Call {
     Cancel,
     /// The response is `One`, with each pattern that has a subscriber on this node.
     Patterns,
+    /// A `Pipeline`, `Run` or `Pop` whose writes leave receipts. The ticket is that of its first request.
+    Ticketed(Ticket, Box<Call>),
+    /// Asks what has become of requests with tickets. The response is `Settled`.
+    Settle(Vec<Inquiry>),
+    /// Executes a blocking command of an unsharded database, which waits in the queues of its keys for at most `timeout_ms`.
+    /// The response is `One`, with its reply.
+    Pop { command: Command, timeout_ms: Option<u64> },
+    /// Waits a while for keys to change after this cursor. The response is `Changes`.
+    Changes(Option<FeedCursor>),
+}
+
+impl Call {
+    /// Whether it may wait for a key, until it is cancelled.
+    pub(super) fn awaits(&self) -> bool {
+        match self {
+            Self::Ticketed(_, call) => call.awaits(),
+            call => matches!(call, Self::Await { .. } | Self::Pop { .. }),
+        }
+    }
+
+    /// The same call with a ticket, if there is one.
+    pub(super) fn with(self, ticket: Option<Ticket>) -> Self {
+        match ticket {
+            Some(ticket) => Self::Ticketed(ticket, Box::new(self)),
+            None => self,
+        }
+    }
 }
 
 /// A command, and the protocol version of its reply.
@@ -62,5 +91,12 @@ pub(super) enum Response {
         found: Option<Found>,
         missed: Vec<SlotId>,
         reason: String,
+    },
+    /// In the order of the inquiries. `None` for a slot that is not served there.
+    Settled(Vec<Option<Settled>>),
+    /// See [`carousel_node::clients::Changes`].
+    Changes {
+        keys: Option<Vec<(SlotId, Blob)>>,
+        cursor: FeedCursor,
     },
 }

@@ -10,9 +10,13 @@
 //! | `transaction` | scripts, `EXEC`, `WATCH`, and commands over several slots |
 //! | `one_slot` | executes such a request at its primary, if it has one slot |
 //! | `compute` | executes it on copies of its keys otherwise |
+//! | `merged` | runs those that wait for the same keys as one |
 //! | `blocking` | commands that wait for a key |
+//! | `pop` | those of an unsharded database, which wait at their primary |
+//! | `settle` | finds out whether a write took effect, after its primary has failed |
 //! | `keyspace` | commands on all keys |
 //! | `nodes` | commands that every node executes, such as `PUBLISH` |
+//! | `tracking` | client-side caching |
 //! | `routes`, `link`, `message` | where a call goes, and how |
 //! | `serve` | executes a call at its shard |
 
@@ -21,13 +25,17 @@ mod compute;
 mod keyspace;
 mod kind;
 mod link;
+mod merged;
 mod message;
 mod nodes;
 mod one_slot;
 mod pipeline;
+mod pop;
 mod routes;
 mod serve;
+mod settle;
 mod stages;
+mod tracking;
 mod transaction;
 
 use std::cell::{Cell, RefCell};
@@ -62,6 +70,10 @@ pub struct Proxy {
     links: RefCell<BTreeMap<Target, Rc<Link>>>,
     /// When the other nodes were last asked for their keyspace events.
     listened_ns: Cell<Option<u64>>,
+    /// What its tickets have in common, and the number of the next one.
+    origin: u64,
+    next_ticket: Cell<u64>,
+    lanes: RefCell<merged::Waiting>,
 }
 
 impl Proxy {
@@ -74,6 +86,9 @@ impl Proxy {
             routes: RefCell::default(),
             links: RefCell::default(),
             listened_ns: Cell::default(),
+            origin: u64::from_le_bytes(carousel_runtime::random::random_bytes()),
+            next_ticket: Cell::default(),
+            lanes: RefCell::default(),
         });
         let this = proxy.clone();
         current::spawn(async move {
@@ -102,7 +117,7 @@ impl Proxy {
             return link.call(&call, handle.now().mono_ns).await;
         }
         let (_is_wanted, cancelled) = oneshot::channel();
-        let context = Context { is_sender_gone: DirtyFlag::default(), cancelled };
+        let context = Context { sender: None, is_sender_gone: DirtyFlag::default(), cancelled };
         let (here, execute) = (handle.clone(), move |handle| serve::execute(handle, call, context));
         let response = match handle.start(async move { here.run_on(target.shard, execute).await }) {
             Either::Left(response) => response.ok(),

@@ -6,6 +6,7 @@ use carousel_protocol::SlotId;
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::distributed::{Check, REPLY_TOO_LONG};
+use carousel_shard::receipts::Ticket;
 
 use crate::dispatch::exec::{EXEC_REPLIES_TOO_LONG, exceeds_exec_replies};
 use crate::dispatch::plan::{Target, is_script, may_write};
@@ -26,14 +27,28 @@ pub(super) async fn execute(
     (caller, slot): (Caller, SlotId),
     commands: Vec<OwnedCommand>,
     (is_exec, watched): (bool, &[Check]),
+    ticket: Option<Ticket>,
 ) -> Result<(Option<Vec<Vec<u8>>>, Waits), Refusal> {
-    let mut footprint =
-        Footprint::of(handle, commands.iter().map(|command| (command.spec, command.argv())), [slot]);
+    let mut footprint = Footprint::in_slot(handle, &commands, slot);
     let is_read_only = |command| Program::find(handle, command).is_ok_and(|program| program.is_read_only);
     if !is_exec && commands.iter().all(is_read_only) {
         footprint = footprint.read_only();
     }
     let mut transaction = Transaction::begin(handle, caller, footprint).await?;
+    let admitted = transaction.act(handle.id, |core| {
+        ticket.map_or(Ok(()), |ticket| core.admit_ticket(slot, ticket))?;
+        commands
+            .iter()
+            .try_for_each(|command| core.admit_database(command.database, may_write(command.spec)))?;
+        Ok(core.effects.pushed())
+    });
+    let effects_before = match admitted {
+        Ok(effects) => effects,
+        Err(refusal) => {
+            drop(transaction.finish());
+            return Err(refusal);
+        }
+    };
     if is_exec {
         transaction.begin_exec();
     }
@@ -69,6 +84,13 @@ pub(super) async fn execute(
         }
         reply_bytes += reply.len();
         replies.push(reply);
+    }
+    if let Some(ticket) = ticket.filter(|_| is_unchanged) {
+        transaction.act(handle.id, |core| {
+            if core.effects.pushed() != effects_before {
+                core.add_receipt_for(slot, ticket, &replies);
+            }
+        });
     }
     Ok((is_unchanged.then_some(replies), transaction.finish()))
 }

@@ -7,13 +7,14 @@
 //! |---|---|---|---|---|
 //! | 2 | slot | | 1 | [`Status`] |
 //! | 2 | database | | 4 | length |
-//! | 1 | 1: RESP3; 2: counts as a use | | | the reply, or the text of a refusal |
+//! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded | | | the reply, or the text of a refusal |
 //! | 4 | number of arguments | | | |
 //! | 4 each | their lengths; then their bytes | | | |
 //!
 //! Numbers are little endian.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -24,15 +25,17 @@ use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, SlotId};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::distributed::Blob;
-use carousel_shard::{CommitWait, CommitWaitState, Consistency, Refusal, Request};
+use carousel_shard::receipts::{Receipt, Ticket};
+use carousel_shard::{CommitWait, CommitWaitState, Consistency, Refusal, Request, Shard};
 use futures::future::join_all;
 
 use super::message::{Call, Response};
 use super::routes::Target;
 use super::serve::{self, WAIT_NS_MAX, refusal_of_node};
+use super::settle::REPLY_LOST;
 use super::stages::{Role, stages};
 use super::{Proxy, Retries, given_up, outcome_unknown};
-use crate::dispatch::execute_locked;
+use crate::dispatch::{execute_locked, hooks};
 use crate::worker::ShardHandle;
 
 /// A call's further requests are deferred once its replies are this long.
@@ -83,7 +86,11 @@ impl Pipeline {
         let (out, start) = (&mut self.encoded, self.requests.last().map_or(0, |last| last.encoded.end));
         out.extend(slot.get().to_le_bytes());
         out.extend(database.get().to_le_bytes());
-        out.push(u8::from(version == Version::Resp3) | u8::from(counts_as_use) << 1);
+        out.push(
+            u8::from(version == Version::Resp3)
+                | u8::from(counts_as_use) << 1
+                | u8::from(database.home().is_some()) << 2,
+        );
         out.extend((argv.len() as u32).to_le_bytes());
         argv.iter().for_each(|arg| out.extend((arg.len() as u32).to_le_bytes()));
         argv.iter().for_each(|arg| out.extend_from_slice(arg));
@@ -135,7 +142,7 @@ impl Pipeline {
             if self.replies.len() > proxy.handle.output_bytes_max() {
                 return open.into_iter().for_each(|index| self.fail(index, NOT_EXECUTED));
             }
-            let mut left = self.attempt(proxy, &open).await;
+            let mut left = self.attempt(proxy, &open, retries).await;
             if left.is_empty() {
                 break;
             }
@@ -151,7 +158,12 @@ impl Pipeline {
     }
 
     /// Sends these requests once. Returns those to send again, each with its refusal unless it was only deferred.
-    async fn attempt(&mut self, proxy: &Proxy, open: &[usize]) -> Vec<(usize, Option<String>)> {
+    async fn attempt(
+        &mut self,
+        proxy: &Proxy,
+        open: &[usize],
+        retries: &mut Retries<'_>,
+    ) -> Vec<(usize, Option<String>)> {
         let (routes, mut left) = (proxy.routes(), Vec::new());
         open.iter().for_each(|index| routes.prefetch(self.requests[*index].slot));
         let mut groups: Vec<(Target, Vec<usize>, Vec<u8>)> = Vec::new();
@@ -171,38 +183,53 @@ impl Pipeline {
             groups[at].1.push(index);
             groups[at].2.extend_from_slice(&self.encoded[self.requests[index].encoded.clone()]);
         }
-        let calls = groups
-            .iter_mut()
-            .map(|(to, _, bytes)| proxy.call(*to, Call::Pipeline(Blob(std::mem::take(bytes)))));
+        let has_writes = |indices: &[usize]| indices.iter().any(|index| self.requests[*index].writes);
+        let sent = has_writes(open).then(|| proxy.tickets(&routes, open.len())).flatten();
+        let mut position = 0;
+        let calls = groups.iter_mut().map(|(to, indices, bytes)| {
+            let ticket = sent.as_ref().filter(|_| has_writes(indices)).map(|sent| sent.ticket(position));
+            position += indices.len();
+            proxy.call(*to, Call::Pipeline(Blob(std::mem::take(bytes))).with(ticket))
+        });
         let responses = join_all(calls).await;
-        for ((_, indices, _), response) in groups.iter().zip(&responses) {
+        // Each with its position among the tickets.
+        let (mut uncertain, mut written) = (Vec::new(), BTreeSet::new());
+        let results = groups.iter().zip(&responses).flat_map(|((_, indices, _), response)| {
             let (mut encoded, otherwise) = match response {
                 Ok(Response::Pipeline(encoded)) => (&encoded[..], (Status::Uncertain, &b""[..])),
                 Err(lost) if !lost.is_uncertain => (&b""[..], (Status::Refused, lost.reason.as_bytes())),
                 _ => (&b""[..], (Status::Uncertain, &b""[..])),
             };
-            let results: Vec<_> =
-                indices.iter().map(|_| next_result(&mut encoded).unwrap_or(otherwise)).collect();
-            for (position, (&index, &(status, bytes))) in indices.iter().zip(&results).enumerate() {
-                let slot = self.requests[index].slot;
-                // A repeated read must not see the writes that the client has sent after it.
-                let may_have_written = |(index, (status, _)): (&usize, &(Status, &[u8]))| {
-                    let later = &self.requests[*index];
-                    later.writes
-                        && later.slot == slot
-                        && matches!(status, Status::Answered | Status::Uncertain)
-                };
-                match status {
-                    Status::Answered => self.answer(index, bytes),
-                    Status::Deferred => left.push((index, None)),
-                    Status::Uncertain
-                        if indices.iter().zip(&results).skip(position).any(may_have_written) =>
-                    {
-                        self.fail(index, &outcome_unknown(slot));
-                    }
-                    Status::Uncertain => left.push((index, Some(String::new()))),
-                    Status::Refused => left.push((index, Some(String::from_utf8_lossy(bytes).into_owned()))),
-                }
+            indices.iter().map(move |index| (*index, next_result(&mut encoded).unwrap_or(otherwise)))
+        });
+        for (position, (index, (status, bytes))) in results.enumerate() {
+            match status {
+                Status::Answered => self.answer(index, bytes),
+                Status::Deferred => left.push((index, None)),
+                Status::Uncertain => uncertain.push((index, position)),
+                Status::Refused => left.push((index, Some(String::from_utf8_lossy(bytes).into_owned()))),
+            }
+            // A repeated read must not see the writes that the client has sent after it.
+            if !uncertain.is_empty()
+                && self.requests[index].writes
+                && matches!(status, Status::Answered | Status::Uncertain)
+            {
+                written.insert(self.requests[index].slot);
+            }
+        }
+        let mut fates = match sent.filter(|_| !written.is_empty()) {
+            Some(sent) => Box::pin(proxy.settle(&sent, written.clone(), retries)).await,
+            None => BTreeMap::new(),
+        };
+        for (index, position) in uncertain {
+            let slot = self.requests[index].slot;
+            let fate = fates.get_mut(&slot);
+            let may_repeat = !written.contains(&slot) || fate.as_ref().is_some_and(|fate| fate.is_certain);
+            match fate.and_then(|fate| fate.replies.remove(&position)) {
+                Some(reply) if reply.is_empty() => self.fail(index, REPLY_LOST),
+                Some(reply) => self.answer(index, &reply),
+                None if may_repeat => left.push((index, Some(String::new()))),
+                None => self.fail(index, &outcome_unknown(slot)),
             }
         }
         left
@@ -245,12 +272,13 @@ fn next_request<'a>(input: &mut &'a [u8], args: &mut Vec<ArgRange>) -> Option<Re
     let spec = lookup(Argv::new(bytes, &args[first..]).iter().next()?)
         .filter(|spec| spec.arity_ok(args.len() - first))?;
     let version = if flags & 1 == 0 { Version::Resp2 } else { Version::Resp3 };
+    let database = database.with_home((flags & 4 != 0).then_some(slot));
     let caller = Caller { database, counts_as_use: flags & 2 != 0, ..serve::caller(version) };
     Some(Received { spec, slot, caller, bytes, args: first..args.len() })
 }
 
 /// Executes the requests of a call, and returns their results once they may be sent.
-pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
+pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8], first: Option<Ticket>) -> Blob {
     let (mut args, mut requests) = (Vec::with_capacity(64), Vec::with_capacity(16));
     while let Some(request) = next_request(&mut input, &mut args) {
         if handle.owner(request.slot) == handle.id {
@@ -262,7 +290,13 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
     let (mut out, mut waits) = (Vec::with_capacity(128 * requests.len()), Vec::new());
     let (mut now, mut refused_slots) = (handle.now(), BTreeSet::new());
     let until_ns = now.mono_ns + WAIT_NS_MAX;
-    for &Received { spec, slot, caller, bytes, args: ref own } in &requests {
+    let writes = |request: &Received<'_>| request.spec.flags.contains(Flags::WRITE);
+    let last_write = first.and(requests.iter().rposition(writes));
+    // By slot, the numbers and replies of the requests since its last receipt. The next one must have them too.
+    let mut unrecorded = BTreeMap::<SlotId, Vec<(u64, Range<usize>)>>::new();
+    for (position, &Received { spec, slot, caller, bytes, args: ref own }) in requests.iter().enumerate() {
+        let ticket = first.map(|first| Ticket { number: first.number + position as u64, ..first });
+        let mut has_receipt = false;
         let (request, at) = (caller.request(spec, slot, Argv::new(bytes, &args[own.clone()])), out.len());
         let is_deferred = out.len() > REPLY_BYTES_PER_CALL;
         out.extend([0; RESULT_HEADER_BYTES]);
@@ -276,7 +310,33 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
             let executed =
                 refusal_of_node(handle, now, slot, spec.flags.contains(Flags::WRITE)).and_then(|()| {
                     let (mut core, room) = (handle.core.borrow_mut(), |bytes| handle.reserve_log(bytes));
-                    core.execute_in(now, (Scope::Slot, request), consistency, &mut out, room, wait)
+                    let Some(ticket) = ticket.filter(|_| spec.flags.contains(Flags::WRITE)) else {
+                        return core.execute_in(
+                            now,
+                            (Scope::Slot, request),
+                            consistency,
+                            &mut out,
+                            room,
+                            wait,
+                        );
+                    };
+                    let earlier = unrecorded.get(&slot).into_iter().flatten();
+                    let out = RefCell::new(&mut out);
+                    let add = |receipt: &mut Receipt| {
+                        earlier
+                            .for_each(|(number, reply)| receipt.add(*number, &out.borrow()[reply.clone()]));
+                    };
+                    let execute = |core: &mut Shard| {
+                        core.execute_in(
+                            now,
+                            (Scope::Slot, request),
+                            consistency,
+                            &mut out.borrow_mut(),
+                            room,
+                            wait,
+                        )
+                    };
+                    core.with_receipt((slot, ticket), add, execute).map(|((), has)| has_receipt = has)
                 });
             match executed {
                 Err(refusal) if refusal.waits() && now.mono_ns < until_ns => {
@@ -310,6 +370,14 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, mut input: &[u8]) -> Blob {
                 Status::Refused
             }
         };
+        if has_receipt {
+            unrecorded.remove(&slot);
+        } else if let Some(ticket) =
+            ticket.filter(|_| status == Status::Answered && Some(position) < last_write)
+        {
+            unrecorded.entry(slot).or_default().push((ticket.number, start..out.len()));
+        }
+        hooks::note_flush(handle, spec);
         let len = (out.len() - start) as u32;
         out[at] = status as u8;
         out[at + 1..start].copy_from_slice(&len.to_le_bytes());

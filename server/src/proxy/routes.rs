@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use carousel_node::MapView;
 use carousel_protocol::{NodeId, ShardId, SlotId};
-use carousel_shard::distributed::Undelivered;
+use carousel_shard::distributed::{Location, Undelivered};
 
 use super::{Proxy, lost};
-use crate::config::Feature;
+use crate::config::{ClusterState, Feature};
 
 /// A shard of some node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -27,16 +28,39 @@ pub(super) struct Routes {
     by_slot: Box<[u16]>,
     /// One shard of each other member that can be called.
     pub(super) others: Vec<Target>,
+    /// Every slot has a primary that can be called.
+    pub(super) are_complete: bool,
+    /// Whether one step may read several slots.
+    reads_across: bool,
+    /// The state that they are from, if writes leave receipts.
+    pub(super) receipts_by: Option<Arc<ClusterState>>,
 }
 
 impl Routes {
     fn new(version: u64, map: &MapView, (shard, shard_count): (ShardId, u16)) -> Self {
         let by_slot = vec![0; SlotId::COUNT.into()].into();
         if !map.joined() {
-            return Self { version, nodes: vec![Ok((None, shard_count))], by_slot, others: Vec::new() };
+            return Self {
+                version,
+                nodes: vec![Ok((None, shard_count))],
+                by_slot,
+                others: Vec::new(),
+                are_complete: true,
+                reads_across: true,
+                receipts_by: None,
+            };
         }
-        let mut routes =
-            Self { version, nodes: vec![Err(lost("it has no primary", false))], by_slot, others: Vec::new() };
+        let has_receipts = map.state.members.len() > 1 && map.state.supports(Feature::Receipts);
+        let receipts_by = has_receipts.then(|| map.state.clone());
+        let mut routes = Self {
+            version,
+            nodes: vec![Err(lost("it has no primary", false))],
+            by_slot,
+            others: Vec::new(),
+            are_complete: false,
+            reads_across: map.state.supports(Feature::ReadsAcross),
+            receipts_by,
+        };
         let mut indices = BTreeMap::new();
         for (&id, member) in &map.state.members {
             indices.insert(id, routes.nodes.len() as u16);
@@ -56,7 +80,22 @@ impl Routes {
             routes.by_slot[run.first.index()..=run.last.index()]
                 .fill(indices.get(&run.primary()).copied().unwrap_or(0));
         }
+        routes.are_complete = routes.by_slot.iter().all(|index| routes.nodes[usize::from(*index)].is_ok());
         routes
+    }
+
+    /// See [`Location`].
+    pub(super) fn locate(&self, slot: SlotId) -> Location {
+        let Ok(Target { node, shard }) = self.target(slot) else { return Location::default() };
+        let number = u64::from(self.by_slot[slot.index()]) << 16 | u64::from(shard.0);
+        Location { is_near: node.is_none(), shard: self.reads_across.then_some(number) }
+    }
+
+    /// All shards of the other members that can be called.
+    pub(super) fn remote_shards(&self) -> impl Iterator<Item = Target> {
+        let remote = self.nodes.iter().flatten().filter(|(node, _)| node.is_some());
+        remote
+            .flat_map(|&(node, shards)| (0..shards).map(move |shard| Target { node, shard: ShardId(shard) }))
     }
 
     /// Starts loading what [`Self::target`] will look at.

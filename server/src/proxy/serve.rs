@@ -9,11 +9,12 @@ use carousel_commands::{DirtyFlag, is_flush, must_wait};
 use carousel_node::control_request::{ControlRequest, SaveRequest};
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::Version;
-use carousel_protocol::{Database, SlotId};
+use carousel_protocol::{Database, NodeId, SlotId};
 use carousel_runtime::current;
 use carousel_shard::blocking::{Claim, Waiter};
 use carousel_shard::command::{Caller, OwnedCommand, User};
 use carousel_shard::distributed::{Answer, Blob, Delivery, Step, StepContext};
+use carousel_shard::receipts::Ticket;
 use carousel_shard::slot_list::Listed;
 use carousel_shard::{CommitWait, CommitWaitState, Refusal};
 use futures::StreamExt as _;
@@ -21,7 +22,7 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::{Either, pending, select};
 
 use super::message::{Call, Command, Response, Run};
-use super::{lost, nodes, one_slot, pipeline};
+use super::{lost, nodes, one_slot, pipeline, pop, settle};
 use crate::Now;
 use crate::dispatch::plan::may_write;
 use crate::dispatch::{CANNOT_SAVE, hooks, script};
@@ -37,6 +38,8 @@ thread_local! {
 
 /// What a call knows of its sender.
 pub(super) struct Context {
+    /// `None` for this node.
+    pub(super) sender: Option<NodeId>,
     /// Set when its link has ended.
     pub(super) is_sender_gone: DirtyFlag,
     /// Fails when the sender stops waiting.
@@ -45,12 +48,21 @@ pub(super) struct Context {
 
 pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, context: Context) -> Response {
     handle.refresh_settings();
+    let (ticket, call) = match call {
+        Call::Ticketed(ticket, call) => (Some(ticket), *call),
+        call => (None, call),
+    };
     let response = match call {
-        Call::Pipeline(requests) => Response::Pipeline(pipeline::serve(&handle, &requests).await),
+        Call::Pipeline(requests) => Response::Pipeline(pipeline::serve(&handle, &requests, ticket).await),
+        Call::Changes(cursor) => Box::pin(super::tracking::serve(&handle, cursor)).await,
+        Call::Settle(inquiries) => Box::pin(settle::serve(&handle, &inquiries)).await,
+        Call::Pop { command, timeout_ms } => {
+            Response::One(Box::pin(pop::serve(&handle, (command, timeout_ms), ticket, context)).await)
+        }
         Call::Steps { steps, wait_ns } => {
             Response::Steps(Box::pin(execute_steps(&handle, &steps, wait_ns, context.is_sender_gone)).await)
         }
-        Call::Run(request) => Response::One(Box::pin(run(&handle, *request)).await),
+        Call::Run(request) => Response::One(Box::pin(run(&handle, *request, ticket)).await),
         Call::Await { command, timeout_ms } => {
             Response::One(Box::pin(await_key(&handle, command, timeout_ms, context.cancelled)).await)
         }
@@ -63,18 +75,23 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, context: Contex
             Response::One(Ok(Answer::Done))
         }
         Call::Patterns => Response::One(Ok(Answer::Replies(nodes::patterns(&handle).map(Blob).collect()))),
-        Call::Cancel => Response::One(Ok(Answer::Done)),
+        Call::Cancel | Call::Ticketed(..) => Response::One(Ok(Answer::Done)),
     };
     handle.end_batch();
     response
 }
 
-fn one_reply(reply: Vec<u8>) -> Delivery {
+pub(super) fn one_reply(reply: Vec<u8>) -> Delivery {
     Ok(Answer::Replies(vec![Blob(reply)]))
 }
 
-fn unconfirmed() -> Delivery {
+pub(super) fn unconfirmed() -> Delivery {
     Err(lost("too few of its replicas have answered", true))
+}
+
+/// A number for a waiter that is no client of this node.
+pub(super) fn next_waiter() -> u64 {
+    LAST_WAITER.replace(LAST_WAITER.get() + 1) + 1
 }
 
 /// The caller of a request whose permissions have been checked.
@@ -168,7 +185,7 @@ async fn execute_steps(
     results.into_iter().map(checked).collect()
 }
 
-async fn run(handle: &Rc<ShardHandle>, request: Run) -> Delivery {
+async fn run(handle: &Rc<ShardHandle>, request: Run, ticket: Option<Ticket>) -> Delivery {
     let Run { slot, commands, is_exec, watched, sources, user, version } = request;
     let writes = commands.iter().any(|command| may_write(command.spec));
     if let Err(refusal) = refusal_of_node(handle, handle.now(), slot, writes) {
@@ -183,7 +200,7 @@ async fn run(handle: &Rc<ShardHandle>, request: Run) -> Delivery {
     }
     sources.iter().for_each(|source| script::cache(handle, source));
     let (replies, waits) =
-        match one_slot::execute(handle, (caller, slot), commands, (is_exec, &watched)).await {
+        match one_slot::execute(handle, (caller, slot), commands, (is_exec, &watched), ticket).await {
             Ok(executed) => executed,
             Err(refusal) => return refusal.into_delivery(),
         };
@@ -209,6 +226,9 @@ async fn await_key(
     if let Err(refusal) = slots.iter().try_for_each(|slot| refusal_of_node(handle, now, *slot, writes)) {
         return refusal.into_delivery();
     }
+    if let Err(refusal) = handle.core.borrow().admit_database(request.database, false) {
+        return refusal.into_delivery();
+    }
     if spec.id.is_coordination() {
         let (mut reply, room) = (Vec::new(), |bytes| handle.reserve_log(bytes));
         let executed = request.execute(&mut handle.core.borrow_mut(), now, version, &mut reply, &room);
@@ -222,8 +242,7 @@ async fn await_key(
             Ok(_) => {}
         }
     }
-    let (connection, (wakeup, mut wakeups)) = (LAST_WAITER.get() + 1, mpsc::unbounded());
-    LAST_WAITER.set(connection);
+    let (connection, (wakeup, mut wakeups)) = (next_waiter(), mpsc::unbounded());
     let waiter = Waiter { connection, claim: Claim::new(|| true), request, whole: None, version };
     match spec.id.is_coordination() {
         true => handle.block(handle.id, waiter, wakeup),

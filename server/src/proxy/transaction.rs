@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_commands::{KeyPlace, Now, batch_reply_in};
+use carousel_protocol::SlotId;
 use carousel_protocol::resp::Version;
-use carousel_protocol::{SlotId, key_slot};
 use carousel_runtime::current;
 use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::distributed::{
@@ -20,12 +20,18 @@ use futures::future::{Either, select};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::message::{Call, Response, Run};
+use super::routes::Routes;
+use super::settle::{Fate, REPLY_LOST};
 use super::{Proxy, garbled, given_up, outcome_unknown};
 use crate::dispatch::plan::{is_script, may_write, reads_unnamed_keys};
 use crate::dispatch::{reply_of, script};
 
 /// The time for a step's way back. A shard stops waiting this long before its coordinator does, plus one tick.
 const RETURN_NS: u64 = 70_000_000;
+
+pub(super) const SHUTTING_DOWN: &str = "NOQUORUM The node is shutting down, outcome unknown";
+pub(super) const MIXES_DATABASES: &str =
+    "ERR A transaction or script that uses an unsharded database cannot use other databases";
 
 /// Tells whether the client of a blocking command has disconnected. It must then not take an element.
 pub(crate) type IsGone = Rc<dyn Fn() -> bool>;
@@ -147,19 +153,24 @@ impl Proxy {
     ) -> Outcome {
         let is_exec = watched.is_some() || !commands.iter().all(|command| command.spec.group == "scripting");
         let watched = watched.unwrap_or_default();
-        let slots = commands
-            .iter()
-            .flat_map(OwnedCommand::slots)
-            .chain(watched.iter().map(|key| key_slot(key.key())));
+        let slots = commands.iter().flat_map(OwnedCommand::slots).chain(watched.iter().map(Check::slot));
         let slots: BTreeSet<_> = slots.collect();
+        let is_unsharded = |command: &OwnedCommand| command.database.home().is_some();
+        let may_coordinate = !commands.iter().any(is_unsharded) && !watched.iter().any(Check::is_unsharded);
         // A script that declares no key may use any.
         let names_all_keys = !commands.iter().any(|command| {
-            reads_unnamed_keys(command.spec, command.argv())
+            !is_unsharded(command) && reads_unnamed_keys(command.spec, command.argv())
                 || is_script(command.spec) && command.slots().is_empty()
         });
         let Some(&slot) = slots.first().filter(|_| slots.len() == 1 && names_all_keys) else {
+            if !may_coordinate {
+                return Outcome::Refused(MIXES_DATABASES.into());
+            }
+            if watched.is_empty() && is_gone.is_none() {
+                return self.coordinate_merged(caller, commands).await;
+            }
             return self
-                .coordinate(caller, Transaction::new(commands, watched, caller.version), is_gone)
+                .coordinate(caller, Transaction::new(commands, watched, caller.version), is_gone, 0)
                 .await;
         };
         let sources = commands.iter().filter_map(|command| script::source_of(&self.handle, command).ok()?);
@@ -168,7 +179,11 @@ impl Proxy {
         let run = Run { slot, commands, is_exec, watched, sources, user, version };
         match self.run_at_primary(&run, is_gone.as_ref()).await {
             Outcome::Refused(text) if text == super::one_slot::NEEDS_OTHER_SLOTS => {
-                self.coordinate(caller, Transaction::new(run.commands, run.watched, version), is_gone).await
+                if !may_coordinate {
+                    return Outcome::Refused(MIXES_DATABASES.into());
+                }
+                self.coordinate(caller, Transaction::new(run.commands, run.watched, version), is_gone, 0)
+                    .await
             }
             outcome => outcome,
         }
@@ -178,26 +193,46 @@ impl Proxy {
         let (slot, mut retries) = (run.slot, self.retries());
         let writes = run.commands.iter().any(|command| may_write(command.spec));
         loop {
-            match self.call_primary(slot, Call::Run(Box::new(run.clone()))).await {
-                Ok(Answer::Replies(replies)) if replies.len() == run.commands.len() => {
+            let routes = self.routes();
+            let sent = self.tickets(&routes, run.commands.len()).filter(|_| writes);
+            let call = Call::Run(Box::new(run.clone())).with(sent.as_ref().map(|sent| sent.ticket(0)));
+            let reason = match (self.call_by(&routes, slot, call).await, sent) {
+                (Ok(Answer::Replies(replies)), _) if replies.len() == run.commands.len() => {
                     return Outcome::Executed(replies.into_iter().map(|reply| reply.0).collect());
                 }
-                Ok(Answer::Conflict) => return Outcome::Failed,
-                Ok(Answer::Refused(text)) => return Outcome::Refused(text),
-                Err(lost) if !(lost.is_uncertain && writes) => {
-                    if !retries.pause().await || is_gone.is_some_and(|is_gone| is_gone()) {
-                        return Outcome::Refused(given_up(slot, &lost.reason));
+                (Ok(Answer::Conflict), _) => return Outcome::Failed,
+                (Ok(Answer::Refused(text)), _) => return Outcome::Refused(text),
+                (Err(lost), _) if !(lost.is_uncertain && writes) => lost.reason,
+                (Err(lost), Some(sent)) => match self.settle_one(&sent, slot, &mut retries).await {
+                    Some(Fate { replies, .. }) if replies.len() == run.commands.len() => {
+                        let or_error = |reply: Vec<u8>| {
+                            if reply.is_empty() {
+                                reply_of(run.version, |out| out.error(REPLY_LOST))
+                            } else {
+                                reply
+                            }
+                        };
+                        return Outcome::Executed(replies.into_values().map(or_error).collect());
                     }
-                }
+                    Some(Fate { is_certain: true, .. }) => lost.reason,
+                    _ => return Outcome::Unknown(outcome_unknown(slot)),
+                },
                 _ => return Outcome::Unknown(outcome_unknown(slot)),
+            };
+            if !retries.pause().await || is_gone.is_some_and(|is_gone| is_gone()) {
+                return Outcome::Refused(given_up(slot, &reason));
             }
         }
     }
 
     /// Makes a call whose response is `One`.
     pub(super) async fn call_primary(&self, slot: SlotId, call: Call) -> Delivery {
-        let target = self.routes().target(slot).map_err(Clone::clone)?;
-        match self.call(target, call).await? {
+        self.call_by(&self.routes(), slot, call).await
+    }
+
+    /// As [`Self::call_primary`], by these routes.
+    pub(super) async fn call_by(&self, routes: &Routes, slot: SlotId, call: Call) -> Delivery {
+        match self.call(routes.target(slot).map_err(Clone::clone)?, call).await? {
             Response::One(delivery) => delivery,
             _ => Err(garbled()),
         }
@@ -206,23 +241,24 @@ impl Proxy {
     /// Executes a `CO.EXEC ... ANYSLOT`.
     pub(crate) async fn execute_batch(self: &Rc<Self>, caller: Caller, request: &OwnedCommand) -> Vec<u8> {
         let outcome = match Transaction::of_batch(request) {
-            Ok(transaction) => self.coordinate(caller, transaction, None).await,
+            Ok(transaction) => self.coordinate(caller, transaction, None, 0).await,
             Err(text) => Outcome::Refused(text),
         };
         reply_of_outcome(outcome, caller.version)
     }
 
-    /// Runs a coordinator as a task of its own, so that it ends properly whatever becomes of its client.
-    async fn coordinate(
+    /// Runs a coordinator as a task of its own, so that it ends properly whatever becomes of its client. The time
+    /// that the transaction has `waited_ns` counts towards its timeout, of which a quarter always remains.
+    pub(super) async fn coordinate(
         self: &Rc<Self>,
         caller: Caller,
         transaction: Transaction,
         is_gone: Option<IsGone>,
+        waited_ns: u64,
     ) -> Outcome {
-        let (handle, routes) = (&self.handle, self.routes());
-        let is_near = |slot| routes.target(slot).is_ok_and(|target| target.node.is_none());
-        let time = (handle.now(), handle.commit_timeout_ns());
-        let mut task = match Coordinator::new(transaction, self.new_id(), time, is_near) {
+        let (handle, routes, timeout_ns) = (&self.handle, self.routes(), self.handle.commit_timeout_ns());
+        let time = (handle.now(), timeout_ns.saturating_sub(waited_ns).max(timeout_ns / 4));
+        let mut task = match Coordinator::new(transaction, self.new_id(), time, |slot| routes.locate(slot)) {
             Ok(coordinator) => Task { coordinator, is_gone },
             Err(text) => return Outcome::Refused(text),
         };
@@ -248,9 +284,7 @@ impl Proxy {
             let _ = reply.send(outcome);
             this.drive(&mut task).await;
         });
-        outcome.await.unwrap_or_else(|_| {
-            Outcome::Unknown("NOQUORUM The node is shutting down, outcome unknown".into())
-        })
+        outcome.await.unwrap_or_else(|_| Outcome::Unknown(SHUTTING_DOWN.into()))
     }
 
     /// Sends steps that may be repeated, until all are answered or `write-timeout` is over.

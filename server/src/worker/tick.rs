@@ -191,6 +191,7 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         handle.core.borrow_mut().tick_flushes(now);
         handle.core.borrow_mut().end_idle_slot_reads(now);
         handle.core.borrow_mut().repeat_notices();
+        handle.core.borrow_mut().tick_receipts(handle.now());
         let excused_ns = handle.excused_ns(std::mem::replace(&mut ticked, handle.since_now()));
         handle.core.borrow_mut().postpone_recoveries(excused_ns);
         let recoveries = handle.core.borrow_mut().tick_transactions(now);

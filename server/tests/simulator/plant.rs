@@ -103,7 +103,8 @@ impl Plant {
                 | Bug::GrantAfterSessionEnd
                 | Bug::ParticipantDecidesAlone
                 | Bug::DecisionBeforeCommit
-                | Bug::ReadPastIntent,
+                | Bug::ReadPastIntent
+                | Bug::ResendExecuted,
             ) => unreachable!("its workload has its own scenarios"),
             Self::RestartReusesEpoch => &[(Kill, 10)],
             // The lease must outlast the 300 ms for which a recovery waits for a late report anyway.

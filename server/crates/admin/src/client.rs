@@ -43,6 +43,7 @@ pub(super) fn client(
         },
         "SETINFO" => set_info(argv, session, reply),
         "NO-EVICT" => switch(argv, reply, |on| session.client.set_no_evict(on)),
+        "FORWARD" => switch(argv, reply, |on| session.forwards = on),
         "NO-TOUCH" => switch(argv, reply, |on| session.set_no_touch(on)),
         "QUORUM" => super::quorum::quorum(argv, session, node, reply),
         "REPLY" => match_word(argv.get(2), reply, &["ON", "OFF", "SKIP"], |reply, word| match word {

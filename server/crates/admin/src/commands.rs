@@ -49,7 +49,7 @@ pub fn run_connection_command(
         CommandId::Acl => acl::acl(spec, argv, session, node, reply, now),
         CommandId::Hello => connection::hello(argv, session, node, reply, now),
         CommandId::Auth => connection::auth(argv, session, node, reply, now),
-        CommandId::Select => connection::select(argv, session, &node.settings(), reply),
+        CommandId::Select => connection::select(argv, session, node, reply),
         CommandId::Client => client::client(spec, argv, session, node, reply, now),
         CommandId::Command => introspect::command(spec, argv, &node.renames, reply),
         CommandId::Config => server::config(spec, argv, session, node, reply),

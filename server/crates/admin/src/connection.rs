@@ -9,8 +9,9 @@ use carousel_node::{NodeView, REDIS_VERSION};
 use carousel_protocol::Database;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
-use carousel_settings::Settings;
 
+/// redis-py refuses client-side caching if `HELLO` reports a version below this one.
+const CACHING_VERSION: &str = "7.4.0";
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
 pub(super) fn ping(argv: Argv<'_>, session: &Session, reply: &mut ReplyWriter<'_>) {
@@ -26,13 +27,14 @@ pub(super) fn ping(argv: Argv<'_>, session: &Session, reply: &mut ReplyWriter<'_
     }
 }
 
-pub(super) fn select(
-    argv: Argv<'_>,
-    session: &mut Session,
-    settings: &Settings,
-    reply: &mut ReplyWriter<'_>,
-) {
-    match database_of(argv.get(1), settings.databases) {
+pub(super) fn select(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
+    let is_refused = |database: Database| {
+        !session.is_proxy && !session.forwards && node.map().state.databases.route(database).home().is_some()
+    };
+    match database_of(argv.get(1), node.settings().databases) {
+        Ok(database) if is_refused(database) => {
+            reply.error(&carousel_shard::databases::needs_proxy_port(database))
+        }
         Ok(database) => {
             session.set_database(database);
             reply.ok();
@@ -44,6 +46,7 @@ pub(super) fn select(
 /// As if the client had just connected.
 pub(super) fn reset(session: &mut Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     session.subscriber = None;
+    session.forwards = false;
     session.set_tracking(None);
     session.set_version(Version::Resp2);
     session.set_database(Database::MAIN);
@@ -143,8 +146,9 @@ pub(super) fn hello(
 
 fn describe(session: &Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let mode = if node.is_cluster() && !session.is_proxy { "cluster" } else { "standalone" };
+    let version = if session.is_proxy { CACHING_VERSION } else { REDIS_VERSION };
     reply.map(7);
-    for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
+    for (name, value) in [("server", "redis"), ("version", version)] {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }

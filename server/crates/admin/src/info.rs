@@ -386,6 +386,7 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     ]);
     text.line("keyspace_hits", totals.keyspace_hits);
     text.line("keyspace_misses", totals.keyspace_misses);
+    text.line("transaction_copied_bytes", totals.transaction_copied_bytes);
     let pubsub = &facts.node.pubsub;
     text.line("pubsub_channels", pubsub.name_count(Kind::Channel));
     text.line("pubsub_patterns", pubsub.name_count(Kind::Pattern));

@@ -60,6 +60,8 @@ pub enum Bug {
     ParticipantDecidesAlone,
     /// The answer to a decision does not wait for its commit, so a failover can lose it.
     DecisionBeforeCommit,
+    /// A primary denies the receipts that it has, so a proxy sends a write again that has taken effect.
+    ResendExecuted,
     /// Reads do not wait for held keys.
     ReadPastIntent,
     /// A reply that depends on a transaction over several shards does not wait for the logs of the other shards.

@@ -41,7 +41,7 @@ pub use data::sort::{looked_up_keys, looks_up_keys};
 pub use data::stream::SplitRead;
 pub use effect::{
     Audience, DirtyFlag, Effect, EffectError, EffectIter, EffectSink, EffectsBuf, Interest, Items, ItemsBuf,
-    ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, join_payloads,
+    ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, join_payloads, without_deleted_keys,
 };
 pub use effect::{NewEntry, Row, Rows, RowsBuf, StreamChange};
 pub use error::{CommandError, OUT_OF_MEMORY};

@@ -50,6 +50,9 @@ impl Control {
             }
             ControlRequest::RecoverConfig { dry_run } => self.recover_config(dry_run).await.and_then(json),
             ControlRequest::Settings(edits) => self.change_settings(edits).await.and_then(json),
+            ControlRequest::Databases { numbers, is_unsharded } => {
+                self.databases(numbers, is_unsharded).await.and_then(json)
+            }
             ControlRequest::Status => json(self.status().await),
             ControlRequest::Activity => json(self.activity().await),
             ControlRequest::Probe => json(self.probe_here().await),

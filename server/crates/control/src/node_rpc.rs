@@ -49,6 +49,8 @@ pub enum NodeRequest {
     Busy,
     /// Has one of your logs failed?
     LogFailure,
+    /// Count the keys of each database, once you have this version of the state.
+    DatabaseUsage(u64),
 }
 
 /// The answer.
@@ -76,6 +78,8 @@ pub enum NodeReply {
     Noted,
     /// To [`NodeRequest::LogFailure`].
     LogFailure(bool),
+    /// To [`NodeRequest::DatabaseUsage`]. `None` if the version has not arrived in time.
+    DatabaseUsage(Option<super::databases::Usage>),
 }
 
 /// Sums over a node's shards.
@@ -140,6 +144,9 @@ pub(super) fn node_handler(
                     NodeReply::Noted
                 }
                 Ok(NodeRequest::LogFailure) => NodeReply::LogFailure(view.has_failed_log()),
+                Ok(NodeRequest::DatabaseUsage(version)) => {
+                    NodeReply::DatabaseUsage(super::databases::usage_here(view, shards, version).await)
+                }
                 Err(error) => NodeReply::NotUnderstood(error.to_string()),
             })
         })

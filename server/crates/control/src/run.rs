@@ -217,6 +217,8 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     control.guard_identity(is_directory_new).await;
     control.use_seeds().await;
     tokio::spawn(control.clone().monitor_shards());
+    tokio::spawn(control.clone().open_abandoned_databases());
+    tokio::spawn(super::service_ports::publish(control.clone()));
     tokio::spawn(control.clone().note_own_address());
     tokio::spawn(super::hash_seed::keep_hash_seed(control.clone()));
     tokio::spawn(control.clone().raise_peer_version());

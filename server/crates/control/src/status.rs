@@ -71,7 +71,13 @@ impl Control {
             slots_served: u32::from(SlotId::COUNT) - down,
             slots_down,
             rebalance,
-            notes: [notes(&state), self.warnings(&state, &stats), Vec::from_iter(upgrade)].concat(),
+            notes: [
+                notes(&state),
+                self.warnings(&state, &stats),
+                super::databases::memory_warnings(&state, &stats),
+                Vec::from_iter(upgrade),
+            ]
+            .concat(),
             waits: self.was_member && state.cluster_id.is_none(),
         };
         let read_quorum = state.read_quorum_of(state.copies_wanted()) as u8;

@@ -18,6 +18,7 @@ mod percentiles;
 mod proxy;
 mod renames;
 mod rewrite;
+mod sentinel;
 mod shard_ports;
 mod spec;
 pub mod table;
@@ -167,6 +168,14 @@ pub struct Settings {
     pub replica_port: u16,
     /// The port on which the cluster answers as one server; 0 for none.
     pub proxy_port: u16,
+    /// `sentinel-port`.
+    pub sentinel_port: u16,
+    /// `sentinel-tls-port`.
+    pub sentinel_tls_port: u16,
+    /// `sentinel-password`.
+    pub sentinel_password: String,
+    /// `sentinel-names`.
+    pub sentinel_names: String,
     /// The same for TLS clients.
     pub proxy_tls_port: u16,
     /// Port for HTTP; 0 for none.
@@ -276,6 +285,10 @@ impl Default for Settings {
             peer_port: 0,
             replica_port: 0,
             proxy_port: 0,
+            sentinel_port: 0,
+            sentinel_tls_port: 0,
+            sentinel_password: String::new(),
+            sentinel_names: "mymaster".into(),
             proxy_tls_port: 0,
             admin_port: 0,
             admin_bind: Vec::new(),
@@ -439,6 +452,7 @@ impl Settings {
     pub fn check(&self) -> Result<(), String> {
         self.check_shard_ports()?;
         self.check_proxy_ports()?;
+        self.check_sentinel_ports()?;
         if self.client_port() == 0 {
             return self.check_without_port();
         }

@@ -18,10 +18,18 @@ impl Settings {
         if self.proxy_tls_port != 0 && self.tls.port == 0 {
             return Err("proxy-tls-port needs tls-port and its certificates".into());
         }
-        let others = [("peer-port", self.peer_port()), ("admin-port", self.admin_port)];
+        let sentinels =
+            [("sentinel-port", self.sentinel_port), ("sentinel-tls-port", self.sentinel_tls_port)];
+        let others =
+            [("peer-port", self.peer_port()), ("admin-port", self.admin_port), sentinels[0], sentinels[1]];
         let all = self.client_ports().map(|(name, port, _)| (name, port)).chain(others);
         for (other, port) in all.filter(|(_, port)| *port != 0) {
-            let own = [(PORT.name, self.proxy_port), (TLS_PORT.name, self.proxy_tls_port)];
+            let own = [
+                (PORT.name, self.proxy_port),
+                (TLS_PORT.name, self.proxy_tls_port),
+                sentinels[0],
+                sentinels[1],
+            ];
             if let Some((name, _)) = own.iter().find(|(name, own)| *name != other && *own == port) {
                 return Err(format!("{name} {port} is also used by {other}: choose another"));
             }

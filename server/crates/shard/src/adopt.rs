@@ -26,7 +26,11 @@ impl Shard {
         let has_new_quorum = self.cluster().is_some_and(|old| old.write_quorum != state.write_quorum);
         // The state in which this process was last active.
         let old = self.cluster().filter(|_| self.active()).cloned();
+        let has_new_modes = self.cluster().is_none_or(|old| old.databases != state.databases);
         self.standing = Membership::Member { state: state.clone(), incarnation };
+        if has_new_modes {
+            self.adopt_modes(&state.databases);
+        }
         self.adopt_hash_seed();
         self.may_be_behind = true;
         self.turn.news = true;

@@ -16,11 +16,12 @@ use carousel_commands::{
     Awaited, CoordinationWait, KeyPlace, Now, awaited_keys, is_move, is_stream_read, reply_still_waiting,
     with_awaited_keys, with_fixed_ids,
 };
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::{ReplyWriter, Version};
-use carousel_protocol::{SlotId, key_slot};
 
 use crate::command::OwnedCommand;
+use crate::receipts::Ticket;
 use crate::route::TRY_AGAIN;
 use crate::slot::Serve;
 use crate::{CommitWait, LogReservation, Refusal, Shard};
@@ -143,6 +144,8 @@ pub(crate) struct Blocked {
     notices: BTreeSet<u64>,
     /// Keys of which one such waiter was told. If it takes nothing, the next one must be told.
     noticed: Vec<KeyPlace>,
+    /// The tickets of the waiters that proxies have sent.
+    tickets: BTreeMap<u64, Ticket>,
     /// How many of the waiters wait on other shards too.
     on_several: usize,
     moves: Moves,
@@ -227,6 +230,11 @@ impl Shard {
         self.blocked.waiters.insert(waiter.connection, waiter);
     }
 
+    /// Makes the command of a client that has just blocked leave a receipt when it is served.
+    pub fn set_ticket(&mut self, connection: u64, ticket: Ticket) {
+        self.blocked.tickets.insert(connection, ticket);
+    }
+
     /// As [`Self::block`], but the command is not executed: the waiter is served an empty reply once a key is ready,
     /// which may be now. Its client then tries its command again, with keys of other nodes too.
     pub fn await_ready(&mut self, waiter: Waiter) {
@@ -291,6 +299,7 @@ impl Shard {
         self.blocked.on_several -= usize::from(waiter.whole.is_some());
         self.blocked.moves.remove(&waiter.request);
         self.blocked.notices.remove(&connection);
+        self.blocked.tickets.remove(&connection);
         let places = self.places_of(&waiter);
         self.blocked.coordination_places.remove(&connection);
         for place in places {
@@ -369,6 +378,18 @@ impl Shard {
         self.turn.news = true;
     }
 
+    /// Ends the waiting of the clients for whose command `why` has an error.
+    pub(crate) fn fail_waiters(&mut self, why: impl Fn(&OwnedCommand) -> Option<Refusal>) {
+        let failed = self
+            .blocked
+            .waiters
+            .values()
+            .filter_map(|waiter| Some((waiter.connection, why(&waiter.request)?)));
+        for (connection, refusal) in failed.collect::<Vec<_>>() {
+            self.end_waiting(connection, Some(refusal));
+        }
+    }
+
     /// Ends a client's waiting without executing its command. A `CO.LOCK` gets no error, because that would say that it
     /// has made no entry.
     fn end_waiting(&mut self, connection: u64, refusal: Option<Refusal>) {
@@ -402,7 +423,7 @@ impl Shard {
         }
         request.with_argv(|argv| {
             let keys = awaited_keys(request.spec, argv).map(|index| argv.get(index));
-            keys.map(|key| (key_slot(key), request.database, key.into())).collect()
+            keys.map(|key| (request.database.slot_of(key), request.database.plain(), key.into())).collect()
         })
     }
 
@@ -447,13 +468,22 @@ impl Shard {
                 Next::Nothing => return true,
                 Next::Later => return false,
                 Next::Serve(connection) => {
+                    let ticket = self.blocked.tickets.get(&connection).copied();
                     let Some(waiter) = self.take_waiter(connection) else { continue };
                     let request = self.now_possible(waiter.request);
                     // A lock that is granted writes nothing more, and a full log must not hide the grant.
                     let is_grant = request.spec.id == CommandId::CoLock;
                     let room = |bytes| if is_grant { Ok(()) } else { room(bytes) };
-                    let (reply, holds) = request.reply(self, now, waiter.version, &room);
-                    self.blocked.served.push(Served { connection, reply, holds, refusal: None });
+                    let execute = |shard: &mut Self| Ok(request.reply(shard, now, waiter.version, &room));
+                    let executed = match ticket {
+                        Some(ticket) => {
+                            self.with_receipt((place.0, ticket), |_| (), execute).map(|(done, _)| done)
+                        }
+                        None => execute(self),
+                    };
+                    let refusal = executed.as_ref().err().cloned();
+                    let (reply, holds) = executed.unwrap_or_default();
+                    self.blocked.served.push(Served { connection, reply, holds, refusal });
                 }
             }
         }
@@ -466,8 +496,9 @@ impl Shard {
         match is_move(request.spec) || request.slots().into_iter().all(is_free) {
             true => request,
             false => {
-                let args = request
-                    .with_argv(|argv| with_awaited_keys(request.spec, argv, |key| is_free(key_slot(key))));
+                let args = request.with_argv(|argv| {
+                    with_awaited_keys(request.spec, argv, |key| is_free(request.database.slot_of(key)))
+                });
                 with_arguments(&request, &args)
             }
         }
@@ -538,13 +569,23 @@ impl Shard {
     }
 
     /// The next client to be served by the acting transaction with what is in a key: its command is to be executed. It waits no
-    /// more, and has been claimed.
-    pub fn claim_filled(&mut self, now: Now, place: &KeyPlace) -> Option<Waiter> {
-        let next = self.claim_next(now, place, &mut 0);
-        self.turn.news |= !self.blocked.served.is_empty();
-        match next {
-            Next::Serve(connection) => self.take_waiter(connection),
-            Next::Nothing | Next::Later => None,
+    /// more, and has been claimed. With a ticket, its reply must become a receipt.
+    pub fn claim_filled(&mut self, now: Now, place: &KeyPlace) -> Option<(Waiter, Option<Ticket>)> {
+        loop {
+            let next = self.claim_next(now, place, &mut 0);
+            self.turn.news |= !self.blocked.served.is_empty();
+            let Next::Serve(connection) = next else { return None };
+            let ticket = self.blocked.tickets.get(&connection).copied();
+            let waiter = self.take_waiter(connection)?;
+            match ticket.and_then(|ticket| self.admit_ticket(place.0, ticket).err()) {
+                None => return Some((waiter, ticket)),
+                refusal => self.blocked.served.push(Served {
+                    connection,
+                    reply: Vec::new(),
+                    holds: Vec::new(),
+                    refusal,
+                }),
+            }
         }
     }
 
@@ -587,6 +628,7 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
+    use carousel_protocol::key_slot;
     use carousel_protocol::{NodeId, ShardId};
 
     use super::*;

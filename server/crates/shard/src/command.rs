@@ -187,9 +187,9 @@ impl OwnedCommand {
         self.spec.entry_for(self.argv())
     }
 
-    /// The slots of its keys, in the order of the keys.
+    /// The slots of its keys, in the order of the keys. In an unsharded database it is the home, once.
     pub fn slots(&self) -> Vec<SlotId> {
-        slots_of(self.spec, self.argv())
+        self.database.home().map_or_else(|| slots_of(self.spec, self.argv()), |home| vec![home])
     }
 
     /// Executes it on a shard that owns all its keys, appending the reply.

@@ -62,6 +62,10 @@ impl Shard {
         let write = request.spec.flags.contains(Flags::WRITE);
         self.check_lease(now);
         self.admit(request.slot, write)?;
+        // It lists one slot, whatever the names of its keys.
+        if request.spec.id != CommandId::ClusterScan {
+            self.admit_database(request.database, write)?;
+        }
         self.admit_keys(request.spec, request.slot, request.argv)?;
         if request.spec.id.is_coordination() {
             self.admit_coordination()?;
@@ -70,7 +74,9 @@ impl Shard {
             let flags = request.spec.flags_for(request.argv);
             self.make_room_for(now, flags, &room)?;
             self.admit_by_replicas(flags, request.slot)?;
-            self.admit_alone(|| filled_slots(request.spec, request.argv))?;
+            self.admit_alone(|| {
+                filled_slots(request.spec, request.argv).map(|slot| request.database.home().unwrap_or(slot))
+            })?;
         }
         let taken = if write { self.take_room(request, 1, &room)? } else { 0 };
         let hold = self.execute_admitted(now, request, &[request.slot], out, &|bytes| room(taken + bytes));
@@ -101,12 +107,15 @@ impl Shard {
         let write = request.spec.flags.contains(Flags::WRITE);
         self.check_lease(now);
         slots.iter().try_for_each(|slot| self.admit(*slot, write))?;
+        self.admit_database(request.database, write)?;
         self.admit_keys(request.spec, request.slot, request.argv)?;
         if write {
             let flags = request.spec.flags_for(request.argv);
             self.make_room_for(now, flags, &room)?;
             self.admit_by_replicas(flags, request.slot)?;
-            self.admit_alone(|| filled_slots(request.spec, request.argv))?;
+            self.admit_alone(|| {
+                filled_slots(request.spec, request.argv).map(|slot| request.database.home().unwrap_or(slot))
+            })?;
         }
         let taken = if write { self.take_room(request, slots.len(), &room)? } else { 0 };
         let hold = self.execute_admitted(now, request, slots, out, &|bytes| room(taken + bytes));
@@ -245,6 +254,10 @@ impl Shard {
         room: &dyn Fn(usize) -> Result<(), &'static str>,
     ) {
         self.tables.begin_command(now.unix_ms, counts_as_use(request));
+        let home = request.database.home();
+        if let Some(home) = home.filter(|_| request.spec.id == CommandId::Scan) {
+            return self.scan_home(now.unix_ms, request, home, out);
+        }
         let (serve, slots, local) = (&self.serve, &self.slots, self.tables.local_slots());
         let has_lease = !self.lease.has_expired;
         let owned = |slot: SlotId| {
@@ -271,13 +284,13 @@ impl Shard {
             effects: &mut self.effects,
             reply: ReplyWriter::new(out, request.version).up_to(self.rules.reply_bytes_max),
             slot: request.slot,
-            database: request.database,
+            database: request.database.plain(),
             database_count: self.options.databases,
             value_bytes_max: self.rules.value_bytes_max,
             owned: &owned,
             room: LogRoom::new(room),
             is_alone,
-            looks_beyond_slot: is_alone && !self.rules.is_cross_slot_strict,
+            looks_beyond_slot: is_alone && !self.rules.is_cross_slot_strict || home.is_some(),
         };
         if exec.effects.event_classes().is_enabled() {
             let events = execute_with_events(request.spec, &mut exec, request.argv);
@@ -308,6 +321,7 @@ impl Shard {
         if request.spec.id.is_coordination() {
             self.reset_if_lossy(now, request.slot);
         }
+        let (start, ticket_number) = (out.len(), self.receipts.take_wanted());
         self.run_command(now, request, out, room);
         if !self.tables.coordination.timers.is_empty() {
             self.change_timers(now);
@@ -315,6 +329,9 @@ impl Shard {
         self.tables.set_read_only(false);
         self.confirm_without_lease(seen);
         if !self.effects.is_empty() {
+            if let Some(number) = ticket_number {
+                self.finish_receipt(request.slot, number, &out[start..]);
+            }
             if self.tracks_growth() && !seen.is_empty() {
                 let (seq, bytes) = (self.slot(request.slot).last_seq.next(), self.tables.used_bytes());
                 self.note_growth(request.slot, seq, bytes as i64 - bytes_before as i64);

@@ -11,6 +11,7 @@ pub mod blocking;
 pub mod checkpoint;
 pub mod command;
 mod consistency;
+pub mod databases;
 pub mod distributed;
 mod endpoint;
 mod events;
@@ -23,6 +24,7 @@ pub mod memory;
 pub mod merge;
 pub mod message;
 mod queues;
+pub mod receipts;
 mod refusal;
 pub(crate) mod refusals;
 pub mod replay;
@@ -169,6 +171,7 @@ pub struct Shard {
     pub(crate) may_be_behind: bool,
     /// It has been zero since this process was registered.
     pub(crate) was_caught_up: bool,
+    pub(crate) receipts: receipts::Receipts,
     /// How requests are refused.
     pub refusals: refusals::Refusals,
     pub(crate) rounds: replication::rounds::Rounds,
@@ -308,6 +311,7 @@ impl Shard {
             unreachable: Arc::default(),
             may_be_behind: false,
             was_caught_up: false,
+            receipts: receipts::Receipts::default(),
             refusals: refusals::Refusals::default(),
             rounds: Default::default(),
             lease: lease::Lease::LONE,

@@ -1,6 +1,7 @@
 //! Merges the replies to the parts of a command that was split by its keys.
 
 use carousel_protocol::command_table::Merge;
+use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Reply, ReplyWriter, Version, parse_reply};
 
 /// Merges the parts' replies, each given with the positions of its keys among all keys. If a part failed, the first
@@ -8,6 +9,11 @@ use carousel_protocol::resp::{Reply, ReplyWriter, Version, parse_reply};
 pub fn merge(merge: Merge, version: Version, parts: &[(Vec<u8>, Vec<usize>)]) -> Vec<u8> {
     if let Some((error, _)) = parts.iter().find(|(bytes, _)| bytes.first() == Some(&b'-')) {
         return error.clone();
+    }
+    if merge == Merge::PerKey
+        && let Some(merged) = by_position(version, parts)
+    {
+        return merged;
     }
     let mut replies = Vec::with_capacity(parts.len());
     for (bytes, keys) in parts {
@@ -52,6 +58,25 @@ pub fn merge(merge: Merge, version: Version, parts: &[(Vec<u8>, Vec<usize>)]) ->
         Merge::None => unreachable!("a command without a merge rule is not split"),
     }
     out
+}
+
+/// Moves the encoded elements, which are strings or nil, to their positions. `None` if a part is incomplete.
+fn by_position(version: Version, parts: &[(Vec<u8>, Vec<usize>)]) -> Option<Vec<u8>> {
+    let line_len = |bytes: &[u8]| Some(bytes.iter().position(|byte| *byte == b'\n')? + 1);
+    let mut elements = vec![&[][..]; parts.iter().map(|(_, keys)| keys.len()).sum()];
+    for (bytes, keys) in parts {
+        let mut rest = &bytes[line_len(bytes)?..];
+        for position in keys {
+            let header = line_len(rest)?;
+            let len =
+                parse_i64(rest.get(1..header.checked_sub(2)?)?).and_then(|len| usize::try_from(len).ok());
+            *elements.get_mut(*position)? = rest.split_off(..header + len.map_or(0, |len| len + 2))?;
+        }
+    }
+    let mut out = Vec::with_capacity(parts.iter().map(|(bytes, _)| bytes.len() + 8).sum());
+    ReplyWriter::new(&mut out, version).array(elements.len());
+    elements.iter().for_each(|element| out.extend_from_slice(element));
+    Some(out)
 }
 
 fn integer(reply: &Reply) -> i64 {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use carousel_cluster::config::SlotRange;
 pub use carousel_cluster::controller::ReadyChange;
 use carousel_cluster::planted::{Bug, is_planted};
+use carousel_commands::without_deleted_keys;
 use carousel_protocol::{Epoch, NodeId, Seq, ShardId, SlotId};
 use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record};
 
@@ -19,6 +20,8 @@ use crate::replication::{ToPrimary, ToReplica};
 use crate::slot::{FollowerState, LinkId, PeerIndex};
 use crate::{InFlight, Membership, Shard};
 
+/// Only a record of this size is searched for effects on keys that it also deletes.
+const PRUNED_BYTES_MIN: usize = 1 << 20;
 /// Records of a turn that are less than this part of its buffer are copied out of it, to be kept.
 const TAIL_COPIED_BELOW: usize = 4;
 /// Memory that a turn leaves to the next one.
@@ -133,6 +136,9 @@ impl Shard {
 
     /// Makes a record of a slot that is led here, logs it and sends it to the followers in step.
     pub(crate) fn make_record(&mut self, slot: SlotId, kind: RecordKind, payload: &[u8]) {
+        let is_long = payload.len() >= PRUNED_BYTES_MIN && kind == RecordKind::Effects;
+        let pruned = is_long.then(|| without_deleted_keys(payload)).flatten();
+        let payload = pruned.as_deref().unwrap_or(payload);
         if !self.slot_reads.is_empty() {
             self.follow_slot_reads(slot, if kind == RecordKind::Effects { payload } else { &[] });
         }

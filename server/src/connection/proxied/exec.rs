@@ -12,7 +12,7 @@ use carousel_shard::distributed::Outcome;
 
 use crate::connection::serve::Connection;
 use crate::dispatch::exec::{aborted_because, denial_at_exec, execute_in_session};
-use crate::dispatch::plan::{first_slot, route};
+use crate::dispatch::plan::{first_slot, route, route_unsharded};
 use crate::dispatch::{each_shard, hooks, reply_of, script};
 use crate::proxy::{Kind, RemoteWatch, kind_of, reply_of_outcome};
 
@@ -61,6 +61,9 @@ impl Connection {
         }
         let on_keys = commands.iter().zip(&sources).filter(|(_, source)| is_on_keys(source));
         let on_keys: Vec<_> = on_keys.map(|(command, _)| command.clone()).collect();
+        on_keys
+            .iter()
+            .for_each(|one| hooks::note_keys(&handle, &self.session, one.database, one.spec, one.argv()));
         let watched =
             self.multi.remote.as_ref().map(|watch| watch.checks(self.multi.watches())).unwrap_or_default();
         let outcome = match self.multi.dirty_flag().is_set() {
@@ -98,7 +101,7 @@ impl Connection {
 
     /// Decides where each command runs, and gives it the database that an earlier `SELECT` has chosen.
     fn sort_out(&mut self, commands: &mut [OwnedCommand]) -> Vec<Source> {
-        let (handle, version, mut database) = (&self.handle, self.session.version, self.session.database);
+        let (handle, version, mut database) = (&self.handle, self.session.version, self.database);
         let error = |text: &str| Source::Known(reply_of(version, |out| out.error(text)));
         let source_of = |command: &mut OwnedCommand| {
             (command.database, command.counts_as_use) = (database, self.session.counts_as_use);
@@ -106,7 +109,9 @@ impl Connection {
             if let Some(text) = denial_at_exec(handle, &self.session, command, handle.now()) {
                 return error(&text);
             }
-            match kind_of(route(spec, argv, first_slot(spec, argv), None, &self.view), spec, argv) {
+            let plan = route_unsharded(spec, argv, database, &self.view)
+                .unwrap_or_else(|| route(spec, argv, first_slot(spec, argv), None, &self.view));
+            match kind_of(plan, spec, argv, database) {
                 Kind::Batch => error(BATCH_IN_EXEC),
                 _ if spec.id == CommandId::Debug && spec.place_for(argv) != spec.place => {
                     error("ERR this DEBUG subcommand is not allowed inside a transaction on the proxy port")
@@ -122,8 +127,9 @@ impl Connection {
                 }
                 kind => {
                     if spec.id == CommandId::Select {
-                        database =
-                            database_of(argv.get(1), handle.node.settings().databases).unwrap_or(database);
+                        let selected = database_of(argv.get(1), handle.node.settings().databases);
+                        database = selected
+                            .map_or(database, |selected| handle.node.map().state.databases.route(selected));
                     } else if spec.id == CommandId::Script && argv.get(1).eq_ignore_ascii_case(b"LOAD") {
                         // A later command of this transaction may run it.
                         execute_in_session(command, &mut self.session, handle, &mut Vec::new(), handle.now());

@@ -135,10 +135,13 @@ impl Host<'_> {
             None => {
                 self.may_restart &= !is_publish(spec);
                 (self.session.database, self.session.version) =
-                    (self.transaction.caller.database, self.transaction.caller.version);
+                    (self.transaction.caller.database.plain(), self.transaction.caller.version);
                 let command = OwnedCommand::of_caller(self.transaction.caller, spec, argv);
                 execute_in_session(&command, self.session, &self.handle, out, self.handle.now());
-                self.transaction.caller.database = self.session.database;
+                if spec.id == CommandId::Select {
+                    self.transaction.caller.database =
+                        self.handle.node.map().state.databases.route(self.session.database);
+                }
                 Ok(())
             }
         });
@@ -150,7 +153,7 @@ impl Host<'_> {
         metrics.command(entry);
         metrics.command_answered(entry, &out[at..]);
         if !self.handle.node.monitors.is_empty() {
-            self.session.database = self.transaction.caller.database;
+            self.session.database = self.transaction.caller.database.plain();
             hooks::tell_monitors(&self.handle, self.session, spec, argv, self.handle.now());
         }
         Ok(())
@@ -162,7 +165,15 @@ impl Host<'_> {
 
     /// Where commands may not cross slots, neither may the script.
     fn check_slot(&mut self, spec: &CommandSpec, argv: Argv<'_>, target: Target) -> Result<(), &'static str> {
+        let home = self.transaction.caller.database.home();
         match (target, self.slot) {
+            (Target::One(_, Scope::Slot, _), own) if home.is_some() => {
+                if own == home {
+                    Ok(())
+                } else {
+                    Err(OTHER_SLOT)
+                }
+            }
             _ if self.view.may_cross_slots => Ok(()),
             _ if self.may_return_to_proxy() && reads_unnamed_keys(spec, argv) => Err(OTHER_SLOT),
             (Target::One(_, Scope::Shard, _) | Target::All, _) => {
@@ -228,7 +239,10 @@ impl Host<'_> {
         out: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
         let Self { handle, transaction, suspender, .. } = self;
-        let is_wide = uses_all_slots(spec, argv) && (self.view.may_cross_slots || spec.keys.first == 0);
+        let is_in_home =
+            transaction.caller.database.home().is_some() && matches!(target, Target::One(_, Scope::Slot, _));
+        let is_wide =
+            !is_in_home && uses_all_slots(spec, argv) && (self.view.may_cross_slots || spec.keys.first == 0);
         match target {
             Target::One(shard, Scope::Slot, slot) if !is_wide && transaction.has_slot(shard, slot) => {
                 if is_write(spec) && !transaction.has_begun {

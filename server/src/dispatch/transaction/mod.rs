@@ -28,7 +28,7 @@ use carousel_wal::transactions::TransactionId;
 pub(crate) use self::brief::is_brief;
 pub(crate) use self::locks::OVERTAKEN_NS;
 use super::footprint::Footprint;
-use super::plan::{Target, first_slot, is_copy, is_write, route};
+use super::plan::{Target, first_slot, is_copy, is_write, route, route_unsharded};
 use super::{copy, each_shard, hooks, view};
 use crate::Now;
 use crate::worker::{ScriptLock, ShardHandle};
@@ -142,6 +142,9 @@ impl Transaction {
             self.check_pending_bytes()?;
         }
         match target {
+            Target::One(shard, scope, slot) if self.caller.database.home().is_some() => {
+                self.execute_on((shard, scope, slot), (spec, argv), out)?;
+            }
             // A malformed command has no key, and any shard can report its error.
             Target::One(_, Scope::Slot, _)
                 if !spec.keys.is_one() && spec.key_indices(argv).next().is_none() =>
@@ -216,7 +219,9 @@ impl Transaction {
     /// As [`Self::execute`], for a command that has not been planned. A refusal becomes its reply.
     pub(crate) fn reply_to(&mut self, command: &OwnedCommand) -> Vec<u8> {
         let (spec, argv, view, mut out) = (command.spec, command.argv(), view(&self.handle), Vec::new());
-        let target = route(spec, argv, first_slot(spec, argv), self.caller.only_shard, &view).target(&view);
+        let by_keys = || route(spec, argv, first_slot(spec, argv), self.caller.only_shard, &view);
+        let target =
+            route_unsharded(spec, argv, command.database, &view).unwrap_or_else(by_keys).target(&view);
         (self.caller.database, self.caller.counts_as_use) = (command.database, command.counts_as_use);
         if let Err(refusal) = self.execute((spec, argv), target.unwrap_or(Target::Several), &mut out) {
             ReplyWriter::new(&mut out, self.caller.version).error(&refusal.into_text());
@@ -227,7 +232,7 @@ impl Transaction {
     /// Whether a command copies a collection that is too big for one event-loop iteration: see [`copy::in_steps`].
     #[inline]
     pub(super) fn copies_in_steps(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-        is_copy(spec, argv) && !self.handle.has_other_members() && {
+        is_copy(spec, argv) && !self.handle.has_other_members() && self.caller.database.home().is_none() && {
             let (database, key) = (self.caller.database, argv.get(1));
             copy::takes_steps(&self.handle.core_of(self.handle.owner(key_slot(key))), database, key)
         }
@@ -241,7 +246,8 @@ impl Transaction {
 
     /// Whether a shard of these slots, or without slots this thread's shard, is out of memory.
     pub(super) fn is_out_of_memory(&self, slots: impl Iterator<Item = SlotId>) -> bool {
-        let (handle, mut slots) = (&self.handle, slots.peekable());
+        let home = self.caller.database.home();
+        let (handle, mut slots) = (&self.handle, slots.filter(|_| home.is_none()).chain(home).peekable());
         let own = slots.peek().is_none().then(|| handle.first_slot());
         slots.chain(own).any(|slot| match (handle.owner(slot), self.inline_shard()) {
             (shard, Some(inline)) if shard != inline => handle.was_out_of_memory(shard),

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use carousel_protocol::key_slot;
 use futures::channel::mpsc::UnboundedSender;
 
 use super::Transaction;
@@ -25,18 +24,25 @@ impl Transaction {
             ready.extend(places.iter().cloned());
             for place in places {
                 let shard = self.handle.owner(place.0);
-                while let Some(waiter) = self.act(shard, |core| core.claim_filled(now, &place)) {
+                while let Some((waiter, ticket)) = self.act(shard, |core| core.claim_filled(now, &place)) {
                     let client = self.handle.blocked_client(shard, waiter.connection);
                     let command = waiter.whole.as_deref().unwrap_or(&waiter.request);
                     // Drop its other keys: they were empty, and the transaction has not locked them.
-                    let is_ready =
-                        |key: &[u8]| ready.contains(&(key_slot(key), command.database, key.into()));
+                    let is_ready = |key: &[u8]| {
+                        ready.contains(&(command.database.slot_of(key), command.database.plain(), key.into()))
+                    };
                     let command = match command.spec.id.is_coordination() {
                         true => command.clone(),
                         false => command.waiting_on(is_ready),
                     };
                     self.caller.version = waiter.version;
-                    served.extend(client.zip(Some(self.reply_to(&command))));
+                    let reply = self.reply_to(&command);
+                    if let Some(ticket) = ticket {
+                        self.act(shard, |core| {
+                            core.add_receipt_for(place.0, ticket, std::slice::from_ref(&reply))
+                        });
+                    }
+                    served.extend(client.zip(Some(reply)));
                     ready.extend(self.ready.iter().cloned());
                 }
             }

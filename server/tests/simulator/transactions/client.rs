@@ -4,11 +4,14 @@ use std::collections::VecDeque;
 
 use carousel_protocol::resp::{Reply, Version};
 use carousel_protocol::{Database, SlotId};
-use carousel_shard::distributed::{Action, Blob, Check, Coordinator, Outcome, Round, Transaction, TxnId};
+use carousel_shard::distributed::{
+    Action, Blob, Check, Coordinator, Location, Outcome, Round, Transaction, TxnId,
+};
 use carousel_shard::testing::request;
 
 use super::driver::Machine;
 use super::history::{Fate, Operation};
+use super::settled::SettledWrite;
 use super::{BankEvent, parse};
 use crate::coordination::{list, number, text};
 use crate::events::At;
@@ -32,7 +35,7 @@ pub enum Kind {
     Claim,
     /// Watches and reads the balances, and then sets them.
     Watched,
-    /// A plain `APPEND` to one log.
+    /// A plain `APPEND` to one log, which is settled if its answer is lost.
     Note,
     /// Reads some accounts, or all, in one transaction.
     Audit,
@@ -304,7 +307,10 @@ impl World {
         let task = self.bank.clients[client].task.as_ref().expect("it has one");
         let lines = &self.bank.history.operations[task.operation.expect("it has begun")].commands;
         let transaction = match &task.once {
-            None if task.kind == Kind::Note => return Machine::Command(Some(request(&lines[0]))),
+            None if task.kind == Kind::Note => {
+                let until_ns = self.clock(at.node).mono_ns + self.bank.timeout_ns;
+                return Machine::Write(SettledWrite::new(request(&lines[0]), until_ns));
+            }
             Some((line, _)) => Transaction::of_batch(&request(line)).expect("a valid batch"),
             None => {
                 let check = |account: &usize| {
@@ -324,8 +330,12 @@ impl World {
         };
         let now = self.clock(at.node);
         let id = self.live_seat(at.node, at.seat).core.new_txn_id(now);
-        let is_near = |slot| self.route(at.node, slot) == Some(at.node);
-        let coordinator = Coordinator::new(transaction, id, (now, self.bank.timeout_ns), is_near);
+        let locate = |slot| {
+            let to = self.route(at.node, slot);
+            let shard = to.and_then(|to| self.shard_at(to, slot)).map(|at| (at.node << 16 | at.seat) as u64);
+            Location { is_near: to == Some(at.node), shard }
+        };
+        let coordinator = Coordinator::new(transaction, id, (now, self.bank.timeout_ns), locate);
         Machine::Coordinator(Box::new(coordinator.expect("it is within the limits")))
     }
 

@@ -15,6 +15,7 @@ mod client;
 mod crash;
 mod driver;
 mod history;
+mod settled;
 mod tests;
 mod transport;
 

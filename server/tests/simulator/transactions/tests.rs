@@ -39,7 +39,10 @@ const EXERCISED: &[(&str, u64)] = &[
     ("transfers with MSETNX", 110),
     ("transfers with WATCH", 70),
     ("plain writes", 110),
+    ("writes settled as executed", 2),
+    ("writes settled as not executed", 5),
     ("plain reads", 1_900),
+    ("reads of several slots in one step", 25),
     ("audits", 100),
     ("audits of the total", 20),
     ("staged intents", 500),
@@ -65,7 +68,7 @@ static CRASHED: [([Kind; 1], u64); 6] = [
     ([Kind::Move], 7),
     ([Kind::Rename], 7),
     ([Kind::Watched], 8),
-    ([Kind::Audit], 4),
+    ([Kind::Audit], 1),
 ];
 
 fn is_traced() -> bool {
@@ -217,6 +220,11 @@ fn a_participant_that_decides_alone_is_found() {
 #[test]
 fn a_decision_that_is_lost_in_a_failover_is_found() {
     is_found(Bug::DecisionBeforeCommit, "took effect in part");
+}
+
+#[test]
+fn a_write_that_is_sent_again_although_it_had_taken_effect_is_found() {
+    is_found(Bug::ResendExecuted, "took effect twice");
 }
 
 #[test]

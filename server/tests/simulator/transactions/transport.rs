@@ -10,8 +10,9 @@ use carousel_protocol::SlotId;
 use carousel_protocol::resp::Version;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::{Action, Answer, Blob, Delivery, Step, StepContext, Undelivered};
+use carousel_shard::receipts::{Inquiry, Ticket};
 use carousel_shard::testing::room;
-use carousel_shard::{CommitWait, CommitWaitState, Refusal};
+use carousel_shard::{CommitWait, CommitWaitState, Refusal, Shard};
 
 use super::BankEvent;
 use super::crash::Moment;
@@ -30,13 +31,16 @@ const RETURN_NS: u64 = 70 * MS;
 pub enum Request {
     Step(Step),
     Command(OwnedCommand),
+    Ticketed(Ticket, OwnedCommand),
+    Settle(Inquiry),
 }
 
 impl Request {
     pub fn slot(&self) -> SlotId {
         match self {
             Self::Step(step) => step.slot,
-            Self::Command(command) => command.slots()[0],
+            Self::Command(command) | Self::Ticketed(_, command) => command.slots()[0],
+            Self::Settle(inquiry) => inquiry.slot,
         }
     }
 }
@@ -213,7 +217,8 @@ impl World {
                 }
                 Err(refusal) if refusal.waits() && self.now < kept.deadline => {
                     let is_new = self.now + kept.message.wait_ns == kept.deadline;
-                    let is_counted = is_new && matches!(kept.message.request, Request::Command(_));
+                    let is_counted =
+                        is_new && matches!(kept.message.request, Request::Command(_) | Request::Ticketed(..));
                     self.bank
                         .tally
                         .add("plain commands that met a held key", is_counted && refusal == Refusal::Held);
@@ -262,11 +267,27 @@ impl World {
                 let waits = command.execute(core, now, Version::Resp2, &mut reply, &room)?;
                 Ok((Answer::Replies(vec![Blob(reply)]), waits))
             }
+            Request::Ticketed(ticket, command) => {
+                let mut reply = Vec::new();
+                let execute =
+                    |core: &mut Shard| command.execute(core, now, Version::Resp2, &mut reply, &room);
+                let (waits, _) = core.with_receipt((command.slots()[0], *ticket), |_| (), execute)?;
+                Ok((Answer::Replies(vec![Blob(reply)]), waits))
+            }
+            Request::Settle(inquiry) => match core.settle(now, std::slice::from_ref(inquiry)).remove(0) {
+                Some((settled, wait)) => Ok((super::settled::answer_of(settled), vec![wait])),
+                None => Err(Refusal::Unavailable("TRYAGAIN it is not the primary".into())),
+            },
         }
     }
 
     /// Counts a step that has been executed, and causes the faults that aim at this moment.
     fn after_execution(&mut self, message: &Message, answer: &Answer) {
+        // Random faults rarely hit the short time between a write and its answer.
+        if matches!(message.request, Request::Ticketed(..)) && self.is_message_fault(40) {
+            let lasts = self.rng.between(100 * MS, 1_800 * MS);
+            self.strand(message.to, lasts);
+        }
         let (Request::Step(Step { slot, action }), node) = (&message.request, message.to) else { return };
         if self.trace.is_printed() {
             let (action, answer, from) = (format!("{action:?}"), format!("{answer:?}"), message.from.node);
@@ -276,7 +297,14 @@ impl World {
             (Action::Stage { .. }, Answer::Done) => "staged intents",
             (Action::Prepare(_), Answer::Conflict) => "conflicts",
             (Action::Prepare(_), Answer::Remembered(_)) => "remembered replies",
-            (Action::Validate(_), Answer::Conflict) => "reads that were not valid",
+            (Action::ReadAcross { slots, .. }, Answer::Vote(_))
+                if slots.iter().any(|other| other != slot) =>
+            {
+                "reads of several slots in one step"
+            }
+            (Action::Validate(_) | Action::ValidateAcross { .. }, Answer::Conflict) => {
+                "reads that were not valid"
+            }
             (Action::Ask { .. }, Answer::Committed(_)) => "recoveries that found a commit",
             (Action::Ask { .. }, Answer::Gone) => "recoveries that found no record",
             (Action::Stage { .. } | Action::Decide { .. }, Answer::Gone) => "steps whose intent was gone",

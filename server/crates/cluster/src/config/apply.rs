@@ -109,6 +109,13 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
             state.change_settings(edits);
             ConfigReply::Applied { version: state.version }
         }),
+        ConfigCommand::ChangeDatabases(change) => check_created(state)
+            .and_then(|()| state.change_databases(change, version_before))
+            .map(|()| ConfigReply::Applied { version: state.version }),
+        &ConfigCommand::SetServicePorts(node, ports) => {
+            state.service_ports.extend(state.members.contains_key(&node).then_some((node, ports)));
+            Ok(ConfigReply::Done)
+        }
         ConfigCommand::CancelPlan { id, reason } => membership::cancel_plan(state, *id, reason),
         &ConfigCommand::SetBandwidth(bytes_per_second) => check_created(state).map(|()| {
             state.max_bandwidth = bytes_per_second;

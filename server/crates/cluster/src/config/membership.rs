@@ -166,6 +166,7 @@ pub(super) fn finish_removals(state: &mut ClusterState) {
         state.weights.remove(&node);
         state.hostnames.remove(&node);
         state.tls_ports.remove(&node);
+        state.service_ports.remove(&node);
         state.shard_ports.remove(&node);
         state.removed.insert(node);
     }

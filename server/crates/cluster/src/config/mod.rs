@@ -4,12 +4,14 @@
 //! its [`ClusterState`] and so holds the whole slot map. Nothing here knows Raft.
 
 mod apply;
+mod databases;
 mod events;
 mod failover;
 mod libraries;
 mod membership;
 mod old_formats;
 mod quorums;
+mod sentinel;
 mod settings;
 mod shard_ports;
 mod slot_table;
@@ -21,11 +23,13 @@ mod users;
 mod version;
 
 pub use apply::apply;
+pub use databases::{DatabaseChange, DatabaseModes};
 pub use events::{ClusterEvent, events_between};
 pub use failover::{Health, LEASE_MS_DEFAULT, MemberStatus, host_port};
 pub use libraries::{IfExists, Libraries, LibraryChange, StoredFunction, StoredLibrary};
 pub use membership::{MemberChange, StoppedPlan};
 pub use quorums::{QuorumChange, Quorums};
+pub use sentinel::ServicePorts;
 pub use settings::{SettingEdits, StoredSetting};
 pub use shard_ports::ShardPorts;
 pub use slot_table::{SlotRange, SlotTable};

@@ -6,8 +6,9 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Health, Libraries, LibraryChange, MemberChange, QuorumChange, Quorums, SettingEdits, ShardPorts,
-    SlotRange, SlotTable, StoppedPlan, StoredSetting, UserChange, Users,
+    DatabaseChange, DatabaseModes, Health, Libraries, LibraryChange, MemberChange, QuorumChange, Quorums,
+    ServicePorts, SettingEdits, ShardPorts, SlotRange, SlotTable, StoppedPlan, StoredSetting, UserChange,
+    Users,
 };
 
 /// What the config group agrees on. Equal on every node that applied the same commands.
@@ -72,6 +73,10 @@ pub struct ClusterState {
     pub shard_ports: BTreeMap<NodeId, ShardPorts>,
     /// The settings that apply to all nodes, by name.
     pub settings: BTreeMap<String, StoredSetting>,
+    /// Which databases are unsharded.
+    pub databases: DatabaseModes,
+    /// Each member's proxy and Sentinel ports: for plain and for TLS clients.
+    pub service_ports: BTreeMap<NodeId, [ServicePorts; 2]>,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -358,6 +363,10 @@ pub enum ConfigCommand {
     },
     /// Changes [`ClusterState::settings`]. Replies [`ConfigReply::Applied`].
     ChangeSettings(SettingEdits),
+    /// Changes [`ClusterState::databases`]. Replies [`ConfigReply::Applied`].
+    ChangeDatabases(DatabaseChange),
+    /// A member publishes its entry of [`ClusterState::service_ports`]. Replies [`ConfigReply::Done`].
+    SetServicePorts(NodeId, [ServicePorts; 2]),
 }
 
 /// What applying a command answers to its proposer.

@@ -31,6 +31,16 @@ pub enum Feature {
     Settings,
     /// The stored time left of a session that has not been heard since its slot changed hands.
     SessionTimes,
+    /// Databases with all their keys in one slot.
+    Unsharded,
+    /// Replies in records, by which a proxy finds out whether a write took effect.
+    Receipts,
+    /// Proxy and Sentinel ports in the agreed state.
+    Sentinel,
+    /// The feeds of changed keys, for client-side caching on the proxy port.
+    ProxyTracking,
+    /// Steps that read several slots of one shard.
+    ReadsAcross,
 }
 
 impl Feature {
@@ -39,7 +49,13 @@ impl Feature {
         match self {
             Self::Coordination | Self::Users | Self::TlsPorts => 3,
             Self::ShardPorts | Self::ConditionalBandwidth | Self::Transactions => 4,
-            Self::Settings | Self::SessionTimes => 5,
+            Self::Settings
+            | Self::SessionTimes
+            | Self::Unsharded
+            | Self::Receipts
+            | Self::Sentinel
+            | Self::ProxyTracking
+            | Self::ReadsAcross => 5,
         }
     }
 
@@ -53,6 +69,11 @@ impl Feature {
             Self::Transactions => "Requests across nodes",
             Self::Settings => "Cluster-wide settings",
             Self::SessionTimes => "Session times",
+            Self::Unsharded => "Unsharded databases",
+            Self::Receipts => "Receipts",
+            Self::Sentinel => "Sentinel ports",
+            Self::ProxyTracking => "Tracking clients on the proxy port",
+            Self::ReadsAcross => "Reads of several slots in one step",
         }
     }
 }
@@ -140,6 +161,8 @@ impl ConfigCommand {
             Self::SetShardPorts { .. } => Some(Feature::ShardPorts),
             Self::ReplaceBandwidth { .. } => Some(Feature::ConditionalBandwidth),
             Self::ChangeSettings(_) => Some(Feature::Settings),
+            Self::ChangeDatabases(_) => Some(Feature::Unsharded),
+            Self::SetServicePorts(..) => Some(Feature::Sentinel),
             // Their proposer has asked every member for its version.
             Self::CreateVersioned { .. } | Self::RaisePeerVersion(_) => None,
         }

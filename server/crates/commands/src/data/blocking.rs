@@ -182,7 +182,7 @@ pub fn with_fixed_ids(
     for index in request.keys.clone() {
         if let Ok(Start::End | Start::LastEntry) = request.start(index) {
             let key = argv.get(index);
-            let entry = tables.peek(tables.key_at(key_slot(key), database, key), key, 0);
+            let entry = tables.peek(tables.key_at(database.slot_of(key), database, key), key, 0);
             let stream = entry.and_then(|entry| <&Stream>::of(entry.value()));
             let last_id = stream.map_or(StreamId::ZERO, |stream| stream.header.last_id);
             let args = fixed.get_or_insert_with(|| argv.iter().map(<[u8]>::to_vec).collect());

@@ -1,8 +1,8 @@
 //! Commands on all keys of a shard, or of a slot.
 
-use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_protocol::{Database, SlotId};
 use carousel_store as store;
 use carousel_store::{EntryRef, ScanPosition};
 
@@ -27,6 +27,14 @@ const CLEAR_BYTES: usize = 8;
 fn owned_slots(exec: &Exec<'_>) -> impl Iterator<Item = SlotId> {
     let owned = exec.owned;
     exec.tables.slots().filter(move |&slot| owned(slot))
+}
+
+/// Those of them that may have keys of the selected database.
+fn slots_of_database(exec: &Exec<'_>) -> Vec<SlotId> {
+    match exec.tables.mode_of(exec.database).and_then(Database::home) {
+        Some(home) => Vec::from_iter((exec.owned)(home).then_some(home)),
+        None => owned_slots(exec).collect(),
+    }
 }
 
 /// Replies with those keys of the slots that `select` wants, as an array.
@@ -58,7 +66,7 @@ fn reply_keys(
 /// `KEYS pattern`
 pub(super) fn keys(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     let pattern = argv.get(1);
-    let slots = owned_slots(exec).collect::<Vec<_>>();
+    let slots = slots_of_database(exec);
     let now_ms = exec.now.unix_ms;
     reply_keys(exec, slots.into_iter(), usize::MAX, &|entry| {
         let matches = pattern == b"*" || glob_match(pattern, entry.key(), Case::Sensitive);
@@ -69,7 +77,8 @@ pub(super) fn keys(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
 
 /// Counts keys whose time has passed until they are removed, as Redis does.
 pub(super) fn dbsize(exec: &mut Exec<'_>) -> Outcome {
-    let keys: usize = owned_slots(exec).map(|slot| exec.tables.table(slot, exec.database).len()).sum();
+    let keys: usize =
+        slots_of_database(exec).into_iter().map(|slot| exec.tables.table(slot, exec.database).len()).sum();
     exec.reply.integer(keys as i64);
     Ok(())
 }
@@ -88,7 +97,8 @@ pub(super) fn flush(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<
     }
     let selected = exec.database;
     let is_flushed = |database| spec.id == CommandId::FlushAll || database == selected;
-    let slots: Vec<_> = owned_slots(exec).collect();
+    let slots =
+        if spec.id == CommandId::FlushAll { owned_slots(exec).collect() } else { slots_of_database(exec) };
     let databases_of = |&slot| exec.tables.tables_of(slot).map(move |(database, _)| (slot, database));
     let flushed: Vec<_> = slots.iter().flat_map(databases_of).filter(|at| is_flushed(at.1)).collect();
     exec.room.reserve(flushed.len() * CLEAR_BYTES)?;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_protocol::{Database, SlotId};
 use carousel_store::{EntryRef, View};
 
 use super::{
@@ -66,7 +66,7 @@ impl Exec<'_> {
 
     /// Where a key is, in the selected database.
     pub(super) fn at(&self, key: &[u8]) -> KeyAt {
-        self.tables.key_at(key_slot(key), self.database, key)
+        self.tables.key_at(self.tables.slot_of(self.database, key), self.database, key)
     }
 
     /// The database that an argument names.
@@ -74,7 +74,15 @@ impl Exec<'_> {
     /// # Errors
     /// It is no number, or none that there is.
     pub(super) fn database_of(&self, text: &[u8]) -> Result<Database, CommandError> {
-        database_of(text, self.database_count)
+        let other = database_of(text, self.database_count)?;
+        if other != self.database
+            && [other, self.database].iter().any(|one| self.tables.mode_of(*one).is_some())
+        {
+            return Err(CommandError::Argument(
+                "keys cannot be moved or copied into or out of an unsharded database",
+            ));
+        }
+        Ok(other)
     }
 
     /// A key of a command by its index, and where it is. It need not share the first one's slot.

@@ -24,10 +24,13 @@
 //! 19 rename        len key  len number of the database  len new key
 //! 20 hash expire   len key  len items: ms (0 for none), field, ...
 //! 21 stream        len key  change (see `stream`)
+//! 22 receipt       len bytes
 //! ```
 //!
 //! What follows a 17 is about the database of that number; before the first one it is about database 0. Each payload
 //! begins anew, whatever came before it.
+//!
+//! A receipt is no effect: it tells replicas the replies of the requests that made the record. Readers of effects skip it.
 //!
 //! `items` is so many bytes of `len item` one after the other; a packed collection is as in memory, see
 //! `carousel_store`.
@@ -59,6 +62,7 @@ const SWAP: u8 = 18;
 const RENAME: u8 = 19;
 const HASH_EXPIRE: u8 = 20;
 const STREAM: u8 = 21;
+const RECEIPT: u8 = 22;
 
 impl Effect<'_> {
     /// Appends the encoded effect.
@@ -142,6 +146,11 @@ pub(super) fn put_database(out: &mut Vec<u8>, current: Option<Database>, wanted:
     }
 }
 
+pub(super) fn put_receipt(out: &mut Vec<u8>, receipt: &[u8]) {
+    out.push(RECEIPT);
+    put_bytes(out, receipt);
+}
+
 /// Bytes that are not effects.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EffectError {
@@ -172,20 +181,41 @@ pub enum EffectError {
 pub struct EffectIter<'a> {
     pub(super) rest: &'a [u8],
     database: Database,
+    receipt: Option<&'a [u8]>,
+    /// Those before `receipt`. Most records have none, and then nothing is allocated.
+    earlier_receipts: Vec<&'a [u8]>,
 }
 
 impl<'a> EffectIter<'a> {
     /// The effects in `bytes`, which must hold whole ones.
     pub fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes, database: Database::MAIN }
+        Self { rest: bytes, database: Database::MAIN, receipt: None, earlier_receipts: Vec::new() }
     }
 
-    fn decode(&mut self) -> Result<Effect<'a>, EffectError> {
-        let mut kind = self.byte()?;
-        while kind == DATABASE {
-            self.database = self.number_of_database()?;
-            kind = self.byte()?;
+    /// The receipts that it has passed.
+    pub fn receipts(&self) -> impl Iterator<Item = &'a [u8]> {
+        self.earlier_receipts.iter().copied().chain(self.receipt)
+    }
+
+    /// Passes over receipts and changes of the database. Returns the kind of the next effect, or `None` at the end.
+    #[inline]
+    fn next_kind(&mut self) -> Result<Option<u8>, EffectError> {
+        while !self.rest.is_empty() {
+            let mut kind = self.byte()?;
+            while kind == DATABASE {
+                self.database = self.number_of_database()?;
+                kind = self.byte()?;
+            }
+            if kind != RECEIPT {
+                return Ok(Some(kind));
+            }
+            let receipt = self.bytes()?;
+            self.earlier_receipts.extend(self.receipt.replace(receipt));
         }
+        Ok(None)
+    }
+
+    fn decode(&mut self, kind: u8) -> Result<Effect<'a>, EffectError> {
         Ok(match kind {
             SET => Effect::Set { key: self.bytes()?, value: self.bytes()?, expire_at_ms: None },
             SET_EXPIRING => {
@@ -305,10 +335,7 @@ impl<'a> Iterator for EffectIter<'a> {
     type Item = Result<(Database, Effect<'a>), EffectError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.rest.is_empty() {
-            return None;
-        }
-        let effect = self.decode();
+        let effect = self.next_kind().transpose()?.and_then(|kind| self.decode(kind));
         if effect.is_err() {
             self.rest = &[];
         }

@@ -325,6 +325,16 @@ impl EffectSink {
         (group.end, group.database) = (bytes.len(), Some(database));
     }
 
+    /// Adds a receipt to the slot's record, after its effects.
+    pub fn push_receipt(&mut self, slot: SlotId, receipt: &[u8]) {
+        let Kept { bytes, groups } = &mut self.kept;
+        super::codec::put_receipt(bytes, receipt);
+        match groups.last_mut().filter(|last| last.slot == slot) {
+            Some(last) => last.end = bytes.len(),
+            None => groups.push(Group { slot, end: bytes.len(), database: Some(Database::MAIN) }),
+        }
+    }
+
     /// As [`Self::push`], for encoded effects that another sink has kept. That one has made their keyspace events, and
     /// [counts](Self::count) them.
     pub fn adopt(&mut self, slot: SlotId, payload: &[u8]) {
@@ -375,5 +385,23 @@ impl EffectSink {
                 tracker.changed(slot, to, self.author);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn receipts_may_stand_anywhere_in_a_joined_payload() {
+        let (mut effects, mut receipt) = (EffectsBuf::default(), Vec::new());
+        let (database, delete) = (Database::new(3).unwrap(), Effect::Delete { key: b"key" });
+        effects.push(database, &delete);
+        super::super::codec::put_receipt(&mut receipt, b"reply");
+        let effects = effects.take();
+        let joined = join_payloads(&[&receipt, &effects, &receipt, &effects, &receipt]);
+        let mut found = EffectIter::new(&joined);
+        assert_eq!(found.by_ref().collect::<Vec<_>>(), [Ok((database, delete)); 2]);
+        assert_eq!(found.receipts().collect::<Vec<_>>(), [b"reply"; 3]);
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
-use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_protocol::{Database, SlotId};
 
 use crate::data::coordination::execute_batch;
 use crate::data::exec::{Exec, execute, finish};
@@ -75,7 +75,7 @@ pub fn execute_with_events(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv
     let mut existing = BTreeSet::new();
     if classes.has(if is_write { Class::New } else { Class::Miss }) {
         for key in spec.key_indices(argv).map(|index| argv.get(index)) {
-            let (slot, tables) = (key_slot(key), &*exec.tables);
+            let (slot, tables) = (exec.tables.slot_of(database, key), &*exec.tables);
             if !tables.local_slots().has(slot) {
                 continue;
             }

@@ -15,4 +15,7 @@ pub use monitors::{MonitorHandle, Monitors};
 pub use pause::{HeldWrites, Pause, PauseKind};
 pub use push::{Activity, start_wakeups};
 pub use registry::{Client, ClientAddr, ClientHandle, ClientNames, ClientRegistry, Unblock};
-pub use tracking::{ClientTracking, Tracker, TrackingHandle, TrackingMode, TrackingTable, TrackingTotals};
+pub use tracking::{
+    Changes, ClientTracking, FeedCursor, Following, Tracker, TrackingHandle, TrackingMode, TrackingTable,
+    TrackingTotals,
+};

@@ -27,6 +27,8 @@ pub struct Session {
     pub database: Database,
     /// What it asks is a use of the keys it asks for: it has not said `CLIENT NO-TOUCH ON`.
     pub counts_as_use: bool,
+    /// `CLIENT FORWARD`: on the client port, commands on keys of unsharded databases are forwarded instead of refused.
+    pub forwards: bool,
     /// It may execute commands without the flag `no_auth`.
     pub authenticated: bool,
     /// Its user's permissions.
@@ -108,6 +110,7 @@ impl Session {
             version: Version::Resp2,
             database: Database::MAIN,
             counts_as_use: true,
+            forwards: false,
             authenticated: settings.password().is_none(),
             login: Login { version: 0, user: User::Unlimited, limits: None, is_open: true },
             closing: false,

@@ -107,6 +107,13 @@ pub enum ControlRequest {
     },
     /// `CAROUSEL SETTINGS [SET name value... | UNSET name...]`
     Settings(SettingEdits),
+    /// `CAROUSEL DATABASE [SHARD | UNSHARD number...]`
+    Databases {
+        /// The databases to change. None to only list them.
+        numbers: std::collections::BTreeSet<u16>,
+        /// Their new mode.
+        is_unsharded: bool,
+    },
     /// `CAROUSEL STATUS`
     Status,
     /// The load of every member, for the web console.
@@ -287,6 +294,17 @@ impl ControlRequest {
             }
             [address] if is(sub, "ADDNODE") => Ok(Self::AddNode(address.clone())),
             _ if is(sub, "SETTINGS") => parse_setting_edits(&rest).map(Self::Settings),
+            [] if is(sub, "DATABASE") => Ok(Self::Databases { numbers: [].into(), is_unsharded: false }),
+            [mode, numbers @ ..]
+                if is(sub, "DATABASE")
+                    && !numbers.is_empty()
+                    && ["SHARD", "UNSHARD"].iter().any(|word| mode.eq_ignore_ascii_case(word)) =>
+            {
+                let number =
+                    |text: &String| text.parse().map_err(|_| "ERR DB index is out of range".to_owned());
+                let numbers = numbers.iter().map(number).collect::<Result<_, _>>()?;
+                Ok(Self::Databases { numbers, is_unsharded: mode.eq_ignore_ascii_case("UNSHARD") })
+            }
             [] if is(sub, "STATUS") => Ok(Self::Status),
             [] if is(sub, "PROBE") => Ok(Self::Probe),
             [ms, token] if is(sub, "RESERVE") => {
@@ -297,7 +315,7 @@ impl ControlRequest {
             _ => Err(format!(
                 "ERR unknown subcommand or wrong number of arguments for '{}'. Use cluster-admin, or CAROUSEL CREATE \
                  host:port..., ADDNODE host:port, REBALANCE [DRYRUN], STATUS, QUORUM, FAILOVER node, SLOTS, DIGEST first last, \
-                 REMOVENODE node, SETWEIGHT node weight, MIGRATE ranges node, BANDWIDTH, SETTINGS.",
+                 REMOVENODE node, SETWEIGHT node weight, MIGRATE ranges node, BANDWIDTH, SETTINGS, DATABASE.",
                 String::from_utf8_lossy(sub)
             )),
         }

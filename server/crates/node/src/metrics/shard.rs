@@ -226,6 +226,8 @@ metrics! {
         keyspace_hits,
         /// Reads that did not.
         keyspace_misses,
+        /// Bytes of values that were copied here for scripts and commands over several slots.
+        transaction_copied_bytes,
         /// Bytes read from clients.
         net_in_bytes,
         /// Bytes written to clients.

@@ -39,6 +39,15 @@ pub enum Outcome {
     Unknown(String),
 }
 
+/// Where a slot is served, as far as the driver knows.
+#[derive(Clone, Copy, Default)]
+pub struct Location {
+    /// It is on the driver's node. A transaction is fastest with its home there.
+    pub is_near: bool,
+    /// The same number for all slots of one shard. `None` if steps must not span slots.
+    pub shard: Option<u64>,
+}
+
 /// What the current round is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
@@ -90,7 +99,7 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// A transaction that gives up after about `timeout_ns`. It is fastest if its home `is_near` the driver.
+    /// A transaction that gives up after about `timeout_ns`.
     ///
     /// # Errors
     /// The text of the error reply, if the transaction exceeds a limit. Nothing has been sent.
@@ -98,14 +107,15 @@ impl Coordinator {
         transaction: Transaction,
         id: TxnId,
         (now, timeout_ns): (Now, u64),
-        is_near: impl Fn(SlotId) -> bool,
+        locate: impl Fn(SlotId) -> Location,
     ) -> Result<Self, String> {
-        let plan = Plan::of(&transaction)?;
-        let keys: usize = plan.shares.values().map(|share| share.gather.keys.len()).sum();
+        let by_shards = Plan::by_shards(&transaction, |slot| locate(slot).shard);
+        let plan = by_shards.map_or_else(|| Plan::of(&transaction), Ok)?;
+        let keys: usize = plan.shares.values().map(|share| share.gather.keys.len() + share.slots.len()).sum();
         let extra_ns = keys as u64 * NS_PER_KEY + transaction.len_bytes() as u64 * NS_PER_BYTE;
         let slots = || plan.shares.keys().copied();
         let home = transaction.once.as_ref().map(|(home, _)| *home);
-        let home = home.or_else(|| slots().find(|slot| is_near(*slot))).or_else(|| slots().next());
+        let home = home.or_else(|| slots().find(|slot| locate(*slot).is_near)).or_else(|| slots().next());
         let mut coordinator = Self {
             transaction,
             home: home.unwrap_or(SlotId::new(0).expect("the first slot")),
@@ -197,9 +207,13 @@ impl Coordinator {
             return self.compute(now);
         }
         if self.is_optimistic {
+            let version = self.transaction.version;
             let read = |(slot, share): (&SlotId, &mut Share)| {
-                let reads = std::mem::take(&mut share.work.commands);
-                (*slot, Action::Read(Gather { reads, ..share.gather.clone() }))
+                let (reads, slots) = (std::mem::take(&mut share.work.commands), share.slots.clone());
+                match slots.is_empty() {
+                    true => (*slot, Action::Read(Gather { reads, ..share.gather.clone() })),
+                    false => (*slot, Action::ReadAcross { slots, reads, version }),
+                }
             };
             let steps: Vec<_> = self.plan.shares.iter_mut().map(read).collect();
             return self.enter(Phase::Read, steps, self.deadline_ns);
@@ -289,9 +303,16 @@ impl Coordinator {
             (Phase::Read | Phase::Begin | Phase::Prepare, Some(_)) if self.transaction.once.is_none() => {
                 self.end(now, Outcome::Failed);
             }
-            (Phase::Read, _) => {
+            // One step has read at one moment.
+            (Phase::Read, _) if self.votes.len() > 1 => {
+                let validate = |((slot, share), &Vote { token, .. }): ((&SlotId, &mut Share), &Vote)| {
+                    match std::mem::take(&mut share.slots) {
+                        slots if slots.is_empty() => (*slot, Action::Validate(token)),
+                        slots => (*slot, Action::ValidateAcross { slots, token }),
+                    }
+                };
                 let steps: Vec<_> =
-                    self.votes.iter().map(|(slot, vote)| (*slot, Action::Validate(vote.token))).collect();
+                    self.plan.shares.iter_mut().zip(self.votes.values()).map(validate).collect();
                 self.enter(Phase::Validate, steps, self.deadline_ns);
             }
             (Phase::Begin, _) => {

@@ -66,6 +66,15 @@ pub enum Action {
     Unwatch { id: TxnId },
     /// Answers the arguments of an `XREAD` as `Replies`, with the streams' last ids in the place of `$` and `+`.
     FixIds(OwnedCommand),
+    /// As `Read`, for commands on these slots of one shard. The answer is `Conflict` if the shard does not serve them all.
+    ReadAcross {
+        slots: Vec<SlotId>,
+        reads: Vec<OwnedCommand>,
+        #[serde(with = "resp_version")]
+        version: Version,
+    },
+    /// As `Validate`, after a `ReadAcross`.
+    ValidateAcross { slots: Vec<SlotId>, token: Token },
 }
 
 /// The keys of a transaction in one slot, and what it must learn of them.
@@ -150,6 +159,16 @@ impl Check {
     /// The key has not changed since an [`Action::Watch`] with this id and receipt. It fails if the slot has had another primary since.
     pub fn unchanged((id, receipt): (TxnId, u64), database: Database, key: &[u8]) -> Self {
         Self { database, key: key.into(), test: Test::Unchanged(id, receipt) }
+    }
+
+    /// The slot of its key.
+    pub fn slot(&self) -> SlotId {
+        self.database.slot_of(&self.key)
+    }
+
+    /// Whether its key is in an unsharded database.
+    pub fn is_unsharded(&self) -> bool {
+        self.database.home().is_some()
     }
 
     /// The name of its key.

@@ -20,19 +20,21 @@
 //! (wait-die; Rosenkrantz, Stearns and Lewis, 1978).
 //!
 //! A transaction that only reads first tries without holding anything: it reads all slots, and then checks that none of
-//! them has changed.
+//! them has changed. The first attempt of an `MGET` or `EXISTS` does so with one step per shard.
 //!
 //! | module | job |
 //! |---|---|
 //! | `message` | steps and their answers |
 //! | `plan`, `composed`, `workspace` | what each slot does for a list of commands |
 //! | `coordinator`, `recovery`, `round` | the state machines that send steps |
+//! | `lanes` | which transactions of one coordinator are merged into one |
 //! | `participant`, `reads`, `watches` | a shard's execution of steps |
 //! | `stored`, `holds` | the stored state, and how it keeps other requests waiting |
 
 mod composed;
 mod coordinator;
 mod holds;
+mod lanes;
 mod message;
 mod participant;
 mod plan;
@@ -50,7 +52,8 @@ use std::collections::BTreeMap;
 
 use carousel_protocol::SlotId;
 
-pub use self::coordinator::{Coordinator, Outcome};
+pub use self::coordinator::{Coordinator, Location, Outcome};
+pub use self::lanes::{Entered, LaneId, Lanes, Traits};
 pub use self::message::{
     Action, Answer, Blob, Check, Delivery, Step, Token, TxnId, Undelivered, resp_version,
 };

@@ -58,6 +58,13 @@ impl Work {
         of_commands.sum::<usize>() + self.effects.len()
     }
 
+    /// The databases that it may write to, with repeats.
+    pub(super) fn databases(&self) -> impl Iterator<Item = carousel_protocol::Database> {
+        let of_effects =
+            carousel_commands::EffectIter::new(&self.effects).flatten().map(|(database, _)| database);
+        self.commands.iter().map(|command| command.database).chain(of_effects)
+    }
+
     fn may_grow(&self) -> bool {
         !self.effects.is_empty()
             || self
@@ -102,6 +109,9 @@ impl Shard {
             return Ok((Answer::Done, Vec::new()));
         }
         self.admit_step(now, slot, action, room)?;
+        if let Action::ReadAcross { slots, .. } | Action::ValidateAcross { slots, .. } = action {
+            return self.execute_step_across(now, (slots, action), context, room);
+        }
         self.confirm_without_lease(&[slot]);
         self.collect();
         let answer = self.run_step(now, slot, action, context, room);
@@ -134,6 +144,9 @@ impl Shard {
         // A repeated `Decide` must get its answer, whatever has become of the memory.
         let is_repeat = matches!(action, Action::Decide { id, .. } if self.record(slot, *id).is_none_or(|it| it.decision.is_some()));
         if let Some(work) = action.work().filter(|_| !is_repeat) {
+            if self.tables.has_modes() {
+                work.databases().try_for_each(|database| self.admit_database(database, true))?;
+            }
             if work.refuses_locks && work.commands.iter().any(|command| self.is_write_of_lock(command)) {
                 return Err(Refusal::Answer(CommandError::WrongType.to_string()));
             }
@@ -173,9 +186,10 @@ impl Shard {
                 if names(&gather.keys).any(|key| is_held(self, key)) && !is_planted(Bug::ReadPastIntent) {
                     return Err(Refusal::Held);
                 }
-                Answer::Vote(self.gather(now, (slot, self.stamp(slot)), gather, context)?)
+                gather.reads.iter().try_for_each(|read| self.admit_database(read.database, false))?;
+                Answer::Vote(self.gather(now, (slot, self.stamp(&[slot])), gather, context)?)
             }
-            Action::Validate(stamp) if *stamp == self.stamp(slot) => Answer::Done,
+            Action::Validate(stamp) if *stamp == self.stamp(&[slot]) => Answer::Done,
             Action::Validate(_) => Answer::Conflict,
             Action::Prepare(prepare) => self.prepare(now, slot, prepare, context)?,
             Action::Stage { id, token, work } => self.stage(slot, (*id, *token), work),
@@ -214,7 +228,9 @@ impl Shard {
                 }
                 Answer::Watching(self.start_watch(now, (*id, slot), keys, &context.is_sender_gone))
             }
-            Action::Unwatch { .. } => unreachable!("it needs no slot, and has been handled"),
+            Action::Unwatch { .. } | Action::ReadAcross { .. } | Action::ValidateAcross { .. } => {
+                unreachable!("it is not about one slot, and has been handled")
+            }
             Action::FixIds(command) => {
                 self.admit_keys(command.spec, slot, command.argv())?;
                 match with_fixed_ids(command.spec, command.argv(), &self.tables, command.database) {

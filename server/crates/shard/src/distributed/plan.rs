@@ -28,6 +28,9 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 /// The same for a `ONCE` request, whose session must get them.
 const ONCE_KEPT_BYTES_MAX: usize = 16 << 20;
 
+/// A shard reads its share of so many keys without a pause.
+const KEYS_BY_SHARDS_MAX: usize = 4_096;
+
 const COMMANDS_TOO_LONG: &str = "LIMIT A transaction over several slots may have at most 64 MiB of commands";
 
 /// Commands that are to be executed atomically, if all conditions hold.
@@ -125,6 +128,8 @@ pub(super) struct Share {
     pub(super) work: Work,
     /// Its work depends on what the slots have read.
     pub(super) is_staged: bool,
+    /// In a plan by shards, all slots of the shard that it reads. Otherwise empty.
+    pub(super) slots: Vec<SlotId>,
 }
 
 /// A command's place among the commands, or the reads, of a slot.
@@ -153,7 +158,7 @@ pub(super) struct Plan {
     kept_bytes_max: usize,
 }
 
-fn keys_of(command: &OwnedCommand) -> impl Iterator<Item = &[u8]> {
+pub(super) fn keys_of(command: &OwnedCommand) -> impl Iterator<Item = &[u8]> {
     let argv = command.argv();
     command.spec.key_indices(argv).map(move |index| argv.get(index))
 }
@@ -167,16 +172,20 @@ fn has_one_slot(command: &OwnedCommand) -> bool {
     command.slots().windows(2).all(|pair| pair[0] == pair[1])
 }
 
-/// Which commands run on copies, and the keys that they need.
-fn on_copies(transaction: &Transaction) -> (Vec<bool>, BTreeSet<&[u8]>) {
-    let commands = &transaction.commands;
-    let needs_copies = |command: &OwnedCommand| match command.spec.id {
+/// Whether a command runs on copies. `None` if it does only when another command uses one of its keys.
+pub(super) fn needs_copies(command: &OwnedCommand) -> Option<bool> {
+    match command.spec.id {
         CommandId::Sort | CommandId::SortRo if looks_up_keys(command.spec, command.argv()) => Some(true),
         // A command without keys is malformed, and only needs its error.
         _ if command.spec.group == "scripting" || keys_of(command).next().is_none() => Some(true),
         _ if command.spec.merge != Merge::None || has_one_slot(command) => Some(false),
         _ => composed::reads_of(command).is_none().then_some(true),
-    };
+    }
+}
+
+/// Which commands run on copies, and the keys that they need.
+fn on_copies(transaction: &Transaction) -> (Vec<bool>, BTreeSet<&[u8]>) {
+    let commands = &transaction.commands;
     let needs: Vec<_> = commands.iter().map(needs_copies).collect();
     let (mut is_on_copies, mut copied) = (vec![false; commands.len()], BTreeSet::new());
     if needs.iter().all(|needs| *needs == Some(false)) {
@@ -240,6 +249,44 @@ impl Plan {
             plan.sources.push(source);
         }
         Ok(plan)
+    }
+
+    /// A plan with one share per shard, if the transaction only has reads that split by key, such as `MGET`. A share goes
+    /// by its first slot. `shard_of` gives the slots of one shard the same number.
+    pub(super) fn by_shards(
+        transaction: &Transaction,
+        shard_of: impl Fn(SlotId) -> Option<u64>,
+    ) -> Option<Self> {
+        let Transaction { commands, checks, once, .. } = transaction;
+        let splits = |command: &OwnedCommand| {
+            matches!(command.spec.id, CommandId::MGet | CommandId::Exists | CommandId::Touch)
+        };
+        let keys: usize = commands.iter().map(|command| command.argv().len() - 1).sum();
+        let is_small = keys <= KEYS_BY_SHARDS_MAX && transaction.len_bytes() <= BYTES_MAX;
+        if once.is_some() || !checks.is_empty() || !commands.iter().all(splits) || !is_small {
+            return None;
+        }
+        let (mut plan, mut first_slots) = (Self { is_read_only: true, ..Self::default() }, BTreeMap::new());
+        for command in commands {
+            let (argv, mut parts) = (command.argv(), BTreeMap::<SlotId, (Vec<&[u8]>, Vec<usize>)>::new());
+            for (position, key) in argv.skip(1).iter().enumerate() {
+                let slot = key_slot(key);
+                let first = *first_slots.entry(shard_of(slot)?).or_insert(slot);
+                plan.shares.entry(first).or_default().slots.push(slot);
+                let (args, positions) = parts.entry(first).or_insert_with(|| (vec![argv.get(0)], Vec::new()));
+                args.push(key);
+                positions.push(position);
+            }
+            let parts = parts.into_iter().map(|(first, (args, positions))| {
+                let part = OwnedCommand::new(command.spec, command.database, &args);
+                let reads = &mut plan.share(first).work.commands;
+                reads.push(part.counting_as_use(command.counts_as_use));
+                ((first, reads.len() - 1), positions)
+            });
+            let source = Source::Split(command.spec.merge, parts.collect());
+            plan.sources.push(source);
+        }
+        Some(plan)
     }
 
     fn share(&mut self, slot: SlotId) -> &mut Share {

@@ -4,15 +4,15 @@ use carousel_commands::{
     CommandError, Effect, EffectsBuf, Exec, ItemPosition, KeyRole, LogRoom, Now, condition_holds,
     expiry_effect, key_role, next_items, whole_effect,
 };
-use carousel_protocol::SlotId;
 use carousel_protocol::command_table::coordination::Condition;
 use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_protocol::{SlotId, key_slot};
 
 use super::BYTES_MAX;
-use super::message::{Blob, Check, Gather, Test, Token, Vote};
+use super::message::{Action, Answer, Blob, Check, Gather, Test, Token, Vote};
 use super::participant::StepContext;
-use crate::command::OwnedCommand;
-use crate::{Refusal, Request, Shard, limits};
+use crate::command::{OwnedCommand, ReserveLog};
+use crate::{CommitWait, Refusal, Request, Shard, limits};
 
 pub(super) const COPIES_TOO_LONG: &str = "LIMIT The keys that this command copies between nodes exceed 64 MiB. \
                                           Give them the same hash tag";
@@ -22,13 +22,60 @@ pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is
 const RECORD_BYTES_MAX: usize = limits::BULK_BYTES_MAX as usize + 2 * BYTES_MAX;
 
 impl Shard {
-    /// A token that changes whenever the slot does.
-    pub(super) fn stamp(&self, slot: SlotId) -> Token {
-        let (state, process) = (self.slot(slot), self.tables.process_number());
-        match self.makes_records() {
-            true => Token(process.wrapping_add(state.reign().into()), state.last_seq.0),
-            false => Token(!process, self.effects.pushed()),
+    /// A token that changes whenever one of the slots does. Their reigns and positions only grow, so sums will do.
+    pub(super) fn stamp(&self, slots: &[SlotId]) -> Token {
+        let process = self.tables.process_number();
+        if !self.makes_records() {
+            return Token(!process, self.effects.pushed());
         }
+        slots.iter().map(|slot| self.slot(*slot)).fold(Token(process, 0), |Token(reigns, seqs), state| {
+            Token(reigns.wrapping_add(state.reign().into()), seqs.wrapping_add(state.last_seq.0))
+        })
+    }
+
+    /// Executes a `ReadAcross` or `ValidateAcross` whose first slot has been admitted.
+    pub(super) fn execute_step_across(
+        &mut self,
+        now: Now,
+        (slots, action): (&[SlotId], &Action),
+        context: &mut StepContext,
+        room: &ReserveLog<'_>,
+    ) -> Result<(Answer, Vec<CommitWait>), Refusal> {
+        if !slots.iter().all(|slot| self.tables.local_slots().has(*slot) && self.admit(*slot, false).is_ok())
+        {
+            return Ok((Answer::Conflict, Vec::new()));
+        }
+        let answer = match action {
+            Action::ReadAcross { reads, version, .. } => {
+                let first_slot = |read: &OwnedCommand| key_slot(read.argv().get(1));
+                for read in reads {
+                    self.admit_database(read.database, false)?;
+                    self.admit_keys(read.spec, first_slot(read), read.argv())?;
+                }
+                self.collect();
+                let mut replies = Vec::new();
+                for read in reads {
+                    let read_alone = (std::slice::from_ref(read), *version);
+                    replies.extend(self.run_commands(
+                        now,
+                        first_slot(read),
+                        read_alone,
+                        &mut context.reply_bytes_left,
+                    ));
+                }
+                self.record_each_slot();
+                Answer::Vote(Vote {
+                    token: self.stamp(slots),
+                    failed: None,
+                    replies,
+                    copies: Blob::default(),
+                })
+            }
+            Action::ValidateAcross { token, .. } if *token == self.stamp(slots) => Answer::Done,
+            _ => Answer::Conflict,
+        };
+        self.confirm_without_lease(slots);
+        Ok((answer, self.end_inline(now, (slots, false), room)))
     }
 
     /// Reads what a transaction asks for. The keys are free, or held by that transaction.

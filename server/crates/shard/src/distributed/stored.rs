@@ -70,6 +70,19 @@ impl Shard {
         self.load(slot, INTENTS, &encode(&id))
     }
 
+    /// The databases that prepared transactions may write to, with repeats.
+    pub(crate) fn intended_databases(&self) -> impl Iterator<Item = Database> {
+        let intents = self.tables.slots_with_held_keys().filter_map(|slot| self.stored(slot, INTENTS));
+        intents.flat_map(|intents| intents.iter()).flat_map(|(_, value)| {
+            match postcard::from_bytes(value.as_bytes()) {
+                Ok(Intent { state: IntentState::Prepared { work: Some(work), .. }, .. }) => {
+                    work.databases().collect()
+                }
+                _ => Vec::new(),
+            }
+        })
+    }
+
     pub(super) fn record(&self, slot: SlotId, id: TxnId) -> Option<Record> {
         self.load(slot, RECORDS, &encode(&id))
     }

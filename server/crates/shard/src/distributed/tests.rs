@@ -21,7 +21,7 @@ fn later(ms: u64) -> Now {
 }
 
 fn coordinator_of(transaction: Transaction) -> Result<Coordinator, String> {
-    Coordinator::new(transaction, ID, (NOW, 5_000 * MS), |_| false)
+    Coordinator::new(transaction, ID, (NOW, 5_000 * MS), |_| Location::default())
 }
 
 fn plain(commands: Vec<OwnedCommand>) -> Transaction {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_commands::{DirtyFlag, KeyPlace, Now};
-use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_protocol::{Database, SlotId};
 
 use super::message::{Blob, Check, Test, TxnId};
 use crate::Shard;
@@ -35,7 +35,7 @@ impl Shard {
         self.participation.tokens_given += 1;
         let receipt = self.tables.process_number().rotate_left(32) ^ self.participation.tokens_given;
         let places: Vec<KeyPlace> =
-            keys.iter().map(|(database, key)| (slot, *database, key[..].into())).collect();
+            keys.iter().map(|(database, key)| (slot, database.plain(), key[..].into())).collect();
         let reign = self.slot(slot).reign();
         let watch = self.participation.watches.0.entry((id, slot)).or_insert_with(|| Watch {
             receipt,
@@ -59,7 +59,10 @@ impl Shard {
     /// Whether a [watched key](Check::unchanged) of a slot that is served here is unchanged. Expiry counts as a change.
     pub fn is_unchanged(&mut self, now: Now, check: &Check) -> bool {
         let Test::Unchanged(id, receipt) = check.test else { return false };
-        let place: KeyPlace = (key_slot(&check.key), check.database, check.key[..].into());
+        if self.admit_database(check.database, false).is_err() {
+            return false;
+        }
+        let place: KeyPlace = (check.slot(), check.database.plain(), check.key[..].into());
         self.expire_watched(now, [&place]);
         self.participation.watches.0.get(&(id, place.0)).is_some_and(|watch| {
             (watch.receipt, watch.reign) == (receipt, self.slot(place.0).reign())

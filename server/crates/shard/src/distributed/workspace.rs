@@ -29,6 +29,13 @@ pub struct Computation {
     pub(super) copies: Vec<(SlotId, Blob)>,
 }
 
+impl Computation {
+    /// The size of the values that were copied for it.
+    pub fn copied_bytes(&self) -> usize {
+        self.copies.iter().map(|(_, copies)| copies.len()).sum()
+    }
+}
+
 /// The result of a [`Computation`].
 pub struct Computed(pub(super) Result<Changes, Stop>);
 

@@ -288,9 +288,13 @@ impl Shard {
     /// Applies effects that were checked to decode.
     pub(crate) fn apply_effects(&mut self, slot: SlotId, payload: &[u8]) {
         let before = self.tables.used_bytes();
-        for effect in EffectIter::new(payload) {
+        let mut effects = EffectIter::new(payload);
+        for effect in &mut effects {
             let (database, effect) = effect.expect("checked on arrival");
             self.tables.apply(slot, database, &effect);
+        }
+        if self.active() {
+            effects.receipts().for_each(|receipt| self.receipts.remember(slot, receipt));
         }
         self.note_copy_growth(self.index(slot), self.tables.used_bytes() as i64 - before as i64);
         self.follow_checkpoint(self.index(slot), payload);

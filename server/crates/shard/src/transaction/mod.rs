@@ -184,6 +184,16 @@ impl Shard {
         self.effects.reuse(effects);
     }
 
+    /// Records collected changes that need not survive together, such as the removals of expired keys.
+    pub(crate) fn record_each_slot(&mut self) {
+        self.locks.collecting = false;
+        if !self.effects.is_empty() {
+            let effects = self.effects.take();
+            effects.groups().for_each(|group| self.record_groups(std::iter::once(group)));
+            self.effects.reuse(effects);
+        }
+    }
+
     /// As [`Self::record_as_one`], for effects that may be derived from these slots. No slots means any slot.
     ///
     /// If a restart may still discard what one of the slots holds, it must discard the effects too. It does if a `Begin`

@@ -72,6 +72,7 @@ impl Shard {
             self.refuse(link, slot);
             return;
         };
+        self.receipts.note_replaced(slot);
         if replication.standing(last_seq).is_some_and(|old| !history.contains(old, position.seq)) {
             self.set_aside(slot, loss_epoch);
         }

@@ -2,7 +2,6 @@
 
 use carousel_protocol::command_table::coordination::{Batch, Condition, Once};
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
-use carousel_protocol::key_slot;
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use xxhash_rust::xxh3::Xxh3;
@@ -35,7 +34,11 @@ pub(crate) fn execute_batch(exec: &mut Exec<'_>, argv: Argv<'_>, run: &mut Run<'
 /// Checks that every command may be in a batch, and that all keys are in the first one's slot.
 fn check(exec: &Exec<'_>, batch: &Batch<'_>) -> Outcome {
     batch.commands.iter().try_for_each(|&(spec, argv)| check_command(spec, argv))?;
-    if keys_of(batch).all(|key| key_slot(key) == exec.slot) { Ok(()) } else { Err(CommandError::CrossSlot) }
+    if keys_of(batch).all(|key| exec.tables.slot_of(exec.database, key) == exec.slot) {
+        Ok(())
+    } else {
+        Err(CommandError::CrossSlot)
+    }
 }
 
 /// Checks that a command may be in a batch.

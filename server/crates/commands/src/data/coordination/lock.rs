@@ -4,9 +4,9 @@
 //! place in line. Its member is the text `<session> <request number> <mode>`, with a space and the label if it has one.
 //! The holders are always the front of the queue, so a grant is not stored: it follows from the entries before it.
 
+use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_protocol::{Database, key_slot};
 use carousel_store::{HashRef, SortedSetRef, View};
 use serde::{Deserialize, Serialize};
 
@@ -214,7 +214,7 @@ pub fn writes_lock(tables: &Tables, spec: &CommandSpec, database: Database, argv
         return false;
     }
     let is_lock = |database, key: &[u8]| {
-        let slot = key_slot(key);
+        let slot = tables.slot_of(database, key);
         tables.local_slots().has(slot)
             && !tables.table(slot, Database::RESERVED).is_empty()
             && Reader { tables, slot, database }.tracked(key).is_some_and(|tracked| tracked.is_lock)

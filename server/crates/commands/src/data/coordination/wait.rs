@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_protocol::{Database, SlotId};
 
 use super::state::{HISTORY, Reader};
 use super::watch::{self, Filter};
@@ -75,7 +75,8 @@ enum Until {
 impl CoordinationWait {
     /// The wait of a request that has just executed and [must wait](crate::must_wait). `None` for other commands.
     pub fn new(spec: &CommandSpec, argv: Argv<'_>, database: Database, tables: &Tables) -> Option<Self> {
-        let slot = spec.id.is_coordination().then(|| key_slot(argv.get(1)))?;
+        let slot = spec.id.is_coordination().then(|| database.slot_of(argv.get(1)))?;
+        let database = database.plain();
         let until = match spec.id {
             CommandId::CoLock => Until::Grant {
                 session: session::revision_of(slot, argv.get(2))?,

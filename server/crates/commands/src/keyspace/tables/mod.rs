@@ -50,6 +50,8 @@ pub struct Tables {
     /// Of database 0.
     tables: Vec<Table>,
     others: Databases,
+    /// By number, the databases that are unsharded, with their homes, and those that are about to change.
+    modes: Vec<Database>,
     /// All slots that have keys with an expiry, and perhaps some that had: active expiry looks nowhere else.
     volatile: SlotSet,
     /// Bytes of all tables' keys, and of the tables' own memory.
@@ -92,6 +94,7 @@ impl Tables {
             process_number: hasher.hash(b"process"),
             tables,
             others,
+            modes: Vec::new(),
             volatile: SlotSet::new(slots.len()),
             table_bytes: 0,
             lent: Lent::default(),
@@ -364,7 +367,30 @@ impl Tables {
     /// Where a key of a known slot is.
     #[inline]
     pub fn key_at(&self, slot: SlotId, database: Database, key: &[u8]) -> KeyAt {
-        KeyAt { slot, database, hash: self.hasher.hash(key) }
+        KeyAt { slot, database: database.plain(), hash: self.hasher.hash(key) }
+    }
+
+    /// Takes the databases that are unsharded, with their homes, and those that are about to change. They must ascend by number.
+    pub fn set_modes(&mut self, modes: Vec<Database>) {
+        self.modes = modes;
+    }
+
+    /// Whether any database is unsharded or about to change.
+    #[inline]
+    pub fn has_modes(&self) -> bool {
+        !self.modes.is_empty()
+    }
+
+    /// The entry of [`Self::set_modes`] for a database.
+    #[inline]
+    pub(crate) fn mode_of(&self, database: Database) -> Option<Database> {
+        self.modes.binary_search_by_key(&database.get(), |mode| mode.get()).ok().map(|at| self.modes[at])
+    }
+
+    /// The slot of a key.
+    #[inline]
+    pub fn slot_of(&self, database: Database, key: &[u8]) -> SlotId {
+        self.mode_of(database).unwrap_or(database).slot_of(key)
     }
 
     /// Loads into the caches what the next look-ups of these keys need, all at once instead of one wait after

@@ -4,6 +4,7 @@
 //! key changes. In broadcast mode the client names prefixes, and every change of a matching key is sent. A write checks
 //! one word of its shard to learn whether anything is tracked.
 
+mod feed;
 mod table;
 mod tracker;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use carousel_protocol::{ShardId, SlotId};
+pub use feed::{Changes, FeedCursor};
 use parking_lot::Mutex;
 pub use table::TrackingTable;
 pub use tracker::Tracker;
@@ -25,6 +27,7 @@ pub struct ClientTracking {
     tables: Box<[Arc<TrackingTable>]>,
     /// By client id.
     trackers: Mutex<BTreeMap<u64, Arc<Tracker>>>,
+    following: Mutex<Following>,
 }
 
 /// Which keys a client tracks.
@@ -54,6 +57,14 @@ pub struct TrackingTotals {
     pub prefixes: usize,
 }
 
+/// Whether the node reads the feeds of the other nodes' shards.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Following {
+    No,
+    Starting,
+    Yes,
+}
+
 /// A session's tracking state. Tracking ends when it is dropped.
 pub struct TrackingHandle {
     tracking: Arc<ClientTracking>,
@@ -68,7 +79,11 @@ pub struct TrackingHandle {
 impl ClientTracking {
     /// Empty tables for a node that starts.
     pub fn new(shard_count: u16) -> Self {
-        Self { tables: (0..shard_count).map(|_| Arc::default()).collect(), trackers: Mutex::default() }
+        Self {
+            tables: (0..shard_count).map(|_| Arc::default()).collect(),
+            trackers: Mutex::default(),
+            following: Mutex::new(Following::No),
+        }
     }
 
     /// The tracked keys of a shard.
@@ -92,6 +107,28 @@ impl ClientTracking {
 
     /// Invalidates all keys for all clients, after a flush.
     pub fn invalidate_all(&self) {
+        self.tables.iter().for_each(|table| table.restart_feed());
+        self.invalidate_here();
+    }
+
+    /// Moves on from [`Following::No`], and returns the earlier state. After `No`, the caller must begin to follow.
+    pub fn want_following(&self) -> Following {
+        let mut following = self.following.lock();
+        let before = *following;
+        *following = before.max(Following::Starting);
+        before
+    }
+
+    /// All feeds are being read. Returns false if the caller is to stop that, because the proxy port has no tracking client.
+    pub fn keep_following(&self) -> bool {
+        let mut following = self.following.lock();
+        let is_needed = self.trackers.lock().values().any(|tracker| tracker.client.is_on_proxy_port());
+        *following = if is_needed { Following::Yes } else { Following::No };
+        is_needed
+    }
+
+    /// Invalidates all keys for this node's clients.
+    pub fn invalidate_here(&self) {
         let trackers = self.trackers.lock();
         if !trackers.is_empty() {
             self.tables.iter().for_each(|table| table.forget_all());

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use carousel_commands::{Audience, KeyTracker};
 use carousel_protocol::SlotId;
 
+use super::feed::{Changes, Feed, FeedCursor};
 use super::tracker::Tracker;
 
 /// See the module.
@@ -37,6 +38,8 @@ struct State {
     sweep_at: u16,
     /// Flushed keys, which are freed in steps.
     dropped: Vec<BySlot>,
+    /// Present while other nodes read it.
+    feed: Option<Feed>,
 }
 
 impl Default for TrackingTable {
@@ -94,8 +97,30 @@ impl TrackingTable {
 
     /// The client `author` has changed a key; 0 stands for the server.
     pub fn changed(&self, slot: SlotId, key: &[u8], author: u64) {
+        self.invalidate(slot, key, author, true);
+    }
+
+    /// A key has changed on another node. Only the clients of the proxy port expect to hear of that.
+    pub fn changed_elsewhere(&self, slot: SlotId, key: &[u8]) {
+        self.invalidate(slot, key, 0, false);
+    }
+
+    /// The keys that have changed after a cursor. The first call begins to note them.
+    pub fn read_feed(&self, cursor: Option<FeedCursor>) -> Changes {
+        self.change(|state| state.feed.get_or_insert_with(Feed::new).read(cursor))
+    }
+
+    /// Tells the readers of the feed that any key may have changed.
+    pub(super) fn restart_feed(&self) {
+        self.change(|state| state.feed = None);
+    }
+
+    fn invalidate(&self, slot: SlotId, key: &[u8], author: u64, is_here: bool) {
         self.change(|state| {
-            let named = state.prefixes.iter().filter(|(prefix, _)| key.starts_with(prefix));
+            state.feed.iter_mut().filter(|_| is_here).for_each(|feed| feed.push(slot, key));
+            let named = state.prefixes.iter().filter(|(prefix, tracker)| {
+                key.starts_with(prefix) && (is_here || tracker.client.is_on_proxy_port())
+            });
             named
                 .filter(|(_, tracker)| !tracker.ignores(author))
                 .for_each(|(_, tracker)| tracker.invalidate(Some(key)));
@@ -154,6 +179,7 @@ impl TrackingTable {
             return false;
         }
         self.change(|state| {
+            state.feed.take_if(|feed| feed.is_unread());
             let mut seen = 0;
             while let Some(dropped) = state.dropped.last_mut().filter(|_| seen < budget) {
                 match dropped.pop_first() {
@@ -198,7 +224,7 @@ impl TrackingTable {
 
 impl State {
     fn is_empty(&self) -> bool {
-        self.by_slot.is_empty() && self.prefixes.is_empty() && self.dropped.is_empty()
+        self.by_slot.is_empty() && self.prefixes.is_empty() && self.dropped.is_empty() && self.feed.is_none()
     }
 
     /// Invalidates a key that has been taken out of the table.

@@ -1,0 +1,120 @@
+//! Which databases are unsharded.
+//!
+//! Only an empty database may change its mode. So the proposer first *closes* it, which stops its writes, then has every member
+//! count its keys, and then sets the mode, if nothing else in the state has changed meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carousel_protocol::{Database, NodeId, ShardId, SlotId};
+use serde::{Deserialize, Serialize};
+
+use super::ClusterState;
+
+/// The modes of all databases, by number.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DatabaseModes {
+    /// The slot of each unsharded database.
+    pub homes: BTreeMap<u16, SlotId>,
+    /// The databases that take no writes, because their mode is being changed.
+    pub closed: BTreeSet<u16>,
+    /// The version of the state that has closed them.
+    pub closed_at: u64,
+}
+
+/// A step of a change of modes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DatabaseChange {
+    /// Stops the writes to these databases.
+    Close(BTreeSet<u16>),
+    /// Gives up the change that began with this version.
+    Open(u64),
+    /// Sets the mode of the closed databases, and opens them.
+    Set {
+        /// The change is for the databases that this version has closed.
+        closed_at: u64,
+        /// The version at which they were found empty.
+        expected_version: u64,
+        /// Their new mode.
+        is_unsharded: bool,
+    },
+}
+
+impl DatabaseModes {
+    /// The database as requests must name it: with its home, if it is unsharded.
+    #[inline]
+    pub fn route(&self, database: Database) -> Database {
+        database.with_home(self.homes.get(&database.get()).copied())
+    }
+
+    /// Whether every database is sharded and open.
+    #[inline]
+    pub fn is_default(&self) -> bool {
+        self.homes.is_empty() && self.closed.is_empty()
+    }
+}
+
+impl ClusterState {
+    pub(super) fn change_databases(
+        &mut self,
+        change: &DatabaseChange,
+        version_before: u64,
+    ) -> Result<(), String> {
+        let modes = &mut self.databases;
+        match *change {
+            DatabaseChange::Close(_) if !modes.closed.is_empty() => {
+                return Err("another database is changing its mode: try again in a moment".into());
+            }
+            DatabaseChange::Close(ref numbers) => {
+                (modes.closed, modes.closed_at) = (numbers.clone(), self.version)
+            }
+            DatabaseChange::Open(closed_at) if closed_at == modes.closed_at => modes.closed.clear(),
+            DatabaseChange::Open(_) => {}
+            DatabaseChange::Set { closed_at, expected_version, is_unsharded } => {
+                if (closed_at, expected_version) != (modes.closed_at, version_before)
+                    || modes.closed.is_empty()
+                {
+                    return Err("the cluster has changed meanwhile: try again when no slots move".into());
+                }
+                let mut numbers = std::mem::take(&mut modes.closed);
+                if is_unsharded {
+                    numbers.retain(|number| !modes.homes.contains_key(number));
+                    let homes = self.new_homes(numbers.len());
+                    self.databases.homes.extend(numbers.into_iter().zip(homes));
+                } else {
+                    modes.homes.retain(|number, _| !numbers.contains(number));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Free slots, each on the node and then on the shard that leads the fewest unsharded databases.
+    fn new_homes(&self, count: usize) -> Vec<SlotId> {
+        let taken: BTreeSet<_> = self.databases.homes.values().copied().collect();
+        // For each shard, how many it leads, and its free slots.
+        let mut shards = BTreeMap::<(NodeId, ShardId), (usize, Vec<SlotId>)>::new();
+        let mut by_node = BTreeMap::<NodeId, usize>::new();
+        for run in self.slots.runs() {
+            let (node, shard_count) =
+                (run.primary(), self.members.get(&run.primary()).map_or(1, |one| one.spec.shards));
+            for slot in (run.first.get()..=run.last.get()).filter_map(SlotId::new) {
+                let (led, free) = shards.entry((node, ShardId::of_slot(slot, shard_count))).or_default();
+                let is_taken = taken.contains(&slot);
+                *by_node.entry(node).or_default() += usize::from(is_taken);
+                *led += usize::from(is_taken);
+                free.extend((!is_taken).then_some(slot));
+            }
+        }
+        let mut next = || {
+            let usable = shards.iter_mut().filter(|(_, (_, free))| !free.is_empty());
+            let ((node, _), (led, free)) =
+                usable.min_by_key(|((node, _), (led, _))| (by_node[node], *led))?;
+            *by_node.get_mut(node)? += 1;
+            *led += 1;
+            // Neighbouring slots move together, so homes are spread over the shard's slots.
+            Some(free.swap_remove(*led * 6_007 % free.len()))
+        };
+        (0..count).map_while(|_| next()).collect()
+    }
+}

@@ -1,0 +1,106 @@
+//! Unsharded databases on a shard: it refuses requests that do not fit a database's mode, and counts what a database has.
+
+use std::collections::BTreeMap;
+
+use carousel_cluster::config::DatabaseModes;
+use carousel_commands::scan_slots;
+use carousel_protocol::resp::ReplyWriter;
+use carousel_protocol::{Database, SlotId};
+use serde::{Deserialize, Serialize};
+
+use crate::{Refusal, Request, Shard};
+
+/// What shards have of one database.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DatabaseUsage {
+    /// Whether any copy has a key, or a transaction is about to write one.
+    pub is_used: bool,
+    /// The keys in the slots that they lead.
+    pub keys: u64,
+    /// The memory of those keys.
+    pub bytes: u64,
+}
+
+impl std::ops::AddAssign for DatabaseUsage {
+    fn add_assign(&mut self, other: Self) {
+        *self = Self {
+            is_used: self.is_used || other.is_used,
+            keys: self.keys + other.keys,
+            bytes: self.bytes + other.bytes,
+        };
+    }
+}
+
+/// The error for a cluster client that uses an unsharded database.
+pub fn needs_proxy_port(database: Database) -> String {
+    format!("ERR Database {database} is unsharded, so it is served only on the proxy port (proxy-port)")
+}
+
+impl Shard {
+    /// Admits a request whose sender has taken its database for this.
+    ///
+    /// # Errors
+    /// The database has another mode, or it is being changed and the request writes.
+    #[inline]
+    pub fn admit_database(&self, database: Database, writes: bool) -> Result<(), Refusal> {
+        if self.tables.has_modes() || database.home().is_some() {
+            self.admit_by_mode(database, writes)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn admit_by_mode(&self, database: Database, writes: bool) -> Result<(), Refusal> {
+        let fits = self.cluster().is_some_and(|state| {
+            state.databases.route(database) == database
+                && !(writes && state.databases.closed.contains(&database.get()))
+        });
+        if fits { Ok(()) } else { Err(changing(database)) }
+    }
+
+    /// Follows a change of the modes. Clients that wait in such a database may be waiting in the wrong slot.
+    pub(crate) fn adopt_modes(&mut self, modes: &DatabaseModes) {
+        let mut numbers: Vec<_> = modes.homes.keys().chain(&modes.closed).copied().collect();
+        numbers.sort_unstable();
+        numbers.dedup();
+        self.tables
+            .set_modes(numbers.into_iter().filter_map(Database::new).map(|one| modes.route(one)).collect());
+        self.fail_waiters(|request| {
+            (modes.route(request.database) != request.database).then(|| changing(request.database))
+        });
+    }
+
+    /// The databases that are used here, if this shard has that version of the state or a later one.
+    pub fn database_usage(&self, version: u64) -> Option<BTreeMap<u16, DatabaseUsage>> {
+        self.cluster().filter(|state| state.version >= version && self.active())?;
+        let mut usage = BTreeMap::<_, DatabaseUsage>::new();
+        for slot in self.tables.slots() {
+            let led = u64::from(self.slot(slot).lead().is_some());
+            for (database, table) in self.tables.tables_of(slot).filter(|(_, table)| !table.is_empty()) {
+                let (keys, bytes) = (led * table.len() as u64, led * table.used_bytes() as u64);
+                *usage.entry(database.get()).or_default() += DatabaseUsage { is_used: true, keys, bytes };
+            }
+        }
+        self.intended_databases()
+            .for_each(|database| usage.entry(database.get()).or_default().is_used = true);
+        Some(usage)
+    }
+
+    /// `SCAN` in an unsharded database. Its cursor is valid at every copy.
+    pub(crate) fn scan_home(&self, now_ms: u64, request: Request<'_>, home: SlotId, out: &mut Vec<u8>) {
+        let mut reply = ReplyWriter::new(out, request.version);
+        match scan_slots(&self.tables, (request.database, now_ms), &[home], request.argv) {
+            Ok((keys, _, cursor)) => {
+                reply.array(2);
+                reply.bulk(cursor.unwrap_or(0).to_string().as_bytes());
+                reply.array(keys.len());
+                keys.iter().for_each(|key| reply.bulk(key));
+            }
+            Err(error) => reply.error(&error.to_string()),
+        }
+    }
+}
+
+fn changing(database: Database) -> Refusal {
+    Refusal::Answer(format!("TRYAGAIN Database {database} is changing between sharded and unsharded"))
+}

@@ -1,5 +1,6 @@
 //! `carousel-server`: one node.
 
+mod allocator;
 mod manual;
 
 use std::io::Write;
@@ -15,16 +16,8 @@ use carousel_wal::storage::read_fault::report_read_faults;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
-/// Read by jemalloc at start: what was freed goes back to the system within a second, by a thread of its own; and what is long begins
-/// with a page, not anywhere in it: so it takes one page less.
-#[unsafe(export_name = "_rjem_malloc_conf")]
-static MALLOC_CONF: &[u8] =
-    b"background_thread:true,dirty_decay_ms:1000,muzzy_decay_ms:0,narenas:4,cache_oblivious:false\0";
-
 fn main() -> ExitCode {
+    allocator::fit_address_limit();
     abort_on_panic();
     match manual::generate() {
         Some(Ok(text)) => {

@@ -84,6 +84,9 @@ def test_a_blocked_client_outlasts_a_failover():
     with deployed("--unsharded") as cluster:
         address = databases(cluster.nodes[0])[0]["primary"]
         victim, own, other = sorted(cluster.nodes, key=lambda node: node.address != address)
+        # A node that has started just before the request cannot prove that it has seen every receipt since.
+        for node in cluster.nodes:
+            eventually("it is a second old", lambda node=node: b"uptime_in_seconds:0" not in call(node.port, "INFO"))
         with Raw(own.proxy_port) as raw:
             raw.socket.sendall(encode(["BRPOP", "queue", 0]))
             eventually("it waits at the primary", lambda: b"total_blocking_keys:1" in call(victim.port, "INFO"))

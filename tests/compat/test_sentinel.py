@@ -16,7 +16,9 @@ from test_tls import Certificates
 
 
 def sentinel_ports(cluster):
-    return [node.sentinel_port for node in cluster.nodes]
+    """The worst order: a client loses its Sentinel together with its master."""
+    master = master_of(cluster)
+    return [node.sentinel_port for node in sorted(cluster.nodes, key=lambda node: node is not master)]
 
 
 def master_of(cluster, asked=None, name="mymaster"):
@@ -38,6 +40,8 @@ def test_all_sentinels_name_the_primary_of_a_names_database_and_announce_the_nex
             listener.call("PSUBSCRIBE", "*")
             call(asked.proxy_port, "PUBLISH", "+switch-master", "forged")
             old.kill()
+            record = call(asked.sentinel_port, "SENTINEL", "MASTER", "mymaster")
+            assert b"s_down" in record or b"\r\n%d\r\n" % old.proxy_port not in record
             address = f"mymaster {harness.HOST} {old.proxy_port}"
             assert listener.reply() == encode(["pmessage", "*", "+sdown", f"master {address}"])
             switch = listener.reply()
@@ -102,7 +106,7 @@ class JavaScriptClient:
 
 class PythonClient:
     def __init__(self, cluster):
-        sentinels = [(harness.HOST, node.sentinel_port) for node in cluster.nodes]
+        sentinels = [(harness.HOST, port) for port in sentinel_ports(cluster)]
         self.client = redis.Sentinel(sentinels, socket_timeout=0.5).master_for("mymaster")
         self.values, self.acknowledged = itertools.count(), set()
 
@@ -129,7 +133,7 @@ def test_stock_clients_keep_working_when_their_node_is_killed_or_stopped(create)
             PythonClient(cluster),
             *(JavaScriptClient(stack, kind, sentinel_ports(cluster)) for kind in ("ioredis", "node_redis")),
         ]
-        for how in (signal.SIGKILL, signal.SIGSTOP):
+        for how in (signal.SIGSTOP, signal.SIGKILL):
             for client in clients:
                 client.await_progress()
             with failed(cluster, master_of(cluster), how):

@@ -5,6 +5,7 @@ import os
 import resource
 import signal
 import urllib.request
+from pathlib import Path
 
 import pytest
 
@@ -74,6 +75,23 @@ def test_a_script_that_rewrites_a_key_gets_an_error_before_memory_runs_out(clust
     reply = call(node.port, "EVAL", script, 1, "key", b"x" * (1 << 20))
     assert reply.startswith(b"-LIMIT") and b"256 MiB" in reply
     assert call(node.port, "STRLEN", "key") == b":1048576\r\n"
+
+
+def mapped_bytes(node):
+    return int(Path(f"/proc/{node.child.pid}/statm").read_text().split()[0]) * resource.getpagesize()
+
+
+def test_large_requests_do_not_use_up_a_limited_address_space(tmp_path):
+    node = harness.carousel(tmp_path)
+    node.argv[:0] = ["prlimit", f"--as={3 << 30}"]
+    try:
+        node.start()
+        before = mapped_bytes(node)
+        assert call(node.port, "SETRANGE", "key", 300_000_000, "x") == b":300000001\r\n"
+        assert call(node.port, "DEL", "key") == b":1\r\n"
+        eventually("the addresses are free again", lambda: mapped_bytes(node) < before + 200_000_000)
+    finally:
+        node.kill()
 
 
 def test_results_that_repeat_a_value_are_refused(cluster):

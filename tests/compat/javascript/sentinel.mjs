@@ -33,7 +33,8 @@ const kinds = {
         return { write: (value) => client.sadd(kind, value), found: () => client.smembers(kind) };
     },
     async node_redis() {
-        const client = await createSentinel({ name: "mymaster", sentinelRootNodes: sentinels }).on("error", onError).connect();
+        const sentinelClientOptions = { pingInterval: 500, socket: { socketTimeout: 2_000 } };
+        const client = await createSentinel({ name: "mymaster", sentinelRootNodes: sentinels, sentinelClientOptions }).on("error", onError).connect();
         return { write: (value) => client.sAdd(kind, value), found: () => client.sMembers(kind) };
     },
     bullmq: () => jobs({ sentinels, name: "mymaster" }),

@@ -7,6 +7,7 @@ use carousel_commands::{Case, glob_match};
 use carousel_node::NodeView;
 use carousel_node::{CAROUSEL_VERSION, REDIS_VERSION};
 use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_settings::Settings;
 use sha2::{Digest as _, Sha256};
 
 use super::directory::{Directory, Endpoint};
@@ -74,7 +75,7 @@ impl Client {
                 self.is_closing = true;
                 reply.ok();
             }
-            _ if !self.may_ask(directory) => return Err("NOAUTH Authentication required.".into()),
+            _ if !self.may_ask(&directory.settings) => return Err("NOAUTH Authentication required.".into()),
             ("PING", [] | [_]) if self.version == Version::Resp2 && self.subscription_count() > 0 => {
                 reply.array(2);
                 reply.bulk(b"pong");
@@ -114,8 +115,8 @@ impl Client {
         Ok(())
     }
 
-    fn may_ask(&self, directory: &Directory) -> bool {
-        self.is_authenticated || directory.settings.sentinel_password.is_empty()
+    pub(super) fn may_ask(&self, settings: &Settings) -> bool {
+        self.is_authenticated || settings.sentinel_password.is_empty()
     }
 
     /// Without `sentinel-password` any password is right, because some clients send the one of the data ports.
@@ -148,7 +149,7 @@ impl Client {
                 (other, _) => return Err(format!("ERR Syntax error in HELLO option '{other}'")),
             };
         }
-        if !self.may_ask(directory) {
+        if !self.may_ask(&directory.settings) {
             return Err("NOAUTH Authentication required.".into());
         }
         (self.version, reply.version) = (version, version);

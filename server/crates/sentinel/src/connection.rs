@@ -27,6 +27,13 @@ impl Sentinel {
             match parser.parse(&input, &mut ranges) {
                 Ok(Parsed::Complete { consumed }) => {
                     let args: Vec<_> = parser.argv(&input, &ranges).iter().collect();
+                    if let [command, subcommand, name] = args[..]
+                        && command.eq_ignore_ascii_case(b"SENTINEL")
+                        && subcommand.eq_ignore_ascii_case(b"MASTER")
+                        && client.may_ask(&self.view.settings())
+                    {
+                        super::probe::await_verdict(&self.view, name).await;
+                    }
                     client.execute(&self.view, &args, &mut out);
                     input.drain(..consumed);
                 }

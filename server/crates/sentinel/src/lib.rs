@@ -6,6 +6,7 @@
 mod commands;
 mod connection;
 mod directory;
+mod probe;
 mod watch;
 
 use std::net::TcpListener;

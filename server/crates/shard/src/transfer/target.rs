@@ -72,7 +72,10 @@ impl Shard {
             self.refuse(link, slot);
             return;
         };
-        self.receipts.note_replaced(slot);
+        // A slot without any record has had no write, as in a new cluster.
+        if position.seq.0 > 0 || last_seq.0 > 0 {
+            self.receipts.note_replaced(slot);
+        }
         if replication.standing(last_seq).is_some_and(|old| !history.contains(old, position.seq)) {
             self.set_aside(slot, loss_epoch);
         }

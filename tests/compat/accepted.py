@@ -18,6 +18,7 @@ COMMANDS = {
     "CLIENT|SETINFO": "since 7.2",
     "CLIENT|NO-TOUCH": "since 7.2",
     "CLIENT|QUORUM": "Carousel's own",
+    "CLIENT|FORWARD": "Carousel's own",
     "WAITAOF": "since 7.2",
 }
 
@@ -49,6 +50,7 @@ LEFT_OUT = {
     "CAROUSEL": "Redis has none of it; in the Rust tests",
     **{f"CO.{name}": "Redis does not have it; in the Rust tests" for name in "OPEN PING CLOSE PUT GET WATCH EXEC LOCK UNLOCK".split()},
     "CLIENT|QUORUM": "Redis does not have it; in the Rust tests",
+    "CLIENT|FORWARD": "Redis does not have it; in test_unsharded.py",
 }
 
 #: Options of commands that have forms, but none with these, and why.
@@ -143,7 +145,7 @@ COMMAND_INFO = [
     (r"CLUSTER\|MYSHARDID", r"flags: -loading", "as in 7.2; compared with Redis 8"),
     (r"WAITAOF", r"flags: \+noscript -blocking|categories: -@blocking", "as in 7.2; compared with Redis 8"),
     (r"RANDOMKEY|SCAN", r"tips: \+response_policy:special", "since 7.2"),
-    (r"CLIENT", r"subcommands: (\+\S+( |$))+", "NO-TOUCH and SETINFO, since 7.2; QUORUM is Carousel's own"),
+    (r"CLIENT", r"subcommands: (\+\S+( |$))+", "NO-TOUCH and SETINFO, since 7.2; QUORUM and FORWARD are Carousel's own"),
     (r"CLUSTER", r"subcommands: (\+cluster\|(myshardid|slot-stats|\w*migrat\w*) )+(-\S+( |$))+", "those of later versions; see ABSENT"),
     (r"CLUSTER\|SLOT-STATS", r"flags: -loading", "the control thread answers it, once the data is loaded"),
 ]

@@ -149,7 +149,7 @@ impl Control {
             }
         };
         let (mut all, mut silent) = (Usage::new(), Vec::new());
-        let answers = join_all(state.members.keys().map(|node| of_node(node)).collect::<Vec<_>>()).await;
+        let answers = join_all(state.members.keys().map(of_node).collect::<Vec<_>>()).await;
         for (node, answer) in state.members.keys().zip(answers) {
             match answer {
                 Some(usage) => add(&mut all, usage),

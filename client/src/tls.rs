@@ -1,20 +1,18 @@
-//! TLS for the client's connections, with rustls.
+//! TLS for the client's connections, with OpenSSL.
 
-mod verify;
-
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::{fmt, io};
 
-use carousel_protocol::text;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{AlertDescription as Alert, CertificateError, ClientConfig, Error};
+use carousel_tls_core::pem::{self, Unusable};
+use carousel_tls_core::{Alert, CertificateFault, Failure, Session, TlsStream, reason};
+use openssl::error::ErrorStack;
+use openssl::nid::Nid;
+use openssl::ssl::{Ssl, SslContext, SslVerifyMode};
+use openssl::x509::verify::{X509CheckFlags, X509VerifyFlags};
+use openssl::x509::{X509, X509Ref};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
-
-use self::verify::Verifier;
 
 /// How to connect over TLS: give it to [`crate::Address::with_tls`]. Cheap to clone.
 ///
@@ -33,8 +31,8 @@ use self::verify::Verifier;
 #[derive(Clone, Default)]
 pub struct Tls {
     /// `None` for the default, whose CAs are read at the first connection.
-    config: Option<Arc<ClientConfig>>,
-    server_name: Option<ServerName<'static>>,
+    config: Option<SslContext>,
+    server_name: Option<String>,
 }
 
 /// Collects the options of a [`Tls`]. All files are in PEM format.
@@ -44,8 +42,18 @@ pub struct TlsBuilder {
     ca_files: Vec<PathBuf>,
     ca_dirs: Vec<PathBuf>,
     identity: Option<(PathBuf, PathBuf)>,
+    key_password: Password,
     server_name: Option<String>,
     is_insecure: bool,
+}
+
+#[derive(Clone, Default)]
+struct Password(Vec<u8>);
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
 }
 
 /// A file or name given to a [`TlsBuilder`] cannot be used.
@@ -60,21 +68,45 @@ impl Tls {
     }
 
     /// Does the handshake with the server at `host`.
-    pub(crate) async fn connect(
-        &self,
-        host: &str,
-        stream: TcpStream,
-    ) -> Result<TlsStream<TcpStream>, String> {
-        static DEFAULT: LazyLock<Result<Arc<ClientConfig>, TlsError>> =
-            LazyLock::new(|| Tls::builder().config());
+    pub(crate) async fn connect(&self, host: &str, stream: TcpStream) -> Result<TlsStream, String> {
+        static DEFAULT: LazyLock<Result<SslContext, TlsError>> = LazyLock::new(|| Tls::builder().config());
         let config = self.config.clone().map_or_else(|| DEFAULT.clone(), Ok).map_err(|error| error.0)?;
         let name = self.server_name.clone().map_or_else(|| server_name(host), Ok).map_err(|error| error.0)?;
-        let connected = TlsConnector::from(config).connect(name, stream).await;
-        connected.map_err(|error| {
-            let closed = || format!("no TLS handshake ({error}): check that this is the server's TLS port");
-            explain(&error).unwrap_or_else(closed)
+        let connected = async {
+            let mut stream = TlsStream::new(stream, Session::client(expecting(&config, &name)?)?);
+            stream.handshake().await.map(|()| stream)
+        };
+        connected.await.map_err(|error| match (explain(&error), Failure::of(&error)) {
+            (Some(why), Some(Failure::Certificate(CertificateFault::WrongName))) => format!("{why} {name}"),
+            (Some(why), _) => why,
+            (None, _) => format!("no TLS handshake ({error}): check that this is the server's TLS port"),
         })
     }
+}
+
+/// A session that accepts only a certificate for `name`.
+fn expecting(config: &SslContext, name: &str) -> Result<Ssl, ErrorStack> {
+    let mut ssl = Ssl::new(config)?;
+    let Ok(ip) = name.parse::<IpAddr>() else {
+        ssl.set_hostname(name)?;
+        ssl.param_mut().set_hostflags(X509CheckFlags::NO_PARTIAL_WILDCARDS);
+        ssl.param_mut().set_host(name)?;
+        return Ok(ssl);
+    };
+    ssl.param_mut().set_ip(ip)?;
+    ssl.set_verify_callback(config.verify_mode(), move |is_valid, store| {
+        is_valid
+            || CertificateFault::from(store.error()) == CertificateFault::WrongName
+                && store.current_cert().is_some_and(|certificate| has_only_common_name(certificate, ip))
+    });
+    Ok(ssl)
+}
+
+/// A version 1 certificate cannot have alternative names. OpenSSL then compares the common name, but only with host names.
+fn has_only_common_name(certificate: &X509Ref, ip: IpAddr) -> bool {
+    let mut names = certificate.subject_name().entries_by_nid(Nid::COMMONNAME);
+    certificate.subject_alt_names().is_none()
+        && names.any(|name| name.data().to_string().is_ok_and(|name| name.parse() == Ok(ip)))
 }
 
 // It never changes after it is built, and an `Address` that holds it must stay unwind safe.
@@ -100,9 +132,15 @@ impl TlsBuilder {
         self
     }
 
-    /// Shows this client certificate to servers that ask for one. The key must not be encrypted.
+    /// Shows this client certificate to servers that ask for one.
     pub fn identity_files(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.identity = Some((certificate.into(), key.into()));
+        self
+    }
+
+    /// Decrypts the key of [`Self::identity_files`] with this password.
+    pub fn key_password(mut self, password: impl Into<Vec<u8>>) -> Self {
+        self.key_password = Password(password.into());
         self
     }
 
@@ -127,113 +165,80 @@ impl TlsBuilder {
         Ok(Tls { config: Some(self.config()?), server_name })
     }
 
-    fn config(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        #[allow(deprecated, reason = "deprecated only because ring has no post-quantum key exchange")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let authorities = (!self.is_insecure).then(|| self.authorities()).transpose()?;
-        let verifier = Arc::new(Verifier::new(&provider, authorities));
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions")
-            .dangerous()
-            .with_custom_certificate_verifier(verifier);
-        let Some((cert_path, key_path)) = &self.identity else {
-            return Ok(Arc::new(builder.with_no_client_auth()));
-        };
-        let chain = certificates(cert_path)?;
-        let key = PrivateKeyDer::from_pem_slice(&read_pem(key_path)?)
-            .map_err(|_| missing(key_path, "unencrypted private key"))?;
-        let (cert_path, key_path) = (cert_path.display(), key_path.display());
-        builder.with_client_auth_cert(chain, key).map(Arc::new).map_err(|error| {
-            TlsError(match error {
-                Error::InconsistentKeys(_) => {
-                    format!("{key_path} is not the key of the certificate in {cert_path}")
-                }
-                Error::InvalidCertificate(fault) => {
-                    format!("the certificate in {cert_path} {}", words(&fault))
-                }
-                other => format!("the key in {key_path} cannot be used: {other}"),
-            })
-        })
+    fn config(&self) -> Result<SslContext, TlsError> {
+        let internal = |errors| TlsError(format!("cannot set up TLS: {}", reason(&errors)));
+        let mut context = carousel_tls_core::context().map_err(internal)?;
+        if !self.is_insecure {
+            context.set_verify(SslVerifyMode::PEER);
+            // An intermediate CA may be trusted without its root.
+            context.verify_param_mut().set_flags(X509VerifyFlags::PARTIAL_CHAIN).map_err(internal)?;
+            for authority in self.authorities()? {
+                context.cert_store_mut().add_cert(authority).map_err(internal)?;
+            }
+        }
+        if let Some((cert_path, key_path)) = &self.identity {
+            let chain = pem::certificates(cert_path).map_err(about(cert_path))?;
+            let key = pem::private_key(key_path, &self.key_password.0, "the key password option")
+                .map_err(about(key_path))?;
+            let (cert_path, key_path) = (cert_path.display(), key_path.display());
+            pem::show(&mut context, &chain, &key).map_err(|unusable| {
+                TlsError(match unusable {
+                    Unusable::OtherKey => {
+                        format!("{key_path} is not the key of the certificate in {cert_path}")
+                    }
+                    Unusable::Refused(why) => format!("the certificate in {cert_path} cannot be used: {why}"),
+                })
+            })?;
+        }
+        Ok(context.build())
     }
 
-    fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    fn authorities(&self) -> Result<Vec<X509>, TlsError> {
         let mut found = Vec::new();
         for path in &self.ca_files {
-            found.extend(certificates(path)?);
+            found.extend(pem::certificates(path).map_err(about(path))?);
         }
         for dir in &self.ca_dirs {
-            // Files without certificates are skipped. Opening a pipe could block for ever.
-            let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-            let in_dir: Vec<_> = paths
-                .filter(|path| path.is_file())
-                .filter_map(|path| certificates(&path).ok())
-                .flatten()
-                .collect();
-            if in_dir.is_empty() {
-                return Err(TlsError(format!(
-                    "{} is not a directory with certificates in PEM format",
-                    dir.display()
-                )));
-            }
-            found.extend(in_dir);
+            found.extend(pem::certificates_in(dir).map_err(about(dir))?);
         }
-        Ok(if found.is_empty() { rustls_native_certs::load_native_certs().certs } else { found })
+        if found.is_empty() {
+            // The OpenSSL in this program does not know where the system keeps them.
+            let of_system = rustls_native_certs::load_native_certs().certs;
+            found.extend(of_system.iter().filter_map(|der| X509::from_der(der).ok()));
+        }
+        Ok(found)
     }
 }
 
-fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
-    ServerName::try_from(name.to_owned())
-        .map_err(|_| TlsError(format!("'{name}' is not a valid TLS server name")))
+fn about(path: &Path) -> impl Fn(String) -> TlsError {
+    move |why| TlsError(format!("{} {why}", path.display()))
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let read = CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>();
-    read.and_then(|found| if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) })
-        .map_err(|_| missing(path, "certificate"))
-}
-
-fn read_pem(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let shown = path.display();
-    let bytes = std::fs::read(path).map_err(|error| TlsError(format!("cannot read {shown}: {error}")))?;
-    text::normalize(&bytes).map_err(|error| TlsError(format!("{shown} {error}")))
-}
-
-fn missing(path: &Path, expected: &str) -> TlsError {
-    TlsError(format!("{} has no {expected} in PEM format", path.display()))
+/// An IP address, or a host name without its final dot.
+fn server_name(name: &str) -> Result<String, TlsError> {
+    let host = name.strip_suffix('.').unwrap_or(name);
+    let is_label = |label: &str| {
+        (1..64).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    if name.parse::<IpAddr>().is_ok() || host.len() < 254 && host.split('.').all(is_label) {
+        return Ok(host.into());
+    }
+    Err(TlsError(format!("'{name}' is not a valid TLS server name")))
 }
 
 /// Describes an error of TLS. `None` for other errors.
 pub(crate) fn explain(error: &io::Error) -> Option<String> {
-    let why = match error.get_ref()?.downcast_ref::<Error>()? {
-        Error::InvalidCertificate(fault) => format!("the server's certificate {}", words(fault)),
-        Error::AlertReceived(Alert::CertificateRequired) => "the server requires a client certificate".into(),
-        Error::AlertReceived(Alert::CertificateExpired) => "the client certificate has expired".into(),
-        Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => {
+    let why = match Failure::of(error)? {
+        Failure::Certificate(fault) => format!("the server's certificate {fault}"),
+        Failure::Alert(Alert::CertificateRequired) => "the server requires a client certificate".into(),
+        Failure::Alert(Alert::Expired) => "the client certificate has expired, or one of its CAs has".into(),
+        Failure::Alert(Alert::UnknownIssuer) => {
             "the server does not trust the CA of the client certificate".into()
         }
-        Error::InvalidMessage(_) => "the server does not speak TLS on this port".into(),
+        Failure::Alert(Alert::BadCertificate) => "the server rejected the client certificate".into(),
+        Failure::NotTls => "the server does not speak TLS on this port".into(),
         other => other.to_string(),
     };
     Some(format!("TLS failed: {why}"))
-}
-
-/// Follows the words "the certificate".
-fn words(fault: &CertificateError) -> String {
-    match fault {
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired".into(),
-        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "is not valid yet".into()
-        }
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is not signed by a trusted CA".into()
-        }
-        CertificateError::NotValidForNameContext { expected, .. } => {
-            format!("is not valid for the name {}", expected.to_str())
-        }
-        CertificateError::Other(other) if other.to_string() == "UnsupportedCertVersion" => {
-            "is X.509 version 1, and only version 3 is supported".into()
-        }
-        other => format!("is not valid: {other}"),
-    }
 }

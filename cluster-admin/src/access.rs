@@ -1,9 +1,10 @@
 //! The options for TLS and for the user, and advice when they do not fit the node.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use anyhow::Result;
-use carousel_client::{Address, Tls};
+use carousel_client::{Address, Tls, TlsBuilder};
 use clap::Args;
 
 /// How to connect to the nodes. Each TLS option implies `--tls`.
@@ -40,6 +41,11 @@ pub struct AccessArgs {
     )]
     key: Option<PathBuf>,
 
+    /// Password of that key, if it is encrypted. Prefer the variable: other users can see arguments
+    #[arg(long, global = true, display_order = 107, value_name = "PASSWORD")]
+    #[arg(env = "CAROUSEL_KEY_PASSWORD", hide_env_values = true)]
+    key_password: Option<OsString>,
+
     /// Name to send to every node and to expect in its certificate [default: the node's host]
     #[arg(long, global = true, display_order = 108, value_name = "NAME")]
     sni: Option<String>,
@@ -55,7 +61,7 @@ impl AccessArgs {
     /// # Errors
     /// A file cannot be used.
     pub fn apply(self, mut node: Address) -> Result<Address> {
-        let Self { user, tls, cacert, cacertdir, cert, key, sni, insecure } = self;
+        let Self { user, tls, cacert, cacertdir, cert, key, key_password, sni, insecure } = self;
         if let Some(user) = user {
             node = node.with_user(user);
         }
@@ -77,14 +83,24 @@ impl AccessArgs {
         if let Some(cert) = cert {
             builder = builder.identity_files(&cert, key.as_ref().unwrap_or(&cert));
         }
+        if let Some(password) = key_password {
+            builder = builder.key_password(password.into_encoded_bytes());
+        }
         if let Some(name) = sni {
             builder = builder.server_name(name);
         }
         if insecure {
             builder = builder.insecure();
         }
-        Ok(node.with_tls(builder.build()?))
+        Ok(node.with_tls(build_tls(builder, "--key-password")?))
     }
+}
+
+/// Reads the files. An error about the key's password names `option`.
+pub fn build_tls(builder: TlsBuilder, option: &str) -> Result<Tls> {
+    builder
+        .build()
+        .map_err(|error| anyhow::anyhow!(error.to_string().replace("the key password option", option)))
 }
 
 /// What to try after a connection has failed because of TLS. `None` for other failures.

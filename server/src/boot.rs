@@ -38,7 +38,7 @@ use crate::worker::{Cores, Message, ShardContext};
 /// # Errors
 /// One line for the operator: what is in the way and what to do.
 pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyhow::Result<()> {
-    let secret = Secret::from_setting(&settings.cluster_secret_file)
+    let secret = Secret::from_settings(&settings.cluster_secret_file, &settings.cluster_second_secret_file)
         .map_err(|reason| SettingsError { place: "settings".into(), reason })?;
     let tls =
         settings.load_tls(false).map_err(|reason| SettingsError { place: "settings".into(), reason })?;

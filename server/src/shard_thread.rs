@@ -32,7 +32,9 @@ fn start_client(handle: &Rc<ShardHandle>, proxy: &Rc<Proxy>, accepted: Accepted)
         session.only_shard = Some(handle.id);
         session.client.set_on_shard_port();
     }
+    let names = stream.certified_names(handle.node.settings().tls.auth_clients_user);
     let stream = stream.adopt()?;
+    handle.node.log_in_by_certificate(&mut session, &names, handle.now());
     handle.metrics.connections.add(1);
     handle.metrics.connections_accepted.add(1);
     let (handle, id) = (handle.clone(), session.id);

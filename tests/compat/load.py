@@ -23,9 +23,9 @@ class Writer(threading.Thread):
     must lie between the two. It reads before it writes, or else its next value would cover up that the last one was lost.
     """
 
-    def __init__(self, number, nodes, keys):
+    def __init__(self, number, nodes, keys, **options):
         super().__init__(name=f"writer {number}", daemon=True)
-        self.nodes = nodes
+        self.nodes, self.options = nodes, options
         self.keys = [f"writer:{number}:{n}" for n in range(keys)]
         self.known = dict.fromkeys(self.keys, 0)
         self.tried = dict.fromkeys(self.keys, 0)
@@ -39,7 +39,7 @@ class Writer(threading.Thread):
         client = None
         while not self.stopping.is_set():
             try:
-                client = client or connect(self.nodes)
+                client = client or connect(self.nodes, **self.options)
                 for key in self.keys:
                     if self.stopping.is_set():
                         return
@@ -76,8 +76,8 @@ class Writer(threading.Thread):
 class Load:
     """Several writers at once. Leaving the block stops them; what they met stays to be looked at."""
 
-    def __init__(self, nodes, writers=3, keys=150):
-        self.writers = [Writer(n, nodes, keys) for n in range(writers)]
+    def __init__(self, nodes, writers=3, keys=150, **options):
+        self.writers = [Writer(n, nodes, keys, **options) for n in range(writers)]
 
     def __enter__(self):
         for writer in self.writers:

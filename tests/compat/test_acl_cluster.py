@@ -100,7 +100,7 @@ def test_nodes_join_as_their_own_user_when_default_is_off(nodes):
     seeds = ",".join(node.address for node in nodes[:3])
     for node in nodes:
         node.argv += ["--join", seeds, "--masteruser", "node", "--masterauth", "pw", "--user", "default", "off"]
-        node.argv += ["--user", "node", "on", ">pw", "+carousel", "+acl", "+cluster"]
+        node.argv += ["--user", "node", "on", ">pw", "+carousel|addnode", "+carousel|create", "+acl", "+cluster"]
 
     def ask(node, *request):
         with login(node, "node", "pw") as raw:

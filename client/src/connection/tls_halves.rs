@@ -6,30 +6,29 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
+use carousel_tls_core::TlsStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
-use tokio_rustls::client::TlsStream;
 
 use super::{Writer, why_ended};
 
 /// One task polls both halves, so the lock is never contended.
 #[derive(Clone)]
-pub(super) struct TlsHalf(Arc<Mutex<TlsStream<TcpStream>>>);
+pub(super) struct TlsHalf(Arc<Mutex<TlsStream>>);
 
 impl TlsHalf {
-    pub(super) fn split(stream: TlsStream<TcpStream>) -> (Self, Self) {
+    pub(super) fn split(stream: TlsStream) -> (Self, Self) {
         let half = Self(Arc::new(Mutex::new(stream)));
         (half.clone(), half)
     }
 
-    fn stream(&self) -> MutexGuard<'_, TlsStream<TcpStream>> {
+    fn stream(&self) -> MutexGuard<'_, TlsStream> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Writer for TlsHalf {
     fn why_ended(&self) -> Option<String> {
-        why_ended(self.stream().get_ref().0.as_fd())
+        why_ended(self.stream().tcp().as_fd())
     }
 }
 
@@ -39,11 +38,7 @@ impl AsyncRead for TlsHalf {
         context: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Replies state their length, so an end without `close_notify` cannot shorten one unnoticed.
-        Pin::new(&mut *self.stream()).poll_read(context, buf).map(|read| match read {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-            other => other,
-        })
+        Pin::new(&mut *self.stream()).poll_read(context, buf)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The command line of `import`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use anyhow::Result;
@@ -104,6 +105,10 @@ struct SourceAccess {
     #[arg(long, value_name = "FILE", requires = "from_cert")]
     from_key: Option<PathBuf>,
 
+    /// Password of that key, if it is encrypted
+    #[arg(long, value_name = "PASSWORD", env = "CAROUSEL_FROM_KEY_PASSWORD", hide_env_values = true)]
+    from_key_password: Option<OsString>,
+
     /// Name to expect in the source's certificates [default: each node's host]
     #[arg(long, value_name = "NAME")]
     from_sni: Option<String>,
@@ -123,6 +128,7 @@ impl ImportArgs {
             from_cacert,
             from_cert,
             from_key,
+            from_key_password,
             from_sni,
             from_insecure,
         } = &self.access;
@@ -138,13 +144,16 @@ impl ImportArgs {
             if let Some(cert) = from_cert {
                 tls = tls.identity_files(cert, from_key.as_ref().unwrap_or(cert));
             }
+            if let Some(password) = from_key_password {
+                tls = tls.key_password(password.as_encoded_bytes());
+            }
             if let Some(name) = from_sni {
                 tls = tls.server_name(name);
             }
             if *from_insecure {
                 tls = tls.insecure();
             }
-            node = node.with_tls(tls.build()?);
+            node = node.with_tls(crate::access::build_tls(tls, "--from-key-password")?);
         }
         let password = node.password().map(String::from).or_else(|| from_password.clone());
         Ok(Target { node, password })

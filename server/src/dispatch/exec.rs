@@ -264,7 +264,7 @@ pub(crate) fn denial_at_exec(
     let missing = match denial.reason() {
         Reason::Key => "touch the specified keys",
         Reason::Channel => "access one of the channels used as arguments",
-        Reason::Command | Reason::Auth => "execute the command or subcommand",
+        Reason::Command | Reason::Auth | Reason::Certificate => "execute the command or subcommand",
     };
     Some(format!(
         "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is \

@@ -14,7 +14,7 @@ use carousel_node::clients::ClientAddr;
 use carousel_node::{NodeView, limits};
 use carousel_protocol::resp::{Reply, encode_request, parse_reply};
 use carousel_runtime::{Reader, Stream, Writer, current};
-use carousel_tls::{ShardReader, ShardStream, ShardWriter, explain};
+use carousel_tls::{ShardReader, ShardStream, ShardWriter, TlsContext, explain};
 use carousel_wal::background;
 use carousel_wal::background::Share;
 use futures::FutureExt as _;
@@ -182,13 +182,12 @@ fn ends(stream: &impl AsFd) -> Option<(ClientAddr, ClientAddr)> {
 }
 
 /// Connects to the first address of the host that accepts.
-async fn connect(host: &[u8], port: u16, tls: Option<Arc<rustls::ClientConfig>>) -> io::Result<ShardStream> {
+async fn connect(host: &[u8], port: u16, tls: Option<TlsContext>) -> io::Result<ShardStream> {
     let host = std::str::from_utf8(host).map_err(io::Error::other)?;
     let mut result = Err(io::ErrorKind::NotFound.into());
     for address in addresses(host, port).await? {
-        result = current::connect(address)
-            .await
-            .and_then(|stream| ShardStream::outgoing(stream, address, tls.clone()));
+        result =
+            current::connect(address).await.and_then(|stream| ShardStream::outgoing(stream, tls.as_ref()));
         if result.is_ok() {
             break;
         }

@@ -197,6 +197,8 @@ async fn a_loopback_port_answers_only_to_loopback_names() {
 #[tokio::test]
 async fn bad_and_slow_requests_get_an_error_and_hold_up_nobody() {
     let (server, http) = start(&[]).await;
+    let mut kept = http.connect().await;
+    kept.write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n").await.expect("the node reads");
     let mut slow = http.connect().await;
     slow.write_all(b"GET /metrics HTTP/1.1\r\nHost: local").await.expect("the node reads");
     let long = "x".repeat(100_000);
@@ -213,6 +215,9 @@ async fn bad_and_slow_requests_get_an_error_and_hold_up_nobody() {
     assert_eq!(http.get("/metrics").await.status, 200);
     assert_eq!(server.raw().await.call("PING").await.as_error(), None);
     assert_eq!(response(slow).await.status, 408);
+    let mut received = String::new();
+    within("an idle connection is closed", kept.read_to_string(&mut received)).await.unwrap();
+    assert_eq!(received.matches("HTTP/1.1").count(), 1, "{received}");
 }
 
 #[tokio::test]

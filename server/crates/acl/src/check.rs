@@ -18,12 +18,14 @@ pub enum Denial<'a> {
     Channel(&'a [u8]),
     /// `BY` or `GET` of `SORT`, with its pattern. It needs permission to read all keys.
     SortPattern(&'static str, &'a [u8]),
+    /// A subcommand that reaches every key of a slot. It needs all keys, or a rule with its own name.
+    WholeSlots(EntryId),
 }
 
 impl Denial<'_> {
     pub fn reason(self) -> Reason {
         match self {
-            Self::Command(_) => Reason::Command,
+            Self::Command(_) | Self::WholeSlots(_) => Reason::Command,
             Self::Key(_) | Self::SortPattern(..) => Reason::Key,
             Self::Channel(_) => Reason::Channel,
         }
@@ -32,14 +34,14 @@ impl Denial<'_> {
     /// The command, key or channel.
     pub fn object(self) -> Vec<u8> {
         match self {
-            Self::Command(entry) => entry.name().into_bytes(),
+            Self::Command(entry) | Self::WholeSlots(entry) => entry.name().into_bytes(),
             Self::Key(name) | Self::Channel(name) | Self::SortPattern(_, name) => name.into(),
         }
     }
 
     /// The reply of `ACL DRYRUN`, which names the key or channel.
     pub fn explain(self, user: &str) -> Vec<u8> {
-        let verb = if matches!(self, Self::Command(_)) { "run" } else { "access" };
+        let verb = if self.reason() == Reason::Command { "run" } else { "access" };
         let start = format!("User {user} has no permissions to {verb} the '");
         [start.as_bytes(), &self.object(), b"' ", self.reason().name().as_bytes()].concat()
     }
@@ -51,6 +53,11 @@ impl Denial<'_> {
             Self::Key(_) | Self::Channel(_) => {
                 format!("{prefix} No permissions to access a {}", self.reason().name())
             }
+            Self::WholeSlots(entry) => format!(
+                "{}. It reaches every key, so it needs ~* or the rule +{}",
+                Self::Command(entry).error(prefix, user),
+                entry.name()
+            ),
             Self::SortPattern(option, _) => {
                 format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
             }
@@ -101,6 +108,9 @@ impl Selector {
         let has_first_arg = |(id, word): &(CommandId, String)| {
             *id == spec.id && argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(word.as_bytes())
         };
+        if spec.id == CommandId::Carousel && argv.len() > 1 {
+            return self.check_carousel(spec, argv.get(1));
+        }
         if !self.allowed[entry.index()]
             && !spec.flags.contains(Flags::NOAUTH)
             && !self.first_args.iter().any(has_first_arg)
@@ -118,6 +128,32 @@ impl Selector {
         let mut denied =
             channels.filter(|at| !self.has_channel(argv.get(*at), spec.id == CommandId::PSubscribe));
         denied.next().map_or(Ok(()), |at| Err((at, Denial::Channel(argv.get(at)))))
+    }
+
+    fn check_carousel<'a>(&self, spec: &CommandSpec, subcommand: &[u8]) -> Result<(), (usize, Denial<'a>)> {
+        let is_any =
+            |names: &[&str]| names.iter().any(|name| subcommand.eq_ignore_ascii_case(name.as_bytes()));
+        let entry = spec.entry_of(subcommand);
+        // Nodes send these to each other while one is added. They have no names in rules.
+        let is_step_of_adding =
+            is_any(&["PROBE", "RESERVE", "SETASIDE"]) && self.allowed[spec.entry_of(b"ADDNODE").index()];
+        if !self.allowed[entry.index()] && !is_step_of_adding {
+            return Err((0, Denial::Command(entry)));
+        }
+        let access = match () {
+            () if is_any(&["READSLOT", "DIGEST"]) => READ,
+            () if is_any(&["REVISION"]) => WRITE,
+            () => return Ok(()),
+        };
+        if self.has_all_keys(access) || self.names(entry) {
+            Ok(())
+        } else {
+            Err((1, Denial::WholeSlots(entry)))
+        }
+    }
+
+    fn has_all_keys(&self, access: u8) -> bool {
+        self.all_keys || self.keys.iter().any(|(pattern, granted)| pattern == b"*" && granted & access != 0)
     }
 
     fn check_keys<'a>(&self, spec: &CommandSpec, argv: Argv<'a>) -> Result<(), (usize, Denial<'a>)> {
@@ -151,7 +187,7 @@ impl Selector {
         }
         if matches!(spec.id, CommandId::Sort | CommandId::SortRo)
             && looks_up_keys(spec, argv)
-            && !self.keys.iter().any(|(pattern, access)| pattern == b"*" && access & READ != 0)
+            && !self.has_all_keys(READ)
         {
             return Err((argv.len(), sort_pattern(argv)));
         }

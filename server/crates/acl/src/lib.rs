@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, reason = "only the server uses this crate, and obvious items have no comment")]
 
+mod absent;
 mod check;
 mod coordination;
 pub mod file;

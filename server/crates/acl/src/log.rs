@@ -18,6 +18,8 @@ pub enum Reason {
     Key,
     Channel,
     Auth,
+    /// A client's certificate names no enabled user.
+    Certificate,
 }
 
 /// Where the command ran.
@@ -35,6 +37,7 @@ impl Reason {
             Self::Key => "key",
             Self::Channel => "channel",
             Self::Auth => "auth",
+            Self::Certificate => "tls-cert",
         }
     }
 }
@@ -79,7 +82,7 @@ struct State {
     entries: VecDeque<Entry>,
     next_id: u64,
     /// By reason.
-    counts: [u64; 4],
+    counts: [u64; 5],
 }
 
 impl DenialLog {
@@ -118,6 +121,6 @@ impl DenialLog {
     }
 
     pub fn reset_counts(&self) {
-        self.0.lock().counts = [0; 4];
+        self.0.lock().counts = [0; 5];
     }
 }

@@ -2,6 +2,8 @@
 
 use carousel_protocol::command_table::{self, CommandId, CommandSpec, ENTRY_COUNT, EntryId};
 
+use super::absent::is_absent;
+
 pub(super) const SYNTAX: &str = "Syntax error";
 const UNKNOWN_NAME: &str = "Unknown command or category name in ACL";
 const NO_DATABASE_RULES: &str = "A user cannot be limited to some databases. Use key patterns";
@@ -61,6 +63,16 @@ impl Selector {
         self.all_keys && self.all_channels && !self.allowed.contains(&false)
     }
 
+    /// Whether a rule in force allows this subcommand by its own name.
+    pub(super) fn names(&self, entry: EntryId) -> bool {
+        self.command_rules.contains(&(true, entry.name()))
+    }
+
+    /// The names in its rules that Carousel does not have.
+    pub(super) fn absent_names(&self) -> impl Iterator<Item = &str> {
+        self.command_rules.iter().map(|(_, name)| name.as_str()).filter(|name| is_absent(name))
+    }
+
     /// Applies one rule. The error is the reason in Redis' words.
     pub(super) fn apply(&mut self, rule: &[u8], source: Source) -> Result<(), &'static str> {
         match &rule.to_ascii_lowercase()[..] {
@@ -78,7 +90,7 @@ impl Selector {
             [sign @ (b'+' | b'-'), name @ ..] => {
                 let name = std::str::from_utf8(name).map_err(|_| UNKNOWN_NAME)?;
                 match self.set_commands(name, *sign == b'+') {
-                    Err(UNKNOWN_NAME) if source == Source::Stored => {}
+                    Err(UNKNOWN_NAME) if source == Source::Stored || is_absent(name) && !has_space(rule) => {}
                     result => result?,
                 }
                 // A rule replaces earlier ones about the same name or its subcommands.

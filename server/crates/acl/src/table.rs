@@ -1,10 +1,11 @@
 //! The users that a node has in force.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use carousel_cluster::config::{StoredUser, Users};
 
+use super::selector::Selector;
 use super::user::{DEFAULT_USER, User};
 
 /// A user under its name.
@@ -89,7 +90,19 @@ impl Table {
             by_name.insert(name.clone(), Account::new(name, serial, user, Some(stored.clone())));
         }
         let by_serial = by_name.values().map(|account| (account.serial, account.clone())).collect();
-        Self { by_name, by_serial, last_serial, source: users.by_name.clone() }
+        let new = Self { by_name, by_serial, last_serial, source: users.by_name.clone() };
+        let absent: Vec<_> = new.absent_names().difference(&self.absent_names()).copied().collect();
+        if !absent.is_empty() {
+            tracing::warn!(
+                "ACL rules name commands that Carousel does not have. They are kept and have no effect: {}",
+                absent.join(", ")
+            );
+        }
+        new
+    }
+
+    fn absent_names(&self) -> BTreeSet<&str> {
+        self.iter().flat_map(|account| &account.user.selectors).flat_map(Selector::absent_names).collect()
     }
 
     /// All users, sorted by name.
@@ -121,11 +134,11 @@ impl Table {
         &self,
         name: &[u8],
         password: &[u8],
-        requirepass: Option<&str>,
+        requirepass: Option<&[u8]>,
     ) -> Option<&Arc<Account>> {
         let account = self.named(name)?;
         let is_right = match requirepass.filter(|_| account.is_default()) {
-            Some(expected) => same_secret(expected.as_bytes(), password),
+            Some(expected) => same_secret(expected, password),
             None => account.user.needs_no_password,
         };
         (account.user.is_enabled && (is_right || account.user.has_password(password))).then_some(account)

@@ -10,7 +10,7 @@ use carousel_node::clients::session::Session;
 use carousel_protocol::command_table::CommandSpec;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_settings::foreign::{self, FOREIGN};
-use carousel_settings::{Settings, SettingsChange, TABLE, table};
+use carousel_settings::{Settings, SettingsChange, TABLE, password_bytes, table};
 
 /// The time as seconds and microseconds.
 pub(super) fn time(reply: &mut ReplyWriter<'_>, now: Now) {
@@ -68,7 +68,11 @@ fn get(argv: Argv<'_>, settings: &Settings, reply: &mut ReplyWriter<'_>) {
     reply.map(values.len());
     for (shown, value) in values.values() {
         reply.bulk(shown);
-        reply.bulk(value.as_bytes());
+        reply.bulk(&if foreign::is_secret(shown) {
+            password_bytes(value)
+        } else {
+            value.clone().into_bytes()
+        });
     }
 }
 
@@ -89,7 +93,8 @@ fn set(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mut Reply
         false => after.check_password().map_err(|why| SettingsChange::failed("requirepass", &why)),
     });
     let reloads_tls = change.tls_setting().is_some() && (before.uses_tls() || after.uses_tls());
-    if result.is_ok() && (after.takes_work_after(&before) || reloads_tls) {
+    if result.is_ok() && (after.takes_work_after(&before) || reloads_tls || change.secret_setting().is_some())
+    {
         session.settings_change = Some(change);
         return;
     }

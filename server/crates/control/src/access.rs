@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use carousel_protocol::resp::encode_request;
-use carousel_settings::Settings;
+use carousel_settings::{Settings, password_bytes};
 use carousel_tls::{ControlStream, TlsConfig};
 use tokio::net::TcpStream;
 
@@ -44,13 +44,13 @@ impl Access {
     pub(super) fn login(&self) -> (Vec<u8>, usize) {
         let (settings, mut requests, mut count) = (&self.settings, Vec::new(), 0);
         if let Some(password) = settings.password() {
-            encode_request(&mut requests, &[b"AUTH", password.as_bytes()]);
+            encode_request(&mut requests, &[b"AUTH", &password]);
             count += 1;
         }
         if !settings.masteruser.is_empty() {
             encode_request(
                 &mut requests,
-                &[b"AUTH", settings.masteruser.as_bytes(), settings.masterauth.as_bytes()],
+                &[b"AUTH", &password_bytes(&settings.masteruser), &password_bytes(&settings.masterauth)],
             );
             count += 1;
         }

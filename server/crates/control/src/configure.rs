@@ -1,5 +1,6 @@
-//! `CONFIG SET` of what takes more than new values: ports and addresses, certificates, and whether there is a log.
+//! `CONFIG SET` of what takes more than new values: ports and addresses, certificates, secrets, and whether there is a log.
 
+use carousel_peer::secret::Secret;
 use carousel_settings::{NOT_BOUND, Settings, SettingsChange};
 use carousel_tls::TlsConfig;
 
@@ -40,6 +41,10 @@ impl Control {
                 }
                 None => None,
             };
+        let secret = match change.secret_setting() {
+            Some(name) => self.load_secret(&after).await.map_err(|why| SettingsChange::failed(name, &why))?,
+            None => None,
+        };
         let listens_anew = !after.listens_as(&before);
         let done = match (changed, listens_anew) {
             // Each can fail, and then the other would have to be undone.
@@ -56,6 +61,10 @@ impl Control {
             self.view.tls.publish(tls);
             tracing::info!("loaded the TLS configuration; it applies to new connections");
         }
+        if let Some(secret) = secret {
+            self.group.dialer().guard().replace_secret(secret);
+            tracing::info!("loaded the cluster secret; it applies to new connections");
+        }
         // On what others have published meanwhile.
         self.view.settings.update(|settings| change.apply(settings))?;
         Ok("OK".into())
@@ -68,6 +77,17 @@ impl Control {
             tracing::error!("the TLS configuration stays as it was: {why}");
             format!("{NO_TLS}: {why}")
         })
+    }
+
+    async fn load_secret(&self, after: &Settings) -> Result<Option<Secret>, String> {
+        let (first, second) = (after.cluster_secret_file.clone(), after.cluster_second_secret_file.clone());
+        if first.is_empty() != self.group.dialer().guard().secret().is_none() {
+            return Err(
+                "the secret can only be replaced at run time: restart the node to add or remove it".into()
+            );
+        }
+        let loaded = tokio::task::spawn_blocking(move || Secret::from_settings(&first, &second)).await;
+        loaded.map_err(|error| error.to_string())?
     }
 
     /// The node is part of a cluster, or its data is.

@@ -155,7 +155,7 @@ pub(super) async fn probe(address: &str, access: &Access) -> Result<Probe, Strin
             .map_err(|why| format!("{address} is not a Carousel node of a compatible version: {why}")),
         Reply::Error(text) => Err(if is_login_refused(&text) {
             format!(
-                "{address} rejected the password. Set the same requirepass on all nodes, or set masteruser to a user with +carousel"
+                "{address} rejected the password. Set the same requirepass on all nodes, or set masteruser to a user with +carousel|addnode"
             )
         } else if text.starts_with("DENIED") {
             format!(
@@ -245,7 +245,7 @@ mod tests {
             ("ERR max number of clients reached", "has reached maxclients. Raise it, or try again"),
             (
                 "NOAUTH Authentication required.",
-                "rejected the password. Set the same requirepass on all nodes, or set masteruser to a user with +carousel",
+                "rejected the password. Set the same requirepass on all nodes, or set masteruser to a user with +carousel|addnode",
             ),
             ("ERR unknown command", "is not a Carousel node: it answered 'ERR unknown command'"),
         ] {

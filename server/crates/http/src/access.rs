@@ -1,6 +1,6 @@
 //! Decides who may see the metrics and the console.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::Extension;
@@ -16,10 +16,11 @@ use carousel_protocol::command_table::lookup;
 
 use super::plain;
 
-/// The socket that accepted a request's connection.
+/// The socket that accepted a request's connection, and the other end.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Listener {
     pub(super) is_loopback: bool,
+    pub(super) client: SocketAddr,
 }
 
 /// The commands that a user must be allowed to run to see a page.
@@ -91,11 +92,14 @@ fn check(view: &NodeView, listener: Listener, commands: Commands, headers: &Head
     if !listener.is_loopback && accepts_any_password(view, credentials.map_or(b"default", |(user, _)| user)) {
         return Err(Denial::NoPassword);
     }
+    let client = format!("addr={} lib-name=http", listener.client);
     commands.iter().try_for_each(|command| {
-        view.authorize(credentials, command).map_err(|error| match error {
-            AccessError::Unauthenticated => Denial::Unauthenticated,
-            AccessError::Forbidden => Denial::Forbidden(command),
-        })?;
+        view.authorize(credentials, command, (&client, carousel_control::accept::now())).map_err(
+            |error| match error {
+                AccessError::Unauthenticated => Denial::Unauthenticated,
+                AccessError::Forbidden => Denial::Forbidden(command),
+            },
+        )?;
         match lookup(command[0].as_bytes()) {
             Some(spec) if view.renames.is_changed(spec) => Err(Denial::Disabled(spec.name)),
             _ => Ok(()),
@@ -147,7 +151,12 @@ mod tests {
                 let encoded = base64::engine::general_purpose::STANDARD.encode(credentials);
                 headers.insert(header::AUTHORIZATION, format!("Basic {encoded}").parse().unwrap());
             }
-            check(&view, Listener { is_loopback: false }, FOR_CONSOLE, &headers)
+            check(
+                &view,
+                Listener { is_loopback: false, client: ([192, 0, 2, 1], 9).into() },
+                FOR_CONSOLE,
+                &headers,
+            )
         };
         for credentials in [None, Some("default:anything"), Some(":")] {
             assert_eq!(ask(credentials), Err(Denial::NoPassword), "{credentials:?}");
@@ -156,5 +165,8 @@ mod tests {
         assert_eq!(ask(None), Err(Denial::Unauthenticated));
         assert_eq!(ask(Some("default:a")), Err(Denial::Unauthenticated));
         assert_eq!(ask(Some("default:a:b")), Ok(()));
+        let logged = view.acl.log.newest(9);
+        assert_eq!((logged.len(), logged[0].count, &logged[0].event.user[..]), (1, 1, &b"default"[..]));
+        assert!(logged[0].client.contains("addr=192.0.2.1:9"));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
-use carousel_tls::{SharedTls, begins_with_tls, refuse};
+use carousel_tls::{SharedTls, accept_here, begins_with_tls, refuse};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -14,7 +14,6 @@ use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
-use tokio_rustls::TlsAcceptor;
 
 use super::access::Listener;
 
@@ -53,10 +52,10 @@ impl Server {
     pub(super) async fn accept(self: Arc<Self>, listener: TcpListener, is_loopback: bool) {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => {
+                Ok((stream, client)) => {
                     // Only an optimization.
                     let _ = stream.set_nodelay(true);
-                    let task = tokio::spawn(self.clone().connect(stream, Listener { is_loopback }));
+                    let task = tokio::spawn(self.clone().connect(stream, Listener { is_loopback, client }));
                     self.admit(task.abort_handle());
                     // Let the new connection be served, and the oldest be closed, before the next one is accepted.
                     tokio::task::yield_now().await;
@@ -76,7 +75,7 @@ impl Server {
                 refuse(stream, NEEDS_HTTPS).await;
                 return None;
             }
-            let accepted = TlsAcceptor::from(tls.load().for_http()?).accept(stream).await;
+            let accepted = accept_here(tls.load().for_http()?, stream).await;
             accepted.inspect_err(|error| tracing::debug!(%error, "a TLS handshake on admin-port failed")).ok()
         };
         if let Ok(Some(stream)) = tokio::time::timeout(HEAD_TIMEOUT, handshake).await {
@@ -102,15 +101,16 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, router: Router, 
         request.extensions_mut().insert(listener);
         router.call(request)
     });
-    let served = http1::Builder::new()
+    let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         .half_close(true)
-        .serve_connection(TokioIo::new(&mut stream), service)
-        .await;
-    // hyper answers malformed and oversized requests itself, but not late ones.
-    let is_late = served.is_err_and(|error| error.is_timeout());
+        .serve_connection(TokioIo::new(&mut stream), service);
+    let has_timed_out = (&mut connection).await.is_err_and(|error| error.is_timeout());
+    // hyper answers malformed and oversized requests itself, but not late ones. An idle connection gets no answer, because
+    // its client would take it for the response to its next request.
+    let is_late = !connection.into_parts().read_buf.trim_ascii().is_empty() && has_timed_out;
     // This also discards unread input, which would reset the connection and could cost the client its response.
     refuse(stream, if is_late { TIMED_OUT } else { b"" }).await;
 }

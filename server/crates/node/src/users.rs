@@ -48,7 +48,7 @@ impl NodeView {
     }
 
     /// Checks a request that does not come through a client connection. `credentials` are a user name and a password.
-    /// `command` is a valid command, such as `["SLOWLOG", "GET"]`.
+    /// `command` is a valid command, such as `["SLOWLOG", "GET"]`. `ACL LOG` shows `client` for wrong credentials or a denial.
     ///
     /// # Errors
     /// Why a client with these credentials could not run the command.
@@ -56,16 +56,43 @@ impl NodeView {
         &self,
         credentials: Option<(&[u8], &[u8])>,
         command: &[&str],
+        (client, now): (&str, Now),
     ) -> Result<(), AccessError> {
-        let table = self.acl.table.load();
+        let (table, settings) = (self.acl.table.load(), self.settings());
+        let log = |reason, object, user: &[u8]| {
+            let event = Event { reason, context: Context::TopLevel, object, user: user.into() };
+            self.acl.log.add(event, client.into(), now.unix_ms, settings.acllog_max_len as usize);
+        };
         let account = match credentials {
-            Some((name, password)) => table.authenticate(name, password, self.settings().password()),
+            Some((name, password)) => {
+                table.authenticate(name, password, settings.password().as_deref()).or_else(|| {
+                    log(Reason::Auth, b"AUTH".into(), name);
+                    None
+                })
+            }
+            // A browser first asks without credentials.
             None => self.is_open().then(|| table.default_user()),
         };
+        let account = account.ok_or(AccessError::Unauthenticated)?;
         let words: Vec<_> = command.iter().map(|word| word.as_bytes()).collect();
         let command = OwnedCommand::command(Database::MAIN, &words);
-        let user = &account.ok_or(AccessError::Unauthenticated)?.user;
-        user.check(command.spec, command.argv()).map_err(|_| AccessError::Forbidden)
+        account.user.check(command.spec, command.argv()).map_err(|denial| {
+            log(denial.reason(), denial.object(), account.name.as_bytes());
+            AccessError::Forbidden
+        })
+    }
+
+    /// Logs a new connection in as the first enabled user among the names in its certificate. Without one it stays `default`.
+    pub fn log_in_by_certificate(&self, session: &mut Session, names: &[String], now: Now) {
+        let Some(first) = names.first() else { return };
+        let (version, table) = (self.acl.table.version(), self.acl.table.load());
+        let mut accounts = names.iter().filter_map(|name| table.named(name.as_bytes()));
+        if let Some(account) = accounts.find(|account| account.user.is_enabled) {
+            session.authenticated = true;
+            return session.set_user(account, &table, version);
+        }
+        let (reason, context, name) = (Reason::Certificate, Context::TopLevel, first.as_bytes());
+        self.log_event(Event { reason, context, object: name.into(), user: name.into() }, session.id, now);
     }
 
     /// Gives a session the user of a new connection.
@@ -85,7 +112,7 @@ impl NodeView {
         now: Now,
     ) -> bool {
         let (version, table) = (self.acl.table.version(), self.acl.table.load());
-        let Some(account) = table.authenticate(name, password, self.settings().password()) else {
+        let Some(account) = table.authenticate(name, password, self.settings().password().as_deref()) else {
             let (reason, context) = (Reason::Auth, Context::TopLevel);
             self.log_event(
                 Event { reason, context, object: command.into(), user: name.into() },

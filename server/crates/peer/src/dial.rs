@@ -12,11 +12,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::addresses::AddressBook;
-use super::handshake::{HandshakeError, introduce_as};
+use super::handshake::{HandshakeError, SecretMismatch, introduce_as};
 use super::hello::{Hello, LinkKind, RpcHello, ShardLinkHello};
 use super::resolve::Resolver;
 use super::rpc::RpcError;
-use super::secret::Guard;
+use super::secret::{Guard, Key, Secret};
 use super::{ADDRESS_BYTES_MAX, CONNECT_TIMEOUT, HELLO_TIMEOUT};
 
 /// See the module. Clones are handles on the same one, and may be used on any thread.
@@ -117,6 +117,30 @@ impl Dialer {
         address: &str,
         hello: &Hello,
     ) -> Result<Connection<ControlStream>, RpcError> {
+        let secret = self.guard().secret();
+        let keys = secret.as_ref().map_or(&[][..], Secret::keys);
+        let mut connected = self.connect_with(socket, address, hello, keys.first()).await;
+        // While the secret changes, the other node may have only one of the two.
+        if let (Err(RpcError::Secret { mismatch: SecretMismatch::Different, .. }), [_, second]) =
+            (&connected, keys)
+        {
+            connected = self.connect_with(socket, address, hello, Some(second)).await;
+        }
+        if let Err(error @ RpcError::Secret { .. }) = &connected
+            && self.guard().log_limit.allows("secret", address)
+        {
+            tracing::error!("{error}");
+        }
+        connected
+    }
+
+    async fn connect_with(
+        &self,
+        socket: SocketAddr,
+        address: &str,
+        hello: &Hello,
+        key: Option<&Key>,
+    ) -> Result<Connection<ControlStream>, RpcError> {
         let failed = |reason: String| RpcError::Connect { address: address.into(), reason };
         let stream = match timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await {
             Ok(Ok(stream)) => stream,
@@ -129,14 +153,10 @@ impl Dialer {
         stream.set_nodelay(true).map_err(|error| failed(error.to_string()))?;
         let mut stream = self.encrypt(stream).await.map_err(|reason| self.tls_error(address, reason))?;
         let version = self.addresses().peer_version();
-        match timeout(HELLO_TIMEOUT, introduce_as(&mut stream, version, hello, self.guard())).await {
+        match timeout(HELLO_TIMEOUT, introduce_as(&mut stream, version, hello, self.guard(), key)).await {
             Ok(Ok(is_proven)) => Ok(Connection { stream, is_proven }),
             Ok(Err(HandshakeError::Secret(mismatch))) => {
-                let error = RpcError::Secret { address: address.into(), mismatch };
-                if self.guard().log_limit.allows("secret", address) {
-                    tracing::error!("{error}");
-                }
-                Err(error)
+                Err(RpcError::Secret { address: address.into(), mismatch })
             }
             Ok(Err(HandshakeError::NeedsTls)) => {
                 Err(self.tls_error(address, "it requires TLS: give all nodes the same tls-cluster".into()))

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::hello::Hello;
-use super::secret::{Guard, Nonce, Proof, Shown};
+use super::secret::{Guard, Key, Nonce, Proof, Shown};
 
 /// No message of a handshake is longer.
 const MESSAGE_BYTES_MAX: usize = 128;
@@ -96,15 +96,19 @@ pub async fn introduce<S>(stream: &mut S, hello: &Hello, guard: &Guard) -> Resul
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    introduce_as(stream, PEER_VERSION_MIN, hello, guard).await
+    let secret = guard.secret();
+    introduce_as(stream, PEER_VERSION_MIN, hello, guard, secret.as_ref().map(|secret| &secret.keys()[0]))
+        .await
 }
 
 /// [`introduce`] for a member of a cluster that uses this peer protocol. A build that does not speak it refuses the connection.
+/// `key` is the one of the guard's secrets to prove.
 pub(super) async fn introduce_as<S>(
     stream: &mut S,
     version: u16,
     hello: &Hello,
     guard: &Guard,
+    key: Option<&Key>,
 ) -> Result<bool, HandshakeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -112,7 +116,7 @@ where
     stream.write_all(&hello.encode_as(version)).await?;
     let mut reply = receive(stream).await?;
     let mut challenged = None;
-    if let (Reply::Challenge(theirs), Some(secret)) = (&reply, guard.secret()) {
+    if let (Reply::Challenge(theirs), Some(secret)) = (&reply, key) {
         let nonces = [*theirs, guard.nonce()];
         let proof = secret.prove(&transcript(Role::Dialler, hello, &nonces));
         send(stream, &Response { nonce: nonces[1], proof }).await?;
@@ -164,11 +168,12 @@ where
             send(stream, &Reply::Challenge(ours)).await?;
             let response: Response = receive(stream).await?;
             let nonces = [ours, response.nonce];
-            if !secret.verifies(&transcript(Role::Dialler, hello, &nonces), &response.proof) {
+            let message = transcript(Role::Dialler, hello, &nonces);
+            let Some(key) = secret.keys().iter().find(|key| key.verifies(&message, &response.proof)) else {
                 let _ = send(stream, &Reply::Refused(Refusal::WrongSecret)).await;
                 return Err(HandshakeError::Secret(SecretMismatch::Different));
-            }
-            Some(secret.prove(&transcript(Role::Listener { is_complete }, hello, &nonces)))
+            };
+            Some(key.prove(&transcript(Role::Listener { is_complete }, hello, &nonces)))
         }
         None if guard.is_required() => {
             let _ = send(stream, &Reply::Refused(Refusal::SecretRequired)).await;

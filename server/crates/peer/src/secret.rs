@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::Read;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use carousel_protocol::NodeId;
@@ -25,43 +26,67 @@ pub(super) type Nonce = [u8; 32];
 /// An HMAC-SHA256.
 pub(super) type Proof = [u8; 32];
 
-/// The content of `cluster-secret-file`.
+/// The content of a secret's file.
 #[derive(Clone)]
-pub struct Secret(Hmac<Sha256>);
+pub(super) struct Key(Hmac<Sha256>);
+
+/// The content of `cluster-secret-file`, and of `cluster-second-secret-file` if that is set.
+#[derive(Clone)]
+pub struct Secret(Arc<[Key]>);
 
 impl Secret {
-    /// Reads the file that the setting names; `None` if it names none. Line ends at the end of the file are ignored.
+    /// Reads the files that the settings name; `None` if they name none.
     ///
     /// # Errors
     /// One line for the operator.
-    pub fn from_setting(path: &str) -> Result<Option<Self>, String> {
+    pub fn from_settings(path: &str, second_path: &str) -> Result<Option<Self>, String> {
+        match (Key::read("cluster-secret-file", path)?, Key::read("cluster-second-secret-file", second_path)?)
+        {
+            (None, None) => Ok(None),
+            (None, Some(_)) => Err("cluster-second-secret-file needs cluster-secret-file".into()),
+            (first, second) => Ok(Some(Self(first.into_iter().chain(second).collect()))),
+        }
+    }
+
+    /// A single secret.
+    pub fn new(bytes: &[u8]) -> Self {
+        Self([Key::new(bytes)].into())
+    }
+
+    /// In the order in which a dialler tries them.
+    pub(super) fn keys(&self) -> &[Key] {
+        &self.0
+    }
+}
+
+impl Key {
+    /// Line ends at the end of the file are ignored.
+    fn read(setting: &str, path: &str) -> Result<Option<Self>, String> {
         if path.is_empty() {
             return Ok(None);
         }
         let mut bytes = Vec::new();
         std::fs::File::open(path)
             .and_then(|file| file.take(SECRET_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
-            .map_err(|error| format!("cannot read cluster-secret-file {path}: {error}"))?;
+            .map_err(|error| format!("cannot read {setting} {path}: {error}"))?;
         if bytes.len() > SECRET_BYTES_MAX {
-            return Err(format!(
-                "cluster-secret-file {path} is longer than {SECRET_BYTES_MAX} bytes: check the path"
-            ));
+            return Err(format!("{setting} {path} is longer than {SECRET_BYTES_MAX} bytes: check the path"));
         }
         while bytes.pop_if(|last| matches!(last, b'\n' | b'\r')).is_some() {}
         if bytes.trim_ascii().is_empty() {
-            return Err(format!("cluster-secret-file {path} is empty: write the cluster's secret into it"));
+            return Err(format!("{setting} {path} is empty: write the cluster's secret into it"));
         }
         // Removing it would change the secret of a cluster whose members all have this file.
         if let Some(extra) = added_by_editor(&bytes) {
             tracing::warn!(
-                "cluster-secret-file {path} contains {extra}, which is a part of the secret. Members whose file lacks it \
+                "{setting} {path} contains {extra}, which is a part of the secret. Members whose file lacks it \
                  cannot connect: give all members the same bytes"
             );
         }
         Ok(Some(Self::new(&bytes)))
     }
 
-    pub fn new(bytes: &[u8]) -> Self {
+    fn new(bytes: &[u8]) -> Self {
         Self(Hmac::new_from_slice(bytes).expect("HMAC takes keys of any length"))
     }
 
@@ -106,7 +131,7 @@ pub enum Shown {
 
 /// Decides which connections a node accepts, in both directions.
 pub struct Guard {
-    secret: Option<Secret>,
+    secret: Option<watch::Sender<Secret>>,
     /// Peers without the secret are refused. Never goes back to false.
     required: watch::Sender<bool>,
     /// All members are known to have the secret.
@@ -123,7 +148,7 @@ impl Guard {
     /// A guard that accepts peers without the secret until [`Self::require`] is called.
     pub fn new(secret: Option<Secret>) -> Self {
         Self {
-            secret,
+            secret: secret.map(watch::Sender::new),
             required: watch::Sender::new(false),
             is_complete: AtomicBool::new(false),
             shown: watch::Sender::default(),
@@ -138,8 +163,13 @@ impl Guard {
         Self { tls, ..self }
     }
 
-    pub fn secret(&self) -> Option<&Secret> {
-        self.secret.as_ref()
+    pub fn secret(&self) -> Option<Secret> {
+        self.secret.as_ref().map(|secret| secret.borrow().clone())
+    }
+
+    /// New connections use this secret. Established ones continue.
+    pub fn replace_secret(&self, secret: Secret) {
+        self.secret.as_ref().expect("only a node with a secret can change it").send_replace(secret);
     }
 
     /// Refuses peers without the secret from now on, and ends their connections.
@@ -194,15 +224,15 @@ impl Guard {
 mod tests {
     use super::*;
 
-    fn read(content: &[u8]) -> Result<Option<Secret>, String> {
+    fn read(content: &[u8]) -> Result<Option<Key>, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, content).unwrap();
-        Secret::from_setting(file.path().to_str().unwrap())
+        Key::read("setting", file.path().to_str().unwrap())
     }
 
     #[test]
     fn line_ends_at_the_end_of_the_file_are_ignored() {
-        let proof = Secret::new(b"two words").prove(b"message");
+        let proof = Key::new(b"two words").prove(b"message");
         for content in [&b"two words"[..], b"two words\n", b"two words\r\n\n"] {
             assert!(read(content).unwrap().unwrap().verifies(b"message", &proof));
         }
@@ -211,14 +241,16 @@ mod tests {
 
     #[test]
     fn a_file_without_a_secret_is_an_error() {
-        assert!(Secret::from_setting("").unwrap().is_none());
+        assert!(Secret::from_settings("", "").unwrap().is_none());
         for content in [&b""[..], b"\n", b" \r\n"] {
-            assert!(read(content).unwrap_err().contains("is empty"));
+            assert!(read(content).err().unwrap().contains("is empty"));
         }
-        assert!(read(&[b'x'; SECRET_BYTES_MAX + 1]).unwrap_err().contains("is longer than"));
+        assert!(read(&[b'x'; SECRET_BYTES_MAX + 1]).err().unwrap().contains("is longer than"));
         let dir = tempfile::tempdir().unwrap();
         for path in [dir.path().to_owned(), dir.path().join("missing")] {
-            assert!(Secret::from_setting(path.to_str().unwrap()).unwrap_err().starts_with("cannot read"));
+            assert!(
+                Secret::from_settings(path.to_str().unwrap(), "").unwrap_err().starts_with("cannot read")
+            );
         }
     }
 }

@@ -18,6 +18,7 @@
 use std::cell::Cell;
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -284,12 +285,15 @@ impl Disk {
 
 fn open_and_load(dir: &Path, path: &Path) -> Result<(Database, Loaded), OpenError> {
     let directory = |source| OpenError::Directory { path: dir.into(), source };
-    std::fs::create_dir_all(dir).map_err(directory)?;
+    // The database holds password hashes and the hash seed.
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(directory)?;
     if !path.exists() {
         // Under another name until it is whole: one that is cut short while it is made could never be opened.
         let unfinished = path.with_extension("tmp");
         let _ = std::fs::remove_file(&unfinished);
         drop(Database::create(&unfinished).map_err(|error| database_error(path, error))?);
+        // A file system without modes may refuse.
+        let _ = std::fs::set_permissions(&unfinished, std::fs::Permissions::from_mode(0o600));
         std::fs::rename(&unfinished, path).map_err(directory)?;
     }
     let database = Database::create(path).map_err(|error| database_error(path, error))?;

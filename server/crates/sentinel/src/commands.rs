@@ -7,7 +7,7 @@ use carousel_commands::{Case, glob_match};
 use carousel_node::NodeView;
 use carousel_node::{CAROUSEL_VERSION, REDIS_VERSION};
 use carousel_protocol::resp::{ReplyWriter, Version};
-use carousel_settings::Settings;
+use carousel_settings::{Settings, password_bytes};
 use sha2::{Digest as _, Sha256};
 
 use super::directory::{Directory, Endpoint};
@@ -123,7 +123,7 @@ impl Client {
     fn authenticate(&mut self, directory: &Directory, password: &[u8]) -> Outcome {
         let wanted = &directory.settings.sentinel_password;
         // The time to compare digests tells nothing about the password.
-        if !wanted.is_empty() && Sha256::digest(password) != Sha256::digest(wanted) {
+        if !wanted.is_empty() && Sha256::digest(password) != Sha256::digest(password_bytes(wanted)) {
             return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
         }
         self.is_authenticated = true;

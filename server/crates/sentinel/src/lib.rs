@@ -16,7 +16,6 @@ use std::time::Duration;
 use carousel_node::NodeView;
 use carousel_settings::Settings;
 use tokio::sync::{Semaphore, broadcast};
-use tokio_rustls::TlsAcceptor;
 
 use self::watch::Event;
 
@@ -103,7 +102,7 @@ impl Sentinel {
                 let served = if is_tls {
                     let Ok(config) = this.view.tls.load().for_clients() else { return };
                     let accepted =
-                        tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(stream))
+                        tokio::time::timeout(HANDSHAKE_TIMEOUT, carousel_tls::accept_here(config, stream))
                             .await;
                     let Ok(Ok(stream)) = accepted else { return };
                     this.serve(stream, client).await

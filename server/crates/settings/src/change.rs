@@ -3,7 +3,7 @@
 use carousel_protocol::resp::Argv;
 
 use super::foreign::{self, ForeignSetting};
-use super::{SettingSpec, Settings, table};
+use super::{SettingSpec, Settings, password, table};
 
 /// What a `CONFIG SET` asks for: names, as they were given, and values.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,9 +29,11 @@ impl SettingsChange {
                 return Err(Self::failed(&name, "duplicate parameter"));
             }
             targets.push(target.name());
-            let value = std::str::from_utf8(argv.get(i + 1))
-                .map_err(|_| Self::failed(&name, "argument must be UTF-8"))?
-                .into();
+            let value = match std::str::from_utf8(argv.get(i + 1)) {
+                _ if foreign::is_secret(argv.get(i)) => password::to_text(argv.get(i + 1)),
+                Ok(text) => text.into(),
+                Err(_) => return Err(Self::failed(&name, "argument must be UTF-8")),
+            };
             changes.push((name, value));
         }
         Ok(Self(changes))
@@ -50,6 +52,16 @@ impl SettingsChange {
                 _ => Self::failed(name, &why),
             })
         })
+    }
+
+    /// The first setting of the cluster secret that it names. Naming one reads both files again.
+    pub fn secret_setting(&self) -> Option<&str> {
+        let is_named = |name: &&str| {
+            table::find(name).is_some_and(|spec| {
+                ["cluster-secret-file", "cluster-second-secret-file"].contains(&spec.name)
+            })
+        };
+        self.0.iter().map(|(name, _)| name.as_str()).find(is_named)
     }
 
     /// The error reply for a change that cannot be, perhaps because of the setting `name`.

@@ -88,8 +88,9 @@ impl Values {
 
 /// Is what this setting says, whether it is Carousel's or one of these, a secret? Nobody is to be shown it who does not ask.
 pub fn is_secret(name: &[u8]) -> bool {
-    const SECRETS: [&str; 7] = [
+    const SECRETS: [&str; 8] = [
         "requirepass",
+        "sentinel-password",
         "masterauth",
         "masteruser",
         "primaryauth",
@@ -137,11 +138,9 @@ impl ForeignSetting {
 const INT: u64 = i32::MAX as u64;
 const LONG: u64 = i64::MAX as u64;
 
-const ENCRYPTED_KEY: &str = "encrypted private keys are not supported: decrypt the key with openssl pkey";
 const BY_CLUSTER: &str = "the cluster places replicas itself: use cluster-admin. To copy the data of a Redis, use cluster-admin import --from";
 const BY_QUORUM: &str =
     "each write waits for the cluster's write quorum, and a lone node accepts writes without a replica";
-const NO_CERTIFICATE_USERS: &str = "a certificate does not log a client in, so the client would act as the user default: give the users passwords";
 const LOG_END: &str =
     "an incomplete record at the end of the log is dropped, and other damage stops the start";
 const AT_STOP: &str = "a stop syncs the log, or takes a checkpoint if appendonly is no and save is not empty";
@@ -326,11 +325,8 @@ pub const FOREIGN: &[ForeignSetting] = &[
     )
     .fixed(),
     row("syslog-ident", "redis", Text).fixed(),
-    refused("tls-auth-clients-user", "off", NO_CERTIFICATE_USERS).taking(OneOf(&["CN", "URI", "off"])),
     not_done("tls-auto-reload-interval", "0", Integer(0, INT), "reload the certificates with CONFIG SET"),
-    refused("tls-client-key-file-pass", "", ENCRYPTED_KEY),
     row("tls-dh-params-file", "", Text),
-    refused("tls-key-file-pass", "", ENCRYPTED_KEY),
     not_done(
         "unixsocketgroup",
         "",
@@ -447,8 +443,6 @@ mod tests {
     #[test]
     fn what_would_be_missed_is_refused_unless_it_is_off() {
         let read = |name, text| find(name).unwrap().read(text);
-        assert_eq!(read("TLS-KEY-FILE-PASS", ""), Ok("".into()));
-        assert_eq!(read("tls-key-file-pass", "secret"), Err(ENCRYPTED_KEY.into()));
         assert_eq!(read("hz", "900"), Ok("900".into()));
         assert_eq!(read("replicaof", "No One"), Ok("".into()));
         assert_eq!(read("replicaof", "10.0.0.1 6379"), Err(BY_CLUSTER.into()));

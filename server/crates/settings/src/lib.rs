@@ -14,6 +14,7 @@ mod load;
 mod modules;
 mod output_limits;
 mod page;
+mod password;
 mod percentiles;
 mod proxy;
 mod renames;
@@ -43,6 +44,7 @@ pub use host::HostPort;
 pub use load::{Invocation, Loaded, SettingsError, help, invoke, version};
 pub use output_limits::{OutputLimit, OutputLimits};
 pub use page::markdown;
+pub use password::password_bytes;
 pub use percentiles::Percentiles;
 pub use renames::{Renames, Resolved};
 pub use rewrite::{RewriteError, rewrite_file};
@@ -160,6 +162,8 @@ pub struct Settings {
     pub cluster_announce_hostname: String,
     /// File with the secret that peers prove to each other; empty for none.
     pub cluster_secret_file: String,
+    /// File with a second secret that peers may prove instead; empty for none.
+    pub cluster_second_secret_file: String,
     /// Seconds that a node must be dead before its copies are rebuilt elsewhere; 0 for never.
     pub replica_repair_delay_s: u32,
     /// Port for other nodes; 0 for the one that belongs to the client port. See [`Self::peer_port`].
@@ -281,6 +285,7 @@ impl Default for Settings {
             join: Vec::new(),
             cluster_announce_hostname: String::new(),
             cluster_secret_file: String::new(),
+            cluster_second_secret_file: String::new(),
             replica_repair_delay_s: 0,
             peer_port: 0,
             replica_port: 0,
@@ -401,8 +406,8 @@ impl Settings {
     }
 
     /// The password that a client must give, if any.
-    pub fn password(&self) -> Option<&str> {
-        (!self.requirepass.is_empty()).then_some(self.requirepass.as_str())
+    pub fn password(&self) -> Option<Vec<u8>> {
+        (!self.requirepass.is_empty()).then(|| password_bytes(&self.requirepass))
     }
 
     /// Up to where collections are packed.

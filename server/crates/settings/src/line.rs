@@ -3,8 +3,8 @@
 use carousel_protocol::resp;
 use carousel_protocol::text::{Quotes, find_odd_space, replace_odd_spaces};
 
-use super::split_words;
 use super::users::shown_line;
+use super::{password, split_words};
 
 /// What word processors put in place of `"` and `'`.
 pub(super) const CURLY_QUOTES: [char; 5] = ['\u{201C}', '\u{201D}', '\u{201E}', '\u{2018}', '\u{2019}'];
@@ -21,6 +21,13 @@ pub(super) fn words(line: &[u8]) -> Result<Vec<String>, String> {
 pub(super) fn literal_words(line: &[u8]) -> Result<Vec<String>, String> {
     if line.trim_ascii_start().starts_with(b"#") {
         return Ok(Vec::new());
+    }
+    let trimmed = std::str::from_utf8(line).map_or(line, |text| text.trim().as_bytes());
+    if let Ok(words) = resp::split_words(trimmed)
+        && words.first().is_some_and(|name| password::is_in(name))
+        && !line.contains(&0)
+    {
+        return Ok(words.iter().map(|word| password::to_text(word)).collect());
     }
     let Ok(text) = std::str::from_utf8(line).map(str::trim) else {
         return Err(format!("'{}' is not in UTF-8", shown(line)));

@@ -8,7 +8,7 @@ use carousel_protocol::text::{self, Quotes, find_odd_space};
 
 use super::users::shown_line;
 use super::values::{NOT_AN_INTEGER, NOT_MEMORY};
-use super::{Kind, Settings, TABLE, foreign, line, modules, renames, split_words, table};
+use super::{Kind, Settings, TABLE, foreign, line, modules, password, renames, split_words, table};
 use crate::INCLUDE_DEPTH_MAX;
 
 /// What the arguments ask for.
@@ -90,7 +90,17 @@ fn read(
     args: impl IntoIterator<Item = impl Into<OsString>>,
     input: &mut dyn std::io::Read,
 ) -> Result<Invocation, SettingsError> {
-    let text = |arg: OsString| {
+    let mut has_password = false;
+    let mut text = |arg: OsString| {
+        let bytes = arg.as_encoded_bytes();
+        let option = bytes.strip_prefix(b"--");
+        let was_password = has_password;
+        // An option may have its value in the same argument.
+        let name = option.and_then(|option| option.split(u8::is_ascii_whitespace).next());
+        has_password = name.map_or(was_password, password::is_in);
+        if has_password || was_password && arg.to_str().is_none() {
+            return Ok(password::to_text(bytes));
+        }
         arg.into_string().map_err(|arg| SettingsError {
             place: format!("argument '{}'", arg.display()),
             reason: NOT_UTF_8.into(),
@@ -188,6 +198,9 @@ impl Loader {
             let warning = match (take(line::words(bytes)), find_odd_space(bytes, Quotes::Respect)) {
                 (Ok(true), _) if line::has_curly_quote(bytes) => {
                     "a curly quote is taken as a part of the value. To quote a value, use \" or '".into()
+                }
+                (Ok(true), _) if std::str::from_utf8(bytes).is_err() => {
+                    "the line is not in UTF-8, so its bytes are taken as they are".into()
                 }
                 (Ok(_), _) => continue,
                 // A password or a path may contain one.
@@ -362,15 +375,16 @@ mod tests {
     #[test]
     fn text_in_another_encoding_is_refused_with_its_place_unless_it_is_a_comment() {
         use std::os::unix::ffi::OsStringExt as _;
-        let error =
-            invoke([OsString::from("--requirepass"), OsString::from_vec(b"\xff".to_vec())]).unwrap_err();
+        let error = invoke([OsString::from("--dir"), OsString::from_vec(b"\xff".to_vec())]).unwrap_err();
         assert_eq!(error.to_string(), "argument '\u{fffd}': is not in UTF-8");
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().to_str().unwrap();
         std::fs::write(path, b"# caf\xe9\ntimeout 5\n").unwrap();
         assert_eq!(run(&[path]).unwrap().settings.timeout_s, 5);
         std::fs::write(path, b"timeout 5\nrequirepass caf\xe9\n").unwrap();
-        assert_eq!(run(&[path]).unwrap_err(), format!("{path} line 2: 'requirepass ...' is not in UTF-8"));
+        assert_eq!(run(&[path]).unwrap().settings.password().unwrap(), b"caf\xe9");
+        std::fs::write(path, b"timeout 5\ndir caf\xe9\n").unwrap();
+        assert_eq!(run(&[path]).unwrap_err(), format!("{path} line 2: 'dir caf\\xe9' is not in UTF-8"));
     }
 
     #[test]

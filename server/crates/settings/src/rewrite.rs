@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use carousel_protocol::text::{self, Encoding, TextError, lines};
 
+use super::words::quote_password;
 use super::{Kind, SettingSpec, Settings, TABLE, foreign, line, quote_word, renames, split_words, table};
 
 /// Why the file was not rewritten; the file is as it was.
@@ -47,7 +49,9 @@ fn replace(path: &Path, content: &[u8]) -> std::io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
     let successor = Path::new(&name);
-    let mut file = std::fs::File::create(successor)?;
+    // It may hold passwords, so nobody else may open it before it has the mode of the old file.
+    let mut file =
+        std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(successor)?;
     file.set_permissions(std::fs::metadata(path)?.permissions())?;
     file.write_all(content)?;
     file.sync_all()?;
@@ -148,6 +152,7 @@ fn foreign_directive(name: &str, value: &str) -> String {
 fn directive(spec: &SettingSpec, settings: &Settings) -> String {
     let value = spec.get(settings);
     match spec.kind {
+        _ if foreign::is_secret(spec.name.as_bytes()) => format!("{} {}", spec.name, quote_password(&value)),
         Kind::Words { .. } | Kind::Composite { .. } if value.is_empty() => format!("{} \"\"", spec.name),
         Kind::Words { .. } | Kind::Composite { .. } => format!("{} {value}", spec.name),
         Kind::Integer { .. }

@@ -1,8 +1,8 @@
 //! The `tls-*` settings. Their files and cipher lists are checked when TLS is configured.
 
-use carousel_tls::{AuthClients, TlsConfig, Uses};
+use carousel_tls::{AuthClients, CertificateUser, TlsConfig, Uses};
 
-use super::{Kind, SettingSpec, Settings, SettingsChange};
+use super::{Kind, SettingSpec, Settings, SettingsChange, password, password_bytes};
 
 impl Settings {
     /// Reads the certificates and keys; see [`TlsConfig::load`].
@@ -76,6 +76,15 @@ macro_rules! kind {
             Ok(())
         }
     };
+    (password $field:ident) => {
+        Kind::Text {
+            get: |settings| password::to_text(&settings.tls.$field),
+            set: |settings, value| {
+                settings.tls.$field = password_bytes(value);
+                Ok(())
+            },
+        }
+    };
     (yes_no $field:ident) => {
         Kind::YesNo { get: |settings| settings.tls.$field, set: |settings, value| settings.tls.$field = value }
     };
@@ -106,11 +115,13 @@ pub(super) const CERT_FILE: SettingSpec = live(
     "PEM file with the node's certificate, followed by any intermediate certificates. `CONFIG SET` of any `tls-` setting reads all \
      certificates and keys again.",
 );
-pub(super) const KEY_FILE: SettingSpec = live(
-    "tls-key-file",
+pub(super) const KEY_FILE: SettingSpec =
+    live("tls-key-file", "", kind!(text key_file), "PEM file with the private key of that certificate.");
+pub(super) const KEY_FILE_PASS: SettingSpec = live(
+    "tls-key-file-pass",
     "",
-    kind!(text key_file),
-    "PEM file with the unencrypted private key of that certificate.",
+    kind!(password key_file_pass),
+    "The password of that key, if it is encrypted.",
 );
 pub(super) const CLIENT_CERT_FILE: SettingSpec = live(
     "tls-client-cert-file",
@@ -124,11 +135,17 @@ pub(super) const CLIENT_KEY_FILE: SettingSpec = live(
     kind!(text client_key_file),
     "The private key of `tls-client-cert-file`.",
 );
+pub(super) const CLIENT_KEY_FILE_PASS: SettingSpec = live(
+    "tls-client-key-file-pass",
+    "",
+    kind!(password client_key_file_pass),
+    "The password of `tls-client-key-file`, if it is encrypted.",
+);
 pub(super) const CA_CERT_FILE: SettingSpec = live(
     "tls-ca-cert-file",
     "",
     kind!(text ca_cert_file),
-    "PEM file with the CAs that sign the certificates of clients and other nodes. The system's CAs are not used.",
+    "PEM file with the CAs that sign the certificates of clients and other nodes, each with its root. The system's CAs are not used.",
 );
 pub(super) const CA_CERT_DIR: SettingSpec =
     live("tls-ca-cert-dir", "", kind!(text ca_cert_dir), "Directory of PEM files with more such CAs.");
@@ -143,6 +160,19 @@ pub(super) const AUTH_CLIENTS: SettingSpec = live(
         },
     },
     "Whether clients must show a certificate. `optional` verifies those that are shown. Nodes must always show one on the peer port.",
+);
+pub(super) const AUTH_CLIENTS_USER: SettingSpec = live(
+    "tls-auth-clients-user",
+    "off",
+    Kind::Choice {
+        names: &["off", "CN", "URI"],
+        get: |settings| settings.tls.auth_clients_user as usize,
+        set: |settings, index| {
+            settings.tls.auth_clients_user =
+                [CertificateUser::Off, CertificateUser::CommonName, CertificateUser::Uri][index];
+        },
+    },
+    "Log a client in as the user that this field of its certificate names: the common name, or a URI among the alternative names.",
 );
 pub(super) const CLUSTER: SettingSpec = live(
     "tls-cluster",
@@ -175,7 +205,7 @@ pub(super) const CIPHERS: SettingSpec = live(
         get: |settings| settings.tls.ciphers.clone(),
         set: kind!(store ciphers),
     },
-    "The cipher suites for TLS 1.2, in OpenSSL's syntax. Empty: all supported ones, which use ECDHE with AES-GCM or ChaCha20.",
+    "The cipher suites for TLS 1.2, in OpenSSL's syntax. Empty: OpenSSL's `DEFAULT`.",
 );
 pub(super) const CIPHERSUITES: SettingSpec = live(
     "tls-ciphersuites",

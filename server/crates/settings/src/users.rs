@@ -4,7 +4,7 @@ use carousel_acl::file::{Definitions, define};
 use carousel_acl::{DEFAULT_USER, User};
 
 use super::renames::DIRECTIVE;
-use super::{PubSubDefault, Settings};
+use super::{PubSubDefault, Settings, password_bytes};
 
 impl Settings {
     pub fn new_users_have_all_channels(&self) -> bool {
@@ -15,7 +15,7 @@ impl Settings {
     pub fn declared_users(&self) -> Result<Definitions, String> {
         let mut users = Definitions::new();
         for words in &self.users {
-            define(&mut users, words.iter().map(String::as_bytes), self.new_users_have_all_channels())?;
+            define_from_text(&mut users, words, self.new_users_have_all_channels())?;
         }
         Ok(users)
     }
@@ -23,7 +23,7 @@ impl Settings {
     /// Takes what follows `user` in a line. A later line about the same user replaces an earlier one.
     pub(super) fn add_user(&mut self, words: &[String]) -> Result<(), String> {
         if words.iter().any(|word| !word.is_empty()) {
-            define(&mut Definitions::new(), words.iter().map(String::as_bytes), false)?;
+            define_from_text(&mut Definitions::new(), words, false)?;
             self.users.retain(|old| old[0] != words[0]);
             self.users.push(words.into());
         }
@@ -60,7 +60,7 @@ impl Settings {
                     "`user default` has nopass, and requirepass is set: remove the one that is not meant",
                 );
             }
-            Some(password) if !user.password_hashes.is_empty() && !user.has_password(password.as_bytes()) => {
+            Some(password) if !user.password_hashes.is_empty() && !user.has_password(&password) => {
                 return Err(
                     "`user default` has another password than requirepass: remove the one that is not meant",
                 );
@@ -78,6 +78,11 @@ impl Settings {
             root.describe_keys() == b"~*" && root.describe_commands() == b"+@all" && !limits_channels;
         Ok(has_same_login && user.is_enabled && has_everything)
     }
+}
+
+fn define_from_text(users: &mut Definitions, words: &[String], all_channels: bool) -> Result<(), String> {
+    let words: Vec<_> = words.iter().map(|word| password_bytes(word)).collect();
+    define(users, words.iter().map(Vec::as_slice), all_channels)
 }
 
 /// A line or argument as an error shows it: without the rules of a user, a password or a command's new name.

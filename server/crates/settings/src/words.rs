@@ -82,7 +82,17 @@ fn escape(text: &str) -> Option<(Vec<u8>, usize)> {
 
 /// The word as it must be written in a file to be read back by [`split_words`].
 pub fn quote_word(word: &str) -> String {
-    let is_blank = |c: char| c.is_whitespace() || c.is_control() || odd_space_name(c).is_some();
+    quote(word, |_| None)
+}
+
+/// The same for the text of a password.
+pub(super) fn quote_password(text: &str) -> String {
+    quote(text, super::password::byte_of)
+}
+
+fn quote(word: &str, byte_of: fn(char) -> Option<u8>) -> String {
+    let is_blank =
+        |c: char| c.is_whitespace() || c.is_control() || odd_space_name(c).is_some() || byte_of(c).is_some();
     let plain = |c: char| !is_blank(c) && !matches!(c, '"' | '\'' | '\\' | '#') && !CURLY_QUOTES.contains(&c);
     if !word.is_empty() && word.chars().all(plain) {
         return word.into();
@@ -95,7 +105,10 @@ pub fn quote_word(word: &str) -> String {
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
             c if c.is_ascii_control() => out.push_str(&format!("\\x{:02x}", c as u8)),
-            c => out.push(c),
+            c => match byte_of(c) {
+                Some(byte) => out.push_str(&format!("\\x{byte:02x}")),
+                None => out.push(c),
+            },
         }
     }
     out.push('"');

@@ -2,30 +2,23 @@
 
 use std::sync::Arc;
 
-use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
-use rustls::server::NoServerSessionStorage;
-use rustls::server::danger::ClientCertVerifier;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 use tokio::sync::watch;
 
+use super::context::{Builder, TlsContext, try_out};
 use super::files::{self, Identity};
-use super::sessions::Sessions;
-use super::trust::Trust;
-use super::{AuthClients, TlsSettings, Uses, suites};
+use super::{AuthClients, TlsSettings, Uses};
 
 const NO_CA: &str = "neither tls-ca-cert-file nor tls-ca-cert-dir is set";
 
 /// Everything that new connections need. The default has no TLS.
 #[derive(Debug, Default)]
 pub struct TlsConfig {
-    for_clients: Option<Arc<ServerConfig>>,
+    for_clients: Option<TlsContext>,
     /// For `admin-port`.
-    for_http: Option<Arc<ServerConfig>>,
+    for_http: Option<TlsContext>,
     /// Both are `None` without a CA, because nodes always verify each other.
-    for_peers: Option<Arc<ServerConfig>>,
-    outgoing: Option<Arc<ClientConfig>>,
+    for_peers: Option<TlsContext>,
+    outgoing: Option<TlsContext>,
     is_between_nodes: bool,
     expires_unix_s: Option<u64>,
 }
@@ -41,52 +34,40 @@ impl TlsConfig {
         if is_only_for_http && !uses.for_http {
             return Ok(Self::default());
         }
-        let (provider, versions) = suites::choose(tls)?;
-        let builder = Builder { provider: Arc::new(provider), versions };
-        let provider = &builder.provider;
-        let own = Identity::read(provider, "tls", &tls.cert_file, &tls.key_file)?;
-        let for_http = Some(Arc::new(builder.server(&own.key, Arc::new(rustls::server::NoClientAuth))?));
+        let own = Identity::read("tls", &tls.cert_file, &tls.key_file, &tls.key_file_pass)?;
+        let authorities = match files::authorities(tls) {
+            // They would only complete the node's chain.
+            Err(_) if is_only_for_http => Vec::new(),
+            read => read?,
+        };
+        let (has_authorities, builder) = (!authorities.is_empty(), Builder { tls, authorities });
+        let for_http = Some(builder.build(&own, AuthClients::No)?);
         if is_only_for_http {
-            return Ok(Self { for_http, expires_unix_s: own.expires_unix_s, ..Self::default() });
+            return Ok(Self { for_http, expires_unix_s: Some(own.expires_unix_s), ..Self::default() });
         }
         let as_client = match (&*tls.client_cert_file, &*tls.client_key_file) {
             ("", "") => own.clone(),
-            (cert, key) => Identity::read(provider, "tls-client", cert, key)?,
+            (cert, key) => Identity::read("tls-client", cert, key, &tls.client_key_file_pass)?,
         };
-        let authorities = files::authorities(tls)?;
-        let trust = (!authorities.is_empty()).then(|| Trust::new(provider, authorities)).transpose()?;
+        let for_peers = builder.build(&own, AuthClients::Yes)?;
+        let outgoing = builder.build(&as_client, AuthClients::Yes)?;
         // A lone TLS-only node needs no CA, and may have a certificate of another CA than its clients.
-        let has_peers = tls.cluster || tls.replication || uses.is_member && is_between_nodes;
-        if has_peers {
-            let trust =
-                trust.as_ref().ok_or(format!("nodes verify each other's certificates, but {NO_CA}"))?;
-            own.check(trust.verify_server(&own.key.cert))?;
-            as_client.check(trust.verify_client(&as_client.key.cert))?;
-        }
-        let verifier: Arc<dyn ClientCertVerifier> = match (tls.auth_clients, &trust) {
-            (AuthClients::No, _) => Arc::new(rustls::server::NoClientAuth),
-            (AuthClients::Yes, Some(trust)) => Arc::new(trust.clone()),
-            (AuthClients::Optional, Some(trust)) => Arc::new(trust.optional()),
-            (_, None) => {
-                return Err(format!("{NO_CA}: name the CA of the clients, or set tls-auth-clients no"));
+        if tls.cluster || tls.replication || uses.is_member && is_between_nodes {
+            if !has_authorities {
+                return Err(format!("nodes verify each other's certificates, but {NO_CA}"));
             }
-        };
-        let mut for_clients = builder.server(&own.key, verifier)?;
-        for_clients.ignore_client_order = tls.prefer_server_ciphers;
-        // A resumed session skips verification, so a client could outlast its certificate by resuming again and again.
-        if tls.session_caching && tls.auth_clients == AuthClients::No {
-            for_clients.session_storage = Arc::new(Sessions::new(tls));
-            for_clients.send_tls13_tickets = 2;
+            try_out((&for_peers, &own), (&outgoing, &as_client))?;
         }
-        let for_peers = trust.clone().map(|trust| builder.server(&own.key, Arc::new(trust))).transpose()?;
-        let outgoing = trust.map(|trust| builder.client(&as_client.key, trust)).transpose()?;
+        if !has_authorities && tls.auth_clients != AuthClients::No {
+            return Err(format!("{NO_CA}: name the CA of the clients, or set tls-auth-clients no"));
+        }
         Ok(Self {
-            for_clients: Some(Arc::new(for_clients)),
+            for_clients: Some(builder.for_clients(&own)?),
             for_http,
-            for_peers: for_peers.map(Arc::new),
-            outgoing: outgoing.map(Arc::new),
+            for_peers: has_authorities.then_some(for_peers),
+            outgoing: has_authorities.then_some(outgoing),
             is_between_nodes,
-            expires_unix_s: own.expires_unix_s.into_iter().chain(as_client.expires_unix_s).min(),
+            expires_unix_s: Some(own.expires_unix_s.min(as_client.expires_unix_s)),
         })
     }
 
@@ -100,21 +81,21 @@ impl TlsConfig {
         self.expires_unix_s
     }
 
-    pub fn for_clients(&self) -> Result<Arc<ServerConfig>, String> {
+    pub fn for_clients(&self) -> Result<TlsContext, String> {
         self.for_clients.clone().ok_or_else(|| self.why_missing())
     }
 
     /// Asks for no client certificate, which probes and browsers do not have.
-    pub fn for_http(&self) -> Option<Arc<ServerConfig>> {
+    pub fn for_http(&self) -> Option<TlsContext> {
         self.for_http.clone()
     }
 
-    pub fn for_peers(&self) -> Result<Arc<ServerConfig>, String> {
+    pub fn for_peers(&self) -> Result<TlsContext, String> {
         self.for_peers.clone().ok_or_else(|| self.why_missing())
     }
 
     /// For connections to other nodes and to the targets of `MIGRATE`.
-    pub fn outgoing(&self) -> Result<Arc<ClientConfig>, String> {
+    pub fn outgoing(&self) -> Result<TlsContext, String> {
         self.outgoing.clone().ok_or_else(|| self.why_missing())
     }
 
@@ -123,40 +104,6 @@ impl TlsConfig {
             Some(_) => format!("this node cannot verify other nodes, because {NO_CA}"),
             None => "this node does not use TLS: give all nodes the same tls-cluster".into(),
         }
-    }
-}
-
-struct Builder {
-    provider: Arc<CryptoProvider>,
-    versions: Vec<&'static SupportedProtocolVersion>,
-}
-
-impl Builder {
-    /// Without session resumption.
-    fn server(
-        &self,
-        key: &Arc<CertifiedKey>,
-        verifier: Arc<dyn ClientCertVerifier>,
-    ) -> Result<ServerConfig, String> {
-        let mut config = ServerConfig::builder_with_provider(self.provider.clone())
-            .with_protocol_versions(&self.versions)
-            .map_err(|error| format!("tls-protocols: {error}"))?
-            .with_client_cert_verifier(verifier)
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-        Ok(config)
-    }
-
-    fn client(&self, key: &Arc<CertifiedKey>, trust: Trust) -> Result<ClientConfig, String> {
-        let mut config = ClientConfig::builder_with_provider(self.provider.clone())
-            .with_protocol_versions(&self.versions)
-            .map_err(|error| format!("tls-protocols: {error}"))?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(trust))
-            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
-        config.resumption = Resumption::disabled();
-        Ok(config)
     }
 }
 

@@ -4,9 +4,9 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use carousel_tls_core::TlsStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsStream;
 
 use super::Socket;
 
@@ -15,7 +15,7 @@ pub enum ControlStream {
     /// Plain text.
     Plain(TcpStream),
     /// After its handshake.
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream>),
 }
 
 impl ControlStream {
@@ -27,16 +27,7 @@ impl ControlStream {
     pub fn into_socket(self) -> io::Result<Socket> {
         let (tcp, session) = match self {
             Self::Plain(tcp) => return Ok(tcp.into_std()?.into()),
-            Self::Tls(stream) => match *stream {
-                TlsStream::Client(stream) => {
-                    let (tcp, session) = stream.into_inner();
-                    (tcp, session.into())
-                }
-                TlsStream::Server(stream) => {
-                    let (tcp, session) = stream.into_inner();
-                    (tcp, session.into())
-                }
-            },
+            Self::Tls(stream) => stream.into_parts(),
         };
         Ok(Socket { tcp: tcp.into_std()?, session: Some(Box::new(session)) })
     }
@@ -57,11 +48,7 @@ impl AsyncRead for ControlStream {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buf),
-            // Every message states its length, so an end without `close_notify` cannot shorten one unnoticed.
-            Self::Tls(stream) => Pin::new(stream).poll_read(context, buf).map(|read| match read {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-                other => other,
-            }),
+            Self::Tls(stream) => Pin::new(stream).poll_read(context, buf),
         }
     }
 }

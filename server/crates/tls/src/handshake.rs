@@ -4,17 +4,16 @@
 //! shake hands on threads of their own, and delay neither the shards' requests nor the control thread's leases.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use rustls::{ClientConfig, ServerConfig};
+use carousel_tls_core::TlsStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::ControlStream;
+use super::{ControlStream, TlsContext};
 
 /// The reply to plain text on a TLS port.
 pub const NEEDS_TLS: &str = "ERR this port requires TLS: connect with --tls or rediss://";
@@ -69,24 +68,29 @@ pub async fn begins_with_tls(stream: &TcpStream) -> Option<bool> {
 /// `on_error` is called as soon as the handshake has failed. The connection is closed a little later.
 pub async fn accept(
     lane: Lane,
-    config: Arc<ServerConfig>,
+    config: TlsContext,
     stream: TcpStream,
     on_error: impl FnOnce(&io::Error),
 ) -> Option<ControlStream> {
-    let (error, stream) = match lane.runtime() {
-        Ok(runtime) => {
-            let mut task = JoinSet::new();
-            task.spawn_on(TlsAcceptor::from(config).accept(stream).into_fallible(), &runtime);
-            match task.join_next().await?.ok()? {
-                Ok(stream) => return Some(ControlStream::Tls(Box::new(stream.into()))),
-                Err(failed) => failed,
-            }
-        }
-        Err(error) => (error, stream),
+    let shaken = async {
+        let (mut stream, mut task) = (TlsStream::new(stream, config.accepting()?), JoinSet::new());
+        task.spawn_on(async move { (stream.handshake().await, stream) }, &lane.runtime()?);
+        Ok(task.join_next().await.expect("one task was spawned")?)
     };
-    on_error(&error);
-    refuse(stream, b"").await;
+    match shaken.await {
+        Ok((Ok(()), stream)) => return Some(ControlStream::Tls(Box::new(stream))),
+        Ok((Err(error), stream)) => {
+            on_error(&error);
+            refuse(stream.into_parts().0, b"").await;
+        }
+        Err(error) => on_error(&error),
+    }
     None
+}
+
+/// The server's side of a handshake, for a port that has a thread of its own. The caller limits its time.
+pub async fn accept_here(config: TlsContext, stream: TcpStream) -> io::Result<ControlStream> {
+    shake_hands(TlsStream::new(stream, config.accepting()?)).await
 }
 
 /// Sends `last_words` and closes. A close with unread input would reset the connection, and the other side could lose
@@ -101,9 +105,12 @@ pub async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, last_words:
 }
 
 /// The client's side of a handshake. The caller limits its time.
-pub async fn connect(config: Arc<ClientConfig>, stream: TcpStream) -> io::Result<ControlStream> {
-    // Names are not checked, so the address will do.
-    let name = stream.peer_addr()?.ip().into();
-    let stream = Box::pin(TlsConnector::from(config).connect(name, stream)).await?;
-    Ok(ControlStream::Tls(Box::new(stream.into())))
+pub async fn connect(config: TlsContext, stream: TcpStream) -> io::Result<ControlStream> {
+    shake_hands(TlsStream::new(stream, config.connecting()?)).await
+}
+
+async fn shake_hands(stream: TlsStream) -> io::Result<ControlStream> {
+    let mut stream = Box::new(stream);
+    stream.handshake().await?;
+    Ok(ControlStream::Tls(stream))
 }

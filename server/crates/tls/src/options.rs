@@ -8,11 +8,14 @@ pub struct TlsSettings {
     pub announce_port: u16,
     pub cert_file: String,
     pub key_file: String,
+    pub key_file_pass: Vec<u8>,
     pub client_cert_file: String,
     pub client_key_file: String,
+    pub client_key_file_pass: Vec<u8>,
     pub ca_cert_file: String,
     pub ca_cert_dir: String,
     pub auth_clients: AuthClients,
+    pub auth_clients_user: CertificateUser,
     pub cluster: bool,
     pub replication: bool,
     pub protocols: String,
@@ -34,6 +37,18 @@ pub enum AuthClients {
     Yes,
     /// One that is shown must be valid.
     Optional,
+}
+
+/// The field of a client's certificate that names its user.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum CertificateUser {
+    /// A certificate logs nobody in.
+    #[default]
+    Off,
+    /// The subject's common name.
+    CommonName,
+    /// A URI among the alternative names.
+    Uri,
 }
 
 /// What a node needs TLS for, besides `tls-port`.

@@ -3,28 +3,26 @@
 //! One type serves both, so the connection code is compiled once. Plain text pays one branch per read and per write.
 
 use std::cell::RefCell;
-use std::io::{self, BufRead as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
+use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::rc::Rc;
-use std::sync::Arc;
 
 use carousel_runtime::current::{self, AnyReader, AnyStream, AnyWriter};
 use carousel_runtime::{Reader, Stream, Writer};
-use rustls::{ClientConfig, ClientConnection, Connection};
+use carousel_tls_core::Session;
 
-/// Size of a read from the socket. It doubles while reads fill it, and an idle connection keeps only the least.
-const READ_BYTES_MIN: usize = 4 * 1024;
-const READ_BYTES_MAX: usize = 128 * 1024;
+use super::TlsContext;
+
 /// A long write is encrypted in pieces, so that it is not held in memory twice.
 const WRITE_BYTES_MAX: usize = 128 * 1024;
-/// The buffer for encrypted output is freed after a write if it is larger.
+/// The buffer for encrypted output shrinks to this after a write.
 const WRITE_BYTES_KEPT: usize = 32 * 1024;
 
 /// A connected socket on its way to a shard, with its TLS session if it has one.
 pub struct Socket {
     pub(super) tcp: TcpStream,
-    pub(super) session: Option<Box<Connection>>,
+    pub(super) session: Option<Box<Session>>,
 }
 
 impl From<TcpStream> for Socket {
@@ -52,21 +50,13 @@ impl Socket {
 /// A runtime's stream, with its TLS session if it has one.
 pub struct ShardStream {
     stream: AnyStream,
-    session: Option<Box<Connection>>,
+    session: Option<Box<Session>>,
 }
 
 impl ShardStream {
-    /// A connection that this node has made to `address`. With a configuration, [`ShardReader::handshake`] must follow.
-    pub fn outgoing(
-        stream: AnyStream,
-        address: SocketAddr,
-        tls: Option<Arc<ClientConfig>>,
-    ) -> io::Result<Self> {
-        let session = tls.map(|config| ClientConnection::new(config, address.ip().into())).transpose();
-        Ok(Self {
-            stream,
-            session: session.map_err(io::Error::other)?.map(|session| Box::new(session.into())),
-        })
+    /// A connection that this node has made. With a context, [`ShardReader::handshake`] must follow.
+    pub fn outgoing(stream: AnyStream, tls: Option<&TlsContext>) -> io::Result<Self> {
+        Ok(Self { stream, session: tls.map(TlsContext::connecting).transpose()?.map(Box::new) })
     }
 }
 
@@ -82,37 +72,29 @@ impl Stream for ShardStream {
 
     fn split(self) -> (Self::Reader, Self::Writer) {
         let (reader, writer) = self.stream.split();
-        let session = self.session.map(|mut session| {
-            // `Encryptor` bounds what it hands over.
-            session.set_buffer_limit(None);
-            Rc::new(RefCell::new(*session))
-        });
-        let decryptor = session.clone().map(|session| Decryptor { session, received: Vec::new(), done: 0 });
-        let encryptor = session.map(|session| Encryptor { session, records: Vec::new() });
-        (
-            ShardReader { reader, tls: decryptor.map(Box::new) },
-            ShardWriter { writer, tls: encryptor.map(Box::new) },
-        )
+        let tls = self.session.map(|session| Rc::new(RefCell::new(*session)));
+        (ShardReader { reader, tls: tls.clone() }, ShardWriter { writer, tls })
     }
 }
 
 /// The receiving side of a [`ShardStream`].
 pub struct ShardReader {
     reader: AnyReader,
-    tls: Option<Box<Decryptor>>,
+    tls: Option<Rc<RefCell<Session>>>,
 }
 
 impl ShardReader {
     /// Does the handshake of an outgoing connection, if it has TLS.
     pub async fn handshake(&mut self, other_half: &mut ShardWriter) -> io::Result<()> {
-        let (Some(decryptor), Some(encryptor)) = (&mut self.tls, &mut other_half.tls) else { return Ok(()) };
+        let Some(session) = &self.tls else { return Ok(()) };
         loop {
-            encryptor.flush(&mut other_half.writer).await?;
-            if !decryptor.session.borrow().is_handshaking() {
-                return Ok(());
+            let is_complete = session.borrow_mut().handshake();
+            let sent = send(session, &mut other_half.writer).await;
+            if is_complete? {
+                return sent;
             }
-            if !decryptor.process()? && decryptor.receive(&mut self.reader).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+            if receive(session, &mut self.reader).await? == 0 {
+                return sent.and(Err(io::ErrorKind::UnexpectedEof.into()));
             }
         }
     }
@@ -121,15 +103,15 @@ impl ShardReader {
 impl Reader for ShardReader {
     #[inline]
     async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
-        let Some(tls) = &mut self.tls else { return self.reader.read(buf).await };
+        let Some(session) = &self.tls else { return self.reader.read(buf).await };
         if buf.len() == buf.capacity() {
             return (Err(io::ErrorKind::InvalidInput.into()), buf);
         }
         loop {
-            if let Some(result) = tls.decrypt_into(&mut buf) {
+            if let Some(result) = decrypt(&mut session.borrow_mut(), &mut buf).transpose() {
                 return (result, buf);
             }
-            match tls.receive(&mut self.reader).await {
+            match receive(session, &mut self.reader).await {
                 Ok(1..) => {}
                 // Many clients close without `close_notify`. An incomplete request is never executed.
                 ended => return (ended, buf),
@@ -138,134 +120,73 @@ impl Reader for ShardReader {
     }
 }
 
-struct Decryptor {
-    session: Rc<RefCell<Connection>>,
-    /// Bytes from the socket, of which the session has taken `done`.
-    received: Vec<u8>,
-    done: usize,
+/// Fills the spare capacity of `buf` as far as complete records have arrived. `None` if there are none.
+fn decrypt(session: &mut Session, buf: &mut Vec<u8>) -> io::Result<Option<usize>> {
+    let before = buf.len();
+    while buf.len() < buf.capacity() {
+        match session.read(buf.spare_capacity_mut())? {
+            // SAFETY: the session has initialised this many bytes of the spare capacity.
+            Some(bytes @ 1..) => unsafe { buf.set_len(buf.len() + bytes) },
+            end if buf.len() == before => return Ok(end),
+            _ => break,
+        }
+    }
+    Ok(Some(buf.len() - before))
 }
 
-impl Decryptor {
-    /// Fills the spare capacity of `buf` as far as complete records have arrived. `None` if there are none.
-    fn decrypt_into(&mut self, buf: &mut Vec<u8>) -> Option<io::Result<usize>> {
-        let before = buf.len();
-        let end = loop {
-            let room = buf.capacity() - buf.len();
-            if room == 0 {
-                break None;
-            }
-            let mut session = self.session.borrow_mut();
-            let mut plain = session.reader();
-            match plain.fill_buf() {
-                Ok([]) => break Some(Ok(0)),
-                Ok(chunk) => {
-                    let bytes = chunk.len().min(room);
-                    buf.extend_from_slice(&chunk[..bytes]);
-                    plain.consume(bytes);
-                    continue;
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => drop(session),
-                Err(error) => break Some(Err(error)),
-            }
-            match self.process() {
-                Ok(true) => {}
-                Ok(false) => break None,
-                // Nothing is read after a damaged record, so the error must not wait for the next call.
-                Err(error) => return Some(Err(error)),
-            }
-        };
-        if buf.len() > before { Some(Ok(buf.len() - before)) } else { end }
-    }
-
-    /// Gives the session some of the received bytes. False if it has all of them.
-    fn process(&mut self) -> io::Result<bool> {
-        let mut rest = &self.received[self.done..];
-        if rest.is_empty() {
-            return Ok(false);
-        }
-        let mut session = self.session.borrow_mut();
-        match session.read_tls(&mut rest)? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            bytes => self.done += bytes,
-        }
-        session.process_new_packets().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        Ok(true)
-    }
-
-    /// Reads from the socket, once the session has taken all earlier bytes.
-    async fn receive(&mut self, reader: &mut AnyReader) -> io::Result<usize> {
-        let (last_bytes, capacity) = (self.received.len(), self.received.capacity());
-        let size = match () {
-            () if last_bytes == capacity => (2 * capacity).clamp(READ_BYTES_MIN, READ_BYTES_MAX),
-            () if last_bytes < READ_BYTES_MIN / 2 => READ_BYTES_MIN,
-            () => capacity,
-        };
-        let mut buffer = std::mem::take(&mut self.received);
-        buffer.clear();
-        if size != capacity {
-            buffer = Vec::with_capacity(size);
-        }
-        self.done = 0;
-        let result;
-        (result, self.received) = reader.read(buffer).await;
-        result
-    }
+/// Reads from the socket, once the session needs more input.
+async fn receive(session: &RefCell<Session>, reader: &mut AnyReader) -> io::Result<usize> {
+    let buffer = session.borrow_mut().input_buffer();
+    let (result, buffer) = reader.read(buffer).await;
+    session.borrow_mut().receive(buffer);
+    result
 }
 
 /// The sending side of a [`ShardStream`].
 pub struct ShardWriter {
     writer: AnyWriter,
-    tls: Option<Box<Encryptor>>,
+    tls: Option<Rc<RefCell<Session>>>,
 }
 
 impl Writer for ShardWriter {
     /// Up to 16 KiB become one record.
     #[inline]
     async fn write_all(&mut self, buf: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
-        let Some(tls) = &mut self.tls else { return self.writer.write_all(buf).await };
+        let Some(session) = &self.tls else { return self.writer.write_all(buf).await };
         let mut result = Ok(());
         for piece in buf.chunks(WRITE_BYTES_MAX) {
-            result = tls.session.borrow_mut().writer().write_all(piece);
+            result = session.borrow_mut().write(piece);
             if result.is_ok() {
-                result = tls.flush(&mut self.writer).await;
+                result = send(session, &mut self.writer).await;
             }
             if result.is_err() {
                 break;
             }
         }
-        if tls.records.capacity() > WRITE_BYTES_KEPT {
-            tls.records = Vec::new();
-        }
+        session.borrow_mut().records().shrink_to(WRITE_BYTES_KEPT);
         (result, buf)
     }
 
     async fn shutdown(&mut self) -> io::Result<()> {
-        if let Some(tls) = &mut self.tls {
-            tls.session.borrow_mut().send_close_notify();
-            tls.flush(&mut self.writer).await?;
+        if let Some(session) = &self.tls {
+            session.borrow_mut().close();
+            send(session, &mut self.writer).await?;
         }
         self.writer.shutdown().await
     }
 }
 
-struct Encryptor {
-    session: Rc<RefCell<Connection>>,
-    /// Empty between writes.
-    records: Vec<u8>,
-}
-
-impl Encryptor {
-    /// Sends all records that the session has made, in one write.
-    async fn flush(&mut self, writer: &mut AnyWriter) -> io::Result<()> {
-        while self.session.borrow().wants_write() {
-            self.session.borrow_mut().write_tls(&mut self.records)?;
-        }
-        if self.records.is_empty() {
-            return Ok(());
-        }
-        let result;
-        (result, self.records) = writer.write_all(std::mem::take(&mut self.records)).await;
-        self.records.clear();
-        result
+/// Sends the records that the session has made, in one write.
+async fn send(session: &RefCell<Session>, writer: &mut AnyWriter) -> io::Result<()> {
+    let records = std::mem::take(session.borrow_mut().records());
+    if records.is_empty() {
+        return Ok(());
     }
+    let (result, mut buffer) = writer.write_all(records).await;
+    // The reader may have made a record meanwhile.
+    let mut session = session.borrow_mut();
+    buffer.clear();
+    buffer.append(session.records());
+    *session.records() = buffer;
+    result
 }

@@ -232,6 +232,7 @@ impl<S: Storage> DataDir<S> {
         };
         // The version comes first, so that whatever else is there was written by a version that is known.
         check_version(&storage, path)?;
+        restrict_own_files(&storage, path).map_err(io_error)?;
 
         let run = read(&storage, &path.join(RUN_FILE)).map_err(io_error)?;
         // Without it nothing is claimed of the copies, which is safe, so that this alone stops no start.
@@ -751,6 +752,31 @@ fn check_version<S: Storage>(storage: &S, path: &Path) -> Result<(), DataDirErro
             replace_file(storage, &version, expected.as_bytes()).map_err(io_error)
         }
     }
+}
+
+/// Earlier versions and copies leave the modes to the umask. The directory itself may hold other files, so its mode stays.
+fn restrict_own_files<S: Storage>(storage: &S, path: &Path) -> io::Result<()> {
+    const FILES: [&str; 8] = [
+        LOCK_FILE,
+        VERSION_FILE,
+        NODE_ID_FILE,
+        LAYOUT_FILE,
+        RUN_FILE,
+        REGISTRATION_FILE,
+        CONFIG_DIR,
+        crate::set_aside::DIR,
+    ];
+    let is_generation =
+        |name: &str| name.strip_prefix(GENERATION_PREFIX).is_some_and(|n| n.parse::<u64>().is_ok());
+    for name in
+        storage.list(path)?.iter().filter(|name| FILES.contains(&name.as_str()) || is_generation(name))
+    {
+        // Files of another owner, or on a file system without modes, are still usable.
+        if let Err(error) = storage.restrict(&path.join(name)) {
+            tracing::warn!("cannot keep {} from other accounts: {error}", path.join(name).display());
+        }
+    }
+    Ok(())
 }
 
 /// Creates a directory and those above it that are missing, whose names are durable when it returns.

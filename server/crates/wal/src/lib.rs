@@ -31,6 +31,7 @@ mod facts;
 pub mod hash_seed;
 pub mod index;
 pub mod log;
+mod private;
 pub mod record;
 pub mod recover;
 mod report;

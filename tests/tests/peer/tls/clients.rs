@@ -60,7 +60,11 @@ async fn bad_clients_get_a_clear_error_and_others_are_served() {
             "the server requires a client certificate",
             "sent no client certificate",
         ),
-        (ca.showing(&ca.issue_expired()), "the client certificate has expired", "its certificate expired"),
+        (
+            ca.showing(&ca.issue_expired()),
+            "the client certificate has expired",
+            "its certificate has expired",
+        ),
         (ca.showing(&other.issue()), "does not trust the CA of the client", "is not signed by a CA in"),
         (
             other.showing(&own),
@@ -108,7 +112,8 @@ async fn a_self_signed_ca_certificate_serves_as_its_own_identity_until_it_expire
     let settings = [("tls-cert-file", &*ca.file), ("tls-key-file", &ca.key_file), ("tls-cluster", "yes")];
     let node = TlsNode::start(&ca, &[&settings[..], &[("tls-ca-cert-dir", &expired.dir())]].concat()).await;
     node.connect(&ca.showing(&own(&ca))).await.unwrap();
-    node.connect(&ca.showing(&expired.issue())).await.expect("its CA is in the directory");
+    let under_expired = node.connect(&ca.showing(&expired.issue())).await;
+    assert_contains(&under_expired.unwrap_err(), "has expired, or one of its CAs has");
     assert_contains(&node.connect(&ca.showing(&own(&other))).await.unwrap_err(), "does not trust");
     assert_contains(&node.connect(&ca.showing(&own(&expired))).await.unwrap_err(), "has expired");
     assert_contains(

@@ -153,8 +153,18 @@ pub(super) const SECRET_FILE: SettingSpec = SettingSpec {
     default: "",
     unit: "",
     kind: text!(cluster_secret_file, no_space),
-    mutable: false,
-    doc: "File with a secret that all members share. Peers prove it to each other on every connection.",
+    mutable: true,
+    doc: "File with a secret that all members share. Peers prove it to each other on every connection. Adding or removing it needs a \
+          restart.",
+};
+
+pub(super) const SECOND_SECRET_FILE: SettingSpec = SettingSpec {
+    name: "cluster-second-secret-file",
+    default: "",
+    unit: "",
+    kind: text!(cluster_second_secret_file, no_space),
+    mutable: true,
+    doc: "File with another secret that is accepted too, while the secret changes. `CONFIG SET` of either setting reads both files again.",
 };
 
 pub(super) const PEER_PORT: SettingSpec = SettingSpec {

@@ -339,7 +339,7 @@ pub const TABLE: &[SettingSpec] = &[
         unit: "",
         kind: text!(masteruser, any),
         mutable: true,
-        doc: "The user as which this node logs in to another while nodes join. It needs `+carousel`. Empty: the node logs in as \
+        doc: "The user as which this node logs in to another while nodes join. It needs `CAROUSEL ADDNODE` and `CAROUSEL CREATE`. Empty: the node logs in as \
               `default` with `requirepass`.",
     },
     SettingSpec {
@@ -353,11 +353,14 @@ pub const TABLE: &[SettingSpec] = &[
     tls::PORT,
     tls::CERT_FILE,
     tls::KEY_FILE,
+    tls::KEY_FILE_PASS,
     tls::CLIENT_CERT_FILE,
     tls::CLIENT_KEY_FILE,
+    tls::CLIENT_KEY_FILE_PASS,
     tls::CA_CERT_FILE,
     tls::CA_CERT_DIR,
     tls::AUTH_CLIENTS,
+    tls::AUTH_CLIENTS_USER,
     tls::CLUSTER,
     tls::REPLICATION,
     tls::PROTOCOLS,
@@ -574,6 +577,7 @@ pub const TABLE: &[SettingSpec] = &[
     cluster::ANNOUNCE_HOSTNAME,
     cluster::PREFERRED_ENDPOINT_TYPE,
     cluster::SECRET_FILE,
+    cluster::SECOND_SECRET_FILE,
     cluster::PEER_PORT,
     cluster::REPLICA_PORT,
     super::proxy::PORT,

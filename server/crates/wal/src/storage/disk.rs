@@ -12,6 +12,7 @@ use rustix::io::Errno;
 
 use super::{Storage, StorageFile, write_all_at};
 use crate::background::{give_way, gives_way};
+use crate::private;
 
 /// The real file system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -106,7 +107,11 @@ impl Storage for DiskStorage {
     type Lock = DiskLock;
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path)
+        private::create_dir(path)
+    }
+
+    fn restrict(&self, path: &Path) -> io::Result<()> {
+        private::restrict(path)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -117,7 +122,7 @@ impl Storage for DiskStorage {
     }
 
     fn create_file(&self, path: &Path) -> io::Result<DiskFile> {
-        OpenOptions::new().write(true).create(true).truncate(true).open(path).map(DiskFile)
+        private::options().write(true).create(true).truncate(true).open(path).map(DiskFile)
     }
 
     fn open_file(&self, path: &Path) -> io::Result<DiskFile> {
@@ -164,7 +169,7 @@ impl Storage for DiskStorage {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<DiskLock>> {
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        let file = private::options().write(true).create(true).truncate(false).open(path)?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {
                 // For people who look into the directory, and for the message of the process that is refused.

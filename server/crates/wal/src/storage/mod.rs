@@ -54,6 +54,11 @@ pub trait Storage: Clone + Debug + Send + Sync + 'static {
 
     /// Creates a directory and those above it; it may exist.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
+
+    /// Makes a file, or a directory and its content, accessible to its owner alone.
+    fn restrict(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
     /// The names in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     /// Creates an empty file; an older one of that name is replaced.

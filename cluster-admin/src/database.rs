@@ -15,6 +15,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// `database`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
+Examples:
+  cluster-admin database list
+  cluster-admin database unshard 0
+
 An unsharded database keeps all its keys in one slot. On the proxy port it behaves as one Redis, and it must fit into one node.
 A sharded database, the default, spreads its keys over all nodes. Only an empty database can change, with all nodes up.")]
 pub struct DatabaseArgs {

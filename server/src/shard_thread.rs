@@ -34,6 +34,7 @@ fn start_client(handle: &Rc<ShardHandle>, proxy: &Rc<Proxy>, accepted: Accepted)
     }
     let names = stream.certified_names(handle.node.settings().tls.auth_clients_user);
     let stream = stream.adopt()?;
+    handle.node.log_out(&mut session);
     handle.node.log_in_by_certificate(&mut session, &names, handle.now());
     handle.metrics.connections.add(1);
     handle.metrics.connections_accepted.add(1);

@@ -255,8 +255,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    fn new(handle: Rc<ShardHandle>, proxy: Rc<Proxy>, mut session: Session) -> Self {
-        handle.node.log_out(&mut session);
+    fn new(handle: Rc<ShardHandle>, proxy: Rc<Proxy>, session: Session) -> Self {
         let parser = RequestParser::new(parser_limits(&handle));
         Self {
             view: dispatch::view(&handle),

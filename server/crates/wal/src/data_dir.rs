@@ -756,7 +756,7 @@ fn check_version<S: Storage>(storage: &S, path: &Path) -> Result<(), DataDirErro
 
 /// Earlier versions and copies leave the modes to the umask. The directory itself may hold other files, so its mode stays.
 fn restrict_own_files<S: Storage>(storage: &S, path: &Path) -> io::Result<()> {
-    const FILES: [&str; 8] = [
+    const FILES: [&str; 9] = [
         LOCK_FILE,
         VERSION_FILE,
         NODE_ID_FILE,
@@ -764,6 +764,7 @@ fn restrict_own_files<S: Storage>(storage: &S, path: &Path) -> io::Result<()> {
         RUN_FILE,
         REGISTRATION_FILE,
         CONFIG_DIR,
+        crate::hash_seed::FILE,
         crate::set_aside::DIR,
     ];
     let is_generation =

@@ -7,7 +7,7 @@ use crate::DiskStorage;
 use crate::facts::Facts;
 use crate::storage::replace_file;
 
-const FILE: &str = "hash-seed";
+pub(super) const FILE: &str = "hash-seed";
 
 /// The seed in the data directory. `None` if the file is missing or damaged, which loses no data.
 pub fn read(dir: &Path) -> Option<u64> {

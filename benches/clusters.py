@@ -59,6 +59,16 @@ def background(*words: object, stdout: int = subprocess.PIPE) -> Iterator["subpr
             process.kill()
 
 
+def result_of(clients: "subprocess.Popen[str]") -> tuple[float, int]:
+    """Waits for a load. Returns the p99 of its slowest kind of request in ms, and its errors and wrong values."""
+    try:
+        report = json.loads(clients.communicate(timeout=WAIT_S)[0])
+    except (subprocess.TimeoutExpired, json.JSONDecodeError):
+        raise Failure("cluster-admin load gave no report") from None
+    p99_us = max(operation["p99_us"] for operation in report["phases"][-1]["operations"])
+    return p99_us / 1_000, report["errors"] + report["violations"]
+
+
 def free_port() -> int:
     """A port that is free together with its peer port. Both are below the ports of outgoing connections."""
     for port in random.sample(range(11_000, 21_000), 1_000):

@@ -11,7 +11,8 @@
 //! it may have been sent is reported as [`ClientError::OutcomeUnknown`] and not silently sent again, unless
 //! [`Options::retry_unknown_writes`] says so. [`ClusterClient::with_exactly_once`] retries it without executing it twice.
 //!
-//! [`coordination`] has locks, leader election, service discovery, watches, barriers and queues.
+//! [`coordination`] has locks, leader election, service discovery, watches, barriers and queues. [`changes`] has the committed
+//! changes of all keys.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -30,10 +31,13 @@
 //! ```
 
 mod address;
+pub mod changes;
 mod cluster;
 mod connection;
 pub mod coordination;
 mod error;
+#[doc(hidden)]
+pub mod feed;
 mod latency;
 #[cfg(any(test, feature = "mock"))]
 pub mod mock;

@@ -235,20 +235,30 @@ Examples:
   cluster-admin --node 10.0.0.1:6379 backup /var/backups/carousel/monday
   cluster-admin --node 10.0.0.1:6379 backup backups/tuesday --max-bandwidth 50mb --json
 
-The cluster keeps serving. Each slot is saved as of one moment, and the backup has every write that was
-acknowledged before it began. Locks, sessions, ephemeral keys, users and settings are not saved.")]
+The cluster keeps serving. All slots are saved as of one moment, and the backup has every write that was
+acknowledged before it began. Locks, sessions and ephemeral keys are not saved.")]
     Backup(BackupArgs),
 
-    /// Load a backup into a lone node or a cluster of any size
+    /// Load a backup, or a moment of an archive, into a lone node or a cluster of any size
     #[command(after_help = "\
 Examples:
   cluster-admin --node 10.0.1.1:6379 restore backups/monday
   cluster-admin --node 10.0.1.1:6379 restore backups/monday --replace      delete the target's data first
   cluster-admin restore --check backups/monday                            only check the files
+  cluster-admin --node 10.0.1.1:6379 restore archive --to '10m ago'        a moment of an archive
 
 The whole backup is checked before anything is written. Keep applications away from the target until the
 command has finished. Exits with 3 if the target has refused some keys.")]
     Restore(RestoreArgs),
+
+    /// Record every change in a directory until stopped, so that any second can be restored
+    Archive(crate::archive::ArchiveArgs),
+
+    /// Keep this cluster at a recent moment of another, or promote it
+    Standby(Box<crate::standby::StandbyArgs>),
+
+    /// Print the committed changes of keys as JSON lines
+    Changes(crate::changes::ChangesArgs),
 
     /// Write all keys and function libraries to an RDB file that Redis loads
     #[command(after_help = "\

@@ -5,9 +5,12 @@
 //! `carousel_protocol::admin`) and shows.
 
 mod access;
+mod archive;
 mod ask;
 mod backup;
 mod bandwidth;
+mod capture;
+mod changes;
 mod check;
 mod cli;
 mod config;
@@ -31,7 +34,10 @@ mod quorum;
 mod rebalance;
 mod recover_config;
 mod ring;
+mod source_access;
+mod standby;
 mod status;
+mod time;
 mod wait;
 mod watch;
 
@@ -79,6 +85,11 @@ impl Format {
 
     fn notes(self, notes: &[String]) {
         notes.iter().for_each(|note| self.text(format!("note: {note}")));
+    }
+
+    /// Notes that must not be lost in JSON.
+    fn warnings(self, notes: &[String]) {
+        notes.iter().for_each(|note| self.progress(&format!("note: {note}")));
     }
 
     fn progress(self, line: &str) {
@@ -140,9 +151,12 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Config(args) => config::run(&target, args).await,
         Command::Database(args) => database::run(&target, &args).await,
         Command::Import(args) => Box::pin(import::run(&target, &args)).await,
-        Command::Backup(args) => backup::create::run(&target, &args).await,
-        Command::Restore(args) => backup::restore::run(&target, &args).await,
-        Command::Export(args) => backup::export::run(&target, &args).await,
+        Command::Backup(args) => Box::pin(backup::create::run(&target, &args)).await,
+        Command::Restore(args) => Box::pin(backup::restore::run(&target, &args)).await,
+        Command::Export(args) => Box::pin(backup::export::run(&target, &args)).await,
+        Command::Archive(args) => Box::pin(archive::run(&target, &args)).await,
+        Command::Standby(args) => Box::pin(standby::run(&target, &args)).await,
+        Command::Changes(args) => Box::pin(changes::run(&target, &args)).await,
         Command::Playground(args) => playground::run(args).await,
         Command::Load(args) => load::run(&target, args).await,
         Command::Cli(args) => prompt::run(target, args).await,

@@ -111,3 +111,17 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           description: Replace its files, and reload them with CONFIG SET tls-cert-file.
+
+      - alert: CarouselArchiveStale
+        expr: time() - max by (job) (max_over_time(carousel_archive_moment_timestamp_seconds[7d]) > 0) > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "The last moment of the archive of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+          description: Times after it cannot be restored. Check 'cluster-admin archive', its disk, and whether slots are down.
+
+      - alert: CarouselStandbyStale
+        expr: time() - max by (job) (max_over_time(carousel_standby_moment_timestamp_seconds[7d]) > 0) > 60
+        labels: {severity: warning}
+        annotations:
+          summary: "The last moment of the standby of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+          description: A promotion would lose all later writes. Check 'cluster-admin standby', the link, and whether slots are down.

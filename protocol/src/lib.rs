@@ -3,6 +3,8 @@
 
 pub mod admin;
 pub mod command_table;
+#[doc(hidden)]
+pub mod feed;
 pub mod ids;
 mod key_crc;
 pub mod resp;

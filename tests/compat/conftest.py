@@ -92,3 +92,12 @@ def pytest_runtest_makereport(item, call):
         for process in harness.RUNNING:
             report.sections.append((f"end of the log of {process.name}", process.log_tail()))
     return report
+
+
+@pytest.fixture
+def stop_servers(tmp_path):
+    """Kills the servers that a test has started in its temporary directory."""
+    yield
+    for process in list(harness.RUNNING):
+        if process.directory.is_relative_to(tmp_path):
+            process.kill()

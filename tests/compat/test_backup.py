@@ -22,13 +22,7 @@ MANUAL = Path(__file__).parents[2] / "docs/backup.md"
 LIBRARY = "#!lua name=greetings\nredis.register_function('hello', function() return 'hello' end)"
 DEBUG = ["--enable-debug-command", "local"]
 
-
-@pytest.fixture(autouse=True)
-def stop_servers(tmp_path):
-    yield
-    for process in list(harness.RUNNING):
-        if process.directory.is_relative_to(tmp_path):
-            process.kill()
+pytestmark = pytest.mark.usefixtures("stop_servers")
 
 
 def lone(directory, *settings, **options):
@@ -394,7 +388,7 @@ def test_an_interrupted_backup_or_export_is_not_complete_and_destroys_nothing(tm
             assert process.wait(timeout=60) == (1 if how == signal.SIGINT else -how)
         if how == signal.SIGINT:
             assert files() == ["dump.rdb"]
-    assert files() == ["b/coordination.rdb.partial", "b/data.rdb.partial", "dump.rdb", "dump.rdb.partial"]
+    assert files() == ["b/data.rdb.partial", "dump.rdb", "dump.rdb.partial"]
     assert "did not finish" in fault_of(start_admin(source, "restore", "--check", out / "b"))
     assert report_of(start_admin(source, *commands[0], "--json"))["keys"] == 10_000
 
@@ -402,7 +396,7 @@ def test_an_interrupted_backup_or_export_is_not_complete_and_destroys_nothing(tm
     source.kill()
     export.send_signal(signal.SIGCONT)
     assert re.search(f"dump.rdb was not written: cannot read slot .*{source.address}", fault_of(export))
-    assert files() == ["b/coordination.rdb", "b/data.rdb", "b/manifest.json", "dump.rdb"]
+    assert files() == ["b/coordination.rdb", "b/data.rdb", "b/manifest.json", "b/users.acl", "dump.rdb"]
     assert (out / "dump.rdb").read_bytes() == b"an earlier export"
 
 

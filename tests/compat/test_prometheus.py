@@ -40,6 +40,8 @@ TROUBLE = {
     },
     "CarouselRejectingClients": {"redis_rejected_connections_total": "0+1x40"},
     "CarouselCertificateExpiring": {CERTIFICATE_EXPIRY: "86400x40"},
+    "CarouselArchiveStale": {"carousel_archive_moment_timestamp_seconds": "0+60x10 0x30"},
+    "CarouselStandbyStale": {"carousel_standby_moment_timestamp_seconds": "0+60x10 0x30"},
 }
 
 

@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 pub(crate) use self::lane::Lane;
+use crate::changes::{ChangeFeed, Cursor, FeedError};
 use crate::connection::session::Session;
 use crate::node::Node;
 use crate::read_policy::suits_replicas;
@@ -245,6 +246,15 @@ impl ClusterClient {
     pub fn endpoints(&self) -> Vec<Address> {
         let with_access = |endpoint: &Address| endpoint.clone().with_access_of(&self.shared.seeds[0]);
         self.state().router.nodes().iter().map(with_access).collect()
+    }
+
+    /// The committed [changes](crate::changes) of the keys that match a glob pattern, in all databases. They begin after
+    /// `cursor`, or else when this call returns. The user needs `CAROUSEL FEED` and all keys.
+    ///
+    /// # Errors
+    /// See [`FeedError`].
+    pub async fn changes(&self, pattern: &[u8], cursor: Option<Cursor>) -> Result<ChangeFeed, FeedError> {
+        ChangeFeed::open(self.nodes(), self.shared.options.connect.clone(), pattern, cursor).await
     }
 
     /// Is this one server without cluster support?

@@ -1,20 +1,23 @@
 //! `backup`: writes a backup directory.
 
-use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::io::{ErrorKind, Seek as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use serde::Serialize;
 
-use super::manifest::{COORDINATION, Checksum, Contents, DATA, FORMAT, MANIFEST, Manifest, Summing, VERSION};
+use super::manifest::{
+    COORDINATION, Checksum, Contents, DATA, FORMAT, MANIFEST, Manifest, Summing, USERS, VERSION,
+};
 use super::partial::{Partial, SUFFIX, parent_of, sync_directory};
-use super::snapshot::{self, SnapshotArgs};
+use super::signal::unless_stopped;
+use super::snapshot::{Reader, Snapshot, SnapshotArgs};
 use crate::ask::Target;
+use crate::loader::unix_ms;
 use crate::{Format, Verdict, human};
 
 /// Arguments of `backup`.
@@ -35,6 +38,7 @@ struct Report {
     contents: Contents,
     bytes: u64,
     slots_restarted: u64,
+    moment_ms: Option<u64>,
     seconds: f64,
 }
 
@@ -46,53 +50,93 @@ pub async fn run(target: &Target, args: &BackupArgs) -> Result<Verdict> {
     let (format, directory) = (Format::of(args.snapshot.json), &args.directory);
     let (started, started_at_ms) = (Instant::now(), unix_ms());
     check_unused(directory)?;
-    let client = snapshot::connect(target, &args.snapshot).await?;
+    let reader = Reader::connect(target, &args.snapshot).await?;
     let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
     created.with_context(|| format!("cannot create {}", directory.display()))?;
     let data = Partial::create(&directory.join(DATA))?;
     // Another backup may have finished meanwhile. From here on, the lock on `data` keeps others out.
     check_unused(directory)?;
-    let coordination = Partial::create(&directory.join(COORDINATION))?;
-
-    let taken = snapshot::take(client, &args.snapshot, &data, Some(&coordination)).await;
-    let taken = taken.with_context(|| format!("no backup was written to {}", directory.display()))?;
-    let manifest = Manifest {
-        format: FORMAT.into(),
-        version: VERSION,
-        written_by: concat!("cluster-admin ", env!("CARGO_PKG_VERSION")).into(),
-        source: target.node.as_str().into(),
-        started_at_ms,
-        finished_at_ms: unix_ms(),
-        contents: taken.contents.clone(),
-        files: BTreeMap::from([
-            (DATA.into(), checksum(&data)?),
-            (COORDINATION.into(), checksum(&coordination)?),
-        ]),
+    let take = async {
+        let taken = reader.read(directory).await?;
+        write_files(&taken, data, target.node.as_str(), started_at_ms).await.map(|manifest| (taken, manifest))
     };
-    let last = Partial::create(&directory.join(MANIFEST))?;
-    let text = serde_json::to_string_pretty(&manifest)? + "\n";
-    last.file().write_all(text.as_bytes()).with_context(|| last.cannot_write())?;
-    [data, coordination, last].into_iter().try_for_each(Partial::publish)?;
+    let taken = unless_stopped(Box::pin(take)).await;
+    let (mut taken, manifest) =
+        taken.with_context(|| format!("no backup was written to {}", directory.display()))?;
     // The parent of a directory that existed before may not be readable.
     let _ = sync_directory(parent_of(directory));
 
     let bytes = manifest.files.values().map(|file| file.bytes).sum();
     format.text(format!(
         "backed up {} to {}: {} in {}",
-        taken.contents.describe(),
+        manifest.contents.describe(),
         directory.display(),
         human::bytes(bytes),
         human::duration(started.elapsed())
     ));
-    format.notes(taken.contents.left_out().as_slice());
+    taken.moment_line().into_iter().for_each(|line| format.text(line));
+    format.notes(manifest.contents.left_out().as_slice());
+    if taken.moment.definitions.users.is_none() {
+        taken.notes.push("the users are not in the backup, because this user may not run ACL LIST".into());
+    }
+    format.warnings(&taken.notes);
     format.json(&Report {
         directory: directory.display().to_string(),
-        contents: taken.contents,
+        contents: manifest.contents,
         bytes,
         slots_restarted: taken.restarts,
+        moment_ms: manifest.moment_ms,
         seconds: started.elapsed().as_secs_f64(),
     })?;
     Ok(Verdict::Good)
+}
+
+/// Writes a snapshot as a backup into an empty directory.
+///
+/// # Errors
+/// The disk fails.
+pub async fn write_into(directory: &Path, taken: &Snapshot) -> Result<()> {
+    let data = Partial::create(&directory.join(DATA))?;
+    write_files(taken, data, &taken.moment.source, taken.moment.unix_ms).await.map(drop)
+}
+
+/// Writes `data` and the other files beside it, the manifest last.
+async fn write_files(taken: &Snapshot, data: Partial, source: &str, started_at_ms: u64) -> Result<Manifest> {
+    let directory = data.directory().to_owned();
+    let with = |name: &str, content: &[u8]| {
+        let file = Partial::create(&directory.join(name))?;
+        file.file().write_all(content).with_context(|| file.cannot_write()).map(|()| file)
+    };
+    let coordination = with(COORDINATION, b"")?;
+    let (contents, _) = taken.write(&data, Some(&coordination)).await?;
+    let definitions = &taken.moment.definitions;
+    let mut files = vec![(DATA, data), (COORDINATION, coordination)];
+    if let Some(users) = &definitions.users {
+        files.push((
+            USERS,
+            with(USERS, &users.iter().flat_map(|line| [line, &b"\n"[..]]).collect::<Vec<_>>().concat())?,
+        ));
+    }
+    let has_settings = taken.moment_ms().is_some();
+    let manifest = Manifest {
+        format: FORMAT.into(),
+        version: VERSION,
+        written_by: concat!("cluster-admin ", env!("CARGO_PKG_VERSION")).into(),
+        source: source.into(),
+        started_at_ms,
+        finished_at_ms: unix_ms(),
+        moment_ms: taken.moment_ms(),
+        settings: has_settings.then(|| definitions.settings.clone()),
+        unsharded_databases: definitions.homes.keys().copied().collect(),
+        contents,
+        files: files
+            .iter()
+            .map(|(name, file)| Ok(((*name).into(), checksum(file)?)))
+            .collect::<Result<_>>()?,
+    };
+    files.push((MANIFEST, with(MANIFEST, (serde_json::to_string_pretty(&manifest)? + "\n").as_bytes())?));
+    files.into_iter().try_for_each(|(_, file)| file.publish())?;
+    Ok(manifest)
 }
 
 /// Accepts a directory that is missing, or has only what an interrupted backup leaves.
@@ -111,8 +155,9 @@ fn check_unused(directory: &Path) -> Result<()> {
     for entry in entries {
         let name = entry.with_context(failed)?.file_name();
         let name = name.to_string_lossy();
-        let is_left_over =
-            name.strip_suffix(SUFFIX).is_some_and(|name| [DATA, COORDINATION, MANIFEST].contains(&name));
+        let is_left_over = name
+            .strip_suffix(SUFFIX)
+            .is_some_and(|name| [DATA, COORDINATION, USERS, MANIFEST].contains(&name));
         // The root of a fresh volume has `lost+found`.
         if !is_left_over && name != "lost+found" {
             bail!("{} is not empty: it has {name}; name a new or empty directory", directory.display());
@@ -124,8 +169,4 @@ fn check_unused(directory: &Path) -> Result<()> {
 fn checksum(partial: &Partial) -> Result<Checksum> {
     let mut file = partial.file();
     file.rewind().and_then(|()| Summing::new(file).finish()).with_context(|| partial.cannot_write())
-}
-
-fn unix_ms() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
 }

@@ -9,7 +9,8 @@ use serde::Serialize;
 
 use super::manifest::Contents;
 use super::partial::Partial;
-use super::snapshot::{self, SnapshotArgs};
+use super::signal::unless_stopped;
+use super::snapshot::{Reader, SnapshotArgs};
 use crate::ask::Target;
 use crate::{Format, Verdict, human};
 
@@ -32,6 +33,7 @@ struct Report {
     bytes: u64,
     rdb_version: u16,
     slots_restarted: u64,
+    moment_ms: Option<u64>,
     seconds: f64,
 }
 
@@ -42,26 +44,34 @@ struct Report {
 pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
     let (format, started) = (Format::of(args.snapshot.json), Instant::now());
     let destination = destination(&args.rdb)?;
-    let client = snapshot::connect(target, &args.snapshot).await?;
+    let reader = Reader::connect(target, &args.snapshot).await?;
     let file = Partial::create(&destination)?;
-    let taken = snapshot::take(client, &args.snapshot, &file, None).await;
-    let taken = taken.with_context(|| format!("{} was not written", args.rdb.display()))?;
+    let take = async {
+        let taken = reader.read(file.directory()).await?;
+        taken.write(&file, None).await.map(|written| (taken, written))
+    };
+    let (taken, (contents, rdb_version)) = unless_stopped(Box::pin(take))
+        .await
+        .with_context(|| format!("{} was not written", args.rdb.display()))?;
     let bytes = file.file().metadata().with_context(|| file.cannot_write())?.len();
     file.publish()?;
     format.text(format!(
         "exported {} to {}: {} in {}",
-        taken.contents.describe(),
+        contents.describe(),
         args.rdb.display(),
         human::bytes(bytes),
         human::duration(started.elapsed())
     ));
-    format.text(format!("RDB version {}: {}", taken.rdb_version, readers_of(taken.rdb_version)));
-    format.notes(taken.contents.left_out().as_slice());
+    format.text(format!("RDB version {rdb_version}: {}", readers_of(rdb_version)));
+    taken.moment_line().into_iter().for_each(|line| format.text(line));
+    format.notes(contents.left_out().as_slice());
+    format.warnings(&taken.notes);
     format.json(&Report {
         file: args.rdb.display().to_string(),
-        contents: taken.contents,
+        contents,
+        moment_ms: taken.moment_ms(),
         bytes,
-        rdb_version: taken.rdb_version,
+        rdb_version,
         slots_restarted: taken.restarts,
         seconds: started.elapsed().as_secs_f64(),
     })?;

@@ -16,6 +16,8 @@ pub const MANIFEST: &str = "manifest.json";
 pub const DATA: &str = "data.rdb";
 /// The RDB file with the slots' revisions and the names of the keys that have versions.
 pub const COORDINATION: &str = "coordination.rdb";
+/// The users, in the format of an ACL file. Not every backup has it.
+pub const USERS: &str = "users.acl";
 /// The name of the auxiliary fields of [`COORDINATION`]. Their values are a slot, a space and its revision.
 pub const REVISION_FIELD: &[u8] = b"carousel-revision";
 
@@ -39,6 +41,15 @@ pub struct Manifest {
     pub started_at_ms: u64,
     /// Unix time. The backup has no write that was made after it.
     pub finished_at_ms: u64,
+    /// Unix time of all slots, if they have a common one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moment_ms: Option<u64>,
+    /// The cluster-wide settings, if they were read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<BTreeMap<String, String>>,
+    /// The numbers of the unsharded databases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsharded_databases: Vec<u16>,
     /// What the files hold.
     #[serde(flatten)]
     pub contents: Contents,

@@ -1,13 +1,13 @@
-//! `backup`, `restore` and `export`. `docs/backup.md` has the format, and decision 43 the design.
+//! `backup`, `restore` and `export`. `docs/backup.md` has the format, and decisions 43 and 54 the design.
 
 pub mod create;
+mod definitions;
 pub mod export;
 mod manifest;
-mod meter;
-mod partial;
+pub mod meter;
+pub mod partial;
 pub mod restore;
-mod signal;
-mod slots;
-mod snapshot;
+pub mod signal;
+pub mod snapshot;
 mod spool;
 mod verify;

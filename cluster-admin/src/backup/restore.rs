@@ -1,7 +1,7 @@
 //! `restore`: loads a backup into a lone node or a cluster of any size.
 
 use std::cell::Cell;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -12,13 +12,15 @@ use carousel_store::rdb::file::Record;
 use clap::Args;
 use serde::Serialize;
 
+use super::create::write_into;
+use super::definitions::{restore_modes, restore_settings, restore_users};
 use super::manifest::Manifest;
 use super::meter::Meter;
 use super::signal::unless_stopped;
 use super::verify::{Backup, BackupFile};
 use crate::ask::Target;
 use crate::loader::{Batch, Destination, Outcome, Pipeline, REPLACE_HELP, Sink, Tally, Value};
-use crate::{Format, Verdict, human};
+use crate::{Format, Verdict, archive, human, time};
 
 const PROGRESS_PAUSE: Duration = Duration::from_millis(100);
 /// Refused keys that the text report names.
@@ -27,15 +29,27 @@ const REFUSALS_SHOWN: usize = 20;
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The directory that `backup` has written
+    /// The directory that `backup` or `archive` has written
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 
     #[arg(long, help = REPLACE_HELP)]
     replace: bool,
 
-    /// Only check the backup's files; no node is contacted
-    #[arg(long, conflicts_with = "replace")]
+    /// Restore an archive's last moment before this time, such as 2026-03-01T14:05:00Z, '2026-03-01 15:05' or '10m ago'
+    #[arg(long, value_name = "TIME", value_parser = time::parse_time)]
+    to: Option<u64>,
+
+    /// Also restore the ACL users. Other users of the target stay
+    #[arg(long)]
+    users: bool,
+
+    /// Also restore the cluster-wide settings, and which databases are unsharded
+    #[arg(long)]
+    settings: bool,
+
+    /// Only check the files, and list the times that an archive covers; no node is contacted
+    #[arg(long, conflicts_with_all = ["replace", "users", "settings"])]
     check: bool,
 
     /// Print the report as JSON
@@ -58,7 +72,36 @@ struct Report<'a> {
 /// # Errors
 /// The backup is bad, or the target is not empty or fails. The error says what was already written.
 pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
-    let (format, started, shown) = (Format::of(args.json), Instant::now(), args.directory.display());
+    let (format, started, directory) = (Format::of(args.json), Instant::now(), &args.directory);
+    if !archive::is_archive(directory) {
+        if args.to.is_some() {
+            Manifest::read(directory).map_err(nothing_written)?;
+            bail!(
+                "{} is a backup, which has one moment. --to needs the directory of an archive",
+                directory.display()
+            );
+        }
+        return restore(target, args, directory, started).await;
+    }
+    if args.check && args.to.is_none() {
+        return archive::check(directory, format);
+    }
+    if !args.check {
+        Destination::connect(target).await?.check_empty(args.replace).await?;
+    }
+    let point = archive::Point::find(directory, args.to).map_err(nothing_written)?;
+    format.progress(&point.describe(args.to));
+    let temporary = tempfile::tempdir().context("cannot make a temporary directory: set TMPDIR")?;
+    let snapshot = point.read(temporary.path()).map_err(nothing_written)?;
+    format.warnings(&snapshot.notes);
+    unless_stopped(Box::pin(write_into(temporary.path(), &snapshot))).await.map_err(nothing_written)?;
+    drop(snapshot);
+    restore(target, args, temporary.path(), started).await
+}
+
+/// `directory` has a backup.
+async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started: Instant) -> Result<Verdict> {
+    let (format, shown) = (Format::of(args.json), args.directory.display());
     let report = |backup, tally| Report {
         directory: shown.to_string(),
         tally,
@@ -66,17 +109,28 @@ pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
         backup,
     };
     if args.check {
-        let manifest = Backup::verify(&args.directory)?.manifest;
+        let manifest = Backup::verify(directory)?.manifest;
         format.text(format!("{shown} is a complete backup of {}", manifest.contents.describe()));
+        manifest
+            .moment_ms
+            .into_iter()
+            .for_each(|unix_ms| format.text(format!("it holds the moment {}", time::show(unix_ms))));
         format.json(&report(&manifest, None))?;
         return Ok(Verdict::Good);
     }
     // The quick checks come first, because reading a big backup takes minutes.
-    Manifest::read(&args.directory).map_err(nothing_written)?;
+    Manifest::read(directory).map_err(nothing_written)?;
     let destination = Destination::connect(target).await?;
     destination.check_empty(args.replace).await?;
-    let Backup { manifest, data, coordination, revisions, last_database } =
-        Backup::verify(&args.directory).map_err(nothing_written)?;
+    let Backup { manifest, data, coordination, revisions, users, last_database } =
+        Backup::verify(directory).map_err(nothing_written)?;
+    for (is_wanted, is_there, what) in
+        [(args.users, users.is_some(), "users"), (args.settings, manifest.settings.is_some(), "settings")]
+    {
+        if is_wanted && !is_there {
+            bail!("{shown} has no {what}, so leave out --{what}. Nothing was written");
+        }
+    }
     check_databases(&destination, last_database).await.map_err(nothing_written)?;
     let is_empty = destination.check_empty(args.replace).await?;
 
@@ -84,6 +138,7 @@ pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
     let is_cleared = Cell::new(false);
 
     let write = async {
+        let mut notes = Vec::new();
         // First, because it needs the most rights. A flush keeps the revisions.
         raise_revisions(&destination, &revisions).await.context("cannot raise the slots' revisions")?;
         if !is_empty {
@@ -96,20 +151,24 @@ pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
         {
             return Err(error.context("cannot end the target's sessions"));
         }
+        if let Some(settings) = manifest.settings.as_ref().filter(|_| args.settings) {
+            notes.extend(restore_settings(target, settings).await?);
+            restore_modes(target, &destination, &manifest.unsharded_databases).await?;
+        }
         load_keys(&destination, data, manifest.contents.keys).await?;
         give_versions(&destination, &coordination).await.context("cannot give the keys their versions")?;
         if destination.lone_run_id().await? != run_id {
             bail!("the target restarted, and may have lost keys");
         }
-        Ok(())
+        Ok(notes)
     };
-    if let Err(error) = unless_stopped(Box::pin(write)).await {
+    let mut notes = unless_stopped(Box::pin(write)).await.map_err(|error| {
         let deleted = if is_cleared.get() { "the target's earlier keys may be deleted, and " } else { "" };
-        bail!(
+        anyhow!(
             "{error:#}. The restore is incomplete: {deleted}{}. Run it again with --replace",
             destination.tally().statement()
-        );
-    }
+        )
+    })?;
 
     let tally = destination.tally();
     let libraries = match tally.libraries {
@@ -134,6 +193,12 @@ pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
             human::plural(evicted, "key")
         ));
     }
+    // Last, because the command's own login may end with it.
+    if let Some(users) = users.filter(|_| args.users) {
+        notes
+            .extend(restore_users(target, &users).await.context("the keys are restored, but not all users")?);
+    }
+    format.warnings(&notes);
     format.json(&report(&manifest, Some(&tally)))?;
     Ok(if tally.refused == 0 && evicted == 0 { Verdict::Good } else { Verdict::Bad })
 }

@@ -15,3 +15,16 @@ pub async fn unless_stopped<T>(work: impl Future<Output = Result<T>>) -> Result<
         _ = terminate.recv() => bail!("terminated"),
     }
 }
+
+/// Runs `work`, which goes on for ever unless it fails, until a signal comes.
+///
+/// # Errors
+/// That of `work`.
+pub async fn until_stopped(work: impl Future<Output = Result<()>>) -> Result<()> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        result = work => result,
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+    }
+}

@@ -1,43 +1,45 @@
-//! Writes all slots of a cluster into RDB files: the part that `backup` and `export` share.
+//! Reads one moment of a cluster and writes it as RDB files: the part that `backup` and `export` share.
 
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
-use carousel_client::{ClusterClient, Intent, Options, RetryOptions};
+use anyhow::{Context as _, Result};
+use carousel_client::changes::FeedError;
 use carousel_commands::{KeyRole, SlotKeys, Tables, key_role, revision_of};
 use carousel_protocol::SlotId;
 use carousel_store::rdb::file::FileWriter;
 use carousel_store::{KeyHasher, Value, rdb};
 use clap::Args;
-use futures::StreamExt as _;
+use tokio::time::Instant;
 
 use super::manifest::{Contents, REVISION_FIELD};
 use super::meter::Meter;
 use super::partial::Partial;
-use super::signal::unless_stopped;
-use super::slots::{SLOTS_AHEAD, SlotReader, spread_order};
 use super::spool::{PARTITION_BYTES, Spool};
 use crate::ask::Target;
 use crate::bandwidth::Rate;
-use crate::human;
+use crate::capture::{Capture, Collected, Moment, Purpose};
+use crate::{human, time};
 
 /// A node drops a read that is slower than this many bytes per second.
 const RATE_MIN: u64 = 1_000_000;
-/// A request may wait this long for a locked slot or a commit before it is sent again.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The options of `backup` and `export`.
 #[derive(Debug, Args)]
 pub struct SnapshotArgs {
-    /// Read at most this many bytes per second from all nodes together, such as 50mb; 1m or more
+    /// Read keys at no more than this many bytes per second from all nodes together, such as 50mb; 1m or more
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     max_bandwidth: Option<Rate>,
 
     /// Fail if a slot is not served for this long
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     timeout: u32,
+
+    /// Save each slot as of its own moment. This pauses no writer and needs no backlog, but may save a transaction in part
+    #[arg(long)]
+    each_slot: bool,
 
     /// Print the report as JSON
     #[arg(long)]
@@ -49,94 +51,133 @@ fn parse_rate(text: &str) -> Result<Rate, &'static str> {
     rate.ok_or("expected bytes per second, 1m or more, such as 50mb, or 'unlimited'")
 }
 
-/// What was written.
+/// A connection to the cluster that is to be saved.
+pub struct Reader {
+    capture: Capture,
+    /// Why there is no common moment, if one was wanted.
+    fallback: Option<String>,
+}
+
+/// One moment of a cluster, as it was read.
 pub struct Snapshot {
-    /// The counts.
-    pub contents: Contents,
-    /// The RDB version of the data file.
-    pub rdb_version: u16,
+    /// The slots.
+    pub slots: Collected,
+    /// Its time and definitions.
+    pub moment: Moment,
+    /// Whether all slots are of that time.
+    pub is_one_moment: bool,
     /// How often a slot had to be started again.
     pub restarts: u64,
+    /// What the user should know.
+    pub notes: Vec<String>,
 }
 
-/// Connects to the cluster.
-///
-/// # Errors
-/// As [`Target::connect`].
-pub async fn connect(target: &Target, args: &SnapshotArgs) -> Result<ClusterClient> {
-    // Its errors say what to try.
-    target.connect().await?;
-    let deadline = Duration::from_secs(args.timeout.into());
-    let retry = RetryOptions { deadline, attempt_timeout: ATTEMPT_TIMEOUT, ..RetryOptions::default() };
-    let options =
-        Options { connect: target.connect_options(), connections_per_node: 1, retry, ..Options::default() };
-    Ok(ClusterClient::connect(vec![target.node.clone()], options).await?)
-}
-
-/// Writes the keys and libraries to `data`, and the revisions and the names of versioned keys to `coordination`.
-///
-/// # Errors
-/// The cluster or the disk fails, or the process gets SIGINT or SIGTERM.
-pub async fn take(
-    client: ClusterClient,
-    args: &SnapshotArgs,
-    data: &Partial,
-    coordination: Option<&Partial>,
-) -> Result<Snapshot> {
-    unless_stopped(Box::pin(write_all(client, args, data, coordination))).await
-}
-
-async fn write_all(
-    client: ClusterClient,
-    args: &SnapshotArgs,
-    data: &Partial,
-    coordination: Option<&Partial>,
-) -> Result<Snapshot> {
-    let mut output = Output {
-        data: RdbFile::new(data)?,
-        coordination: coordination.map(RdbFile::new).transpose()?,
-        contents: Contents::default(),
-    };
-    for code in libraries(&client).await.context("cannot read the function libraries")? {
-        output.data.write(|writer| writer.library(&code))?;
-        output.contents.libraries += 1;
-    }
-    let reader = &SlotReader::new(client, args.max_bandwidth.map_or(0, |Rate(rate)| rate));
-    let ahead = spread_order().map(|slot| async move { (slot, reader.read_ahead(slot).await) });
-    let mut ahead = futures::stream::iter(ahead).buffered(SLOTS_AHEAD);
-    let mut spool = Spool::new(data.directory(), PARTITION_BYTES);
-    let mut tables = Tables::for_copies(KeyHasher::new(RandomState::new().hash_one(0)));
-    let (mut meter, mut done) = (Meter::new(SlotId::COUNT.into()), 0);
-    while let Some((slot, begun)) = ahead.next().await {
-        let mut show = |keys| {
-            meter.show(done, || {
-                format!("{}, {} read", human::plural(keys, "key"), human::bytes(reader.bytes.get()))
-            });
-        };
-        reader.read(slot, begun, &mut spool, || show(output.contents.keys)).await?;
-        for (index, partition) in spool.split()?.iter().enumerate() {
-            if index > 0 {
-                // Lets signals in.
-                tokio::task::yield_now().await;
+impl Reader {
+    /// Connects to the cluster.
+    ///
+    /// # Errors
+    /// As [`Capture::open`].
+    pub async fn connect(target: &Target, args: &SnapshotArgs) -> Result<Self> {
+        let (patience, rate) =
+            (Duration::from_secs(args.timeout.into()), args.max_bandwidth.map_or(0, |Rate(rate)| rate));
+        let mut fallback = None;
+        if !args.each_slot {
+            match Capture::open(target, Purpose::Backup(patience), None, rate).await {
+                Ok(capture) => return Ok(Self { capture, fallback }),
+                Err(error) if matches!(error.downcast_ref(), Some(FeedError::Unsupported(_))) => {
+                    let why = "some node is not upgraded yet, so each slot is saved as of its own moment";
+                    fallback =
+                        Some(format!("{why}, and a transaction over several slots may be saved in part"));
+                }
+                Err(error) => return Err(error),
             }
-            spool.replay(partition, |database, effect| tables.apply(slot, database, &effect))?;
-            output.write_keys(&tables, slot)?;
-            drop(tables.replace(slot, SlotKeys::new()));
-            while carousel_store::sweep(usize::MAX) {}
-            show(output.contents.keys);
         }
-        done += 1;
+        Ok(Self { capture: Capture::open(target, Purpose::EachSlot(patience), None, rate).await?, fallback })
     }
-    output.coordination.map(RdbFile::finish).transpose()?;
-    let rdb_version = output.data.finish()?;
-    Ok(Snapshot { contents: output.contents, rdb_version, restarts: reader.restarts.get() })
+
+    /// Reads all slots into a temporary file in `directory`.
+    ///
+    /// # Errors
+    /// The cluster or the disk fails.
+    pub async fn read(mut self, directory: &Path) -> Result<Snapshot> {
+        let (mut slots, mut meter) = (Collected::new(directory), Meter::new(SlotId::COUNT.into()));
+        let show = |done, bytes| meter.show(done, || format!("{} read", human::bytes(bytes)));
+        let moment = self.capture.next_moment(&mut slots, Instant::now(), show).await?;
+        let (is_one_moment, notes) = (moment.positions.has_all(), self.fallback.into_iter().collect());
+        Ok(Snapshot { slots, moment, is_one_moment, restarts: self.capture.restarts, notes })
+    }
 }
 
-/// The sources of the function libraries.
-async fn libraries(client: &ClusterClient) -> Result<Vec<Vec<u8>>> {
-    let (node, reply) = client.run(Intent::Read, None, &[b"FUNCTION", b"DUMP"]).await?;
-    let sources = reply.as_bytes().and_then(|payload| rdb::functions::load(payload).ok());
-    sources.ok_or_else(|| anyhow!("{node} answers in a way that this version does not understand"))
+impl Snapshot {
+    /// The time of all slots, if they have a common one.
+    pub fn moment_ms(&self) -> Option<u64> {
+        self.is_one_moment.then_some(self.moment.unix_ms)
+    }
+
+    /// The line that names that time.
+    pub fn moment_line(&self) -> Option<String> {
+        self.moment_ms().map(|unix_ms| format!("it holds the moment {}", time::show(unix_ms)))
+    }
+
+    /// Writes the keys and libraries to `data`, and the revisions and the names of versioned keys to `coordination`. Returns
+    /// the counts, and the RDB version of `data`.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub async fn write(&self, data: &Partial, coordination: Option<&Partial>) -> Result<(Contents, u16)> {
+        let mut output = Output {
+            data: RdbFile::new(data)?,
+            coordination: coordination.map(RdbFile::new).transpose()?,
+            contents: Contents::default(),
+        };
+        let libraries = rdb::functions::load(&self.moment.definitions.libraries).ok();
+        for code in libraries.context("this version does not understand the function libraries")? {
+            output.data.write(|writer| writer.library(&code))?;
+            output.contents.libraries += 1;
+        }
+        let (mut replayer, mut meter) = (Replayer::new(&self.slots), Meter::new(SlotId::COUNT.into()));
+        for slot in SlotId::all() {
+            replayer.replay(slot, |tables| output.write_keys(tables, slot))?;
+            meter.show(slot.get().into(), || {
+                format!("{} written", human::plural(output.contents.keys, "key"))
+            });
+            // Lets signals in.
+            tokio::task::consume_budget().await;
+        }
+        output.coordination.map(RdbFile::finish).transpose()?;
+        Ok((output.contents, output.data.finish()?))
+    }
+}
+
+/// Turns effects into keys, a part of a slot at a time.
+pub struct Replayer<'a> {
+    slots: &'a Collected,
+    spool: Spool,
+    tables: Tables,
+}
+
+impl<'a> Replayer<'a> {
+    /// The effects of each slot must begin with an empty slot.
+    pub fn new(slots: &'a Collected) -> Self {
+        let tables = Tables::for_copies(KeyHasher::new(RandomState::new().hash_one(0)));
+        Self { slots, spool: Spool::new(slots.directory(), PARTITION_BYTES), tables }
+    }
+
+    /// Calls `visit` with tables that have some of the slot's keys, until it has had each key once.
+    ///
+    /// # Errors
+    /// That of `visit`, or the disk fails.
+    pub fn replay(&mut self, slot: SlotId, mut visit: impl FnMut(&Tables) -> Result<()>) -> Result<()> {
+        self.spool.clear();
+        self.slots.blocks(slot).try_for_each(|block| self.spool.push(block?))?;
+        for partition in self.spool.split()? {
+            self.spool.replay(&partition, |database, effect| self.tables.apply(slot, database, &effect))?;
+            visit(&self.tables)?;
+            drop(self.tables.replace(slot, SlotKeys::new()));
+            while carousel_store::sweep(usize::MAX) {}
+        }
+        Ok(())
+    }
 }
 
 struct Output<'a> {

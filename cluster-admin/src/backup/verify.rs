@@ -9,7 +9,7 @@ use carousel_commands::REVISION_FLOOR_MAX;
 use carousel_protocol::SlotId;
 use carousel_store::rdb::file::{FileReader, Record};
 
-use super::manifest::{COORDINATION, DATA, MANIFEST, Manifest, REVISION_FIELD, Summing};
+use super::manifest::{COORDINATION, DATA, MANIFEST, Manifest, REVISION_FIELD, Summing, USERS};
 use super::meter::Meter;
 
 const READ_BUFFER_BYTES: usize = 256 << 10;
@@ -26,6 +26,8 @@ pub struct Backup {
     pub coordination: BackupFile,
     /// The revision of each slot that had one.
     pub revisions: Vec<(SlotId, u64)>,
+    /// The lines of `ACL LIST`, if the backup has them.
+    pub users: Option<Vec<u8>>,
     /// The highest database that has a key.
     pub last_database: u64,
 }
@@ -75,7 +77,18 @@ impl Backup {
                 directory.join(MANIFEST).display()
             );
         }
-        Ok(Self { manifest, data, coordination, revisions, last_database })
+        let read_users = |listed| {
+            let path = directory.join(USERS);
+            let users = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            ensure!(
+                &Summing::new(&users[..]).finish()? == listed,
+                "{} is damaged or from another backup",
+                path.display()
+            );
+            Ok(users)
+        };
+        let users = manifest.files.get(USERS).map(read_users).transpose()?;
+        Ok(Self { manifest, data, coordination, revisions, users, last_database })
     }
 }
 

@@ -89,7 +89,7 @@ async fn copy_and_verify(import: &Rc<Import>, args: &ImportArgs) -> Result<Repor
         }
     } else {
         let node = args.from.as_ref().expect("clap requires a source");
-        let source = Rc::new(Box::pin(Source::connect(args.source_at(node)?)).await?);
+        let source = Rc::new(Box::pin(Source::connect(args.access.at(node)?)).await?);
         name = source.name.clone();
         if !args.verify_only {
             method = Box::pin(live::run(import, &source)).await?;

@@ -361,7 +361,7 @@ const CAROUSEL: &[SubcommandSpec] = &[
     SubcommandSpec::new("DIGEST", Exactly(4), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Returns digests of this node's copies of a range of slots."),
-    SubcommandSpec::new("READSLOT", Exactly(4), Place::Control)
+    SubcommandSpec::new("READSLOT", AtLeast(4), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Reads a slot in steps, for a backup."),
     SubcommandSpec::new("REVISION", Exactly(4), Place::Control)
@@ -373,4 +373,13 @@ const CAROUSEL: &[SubcommandSpec] = &[
     SubcommandSpec::new("SETTINGS", AtLeast(2), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Changes or returns the settings that the cluster stores for all nodes."),
+    SubcommandSpec::new("FEED", AtLeast(2), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Returns a shard's committed records, or lists the shards."),
+    SubcommandSpec::new("CUT", AtLeast(2), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Returns the position of every slot at one moment."),
+    SubcommandSpec::new("STANDBY", AtLeast(4), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Closes a slot to clients' writes, gives it another cluster's changes, or opens it."),
 ];

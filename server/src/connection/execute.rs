@@ -121,7 +121,7 @@ impl Connection {
                 if let Some(text) = self.shard_endpoint_refusal(spec, argv) {
                     return self.refuse(spec, text);
                 }
-                if let Some(named) = slot_of_backup_request(spec, argv) {
+                if let Some(named) = slot_of_backup_request(spec, argv, self.view.shard_count) {
                     return match named {
                         Ok(slot) => {
                             self.run_on(now, (self.handle.owner(slot), Scope::Backup, slot), spec, argv)

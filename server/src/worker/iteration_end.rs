@@ -135,6 +135,10 @@ impl ShardHandle {
         for (peer, node, shard) in output.dial.drain(..) {
             self.spawn_freezable(super::link::lead(self.clone(), peer, node, shard));
         }
+        if self.core.borrow().has_transfers_in_flight() {
+            let now = self.now();
+            self.core.borrow_mut().time_sends(now);
+        }
         self.send_to_replicas(std::mem::take(&mut output.to_replicas));
         self.set_aside(&output.set_aside);
         let seals = self.iteration_end.seals.take();

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use carousel_node::limits::{LOG_NOTES_BYTES, LOG_REMOVALS_BYTES, LOG_START_BYTES};
@@ -49,8 +48,6 @@ pub struct Journal<S: Storage = DiskStorage> {
     log: Log<S>,
     /// Dropped before the log: it syncs the log's files.
     _syncer: Syncer,
-    /// Writes the indexes of full segments.
-    indexer: Option<JoinHandle<()>>,
     /// Iterations that are not durable yet, each with the position that must be synced first.
     waiting: VecDeque<(LogPosition, u64)>,
     /// Requests to be told when a position is synced, regardless of `appendfsync`.
@@ -94,7 +91,6 @@ impl<S: Storage> Journal<S> {
         Ok(Self {
             log,
             _syncer: syncer,
-            indexer: None,
             waiting: VecDeque::new(),
             askers: Vec::new(),
             backlog: Vec::new(),
@@ -268,7 +264,6 @@ impl<S: Storage> Journal<S> {
         match reserved.and_then(|()| self.log.append(records)) {
             Ok(_) => {
                 self.order_spare();
-                self.index_segments();
                 Ok(())
             }
             Err(AppendError::NoSpace { path }) => {
@@ -300,25 +295,6 @@ impl<S: Storage> Journal<S> {
             // If the thread cannot start, the log creates the segment when it needs it.
             let _ = background::spawn("log-spare".into(), Share::Equal, move || job.run(leave_free));
         }
-    }
-
-    /// Writes the indexes of full segments on one other thread, since a start may find many without an index. Until a
-    /// segment has one, readers scan it.
-    fn index_segments(&mut self) {
-        if self.indexer.as_ref().is_some_and(|thread| !thread.is_finished()) {
-            return;
-        }
-        let jobs: Vec<_> = std::iter::from_fn(|| self.log.index_job()).collect();
-        if jobs.is_empty() {
-            return;
-        }
-        let warn = |error| tracing::warn!(%error, "the index of a segment of the log cannot be written");
-        // A segment's index data stays in memory until it is written, so a backlog gets normal priority.
-        let share = if jobs.len() > 1 { Share::Equal } else { Share::GivesWay };
-        let thread = background::spawn("log-index".into(), share, move || {
-            jobs.into_iter().filter_map(|job| job.run().err()).for_each(warn);
-        });
-        self.indexer = thread.map_err(warn).ok();
     }
 
     /// Retries the backlog, and checks whether refused writes would fit now. Call it on each tick. Between ticks no new
@@ -583,37 +559,6 @@ mod tests {
         storage.change_faults(|faults| faults.hold_syncs = false);
         while journal.synced(synced.recv().unwrap()) != Some(turn) {}
         assert!(!journal.append(&[record(1)], turn + 1, false).unwrap(), "it has caught up");
-    }
-
-    #[test]
-    fn the_indexes_that_a_start_misses_are_written_one_after_the_other() {
-        const SEGMENTS: usize = 20;
-        let storage = MemoryStorage::new(1);
-        let options = LogOptions { segment_bytes: 1024 };
-        let mut log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, options).unwrap();
-        for _ in 0..=SEGMENTS {
-            log.append(&record(900)).unwrap();
-        }
-        let count = |end: &str| {
-            let names = storage.list(Path::new(DIR)).unwrap();
-            names.iter().filter(|name| name.ends_with(end)).count()
-        };
-        let mut journal = journal(log);
-        // The first is held up at its sync.
-        storage.change_faults(|faults| faults.hold_syncs = true);
-        for _ in 0..SEGMENTS / 2 {
-            journal.append(&[record(1)], 0, false).unwrap();
-        }
-        let is_any_left = journal.log.index_job().is_some();
-        while count(".index.tmp") == 0 {
-            std::thread::yield_now();
-        }
-        let at_once = count(".index.tmp");
-        storage.change_faults(|faults| faults.hold_syncs = false);
-        assert_eq!((is_any_left, at_once), (false, 1), "one thread has them all");
-        while count(".index") < SEGMENTS {
-            std::thread::yield_now();
-        }
     }
 
     #[test]

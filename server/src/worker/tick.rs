@@ -138,6 +138,7 @@ impl ShardHandle {
             MemoryRules { limit_bytes, eviction, tracking: settings.tracking(), packing: settings.packing() };
         let mut core = self.core.of(shard);
         core.set_memory(self.now(), rules);
+        core.options.limits.feed_bytes = self.node.feed_bytes_per_shard();
         core.set_tail_bytes(self.node.tail_bytes_per_shard());
         self.node.shards[shard.index()].out_of_memory.set(if core.is_out_of_memory() {
             1 + self.settings_version.get()
@@ -190,6 +191,7 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         handle.core.borrow_mut().tick_replication(now);
         handle.core.borrow_mut().tick_flushes(now);
         handle.core.borrow_mut().end_idle_slot_reads(now);
+        handle.core.borrow_mut().tick_feed(handle.now());
         handle.core.borrow_mut().repeat_notices();
         handle.core.borrow_mut().tick_receipts(handle.now());
         let excused_ns = handle.excused_ns(std::mem::replace(&mut ticked, handle.since_now()));

@@ -460,6 +460,7 @@ impl World {
         seat.core.expire(now, 100);
         while seat.core.expire_sessions(now) {}
         seat.core.tick_replication(now);
+        seat.core.tick_feed(now);
         store::sweep(100);
         let output = seat.core.has_output();
         let has_begun = process.begun;

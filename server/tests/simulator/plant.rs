@@ -104,7 +104,9 @@ impl Plant {
                 | Bug::ParticipantDecidesAlone
                 | Bug::DecisionBeforeCommit
                 | Bug::ReadPastIntent
-                | Bug::ResendExecuted,
+                | Bug::ResendExecuted
+                | Bug::CutPastHeldKeys
+                | Bug::CutWithoutPause,
             ) => unreachable!("its workload has its own scenarios"),
             Self::RestartReusesEpoch => &[(Kill, 10)],
             // The lease must outlast the 300 ms for which a recovery waits for a late report anyway.

@@ -193,6 +193,7 @@ impl Scenario {
     fn small_limits(rng: &mut Rng) -> ShardLimits {
         let limits = ShardLimits {
             tail_bytes: rng.pick(&[0, 300, 3_000, 1 << 20]),
+            feed_bytes: 1 << 20,
             chunk_keys: rng.between(1, 8) as usize,
             chunk_bytes: rng.pick(&[1, 100, 1_000]),
             turn_bytes: rng.pick(&[100, 1_000, 100_000]),

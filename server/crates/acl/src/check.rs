@@ -137,12 +137,16 @@ impl Selector {
         // Nodes send these to each other while one is added. They have no names in rules.
         let is_step_of_adding =
             is_any(&["PROBE", "RESERVE", "SETASIDE"]) && self.allowed[spec.entry_of(b"ADDNODE").index()];
+        // A backup needs these too, and they show no more.
+        if is_any(&["FEED", "CUT"]) && self.check_carousel(spec, b"READSLOT").is_ok() {
+            return Ok(());
+        }
         if !self.allowed[entry.index()] && !is_step_of_adding {
             return Err((0, Denial::Command(entry)));
         }
         let access = match () {
-            () if is_any(&["READSLOT", "DIGEST"]) => READ,
-            () if is_any(&["REVISION"]) => WRITE,
+            () if is_any(&["READSLOT", "DIGEST", "FEED", "CUT"]) => READ,
+            () if is_any(&["REVISION", "STANDBY"]) => WRITE,
             () => return Ok(()),
         };
         if self.has_all_keys(access) || self.names(entry) {

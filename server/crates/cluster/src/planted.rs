@@ -66,6 +66,10 @@ pub enum Bug {
     ReadPastIntent,
     /// A reply that depends on a transaction over several shards does not wait for the logs of the other shards.
     ReplyBeforeOtherLog,
+    /// A cut does not wait for the transactions that hold keys.
+    CutPastHeldKeys,
+    /// Writes go on during a cut, and it counts all the same.
+    CutWithoutPause,
 }
 
 #[cfg(feature = "planted")]

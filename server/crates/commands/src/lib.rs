@@ -41,15 +41,17 @@ pub use data::sort::{looked_up_keys, looks_up_keys};
 pub use data::stream::SplitRead;
 pub use effect::{
     Audience, DirtyFlag, Effect, EffectError, EffectIter, EffectSink, EffectsBuf, Interest, Items, ItemsBuf,
-    ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, join_payloads, without_deleted_keys,
+    ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, append_payload, join_payloads, without_deleted_keys,
 };
-pub use effect::{NewEntry, Row, Rows, RowsBuf, StreamChange};
+pub use effect::{NewEntry, Row, Rows, RowsBuf, StreamChange, describe_changes};
 pub use error::{CommandError, OUT_OF_MEMORY};
 pub use event_classes::EventClasses;
 pub use events::{KeyEvent, execute_with_events, take_removal_events};
 pub use glob::{Case, glob_match};
 pub use keyspace::access::{SaidUse, Tracking};
-pub use keyspace::coordination::{CoordinationWork, SessionId, TimerChange, transaction_items};
+pub use keyspace::coordination::{
+    CoordinationWork, SessionId, TimerChange, standby_items, transaction_items,
+};
 pub use keyspace::databases::{DatabaseKeys, SlotKeys, WalkPosition};
 pub use keyspace::dice::draw;
 pub use keyspace::digest::DataDigest;

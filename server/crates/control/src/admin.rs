@@ -50,9 +50,11 @@ impl Control {
             }
             ControlRequest::RecoverConfig { dry_run } => self.recover_config(dry_run).await.and_then(json),
             ControlRequest::Settings(edits) => self.change_settings(edits).await.and_then(json),
-            ControlRequest::Databases { numbers, is_unsharded } => {
-                self.databases(numbers, is_unsharded).await.and_then(json)
+            ControlRequest::Databases { numbers, is_unsharded, homes } => {
+                self.databases(numbers, is_unsharded, homes).await.and_then(json)
             }
+            ControlRequest::FeedSources => self.feed_sources().and_then(json),
+            ControlRequest::Cut(reached) => Box::pin(self.cut(reached)).await.and_then(json),
             ControlRequest::Status => json(self.status().await),
             ControlRequest::Activity => json(self.activity().await),
             ControlRequest::Probe => json(self.probe_here().await),

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, DatabaseChange, Feature};
 use carousel_node::{NodeView, ShardSender};
-use carousel_protocol::NodeId;
 use carousel_protocol::admin::{DatabaseStatus, Databases};
+use carousel_protocol::{NodeId, SlotId};
 use carousel_shard::databases::DatabaseUsage;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
@@ -70,17 +70,21 @@ pub(super) fn memory_warnings(state: &ClusterState, stats: &BTreeMap<NodeId, Nod
 }
 
 impl Control {
-    /// Gives these databases a mode, and lists all.
+    /// Gives these databases a mode, and lists all. `homes` has the slots that some of them must get.
     pub(super) async fn databases(
         &self,
         mut numbers: BTreeSet<u16>,
         is_unsharded: bool,
+        homes: BTreeMap<u16, SlotId>,
     ) -> Result<Databases, String> {
         let (state, count) = (self.cluster()?, self.view.settings().databases);
         if let Some(last) = numbers.last().filter(|last| **last >= count) {
             return Err(format!("ERR there is no database {last}: the setting 'databases' is {count}"));
         }
-        numbers.retain(|number| state.databases.homes.contains_key(number) != is_unsharded);
+        numbers.retain(|number| {
+            let home = state.databases.homes.get(number);
+            home.is_some() != is_unsharded || homes.get(number).is_some_and(|wanted| Some(wanted) != home)
+        });
         if !numbers.is_empty() {
             state.require(Feature::Unsharded).map_err(|error| format!("ERR {error}"))?;
             // A database that is in use is not even closed for a moment.
@@ -88,7 +92,13 @@ impl Control {
             let closed_at = self.change_databases(DatabaseChange::Close(numbers.clone())).await?;
             let set = async {
                 let expected_version = self.until_empty(&numbers).await?;
-                self.change_databases(DatabaseChange::Set { closed_at, expected_version, is_unsharded }).await
+                self.change_databases(DatabaseChange::Set {
+                    closed_at,
+                    expected_version,
+                    is_unsharded,
+                    homes,
+                })
+                .await
             };
             if let Err(why) = set.await {
                 let _ = self.change_databases(DatabaseChange::Open(closed_at)).await;

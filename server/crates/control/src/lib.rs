@@ -18,6 +18,7 @@ mod cluster_tools;
 mod configure;
 mod controller;
 mod create;
+mod cut;
 mod databases;
 pub mod door;
 mod entrances;

@@ -11,6 +11,7 @@ use carousel_node::liveness::ShardLiveness;
 use carousel_node::{NodeView, ShardSender, ToShard, limits};
 use carousel_protocol::{Epoch, NodeId, ShardId, SlotId};
 use carousel_raft::{ConfigGroup, NodeHandler, PeerTarget};
+use carousel_shard::feed::cut::CutAttempt;
 use carousel_shard::replication::progress::Lag;
 use futures::channel::oneshot;
 use futures::future::join_all;
@@ -51,6 +52,8 @@ pub enum NodeRequest {
     LogFailure,
     /// Count the keys of each database, once you have this version of the state.
     DatabaseUsage(u64),
+    /// Take your shards through this round of a cut.
+    Cut(CutAttempt, u8),
 }
 
 /// The answer.
@@ -80,6 +83,8 @@ pub enum NodeReply {
     LogFailure(bool),
     /// To [`NodeRequest::DatabaseUsage`]. `None` if the version has not arrived in time.
     DatabaseUsage(Option<super::databases::Usage>),
+    /// To [`NodeRequest::Cut`]: encoded positions, or why the attempt has failed.
+    Cut(Result<Vec<u8>, String>),
 }
 
 /// Sums over a node's shards.
@@ -146,6 +151,9 @@ pub(super) fn node_handler(
                 Ok(NodeRequest::LogFailure) => NodeReply::LogFailure(view.has_failed_log()),
                 Ok(NodeRequest::DatabaseUsage(version)) => {
                     NodeReply::DatabaseUsage(super::databases::usage_here(view, shards, version).await)
+                }
+                Ok(NodeRequest::Cut(attempt, round)) => {
+                    NodeReply::Cut(super::cut::round_here(shards, attempt, round.into()).await)
                 }
                 Err(error) => NodeReply::NotUnderstood(error.to_string()),
             })

@@ -46,6 +46,12 @@ impl NodeView {
         part.map_or(limits::TAIL_BYTES_MAX, |bytes| bytes.min(limits::TAIL_BYTES_MAX))
     }
 
+    /// Bytes of committed records that each shard keeps for the readers of its feed.
+    pub fn feed_bytes_per_shard(&self) -> usize {
+        let bytes = self.settings().feed_backlog_bytes as usize;
+        self.part_per_shard(limits::FEED_PART_OF_MAXMEMORY).map_or(bytes, |part| part.min(bytes))
+    }
+
     /// Bytes that may wait for the slow replicas of each shard; `None` without `maxmemory`.
     pub fn lag_bytes_per_shard(&self) -> Option<usize> {
         self.part_per_shard(limits::LAG_PART_OF_MAXMEMORY).map(|bytes| bytes.max(limits::LAG_BYTES_MIN))

@@ -141,3 +141,6 @@ const _: () = assert!(
 );
 const _: () =
     assert!(TRANSFER_CHUNK_BYTES <= TRANSFER_TURN_BYTES && TRANSFER_TURN_BYTES <= TRANSFER_WINDOW_BYTES);
+
+/// The backlogs of a node's feeds take at most `maxmemory` divided by this.
+pub const FEED_PART_OF_MAXMEMORY: u64 = 16;

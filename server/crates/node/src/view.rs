@@ -106,6 +106,8 @@ pub struct NodeView {
     pub latency: LatencyMonitor,
     /// Switched off by `DEBUG SET-ACTIVE-EXPIRE 0`: keys whose time has come stay until somebody asks for them.
     pub expires_actively: AtomicBool,
+    /// By [`Follower`](crate::control_request::Follower): the last moment that it has reported to this node, or 0.
+    pub followed_unix_ms: [AtomicU64; 2],
     /// How far the log of each shard is written and synced, while it keeps one.
     logs: Box<[Mutex<Option<Arc<Progress>>>]>,
     /// How far the start has come.
@@ -186,6 +188,7 @@ impl NodeView {
             slowlog: SlowLog::default(),
             latency: LatencyMonitor::default(),
             expires_actively: AtomicBool::new(true),
+            followed_unix_ms: Default::default(),
             logs: (0..shard_count).map(|_| Mutex::default()).collect(),
             loading: Loading::default(),
             persistence: Persistence::default(),

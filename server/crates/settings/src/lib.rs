@@ -96,6 +96,8 @@ pub struct Settings {
     pub auto_checkpoint_min_bytes: u64,
     /// Bytes of each log that outlive a checkpoint.
     pub log_retention_bytes: u64,
+    /// `feed-backlog`.
+    pub feed_backlog_bytes: u64,
     /// Password of the default user; empty for none.
     pub requirepass: String,
     /// The `user` lines, each without that word.
@@ -252,6 +254,7 @@ impl Default for Settings {
             auto_checkpoint_percentage: 0,
             auto_checkpoint_min_bytes: 0,
             log_retention_bytes: 0,
+            feed_backlog_bytes: 0,
             requirepass: String::new(),
             users: Vec::new(),
             aclfile: String::new(),

@@ -6,7 +6,7 @@ use carousel_cluster::config::{ClusterState, SlotRange};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::SlotKeys;
 use carousel_protocol::{Epoch, Incarnation, NodeId, Seq, SlotId, SlotRun};
-use carousel_wal::record::{RecordHeader, RecordKind};
+use carousel_wal::record::{RecordHeader, RecordKind, effects_of_checked};
 
 use crate::replication::EpochHistory;
 use crate::slot::{Change, Follower, FollowerState, Lead, Role, Serve};
@@ -139,6 +139,13 @@ impl Shard {
 
     fn begin_reign(&mut self, slot: SlotId, run: &SlotRun) {
         let index = self.index(slot);
+        if self.feed.is_some() {
+            let state = &mut self.slots[index];
+            let barrier = state.last_seq.next();
+            for (seq, record) in state.replication_mut().pending.clone() {
+                self.feed_record(slot, seq, barrier, effects_of_checked(&record).unwrap_or_default());
+            }
+        }
         // Recovery chose this copy with everything in its log.
         self.apply_up_to(index, Seq(u64::MAX));
         let state = &mut self.slots[index];
@@ -202,6 +209,7 @@ impl Shard {
     }
 
     pub(crate) fn end_reign(&mut self, index: usize) {
+        self.cut.note_change();
         self.end_change(index);
         self.clear_tail(index);
         self.effects.slot_gone(self.slot_at(index));

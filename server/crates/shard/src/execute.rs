@@ -221,6 +221,11 @@ impl Shard {
     /// A command that changes all slots of the node, as FLUSHALL, must not pass over those that are just being handed
     /// over, and must not be held for want of replicas.
     fn admit_write_on_all(&self) -> Result<(), Refusal> {
+        self.admit_during_cut()?;
+        self.tables
+            .coordinated_slots()
+            .into_iter()
+            .try_for_each(|index| self.admit_unless_standby(self.slot_at(index)))?;
         for (slot, serve) in self.tables.slots().zip(&self.serve) {
             // Outside a cluster every slot is the node's, even while it does not serve them.
             let is_own = self.cluster().is_none() || self.slot(slot).lead().is_some();
@@ -465,12 +470,13 @@ impl Shard {
     /// so that a full disk does not keep it from answering reads. (In a cluster such a reply needs the other copies.)
     pub fn set_log_full(&mut self, full: bool) {
         let alone = matches!(self.standing, Membership::Lone | Membership::Reserved { .. });
-        self.tables.keep_due(full && alone);
+        self.keeps_due = full && alone;
+        self.tables.keep_due(self.keeps_due || self.cut.is_paused());
     }
 
     /// Removes keys whose time has come among about `budget` that it looks at; returns whether there are many more.
     pub fn expire(&mut self, now: Now, budget: usize) -> bool {
-        if self.has_lost_log() {
+        if self.has_lost_log() || self.cut.is_closed {
             return false;
         }
         let (serve, local) = (&self.serve, self.tables.local_slots());

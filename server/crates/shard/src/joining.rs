@@ -75,6 +75,8 @@ impl Shard {
     /// Prepares for the first map. That decides what becomes of the keys from before: the slots that it gives to this node start
     /// with them, and the others lose them like any copy that is not needed.
     pub(super) fn leave_lone_life(&mut self) {
+        self.feed = None;
+        self.cut.note_change();
         self.effects.set_recording(true);
         self.lease = Lease::NONE;
         self.refusals.of_data = None;

@@ -16,6 +16,7 @@ pub mod distributed;
 mod endpoint;
 mod events;
 pub mod execute;
+pub mod feed;
 pub mod history;
 mod joining;
 mod lease;
@@ -192,6 +193,11 @@ pub struct Shard {
     pub(crate) checkpoint: Option<Box<checkpoint::CheckpointWalk>>,
     /// The slots that backups are reading.
     pub(crate) slot_reads: backup::SlotReads,
+    /// Committed records, while a reader wants them.
+    feed: Option<Box<feed::Feed>>,
+    pub(crate) cut: feed::cut::Cutting,
+    /// Whether reads leave keys whose time has come, apart from a cut.
+    keeps_due: bool,
     /// Counted since the start, for progress and INFO.
     pub counters: Counters,
 }
@@ -231,6 +237,7 @@ pub(crate) struct Peer {
     pub(crate) in_flight: VecDeque<InFlight>,
     /// Bytes of transfers sent and not acknowledged: their window.
     pub(crate) transfer_bytes: usize,
+    pub(crate) window: transfer::window::Window,
     /// Slots that wait to be transferred, or are.
     pub(crate) transfers: VecDeque<(SlotId, u64)>,
     /// Values of `sent` at recent ticks, with their times, to tell the age of unacknowledged frames.
@@ -328,6 +335,9 @@ impl Shard {
             eviction: Default::default(),
             checkpoint: None,
             slot_reads: backup::SlotReads::default(),
+            feed: None,
+            cut: Default::default(),
+            keeps_due: false,
             counters: Counters::default(),
         }
     }
@@ -347,10 +357,10 @@ impl Shard {
         matches!(self.standing, Membership::Member { incarnation: Some(_), .. })
     }
 
-    /// Records changes if anything needs them: the log, replicas, a checkpoint or a backup.
+    /// Records changes if anything needs them: the log, replicas, a checkpoint, a backup or the feed.
     pub(crate) fn refresh_recording(&mut self) {
         let in_cluster = matches!(self.standing, Membership::Member { .. });
-        let is_walked = self.checkpoint.is_some() || !self.slot_reads.is_empty();
+        let is_walked = self.checkpoint.is_some() || !self.slot_reads.is_empty() || self.feed.is_some();
         self.effects.set_recording(self.options.log || in_cluster || is_walked);
     }
 
@@ -414,6 +424,7 @@ impl Shard {
             sent: 0,
             in_flight: VecDeque::new(),
             transfer_bytes: 0,
+            window: Default::default(),
             transfers: VecDeque::new(),
             sent_at: VecDeque::new(),
         });

@@ -29,6 +29,9 @@ pub const REPLY_BYTES_MAX: usize = BULK_BYTES_MAX as usize + 16 * BATCH_REPLY_BY
 /// Bytes of records that a shard keeps in memory to bring followers into step without a transfer.
 pub const TAIL_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// Bytes of committed records that a shard keeps for the readers of its feed, unless `feed-backlog` says otherwise.
+pub const FEED_BYTES: usize = 64 * 1024 * 1024;
+
 /// A flush that a client sends node by node leaves no older key if all nodes answer within this time.
 pub const FLUSH_WINDOW: Duration = Duration::from_secs(10);
 
@@ -45,7 +48,7 @@ pub const TRANSFER_PART_BYTES_MAX: usize =
 /// Bytes of transfers that a shard sends in one turn: it bounds how long a turn takes.
 pub const TRANSFER_TURN_BYTES: usize = 64 * 1024;
 
-/// Bytes of transfers on their way to one shard. Clients' records wait behind them, on the link and in that shard.
+/// Bytes of transfers on their way to one shard, on a fast link. Clients' records wait behind them, on the link and in that shard.
 pub const TRANSFER_WINDOW_BYTES: usize = 256 * 1024;
 
 /// Bytes that clients may write to a slot during its transfer, beyond the slot's size, before they are throttled.
@@ -78,6 +81,8 @@ pub const LOG_REMOVALS_BYTES: usize = 2 * 1024 * 1024;
 pub struct ShardLimits {
     /// See [`TAIL_BYTES_MAX`].
     pub tail_bytes: usize,
+    /// See [`FEED_BYTES`].
+    pub feed_bytes: usize,
     /// See [`TRANSFER_CHUNK_KEYS`].
     pub chunk_keys: usize,
     /// See [`TRANSFER_CHUNK_BYTES`].
@@ -100,6 +105,7 @@ impl Default for ShardLimits {
     fn default() -> Self {
         Self {
             tail_bytes: TAIL_BYTES_MAX,
+            feed_bytes: FEED_BYTES,
             chunk_keys: TRANSFER_CHUNK_KEYS,
             chunk_bytes: TRANSFER_CHUNK_BYTES,
             turn_bytes: TRANSFER_TURN_BYTES,

@@ -125,7 +125,8 @@ impl Shard {
         now: Now,
         room: &dyn Fn(usize) -> Result<(), &'static str>,
     ) -> Result<(), Refusal> {
-        if self.needs_room() { self.make_room_slowly(now, room) } else { Ok(()) }
+        // An eviction would spoil a cut. The write waits for it anyway.
+        if self.needs_room() && !self.cut.is_closed { self.make_room_slowly(now, room) } else { Ok(()) }
     }
 
     /// Whether this shard, or one of its replicas, is above its limit.
@@ -224,6 +225,9 @@ impl Shard {
     /// [`Evicted::Nothing`] is only about this shard's own limit.
     pub fn evict(&mut self, now: Now) -> Evicted {
         let mut evicted = Evicted::Enough;
+        if self.cut.is_closed {
+            return evicted;
+        }
         if self.memory.limit_bytes.is_some() {
             let excess = self.own_excess();
             if excess > 0 || self.has_lost_log() {

@@ -3,6 +3,7 @@
 use carousel_cluster::config::ClusterState;
 use carousel_protocol::{NodeId, SlotId};
 
+use crate::feed::READ_ONLY;
 pub use crate::refusal::{Refusal, TRY_AGAIN};
 use crate::slot::Serve;
 use crate::{Membership, Shard};
@@ -16,9 +17,30 @@ const JOINING: &str = "CLUSTERDOWN The node is joining a cluster";
 const FORGOTTEN: &str = "CLUSTERDOWN The slot belongs to a cluster that this node waits to hear from";
 
 impl Shard {
-    /// May a request that writes, or not, execute on the slot now? Hot: two comparisons when it may.
+    /// May a request that writes, or not, execute on the slot now? Hot: a few comparisons when it may.
     #[inline]
     pub fn admit(&self, slot: SlotId, write: bool) -> Result<(), Refusal> {
+        self.admit_slot(slot, write)?;
+        if write && (self.cut.is_closed || self.tables.has_coordination()) {
+            self.admit_write(slot)
+        } else {
+            Ok(())
+        }
+    }
+
+    #[inline(never)]
+    fn admit_write(&self, slot: SlotId) -> Result<(), Refusal> {
+        self.admit_unless_standby(slot)?;
+        self.admit_during_cut()
+    }
+
+    pub(crate) fn admit_unless_standby(&self, slot: SlotId) -> Result<(), Refusal> {
+        if self.tables.is_standby(slot) { Err(Refusal::NoStorage(READ_ONLY.into())) } else { Ok(()) }
+    }
+
+    /// As [`Self::admit`], without regard to cuts and standbys.
+    #[inline]
+    pub(crate) fn admit_slot(&self, slot: SlotId, write: bool) -> Result<(), Refusal> {
         match self.serve(slot) {
             Serve::Leading if !self.lease.has_expired => Ok(()),
             other => self.admit_slowly(slot, write, other),

@@ -147,6 +147,14 @@ impl Shard {
         let is_settled = state.last_seq <= state.commit;
         state.last_seq = state.last_seq.next();
         let seq = state.last_seq;
+        if self.feed.is_some() {
+            let effects = if kind == RecordKind::Effects { payload } else { &[] };
+            self.feed_record(slot, seq, seq, effects);
+            if kind == RecordKind::Effects {
+                self.cut.note_change();
+            }
+        }
+        let state = &mut self.slots[index];
         if !self.options.log && state.replication.is_none() && is_settled && kind == RecordKind::Effects {
             // Only a checkpoint or a backup wants it, and no reply waits for that.
             state.commit = seq;
@@ -251,6 +259,7 @@ impl Shard {
         self.close_filled();
         self.begin_changes();
         self.freeze_log();
+        self.commit_feed();
         self.tell_commits();
         let to_primaries = self
             .links

@@ -6,7 +6,6 @@
 //! - [`spare`]: its next segment, made ahead
 //! - [`transactions`]: which transactions a restart finds complete (pure)
 //! - [`checkpoint`]: the file that lets a log be cut
-//! - [`index`]: where each slot's records are in a full segment
 //! - [`data_dir`]: versions, lock, generations of logs; [`run`]: what a restart may claim
 //! - `stream`: a long file, written once
 //! - [`storage`]: the file operations all this is made of, on disk and, for tests, in memory
@@ -29,7 +28,6 @@ pub mod extent;
 mod facts;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod hash_seed;
-pub mod index;
 pub mod log;
 mod private;
 pub mod record;
@@ -52,7 +50,6 @@ mod tests;
 
 pub use checkpoint::{CheckpointEnd, CheckpointHeader, CheckpointWriter};
 pub use data_dir::{DataDir, DataDirError, Layout, RegistrationNote, Rewrite, ShardLog};
-pub use index::{IndexJob, SlotTail, TailReader};
 pub use log::{AppendError, CloseError, Cut, Log, LogOptions, LogSync};
 pub use record::{
     DecodedRecord, LogPosition, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, RecordError, RecordHeader, RecordKind,

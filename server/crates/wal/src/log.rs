@@ -16,8 +16,7 @@ use rustix::io::Errno;
 
 use crate::checkpoint::{CheckpointEnd, CheckpointHeader};
 use crate::extent::CheckpointExtent;
-use crate::index::{IndexJob, IndexNotes, TailReader, remove_index};
-use crate::record::{peek_records, write_end_record};
+use crate::record::{count_records, write_end_record};
 use crate::segment::{
     FIRST_SEGMENT, LogIdentity, LogPosition, SEGMENT_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
     WRITE_END_BYTES, segment_name,
@@ -97,10 +96,6 @@ pub struct Log<S: Storage> {
     last_ordered: u64,
     /// Those before the current one that were not cut, in order.
     sealed: VecDeque<SealedSegment>,
-    /// Of those, the ones that have no index yet, with what is known for it.
-    unindexed: Vec<(u64, Option<IndexNotes>)>,
-    /// For the index of the current segment; `None` where an earlier process began it.
-    notes: Option<IndexNotes>,
     /// How many were written, or read at the start.
     records: u64,
     /// The number of the last checkpoint that was begun.
@@ -144,8 +139,6 @@ impl<S: Storage> Cut<S> {
     pub fn run(self) -> io::Result<usize> {
         for number in &self.segments {
             self.storage.remove_file(&self.dir.join(segment_name(*number)))?;
-            // In this order: who writes the index only now sees that its segment is gone.
-            remove_index(&self.storage, &self.dir, *number)?;
         }
         Ok(self.segments.len())
     }
@@ -207,9 +200,7 @@ impl<S: Storage> Log<S> {
             offset: SEGMENT_HEADER_BYTES as u64,
             capacity,
         };
-        let mut log = Self::from_parts(storage, dir, identity, options, salt, segment, VecDeque::new());
-        log.notes = Some(IndexNotes::default());
-        Ok(log)
+        Ok(Self::from_parts(storage, dir, identity, options, salt, segment, VecDeque::new()))
     }
 
     /// A log that is read, repaired and synced already.
@@ -241,8 +232,6 @@ impl<S: Storage> Log<S> {
             order: None,
             last_ordered: 0,
             sealed,
-            unindexed: Vec::new(),
-            notes: None,
             records: 0,
             checkpoint: 0,
             needed_from: 1,
@@ -346,10 +335,7 @@ impl<S: Storage> Log<S> {
         if self.current.offset + needed <= self.current.capacity {
             let (file, offset) = (self.current.file.clone(), self.current.offset);
             self.write(&file, offset, &mut [IoSlice::new(records), IoSlice::new(&write_end)])?;
-            self.records += match &mut self.notes {
-                Some(notes) => notes.note_all(records, offset as usize),
-                None => peek_records(records).count() as u64,
-            };
+            self.records += count_records(records);
             self.current.offset += needed;
             self.unsynced.wrote(offset..self.current.offset, self.current.end());
             return Ok(self.current.end());
@@ -369,9 +355,7 @@ impl<S: Storage> Log<S> {
             return Err(error);
         }
         self.sealed.push_back(SealedSegment { number: self.current.number, base: self.current.base });
-        let mut notes = IndexNotes::default();
-        self.records += notes.note_all(records, SEGMENT_HEADER_BYTES);
-        self.unindexed.push((self.current.number, self.notes.replace(notes)));
+        self.records += count_records(records);
         next.base = self.current.end();
         next.offset = SEGMENT_HEADER_BYTES as u64 + needed;
         self.current = next;
@@ -450,29 +434,6 @@ impl<S: Storage> Log<S> {
         if self.order.take_if(|_| is_short()).and_then(SpareOrder::collect).is_some() {
             // If this fails, it is replaced when it is needed.
             let _ = self.storage.remove_file(&self.dir.join(segment_name(self.current.number + 1)));
-        }
-    }
-
-    /// A full segment that has no index yet; to be given one on another thread.
-    pub fn index_job(&mut self) -> Option<IndexJob<S>> {
-        let (number, notes) = self.unindexed.pop()?;
-        let (storage, dir) = (self.storage.clone(), self.dir.clone());
-        Some(IndexJob { storage, dir, number, salt: self.salt, notes })
-    }
-
-    /// These full segments have no index.
-    pub(super) fn set_unindexed(&mut self, numbers: Vec<u64>) {
-        self.unindexed = numbers.into_iter().map(|number| (number, None)).collect();
-    }
-
-    /// To read the last records of a slot, on any thread, from the segments that are full.
-    pub fn tail_reader(&self) -> TailReader<S> {
-        TailReader {
-            storage: self.storage.clone(),
-            dir: self.dir.clone(),
-            salt: self.salt,
-            from: self.tails_from,
-            segments: self.sealed.iter().map(|segment| segment.number).collect(),
         }
     }
 

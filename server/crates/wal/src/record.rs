@@ -241,21 +241,17 @@ pub fn effects_of_checked(record: &[u8]) -> Option<&[u8]> {
     (record[9] == RecordKind::Effects as u8).then(|| &record[RECORD_HEADER_BYTES..])
 }
 
-/// Kind, slot and offset of each of the records, whole ones, that this process has just made.
+/// The number of the records, whole ones, that this process has just made.
 #[inline]
-pub(super) fn peek_records(records: &[u8]) -> impl Iterator<Item = (RecordKind, u16, usize)> {
-    let mut at = 0;
-    std::iter::from_fn(move || {
-        let Some(header) = records[at..].first_chunk::<12>() else {
-            debug_assert_eq!(at, records.len(), "whole records");
-            return None;
-        };
-        let kind = RecordKind::from_u8(header[9])?;
-        let slot = u16::from_le_bytes([header[10], header[11]]);
-        let offset = at;
-        at += RECORD_PRELUDE_BYTES + u32_at(header, 0) as usize;
-        Some((kind, slot, offset))
-    })
+pub(super) fn count_records(mut records: &[u8]) -> u64 {
+    let mut count = 0;
+    while let Some(rest) = records
+        .first_chunk::<4>()
+        .and_then(|len| records.get(RECORD_PRELUDE_BYTES + u32_at(len, 0) as usize..))
+    {
+        (records, count) = (rest, count + 1);
+    }
+    count
 }
 
 /// The little-endian number at `offset`, which must be inside.

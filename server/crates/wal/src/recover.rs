@@ -8,7 +8,6 @@
 use std::path::Path;
 
 use crate::checkpoint::{FoundCheckpoint, checkpoint_end, read_checkpoint, remove_rubbish};
-use crate::index::lacks_index;
 use crate::log::{Cut, Log, LogOptions};
 use crate::record::{RecordHeader, RecordKind};
 pub use crate::report::*;
@@ -155,8 +154,6 @@ pub fn open_log<S: Storage>(
     let number = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.reach.header.number);
     remove_rubbish(&storage, dir, number).map_err(io_error)?;
     let (segment, sealed) = scan.repair(&storage, dir).map_err(io_error)?;
-    let unindexed = sealed.iter().map(|segment| segment.number);
-    let unindexed = unindexed.filter(|number| lacks_index(&storage, dir, *number, scan.salt)).collect();
     let mut log = Log::from_parts(storage, dir, identity, options, scan.salt, segment, sealed);
     log.set_checkpoint(number, scan.first_number());
     let in_checkpoint = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.reach.end.extent.records);
@@ -164,7 +161,6 @@ pub fn open_log<S: Storage>(
     let known = checkpoint.as_ref().map_or(LogPosition(0), |checkpoint| checkpoint.reach.end.tails_from);
     let passed = voids.iter().map(|void| LogPosition(void.to).min(log.position())).max();
     log.set_tails_from(known.max(passed.unwrap_or_default()));
-    log.set_unindexed(unindexed);
     Ok((log, scan.report))
 }
 

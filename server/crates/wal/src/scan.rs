@@ -9,7 +9,6 @@ use std::sync::Arc;
 use carousel_protocol::Incarnation;
 
 use crate::checkpoint::Reach;
-use crate::index::index_number;
 use crate::log::{SealedSegment, Segment};
 use crate::record::{RecordHeader, RecordKind, record_bytes};
 use crate::report::{LastEnd, LogMarks, LogReport, RecoverError, TornEnd, cut_mark, cut_marks};
@@ -358,10 +357,9 @@ impl Scan {
         dir: &Path,
     ) -> io::Result<(Segment<S::File>, VecDeque<SealedSegment>)> {
         let number = self.last_number();
-        // An index is of a full segment: this one goes on, and what is behind it goes. First, for it would fit what is
-        // then written under the same number.
+        // Earlier versions wrote an index beside each full segment.
         for name in storage.list(dir)? {
-            if index_number(&name).is_some_and(|of| of >= number || of < self.files.oldest) {
+            if name.ends_with(".index") {
                 storage.remove_file(&dir.join(name))?;
             }
         }

@@ -4,13 +4,12 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::sync::Arc;
 
-use carousel_protocol::{Incarnation, NodeId, Seq, ShardId, key_slot};
+use carousel_protocol::{Incarnation, NodeId, ShardId, key_slot};
 use carousel_server::limits::ShardLimits;
 use carousel_server::persist::storage::memory::{Faults, MemoryStorage};
 use carousel_server::persist::transactions::{Note, decide};
 use carousel_server::persist::{
     DataDir, LogMarks, LogOptions, RecordHeader, append_clean_stop, append_record, append_start,
-    decode_record,
 };
 use carousel_server::shard::{Hold, HoldState, Shard, ShardOptions};
 use carousel_server::store;
@@ -64,7 +63,6 @@ pub struct Counts {
     pub power_losses: u64,
     pub failed_syncs: u64,
     pub reshardings: u64,
-    pub tails: u64,
     pub clock_jumps: u64,
 }
 
@@ -300,13 +298,9 @@ impl World {
                 if let Some(job) = seats[at].log.spare_job() {
                     job.run(0);
                 }
-                if let Some(job) = seats[at].log.index_job() {
-                    let _ = job.run();
-                }
                 if self.storage.is_dead() {
                     return Err(Died);
                 }
-                self.read_tail(&seats[at]);
                 Ok(())
             }
             71..=96 => self.go_on_with_checkpoint(seats),
@@ -341,24 +335,6 @@ impl World {
         self.unix_ms = unix_ms;
         self.counts.clock_jumps += 1;
         self.say(format_args!("the clock is set to {unix_ms}"));
-    }
-
-    /// The tail of a slot that the full segments have must be what they have, with an index or without.
-    fn read_tail(&mut self, seat: &Seat) {
-        let reader = seat.log.tail_reader();
-        let slot = key_slot(format!("{{{}}}", self.rng.pick(&["a", "b", "c", "d", "e", "f"])).as_bytes());
-        let owner = ShardId::of_slot(slot, self.shards);
-        if owner != seat.core.id() {
-            return;
-        }
-        let last = seat.core.slot(slot).last_seq.0;
-        let from = Seq(last.saturating_sub(self.rng.below(60)).max(1));
-        let Ok(Some(tail)) = reader.read(slot, from) else { return };
-        for (record, seq) in tail.records.iter().zip(from.0..) {
-            let (header, _, _) = decode_record(record).unwrap().expect("whole");
-            assert_eq!((header.slot, header.seq), (slot, Seq(seq)), "the tail has no gaps");
-        }
-        self.counts.tails += 1;
     }
 
     /// Some commands, and the end of their turn.

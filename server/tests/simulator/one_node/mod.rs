@@ -123,7 +123,6 @@ fn seeds_are_busy() {
     mean("crashes", |counts| counts.crashes, 4);
     mean("power losses", |counts| counts.power_losses, 2);
     mean("failed syncs", |counts| counts.failed_syncs, 1);
-    mean("tails read", |counts| counts.tails, 1);
     mean("clock jumps", |counts| counts.clock_jumps, 5);
     mean("other numbers of shards", |counts| counts.reshardings, 1);
 }

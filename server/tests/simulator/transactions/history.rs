@@ -78,11 +78,11 @@ pub struct History {
 /// By operation, those that must come after it. `None` for one that neither took effect nor read anything.
 type Graph = Vec<Option<Vec<usize>>>;
 
-fn numbers_in(log: &Reply) -> impl Iterator<Item = usize> {
+pub fn numbers_in(log: &Reply) -> impl Iterator<Item = usize> {
     text(log).split(',').filter(|part| !part.is_empty()).map(|part| part.parse().expect("a number"))
 }
 
-fn balance_in(reply: &Reply) -> i64 {
+pub fn balance_in(reply: &Reply) -> i64 {
     text(reply).parse().expect("a balance")
 }
 

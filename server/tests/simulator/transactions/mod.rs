@@ -9,10 +9,12 @@
 //! | `driver` | runs coordinators and recoveries on nodes, as `proxy::transaction` does |
 //! | `transport` | carries their messages, and serves them as `proxy::serve` does |
 //! | `history` | checks atomicity, the total, strict serializability and every reply |
+//! | `cuts` | takes cuts and reads the feeds, and checks them against the history |
 //! | `crash` | runs one transaction with a crash at a chosen message |
 
 mod client;
 mod crash;
+mod cuts;
 mod driver;
 mod history;
 mod settled;
@@ -30,6 +32,7 @@ use carousel_shard::distributed::Delivery;
 
 use self::client::{Client, Kind};
 use self::crash::Crash;
+use self::cuts::{CutEvent, Cuts};
 use self::driver::{Driver, Sender};
 use self::history::History;
 use self::transport::{Message, Transport};
@@ -60,6 +63,8 @@ pub enum BankEvent {
     Arrive(Message),
     /// An answer arrives from that shard. Without one, the sender learns that its link has failed.
     Answer { to: Sender, slot: SlotId, from: Option<At>, delivery: Delivery },
+    /// Something happens in a cut.
+    Cut(CutEvent),
 }
 
 impl BankEvent {
@@ -69,6 +74,7 @@ impl BankEvent {
             Self::Act(_) | Self::Disconnect { .. } => None,
             Self::Resume(sender) | Self::Answer { to: sender, .. } => Some(sender.node),
             Self::Arrive(message) => Some(message.to),
+            Self::Cut(event) => event.node(),
         }
     }
 }
@@ -110,6 +116,7 @@ pub struct Bank {
     drivers: BTreeMap<u64, Driver>,
     transport: Transport,
     history: History,
+    cuts: Cuts,
     tally: Tally,
     /// The setting `write-timeout`.
     timeout_ns: u64,
@@ -151,6 +158,9 @@ fn run(seed: u64, bug: Option<Bug>, print: bool) -> Result<(u64, Tally), Violati
         world.come_to_rest();
         world.bank.has_message_faults = true;
         (0..world.bank.clients.len()).for_each(|client| world.after_bank(MS, BankEvent::Act(client)));
+        if seed % 2 == 1 {
+            world.after_bank(MS, BankEvent::Cut(CutEvent::Begin));
+        }
         world.after(100 * MS, Event::Fault);
         world.run_for(FAULTS_LAST);
         (world.bank.has_message_faults, world.bank.is_closed) = (false, true);
@@ -231,6 +241,7 @@ impl World {
             BankEvent::Disconnect { client, driver } => self.conclude(client, driver, None),
             BankEvent::Resume(sender) => self.resume(sender),
             BankEvent::Arrive(message) => self.deliver(message),
+            BankEvent::Cut(event) => self.handle_cut_event(event),
             BankEvent::Answer { to, slot, from, delivery } => self.deliver_answer(to, slot, from, delivery),
         }
     }
@@ -284,6 +295,7 @@ impl World {
         bank.tally.add("checked histories", !bank.has_lost_writes);
         if !bank.has_lost_writes {
             bank.history.check(&bank.accounts, &closing, &mut bank.tally);
+            bank.cuts.check((&bank.accounts, &closing), &bank.history, &mut bank.tally);
         }
     }
 }

@@ -59,6 +59,9 @@ const EXERCISED: &[(&str, u64)] = &[
     ("refused writes", 40),
     ("unknown outcomes with an effect", 4),
     ("unknown outcomes without an effect", 18),
+    ("checked cuts", 100),
+    ("failed cuts", 100),
+    ("slots replayed from the feed", 500),
 ];
 
 /// One transaction for each way through the protocol, with the steps that it takes if nothing goes wrong.
@@ -235,4 +238,14 @@ fn a_read_past_an_intent_is_found_by_an_audit() {
 #[test]
 fn a_read_past_an_intent_is_found_by_plain_reads() {
     is_found(Bug::ReadPastIntent, "the order in real time is broken");
+}
+
+#[test]
+fn a_cut_during_a_transaction_is_found() {
+    is_found(Bug::CutPastHeldKeys, "a cut has a part of");
+}
+
+#[test]
+fn a_cut_without_a_common_pause_is_found() {
+    is_found(Bug::CutWithoutPause, "a cut has the later write");
 }

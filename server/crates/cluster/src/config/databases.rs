@@ -37,6 +37,8 @@ pub enum DatabaseChange {
         expected_version: u64,
         /// Their new mode.
         is_unsharded: bool,
+        /// The slots that some of them must get. A standby needs those of its source.
+        homes: BTreeMap<u16, SlotId>,
     },
 }
 
@@ -70,7 +72,7 @@ impl ClusterState {
             }
             DatabaseChange::Open(closed_at) if closed_at == modes.closed_at => modes.closed.clear(),
             DatabaseChange::Open(_) => {}
-            DatabaseChange::Set { closed_at, expected_version, is_unsharded } => {
+            DatabaseChange::Set { closed_at, expected_version, is_unsharded, ref homes } => {
                 if (closed_at, expected_version) != (modes.closed_at, version_before)
                     || modes.closed.is_empty()
                 {
@@ -78,6 +80,7 @@ impl ClusterState {
                 }
                 let mut numbers = std::mem::take(&mut modes.closed);
                 if is_unsharded {
+                    modes.homes.extend(homes.iter().filter(|(number, _)| numbers.contains(number)));
                     numbers.retain(|number| !modes.homes.contains_key(number));
                     let homes = self.new_homes(numbers.len());
                     self.databases.homes.extend(numbers.into_iter().zip(homes));

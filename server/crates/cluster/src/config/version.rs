@@ -41,6 +41,8 @@ pub enum Feature {
     ProxyTracking,
     /// Steps that read several slots of one shard.
     ReadsAcross,
+    /// The feed of records, cuts, and slots that follow another cluster.
+    Feed,
 }
 
 impl Feature {
@@ -55,7 +57,8 @@ impl Feature {
             | Self::Receipts
             | Self::Sentinel
             | Self::ProxyTracking
-            | Self::ReadsAcross => 5,
+            | Self::ReadsAcross
+            | Self::Feed => 5,
         }
     }
 
@@ -74,6 +77,7 @@ impl Feature {
             Self::Sentinel => "Sentinel ports",
             Self::ProxyTracking => "Tracking clients on the proxy port",
             Self::ReadsAcross => "Reads of several slots in one step",
+            Self::Feed => "Feeds, cuts and standbys",
         }
     }
 }

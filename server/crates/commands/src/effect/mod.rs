@@ -6,6 +6,7 @@
 
 mod changes;
 mod codec;
+mod describe;
 mod interest;
 mod items;
 mod pruning;
@@ -20,11 +21,12 @@ use carousel_store::{KeyHasher, NewValue, Table};
 
 pub(crate) use changes::{Aspect, Cause, Change};
 pub use codec::{EffectError, EffectIter};
+pub use describe::describe_changes;
 pub use interest::{DirtyFlag, Interest, KeyPlace, WeakDirtyFlag};
 pub use items::{Items, ItemsBuf, ItemsIter, encode_score};
 pub use pruning::without_deleted_keys;
 pub use rows::{NewEntry, Row, Rows, RowsBuf};
-pub use sink::{Audience, EffectSink, EffectsBuf, KeyTracker, join_payloads};
+pub use sink::{Audience, EffectSink, EffectsBuf, KeyTracker, append_payload, join_payloads};
 pub use stream::StreamChange;
 
 /// One change to a slot's keys of one database, which is said apart. Borrows from the request, or from the encoded form.

@@ -13,13 +13,16 @@ use crate::event_classes::EventClasses;
 /// Makes one payload of several on the same slot, in their order: each begins with database 0.
 pub fn join_payloads(payloads: &[&[u8]]) -> Vec<u8> {
     let mut joined = Vec::with_capacity(payloads.iter().map(|payload| payload.len() + 2).sum());
-    for payload in payloads {
-        if !joined.is_empty() {
-            put_database(&mut joined, None, Database::MAIN);
-        }
-        joined.extend_from_slice(payload);
-    }
+    payloads.iter().for_each(|payload| append_payload(&mut joined, payload));
     joined
+}
+
+/// Appends the effects of `payload` to those in `joined`.
+pub fn append_payload(joined: &mut Vec<u8>, payload: &[u8]) {
+    if !joined.is_empty() && !payload.is_empty() {
+        put_database(joined, None, Database::MAIN);
+    }
+    joined.extend_from_slice(payload);
 }
 
 /// Effects on one slot, encoded: a payload, or a part of one that can stand alone.

@@ -23,6 +23,18 @@ pub mod transaction_items {
     pub const ALL: [&[u8]; 4] = [HOLDS, INTENTS, RECORDS, REQUESTS];
 }
 
+/// The items of a slot that follows another cluster. The shard defines them.
+pub mod standby_items {
+    /// A slot that has this item takes no writes of clients, and removes no key by itself.
+    pub const MARK: &[u8] = b"B";
+    /// Changes that are stored and not applied yet.
+    pub const STAGED: &[u8] = b"G";
+    /// What the whole standby holds.
+    pub const HEAD: &[u8] = b"H";
+    /// All of them.
+    pub const ALL: [&[u8]; 3] = [MARK, STAGED, HEAD];
+}
+
 /// The name of an item of coordination state: its kind, the database that it is about, and a key or session.
 pub(crate) fn state_name(kind: u8, database: Database, rest: &[u8]) -> Vec<u8> {
     [&[kind][..], &database.get().to_be_bytes(), rest].concat()

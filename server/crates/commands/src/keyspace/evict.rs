@@ -84,7 +84,11 @@ pub enum Removal {
 
 impl Removal {
     fn unless_held(self, tables: &Tables, slot: SlotId) -> Self {
-        if self == Self::Now && tables.has_held_keys(slot) { Self::Later } else { self }
+        match self {
+            Self::Now if tables.is_standby(slot) => Self::Never,
+            Self::Now if tables.has_held_keys(slot) => Self::Later,
+            other => other,
+        }
     }
 }
 

@@ -138,7 +138,7 @@ impl ExpireCycle {
                 *place = Place::slot(index);
             }
             let slot = tables.local_slots().slot_at(index).expect("one of the shard's");
-            let may_expire = owned(slot) && !tables.has_held_keys(slot);
+            let may_expire = owned(slot) && !tables.has_held_keys(slot) && !tables.is_standby(slot);
             match may_expire.then(|| step.walk(tables, effects, slot, place.position)).flatten() {
                 Some(position) => place.position = position,
                 None => *place = Place::slot(index + 1),

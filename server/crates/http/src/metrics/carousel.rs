@@ -63,6 +63,19 @@ fn node(out: &mut Exposition, view: &NodeView, map: &MapView, totals: &Totals) {
             unix_s,
         );
     }
+    let followers = [
+        (
+            "carousel_archive_moment_timestamp_seconds",
+            "The last moment that an archive has reported to this node, or 0.",
+        ),
+        (
+            "carousel_standby_moment_timestamp_seconds",
+            "The last moment that a standby has reported to this node, or 0.",
+        ),
+    ];
+    for ((name, help), unix_ms) in followers.into_iter().zip(&view.followed_unix_ms) {
+        out.gauge(name, help, unix_ms.load(std::sync::atomic::Ordering::Relaxed) / 1000);
+    }
     let data_max = view.bytes_for_data();
     out.gauge(
         "carousel_memory_data_max_bytes",

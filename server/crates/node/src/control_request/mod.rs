@@ -107,13 +107,19 @@ pub enum ControlRequest {
     },
     /// `CAROUSEL SETTINGS [SET name value... | UNSET name...]`
     Settings(SettingEdits),
-    /// `CAROUSEL DATABASE [SHARD | UNSHARD number...]`
+    /// `CAROUSEL DATABASE [SHARD | UNSHARD number[:slot]...]`
     Databases {
         /// The databases to change. None to only list them.
         numbers: std::collections::BTreeSet<u16>,
         /// Their new mode.
         is_unsharded: bool,
+        /// The slots that some of them must get.
+        homes: std::collections::BTreeMap<u16, SlotId>,
     },
+    /// `CAROUSEL FEED`
+    FeedSources,
+    /// `CAROUSEL CUT [ARCHIVE | STANDBY unix-ms]`, with the last moment that the caller has stored
+    Cut(Option<(Follower, u64)>),
     /// `CAROUSEL STATUS`
     Status,
     /// The load of every member, for the web console.
@@ -148,6 +154,15 @@ pub enum ControlRequest {
         /// Do not hand over slots first.
         now: bool,
     },
+}
+
+/// What takes cuts periodically.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Follower {
+    /// `cluster-admin archive`
+    Archive,
+    /// `cluster-admin standby`
+    Standby,
 }
 
 /// The options of `CAROUSEL REMOVENODE`.
@@ -294,16 +309,41 @@ impl ControlRequest {
             }
             [address] if is(sub, "ADDNODE") => Ok(Self::AddNode(address.clone())),
             _ if is(sub, "SETTINGS") => parse_setting_edits(&rest).map(Self::Settings),
-            [] if is(sub, "DATABASE") => Ok(Self::Databases { numbers: [].into(), is_unsharded: false }),
+            [] if is(sub, "DATABASE") => {
+                Ok(Self::Databases { numbers: [].into(), is_unsharded: false, homes: [].into() })
+            }
             [mode, numbers @ ..]
                 if is(sub, "DATABASE")
                     && !numbers.is_empty()
                     && ["SHARD", "UNSHARD"].iter().any(|word| mode.eq_ignore_ascii_case(word)) =>
             {
-                let number =
-                    |text: &String| text.parse().map_err(|_| "ERR DB index is out of range".to_owned());
+                let mut homes = std::collections::BTreeMap::new();
+                let number = |text: &String| -> Result<u16, &str> {
+                    let (number, slot) =
+                        text.split_once(':').map_or((&text[..], None), |(number, slot)| (number, Some(slot)));
+                    let number = number.parse().map_err(|_| "ERR DB index is out of range")?;
+                    if let Some(slot) = slot {
+                        homes.insert(
+                            number,
+                            slot.parse()
+                                .ok()
+                                .and_then(SlotId::new)
+                                .ok_or("ERR Invalid or out of range slot")?,
+                        );
+                    }
+                    Ok(number)
+                };
                 let numbers = numbers.iter().map(number).collect::<Result<_, _>>()?;
-                Ok(Self::Databases { numbers, is_unsharded: mode.eq_ignore_ascii_case("UNSHARD") })
+                Ok(Self::Databases { numbers, is_unsharded: mode.eq_ignore_ascii_case("UNSHARD"), homes })
+            }
+            [] if is(sub, "FEED") => Ok(Self::FeedSources),
+            [] if is(sub, "CUT") => Ok(Self::Cut(None)),
+            [follower, unix_ms] if is(sub, "CUT") => {
+                match (&follower.to_ascii_uppercase()[..], unix_ms.parse()) {
+                    ("ARCHIVE", Ok(unix_ms)) => Ok(Self::Cut(Some((Follower::Archive, unix_ms)))),
+                    ("STANDBY", Ok(unix_ms)) => Ok(Self::Cut(Some((Follower::Standby, unix_ms)))),
+                    _ => Err("ERR syntax error".into()),
+                }
             }
             [] if is(sub, "STATUS") => Ok(Self::Status),
             [] if is(sub, "PROBE") => Ok(Self::Probe),

@@ -297,8 +297,21 @@ pub const TABLE: &[SettingSpec] = &[
             set: |settings, value| settings.log_retention_bytes = value,
         },
         mutable: true,
-        doc: "How much of each shard's log is kept after a checkpoint. Nothing reads this part yet: a replica that \
-              needs records which are no longer in memory gets a full copy.",
+        doc: "How much of each shard's log is kept after a checkpoint. The node does not read this part, so 0 saves disk space.",
+    },
+    SettingSpec {
+        name: "feed-backlog",
+        default: "64mb",
+        unit: "bytes",
+        kind: Kind::Memory {
+            min: 64 * 1024,
+            max: i64::MAX as u64,
+            get: |settings| settings.feed_backlog_bytes,
+            set: |settings, value| settings.feed_backlog_bytes = value,
+        },
+        mutable: true,
+        doc: "How much of its latest changes each shard keeps in memory while a backup, archive, standby or change feed reads them. \
+              All shards together keep at most a sixteenth of `maxmemory`.",
     },
     SettingSpec {
         name: "requirepass",

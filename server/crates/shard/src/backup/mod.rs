@@ -4,6 +4,8 @@
 //! the part that was already read, and then the next part. A client that applies all replies in order has the slot as it
 //! was at the last step. That step's reply waits for the commit, as any read does.
 //!
+//! With `POSITION`, a reply also names the slot's last record, from which the [feed](crate::feed) goes on.
+//!
 //! Writers never wait for a read. Instead a read is dropped if its client is idle or too far behind, or if the slot changes
 //! its primary. The client then gets null, and starts that slot again. A cursor is valid once, so a request that is
 //! repeated after a lost reply gets null too, and cannot skip a part.
@@ -13,11 +15,11 @@
 #[cfg(test)]
 mod tests;
 
-use carousel_commands::{EffectIter, EffectsBuf, Now, REVISION_FLOOR_MAX, raise_revision};
+use carousel_commands::{EffectIter, EffectsBuf, LocalSlots, Now, REVISION_FLOOR_MAX, raise_revision};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
-use carousel_protocol::{Seq, SlotId};
+use carousel_protocol::{Seq, ShardId, SlotId};
 
 use crate::walk::Walk;
 use crate::{CommitWait, LogReservation, Membership, Refusal, Request, Shard};
@@ -30,8 +32,8 @@ const CATCH_UP_FACTOR: usize = 8;
 const STEP_CHUNKS_MAX: usize = 64;
 /// Bytes of changes that all reads of a shard may have waiting, besides one record each.
 const BACKLOG_BYTES_MAX: usize = 32 << 20;
-/// Unfinished reads of a shard. One backup has at most 8.
-const READS_MAX: usize = 64;
+/// Unfinished reads of a shard. One backup has at most 32.
+const READS_MAX: usize = 256;
 /// A read is dropped after this time without a request.
 const IDLE_NS: u64 = 10_000_000_000;
 /// Each byte of a reply extends that time, so that a long value can cross a link of 1 MB/s.
@@ -69,15 +71,24 @@ struct SlotRead {
     deadline_ns: u64,
 }
 
-/// The slot of a `CAROUSEL READSLOT` or `CAROUSEL REVISION`, or the error reply if it is malformed. `None` for any other
-/// request.
-pub fn slot_of_backup_request(spec: &CommandSpec, argv: Argv<'_>) -> Option<Result<SlotId, &'static str>> {
-    let is_one =
-        spec.id == CommandId::Carousel && argv.len() == 4 && (is(argv, "READSLOT") || is(argv, "REVISION"));
-    is_one.then(|| {
-        let slot = parse_i64(argv.get(2)).and_then(|slot| SlotId::new(u16::try_from(slot).ok()?));
-        slot.ok_or("ERR Invalid or out of range slot")
-    })
+/// The slot of a `CAROUSEL READSLOT`, `REVISION` or `STANDBY`, or the first slot of the shard that a `FEED` names. The error is
+/// the reply if it is malformed. `None` for any other request.
+pub fn slot_of_backup_request(
+    spec: &CommandSpec,
+    argv: Argv<'_>,
+    shard_count: u16,
+) -> Option<Result<SlotId, &'static str>> {
+    if spec.id != CommandId::Carousel || argv.len() < 3 {
+        return None;
+    }
+    let number = parse_i64(argv.get(2)).and_then(|number| u16::try_from(number).ok());
+    if is(argv, "FEED") {
+        let shard = number.filter(|shard| *shard < shard_count).map(ShardId);
+        let first = shard.and_then(|shard| LocalSlots::new(shard, shard_count).slot_at(0));
+        return Some(first.ok_or("ERR Invalid or out of range shard"));
+    }
+    let is_one = argv.len() > 3 && ["READSLOT", "REVISION", "STANDBY"].iter().any(|name| is(argv, name));
+    is_one.then(|| number.and_then(SlotId::new).ok_or("ERR Invalid or out of range slot"))
 }
 
 fn is(argv: Argv<'_>, subcommand: &str) -> bool {
@@ -95,7 +106,20 @@ impl Shard {
         room: impl LogReservation,
     ) -> Result<CommitWait, Refusal> {
         let Request { slot, argv, version, .. } = request;
-        let writes = is(argv, "REVISION");
+        if is(argv, "FEED") {
+            return self
+                .execute_feed(now, argv, &mut ReplyWriter::new(out, version))
+                .map(|()| CommitWait::None);
+        }
+        if is(argv, "STANDBY") {
+            self.check_lease(now);
+            self.execute_standby(now, (slot, argv), &mut ReplyWriter::new(out, version), &room)?;
+            return Ok(self.hold_of_backup(slot));
+        }
+        let (writes, with_position) = (is(argv, "REVISION"), argv.len() > 4);
+        if with_position && (argv.len() > 5 || !argv.get(4).eq_ignore_ascii_case(b"POSITION")) {
+            return Err(Refusal::Answer("ERR syntax error".into()));
+        }
         let number = parse_i64(argv.get(3)).and_then(|number| u64::try_from(number).ok());
         let number = number.filter(|number| !writes || *number <= REVISION_FLOOR_MAX);
         let number =
@@ -107,14 +131,18 @@ impl Shard {
             self.admit_coordination()?;
             room(self.turn_log_bytes() + REVISION_LOG_BYTES).map_err(Refusal::of_log)?;
             reply.integer(self.raise_revision(now, slot, number) as i64);
-        } else if !self.read_slot(now, slot, number, &mut reply) {
+        } else if !self.read_slot(now, slot, (number, with_position), &mut reply) {
             return Ok(CommitWait::None);
         }
+        Ok(self.hold_of_backup(slot))
+    }
+
+    fn hold_of_backup(&mut self, slot: SlotId) -> CommitWait {
         self.confirm_without_lease(&[slot]);
-        Ok(match self.standing {
+        match self.standing {
             Membership::Member { .. } => self.hold_of(slot),
             Membership::Lone | Membership::Reserved { .. } => self.hold_of_seen(&[slot]),
-        })
+        }
     }
 
     fn raise_revision(&mut self, now: Now, slot: SlotId, floor: u64) -> u64 {
@@ -127,10 +155,16 @@ impl Shard {
     }
 
     /// Replies with one step: `[next cursor, effects...]`, or null. Returns whether the read is complete.
-    fn read_slot(&mut self, now: Now, slot: SlotId, cursor: u64, reply: &mut ReplyWriter<'_>) -> bool {
+    fn read_slot(
+        &mut self,
+        now: Now,
+        slot: SlotId,
+        (cursor, with_position): (u64, bool),
+        reply: &mut ReplyWriter<'_>,
+    ) -> bool {
         let was_empty = self.slot_reads.is_empty();
         let is_complete = match self.take_read(slot, cursor) {
-            Some(read) => self.step_read(now, read, reply),
+            Some(read) => self.step_read(now, read, with_position, reply),
             None => {
                 reply.null();
                 false
@@ -164,7 +198,13 @@ impl Shard {
         Some(reads.remove(at)).filter(|read| (read.term, read.seq) == (term, seq))
     }
 
-    fn step_read(&mut self, now: Now, mut read: SlotRead, reply: &mut ReplyWriter<'_>) -> bool {
+    fn step_read(
+        &mut self,
+        now: Now,
+        mut read: SlotRead,
+        with_position: bool,
+        reply: &mut ReplyWriter<'_>,
+    ) -> bool {
         let limits = self.options.limits;
         let catch_up = std::mem::take(&mut read.written_bytes).saturating_mul(CATCH_UP_FACTOR);
         let budget = catch_up.saturating_add(STEP_CHUNKS * limits.chunk_bytes);
@@ -179,8 +219,12 @@ impl Shard {
         }
         let is_complete = read.walk.is_done();
         read.cursor = if is_complete { 0 } else { self.new_cursor() };
-        reply.array(1 + parts.len());
+        reply.array(1 + 2 * usize::from(with_position) + parts.len());
         reply.integer(read.cursor as i64);
+        if with_position {
+            let position = self.feed_position(self.index(read.slot), read.seq);
+            [position.epoch.0, position.seq.0].into_iter().for_each(|number| reply.integer(number as i64));
+        }
         parts.iter().for_each(|part| reply.bulk(part));
         if !is_complete {
             let bytes: usize = parts.iter().map(Vec::len).sum();

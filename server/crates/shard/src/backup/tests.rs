@@ -28,7 +28,7 @@ fn filled_shard() -> Shard {
 fn ask(shard: &mut Shard, subcommand: &str, number: i64) -> Result<(Reply, CommitWait), Refusal> {
     let command = request(&format!("CAROUSEL {subcommand} {} {number}", slot()));
     let (spec, argv, mut out) = (command.spec, command.argv(), Vec::new());
-    let slot = slot_of_backup_request(spec, argv).unwrap().unwrap();
+    let slot = slot_of_backup_request(spec, argv, 1).unwrap().unwrap();
     let request =
         Request { spec, slot, argv, database: Database::MAIN, version: Version::Resp2, counts_as_use: true };
     let wait = shard.execute_for_backup(NOW, request, &mut out, room)?;

@@ -84,9 +84,10 @@ impl Shard {
         Err(Refusal::Held)
     }
 
-    /// Whether a new transaction must let a waiting request have the slot first.
+    /// Whether a new transaction must let a waiting request or a cut have the slot first.
     pub(super) fn must_give_way(&self, slot: SlotId) -> bool {
-        self.participation.all_awaited.get() > 0
+        self.cut.is_draining()
+            || self.participation.all_awaited.get() > 0
             || self.participation.awaited.borrow().contains_key(&slot) && self.has_holds(slot)
     }
 

@@ -136,7 +136,14 @@ impl Shard {
         room: &ReserveLog<'_>,
     ) -> Result<(), Refusal> {
         self.check_lease(now);
-        self.admit(slot, action.writes())?;
+        self.admit_slot(slot, action.writes())?;
+        if action.writes() {
+            self.admit_during_cut()?;
+        }
+        // A transaction that has begun may end on a standby.
+        if action.begins_write() {
+            self.admit_unless_standby(slot)?;
+        }
         if let Some(Err(error)) = self.cluster().map(|state| state.require(Feature::Transactions)) {
             return Err(Refusal::Answer(format!("ERR {error}")));
         }

@@ -58,7 +58,7 @@ impl Shard {
     }
 
     pub(crate) fn add_shared_bytes(&self, sum: &mut ReplicationBytes) {
-        sum.backlog += self.tails.record_bytes() + self.recent.bytes();
+        sum.backlog += self.tails.record_bytes() + self.recent.bytes() + self.feed_bytes();
         sum.slots += self.tails.index_bytes();
     }
 

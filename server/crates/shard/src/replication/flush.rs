@@ -59,7 +59,7 @@ impl Shard {
     pub fn is_hand_over_held(&self, index: usize) -> bool {
         let holds =
             |(scope, hold): (&FlushScope, &CommitWait)| !hold.is_clean[index] && self.has_keys(index, *scope);
-        !self.flushes.pauses.is_empty() || self.flushes.holds.iter().any(holds)
+        self.cut.is_draining() || !self.flushes.pauses.is_empty() || self.flushes.holds.iter().any(holds)
     }
 
     /// Whether the successor has confirmed the round that followed the freeze.
@@ -182,7 +182,7 @@ impl Shard {
         }
     }
 
-    fn resume_hand_overs(&mut self) {
+    pub(crate) fn resume_hand_overs(&mut self) {
         if self.changes.active() > 0 {
             (0..self.slots.len()).for_each(|index| self.advance_change(index));
         }

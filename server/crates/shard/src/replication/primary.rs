@@ -36,6 +36,7 @@ impl Shard {
         link.sent = 0;
         link.in_flight.clear();
         link.transfer_bytes = 0;
+        link.window = Default::default();
         link.transfers.clear();
         link.sent_at.clear();
         for index in 0..self.slots.len() {
@@ -84,7 +85,12 @@ impl Shard {
                 ToPrimary::Refuse { slot, attach, promised } => {
                     self.follower_refused(peer, slot, attach, promised)
                 }
-                ToPrimary::Ack { count } => self.follower_acked(peer, count),
+                ToPrimary::Ack { count } => {
+                    let before = self.peers[peer].transfer_bytes;
+                    self.follower_acked(peer, count);
+                    let link = &mut self.peers[peer];
+                    link.window.note_acked(now.mono_ns, count, before.saturating_sub(link.transfer_bytes));
+                }
                 other => self.follower_told(now, peer, other),
             }
         }

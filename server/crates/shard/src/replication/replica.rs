@@ -281,6 +281,10 @@ impl Shard {
             if let Some(payload) = effects_of_checked(&record) {
                 self.apply_effects(slot, payload);
             }
+            // Whoever applies everything does not know that it is committed.
+            if self.feed.is_some() && seq != Seq(u64::MAX) {
+                self.feed_copy(slot, next, effects_of_checked(&record).unwrap_or_default());
+            }
             self.slots[index].commit = next;
         }
     }

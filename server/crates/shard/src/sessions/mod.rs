@@ -135,7 +135,7 @@ impl Sessions {
 impl Shard {
     /// Ends sessions whose ttl has passed; to be called every few dozen milliseconds. Returns whether more are due.
     pub fn expire_sessions(&mut self, now: Now) -> bool {
-        if !self.tables.has_coordination() || self.has_lost_log() {
+        if !self.tables.has_coordination() || self.has_lost_log() || self.cut.is_closed {
             return false;
         }
         self.check_lease(now);
@@ -249,6 +249,9 @@ impl Shard {
 
     /// Must precede a `CO.*` command on the slot, so that it cannot use a session whose grant may have been lost.
     pub(crate) fn reset_if_lossy(&mut self, now: Now, slot: SlotId) {
+        if self.tables.is_standby(slot) {
+            return;
+        }
         let loss_epoch = self.loss_epoch(slot).0;
         self.tables.coordination.loss_epoch = loss_epoch;
         let is_lossy = self.sessions.lossy.remove(&slot);

@@ -174,9 +174,14 @@ impl Shard {
         indices.retain(|index| self.locks.holders.get(*index) != Some(&transaction));
         indices.sort_unstable();
         indices.dedup();
+        if writes {
+            indices.iter().try_for_each(|index| self.admit_unless_standby(self.slot_at(*index)))?;
+        }
         let mut free = Vec::with_capacity(indices.len());
         for &index in &indices {
-            match self.admit(self.slot_at(index), writes) {
+            // A cut waits for a script that has begun, until the shard has noted its positions.
+            match self.admit_slot(self.slot_at(index), writes) {
+                Ok(()) if writes && self.cut.is_paused() => {}
                 Ok(()) => free.push(index),
                 Err(Refusal::Locked) => {}
                 Err(refusal) => return Err(refusal),

@@ -57,6 +57,9 @@ impl Shard {
     /// A [`Refusal`] of one of the slots.
     pub fn begin_inline(&mut self, now: Now, slots: &[SlotId], write: bool) -> Result<(), Refusal> {
         self.check_lease(now);
+        if write {
+            self.admit_during_cut()?;
+        }
         slots.iter().try_for_each(|slot| self.admit(*slot, write).and_then(|()| self.admit_whole(*slot)))?;
         if write {
             // Evictions must not become part of the transaction.

@@ -13,5 +13,6 @@ mod request;
 pub mod source;
 pub mod target;
 mod target_set;
+pub(crate) mod window;
 
 pub use crate::walk::{Chunk, Walk};

@@ -32,7 +32,9 @@ impl Shard {
         let (first, peers) = (self.pacing.first_peer, self.peers.len());
         for peer in (0..peers).map(|offset| (first % peers + offset) % peers) {
             // When the window is full, an ack resumes the transfers; when the bandwidth is used up, a refill.
-            while self.peers[peer].transfer_bytes < limits.window_bytes
+            // Under `maxmemory` the tails shrink, and so must what waits on a link.
+            let window = self.peers[peer].window.bytes(limits.window_bytes, limits.tail_bytes / 2);
+            while self.peers[peer].transfer_bytes < window
                 && let Some(place) = self.next_transfer(peer)
             {
                 if budget == 0 {

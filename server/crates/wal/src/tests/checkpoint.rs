@@ -1,4 +1,4 @@
-//! Checkpoints that are damaged, and what a log's index and its retention are for.
+//! Checkpoints that are damaged, and what a log's retention keeps.
 
 use carousel_protocol::Incarnation;
 
@@ -6,7 +6,6 @@ use super::storage::memory::Faults;
 use super::*;
 use crate::checkpoint::CHECKPOINT_HEADER_BYTES;
 use crate::extent::{CheckpointExtent, SlotStart};
-use crate::index::index_name;
 use crate::recover::cut_mark;
 use crate::transactions::Void;
 
@@ -252,79 +251,6 @@ fn of_slots(seqs: std::ops::Range<u64>) -> Vec<u8> {
 }
 
 #[test]
-fn the_tail_of_a_slot_is_read_by_the_index_and_the_same_without_one() {
-    let storage = MemoryStorage::new(5);
-    let mut log = create(&storage);
-    for seq in 1..60 {
-        log.append(&of_slots(seq..seq + 1)).unwrap();
-    }
-    let slot = SlotId::new(900).unwrap();
-    let without = log.tail_reader().read(slot, Seq(20)).unwrap().expect("it goes back so far");
-    while let Some(mut job) = log.index_job() {
-        assert!(job.notes.is_some(), "all of it was written by this process");
-        let index = job.dir.join(index_name(job.number));
-        job.clone().run().unwrap();
-        let as_written = storage.map(&index).unwrap().to_vec();
-        job.notes = None;
-        job.run().unwrap();
-        assert!(
-            storage.map(&index).unwrap()[..] == as_written[..],
-            "it is the one that reading the segment gives"
-        );
-    }
-    let indexes: Vec<_> =
-        storage.files().into_iter().filter(|f| f.extension().is_some_and(|e| e == "index")).collect();
-    assert!(indexes.len() >= 3, "{indexes:?}");
-    let with = log.tail_reader().read(slot, Seq(20)).unwrap().unwrap();
-    assert_eq!(with, without);
-    let seqs: Vec<_> =
-        with.records.iter().map(|record| decode_record(record).unwrap().unwrap().0.seq.0).collect();
-    assert!(seqs.iter().copied().eq(20..20 + seqs.len() as u64) && seqs.len() > 25, "{seqs:?}");
-    assert_eq!(log.tail_reader().read(SlotId::new(6).unwrap(), Seq(1)).unwrap(), None, "it has none");
-    // A damaged index is none.
-    storage.damage(&indexes[1], |content| content[40] ^= 1);
-    assert_eq!(log.tail_reader().read(slot, Seq(20)).unwrap().unwrap(), without);
-    // A start writes what is missing, and takes away what no longer fits.
-    drop(log);
-    storage.lose_power();
-    let mut sink = |_: RecordHeader, _: &[u8]| Ok(());
-    let (mut log, _) =
-        open_log(storage.clone(), Path::new(DIR), IDENTITY, OPTIONS, LastEnd::OtherBoot, &[], &mut sink)
-            .unwrap();
-    let mut jobs = 0;
-    while let Some(job) = log.index_job() {
-        job.run().unwrap();
-        jobs += 1;
-    }
-    let sealed = log.tail_reader().segments.len();
-    assert!((1..=sealed).contains(&jobs) || sealed == 0, "{jobs} of {sealed}");
-}
-
-#[test]
-fn an_index_that_is_written_while_its_segment_is_cut_off_does_not_stay() {
-    let storage = MemoryStorage::new(1);
-    let mut log = create(&storage);
-    let mut jobs = (0..).filter_map(|next| {
-        log.append(&records(next..next + 1)).unwrap();
-        log.index_job()
-    });
-    let job = jobs.next().unwrap();
-    let cut = Cut { storage: storage.clone(), dir: DIR.into(), segments: vec![job.number] };
-    let has_index = || storage.list(Path::new(DIR)).unwrap().iter().any(|name| name.contains(".index"));
-    storage.set_faults(Faults { hold_syncs: true, ..Faults::default() });
-    let writing = std::thread::spawn(|| job.run());
-    // Under its temporary name.
-    while !has_index() {
-        assert!(!writing.is_finished(), "it waits for its sync");
-        std::thread::yield_now();
-    }
-    cut.run().unwrap();
-    storage.set_faults(Faults::default());
-    writing.join().unwrap().unwrap();
-    assert!(!has_index());
-}
-
-#[test]
 fn what_is_kept_beside_a_checkpoint_goes_when_the_disk_is_full() {
     let (storage, mut log) = sample(100_000);
     storage.set_faults(Faults { space_left: Some(0), ..Faults::default() });
@@ -390,10 +316,8 @@ fn retention_keeps_what_a_checkpoint_would_cut() {
         for seq in 60..90 {
             log.append(&of_slots(seq..seq + 1)).unwrap();
         }
-        let tail = log.tail_reader().read(SlotId::new(5).unwrap(), Seq(2)).unwrap();
-        assert_eq!(tail.is_some(), goes_back, "retention {retention}");
         assert_eq!(log.kept_bytes() > 5_000, goes_back);
-        let kept = log.tail_reader().segments.len();
+        let kept = log.kept_bytes();
         // Also after a restart.
         drop(log);
         storage.restart_process();
@@ -401,32 +325,8 @@ fn retention_keeps_what_a_checkpoint_would_cut() {
         let (log, _) =
             open_log(storage.clone(), Path::new(DIR), IDENTITY, OPTIONS, LastEnd::SameBoot, &[], &mut sink)
                 .unwrap();
-        assert_eq!(log.tail_reader().segments.len(), kept);
+        assert_eq!(log.kept_bytes(), kept);
     }
-}
-
-/// Both are number 1, and each is written on a thread of its own.
-#[test]
-fn a_checkpoint_and_the_index_of_a_segment_do_not_get_in_each_others_way() {
-    let storage = MemoryStorage::new(5);
-    let mut log = create(&storage);
-    for first in (0..40).step_by(2) {
-        log.append(&records(first..first + 2)).unwrap();
-    }
-    let header = log.begin_checkpoint(None);
-    let mut writer = CheckpointWriter::create(storage.clone(), log.dir(), header).unwrap();
-    while let Some(job) = log.index_job() {
-        job.run().unwrap();
-    }
-    let end = log.position();
-    let extent = CheckpointExtent { replay_from: end, end, records: 0, keys: 0 };
-    let end = log.end_checkpoint(extent);
-    writer.finish(end).unwrap();
-    log.sync().unwrap();
-    writer.publish().unwrap();
-    let names = storage.list(Path::new(DIR)).unwrap();
-    assert!(["0000000001.checkpoint", "0000000001.index"].iter().all(|name| names.contains(&(*name).into())));
-    assert!(found(&storage, LastEnd::SameBoot).unwrap().is_empty());
 }
 
 #[test]
@@ -519,9 +419,6 @@ fn what_no_start_reads_gives_its_room_to_logs_that_are_written_anew() {
     let header = log.begin_checkpoint(None);
     // Of a process that died meanwhile.
     CheckpointWriter::create(storage.clone(), log.dir(), header).unwrap().write(&records(0..4)).unwrap();
-    while let Some(job) = log.index_job() {
-        job.run().unwrap();
-    }
     drop(log);
     let before = storage.list(Path::new(DIR)).unwrap();
     assert!(before.iter().any(|name| name == "0000000001.log") && before.iter().any(|n| n.ends_with(".tmp")));

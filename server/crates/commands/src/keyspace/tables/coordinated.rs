@@ -3,6 +3,7 @@
 use carousel_protocol::{Database, SlotId};
 
 use super::{KeyAt, Tables, is_due};
+use crate::keyspace::coordination::standby_items::MARK;
 use crate::keyspace::coordination::transaction_items::HOLDS;
 use crate::keyspace::coordination::{TRACKED, TrackedWrite, state_name};
 
@@ -16,9 +17,20 @@ impl Tables {
     /// Whether a transaction across nodes holds a key of the slot. Expiry and eviction pass over such a slot.
     #[inline]
     pub fn has_held_keys(&self, slot: SlotId) -> bool {
+        self.has_item(slot, HOLDS)
+    }
+
+    /// Whether the slot follows another cluster. Only that cluster's records remove its keys.
+    #[inline]
+    pub fn is_standby(&self, slot: SlotId) -> bool {
+        self.has_item(slot, MARK)
+    }
+
+    #[inline]
+    fn has_item(&self, slot: SlotId, name: &[u8]) -> bool {
         self.has_coordination() && {
             let state = self.table(slot, Database::RESERVED);
-            !state.is_empty() && state.get(self.hasher.hash(HOLDS), HOLDS).is_some()
+            !state.is_empty() && state.get(self.hasher.hash(name), name).is_some()
         }
     }
 

@@ -480,7 +480,7 @@ impl Tables {
     ) -> bool {
         let Some(entry) = self.table(at.slot, at.database).get(at.hash, key) else { return false };
         if is_due(&entry, now_ms) {
-            if !keeps_due && !self.is_read_only {
+            if !keeps_due && !self.is_read_only && !self.is_standby(at.slot) {
                 self.remove_expired(at, key, effects);
             }
             return true;
@@ -506,7 +506,7 @@ impl Tables {
 
     /// Removes a key whose time has passed, with an effect.
     pub fn expire(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) {
-        if !self.keeps_due && !self.is_read_only {
+        if !self.keeps_due && !self.is_read_only && !self.is_standby(at.slot) {
             self.remove_expired(at, key, effects);
         }
     }
@@ -528,7 +528,7 @@ impl Tables {
         budget: &mut FieldBudget,
         effects: &mut EffectSink,
     ) -> usize {
-        if self.keeps_due || self.is_read_only {
+        if self.keeps_due || self.is_read_only || self.is_standby(at.slot) {
             return 0;
         }
         let removed = self.change_table(at.slot, at.database, |table, hasher| {

@@ -1,0 +1,136 @@
+//! One node's connection, and the requests of the feed on it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use carousel_protocol::feed::{Positions, Sources};
+use tokio::sync::Mutex;
+
+use crate::changes::FeedError;
+use crate::{Address, ConnectOptions, Connection, Reply};
+
+/// A node that sends nothing for this long while it owes a reply is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// Connects when it is used. Clones share the connection.
+#[derive(Clone)]
+pub struct Link(Arc<(Address, ConnectOptions, Mutex<Option<Connection>>)>);
+
+/// Where a read of a shard's backlog goes on: its run, and the offset.
+pub(super) type Place = (u64, u64);
+
+/// A reply of `CAROUSEL FEED shard`.
+pub(super) struct Page {
+    pub(super) source: String,
+    /// Changes with the cluster's members.
+    pub(super) members: u64,
+    pub(super) next: Place,
+    pub(super) is_at_end: bool,
+    pub(super) heads: Positions,
+    pub(super) restarts: Positions,
+    pub(super) entries: Bytes,
+}
+
+impl Link {
+    /// Nothing is connected yet.
+    pub fn new(address: Address, options: &ConnectOptions) -> Self {
+        Self(Arc::new((address, options.clone(), Mutex::default())))
+    }
+
+    /// The node.
+    pub fn address(&self) -> &Address {
+        &self.0.0
+    }
+
+    /// Sends one request. An error reply is an error.
+    pub async fn call(&self, args: &[&[u8]]) -> Result<Reply, FeedError> {
+        let (address, options, shared) = &*self.0;
+        let connection = {
+            let mut shared = shared.lock().await;
+            match shared.clone().filter(|connection| !connection.is_closed()) {
+                Some(connection) => connection,
+                None => {
+                    let connected = Box::pin(Connection::connect(address, options)).await;
+                    shared
+                        .insert(connected.map_err(|error| FeedError::Unavailable(error.to_string()))?)
+                        .clone()
+                }
+            }
+        };
+        let mut request = std::pin::pin!(connection.request(args));
+        let reply = loop {
+            match tokio::time::timeout(SILENCE_MAX, &mut request).await {
+                Ok(reply) => break reply,
+                Err(_) if connection.silent_for() >= SILENCE_MAX => connection.close("it does not answer"),
+                Err(_) => {}
+            }
+        };
+        match reply.map_err(|error| FeedError::Unavailable(format!("{address}: {error}")))? {
+            Reply::Error(text) => Err(refusal(address, &text)),
+            reply => Ok(reply),
+        }
+    }
+
+    /// The cluster's id and members.
+    pub async fn sources(&self) -> Result<Sources, FeedError> {
+        let reply = self.call(&[b"CAROUSEL", b"FEED"]).await?;
+        reply
+            .as_bytes()
+            .and_then(|json| serde_json::from_slice(json).ok())
+            .ok_or_else(|| self.not_understood())
+    }
+
+    /// `None` if the shard does not have `from` any more.
+    pub(super) async fn page(
+        &self,
+        shard: u16,
+        from: Option<Place>,
+        options: &[Vec<u8>],
+    ) -> Result<Option<Page>, FeedError> {
+        let from = from.iter().flat_map(|(run, offset)| ["FROM".into(), run.to_string(), offset.to_string()]);
+        let words: Vec<_> =
+            ["CAROUSEL".into(), "FEED".into(), shard.to_string()].into_iter().chain(from).collect();
+        let args: Vec<_> =
+            words.iter().map(String::as_bytes).chain(options.iter().map(Vec::as_slice)).collect();
+        match self.call(&args).await? {
+            Reply::Null => Ok(None),
+            reply => parse_page(reply).map(Some).ok_or_else(|| self.not_understood()),
+        }
+    }
+
+    /// The error for a malformed reply.
+    pub fn not_understood(&self) -> FeedError {
+        FeedError::Refused(format!(
+            "{} answers in a way that this version does not understand",
+            self.address()
+        ))
+    }
+}
+
+fn refusal(address: &Address, text: &str) -> FeedError {
+    let said = format!("{address} answers {text}");
+    match text.split(' ').next() {
+        Some("NOPERM" | "NOAUTH") => FeedError::Refused(said),
+        _ if text.starts_with("ERR unknown") || text.contains("need peer protocol") => {
+            FeedError::Unsupported(said)
+        }
+        _ => FeedError::Unavailable(said),
+    }
+}
+
+fn parse_page(reply: Reply) -> Option<Page> {
+    let Reply::Array(mut items) = reply else { return None };
+    let Reply::Bulk(entries) = std::mem::replace(items.get_mut(7)?, Reply::Null) else { return None };
+    let number = |at: usize| u64::try_from(items[at].as_integer()?).ok();
+    let positions = |at: usize| Positions::decode(items[at].as_bytes()?);
+    Some(Page {
+        source: items[0].as_str()?.into(),
+        members: number(1)?,
+        next: (number(2)?, number(3)?),
+        is_at_end: number(4)? == 1,
+        heads: positions(5)?,
+        restarts: positions(6)?,
+        entries: entries.into(),
+    })
+}

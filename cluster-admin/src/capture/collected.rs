@@ -1,0 +1,103 @@
+//! The changes of all slots, sorted by slot. What does not fit in memory waits in a temporary file.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use carousel_commands::append_payload;
+use carousel_protocol::SlotId;
+
+use super::Sink;
+
+/// Bytes of one slot, and of all slots, after which they go to the file.
+const SLOT_BYTES_MAX: usize = 1 << 20;
+const MEMORY_BYTES_MAX: usize = 8 << 20;
+
+#[derive(Default)]
+struct Slot {
+    is_reset: bool,
+    /// The offset and length of each block in the file.
+    blocks: Vec<(u64, usize)>,
+    /// What follows them.
+    last: Vec<u8>,
+}
+
+/// See the module.
+pub struct Collected {
+    directory: PathBuf,
+    slots: Vec<Slot>,
+    memory_bytes: usize,
+    /// Has no name, so it disappears with the process.
+    file: Option<File>,
+    file_bytes: u64,
+}
+
+impl Collected {
+    /// Nothing yet. The file is made in `directory`.
+    pub fn new(directory: &Path) -> Self {
+        let slots = SlotId::all().map(|_| Slot::default()).collect();
+        Self { directory: directory.to_owned(), slots, memory_bytes: 0, file: None, file_bytes: 0 }
+    }
+
+    /// The directory for temporary files.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Whether the slot's effects begin with an empty slot.
+    pub fn is_reset(&self, slot: SlotId) -> bool {
+        self.slots[slot.index()].is_reset
+    }
+
+    /// The slot's effects, in blocks.
+    pub fn blocks(&self, slot: SlotId) -> impl Iterator<Item = Result<Vec<u8>>> {
+        let Slot { blocks, last, .. } = &self.slots[slot.index()];
+        let read = |&(offset, len): &(u64, usize)| {
+            let (file, mut block) = (self.file.as_ref().expect("the block was written to it"), vec![0; len]);
+            let read = file.read_exact_at(&mut block, offset).map(|()| block);
+            read.with_context(|| format!("cannot read a temporary file in {}", self.directory.display()))
+        };
+        blocks.iter().map(read).chain((!last.is_empty()).then(|| Ok(last.clone())))
+    }
+
+    fn write_out(&mut self, slots: impl Iterator<Item = SlotId>) -> Result<()> {
+        let failed = || format!("cannot write a temporary file in {}", self.directory.display());
+        let file = match &mut self.file {
+            Some(file) => file,
+            none => none.insert(tempfile::tempfile_in(&self.directory).with_context(failed)?),
+        };
+        for slot in slots {
+            let slot = &mut self.slots[slot.index()];
+            let block = std::mem::take(&mut slot.last);
+            if !block.is_empty() {
+                file.write_all_at(&block, self.file_bytes).with_context(failed)?;
+                slot.blocks.push((self.file_bytes, block.len()));
+                self.file_bytes += block.len() as u64;
+                self.memory_bytes -= block.len();
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Sink for Collected {
+    fn reset(&mut self, slot: SlotId) -> Result<()> {
+        let old =
+            std::mem::replace(&mut self.slots[slot.index()], Slot { is_reset: true, ..Slot::default() });
+        self.memory_bytes -= old.last.len();
+        Ok(())
+    }
+
+    fn push(&mut self, slot: SlotId, effects: &[u8]) -> Result<()> {
+        let last = &mut self.slots[slot.index()].last;
+        let before = last.len();
+        append_payload(last, effects);
+        self.memory_bytes += last.len() - before;
+        match () {
+            () if last.len() >= SLOT_BYTES_MAX => self.write_out(std::iter::once(slot)),
+            () if self.memory_bytes >= MEMORY_BYTES_MAX => self.write_out(SlotId::all()),
+            () => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! `standby --from`: keeps the standby at a recent moment.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use carousel_protocol::feed::Sources;
+use tokio::time::Instant;
+
+use super::slots::{Head, Note, Refusal, Slots};
+use super::writer::Writer;
+use super::{Cluster, refused};
+use crate::backup::meter::Meter;
+use crate::backup::signal::until_stopped;
+use crate::capture::{Capture, Collected, INTERVAL, Purpose};
+use crate::loader::Destination;
+use crate::{human, note, say, time};
+
+/// How often a writer that waits for its source looks whether it is superseded.
+const FENCE_POLL: Duration = Duration::from_secs(2);
+
+/// Runs until a signal comes, or another process takes over.
+pub(super) async fn follow(standby: &Cluster, source: &Cluster, may_replace: bool) -> Result<()> {
+    let destination = Destination::connect(&standby.target).await?;
+    check_fit(standby, source, destination.is_lone()).map_err(refused)?;
+    let mut slots = Slots::new(&destination);
+    let head = loop {
+        let head = slots.head().await?;
+        match &head.note {
+            _ if may_replace => {}
+            Some(note) if note.is_promoted => {
+                bail!(
+                    "{} has been promoted. Nothing was written. Use --replace to delete its keys",
+                    standby.target.node
+                )
+            }
+            Some(note) if note.source != source.sources.id => {
+                bail!(
+                    "{} is the standby of another cluster. Nothing was written. Use --replace to delete its keys",
+                    standby.target.node
+                )
+            }
+            Some(_) => {}
+            None => _ = destination.check_empty(false).await?,
+        }
+        if let Some(head) = slots.fence(&head).await? {
+            break head;
+        }
+    };
+    let (fence, mut watcher) = (head.fence, Slots::new(&destination));
+    let superseded = async {
+        loop {
+            tokio::time::sleep(FENCE_POLL).await;
+            if watcher.head().await.is_ok_and(|head| head.fence != fence) {
+                return Err(Refusal::Superseded.into());
+            }
+        }
+    };
+    let work = async {
+        tokio::select! {
+            result = write(slots, head, standby, source) => result,
+            result = superseded => result,
+        }
+    };
+    match until_stopped(Box::pin(work)).await {
+        Err(error) if error.downcast_ref() == Some(&Refusal::Superseded) => say(format!("stopped: {error}")),
+        Err(error) if error.is::<Refusal>() => {
+            bail!("{error}. Start this command again, and it copies all keys")
+        }
+        stopped => stopped?,
+    }
+    Ok(())
+}
+
+async fn write(slots: Slots, head: Head, standby: &Cluster, source: &Cluster) -> Result<()> {
+    let mut writer = Writer::take_over(slots, head, &standby.sources).await?;
+    let after = writer.after().filter(|(id, _)| *id == source.sources.id && !writer.note.is_promoted);
+    let (is_new, (from, to)) = (after.is_none(), (&source.target.node, &standby.target.node));
+    let mut capture = Capture::open(&source.target, Purpose::Standby, after, 0).await?;
+    if is_new {
+        say(format!("copying all keys from {from} to {to}"));
+        writer.note = Note { source: source.sources.id.clone(), ..Note::default() };
+        writer.commit().await?;
+        writer.slots.close().await?;
+    }
+    let (mut due, mut has_said) = (Instant::now(), false);
+    loop {
+        capture.note_stored(writer.note.moment_ms.unwrap_or(0));
+        let members = capture
+            .sources()
+            .into_iter()
+            .flat_map(|sources| sources.nodes.keys())
+            .filter(|node| !node.is_empty());
+        writer.note.addresses = [from.as_str().to_owned()].into_iter().chain(members.cloned()).collect();
+        let unix_ms = advance(&mut writer, &mut capture, due).await?;
+        due = (due + INTERVAL).max(Instant::now());
+        if !std::mem::replace(&mut has_said, true) {
+            say(format!("{to} follows {from}, and holds the moment {}", time::show(unix_ms)));
+        }
+    }
+}
+
+/// Brings the standby to a moment after `earliest`, and returns its time.
+pub(super) async fn advance(writer: &mut Writer, capture: &mut Capture, earliest: Instant) -> Result<u64> {
+    loop {
+        let (mut changes, mut meter) = (Collected::new(&std::env::temp_dir()), None);
+        let show = |done, bytes| {
+            let meter = meter.get_or_insert_with(|| Meter::new(carousel_protocol::SlotId::COUNT.into()));
+            meter.show(done, || format!("{} read", human::bytes(bytes)));
+        };
+        let moment = capture.next_moment(&mut changes, earliest, show).await?;
+        drop(meter);
+        if writer.apply(&changes, &moment).await? {
+            return Ok(moment.unix_ms);
+        }
+        note("a database of the source has changed its mode, so all keys are copied again");
+        capture.start_over();
+    }
+}
+
+fn check_fit(standby: &Cluster, source: &Cluster, is_lone: bool) -> Result<()> {
+    let Sources { id, databases, homes, .. } = &source.sources;
+    if *id == standby.sources.id {
+        bail!("--from and --node name the same cluster. --node is the standby");
+    }
+    if *databases > standby.sources.databases {
+        bail!(
+            "the source has {databases} databases: set `databases {databases}` on every node of the standby"
+        );
+    }
+    if is_lone && !homes.is_empty() {
+        bail!(
+            "the source has unsharded databases, so the standby must be a cluster: run `cluster-admin create` with its node"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! `standby --promote`: brings the standby to the last moment that can be had, and opens it.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use tokio::time::Instant;
+
+use super::follow::advance;
+use super::slots::{Head, Note, Slots};
+use super::writer::Writer;
+use super::{Cluster, StandbyArgs, refused};
+use crate::Format;
+use crate::capture::{Capture, Purpose};
+use crate::loader::{Destination, unix_ms};
+
+/// How long the source has to answer, and then to make progress.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
+const CATCH_UP_PATIENCE: Duration = Duration::from_secs(10);
+/// A writer that has published nothing for this long is taken for stopped: with a whole moment, and within a copy.
+const QUIET: Duration = Duration::from_secs(2);
+const QUIET_IN_COPY: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(100);
+
+const NO_MOMENT: &str = "the standby holds no whole moment: it is being copied, or has lost changes. Let `standby --from` \
+                         finish, or use --force to open it as it is";
+
+/// Returns what the standby holds.
+pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Format) -> Result<Note> {
+    let mut slots = Slots::new(&Destination::connect(&standby.target).await?);
+    let Some(note) = slots.head().await?.note else { bail!("{} is not a standby", standby.target.node) };
+    if note.is_promoted {
+        // An earlier run may have been interrupted.
+        return slots.open().await.map(|()| note);
+    }
+    let source = match find_source(&note, args).await {
+        Err(error) if args.stop_source => return Err(refused(error)),
+        source => source,
+    };
+    // A running writer may reach a source that this command does not. Its second moment from now is later than now.
+    let mut waits = if source.is_err() && !note.addresses.is_empty() { 2 } else { 0 };
+    let head = loop {
+        let head = slots.head().await?;
+        let is_whole = head.note.as_ref().is_some_and(|note| note.moment_ms.is_some());
+        if (waits > 0 || !is_whole && !args.force)
+            && is_written(&mut slots, &head, if is_whole { QUIET } else { QUIET_IN_COPY }).await?
+        {
+            waits -= i32::from(waits > 0);
+        } else if !is_whole && !args.force {
+            return Err(refused(anyhow!(NO_MOMENT)));
+        } else if let Some(head) = slots.fence(&head).await? {
+            break head;
+        }
+    };
+    let mut writer = Writer::take_over(slots, head, &standby.sources).await?;
+    match source {
+        Ok(source) if args.stop_source => {
+            let node = &source.target.node;
+            let switch = async {
+                stop(&source).await?;
+                catch_up(&mut writer, &source).await
+            };
+            switch.await.with_context(|| {
+                format!("the standby is not promoted. Run this again, or open the source with `cluster-admin --node {node} standby --promote`")
+            })?;
+            format.progress(&format!(
+                "the source {node} refuses writes now, and the standby has all that it took"
+            ));
+        }
+        Ok(source) => match catch_up(&mut writer, &source).await {
+            Ok(()) => format.warnings(&[format!(
+                "the source {} still takes writes, which are not copied any more",
+                source.target.node
+            )]),
+            Err(error) => {
+                format.warnings(&[format!("later writes to the source are missing here: {error:#}")])
+            }
+        },
+        Err(error) if !note.addresses.is_empty() => {
+            format.warnings(&[format!("later writes to the source are missing here: {error:#}")])
+        }
+        Err(_) => {}
+    }
+    if writer.note.moment_ms.is_none() && !args.force {
+        bail!(NO_MOMENT);
+    }
+    (writer.note.is_promoted, writer.note.positions) = (true, String::new());
+    writer.commit().await?;
+    writer.slots.open().await.context("some slots still refuse writes: run this command again")?;
+    Ok(writer.note)
+}
+
+/// Whether a writer publishes within `patience`.
+async fn is_written(slots: &mut Slots, head: &Head, patience: Duration) -> Result<bool> {
+    let began = Instant::now();
+    while began.elapsed() < patience {
+        tokio::time::sleep(POLL).await;
+        if slots.head().await?.published != head.published {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The first node of the source that answers.
+async fn find_source(note: &Note, args: &StandbyArgs) -> Result<Cluster> {
+    let known = note.addresses.iter().filter_map(|address| address.parse().ok());
+    let nodes: Vec<_> = args.from.clone().map_or_else(|| known.collect(), |from| vec![from]);
+    let connect = async |node| {
+        let source = Cluster::connect(args.access.at(node)?).await?;
+        anyhow::ensure!(source.sources.id == note.source, "{node} is not the source of this standby");
+        Ok(source)
+    };
+    anyhow::ensure!(!nodes.is_empty(), "the source is not known: name it with --from");
+    let first = futures::future::select_ok(nodes.iter().map(|node| Box::pin(connect(node))));
+    Ok(tokio::time::timeout(CONNECT_PATIENCE, first)
+        .await
+        .map_err(|_| anyhow!("the source does not answer"))??
+        .0)
+}
+
+/// Makes the source a standby without a source, which `--promote` opens again.
+async fn stop(source: &Cluster) -> Result<()> {
+    let mut slots = Slots::new(&Destination::connect(&source.target).await?);
+    let head = slots.head().await?;
+    if head.note.as_ref().is_none_or(|note| note.is_promoted) {
+        let head = slots.fence(&head).await?.context("another process changes the source")?;
+        let note = Note { source: source.sources.id.clone(), moment_ms: Some(unix_ms()), ..Note::default() };
+        slots.publish(head.fence + 1, &note).await?;
+    }
+    slots.close().await
+}
+
+async fn catch_up(writer: &mut Writer, source: &Cluster) -> Result<()> {
+    let mut capture =
+        Capture::open(&source.target, Purpose::Backup(CATCH_UP_PATIENCE), writer.after(), 0).await?;
+    advance(writer, &mut capture, Instant::now()).await.map(drop)
+}

@@ -1,0 +1,160 @@
+//! Brings a standby from one moment of its source to the next.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail};
+use carousel_client::Reply;
+use carousel_commands::append_payload;
+use carousel_protocol::SlotId;
+use carousel_protocol::feed::{Positions, Sources};
+
+use super::slots::{Head, Note, Refusal, Slots};
+use crate::capture::{Collected, Moment};
+
+/// The nodes hold a batch in memory besides their keys. More changes take several batches, with no whole moment between.
+const BATCH_BYTES_MAX: usize = 64 << 20;
+const PART_BYTES_MAX: usize = 512 << 10;
+/// Staged parts are sent when they have this many bytes.
+const SENT_BYTES_MAX: usize = 4 << 20;
+
+/// The only process that changes a standby, until another one sets the fence.
+pub(super) struct Writer {
+    pub(super) slots: Slots,
+    /// As it was last published.
+    pub(super) note: Note,
+    batch: u64,
+    /// By slot, the last batch that has changed it.
+    applied: Vec<u64>,
+    /// The slots of the next batch, and its size.
+    staged: Vec<SlotId>,
+    staged_bytes: usize,
+    libraries: Option<Vec<u8>>,
+    homes: BTreeMap<u16, SlotId>,
+}
+
+impl Writer {
+    /// Finishes the published batch of the writer before. `head` is from the fence, and `own` is what the standby says of itself.
+    pub(super) async fn take_over(mut slots: Slots, head: Head, own: &Sources) -> Result<Self> {
+        let mut note = head.note.unwrap_or_default();
+        let applied = slots.settle(SlotId::all(), head.published, head.fence).await?;
+        if applied.iter().try_fold(0_u64, |sum, one| Some(sum.wrapping_add((*one)?)))
+            != Some(note.applied_sum)
+        {
+            note.moment_ms = None;
+        }
+        let (applied, homes) =
+            (applied.into_iter().map(Option::unwrap_or_default).collect(), own.homes.clone());
+        Ok(Self {
+            slots,
+            note,
+            batch: head.fence,
+            applied,
+            staged: Vec::new(),
+            staged_bytes: 0,
+            libraries: None,
+            homes,
+        })
+    }
+
+    /// Where the source's feed goes on, if the standby holds a moment.
+    pub(super) fn after(&self) -> Option<(String, Positions)> {
+        let positions = Positions::from_text(&self.note.positions)
+            .filter(|all| all.has_all() && self.note.moment_ms.is_some());
+        Some((self.note.source.clone(), positions?))
+    }
+
+    /// Applies what is staged, and stores [`Self::note`].
+    pub(super) async fn commit(&mut self) -> Result<()> {
+        self.slots.send().await?;
+        self.batch += 1;
+        self.staged.iter().for_each(|slot| self.applied[slot.index()] = self.batch);
+        self.note.applied_sum = self.applied.iter().fold(0, |sum, one| sum.wrapping_add(*one));
+        self.slots.publish(self.batch, &self.note).await?;
+        self.staged_bytes = 0;
+        let applied = self.slots.settle(self.staged.drain(..), self.batch, self.batch).await?;
+        if applied.iter().any(|applied| *applied != Some(self.batch)) {
+            bail!(Refusal::Diverged);
+        }
+        Ok(())
+    }
+
+    /// Applies the changes that lead to a moment. Returns false if the standby had to be emptied instead.
+    pub(super) async fn apply(&mut self, changes: &Collected, moment: &Moment) -> Result<bool> {
+        let definitions = &moment.definitions;
+        if definitions.homes != self.homes && self.set_homes(&definitions.homes).await.is_err() {
+            // Only an empty database changes its mode.
+            for slot in SlotId::all() {
+                self.stage(slot, &[1]).await?;
+            }
+            self.commit_part().await?;
+            return self.set_homes(&definitions.homes).await.map(|()| false);
+        }
+        for slot in SlotId::all() {
+            let mut share = vec![u8::from(changes.is_reset(slot))];
+            for block in changes.blocks(slot) {
+                if self.staged_bytes + share.len() >= BATCH_BYTES_MAX {
+                    self.stage(slot, &std::mem::replace(&mut share, vec![0])).await?;
+                    self.commit_part().await?;
+                }
+                append_payload(&mut share, &block?);
+            }
+            self.stage(slot, &share).await?;
+        }
+        (self.note.moment_ms, self.note.positions) = (Some(moment.unix_ms), moment.positions.to_text());
+        self.commit().await?;
+        if self.libraries.as_ref() != Some(&definitions.libraries) {
+            self.call("the function libraries", &[b"FUNCTION", b"RESTORE", &definitions.libraries, b"FLUSH"])
+                .await?;
+            self.libraries = Some(definitions.libraries.clone());
+        }
+        Ok(true)
+    }
+
+    /// Commits a batch after which the standby holds no whole moment.
+    pub(super) async fn commit_part(&mut self) -> Result<()> {
+        (self.note.moment_ms, self.note.positions) = (None, String::new());
+        self.commit().await
+    }
+
+    /// `share` begins with whether the slot is emptied first.
+    async fn stage(&mut self, slot: SlotId, share: &[u8]) -> Result<()> {
+        if share == [0] {
+            return Ok(());
+        }
+        self.staged.push(slot);
+        for (index, part) in (0..).zip(share.chunks(PART_BYTES_MAX)) {
+            self.slots.stage(slot, [self.batch + 1, self.applied[slot.index()], index], part);
+            let before = self.staged_bytes;
+            self.staged_bytes += part.len();
+            if self.staged_bytes / SENT_BYTES_MAX > before / SENT_BYTES_MAX {
+                self.slots.send().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the databases the source's modes and slots.
+    async fn set_homes(&mut self, homes: &BTreeMap<u16, SlotId>) -> Result<()> {
+        // It fails if this writer is superseded.
+        self.commit().await?;
+        let sharded =
+            self.homes.keys().filter(|number| !homes.contains_key(number)).map(u16::to_string).collect();
+        let unsharded = homes.iter().map(|(number, slot)| format!("{number}:{slot}")).collect();
+        for (mode, words) in [("SHARD", sharded), ("UNSHARD", unsharded)] as [(&str, Vec<String>); 2] {
+            let args = ["CAROUSEL", "DATABASE", mode].into_iter().chain(words.iter().map(String::as_str));
+            if !words.is_empty() {
+                self.call("the source's database modes", &args.map(str::as_bytes).collect::<Vec<_>>())
+                    .await?;
+            }
+        }
+        self.homes.clone_from(homes);
+        Ok(())
+    }
+
+    async fn call(&self, what: &str, args: &[&[u8]]) -> Result<()> {
+        match self.slots.destination.call(args).await? {
+            Reply::Error(text) => bail!("the standby refuses {what}: {text}"),
+            _ => Ok(()),
+        }
+    }
+}

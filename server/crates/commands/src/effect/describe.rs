@@ -1,0 +1,145 @@
+//! Effects as the changes that applications read: see `docs/changes.md`.
+//!
+//! `docs/feed.md` has the encoding.
+
+use carousel_protocol::Database;
+use carousel_protocol::feed::put_bytes;
+use carousel_protocol::resp::double_text;
+use carousel_store::{KeyHasher, StreamId, Table, Value};
+
+use super::{Effect, EffectIter, Items, StreamChange};
+use crate::{Case, glob_match};
+
+/// Appends the changes that a record's effects make to the keys that match `pattern`, or to whole databases.
+pub fn describe_changes(effects: &[u8], pattern: &[u8], hasher: &KeyHasher, out: &mut Vec<u8>) {
+    let matches = |key| pattern == b"*" || glob_match(pattern, key, Case::Sensitive);
+    for (database, effect) in EffectIter::new(effects).map_while(Result::ok) {
+        let is_wanted = effect.key().is_none() || effect.written_keys(database).any(|(_, key)| matches(key));
+        if is_wanted && database != Database::RESERVED {
+            Changes { database, key: effect.key(), out }.describe(&effect, hasher);
+        }
+    }
+}
+
+struct Changes<'a> {
+    database: Database,
+    key: Option<&'a [u8]>,
+    out: &'a mut Vec<u8>,
+}
+
+impl Changes<'_> {
+    fn add(&mut self, operation: &str, arguments: impl IntoIterator<Item = impl AsRef<[u8]>>) {
+        let mut change = self.database.get().to_le_bytes().to_vec();
+        change.push(self.key.is_some().into());
+        put_bytes(&mut change, self.key.unwrap_or_default());
+        put_bytes(&mut change, operation.as_bytes());
+        arguments.into_iter().for_each(|argument| put_bytes(&mut change, argument.as_ref()));
+        put_bytes(self.out, &change);
+    }
+
+    fn add_plain(&mut self, operation: &str) {
+        self.add(operation, [b""; 0]);
+    }
+
+    /// Texts, and then items.
+    fn add_after(&mut self, operation: &str, first: &[String], items: Items<'_>) {
+        self.add(
+            operation,
+            first.iter().map(String::as_bytes).chain(items.iter().map(|item| -> &[u8] { item })),
+        );
+    }
+
+    fn describe(&mut self, effect: &Effect<'_>, hasher: &KeyHasher) {
+        match *effect {
+            Effect::Set { value, expire_at_ms: None, .. } => self.add("set", [value]),
+            Effect::Set { value, expire_at_ms: Some(at), .. } => {
+                self.add("set", [value, b"PXAT", at.to_string().as_bytes()]);
+            }
+            Effect::Delete { .. } => self.add_plain("del"),
+            Effect::Expire { expire_at_ms: Some(at), .. } => self.add("pexpireat", [at.to_string()]),
+            Effect::Expire { expire_at_ms: None, .. } => self.add_plain("persist"),
+            Effect::Patch { offset, bytes, .. } => {
+                self.add("setrange", [offset.to_string().as_bytes(), bytes])
+            }
+            Effect::Clear => self.add_plain("flush"),
+            Effect::Swap { with } => self.add("swap", [with.to_string()]),
+            Effect::Rename { database, to, .. } => self.add("rename", [database.to_string().as_bytes(), to]),
+            Effect::Store { expire_at_ms, .. } => {
+                let mut table = Table::new();
+                effect.apply(&mut table, hasher);
+                self.add_plain("del");
+                table.iter().for_each(|entry| self.add_collection(entry.value()));
+                expire_at_ms.into_iter().for_each(|at| self.add("pexpireat", [at.to_string()]));
+            }
+            Effect::HashSet { pairs, .. } => self.add("hset", pairs.iter()),
+            Effect::HashRemove { fields, .. } => self.add("hdel", fields.iter()),
+            Effect::HashExpire { pairs, .. } => {
+                for (at, field) in pairs.expiries() {
+                    match at {
+                        Some(at) => {
+                            self.add("hpexpireat", [at.to_string().as_bytes(), b"FIELDS", b"1", field])
+                        }
+                        None => self.add("hpersist", [b"FIELDS", &b"1"[..], field]),
+                    }
+                }
+            }
+            Effect::SetAdd { members, .. } => self.add("sadd", members.iter()),
+            Effect::SetRemove { members, .. } => self.add("srem", members.iter()),
+            Effect::Score { pairs, .. } => {
+                let score = |bytes: &[u8]| f64::from_le_bytes(bytes.try_into().expect("a score has 8 bytes"));
+                self.add("zadd", pairs.pairs().flat_map(|(bytes, member)| scored(score(bytes), member)));
+            }
+            Effect::Unscore { members, .. } => self.add("zrem", members.iter()),
+            Effect::Splice { index, removed, elements, .. } => {
+                self.add_after("splice", &[index.to_string(), removed.to_string()], elements);
+            }
+            Effect::Stream { change, .. } => self.add_stream(change),
+        }
+    }
+
+    fn add_collection(&mut self, value: Value<'_>) {
+        match value {
+            Value::Hash(hash) => {
+                self.add(
+                    "hset",
+                    hash.iter()
+                        .flat_map(|(field, value)| [field, value].map(|item| item.as_bytes().to_vec())),
+                );
+            }
+            Value::Set(set) => self.add("sadd", set.iter().map(|member| member.as_bytes().to_vec())),
+            Value::SortedSet(set) => {
+                self.add(
+                    "zadd",
+                    set.iter_from(0).flat_map(|(score, member)| scored(score, member.as_bytes())),
+                );
+            }
+            Value::List(list) => {
+                let elements = list.iter_from(0).map(|element| element.as_bytes().to_vec());
+                self.add("splice", [b"0".to_vec(), b"0".to_vec()].into_iter().chain(elements));
+            }
+            Value::String(_) | Value::Stream(_) => unreachable!("these are never packed"),
+        }
+    }
+
+    fn add_stream(&mut self, change: StreamChange<'_>) {
+        let text = |id: StreamId| format!("{}-{}", id.ms, id.seq);
+        match change {
+            StreamChange::Append { entries } => {
+                entries.iter().for_each(|(id, pairs)| self.add_after("xadd", &[text(id)], pairs));
+            }
+            StreamChange::Remove { ids } => self.add("xdel", ids.iter().map(text)),
+            StreamChange::Trim { through } => self.add("xtrim", [text(through)]),
+            StreamChange::Header(_) => self.add_plain("xsetid"),
+            StreamChange::Group { group, .. }
+            | StreamChange::DropGroup { group }
+            | StreamChange::Consumer { group, .. }
+            | StreamChange::DropConsumer { group, .. }
+            | StreamChange::Pending { group, .. }
+            | StreamChange::Ack { group, .. } => self.add("xgroup", [group]),
+        }
+    }
+}
+
+fn scored(score: f64, member: &[u8]) -> [Vec<u8>; 2] {
+    [double_text(score).into_bytes(), member.to_vec()]
+}

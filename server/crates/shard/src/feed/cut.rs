@@ -1,0 +1,186 @@
+//! A cut: the positions of all slots at one moment, at which no transaction is applied in part.
+//!
+//! A coordinator takes all shards through [`ROUNDS`]. A round begins when every shard has finished the one before.
+//!
+//! 1. **Drain.** No transaction across nodes begins, and no slot is handed over. Those under way end. Other writes go on.
+//! 2. **Pause.** Writes wait, and each shard notes its positions. Reads go on.
+//! 3. **Release.** Writes go on. A shard reports its positions only if nothing has changed since it paused.
+//!
+//! So all shards that report were paused at the end of the second round. The cut counts if they report every slot once.
+//! A position may not be committed yet. A reader finds out, because the feed has only committed records.
+
+use carousel_cluster::planted::{Bug, is_planted};
+use carousel_commands::Now;
+use carousel_protocol::SlotId;
+use carousel_protocol::feed::Positions;
+use serde::{Deserialize, Serialize};
+
+use crate::slot::Serve;
+use crate::{Refusal, Shard};
+
+/// A cut keeps the feed on for this long, because a lone node's positions are those of one run of it.
+const FEED_KEPT_NS: u64 = 10_000_000_000;
+
+/// The steps of each round. All shards of a node finish a step before one of them begins the next.
+pub const ROUNDS: [&[CutStep]; 3] =
+    [&[CutStep::Drain], &[CutStep::Close, CutStep::AwaitLocks, CutStep::Pause], &[CutStep::Release]];
+
+/// See the module.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum CutStep {
+    /// Waits until no key is held and no slot is being handed over.
+    Drain,
+    /// Stops writes from beginning.
+    Close,
+    /// Waits for the transactions that have locks. A script may still need locks on the node's other shards.
+    AwaitLocks,
+    /// Notes the positions.
+    Pause,
+    /// Ends the cut, at whatever step it is.
+    Release,
+}
+
+/// One attempt to take a cut.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CutAttempt {
+    /// A random number.
+    pub id: u64,
+    /// A shard ends the cut by itself at the first tick after this time without a step.
+    pub patience_ns: u64,
+}
+
+/// A shard's answer to a step.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CutAnswer {
+    /// The step is done. Only `Release` has positions.
+    Done(Positions),
+    /// Repeat the step soon.
+    Wait,
+    /// The attempt has failed, for this reason.
+    Failed(&'static str),
+}
+
+/// Joins the positions that the shards have reported.
+///
+/// # Errors
+/// Why they are no cut.
+pub fn join_positions(reports: &[Positions]) -> Result<Positions, String> {
+    let all: Positions = reports.iter().flat_map(Positions::iter).collect();
+    match SlotId::all().find(|slot| all.get(*slot).is_none()) {
+        Some(slot) => Err(format!("slot {slot} is not served")),
+        None if reports.iter().map(|report| report.iter().len()).sum::<usize>() > all.iter().len() => {
+            Err("a slot has changed its primary".into())
+        }
+        None => Ok(all),
+    }
+}
+
+/// The cut that a shard takes part in.
+#[derive(Default)]
+pub(crate) struct Cutting {
+    /// Its id and its deadline.
+    attempt: Option<(u64, u64)>,
+    /// No write begins.
+    pub(crate) is_closed: bool,
+    /// Set while the shard is paused, and nothing has changed since.
+    positions: Option<Positions>,
+}
+
+impl Cutting {
+    /// Whether transactions across nodes and hand-overs must not begin.
+    #[inline]
+    pub(crate) fn is_draining(&self) -> bool {
+        self.attempt.is_some()
+    }
+
+    /// Whether not even a transaction that has begun may lock a slot for writing.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.positions.is_some()
+    }
+
+    /// A key or a slot's primary has changed.
+    #[inline]
+    pub(crate) fn note_change(&mut self) {
+        if self.is_paused() && !is_planted(Bug::CutWithoutPause) {
+            self.positions = None;
+        }
+    }
+}
+
+impl Shard {
+    /// Does a step of a cut.
+    pub fn cut_step(&mut self, now: Now, attempt: CutAttempt, step: CutStep) -> CutAnswer {
+        match self.cut.attempt {
+            Some((id, _)) if id == attempt.id => {}
+            None if step == CutStep::Drain => self.keep_feed(now, FEED_KEPT_NS),
+            None => return CutAnswer::Failed("a node has waited too long for the others"),
+            Some(_) => return CutAnswer::Failed("another cut is being taken"),
+        }
+        self.cut.attempt = Some((attempt.id, now.mono_ns.saturating_add(attempt.patience_ns)));
+        match step {
+            CutStep::Drain | CutStep::Pause if !self.is_drained() => return CutAnswer::Wait,
+            CutStep::AwaitLocks | CutStep::Pause if self.has_locks() => return CutAnswer::Wait,
+            CutStep::Drain | CutStep::AwaitLocks => {}
+            CutStep::Close => self.cut.is_closed = !is_planted(Bug::CutWithoutPause),
+            CutStep::Pause => {
+                let slots = self.tables.slots().enumerate().filter(|(index, _)| self.is_in_cut(*index));
+                let positions =
+                    slots.map(|(index, slot)| (slot, self.feed_position(index, self.slots[index].last_seq)));
+                self.cut.positions = Some(positions.collect());
+                // A read must not remove a key whose time has come.
+                self.tables.keep_due(true);
+            }
+            CutStep::Release => {
+                let positions = self.cut.positions.take();
+                // With a lease, no other node has become the primary of these slots.
+                let is_led = |positions: &Positions| {
+                    positions.iter().all(|(slot, _)| self.has_lease(now) && self.is_in_cut(self.index(slot)))
+                };
+                let positions = positions.filter(is_led);
+                self.end_cut();
+                return positions.map_or(
+                    CutAnswer::Failed("a node's slots have changed during the pause"),
+                    CutAnswer::Done,
+                );
+            }
+        }
+        CutAnswer::Done(Positions::default())
+    }
+
+    /// Makes a write wait during a cut, unless its transaction has begun.
+    #[inline]
+    pub(crate) fn admit_during_cut(&self) -> Result<(), Refusal> {
+        if self.cut.is_closed && !self.is_acting() && !self.is_collecting() {
+            Err(Refusal::Locked)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn is_drained(&self) -> bool {
+        let is_held =
+            |slot| !matches!(self.serve(slot), Serve::Elsewhere) && !is_planted(Bug::CutPastHeldKeys);
+        !self.serve.contains(&Serve::Frozen) && !self.tables.slots_with_held_keys().any(is_held)
+    }
+
+    fn is_in_cut(&self, index: usize) -> bool {
+        match self.serve[index] {
+            Serve::Leading | Serve::LeadingReadOnly | Serve::Locked => true,
+            Serve::Waiting => self.slots[index].lead().is_some(),
+            Serve::Frozen | Serve::Deposed | Serve::Elsewhere => false,
+        }
+    }
+
+    pub(super) fn end_late_cut(&mut self, now: Now) {
+        if self.cut.attempt.is_some_and(|(_, until_ns)| now.mono_ns >= until_ns) {
+            self.end_cut();
+        }
+    }
+
+    fn end_cut(&mut self) {
+        self.cut = Cutting::default();
+        self.tables.keep_due(self.keeps_due);
+        self.turn.news = true;
+        self.resume_hand_overs();
+    }
+}

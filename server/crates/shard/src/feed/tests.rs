@@ -1,0 +1,118 @@
+use carousel_commands::{Effect, EffectsBuf, Now};
+use carousel_protocol::feed::{Entry, Positions};
+use carousel_protocol::resp::{Reply, Version, parse_reply};
+use carousel_protocol::{Database, key_slot};
+
+use super::FeedQuery;
+use super::cut::{CutAnswer, CutAttempt, CutStep, ROUNDS};
+use crate::command::OwnedCommand;
+use crate::testing::{NOW, lone_shard, request, room, run};
+use crate::{Refusal, Request, Shard};
+
+const ATTEMPT: CutAttempt = CutAttempt { id: 1, patience_ns: 1000 };
+
+fn commit(shard: &mut Shard) {
+    let turn = shard.end_turn().turn;
+    shard.durable(turn);
+}
+
+/// The seqs of the entries from `place` on. `None` after a gap.
+fn read(shard: &mut Shard, place: &mut Option<(u64, u64)>) -> Option<Vec<u64>> {
+    let page = shard.read_feed(NOW, &FeedQuery { from: *place, ..FeedQuery::default() })?;
+    *place = Some((page.run, page.offset));
+    let mut rest = &page.entries[..];
+    Some(std::iter::from_fn(|| Entry::take(&mut rest)).map(|entry| entry.position.seq.0).collect())
+}
+
+fn attempt(shard: &mut Shard, line: &str) -> Result<Reply, Refusal> {
+    let mut out = Vec::new();
+    request(line).execute(shard, NOW, Version::Resp2, &mut out, &room)?;
+    Ok(parse_reply(&out).unwrap().unwrap().0)
+}
+
+#[test]
+fn only_committed_records_are_read_and_a_slow_reader_finds_a_gap() {
+    let (mut shard, mut place) = (lone_shard(), None);
+    shard.options.limits.feed_bytes = 4096;
+    assert_eq!(read(&mut shard, &mut place), Some(vec![]));
+    run(&mut shard, "SET k 1");
+    assert_eq!(read(&mut shard, &mut place), Some(vec![]));
+    commit(&mut shard);
+    assert_eq!(read(&mut shard, &mut place), Some(vec![1]));
+    for _ in 0..1000 {
+        run(&mut shard, "INCR k");
+        commit(&mut shard);
+    }
+    assert_eq!(read(&mut shard, &mut place), None);
+    shard.tick_feed(Now { mono_ns: NOW.mono_ns + 2_000_000_000, ..NOW });
+    assert_eq!(shard.feed_bytes(), 0);
+}
+
+#[test]
+fn a_pause_holds_writes_back_until_its_release_or_its_deadline() {
+    for is_released in [true, false] {
+        let mut shard = lone_shard();
+        for step in ROUNDS[..2].concat() {
+            assert_eq!(shard.cut_step(NOW, ATTEMPT, step), CutAnswer::Done(Positions::default()));
+        }
+        assert!(attempt(&mut shard, "SET k 1").unwrap_err().waits());
+        assert_eq!(attempt(&mut shard, "GET k"), Ok(Reply::Null));
+        if !is_released {
+            shard.tick_feed(Now { mono_ns: NOW.mono_ns + ATTEMPT.patience_ns, ..NOW });
+            assert!(attempt(&mut shard, "SET k 1").is_ok());
+        }
+        let answer = shard.cut_step(NOW, ATTEMPT, CutStep::Release);
+        assert_eq!(matches!(answer, CutAnswer::Done(positions) if positions.has_all()), is_released);
+        assert!(attempt(&mut shard, "SET k 1").is_ok());
+    }
+}
+
+/// `CAROUSEL STANDBY` on the slot of `k`. The error is its first word.
+fn standby(shard: &mut Shard, line: &str, last: Option<&[u8]>) -> Result<Reply, String> {
+    let (slot, mut out) = (key_slot(b"k"), Vec::new());
+    let line = format!("CAROUSEL STANDBY {slot} {line}");
+    let words: Vec<_> = line.split(' ').map(str::as_bytes).chain(last).collect();
+    let command = OwnedCommand::command(Database::MAIN, &words);
+    let (spec, argv) = (command.spec, command.argv());
+    let request =
+        Request { spec, slot, argv, database: Database::MAIN, version: Version::Resp2, counts_as_use: true };
+    match shard.execute_for_backup(NOW, request, &mut out, room) {
+        Ok(_) => Ok(parse_reply(&out).unwrap().unwrap().0),
+        Err(Refusal::Answer(text)) => Err(text.split(' ').next().unwrap().into()),
+        Err(other) => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_standby_applies_each_published_batch_once_and_no_other() {
+    let (mut shard, mut effects) = (lone_shard(), EffectsBuf::default());
+    let elements = [&b"x"[..]].into_iter().collect::<carousel_commands::ItemsBuf>();
+    effects.push(
+        Database::MAIN,
+        &Effect::Splice { key: b"k", index: 0, removed: 0, elements: elements.items() },
+    );
+    let part = [vec![0], effects.take()].concat();
+    let stage = |shard: &mut Shard, numbers: &str| {
+        standby(shard, &format!("STAGE {numbers} 0"), Some(&part)).map(drop)
+    };
+    standby(&mut shard, "CLOSE", None).unwrap();
+    assert!(
+        matches!(attempt(&mut shard, "DEL k"), Err(Refusal::Answer(text)) if text.starts_with("READONLY"))
+    );
+    for _ in 0..2 {
+        stage(&mut shard, "1 0").unwrap();
+    }
+    assert_eq!(attempt(&mut shard, "LLEN k"), Ok(Reply::Integer(0)));
+    for _ in 0..2 {
+        assert_eq!(standby(&mut shard, "SETTLE 1 1", None), Ok(Reply::Integer(1)));
+    }
+    assert_eq!(stage(&mut shard, "1 0"), Err("SUPERSEDED".into()));
+    assert_eq!(stage(&mut shard, "2 0"), Err("DIVERGED".into()));
+    // A successor drops the batch that was not published.
+    stage(&mut shard, "2 1").unwrap();
+    assert_eq!(standby(&mut shard, "SETTLE 1 9", None), Ok(Reply::Integer(1)));
+    assert_eq!(standby(&mut shard, "SETTLE 2 2", None), Ok(Reply::Integer(1)));
+    standby(&mut shard, "OPEN", None).unwrap();
+    assert_eq!(stage(&mut shard, "10 1"), Err("SUPERSEDED".into()));
+    assert_eq!(attempt(&mut shard, "RPUSH k y"), Ok(Reply::Integer(2)));
+}

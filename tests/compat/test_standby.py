@@ -1,0 +1,94 @@
+"""cluster-admin standby."""
+
+import random
+import time
+
+import pytest
+import redis
+
+import moments
+from harness import admin, eventually
+from moments import Load, Program, proxy, refusal, report
+
+pytestmark = pytest.mark.usefixtures("stop_servers")
+LIBRARY = "#!lua name=greetings\nredis.register_function('hello', function() return 'hello' end)"
+
+
+def await_moment(standby):
+    after = time.time() * 1000
+    eventually("the standby holds a later moment", lambda: report(standby, "standby", "--status")["moment_ms"] > after)
+
+
+def assert_refuses_writes(node):
+    client = proxy(node)
+    for write in [["SET", "a", 1], ["MSET", "a", 1, "b", 1], ["FLUSHALL"], ["EVAL", "return redis.call('DEL', KEYS[1])", 1, "a"]]:
+        with pytest.raises(redis.ResponseError, match="standby"):
+            client.execute_command(*write)
+
+
+def test_a_promoted_standby_has_an_exact_total_after_its_source_is_lost(tmp_path):
+    source, standby = moments.cluster(tmp_path, 3), moments.cluster(tmp_path, 2).nodes[0]
+    command = (tmp_path, standby, "standby", "--from", source.nodes[0].address)
+    with Load(source.nodes) as load:
+        for _ in range(3):
+            with Program(*command) as program:
+                program.says("follows")
+                time.sleep(random.random())
+        assert "copying" not in program.output()
+        with Program(*command) as program:
+            program.says("follows")
+            assert_refuses_writes(standby)
+            assert int(proxy(standby).get("a")) > 0
+            source.nodes[0].kill()
+            load.await_writes()
+            await_moment(standby)
+            source.stop()
+            moment = report(standby, "standby", "--promote")["moment_ms"] / 1000
+            assert program.says("promoted").child.wait(timeout=60) == 0
+    load.check(standby, moment - 1, moment)
+    assert proxy(standby).set("a", 0)
+    assert report(standby, "standby", "--status", code=3)["state"] == "promoted"
+
+
+def test_a_planned_switch_loses_nothing_and_can_be_reversed(tmp_path):
+    first, second = moments.lone(tmp_path, shards=2), moments.lone(tmp_path)
+    proxy(second).set("precious", 1)
+    assert "not empty" in refusal(second, "standby", "--from", first.address)
+    assert "same cluster" in refusal(second, "standby", "--from", second.address, "--replace")
+    assert "not a standby" in refusal(second, "standby", "--promote")
+    assert proxy(second).incr("precious") == 2
+    proxy(first).function_load(LIBRARY)
+    session = proxy(first).execute_command("CO.OPEN", "lock", 600_000)
+    token = proxy(first).execute_command("CO.LOCK", "lock", session, 1)
+    with Load([first]) as load:
+        for source, standby in [(first, second), (second, first)]:
+            with Program(tmp_path, standby, "standby", "--from", source.address, "--replace") as program:
+                program.says("follows")
+                load.nodes = [first, second]
+                load.await_writes()
+                admin(standby, "standby", "--promote", "--stop-source")
+            assert_refuses_writes(source)
+            assert proxy(standby).fcall("hello", 0) == b"hello" and not proxy(standby).exists("precious")
+            load.await_writes()
+    load.check(first, time.time())
+    with proxy(first) as client:
+        assert sum(client.llen(f"{{{account}}}log") for account in moments.ACCOUNTS) == load.transfers
+        assert client.execute_command("CO.LOCK", "lock", client.execute_command("CO.OPEN", "lock", 9000), 1) > token
+
+
+def test_a_standby_follows_the_modes_of_databases_and_expires_nothing_itself(tmp_path):
+    source, standby = (moments.cluster(tmp_path, 1).nodes[0] for _ in range(2))
+    proxy(source, db=3).set("old", 1)
+    with Program(tmp_path, standby, "standby", "--from", source.address) as program:
+        program.says("follows")
+        proxy(source, db=3).flushdb()
+        admin(source, "database", "unshard", 3)
+        proxy(source, db=3).mset({"x": 1, "y": 2})
+        proxy(source).set("brief", 1, px=3000)
+        await_moment(standby)
+        assert sorted(proxy(standby, db=3).keys()) == [b"x", b"y"]
+        program.stop()
+    proxy(source).persist("brief") or proxy(source).set("brief", 1)
+    eventually("the standby hides the key", lambda: proxy(standby).get("brief") is None)
+    admin(standby, "standby", "--promote")
+    assert proxy(standby).get("brief") == b"1"

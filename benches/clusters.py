@@ -10,7 +10,7 @@ import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
@@ -119,6 +119,23 @@ class Node:
         """The process' own memory, without mapped files."""
         lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
         return next(int(line.split()[1]) for line in lines if line.startswith("RssAnon:")) / 1024
+
+
+def start(stack: ExitStack, program: list[object]) -> Node:
+    """A lone server with a log, which is stopped with the stack."""
+    directory, port = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="carousel-bench-"))), free_port()
+    argv = [*program, "--port", port, "--bind", HOST, "--dir", directory, "--save", "", "--appendonly", "yes"]
+    log = directory / "server.log"
+    process = stack.enter_context(background(*argv, stdout=stack.enter_context(log.open("w")).fileno()))
+    node, deadline = Node(port, process, log, argv), time.monotonic() + 30
+    while time.monotonic() < deadline and process.poll() is None:
+        with suppress(OSError):
+            if node.call("DBSIZE") == ":0":
+                break
+        time.sleep(0.05)
+    else:
+        raise Failure(f"{program[0]} did not start:\n{log.read_text()[-1000:]}")
+    return node
 
 
 class Cluster(ABC):

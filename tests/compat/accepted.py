@@ -25,9 +25,24 @@ COMMANDS = {
 #: Commands of Redis that Carousel does not have: patterns of their names, reason.
 ABSENT = [
     (r"PFDEBUG|PFSELFTEST", "for the developers of Redis"),
-    (r"MODULE(\|.*)?", "no modules"),
+    (r"MODULE\|(LOAD|LOADEX|UNLOAD)", "no modules can be loaded"),
     (r"CLUSTER\|(REPLICAS|SLAVES|FAILOVER|COUNT-FAILURE-REPORTS)", "replicas belong to slots, not to nodes: cluster-admin"),
     (r"P?SYNC|REPLCONF", "no replication from or to Redis"),
+]
+
+#: The commands of Redis' modules that Carousel has built in.
+MODULE_COMMANDS = [
+    f"{family}.{name}"
+    for family, names in {
+        "JSON": "SET GET MSET MGET MERGE DEL FORGET CLEAR TOGGLE NUMINCRBY NUMMULTBY NUMPOWBY STRAPPEND STRLEN ARRAPPEND "
+        "ARRINSERT ARRPOP ARRTRIM ARRINDEX ARRLEN OBJKEYS OBJLEN TYPE RESP DEBUG",
+        "BF": "RESERVE ADD MADD INSERT EXISTS MEXISTS CARD INFO SCANDUMP LOADCHUNK",
+        "CF": "RESERVE ADD ADDNX INSERT INSERTNX EXISTS MEXISTS COUNT DEL INFO SCANDUMP LOADCHUNK",
+        "CMS": "INITBYDIM INITBYPROB INCRBY QUERY MERGE INFO",
+        "TOPK": "RESERVE ADD INCRBY QUERY COUNT LIST INFO",
+        "TDIGEST": "CREATE RESET ADD MERGE MIN MAX QUANTILE CDF RANK REVRANK BYRANK BYREVRANK TRIMMED_MEAN INFO",
+    }.items()
+    for name in names.split()
 ]
 
 #: Commands without a form in `grammar.py`, and why.
@@ -49,6 +64,7 @@ LEFT_OUT = {
     "CLUSTERSCAN": "Redis does not have it; in the Rust tests",
     "CAROUSEL": "Redis has none of it; in the Rust tests",
     **{f"CO.{name}": "Redis does not have it; in the Rust tests" for name in "OPEN PING CLOSE PUT GET WATCH EXEC LOCK UNLOCK".split()},
+    **{name: "the other Redis has no modules; in test_json.py and test_value_types.py" for name in [*MODULE_COMMANDS, "MODULE"]},
     "CLIENT|QUORUM": "Redis does not have it; in the Rust tests",
     "CLIENT|FORWARD": "Redis does not have it; in test_unsharded.py",
 }

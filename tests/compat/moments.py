@@ -87,7 +87,9 @@ class Load:
             logs = [client.lrange(f"{{{account}}}log", 0, -1) for account in ACCOUNTS]
         assert sum(balances) == BALANCE * len(ACCOUNTS)
         payers = [payer.decode() for log in logs for payer in log]
-        assert balances == [BALANCE + 7 * (len(log) - payers.count(name)) for name, log in zip(ACCOUNTS, logs, strict=True)]
+        assert balances == [
+            BALANCE + 7 * (len(log) - payers.count(name)) for name, log in zip(ACCOUNTS, logs, strict=True)
+        ]
         assert a >= b
         assert a >= max((number for number, at in self.acknowledged.copy().items() if at < has_before), default=0)
         assert self.sent.get(a, 0) <= lacks_after

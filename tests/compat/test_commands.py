@@ -110,7 +110,7 @@ def test_every_command_is_described_as_in_redis(node, redis_server, redis_8, val
     ours, theirs = described(node), described(valkey) | described(redis_8) | described(redis_server)
     wrong, compared = [], 0
     for name, entry in sorted(ours.items()):
-        if name.split("|")[0] in accepted.OWN_COMMANDS:
+        if name.split("|")[0] in (*accepted.OWN_COMMANDS, *accepted.MODULE_COMMANDS):
             continue
         found = differences(entry, theirs[name]) if name in theirs else ["unknown to them"]
         compared += name in theirs

@@ -89,9 +89,9 @@ def test_a_single_file_keeps_extended_keys_and_drops_an_unfinished_transaction(p
     path.write_bytes(whole + b"garbage" + whole)
     code, _, error = run_import(target, "--aof", path, "--replace")
     assert code == 1 and f"at offset {len(whole)}" in error and call(target, "DBSIZE") == 3
-    path.write_bytes(whole + encode(["JSON.SET", "document", "$", 1]))
+    path.write_bytes(whole + encode(["BF.ADD", "filter", 1]))
     code, output, _ = run_import(target, "--aof", path, "--replace")
-    assert code == 3 and "JSON.SET" in output
+    assert code == 3 and "BF.ADD" in output
 
 
 def test_a_deposed_primary_that_does_not_know_it_is_left_for_the_new_one(place, target):

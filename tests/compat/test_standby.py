@@ -21,7 +21,12 @@ def await_moment(standby):
 
 def assert_refuses_writes(node):
     client = proxy(node)
-    for write in [["SET", "a", 1], ["MSET", "a", 1, "b", 1], ["FLUSHALL"], ["EVAL", "return redis.call('DEL', KEYS[1])", 1, "a"]]:
+    for write in [
+        ["SET", "a", 1],
+        ["MSET", "a", 1, "b", 1],
+        ["FLUSHALL"],
+        ["EVAL", "return redis.call('DEL', KEYS[1])", 1, "a"],
+    ]:
         with pytest.raises(redis.ResponseError, match="standby"):
             client.execute_command(*write)
 
@@ -68,6 +73,7 @@ def test_a_planned_switch_loses_nothing_and_can_be_reversed(tmp_path):
                 load.await_writes()
                 admin(standby, "standby", "--promote", "--stop-source")
             assert_refuses_writes(source)
+            assert "promoted" in refusal(standby, "standby", "--from", source.address, "--replace")
             assert proxy(standby).fcall("hello", 0) == b"hello" and not proxy(standby).exists("precious")
             load.await_writes()
     load.check(first, time.time())
@@ -92,3 +98,23 @@ def test_a_standby_follows_the_modes_of_databases_and_expires_nothing_itself(tmp
     eventually("the standby hides the key", lambda: proxy(standby).get("brief") is None)
     admin(standby, "standby", "--promote")
     assert proxy(standby).get("brief") == b"1"
+
+
+def test_a_standby_changes_nothing_itself_and_a_failed_catch_up_leaves_a_whole_moment(tmp_path):
+    source, standby = moments.lone(tmp_path), moments.lone(tmp_path)
+    client, keys = proxy(source), [f"key:{number}" for number in range(2000)]
+    client.function_load(LIBRARY)
+    client.mset(dict.fromkeys(keys, "old"))
+    with Program(tmp_path, standby, "standby", "--from", source.address) as program:
+        program.says("follows")
+        proxy(standby).function_flush()
+        for count in range(1, 4):
+            client.pfadd("sketch", count)
+            await_moment(standby)
+            assert proxy(standby).pfcount("sketch") == count
+        assert proxy(standby).fcall("hello", 0) == b"hello"
+        program.stop()
+    proxy(standby).config_set("maxmemory", proxy(standby).info()["used_memory"] + 8_000_000)
+    client.mset(dict.fromkeys(keys, bytes(10_000)))
+    assert "missing here" in admin(standby, "standby", "--promote")
+    assert set(proxy(standby).mget(keys)) == {b"old"}

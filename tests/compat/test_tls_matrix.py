@@ -79,6 +79,9 @@ def cases():
     for listed in "root", "middle", "root middle", "leaf", "leaf middle", "stranger":
         for sent in "leaf", "leaf middle", "leaf middle root", "leaf root middle", "leaf stranger middle":
             yield Case(middle={}, listed=listed, sent=sent)
+    for extension in EXTENSIONS[-2:]:
+        for name in "leaf.example.test", "leaf.other.test":
+            yield Case({"extensions": LEAF, "subject": name}, {"extensions": (*CA, extension)}, sent="leaf middle")
     yield from (Case(middle={"days": days}, listed="root middle") for days in DATES)
     yield from (Case(leaf={"by": None, "extensions": (extension,)}, listed="leaf") for extension in EXTENSIONS)
     yield from (Case(leaf={"by": None, "extensions": ()}, listed=listed) for listed in ("leaf", "root"))

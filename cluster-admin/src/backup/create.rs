@@ -108,7 +108,7 @@ async fn write_files(taken: &Snapshot, data: Partial, source: &str, started_at_m
         file.file().write_all(content).with_context(|| file.cannot_write()).map(|()| file)
     };
     let coordination = with(COORDINATION, b"")?;
-    let (contents, _) = taken.write(&data, Some(&coordination)).await?;
+    let (contents, ..) = taken.write(&data, Some(&coordination)).await?;
     let definitions = &taken.moment.definitions;
     let mut files = vec![(DATA, data), (COORDINATION, coordination)];
     if let Some(users) = &definitions.users {

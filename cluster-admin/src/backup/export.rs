@@ -12,6 +12,7 @@ use super::partial::Partial;
 use super::signal::unless_stopped;
 use super::snapshot::{Reader, SnapshotArgs};
 use crate::ask::Target;
+use crate::loader::Refusal;
 use crate::{Format, Verdict, human};
 
 /// Arguments of `export`.
@@ -35,9 +36,11 @@ struct Report {
     slots_restarted: u64,
     moment_ms: Option<u64>,
     seconds: f64,
+    keys_left_out: u64,
+    left_out: Vec<Refusal>,
 }
 
-/// Writes the file.
+/// Writes the file. The verdict is bad if it lacks keys that Redis could not load.
 ///
 /// # Errors
 /// The cluster or the disk fails. An earlier file of that name is then unchanged.
@@ -50,7 +53,7 @@ pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
         let taken = reader.read(file.directory()).await?;
         taken.write(&file, None).await.map(|written| (taken, written))
     };
-    let (taken, (contents, rdb_version)) = unless_stopped(Box::pin(take))
+    let (taken, (contents, rdb_version, left_out)) = unless_stopped(Box::pin(take))
         .await
         .with_context(|| format!("{} was not written", args.rdb.display()))?;
     let bytes = file.file().metadata().with_context(|| file.cannot_write())?.len();
@@ -66,6 +69,10 @@ pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
     taken.moment_line().into_iter().for_each(|line| format.text(line));
     format.notes(contents.left_out().as_slice());
     format.warnings(&taken.notes);
+    if left_out.refused > 0 {
+        format.text(format!("NOT exported: {}", human::plural(left_out.refused, "key")));
+        left_out.refusals.iter().for_each(|refusal| format.text(format!("  {refusal}")));
+    }
     format.json(&Report {
         file: args.rdb.display().to_string(),
         contents,
@@ -74,8 +81,10 @@ pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
         rdb_version,
         slots_restarted: taken.restarts,
         seconds: started.elapsed().as_secs_f64(),
+        keys_left_out: left_out.refused,
+        left_out: left_out.refusals,
     })?;
-    Ok(Verdict::Good)
+    Ok(if left_out.refused == 0 { Verdict::Good } else { Verdict::Bad })
 }
 
 /// The path to rename the finished file to. A rename would replace a link or a device, not write to it.

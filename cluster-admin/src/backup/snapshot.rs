@@ -21,6 +21,7 @@ use super::spool::{PARTITION_BYTES, Spool};
 use crate::ask::Target;
 use crate::bandwidth::Rate;
 use crate::capture::{Capture, Collected, Moment, Purpose};
+use crate::loader::Tally;
 use crate::{human, time};
 
 /// A node drops a read that is slower than this many bytes per second.
@@ -84,7 +85,13 @@ impl Reader {
         if !args.each_slot {
             match Capture::open(target, Purpose::Backup(patience), None, rate).await {
                 Ok(capture) => return Ok(Self { capture, fallback }),
-                Err(error) if matches!(error.downcast_ref(), Some(FeedError::Unsupported(_))) => {
+                // An older node refuses the manual's backup user before it looks at the subcommand.
+                Err(error)
+                    if matches!(
+                        error.downcast_ref(),
+                        Some(FeedError::Unsupported(_) | FeedError::Refused(_))
+                    ) =>
+                {
                     let why = "some node is not upgraded yet, so each slot is saved as of its own moment";
                     fallback =
                         Some(format!("{why}, and a transaction over several slots may be saved in part"));
@@ -120,15 +127,20 @@ impl Snapshot {
     }
 
     /// Writes the keys and libraries to `data`, and the revisions and the names of versioned keys to `coordination`. Returns
-    /// the counts, and the RDB version of `data`.
+    /// the counts, the RDB version of `data`, and without `coordination` the keys that Redis could not load.
     ///
     /// # Errors
     /// The disk fails.
-    pub async fn write(&self, data: &Partial, coordination: Option<&Partial>) -> Result<(Contents, u16)> {
+    pub async fn write(
+        &self,
+        data: &Partial,
+        coordination: Option<&Partial>,
+    ) -> Result<(Contents, u16, Tally)> {
         let mut output = Output {
             data: RdbFile::new(data)?,
             coordination: coordination.map(RdbFile::new).transpose()?,
             contents: Contents::default(),
+            left_out: Tally::default(),
         };
         let libraries = rdb::functions::load(&self.moment.definitions.libraries).ok();
         for code in libraries.context("this version does not understand the function libraries")? {
@@ -145,7 +157,7 @@ impl Snapshot {
             tokio::task::consume_budget().await;
         }
         output.coordination.map(RdbFile::finish).transpose()?;
-        Ok((output.contents, output.data.finish()?))
+        Ok((output.contents, output.data.finish()?, output.left_out))
     }
 }
 
@@ -184,6 +196,7 @@ struct Output<'a> {
     data: RdbFile<'a>,
     coordination: Option<RdbFile<'a>>,
     contents: Contents,
+    left_out: Tally,
 }
 
 impl Output<'_> {
@@ -195,6 +208,14 @@ impl Output<'_> {
         let (contents, mut payload) = (&mut self.contents, Vec::new());
         for (database, table) in tables.tables_of(slot) {
             for entry in table.iter() {
+                if let Value::Extension(value) = entry.value()
+                    && self.coordination.is_none()
+                    && !value.value_type().is_portable()
+                {
+                    let reason = format!("Redis cannot read Carousel's {}", value.value_type().names().name);
+                    self.left_out.refuse(database.get().into(), entry.key(), &reason);
+                    continue;
+                }
                 let mut write = |file: &mut RdbFile<'_>, value, expires_at_ms| {
                     payload.clear();
                     assert!(rdb::save(value, &mut payload, usize::MAX), "there is no limit");

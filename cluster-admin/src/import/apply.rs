@@ -52,10 +52,11 @@ impl Applier {
         Self { import, pipeline, slots, expiring, stale, database: 0, batch, sent: Vec::new() }
     }
 
-    /// A snapshot was loaded, and the stream starts in `database`.
-    pub(super) fn restart(&mut self, database: u64) {
+    /// A snapshot was loaded, and the stream starts in `database`. The keys `missing` must still be copied.
+    pub(super) fn restart(&mut self, database: u64, missing: &[Key]) {
         (self.stale, self.batch, self.database) = (StaleKeys::default(), Batch::default(), database);
         self.sent.clear();
+        missing.iter().for_each(|(database, key)| self.stale.mark_dirty(*database, key));
     }
 
     /// The stream goes on after `offset` on a new connection. After a failover, what the old primary had beyond may be undone.

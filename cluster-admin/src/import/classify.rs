@@ -98,6 +98,10 @@ pub(super) fn classify<'a>(database: u64, args: &[&'a [u8]]) -> Step<'a> {
         Id::FlushAll => Step::FlushAll,
         Id::FlushDb => Step::FlushDatabase,
         Id::Eval | Id::EvalSha | Id::FCall => Step::Script,
+        // The source's filters are not imported, and a part of one would give wrong answers.
+        _ if carousel_extensions::type_of_group(spec.group).is_some_and(|one| !one.is_portable()) => {
+            Step::Unknown
+        }
         Id::Del | Id::Unlink => Step::DeleteEach,
         // MSETNX is sent only if it has written.
         Id::MSet | Id::MSetNx => Step::SetEach,
@@ -152,6 +156,7 @@ fn write<'a>(spec: &CommandSpec, database: u64, args: &[&'a [u8]]) -> Option<Wri
         Id::Sort | Id::GeoSearchStore | Id::GeoRadius | Id::GeoRadiusByMember => How::Recopy,
         // The payload may be too long, or have expiring fields.
         Id::Restore | Id::RestoreAsking => How::Recopy,
+        _ if spec.group == "json" && !is_plain_json(spec, args) => How::Recopy,
         _ => How::Replay,
     };
     let is_timed = has(options, &["PXAT", "EXAT"]);
@@ -167,6 +172,14 @@ fn write<'a>(spec: &CommandSpec, database: u64, args: &[&'a [u8]]) -> Option<Wri
         _ => (is_timed.then_some(Expiry::Key), FieldUse::None),
     };
     Some(Write { keys, written, how, expiry, fields, is_removal: spec.id == Id::HDel })
+}
+
+/// Whether a JSON command has only a path of names and indices, which all implementations read alike.
+fn is_plain_json(spec: &CommandSpec, args: &[&[u8]]) -> bool {
+    let is_plain =
+        |path: &&[u8]| carousel_extensions::json::Path::parse(path).is_ok_and(|path| path.is_singular());
+    !matches!(spec.id, Id::JsonMSet | Id::JsonMerge | Id::JsonDel | Id::JsonForget)
+        && args.get(2).is_none_or(is_plain)
 }
 
 fn has(args: &[&[u8]], words: &[&str]) -> bool {
@@ -199,6 +212,8 @@ mod tests {
             ("MSETEX 1 k v PX 5", How::Recopy),
             ("SORT k BY w_* STORE d", How::Recopy),
             ("BLPOP k 0", How::Recopy),
+            ("JSON.NUMINCRBY k $.a[0] 1", How::Replay),
+            ("JSON.SET k $..a 1", How::Recopy),
         ] {
             assert_eq!(written(line).how, how, "{line}");
         }
@@ -216,7 +231,7 @@ mod tests {
         assert_eq!(step("REPLCONF GETACK *"), Step::Nothing);
         assert_eq!(step("TRIMSLOTS RANGES 1 0 5"), Step::DropsSlots);
         assert_eq!(step("EVAL x 1 k"), Step::Script);
-        for line in ["JSON.SET k $ 1", "SHUTDOWN", "SET k", "MOVE k x"] {
+        for line in ["BF.ADD k 1", "TS.ADD k 1 1", "SHUTDOWN", "SET k", "MOVE k x"] {
             assert_eq!(step(line), Step::Unknown, "{line}");
         }
     }

@@ -38,6 +38,7 @@ pub(super) fn digest(payload: &[u8], horizon_ms: u64) -> Result<Digest, LoadErro
             Part::Member(member) => ("set", hash(member)),
             // Adding zero turns -0 into 0. Redis' encodings differ in which they keep.
             Part::Scored(member, score) => ("sorted set", hash((member, (score + 0.0).to_bits()))),
+            Part::Extension(value) => (value.value_type().names().name, hash(value.bytes)),
             Part::Stream(part) => {
                 let hash = match part {
                     StreamPart::Field(name, value) => hash((place, name, value)),

@@ -309,12 +309,13 @@ impl Follower {
             expiring: team.import.options.follow.then(|| team.expiring.clone()),
             progress: self.status.progress.clone(),
             counts_keys: matches!(framing, Framing::Mark(_)),
+            is_live: true,
         };
         let name = format!("the snapshot of {}", self.primary.node);
         let loaded = team.import.destination.load(move |sink| {
             let mut copy = || {
                 let mut reader = FileReader::new(&mut feed)?;
-                let database = snapshot.copy(&mut reader, sink)?.stream_database;
+                let copied = snapshot.copy(&mut reader, sink)?;
                 let offset = reader.offset();
                 let is_end = match &framing {
                     Framing::Length(bytes) => offset == *bytes,
@@ -326,17 +327,21 @@ impl Follower {
                     }
                 };
                 ensure!(is_end, "at offset {offset}: the dump ends before the transfer does");
-                Ok(database)
+                Ok(copied)
             };
-            let database = copy().context(name)?;
-            Ok((feed, database))
+            let copied = copy().context(name)?;
+            Ok((feed, copied))
         });
-        let (feed, database) = loaded.await.map_err(|error| match error.downcast_ref::<FileError>() {
+        let (feed, copied) = loaded.await.map_err(|error| match error.downcast_ref::<FileError>() {
             Some(FileError { fault: FileFault::Io(_) | FileFault::Truncated, .. }) => Fault::Source(error),
             Some(FileError { fault: FileFault::SlotImport, .. }) => Fault::SlotsChanged,
             _ => Fault::Fatal(error),
         })?;
-        self.applier.restart(database);
+        self.applier.restart(copied.stream_database, &copied.to_fetch);
+        if !copied.to_fetch.is_empty() && !team.import.options.follow {
+            client = team.source.client(&self.primary.node).await.map_err(Fault::Source)?;
+            Box::pin(self.applier.repair(0, &mut client)).await?;
+        }
         self.failing_since = None;
         team.import.last_write.set(Instant::now());
         Ok(feed)

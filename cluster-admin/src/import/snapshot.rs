@@ -42,6 +42,8 @@ pub(super) struct Snapshot {
     pub(super) progress: Arc<Progress>,
     /// Whether progress is counted in keys instead of bytes.
     pub(super) counts_keys: bool,
+    /// Whether the source is running, so that keys can be read from it again.
+    pub(super) is_live: bool,
 }
 
 /// What a dump says about itself.
@@ -50,6 +52,8 @@ pub(super) struct Copied {
     /// The database in which a replication stream after it starts.
     pub(super) stream_database: u64,
     pub(super) is_aof_base: bool,
+    /// The JSON documents of a running source that the dump has in a binary form.
+    pub(super) to_fetch: Vec<super::stale::Key>,
 }
 
 impl Snapshot {
@@ -73,6 +77,13 @@ impl Snapshot {
                     self.progress
                         .done
                         .store(if self.counts_keys { keys } else { entry.offset }, Ordering::Relaxed);
+                }
+                Record::Unsupported { database, key, type_name }
+                    if is_wanted(key)
+                        && self.is_live
+                        && type_name.starts_with(carousel_extensions::json::NAMES.name) =>
+                {
+                    copied.to_fetch.push((database, key.to_vec()));
                 }
                 Record::Unsupported { database, key, type_name } if is_wanted(key) => {
                     sink.refuse(database, key, &format!("Carousel does not have the type {type_name}"));

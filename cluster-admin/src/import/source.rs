@@ -142,14 +142,24 @@ impl Source {
     }
 
     pub(super) async fn client(&self, node: &Address) -> Result<Client> {
-        let wire = Wire::connect(&self.at(node)).await?;
-        Ok(Client { wire, database: 0, is_cluster: self.is_cluster, has_expire_time: self.has_expire_time })
+        let (wire, target) = (Wire::connect(&self.at(node)).await?, self.at(node));
+        Ok(Client {
+            wire,
+            target,
+            second: None,
+            database: 0,
+            is_cluster: self.is_cluster,
+            has_expire_time: self.has_expire_time,
+        })
     }
 }
 
 /// A connection to one node of the source. It is of no further use after an error.
 pub(super) struct Client {
     pub(super) wire: Wire,
+    target: Target,
+    /// For requests while `wire` has replies outstanding.
+    second: Option<Wire>,
     database: u64,
     is_cluster: bool,
     has_expire_time: bool,
@@ -247,7 +257,35 @@ impl Client {
     /// The next key, and the offset after it was read.
     pub(super) async fn take_with_offset(&mut self, key: &[u8]) -> Result<(Item, u64)> {
         let (dump, expiry) = (self.wire.reply().await?, self.wire.reply().await?);
-        Ok((self.item(key.to_vec(), dump, expiry)?, offset_in(&accepted(self.wire.reply().await?)?)?))
+        let (mut item, mut info) = (self.item(key.to_vec(), dump, expiry)?, self.wire.reply().await?);
+        if let Some(second) = self.convert_json(&mut item).await? {
+            info = second.call(&[b"INFO", b"replication"]).await?;
+        }
+        Ok((item, offset_in(&accepted(info)?)?))
+    }
+
+    /// Reads a JSON document again as text, if its dump is binary. Returns the connection that has read it.
+    async fn convert_json(&mut self, item: &mut Item) -> Result<Option<&mut Wire>> {
+        if !item.payload.as_deref().is_some_and(rdb::is_binary_json) {
+            return Ok(None);
+        }
+        let second = match &mut self.second {
+            Some(wire) => wire,
+            none => none.insert(Box::pin(Wire::connect(&self.target)).await?),
+        };
+        if item.database != 0 {
+            accepted(second.call(&[b"SELECT", item.database.to_string().as_bytes()]).await?)?;
+        }
+        match second.call(&[b"JSON.GET", &item.key]).await? {
+            Reply::Bulk(text) => item.payload = Some(rdb::json_payload(&text)),
+            Reply::Null => item.payload = None,
+            // The target then refuses the dump, and the key is named.
+            _ => {}
+        }
+        if item.database != 0 {
+            accepted(second.call(&[b"SELECT", b"0"]).await?)?;
+        }
+        Ok(Some(second))
     }
 
     fn item(&self, key: Vec<u8>, dump: Reply, expiry: Reply) -> Result<Item> {
@@ -308,7 +346,8 @@ impl Scan {
         loop {
             if let Some(key) = self.asked.pop_front() {
                 let (dump, expiry) = (client.wire.reply().await?, client.wire.reply().await?);
-                let item = client.item(key, dump, expiry)?;
+                let mut item = client.item(key, dump, expiry)?;
+                client.convert_json(&mut item).await?;
                 if item.payload.is_some() {
                     return Ok(Some(item));
                 }

@@ -84,6 +84,8 @@ impl Splitter<'_> {
                 self.push(&[b"HSETEX", key, b"PXAT", at.as_bytes(), b"FIELDS", b"1", field, value])
             }
             Part::Stream(part) => self.stream_part(part),
+            // It is one value, and longer than the target's requests may be.
+            Part::Extension(_) => Err(LoadError::TooLong),
         }
     }
 

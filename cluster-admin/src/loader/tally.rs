@@ -66,7 +66,7 @@ impl fmt::Display for Refusal {
 }
 
 impl Tally {
-    pub(super) fn refuse(&mut self, database: u64, key: &[u8], reason: &str) {
+    pub fn refuse(&mut self, database: u64, key: &[u8], reason: &str) {
         if self.refusals.len() < NAMED_MAX {
             let refusal = Refusal::new(database, key, reason);
             // A live import meets a key again whenever it changes.

@@ -15,6 +15,7 @@ use super::tally::Refusal;
 const WHOLE_BYTES_MAX: usize = 8 << 20;
 
 /// The first bytes of the payloads of streams. In pieces, a stream loses the idle times of its consumers.
+const MODULE_KIND: u8 = 7;
 const STREAM_KINDS: [u8; 5] = [15, 19, 21, 26, 27];
 
 impl Pipeline {
@@ -90,7 +91,9 @@ impl Pipeline {
             return true;
         }
         match batch.as_put(index).map(|put| put.value) {
-            Some(Value::Payload([kind, ..])) => bytes < limit && STREAM_KINDS.contains(kind),
+            Some(Value::Payload([kind, ..])) => {
+                bytes < limit && (STREAM_KINDS.contains(kind) || *kind == MODULE_KIND)
+            }
             Some(_) => false,
             None => true,
         }

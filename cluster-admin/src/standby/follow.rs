@@ -7,8 +7,8 @@ use carousel_protocol::feed::Sources;
 use tokio::time::Instant;
 
 use super::slots::{Head, Note, Refusal, Slots};
-use super::writer::Writer;
-use super::{Cluster, refused};
+use super::writer::{NEEDS_CLUSTER, Writer};
+use super::{Cluster, StandbyArgs, refused};
 use crate::backup::meter::Meter;
 use crate::backup::signal::until_stopped;
 use crate::capture::{Capture, Collected, INTERVAL, Purpose};
@@ -17,22 +17,22 @@ use crate::{human, note, say, time};
 
 /// How often a writer that waits for its source looks whether it is superseded.
 const FENCE_POLL: Duration = Duration::from_secs(2);
+const PROMOTION_PATIENCE: Duration = Duration::from_secs(20);
 
 /// Runs until a signal comes, or another process takes over.
-pub(super) async fn follow(standby: &Cluster, source: &Cluster, may_replace: bool) -> Result<()> {
+pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyArgs) -> Result<()> {
     let destination = Destination::connect(&standby.target).await?;
-    check_fit(standby, source, destination.is_lone()).map_err(refused)?;
+    check_fit(standby, &source.sources, destination.is_lone()).map_err(refused)?;
     let mut slots = Slots::new(&destination);
     let head = loop {
         let head = slots.head().await?;
         match &head.note {
-            _ if may_replace => {}
-            Some(note) if note.is_promoted => {
-                bail!(
-                    "{} has been promoted. Nothing was written. Use --replace to delete its keys",
-                    standby.target.node
-                )
-            }
+            // A supervisor may run the same command line again after a promotion.
+            Some(note) if note.is_promoted && !(args.replace && args.force) => bail!(
+                "{} has been promoted. Nothing was written. Use --replace --force to delete its keys",
+                standby.target.node
+            ),
+            _ if args.replace => {}
             Some(note) if note.source != source.sources.id => {
                 bail!(
                     "{} is the standby of another cluster. Nothing was written. Use --replace to delete its keys",
@@ -62,13 +62,31 @@ pub(super) async fn follow(standby: &Cluster, source: &Cluster, may_replace: boo
         }
     };
     match until_stopped(Box::pin(work)).await {
-        Err(error) if error.downcast_ref() == Some(&Refusal::Superseded) => say(format!("stopped: {error}")),
+        Err(error) if error.downcast_ref() == Some(&Refusal::Superseded) => {
+            match is_promoted(&mut watcher, fence).await? {
+                true => say("stopped: the standby has been promoted"),
+                false => bail!("another process writes to this standby, or it has lost its data"),
+            }
+        }
         Err(error) if error.is::<Refusal>() => {
             bail!("{error}. Start this command again, and it copies all keys")
         }
         stopped => stopped?,
     }
     Ok(())
+}
+
+/// Whether the process that has superseded this one promotes the standby.
+async fn is_promoted(slots: &mut Slots, fence: u64) -> Result<bool> {
+    let began = Instant::now();
+    loop {
+        let head = slots.head().await?;
+        let is_promoted = head.note.is_some_and(|note| note.is_promoted);
+        if is_promoted || head.fence <= fence || began.elapsed() > PROMOTION_PATIENCE {
+            return Ok(is_promoted);
+        }
+        tokio::time::sleep(FENCE_POLL / 10).await;
+    }
 }
 
 async fn write(slots: Slots, head: Head, standby: &Cluster, source: &Cluster) -> Result<()> {
@@ -91,6 +109,7 @@ async fn write(slots: Slots, head: Head, standby: &Cluster, source: &Cluster) ->
             .flat_map(|sources| sources.nodes.keys())
             .filter(|node| !node.is_empty());
         writer.note.addresses = [from.as_str().to_owned()].into_iter().chain(members.cloned()).collect();
+        capture.sources().map(|sources| check_fit(standby, sources, false)).transpose()?;
         let unix_ms = advance(&mut writer, &mut capture, due).await?;
         due = (due + INTERVAL).max(Instant::now());
         if !std::mem::replace(&mut has_said, true) {
@@ -117,8 +136,8 @@ pub(super) async fn advance(writer: &mut Writer, capture: &mut Capture, earliest
     }
 }
 
-fn check_fit(standby: &Cluster, source: &Cluster, is_lone: bool) -> Result<()> {
-    let Sources { id, databases, homes, .. } = &source.sources;
+fn check_fit(standby: &Cluster, source: &Sources, is_lone: bool) -> Result<()> {
+    let Sources { id, databases, homes, .. } = source;
     if *id == standby.sources.id {
         bail!("--from and --node name the same cluster. --node is the standby");
     }
@@ -128,9 +147,7 @@ fn check_fit(standby: &Cluster, source: &Cluster, is_lone: bool) -> Result<()> {
         );
     }
     if is_lone && !homes.is_empty() {
-        bail!(
-            "the source has unsharded databases, so the standby must be a cluster: run `cluster-admin create` with its node"
-        );
+        bail!(NEEDS_CLUSTER);
     }
     Ok(())
 }

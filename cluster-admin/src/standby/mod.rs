@@ -50,8 +50,8 @@ pub struct StandbyArgs {
     #[arg(long, requires = "promote")]
     stop_source: bool,
 
-    /// With --promote: open a standby that holds no whole moment
-    #[arg(long, requires = "promote")]
+    /// With --promote: open a standby that holds no whole moment. With --replace: also delete one that was promoted
+    #[arg(long, conflicts_with = "status")]
     force: bool,
 
     /// Show the moment that the standby holds
@@ -104,7 +104,7 @@ pub async fn run(target: &Target, args: &StandbyArgs) -> Result<Verdict> {
             let source = Cluster::connect(args.access.at(from)?)
                 .await
                 .map_err(|error| error.context("cannot read the source"))?;
-            return Box::pin(follow::follow(&standby, &source, args.replace)).await.map(|()| Verdict::Good);
+            return Box::pin(follow::follow(&standby, &source, args)).await.map(|()| Verdict::Good);
         }
         None => Slots::new(&Destination::connect(target).await?).head().await?.note,
     };

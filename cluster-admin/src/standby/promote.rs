@@ -36,6 +36,12 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
         Err(error) if args.stop_source => return Err(refused(error)),
         source => source,
     };
+    let mut stopped = None;
+    if let Some(source) = source.as_ref().ok().filter(|_| args.stop_source) {
+        // It shows whether the user has the rights.
+        let slots = stopped.insert(Slots::new(&Destination::connect(&source.target).await.map_err(refused)?));
+        slots.head().await.map_err(refused)?;
+    }
     // A running writer may reach a source that this command does not. Its second moment from now is later than now.
     let mut waits = if source.is_err() && !note.addresses.is_empty() { 2 } else { 0 };
     let head = loop {
@@ -53,10 +59,10 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
     };
     let mut writer = Writer::take_over(slots, head, &standby.sources).await?;
     match source {
-        Ok(source) if args.stop_source => {
+        Ok(source) if let Some(slots) = &mut stopped => {
             let node = &source.target.node;
             let switch = async {
-                stop(&source).await?;
+                stop(slots, &source).await?;
                 catch_up(&mut writer, &source).await
             };
             switch.await.with_context(|| {
@@ -72,7 +78,8 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
                 source.target.node
             )]),
             Err(error) => {
-                format.warnings(&[format!("later writes to the source are missing here: {error:#}")])
+                format.warnings(&[format!("later writes to the source are missing here: {error:#}")]);
+                writer = writer.recover(&standby.sources).await?;
             }
         },
         Err(error) if !note.addresses.is_empty() => {
@@ -119,8 +126,7 @@ async fn find_source(note: &Note, args: &StandbyArgs) -> Result<Cluster> {
 }
 
 /// Makes the source a standby without a source, which `--promote` opens again.
-async fn stop(source: &Cluster) -> Result<()> {
-    let mut slots = Slots::new(&Destination::connect(&source.target).await?);
+async fn stop(slots: &mut Slots, source: &Cluster) -> Result<()> {
     let head = slots.head().await?;
     if head.note.as_ref().is_none_or(|note| note.is_promoted) {
         let head = slots.fence(&head).await?.context("another process changes the source")?;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use carousel_client::Reply;
-use carousel_commands::append_payload;
-use carousel_protocol::SlotId;
+use carousel_commands::{Effect, EffectsBuf, append_payload};
 use carousel_protocol::feed::{Positions, Sources};
+use carousel_protocol::{Database, SlotId};
 
 use super::slots::{Head, Note, Refusal, Slots};
 use crate::capture::{Collected, Moment};
@@ -16,6 +16,8 @@ const BATCH_BYTES_MAX: usize = 64 << 20;
 const PART_BYTES_MAX: usize = 512 << 10;
 /// Staged parts are sent when they have this many bytes.
 const SENT_BYTES_MAX: usize = 4 << 20;
+
+pub(super) const NEEDS_CLUSTER: &str = "the source has unsharded databases, so the standby must be a cluster: run `cluster-admin create` with its node";
 
 /// The only process that changes a standby, until another one sets the fence.
 pub(super) struct Writer {
@@ -28,7 +30,6 @@ pub(super) struct Writer {
     /// The slots of the next batch, and its size.
     staged: Vec<SlotId>,
     staged_bytes: usize,
-    libraries: Option<Vec<u8>>,
     homes: BTreeMap<u16, SlotId>,
 }
 
@@ -37,23 +38,24 @@ impl Writer {
     pub(super) async fn take_over(mut slots: Slots, head: Head, own: &Sources) -> Result<Self> {
         let mut note = head.note.unwrap_or_default();
         let applied = slots.settle(SlotId::all(), head.published, head.fence).await?;
-        if applied.iter().try_fold(0_u64, |sum, one| Some(sum.wrapping_add((*one)?)))
-            != Some(note.applied_sum)
+        // A source that was stopped for a switch has its own keys.
+        if note.source != own.id
+            && applied.iter().try_fold(0_u64, |sum, one| Some(sum.wrapping_add((*one)?)))
+                != Some(note.applied_sum)
         {
             note.moment_ms = None;
         }
         let (applied, homes) =
             (applied.into_iter().map(Option::unwrap_or_default).collect(), own.homes.clone());
-        Ok(Self {
-            slots,
-            note,
-            batch: head.fence,
-            applied,
-            staged: Vec::new(),
-            staged_bytes: 0,
-            libraries: None,
-            homes,
-        })
+        Ok(Self { slots, note, batch: head.fence, applied, staged: Vec::new(), staged_bytes: 0, homes })
+    }
+
+    /// Drops what a failed attempt has staged, and reads the note again.
+    pub(super) async fn recover(self, own: &Sources) -> Result<Self> {
+        let mut slots = Slots::new(&self.slots.destination);
+        let seen = slots.head().await?;
+        let head = slots.fence(&seen).await?.ok_or(Refusal::Superseded)?;
+        Self::take_over(slots, head, own).await
     }
 
     /// Where the source's feed goes on, if the standby holds a moment.
@@ -78,16 +80,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Applies the changes that lead to a moment. Returns false if the standby had to be emptied instead.
+    /// Applies the changes that lead to a moment. Returns false if all keys must be copied again instead.
     pub(super) async fn apply(&mut self, changes: &Collected, moment: &Moment) -> Result<bool> {
         let definitions = &moment.definitions;
-        if definitions.homes != self.homes && self.set_homes(&definitions.homes).await.is_err() {
-            // Only an empty database changes its mode.
-            for slot in SlotId::all() {
-                self.stage(slot, &[1]).await?;
-            }
-            self.commit_part().await?;
-            return self.set_homes(&definitions.homes).await.map(|()| false);
+        if definitions.homes != self.homes && !self.change_modes(&definitions.homes).await? {
+            return Ok(false);
         }
         for slot in SlotId::all() {
             let mut share = vec![u8::from(changes.is_reset(slot))];
@@ -102,16 +99,17 @@ impl Writer {
         }
         (self.note.moment_ms, self.note.positions) = (Some(moment.unix_ms), moment.positions.to_text());
         self.commit().await?;
-        if self.libraries.as_ref() != Some(&definitions.libraries) {
+        if self.slots.destination.call(&[b"FUNCTION", b"DUMP"]).await?.as_bytes()
+            != Some(&definitions.libraries)
+        {
             self.call("the function libraries", &[b"FUNCTION", b"RESTORE", &definitions.libraries, b"FLUSH"])
                 .await?;
-            self.libraries = Some(definitions.libraries.clone());
         }
         Ok(true)
     }
 
     /// Commits a batch after which the standby holds no whole moment.
-    pub(super) async fn commit_part(&mut self) -> Result<()> {
+    async fn commit_part(&mut self) -> Result<()> {
         (self.note.moment_ms, self.note.positions) = (None, String::new());
         self.commit().await
     }
@@ -133,10 +131,36 @@ impl Writer {
         Ok(())
     }
 
-    /// Gives the databases the source's modes and slots.
-    async fn set_homes(&mut self, homes: &BTreeMap<u16, SlotId>) -> Result<()> {
-        // It fails if this writer is superseded.
-        self.commit().await?;
+    /// Gives the databases the source's modes and slots. Returns false if one had to be emptied for that.
+    async fn change_modes(&mut self, homes: &BTreeMap<u16, SlotId>) -> Result<bool> {
+        if self.slots.destination.is_lone() {
+            bail!(NEEDS_CLUSTER);
+        }
+        let mut clear = EffectsBuf::default();
+        for number in self
+            .slots
+            .destination
+            .databases()
+            .await?
+            .into_keys()
+            .filter_map(|number| u16::try_from(number).ok())
+        {
+            if let Some(database) =
+                Database::new(number).filter(|_| homes.get(&number) != self.homes.get(&number))
+            {
+                clear.push(database, &Effect::Clear);
+            }
+        }
+        let share = [vec![0], clear.take()].concat();
+        for slot in SlotId::all() {
+            self.stage(slot, &share).await?;
+        }
+        // Either fails if this writer is superseded.
+        if share == [0] {
+            self.commit().await?
+        } else {
+            self.commit_part().await?
+        }
         let sharded =
             self.homes.keys().filter(|number| !homes.contains_key(number)).map(u16::to_string).collect();
         let unsharded = homes.iter().map(|(number, slot)| format!("{number}:{slot}")).collect();
@@ -148,7 +172,7 @@ impl Writer {
             }
         }
         self.homes.clone_from(homes);
-        Ok(())
+        Ok(share == [0])
     }
 
     async fn call(&self, what: &str, args: &[&[u8]]) -> Result<()> {

@@ -4,6 +4,7 @@
 
 mod commands;
 mod dump_file;
+mod extensions;
 mod peer;
 mod records;
 mod requests;
@@ -16,6 +17,7 @@ pub use carousel_commands::exercise_hyperloglog as hyperloglog;
 pub use carousel_script::fuzz::{cjson, cmsgpack, pattern, structs};
 pub use commands::commands;
 pub use dump_file::dump_file;
+pub use extensions::{json, json_path, stored};
 pub use peer::peer;
 pub use records::records;
 pub use requests::requests;
@@ -43,6 +45,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "commands", run: commands, words: commands::WORDS },
     Target { name: "settings", run: settings, words: settings::WORDS },
     Target { name: "peer", run: peer, words: peer::WORDS },
+    Target { name: "json", run: json, words: extensions::JSON_WORDS },
+    Target { name: "json_path", run: json_path, words: extensions::PATH_WORDS },
+    Target { name: "stored", run: stored, words: extensions::STORED_WORDS },
     Target { name: "streams", run: streams, words: streams::WORDS },
     Target {
         name: "hyperloglog",

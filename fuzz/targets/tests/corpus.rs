@@ -86,6 +86,21 @@ fn restore() {
 }
 
 #[test]
+fn json() {
+    fuzz("json");
+}
+
+#[test]
+fn json_path() {
+    fuzz("json_path");
+}
+
+#[test]
+fn stored() {
+    fuzz("stored");
+}
+
+#[test]
 fn dump_file() {
     fuzz("dump_file");
 }

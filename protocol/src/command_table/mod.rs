@@ -10,6 +10,7 @@ mod conditional;
 pub mod coordination;
 mod docs;
 mod entries;
+mod extensions;
 mod flags;
 mod generic;
 mod geo;
@@ -159,6 +160,18 @@ command_ids! {
     HExpire HPExpire HExpireAt HPExpireAt HTtl HPTtl HExpireTime HPExpireTime HPersist HGetEx HSetEx HGetDel
     DelEx DelIfEq MSetEx Digest
     CoOpen CoPing CoClose CoPut CoGet CoWatch CoExec CoLock CoUnlock
+    JsonSet JsonGet JsonMSet JsonMGet JsonMerge JsonDel JsonForget JsonClear JsonToggle
+    JsonNumIncrBy JsonNumMultBy JsonNumPowBy JsonStrAppend JsonStrLen JsonArrAppend JsonArrInsert JsonArrPop JsonArrTrim
+    JsonArrIndex JsonArrLen JsonObjKeys JsonObjLen JsonType JsonResp
+    BfReserve BfAdd BfMAdd BfInsert BfExists BfMExists BfCard BfInfo BfScanDump
+    BfLoadChunk
+    CfReserve CfAdd CfAddNx CfInsert CfInsertNx CfExists CfMExists CfCount CfDel
+    CfInfo CfScanDump CfLoadChunk
+    CmsInitByDim CmsInitByProb CmsIncrBy CmsQuery CmsMerge CmsInfo
+    TopKReserve TopKAdd TopKIncrBy TopKQuery TopKCount TopKList TopKInfo
+    TDigestCreate TDigestReset TDigestAdd TDigestMerge TDigestMin TDigestMax TDigestQuantile TDigestCdf TDigestRank
+    TDigestRevRank TDigestByRank TDigestByRevRank TDigestTrimmedMean TDigestInfo
+    JsonDebug Module
 }
 
 impl CommandId {
@@ -304,7 +317,10 @@ impl CommandSpec {
             (_, "generic") => Some("@keyspace"),
             (_, "transactions") => Some("@transaction"),
             (_, "connection") => Some("@connection"),
-            _ => None,
+            _ => extensions::CATEGORIES
+                .iter()
+                .find(|(group, _)| *group == self.group)
+                .map(|(_, category)| *category),
         }
     }
 
@@ -458,6 +474,8 @@ const fn table() -> [CommandSpec; COMMAND_COUNT] {
         hash_expiry::ROWS,
         conditional::ROWS,
         coordination::ROWS,
+        extensions::ROWS,
+        extensions::CONTAINERS,
     ];
     let mut table = [strings::ROWS[0]; COMMAND_COUNT];
     let (mut file, mut count) = (0, 0);

@@ -63,7 +63,12 @@ fn rows_are_complete_and_consistent() {
     for spec in all() {
         let name = spec.name;
         assert!(
-            groups.contains(&spec.group) && !spec.since.is_empty() && spec.summary.ends_with('.'),
+            groups
+                .iter()
+                .chain(&extensions::CATEGORIES.map(|(group, _)| group))
+                .any(|group| *group == spec.group)
+                && !spec.since.is_empty()
+                && spec.summary.ends_with('.'),
             "{name}"
         );
         assert_eq!(name, name.to_uppercase());

@@ -170,6 +170,14 @@ impl<'a> ReplyWriter<'a> {
         self.resp3_head(b'>', len);
     }
 
+    /// A boolean; 1 or 0 in RESP2.
+    pub fn boolean(&mut self, value: bool) {
+        match self.version {
+            Version::Resp2 => self.integer(value.into()),
+            Version::Resp3 => self.out.extend_from_slice(if value { b"#t\r\n" } else { b"#f\r\n" }),
+        }
+    }
+
     /// A double: its [text](double_text), in RESP2 as a bulk string.
     pub fn double(&mut self, value: f64) {
         self.double_as(&double_text(value));

@@ -62,10 +62,20 @@ pub fn certificates(path: &Path) -> Result<Vec<X509>, String> {
 }
 
 /// The certificates in the files of a directory: at least one. Other files are skipped.
+///
+/// If `openssl rehash` has made links there, only these count, as for Redis.
 pub fn certificates_in(dir: &Path) -> Result<Vec<X509>, String> {
     let entries = std::fs::read_dir(dir).map_err(|error| format!("cannot be read: {error}"))?;
     // Opening a pipe could block for ever.
     let paths = entries.flatten().map(|entry| entry.path()).filter(|path| path.is_file());
+    let is_hash = |path: &std::path::PathBuf| {
+        let name = path.file_name().and_then(|name| name.to_str()?.split_once('.'));
+        name.is_some_and(|(hash, number)| {
+            hash.len() == 8 && u32::from_str_radix(hash, 16).is_ok() && number.parse::<u32>().is_ok()
+        })
+    };
+    let (hashed, others): (Vec<_>, Vec<_>) = paths.partition(is_hash);
+    let paths = if hashed.is_empty() { others } else { hashed }.into_iter();
     let found: Vec<_> = paths.filter_map(|path| certificates(&path).ok()).flatten().collect();
     if found.is_empty() { Err("has no file with a certificate in PEM format".into()) } else { Ok(found) }
 }

@@ -285,6 +285,11 @@ impl World {
             let incr = self.scenario.phantoms || !self.rng.one_in(4);
             return Task::Count(self.rng.pick(&live), incr);
         }
+        if self.uses_extensions && !self.scenario.phantoms && self.rng.one_in(2) {
+            let (slot, database) =
+                (self.rng.pick(&self.scenario.hot_slots.clone()), self.choose_database(None));
+            return Task::Stir(slot, database, super::stir::on_extension(&mut self.rng, slot));
+        }
         if self.rng.one_in(8) && !self.scenario.phantoms {
             let slot = self.rng.pick(&self.scenario.hot_slots.clone());
             let (database, now_ms) = (self.choose_database(None), self.unix_ms());

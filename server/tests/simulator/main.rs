@@ -130,6 +130,19 @@ fn requested_hand_overs_break_no_invariant() {
 }
 
 #[test]
+fn all_copies_of_json_and_probabilistic_values_end_the_same() {
+    silence_panics();
+    let (count, copies) = (setting("CAROUSEL_SIM_EXTENSION_SEEDS").unwrap_or(20), AtomicU64::new(0));
+    let failed = run_each(1, count, 1, |seed| {
+        copies.fetch_add(run::run_with_extensions(seed, STEPS)? as u64, Ordering::Relaxed);
+        Ok(())
+    });
+    assert!(failed.is_empty(), "by seed: {failed:?}");
+    let copies = copies.into_inner();
+    assert!(copies >= 10 * count, "{copies} copies in {count} seeds");
+}
+
+#[test]
 fn one_seed() {
     let Some(seed) = setting("CAROUSEL_SIM_SEED") else { return };
     let steps = setting("CAROUSEL_SIM_STEPS").unwrap_or(STEPS);

@@ -2,8 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
 use carousel_server::config::LEASE_MS_DEFAULT;
 use carousel_server::planted::Bug;
+use carousel_server::store::Value;
 
 use super::checks::Counts;
 use super::events::Event;
@@ -44,7 +46,7 @@ pub fn run(seed: u64, steps: u64, plant: Plant, print: bool) -> Result<Outcome, 
         Plant::Core(bug) => Some(bug),
         _ => None,
     };
-    catch_violation(core, || run_world(World::new(seed, plant, print), steps))
+    catch_violation(core, || run_world(&mut World::new(seed, plant, print), steps))
 }
 
 /// As [`run`], with hand-overs that are asked of primaries in the place of operators' plans.
@@ -52,7 +54,24 @@ pub fn run_with_requests(seed: u64, steps: u64) -> Result<Outcome, Violation> {
     catch_violation(None, || {
         let mut world = World::new(seed, Plant::Nothing, false);
         world.moves_by_request = true;
-        run_world(world, steps)
+        run_world(&mut world, steps)
+    })
+}
+
+/// As [`run`], with writes of JSON and probabilistic values. Returns how many copies of such values exist in the end.
+pub fn run_with_extensions(seed: u64, steps: u64) -> Result<usize, Violation> {
+    catch_violation(None, || {
+        let mut world = World::new(seed, Plant::Nothing, false);
+        world.uses_extensions = true;
+        run_world(&mut world, steps);
+        let seats =
+            world.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(|process| &process.seats);
+        let tables =
+            seats.flat_map(|seat| seat.core.tables.slots().flat_map(|slot| seat.core.tables.tables_of(slot)));
+        tables
+            .flat_map(|(_, table)| table.iter())
+            .filter(|entry| matches!(entry.value(), Value::Extension(_)))
+            .count()
     })
 }
 
@@ -73,8 +92,12 @@ pub fn catch_violation<T>(bug: Option<Bug>, simulate: impl FnOnce() -> T) -> Res
     })
 }
 
-fn run_world(mut world: World, steps: u64) -> Outcome {
+fn run_world(world: &mut World, steps: u64) -> Outcome {
     world.begin_cluster();
+    if world.uses_extensions {
+        let proposal = world.new_id();
+        world.apply(proposal, &ConfigCommand::RaisePeerVersion(PEER_VERSION));
+    }
     world.after(100 * MS, Event::Fault);
     let mut taken = 0;
     while taken < steps {

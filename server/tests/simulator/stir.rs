@@ -92,6 +92,33 @@ pub fn on_stream(rng: &mut Rng, slot: SlotId) -> Vec<Vec<u8>> {
     line.split(' ').map(Vec::from).collect()
 }
 
+/// A change of a slot's JSON document, or of one of its probabilistic values. An edit that is lost or repeated shows for ever.
+pub fn on_extension(rng: &mut Rng, slot: SlotId) -> Vec<Vec<u8>> {
+    const LINES: [&str; 16] = [
+        r#"JSON.SET @json $ {"list":[],"n":0,"text":""} NX"#,
+        "JSON.ARRAPPEND @json $.list #",
+        "JSON.ARRPOP @json $.list 0",
+        "JSON.NUMINCRBY @json $.n #",
+        r##"JSON.STRAPPEND @json $.text "#""##,
+        r#"JSON.MERGE @json $ {"o":{"f#":#}}"#,
+        "RENAME @json @spare",
+        "BF.INSERT @bloom CAPACITY 2 ITEMS #",
+        "CF.INSERT @cuckoo CAPACITY 2 ITEMS #",
+        "CF.DEL @cuckoo #",
+        "CMS.INITBYDIM @counts 5 2",
+        "CMS.INCRBY @counts # 1",
+        "TOPK.RESERVE @top 2",
+        "TOPK.ADD @top #",
+        "TDIGEST.CREATE @digest COMPRESSION 1",
+        "TDIGEST.ADD @digest # # #",
+    ];
+    let line = rng
+        .pick(&LINES)
+        .replace('@', &format!("{{{}}}", tag_of(slot)))
+        .replace('#', &rng.below(ITEMS).to_string());
+    line.split(' ').map(Vec::from).collect()
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Hash,

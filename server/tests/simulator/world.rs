@@ -89,6 +89,8 @@ pub struct World {
     pub healed: bool,
     /// Operators ask primaries for hand-overs, as `CLUSTER SETSLOT` does, where they would store a plan.
     pub moves_by_request: bool,
+    /// Clients change JSON and probabilistic values instead of big collections.
+    pub uses_extensions: bool,
     /// What happens at some step of a move.
     pub ambush: Option<Ambush>,
     /// A node that is not restarted until all faults have ended.
@@ -130,6 +132,7 @@ impl World {
             checks: Checks::new(&scenario),
             healed: false,
             moves_by_request: false,
+            uses_extensions: false,
             ambush: None,
             lost_node: None,
             queue: BinaryHeap::new(),

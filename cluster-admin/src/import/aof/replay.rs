@@ -86,7 +86,7 @@ impl Replay {
             }
             (Step::Unknown | Step::DropsSlots, _) | (_, None) => {
                 self.leave_out(format!(
-                    "Carousel does not have {}",
+                    "Carousel does not import {}",
                     args[0].to_ascii_uppercase().escape_ascii()
                 ));
             }

@@ -3,12 +3,12 @@
 //! Users that come from there have rules about them. Such a rule is kept and has no effect, but a misspelt name is an error.
 
 /// A prefix, and the names that follow it.
-const NAMES: [(&str, &str); 18] = [
+const NAMES: [(&str, &str); 14] = [
     (
         "",
-        "commandlog hotkeys increx module pfdebug pfselftest psync replconf sflush sync trimslots xcfgset xidmprecord xnack",
+        "commandlog hotkeys increx pfdebug pfselftest psync replconf sflush sync trimslots xcfgset xidmprecord xnack",
     ),
-    ("@", "array bloom cms cuckoo json search tdigest timeseries topk"),
+    ("@", "array search timeseries"),
     (
         "ar",
         "count del delrange get getrange grep info insert lastitems len mget mset next op ring scan seek set",
@@ -18,24 +18,10 @@ const NAMES: [(&str, &str); 18] = [
     ("cluster|", "count-failure-reports failover flushslot migration replicas slaves syncslots"),
     ("commandlog|", "get help len reset"),
     ("hotkeys|", "get help reset start stop"),
-    ("module|", "help list load loadex unload"),
+    ("module|", "load loadex unload"),
     ("script|", "show"),
-    (
-        "json.",
-        "arrappend arrindex arrinsert arrlen arrpop arrtrim clear debug del forget get merge mget mset numincrby nummultby \
-         numpowby objkeys objlen resp set strappend strlen toggle type",
-    ),
-    ("bf.", "add card debug exists info insert load loadchunk madd mexists reserve scandump"),
-    (
-        "cf.",
-        "add addnx compact count debug del exists info insert insertnx loadchunk mexists reserve scandump",
-    ),
-    ("cms.", "incrby info initbydim initbyprob merge query"),
-    ("topk.", "add count incrby info list query reserve"),
-    (
-        "tdigest.",
-        "add byrank byrevrank cdf create info max merge min quantile rank reset revrank trimmed_mean",
-    ),
+    ("bf.", "debug load"),
+    ("cf.", "compact debug"),
     (
         "ts.",
         "add alter create createrule decrby del deleterule get incrby info madd mget mrange mrevrange queryindex range revrange",
@@ -81,7 +67,7 @@ mod tests {
     fn a_real_name_is_kept_and_grants_nothing_but_a_misspelt_one_is_refused() {
         let user = |rule: &str| User::new(false).with_rules([rule.as_bytes()], false);
         for rule in
-            ["+psync", "+module|list", "-cluster|failover", "+ts.add", "+@timeseries", "+replconf|ack"]
+            ["+psync", "+module|load", "-cluster|failover", "+ts.add", "+@timeseries", "+replconf|ack"]
         {
             let user = user(rule).unwrap();
             assert!(user.describe().ends_with(rule.as_bytes()), "{rule}");

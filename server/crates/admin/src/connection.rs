@@ -161,7 +161,7 @@ fn describe(session: &Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
         reply.bulk(value.as_bytes());
     }
     reply.bulk(b"modules");
-    reply.array(0);
+    crate::modules::list(reply);
 }
 
 /// What is said of a name with other characters than [`printable`] takes.

@@ -35,7 +35,11 @@ const SECTIONS: &[Section] = &[
     Section { name: "Stats", default: true, write: stats },
     Section { name: "Replication", default: true, write: replication },
     Section { name: "CPU", default: true, write: cpu },
-    Section { name: "Modules", default: true, write: |_, _| {} },
+    Section {
+        name: "Modules",
+        default: true,
+        write: |text, _| crate::modules::info_values().for_each(|value| text.line("module", value)),
+    },
     Section { name: "Commandstats", default: false, write: command_stats },
     Section { name: "Errorstats", default: true, write: error_stats },
     Section { name: "Latencystats", default: false, write: latency_stats },

@@ -13,6 +13,7 @@ mod info_commands;
 mod introspect;
 mod latency;
 mod memory;
+mod modules;
 mod monitor;
 pub mod pubsub;
 mod quorum;

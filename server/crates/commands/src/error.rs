@@ -24,6 +24,9 @@ pub enum CommandError {
     /// A watch's cursor that the history does not cover.
     #[error("COMPACTED The history does not cover this cursor: read again with CO.GET")]
     Compacted,
+    /// The whole reply of a command of an extension type.
+    #[error("{0}")]
+    Extension(std::borrow::Cow<'static, str>),
     /// A limit of the coordination commands.
     #[error("LIMIT {0}")]
     Limit(&'static str),

@@ -19,8 +19,8 @@ pub(crate) enum Class {
     Expired,
     Evicted,
     Stream,
-    // Bit 9 is `d`, for modules. It is accepted, and has no events.
-    New = 10,
+    Module,
+    New,
     Keyspace,
     Keyevent,
     Miss,

@@ -62,5 +62,5 @@ pub use keyspace::evict::{Evicted, EvictionRules, Evictor, Order, Removal, Scope
 pub use keyspace::expire::{ExpireCycle, Expired};
 pub use keyspace::local_slots::LocalSlots;
 pub use keyspace::stream_pieces::StreamPosition;
-pub use keyspace::tables::{KeyAt, KeyCounters, Lent, Tables};
+pub use keyspace::tables::{Changed, KeyAt, KeyCounters, Lent, Prefix, Tables};
 pub use now::Now;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_cluster::config::{ClusterState, Feature};
+use carousel_commands::Now;
 use carousel_node::ShardSender;
 use carousel_node::control_request::Follower;
 use carousel_protocol::NodeId;
@@ -16,7 +17,6 @@ use carousel_shard::feed::cut::{CutAnswer, CutAttempt, ROUNDS, join_positions};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::accept::now;
 use super::node_rpc::{NodeReply, NodeRequest, ask};
 use super::run::Control;
 
@@ -25,6 +25,11 @@ const PATIENCE_MS: [u64; 7] = [20, 20, 40, 40, 80, 160, 320];
 /// Writers have this many times the length of a failed attempt before the next.
 const PAUSE_FACTOR: u32 = 3;
 const POLL: Duration = Duration::from_millis(1);
+
+/// The time by the shards' clock, which their leases and deadlines use.
+fn now() -> Now {
+    Now { mono_ns: carousel_runtime::clock::now_ns(), ..super::accept::now() }
+}
 
 /// Takes this node's shards through a round. Returns their encoded positions.
 pub(super) async fn round_here(

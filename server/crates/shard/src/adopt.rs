@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use carousel_cluster::config::Feature;
 use carousel_cluster::config::{ClusterState, SlotRange};
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::SlotKeys;
@@ -31,6 +32,9 @@ impl Shard {
         if has_new_modes {
             self.adopt_modes(&state.databases);
         }
+        self.tables.refuse_extensions(
+            state.require(Feature::Extensions).err().map(|error| format!("ERR {error}").into()),
+        );
         self.adopt_hash_seed();
         self.may_be_behind = true;
         self.turn.news = true;

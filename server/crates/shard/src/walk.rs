@@ -289,6 +289,7 @@ impl Inside {
             // The expiry comes at the end.
             Effect::Expire { .. } => return false,
             Effect::Patch { .. }
+            | Effect::Edit { .. }
             | Effect::Clear
             | Effect::Swap { .. }
             | Effect::HashSet { .. }
@@ -410,7 +411,12 @@ fn of_pairs<'a>(pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> ItemsBuf {
 fn list_len(entry: EntryRef<'_>) -> usize {
     match entry.value() {
         Value::List(list) => list.len(),
-        Value::String(_) | Value::Hash(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => 0,
+        Value::String(_)
+        | Value::Hash(_)
+        | Value::Set(_)
+        | Value::SortedSet(_)
+        | Value::Stream(_)
+        | Value::Extension(_) => 0,
     }
 }
 

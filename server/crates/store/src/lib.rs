@@ -46,8 +46,8 @@ pub use packing::Packing;
 pub use prefetch::prefetch;
 pub use stamp::Stamp;
 pub use structures::collection::{
-    Big, HashRef, Integers, ListRef, ListRefBackIter, ListRefIter, SetRef, SortedSetRef, Type, Value, View,
-    check_packed,
+    Big, Extension, HashRef, Integers, ListRef, ListRefBackIter, ListRefIter, SetRef, SortedSetRef, Type,
+    Value, View, check_packed,
 };
 pub use structures::entry::{EntryRef, NewValue};
 pub use structures::expiring_hash::ExpiringHash;

@@ -46,7 +46,7 @@ impl TlsConfig {
             return Ok(Self { for_http, expires_unix_s: Some(own.expires_unix_s), ..Self::default() });
         }
         let as_client = match (&*tls.client_cert_file, &*tls.client_key_file) {
-            ("", "") => own.clone(),
+            ("", _) => own.clone(),
             (cert, key) => Identity::read("tls-client", cert, key, &tls.client_key_file_pass)?,
         };
         let for_peers = builder.build(&own, AuthClients::Yes)?;

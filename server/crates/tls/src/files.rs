@@ -83,9 +83,11 @@ pub(super) fn authorities(tls: &TlsSettings) -> Result<Vec<X509>, String> {
         found.extend(read.map_err(|why| format!("tls-ca-cert-file {file} {why}"))?);
     }
     if !dir.is_empty() {
-        found.extend(
-            pem::certificates_in(dir.as_ref()).map_err(|why| format!("tls-ca-cert-dir {dir} {why}"))?,
-        );
+        match pem::certificates_in(dir.as_ref()) {
+            Ok(more) => found.extend(more),
+            Err(_) if !found.is_empty() && Path::new(dir).read_dir().is_ok() => {}
+            Err(why) => return Err(format!("tls-ca-cert-dir {dir} {why}")),
+        }
     }
     Ok(found)
 }

@@ -32,7 +32,7 @@ fn content(entry: EntryRef<'_>) -> String {
         Value::List(list) => {
             format!("{:?}", list.iter_from(0).map(|item| text(item.as_bytes())).collect::<Vec<_>>())
         }
-        Value::Stream(_) => {
+        Value::Stream(_) | Value::Extension(_) => {
             format!("{:?}", entry.value().content().iter().map(|line| text(line)).collect::<Vec<_>>())
         }
         Value::Hash(hash) => {

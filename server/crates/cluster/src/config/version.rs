@@ -43,6 +43,8 @@ pub enum Feature {
     ReadsAcross,
     /// The feed of records, cuts, and slots that follow another cluster.
     Feed,
+    /// JSON and the probabilistic types.
+    Extensions,
 }
 
 impl Feature {
@@ -58,7 +60,8 @@ impl Feature {
             | Self::Sentinel
             | Self::ProxyTracking
             | Self::ReadsAcross
-            | Self::Feed => 5,
+            | Self::Feed
+            | Self::Extensions => 5,
         }
     }
 
@@ -78,6 +81,7 @@ impl Feature {
             Self::ProxyTracking => "Tracking clients on the proxy port",
             Self::ReadsAcross => "Reads of several slots in one step",
             Self::Feed => "Feeds, cuts and standbys",
+            Self::Extensions => "JSON and the probabilistic types",
         }
     }
 }

@@ -188,6 +188,9 @@ pub(super) fn restore(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
     if !restored.are_items_distinct(exec.tables.hasher()) {
         return Err(BAD_DATA);
     }
+    if restored.is_extension {
+        exec.tables.admit_extensions()?;
+    }
     let is_due = expire_at_ms.is_some_and(|at_ms| at_ms <= exec.now.unix_ms);
     if !is_due {
         exec.room.reserve(restored.effects.len())?;
@@ -220,6 +223,7 @@ struct Restored {
     effects: Vec<u8>,
     /// How many items that must be distinct they name: fields or members.
     distinct: usize,
+    is_extension: bool,
 }
 
 impl Restored {
@@ -239,6 +243,7 @@ impl Restored {
             stream: StreamEffects::default(),
             kind: None,
             before: 0,
+            is_extension: false,
             count: 0,
         };
         let expiry = Effect::Expire { key, expire_at_ms };
@@ -260,7 +265,11 @@ impl Restored {
             expiry.encode(&mut making.effects);
         }
         let distinct = if making.kind == Some(Kind::List) { 0 } else { making.count };
-        Ok(Self { effects: making.effects, distinct: usize::try_from(distinct).expect("they are in memory") })
+        Ok(Self {
+            effects: making.effects,
+            is_extension: making.is_extension,
+            distinct: usize::try_from(distinct).expect("they are in memory"),
+        })
     }
 
     /// Whether no field or member is named twice.
@@ -308,6 +317,7 @@ struct Making<'a> {
     kind: Option<Kind>,
     /// How many parts there were before those of `items`.
     before: u64,
+    is_extension: bool,
     /// How many parts there were.
     count: u64,
 }
@@ -318,6 +328,12 @@ impl Making<'_> {
             Part::String(value) => {
                 Effect::Set { key: self.key, value, expire_at_ms: None }.encode(&mut self.effects);
                 return Ok(());
+            }
+            Part::Extension(value) => {
+                self.is_extension = true;
+                Effect::Store { key: self.key, packed: &value.packed(), expire_at_ms: None }
+                    .encode(&mut self.effects);
+                return self.check_length();
             }
             Part::Stream(part) => {
                 self.stream.take(part, self.key, PIECE_BYTES.max(self.key.len()), &mut self.effects);

@@ -304,7 +304,13 @@ fn dispatch_others(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'
             "hyperloglog" => hyperloglog::execute(spec, exec, argv),
             // The caller runs scripts, and sends their commands here one by one.
             "scripting" => Err(CommandError::Argument("a script cannot run here")),
-            _ => unreachable!("{} does not run on a shard", spec.name),
+            group => super::extension::execute(
+                carousel_extensions::type_of_group(group)
+                    .unwrap_or_else(|| panic!("{} does not run on a shard", spec.name)),
+                spec,
+                exec,
+                argv,
+            ),
         },
     }
 }

@@ -365,6 +365,7 @@ pub(super) fn encoding(value: Value<'_>) -> &'static str {
         Value::List(ListRef::Big(_)) => "quicklist",
         Value::Hash(HashRef::Big(_) | HashRef::Expiring { .. }) | Value::Set(SetRef::Big(_)) => "hashtable",
         Value::Stream(_) => "stream",
+        Value::Extension(_) => "raw",
         Value::Set(SetRef::Integers(_)) => "intset",
         Value::SortedSet(SortedSetRef::Big(_)) => "skiplist",
     }

@@ -12,6 +12,7 @@ mod double;
 pub(crate) mod dump;
 pub mod exec;
 mod expiry;
+mod extension;
 mod geo;
 mod hash;
 mod hash_expiry;

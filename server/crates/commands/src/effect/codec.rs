@@ -25,6 +25,7 @@
 //! 20 hash expire   len key  len items: ms (0 for none), field, ...
 //! 21 stream        len key  change (see `stream`)
 //! 22 receipt       len bytes
+//! 23 edit          len key  kind  len edits (see `carousel_extensions`)
 //! ```
 //!
 //! What follows a 17 is about the database of that number; before the first one it is about database 0. Each payload
@@ -35,6 +36,7 @@
 //! `items` is so many bytes of `len item` one after the other; a packed collection is as in memory, see
 //! `carousel_store`.
 
+use carousel_extensions::Edits;
 use carousel_protocol::Database;
 use carousel_protocol::varint::{VarintError, put_varint, take_varint};
 use carousel_store::check_packed;
@@ -63,6 +65,7 @@ const RENAME: u8 = 19;
 const HASH_EXPIRE: u8 = 20;
 const STREAM: u8 = 21;
 const RECEIPT: u8 = 22;
+const EDIT: u8 = 23;
 
 impl Effect<'_> {
     /// Appends the encoded effect.
@@ -103,6 +106,12 @@ impl Effect<'_> {
                 }
                 put_bytes(out, key);
                 put_bytes(out, packed);
+            }
+            Self::Edit { key, kind, edits } => {
+                out.push(EDIT);
+                put_bytes(out, key);
+                out.push(kind);
+                put_bytes(out, edits.bytes());
             }
             Self::HashSet { key, pairs } => put_items(out, HASH_SET, key, pairs),
             Self::HashRemove { key, fields } => put_items(out, HASH_REMOVE, key, fields),
@@ -242,6 +251,10 @@ impl<'a> EffectIter<'a> {
             STORE_EXPIRING => {
                 let expire_at_ms = Some(self.ms()?);
                 Effect::Store { key: self.bytes()?, packed: self.packed()?, expire_at_ms }
+            }
+            EDIT => {
+                let (key, kind) = (self.bytes()?, self.byte()?);
+                Effect::Edit { key, kind, edits: Edits::decode(self.bytes()?).ok_or(EffectError::Items)? }
             }
             HASH_SET => Effect::HashSet { key: self.bytes()?, pairs: self.pairs()? },
             HASH_REMOVE => Effect::HashRemove { key: self.bytes()?, fields: self.items()? },

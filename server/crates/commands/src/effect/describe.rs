@@ -2,6 +2,7 @@
 //!
 //! `docs/feed.md` has the encoding.
 
+use carousel_extensions::type_of_kind;
 use carousel_protocol::Database;
 use carousel_protocol::feed::put_bytes;
 use carousel_protocol::resp::double_text;
@@ -64,6 +65,14 @@ impl Changes<'_> {
             Effect::Clear => self.add_plain("flush"),
             Effect::Swap { with } => self.add("swap", [with.to_string()]),
             Effect::Rename { database, to, .. } => self.add("rename", [database.to_string().as_bytes(), to]),
+            Effect::Edit { kind, .. } => {
+                self.add("edit", type_of_kind(kind).map(|of_type| of_type.names().name))
+            }
+            Effect::Store { packed, .. } if let Value::Extension(value) = Value::packed(packed) => {
+                let of_type = value.value_type();
+                let text = of_type.is_portable().then(|| of_type.save(value.bytes));
+                self.add("store", [of_type.names().name.as_bytes()].into_iter().chain(text.as_deref()));
+            }
             Effect::Store { expire_at_ms, .. } => {
                 let mut table = Table::new();
                 effect.apply(&mut table, hasher);
@@ -117,7 +126,9 @@ impl Changes<'_> {
                 let elements = list.iter_from(0).map(|element| element.as_bytes().to_vec());
                 self.add("splice", [b"0".to_vec(), b"0".to_vec()].into_iter().chain(elements));
             }
-            Value::String(_) | Value::Stream(_) => unreachable!("these are never packed"),
+            Value::String(_) | Value::Stream(_) | Value::Extension(_) => {
+                unreachable!("these are no packed collections")
+            }
         }
     }
 

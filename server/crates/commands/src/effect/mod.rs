@@ -2,7 +2,7 @@
 //!
 //! An effect is absolute: it names values and times, not differences to what was there, nothing random and no
 //! relative expiry. Applying the effects of a slot in order to an empty table gives the table again. (Applying one
-//! twice is applying it once, but for a list's, whose places are counted from its head as it is, and an exchange of databases.)
+//! twice is applying it once, but for a list's, whose places are counted from its head as it is, an edit, and an exchange of databases.)
 
 mod changes;
 mod codec;
@@ -16,6 +16,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
+use carousel_extensions::Edits;
 use carousel_protocol::Database;
 use carousel_store::{KeyHasher, NewValue, Table};
 
@@ -64,7 +65,7 @@ pub enum Effect<'a> {
     },
     /// All keys of the slot and database are gone.
     Clear,
-    /// The key holds this small collection and has this expiry now.
+    /// The key holds this small collection or value of an extension type, and has this expiry now.
     Store {
         /// The key.
         key: &'a [u8],
@@ -72,6 +73,15 @@ pub enum Effect<'a> {
         packed: &'a [u8],
         /// Unix time in milliseconds; `None` is no expiry.
         expire_at_ms: Option<u64>,
+    },
+    /// Ranges of the key's value of an extension type were replaced; the expiry stays.
+    Edit {
+        /// The key.
+        key: &'a [u8],
+        /// The type.
+        kind: u8,
+        /// The ranges, and what they hold now.
+        edits: Edits<'a>,
     },
     /// Fields of the key's hash have these values now, and no expiry; the key's expiry stays.
     HashSet {
@@ -173,6 +183,7 @@ impl<'a> Effect<'a> {
             | Self::Expire { key, .. }
             | Self::Patch { key, .. }
             | Self::Store { key, .. }
+            | Self::Edit { key, .. }
             | Self::HashSet { key, .. }
             | Self::HashRemove { key, .. }
             | Self::HashExpire { key, .. }
@@ -219,6 +230,10 @@ impl<'a> Effect<'a> {
             }
             Self::Store { key, packed, expire_at_ms } => {
                 table.set_value(hasher, hash, key, NewValue::Packed(packed), expire_at_ms);
+                0
+            }
+            Self::Edit { key, kind, edits } => {
+                table.edit(hash, key, kind, edits);
                 0
             }
             Self::HashSet { key, pairs } => table.hash_set(hasher, hash, key, pairs.pairs()),

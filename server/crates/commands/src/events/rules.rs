@@ -108,6 +108,9 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Rule {
         },
         C::XAck => Rule::Silent,
 
+        C::JsonMSet => Write(Class::Module, "json.set"),
+        C::JsonDel | C::JsonForget => Remove(Class::Module, "json.del"),
+
         C::CoPut => Write(String, "set"),
         _ if spec.id.is_coordination() => Rule::Silent,
         _ => Write(class_of_group(spec.group), spec.name),
@@ -122,6 +125,7 @@ fn class_of_group(group: &str) -> Class {
         "hash" => Class::Hash,
         "sorted-set" | "geo" => Class::SortedSet,
         "stream" => Class::Stream,
+        _ if carousel_extensions::type_of_group(group).is_some() => Class::Module,
         _ => Class::Generic,
     }
 }

@@ -46,6 +46,10 @@ fn mix_value(digest: &mut Digest, value: Value<'_>, expires: bool) {
                 add(digest, &of_pair(member.as_bytes(), shortest_text(score).as_bytes()));
             }
         }
+        Value::Extension(value) => {
+            begin(digest, value.kind.into());
+            mix(digest, value.bytes);
+        }
         Value::Stream(stream) => {
             begin(digest, 6);
             for entry in stream.entries().iter_from(StreamId::ZERO) {

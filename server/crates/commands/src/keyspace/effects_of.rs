@@ -34,6 +34,7 @@ impl ItemPosition {
             Value::SortedSet(SortedSetRef::Big(_)) => Some(Self::SortedSet(ScanPosition::START)),
             Value::List(ListRef::Big(_)) => Some(Self::List(0)),
             Value::String(_)
+            | Value::Extension(_)
             | Value::Hash(HashRef::Packed(_))
             | Value::Set(SetRef::Packed(_) | SetRef::Integers(_))
             | Value::SortedSet(SortedSetRef::Packed(_))

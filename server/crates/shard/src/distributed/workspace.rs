@@ -68,6 +68,7 @@ impl Shard {
     /// Takes the copies of a computation. The workspace has this shard's settings.
     pub fn workspace(&mut self, now: Now, computation: &mut Computation) -> Workspace {
         let (mut tables, mut effects) = (Tables::for_copies(*self.tables.hasher()), EffectSink::new());
+        tables.refuse_extensions(self.tables.extensions_refusal());
         tables.set_dice(self.tables.roll());
         tables.begin_command(now.unix_ms, true);
         effects.set_recording(true);

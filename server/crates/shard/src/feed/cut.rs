@@ -118,6 +118,11 @@ impl Shard {
         }
         self.cut.attempt = Some((attempt.id, now.mono_ns.saturating_add(attempt.patience_ns)));
         match step {
+            CutStep::Drain | CutStep::Pause
+                if self.tables.slots_with_staged_changes().any(|slot| self.leads(slot)) =>
+            {
+                return CutAnswer::Failed("this standby is between two moments of its source");
+            }
             CutStep::Drain | CutStep::Pause if !self.is_drained() => return CutAnswer::Wait,
             CutStep::AwaitLocks | CutStep::Pause if self.has_locks() => return CutAnswer::Wait,
             CutStep::Drain | CutStep::AwaitLocks => {}

@@ -107,6 +107,7 @@ fn add_effect(sum: &mut u128, database: Database, effect: Effect<'_>, hasher: &K
     for entry in scratch.iter() {
         match entry.value() {
             Value::String(text) => add(b's', text, b""),
+            Value::Extension(value) => add(b'v', &[value.kind], value.bytes),
             Value::Stream(_) => unreachable!("changes to streams are added above"),
             Value::List(list) => {
                 let elements = (first_index..).zip(list.iter_from(0));

@@ -4,7 +4,7 @@ use carousel_protocol::resp::number::{Decimal, parse_i64};
 
 use super::read::{Reader, Text, score};
 use super::stream::{self, StreamPart};
-use super::{FOOTER_BYTES, checksum, kind, listpack, skip, template, ziplist};
+use super::{FOOTER_BYTES, checksum, kind, listpack, module, skip, template, ziplist};
 
 /// Why a payload is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -38,6 +38,8 @@ pub enum Part<'a> {
     Scored(&'a [u8], f64),
     /// A part of a stream.
     Stream(StreamPart<'a>),
+    /// All of a valid value of an extension type.
+    Extension(crate::Extension<'a>),
 }
 
 /// Takes the parts of a value, all of the same kind.
@@ -76,6 +78,7 @@ pub(super) fn checked(payload: &[u8]) -> Result<(u16, &[u8]), LoadError> {
 fn value(kind: u8, from: &mut Reader<'_>, put: &mut Put<'_>) -> Result<(), LoadError> {
     match kind {
         kind::STRING => put(Part::String(from.string()?.as_bytes())),
+        kind::MODULE => module::load(from, put),
         kind::LIST => each(from, |from| put(Part::Element(from.string()?.as_bytes()))),
         kind::SET => each(from, |from| put(Part::Member(from.string()?.as_bytes()))),
         kind::SORTED_SET_TEXT => each(from, |from| {

@@ -4,7 +4,7 @@
 //! payload: kind u8 | value | version u16 LE | CRC-64 of all before (u64 LE)
 //! ```
 //!
-//! [`load`] takes every encoding of strings, lists, hashes, sets, sorted sets and streams up to version 15 (Redis 8) and
+//! [`load`] takes every encoding of strings, lists, hashes, sets, sorted sets and streams, and the extension types, up to version 15 (Redis 8) and
 //! version 80 (Valkey 9). It refuses by kind, not by version, because neither project changes the layout of a kind. Lengths
 //! are checked against the input before memory is allocated. [`save`] writes the oldest version from 10 (Redis 7.0) on that
 //! can hold the value.
@@ -15,6 +15,7 @@ mod input;
 mod listpack;
 mod load;
 mod lzf;
+mod module;
 mod read;
 mod save;
 mod skip;
@@ -27,6 +28,7 @@ mod ziplist;
 use crc_fast::CrcAlgorithm;
 
 pub use load::{LoadError, Part, load};
+pub use module::{is_binary_json, json_payload};
 pub use save::{Seal, save, save_expiring_field, save_head, save_part, save_value};
 pub use skip::unsupported_type;
 pub use stream::{StreamPart, StreamSavePosition, save_stream_piece};

@@ -33,7 +33,7 @@ pub fn save_value(value: Value<'_>, out: &mut Vec<u8>) {
 /// Appends the beginning of a payload: type and length of the value, whose [parts](save_part) follow.
 ///
 /// # Panics
-/// For a stream: see [`save_stream_piece`].
+/// For a stream, see [`save_stream_piece`], and for an extension type.
 pub fn save_head(value: Value<'_>, out: &mut Vec<u8>) {
     let (kind, len) = match value {
         Value::String(text) => (kind::STRING, text.len()),
@@ -46,7 +46,7 @@ pub fn save_head(value: Value<'_>, out: &mut Vec<u8>) {
         }
         Value::Hash(hash) => (kind::HASH, hash.len()),
         Value::SortedSet(set) => (kind::SORTED_SET, set.len()),
-        Value::Stream(_) => panic!("a stream is saved in pieces of its own"),
+        Value::Stream(_) | Value::Extension(_) => panic!("a {} has no head", value.type_of().name()),
     };
     out.push(kind);
     put_len(out, len as u64);
@@ -67,7 +67,9 @@ pub fn save_expiring_field(hash: &ExpiringHash, field: EntryRef<'_>, out: &mut V
 pub fn save_part(part: Part<'_>, out: &mut Vec<u8>) {
     let mut put = |text| put_text(out, text);
     match part {
-        Part::ExpiringField(..) | Part::Stream(_) => panic!("{part:?} is not saved alone"),
+        Part::ExpiringField(..) | Part::Stream(_) | Part::Extension(_) => {
+            panic!("{part:?} is not saved alone")
+        }
         Part::String(bytes) => out.extend_from_slice(bytes),
         Part::Element(item) | Part::Member(item) => put(item),
         Part::Field(field, value) => {
@@ -128,9 +130,13 @@ fn put_value(value: Value<'_>, out: &mut Vec<u8>, end: usize) -> Option<()> {
         let rest = save_stream_piece(stream, StreamSavePosition::default(), budget, out);
         return (rest.is_none() && out.len() <= end).then_some(());
     }
+    if let Value::Extension(value) = value {
+        super::module::save(value.value_type(), &value.value_type().save(value.bytes), out);
+        return (out.len() <= end).then_some(());
+    }
     save_head(value, out);
     match value {
-        Value::String(_) | Value::Stream(_) => unreachable!("done above"),
+        Value::String(_) | Value::Stream(_) | Value::Extension(_) => unreachable!("done above"),
         Value::Hash(HashRef::Expiring { hash, .. }) => {
             for field in hash.fields().iter() {
                 save_expiring_field(hash, field, out);

@@ -4,10 +4,7 @@ use std::io::BufRead;
 
 use super::input::{Fault, Input};
 use super::load::checked;
-use super::{VALKEY_VERSION, VERSION_MAX, kind, template};
-
-/// The characters of a module type's name, by their six bits.
-const MODULE_NAME_CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+use super::{VALKEY_VERSION, VERSION_MAX, kind, module, template};
 
 /// The name of the type in a DUMP payload, if the payload is intact and Carousel lacks that type.
 pub fn unsupported_type(payload: &[u8]) -> Option<String> {
@@ -85,20 +82,21 @@ pub(super) fn skip_value(
         kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
             return Ok(skip_stream(kind, input)?.map(String::from));
         }
-        kind::MODULE => return skip_module(input).map(Some),
+        kind::MODULE => return skip_module(input),
         kind::ARRAY => return skip_array(input).map(|()| Some("array".into())),
         _ => return Err(Fault::UnknownType(kind)),
     }
     Ok(None)
 }
 
-/// Passes a module's value or auxiliary data, and names the module's type.
-pub(super) fn skip_module(input: &mut Input<impl BufRead>) -> Result<String, Fault> {
-    // Nine characters of six bits, and ten bits for the version of the encoding.
+/// Passes a module's value or auxiliary data. Returns the name of its type if Carousel cannot read it.
+pub(super) fn skip_module(input: &mut Input<impl BufRead>) -> Result<Option<String>, Fault> {
     let id = input.count()?;
-    let character = |at: u32| char::from(MODULE_NAME_CHARACTERS[(id >> (58 - 6 * at)) as usize & 0x3f]);
     skip_module_items(input)?;
-    Ok(format!("{} (module)", (0..9).map(character).collect::<String>()))
+    let (name, version) = module::split_id(id);
+    let is_json = name == *carousel_extensions::json::NAMES.rdb.0;
+    let form = if is_json { format!(", in the binary version {version}") } else { String::new() };
+    Ok(module::type_of(id).is_none().then(|| format!("{} (module{form})", name.escape_ascii())))
 }
 
 fn skip_module_items(input: &mut Input<impl BufRead>) -> Result<(), Fault> {

@@ -30,7 +30,7 @@ pub(super) fn parts(payload: &[u8]) -> Result<Vec<String>, LoadError> {
             Part::String(text) => format!("{}", text.escape_ascii()),
             Part::Element(text) | Part::Member(text) => format!("{}", text.escape_ascii()),
             Part::Field(field, value) => format!("{} = {}", field.escape_ascii(), value.escape_ascii()),
-            Part::ExpiringField(..) | Part::Stream(_) => format!("{part:?}"),
+            Part::ExpiringField(..) | Part::Stream(_) | Part::Extension(_) => format!("{part:?}"),
             Part::Scored(member, score) => format!("{} at {score:?}", member.escape_ascii()),
         });
         Ok(())

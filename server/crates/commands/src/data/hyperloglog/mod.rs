@@ -65,7 +65,10 @@ fn count_one(exec: &mut Exec<'_>, argv: Argv<'_>) -> Result<i64, CommandError> {
     registers.include(&sketch)?;
     let count = registers.estimate();
     // Caching is optional. In a cluster it would make this read wait for a write quorum, and a replica cannot do it.
-    if exec.is_alone && exec.room.reserve(key.len() + limits::RECORD_OVERHEAD_BYTES).is_ok() {
+    if exec.is_alone
+        && !exec.tables.is_standby(at.slot)
+        && exec.room.reserve(key.len() + limits::RECORD_OVERHEAD_BYTES).is_ok()
+    {
         exec.tables.patch(at, key, sketch::COUNT_OFFSET, &count.to_le_bytes(), exec.effects);
     }
     Ok(count)

@@ -180,7 +180,9 @@ fn elements(value: Option<Value<'_>>) -> Result<Vec<Item<'_>>, CommandError> {
         Some(Value::List(list)) => Ok(list.iter_from(0).collect()),
         Some(Value::Set(set)) => Ok(set.iter().collect()),
         Some(Value::SortedSet(set)) => Ok(set.iter_from(0).map(|(_, member)| member).collect()),
-        Some(Value::String(_) | Value::Hash(_) | Value::Stream(_)) => Err(CommandError::WrongType),
+        Some(Value::String(_) | Value::Hash(_) | Value::Stream(_) | Value::Extension(_)) => {
+            Err(CommandError::WrongType)
+        }
     }
 }
 

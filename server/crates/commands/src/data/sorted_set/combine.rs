@@ -315,7 +315,9 @@ impl<'t> Source<'t> {
         let members = match value {
             Value::Set(set) => Members::Set(set),
             Value::SortedSet(set) => Members::SortedSet(set),
-            Value::String(_) | Value::List(_) | Value::Hash(_) | Value::Stream(_) => return None,
+            Value::String(_) | Value::List(_) | Value::Hash(_) | Value::Stream(_) | Value::Extension(_) => {
+                return None;
+            }
         };
         Some(Self { members: Some(members), weight })
     }

@@ -3,7 +3,7 @@
 use carousel_protocol::{Database, SlotId};
 
 use super::{KeyAt, Tables, is_due};
-use crate::keyspace::coordination::standby_items::MARK;
+use crate::keyspace::coordination::standby_items::{MARK, STAGED};
 use crate::keyspace::coordination::transaction_items::HOLDS;
 use crate::keyspace::coordination::{TRACKED, TrackedWrite, state_name};
 
@@ -24,6 +24,12 @@ impl Tables {
     #[inline]
     pub fn is_standby(&self, slot: SlotId) -> bool {
         self.has_item(slot, MARK)
+    }
+
+    /// The slots of a standby that have changes which are not applied yet.
+    pub fn slots_with_staged_changes(&self) -> impl Iterator<Item = SlotId> {
+        let slots = self.others.reserved().filter_map(|(index, _)| self.slots.slot_at(index));
+        slots.filter(|slot| self.has_item(*slot, STAGED))
     }
 
     #[inline]

@@ -28,6 +28,8 @@ impl Tables {
     pub fn imitate(&mut self, owner: &Self) {
         (self.hasher, self.keeps_due, self.bytes_max) = (owner.hasher, owner.keeps_due, owner.bytes_max);
         self.access.imitate(&owner.access);
+        self.observed.prefixes.clone_from(&owner.observed.prefixes);
+        self.extensions_refusal.clone_from(&owner.extensions_refusal);
     }
 
     /// Moves the users' tables of these slots to `borrower`. Coordination state stays here.
@@ -35,6 +37,11 @@ impl Tables {
         // A shard begins to keep idle times when a client first asks it for one.
         if borrower.tracking() == Tracking::Off {
             borrower.access.imitate(&self.access);
+        }
+        // The shards of a node learn of an index at different times, so a borrower notes what any of its lenders observes.
+        if self.observed.prefixes.is_some() && borrower.observed.prefixes != self.observed.prefixes {
+            let all = [&borrower.observed.prefixes, &self.observed.prefixes].into_iter().flatten();
+            borrower.observed.prefixes = Some(all.flat_map(|prefixes| prefixes.iter().cloned()).collect());
         }
         slots.iter().for_each(|slot| carousel_store::prefetch(borrower.table(*slot, Database::MAIN)));
         let mut lent = Lent::default();
@@ -57,6 +64,12 @@ impl Tables {
     /// Undoes [`Self::lend`].
     pub fn take_back(&mut self, slots: &[SlotId], lent: &Lent, borrower: &mut Self) {
         slots.iter().for_each(|slot| borrower.move_slot(*slot, self, |_, _| {}));
+        if borrower.has_changed() {
+            let local = self.slots;
+            self.observed
+                .changed
+                .extend(borrower.observed.changed.extract_if(.., |changed| local.has(changed.slot)));
+        }
         self.lent.bytes -= lent.bytes;
         for of in &lent.keys {
             let all = entry_of(&mut self.lent.keys, of.database);

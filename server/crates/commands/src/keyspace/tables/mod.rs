@@ -2,11 +2,16 @@
 
 mod coordinated;
 mod lending;
+mod observed;
+
+use std::sync::Arc;
 
 use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_store::{EntryRef, KeyHasher, Packing, PrefetchDepth, ScanPosition, Stamp, Table};
 
 pub use self::lending::Lent;
+use self::observed::Observed;
+pub use self::observed::{Changed, Prefix};
 use super::access::{Access, SaidUse, Tracking};
 use super::coordination::CoordinationWork;
 use super::databases::{DatabaseKeys, Databases, SlotKeys, WalkPosition, database_after};
@@ -16,6 +21,7 @@ use super::field_expiry::{self, FieldBudget};
 use super::local_slots::LocalSlots;
 use super::slot_set::SlotSet;
 use crate::effect::{Effect, EffectSink};
+use crate::error::CommandError;
 
 /// Where a key is: what every access begins with.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +75,9 @@ pub struct Tables {
     is_read_only: bool,
     /// See [`Self::bytes_max`].
     bytes_max: usize,
+    observed: Observed,
+    /// See [`Self::refuse_extensions`].
+    extensions_refusal: Option<Arc<str>>,
     /// What the running command has done to coordination state.
     pub coordination: CoordinationWork,
 }
@@ -105,6 +114,8 @@ impl Tables {
             keeps_due: false,
             is_read_only: false,
             bytes_max: usize::MAX,
+            observed: Observed::default(),
+            extensions_refusal: None,
             coordination: CoordinationWork::default(),
             hasher,
         }
@@ -214,13 +225,14 @@ impl Tables {
     pub fn replace(&mut self, slot: SlotId, keys: SlotKeys) -> SlotKeys {
         let used: Vec<_> = self.all_tables_of(slot).map(|(database, _)| database).collect();
         let old = used.iter().map(|&database| {
-            let table = std::mem::take(self.table_mut(slot, database));
+            let table = self.take_table(slot, database);
             self.table_bytes -= table.used_bytes();
             (database, table)
         });
         let old = SlotKeys::of_tables(old.collect());
         for (database, table) in keys.into_tables() {
             self.table_bytes += table.used_bytes();
+            self.observed.note(slot, database, None);
             *self.made_table(slot, database).0 = table;
         }
         // Expiry reviews only the slots that it leads, and would pass over the others on every tick.
@@ -281,14 +293,20 @@ impl Tables {
         self.all_tables_of(slot).map(|(_, table)| table.used_bytes()).sum()
     }
 
-    /// Changes a table, keeping count of its bytes.
+    /// Takes all keys of a slot and database. The caller keeps count of their bytes.
+    fn take_table(&mut self, slot: SlotId, database: Database) -> Table {
+        self.observed.note(slot, database, None);
+        std::mem::take(self.table_mut(slot, database))
+    }
+
+    /// Changes one key of a table, or all, keeping count of its bytes.
     #[inline]
     fn change_table<R>(
         &mut self,
-        slot: SlotId,
-        database: Database,
+        (slot, database, key): (SlotId, Database, Option<&[u8]>),
         change: impl FnOnce(&mut Table, &KeyHasher) -> R,
     ) -> R {
+        self.observed.note(slot, database, key);
         let (table, hasher) = self.made_table(slot, database);
         let before = table.used_bytes();
         let result = change(table, hasher);
@@ -299,7 +317,8 @@ impl Tables {
 
     /// The same where nothing is inserted.
     #[inline]
-    fn change_existing<R>(&mut self, at: KeyAt, change: impl FnOnce(&mut Table) -> R) -> R {
+    fn change_existing<R>(&mut self, at: KeyAt, key: &[u8], change: impl FnOnce(&mut Table) -> R) -> R {
+        self.observed.note(at.slot, at.database, Some(key));
         let table = self.table_mut(at.slot, at.database);
         let before = table.used_bytes();
         let result = change(table);
@@ -342,21 +361,25 @@ impl Tables {
                 self.move_key(self.key_at(slot, database, key), key, (into, to));
             }
             ref effect => {
-                self.change_table(slot, database, |table, hasher| effect.apply(table, hasher));
+                self.change_table((slot, database, effect.key()), |table, hasher| {
+                    effect.apply(table, hasher)
+                });
             }
         }
     }
 
     /// Gives a key another name or database; returns whether it was there.
     fn move_key(&mut self, at: KeyAt, key: &[u8], (database, to): (Database, &[u8])) -> bool {
-        let Some(taken) = self.change_existing(at, |table| table.take(at.hash, key)) else { return false };
+        let Some(taken) = self.change_existing(at, key, |table| table.take(at.hash, key)) else {
+            return false;
+        };
         let hash = self.hasher.hash(to);
-        self.change_table(at.slot, database, |table, hasher| table.put(hasher, hash, to, taken));
+        self.change_table((at.slot, database, Some(to)), |table, hasher| table.put(hasher, hash, to, taken));
         true
     }
 
     fn swap_tables(&mut self, slot: SlotId, databases: [Database; 2]) {
-        let [first, second] = databases.map(|database| std::mem::take(self.table_mut(slot, database)));
+        let [first, second] = databases.map(|database| self.take_table(slot, database));
         for (database, table) in [(databases[0], second), (databases[1], first)] {
             if !table.is_empty() {
                 *self.made_table(slot, database).0 = table;
@@ -512,7 +535,7 @@ impl Tables {
     }
 
     fn remove_expired(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) {
-        if self.change_existing(at, |table| table.remove(at.hash, key)) {
+        if self.change_existing(at, key, |table| table.remove(at.hash, key)) {
             effects.by_nobody(|effects| effects.push(at.slot, at.database, Effect::Delete { key }));
             self.note_write(at, key, true);
             self.counters.expired += 1;
@@ -531,7 +554,7 @@ impl Tables {
         if self.keeps_due || self.is_read_only || self.is_standby(at.slot) {
             return 0;
         }
-        let removed = self.change_table(at.slot, at.database, |table, hasher| {
+        let removed = self.change_table((at.slot, at.database, Some(key)), |table, hasher| {
             field_expiry::remove_due(table, hasher, (at, key), now_ms, budget, effects)
         });
         if removed > 0 {
@@ -552,7 +575,7 @@ impl Tables {
     ) -> bool {
         effects.push(at.slot, at.database, Effect::Set { key, value, expire_at_ms });
         self.note_write(at, key, false);
-        let existed = self.change_table(at.slot, at.database, |table, hasher| {
+        let existed = self.change_table((at.slot, at.database, Some(key)), |table, hasher| {
             table.set(hasher, at.hash, key, value, expire_at_ms)
         });
         if self.access.tracking() != Tracking::Off {
@@ -599,7 +622,7 @@ impl Tables {
     /// Removes a key, with an effect if it was there; returns whether it was.
     pub fn remove(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) -> bool {
         self.note_write(at, key, false);
-        let existed = self.change_existing(at, |table| table.remove(at.hash, key));
+        let existed = self.change_existing(at, key, |table| table.remove(at.hash, key));
         if existed {
             effects.push(at.slot, at.database, Effect::Delete { key });
         }
@@ -628,7 +651,7 @@ impl Tables {
 
     /// Sets or takes away the expiry of a key that is there, with an effect.
     pub fn set_expire(&mut self, at: KeyAt, key: &[u8], expire_at_ms: Option<u64>, effects: &mut EffectSink) {
-        if self.change_existing(at, |table| table.set_expire(at.hash, key, expire_at_ms)) {
+        if self.change_existing(at, key, |table| table.set_expire(at.hash, key, expire_at_ms)) {
             effects.push(at.slot, at.database, Effect::Expire { key, expire_at_ms });
             self.note_write(at, key, false);
         }
@@ -638,7 +661,7 @@ impl Tables {
     pub fn patch(&mut self, at: KeyAt, key: &[u8], offset: usize, bytes: &[u8], effects: &mut EffectSink) {
         effects.push(at.slot, at.database, Effect::Patch { key, offset: offset as u64, bytes });
         self.note_write(at, key, false);
-        self.change_table(at.slot, at.database, |table, hasher| {
+        self.change_table((at.slot, at.database, Some(key)), |table, hasher| {
             table.patch(hasher, at.hash, key, offset, bytes);
         });
         if self.access.tracking() != Tracking::Off {
@@ -656,8 +679,9 @@ impl Tables {
         if let Some(key) = effect.key() {
             self.note_write(at, key, false);
         }
-        let changed =
-            self.change_table(at.slot, at.database, |table, hasher| effect.apply_at(table, hasher, at.hash));
+        let changed = self.change_table((at.slot, at.database, effect.key()), |table, hasher| {
+            effect.apply_at(table, hasher, at.hash)
+        });
         if self.access.tracking() != Tracking::Off
             && let Some(key) = effect.key()
         {
@@ -719,6 +743,22 @@ impl Tables {
         self.bytes_max = bytes_max.unwrap_or(usize::MAX);
     }
 
+    /// Makes writes of JSON and probabilistic values fail with this error, while other nodes could not read them.
+    pub fn refuse_extensions(&mut self, error: Option<Arc<str>>) {
+        self.extensions_refusal = error;
+    }
+
+    /// The error of [`Self::refuse_extensions`].
+    pub fn extensions_refusal(&self) -> Option<Arc<str>> {
+        self.extensions_refusal.clone()
+    }
+
+    pub(crate) fn admit_extensions(&self) -> Result<(), CommandError> {
+        self.extensions_refusal
+            .as_deref()
+            .map_or(Ok(()), |error| Err(CommandError::Extension(error.to_owned().into())))
+    }
+
     /// From now on collections are packed up to there.
     pub fn set_packing(&mut self, packing: Packing) {
         self.hasher.set_packing(packing);
@@ -755,7 +795,7 @@ impl Tables {
         if !self.table(slot, database).is_empty() {
             self.tell_of_all(slot, &[database], effects);
             effects.push(slot, database, Effect::Clear);
-            let table = std::mem::take(self.table_mut(slot, database));
+            let table = self.take_table(slot, database);
             self.table_bytes -= table.used_bytes();
         }
     }

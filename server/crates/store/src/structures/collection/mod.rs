@@ -11,12 +11,15 @@
 //!   5 integers       a set of integers, ascending: bytes of each (u8: 2, 4 or 8), then they (LE)
 //! ```
 //!
+//! A value of an [extension](Extension) type is its kind, from 16 on, and the type's own bytes. It stays in its entry at any size.
+//!
 //! One that outgrows the limits below becomes a [`Big`], to which the entry holds the address: a [`Table`] of fields or
 //! members, a [`List`], a [`SortedSet`]. It stays one until it is deleted, but for a list that
 //! shrinks to half of what is packed. A collection that loses its last item
 //! goes, with its key. A [`Stream`] is always big, and stays when it is empty. A hash is an [`ExpiringHash`] for as long as a
 //! field has an expiry.
 
+mod extension;
 mod hash;
 mod integers;
 mod list;
@@ -25,6 +28,7 @@ mod sorted_set;
 
 use std::ops::Range;
 
+pub use super::collection::extension::Extension;
 pub use super::collection::hash::HashRef;
 pub use super::collection::integers::Integers;
 pub use super::collection::list::{ListRef, ListRefBackIter, ListRefIter};
@@ -62,6 +66,8 @@ pub enum Type {
     SortedSet,
     /// Entries in the order of their ids.
     Stream,
+    /// JSON or a probabilistic type, with its name.
+    Extension(&'static str),
 }
 
 impl Type {
@@ -74,6 +80,7 @@ impl Type {
             Self::Set => "set",
             Self::SortedSet => "zset",
             Self::Stream => "stream",
+            Self::Extension(name) => name,
         }
     }
 }
@@ -93,6 +100,8 @@ pub enum Value<'a> {
     SortedSet(SortedSetRef<'a>),
     /// See [`Stream`].
     Stream(&'a Stream),
+    /// See [`Extension`].
+    Extension(Extension<'a>),
 }
 
 impl<'a> Value<'a> {
@@ -108,14 +117,14 @@ impl<'a> Value<'a> {
             SET => Self::Set(SetRef::Packed(items(bytes))),
             SORTED_SET => Self::SortedSet(SortedSetRef::Packed(items(bytes))),
             INTEGERS => Self::Set(SetRef::Integers(Integers::new(&bytes[HEADER_BYTES..]))),
-            kind => panic!("no packed value is of kind {kind}"),
+            kind => Self::Extension(Extension { kind, bytes: &bytes[1..] }),
         }
     }
 
     /// Whether it is a collection without items, which no key may hold for long.
     pub(super) fn is_empty_collection(&self) -> bool {
         match self {
-            Self::String(_) | Self::Stream(_) => false,
+            Self::String(_) | Self::Stream(_) | Self::Extension(_) => false,
             Self::List(list) => list.is_empty(),
             Self::Hash(hash) => hash.is_empty(),
             Self::Set(set) => set.is_empty(),
@@ -146,6 +155,7 @@ impl<'a> Value<'a> {
                 (set.iter_from(0).map(pair).collect(), true)
             }
             Self::Stream(stream) => (stream.content(), true),
+            Self::Extension(value) => (vec![vec![value.kind], value.bytes.to_vec()], true),
         };
         if !in_order {
             content.sort_unstable();
@@ -162,6 +172,7 @@ impl<'a> Value<'a> {
             Self::Set(_) => Type::Set,
             Self::SortedSet(_) => Type::SortedSet,
             Self::Stream(_) => Type::Stream,
+            Self::Extension(value) => Type::Extension(value.value_type().names().name),
         }
     }
 }
@@ -242,6 +253,9 @@ impl Big {
 /// That a hash's fields differ, or members are in order, is not looked at: a value that breaks that is wrong, but does
 /// no harm.
 pub fn check_packed(bytes: &[u8]) -> bool {
+    if let Some((&kind, bytes)) = bytes.split_first().filter(|(kind, _)| **kind > INTEGERS) {
+        return carousel_extensions::type_of_kind(kind).is_some_and(|of_type| of_type.is_valid(bytes));
+    }
     let Some((&[kind, low, high], rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else { return false };
     let len = usize::from(u16::from_le_bytes([low, high]));
     match kind {
@@ -270,7 +284,7 @@ pub(super) fn empty_packed(kind: Type) -> [u8; HEADER_BYTES] {
         Type::Hash => HASH,
         Type::Set => SET,
         Type::SortedSet => SORTED_SET,
-        Type::String | Type::Stream => panic!("a {} is never packed", kind.name()),
+        Type::String | Type::Stream | Type::Extension(_) => panic!("a {} is never packed", kind.name()),
     };
     [kind, 0, 0]
 }

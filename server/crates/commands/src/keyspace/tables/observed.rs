@@ -1,0 +1,120 @@
+//! The one place where every change of a key is seen: by a command, a replica's record, replay, a transfer, expiry or eviction.
+//!
+//! All of these change tables through [`Tables::change_table`], [`Tables::change_existing`] or by taking a whole table.
+
+use std::sync::Arc;
+
+use carousel_protocol::{Database, SlotId};
+
+use super::Tables;
+
+/// The keys of a database that begin with a prefix.
+pub type Prefix = (Database, Vec<u8>);
+
+/// Keys that may have another value or expiry now, or be gone.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Changed {
+    /// Their slot.
+    pub slot: SlotId,
+    /// Their database.
+    pub database: Database,
+    /// `None` for all keys of that slot and database.
+    pub key: Option<Box<[u8]>>,
+}
+
+#[derive(Default)]
+pub(super) struct Observed {
+    pub(super) prefixes: Option<Arc<[Prefix]>>,
+    pub(super) changed: Vec<Changed>,
+}
+
+impl Observed {
+    #[inline]
+    pub(super) fn note(&mut self, slot: SlotId, database: Database, key: Option<&[u8]>) {
+        if self.prefixes.is_some() {
+            self.note_if_wanted(slot, database, key);
+        }
+    }
+
+    #[inline(never)]
+    fn note_if_wanted(&mut self, slot: SlotId, database: Database, key: Option<&[u8]>) {
+        let is_wanted =
+            |(of, prefix): &Prefix| *of == database && key.is_none_or(|key| key.starts_with(prefix));
+        let is_last =
+            |last: &Changed| (last.slot, last.database, last.key.as_deref()) == (slot, database, key);
+        if self.prefixes.iter().flat_map(|all| all.iter()).any(is_wanted)
+            && !self.changed.last().is_some_and(is_last)
+        {
+            self.changed.push(Changed { slot, database, key: key.map(Box::from) });
+        }
+    }
+}
+
+impl Tables {
+    /// From now on, changes of these keys are collected. Without any, a change costs one test.
+    pub fn observe(&mut self, prefixes: Vec<Prefix>) {
+        self.observed.prefixes = (!prefixes.is_empty()).then(|| prefixes.into());
+    }
+
+    /// Whether [`Self::take_changed`] has anything.
+    #[inline]
+    pub fn has_changed(&self) -> bool {
+        !self.observed.changed.is_empty()
+    }
+
+    /// The changes since the last call. Those of lent slots come when the slots are taken back.
+    pub fn take_changed(&mut self) -> Vec<Changed> {
+        std::mem::take(&mut self.observed.changed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::ShardId;
+    use carousel_store::KeyHasher;
+
+    use super::*;
+    use crate::{Effect, EffectSink, SlotKeys};
+
+    #[test]
+    fn every_way_to_change_a_key_is_seen() {
+        let (slot, main, other) = (SlotId::new(7).unwrap(), Database::MAIN, Database::new(1).unwrap());
+        let new = || Tables::new(ShardId(0), 1, KeyHasher::new(1));
+        let (at, key) = (new().key_at(slot, main, b"k1"), &b"k1"[..]);
+        let ways: [(&dyn Fn(&mut Tables, &mut EffectSink), Option<&[u8]>); 12] = [
+            (&|tables, effects| _ = tables.set(at, key, b"w", None, effects), Some(key)),
+            (&|tables, effects| tables.patch(at, key, 0, b"w", effects), Some(key)),
+            (&|tables, effects| tables.set_expire(at, key, None, effects), Some(key)),
+            (&|tables, effects| _ = tables.read(at, key, 11, effects), Some(key)),
+            (&|tables, effects| _ = tables.evict(at, key, effects), Some(key)),
+            (&|tables, effects| _ = tables.rename(at, key, (other, b"k2"), effects), Some(key)),
+            (&|tables, _| tables.apply(slot, main, &Effect::Delete { key }), Some(key)),
+            (&|tables, _| tables.apply(slot, main, &Effect::Clear), None),
+            (&|tables, _| tables.apply(slot, other, &Effect::Swap { with: main }), None),
+            (&|tables, effects| tables.clear(slot, main, effects), None),
+            (&|tables, _| _ = tables.replace(slot, SlotKeys::new()), None),
+            (
+                &|tables, effects| {
+                    let mut borrower = new();
+                    borrower.imitate(tables);
+                    let lent = tables.lend(&[slot], &mut borrower);
+                    borrower.remove(at, key, effects);
+                    tables.take_back(&[slot], &lent, &mut borrower);
+                },
+                Some(key),
+            ),
+        ];
+        for (index, (change, key)) in ways.into_iter().enumerate() {
+            let (mut tables, mut effects) = (new(), EffectSink::new());
+            tables.set(at, b"k1", b"v", Some(10), &mut effects);
+            tables.observe(vec![(main, b"k".into())]);
+            tables.set(tables.key_at(slot, main, b"other"), b"other", b"v", None, &mut effects);
+            change(&mut tables, &mut effects);
+            assert_eq!(
+                tables.take_changed(),
+                [Changed { slot, database: main, key: key.map(Box::from) }],
+                "{index}"
+            );
+        }
+    }
+}

@@ -92,7 +92,7 @@ def test_events_categories_and_modules(node):
         assert {"ReJSON", "bf"} <= {module["name"] for module in client.module_list()}
         assert {"ReJSON", "bf"} <= {module["name"] for module in client.info("modules")["modules"]}
         assert client.execute_command("COMMAND INFO", "json.set")[0][0] == "json.set"
-        assert list(client.scan_iter(_type="MBbloom--")) == ["event"]
+        assert list(client.scan_iter("e*", _type="MBbloom--")) == ["event"]
 
 
 def test_floats_keep_their_shortest_form_and_all_of_unicode_survives(node):

@@ -46,18 +46,19 @@ class Generator(random.Random):
 
         return "".join(segment() for _ in range(self.choice([1, 1, 2, 3])))
 
-    def singular(self):
-        steps = self.choices([".a", ".b", "[0]", "[-1]", "['c']"], k=self.randrange(3))
-        return self.choice("@@@$") + "".join(steps)
+    def singular(self, depth, steps_min=0):
+        steps = self.choices([".a", ".b", "[0]", "[-1]", "['c']"], k=self.randrange(steps_min, 3))
+        # In a nested filter, the other library takes `$` for the value of the outer filter.
+        return self.choice("@@@$" if depth else "@") + "".join(steps)
 
     def operand(self, depth):
         return self.choice(
             [
-                self.singular,
-                self.singular,
+                *[lambda: self.singular(depth)] * 2,
                 lambda: json.dumps(self.choice(SCALARS)),
-                lambda: f"length({self.singular()})",
-                lambda: f"{self.choice(['count', 'value'])}(@{self.segments(depth)})",
+                lambda: f"length({self.singular(depth)})",
+                # The other library cannot parse a filter that follows a comma within an argument.
+                lambda: f"{self.choice(['count', 'value'])}(@{self.segments(0)})",
             ]
         )()
 
@@ -71,9 +72,10 @@ class Generator(random.Random):
                 comparison,
                 lambda: self.choice(["@", "!@"]) + self.segments(depth),
                 lambda: (
-                    f"{self.choice(['match', 'search'])}({self.singular()}, '{self.choice(['a', 'a.?', '[b-é]'])}')"
+                    f"{self.choice(['match', 'search'])}({self.singular(depth)}, '{self.choice(['a', 'a.?', '[b-é]'])}')"
                 ),
-                lambda: f"{comparison()} {self.choice(['&&', '||'])} {comparison()} && {self.singular()}",
+                # Against the RFC, the other library fails the test `@` for a value such as `false`.
+                lambda: f"{comparison()} {self.choice(['&&', '||'])} {comparison()} && {self.singular(depth, 1)}",
                 lambda: f"!({comparison()} || {comparison()})",
             ]
         )()

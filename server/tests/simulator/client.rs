@@ -537,6 +537,8 @@ impl World {
             _ if text == "ERR no such key" => return self.end(client, Outcome::Answered(reply)),
             "NOGROUP" | "BUSYGROUP" => return self.end(client, Outcome::Answered(reply)),
             _ if text.starts_with("ERR this connection's") => return self.end(client, Outcome::Refused),
+            // A value is missing, or exists already.
+            "ERR" if self.uses_extensions => return self.end(client, Outcome::Answered(reply)),
             _ => panic!("c{client} got {text}"),
         };
         self.after(pause, Event::Resend { client, attempt, node: to });

@@ -174,9 +174,11 @@ pub(super) fn printable(text: &[u8]) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use carousel_extensions::MODULES;
+
     use crate::commands::testing::{Tester, check};
 
-    const DESCRIPTION: &str = "$6|server|$5|redis|$7|version|$5|7.2.4|$5|proto|:P|$2|id|:1|$4|mode|$7|cluster|$4|role|$6|master|$7|modules|*0|";
+    const DESCRIPTION: &str = "$6|server|$5|redis|$7|version|$5|7.2.4|$5|proto|:P|$2|id|:1|$4|mode|$7|cluster|$4|role|$6|master|$7|modules|";
 
     fn set_password(tester: &Tester, password: &str) {
         tester
@@ -217,7 +219,20 @@ mod tests {
     #[test]
     fn hello_switches_the_protocol_and_describes_the_server() {
         let mut tester = Tester::new();
-        let [two, three] = [2, 3].map(|proto| DESCRIPTION.replace(":P", &format!(":{proto}")));
+        let [two, three] = [(2, "*8"), (3, "%4")].map(|(proto, head)| {
+            let modules = MODULES.map(|(name, version)| {
+                format!(
+                    "{head}|$4|name|${}|{name}|$3|ver|:{version}|$4|path|$8|built-in|$4|args|*0|",
+                    name.len()
+                )
+            });
+            format!(
+                "{}*{}|{}",
+                DESCRIPTION.replace(":P", &format!(":{proto}")),
+                modules.len(),
+                modules.concat()
+            )
+        });
         check(
             &mut tester,
             &[

@@ -86,9 +86,13 @@ impl History {
         }
     }
 
-    /// The current entries of these slots.
+    /// The entries that have made the current states of these slots. A reply says nothing of a later transaction that has
+    /// left the slot as it was.
     pub fn seen(&self, slots: impl IntoIterator<Item = SlotId>) -> Seen {
-        slots.into_iter().map(|slot| (slot, self.slots[&slot].len() - 1)).collect()
+        let last_change = |entries: &[Entry]| {
+            entries.windows(2).rposition(|pair| pair[0].state != pair[1].state).map_or(0, |before| before + 1)
+        };
+        slots.into_iter().map(|slot| (slot, last_change(&self.slots[&slot]))).collect()
     }
 
     /// A reply has been sent.

@@ -43,7 +43,8 @@ impl Digest {
         let (min, max) = (f64::from_bits(min), f64::from_bits(max));
         let centroid = |bytes: &[u8; CENTROID_BYTES]| {
             let [mean, weight] = words(bytes)?.map(f64::from_bits);
-            ((min..=max).contains(&mean) && weight >= 1.0).then_some(Centroid { mean, weight })
+            ((min..=max).contains(&mean) && weight >= 1.0 && weight.fract() == 0.0)
+                .then_some(Centroid { mean, weight })
         };
         let centroids: Vec<_> = centroids.iter().map(centroid).collect::<Option<_>>()?;
         let digest = Self { compression, merged: merged as usize, compressions, min, max, centroids };

@@ -97,7 +97,7 @@ fn a_standby_applies_each_published_batch_once_and_no_other() {
     };
     standby(&mut shard, "CLOSE", None).unwrap();
     assert!(
-        matches!(attempt(&mut shard, "DEL k"), Err(Refusal::Answer(text)) if text.starts_with("READONLY"))
+        matches!(attempt(&mut shard, "DEL k"), Err(Refusal::NoStorage(text)) if text.starts_with("READONLY"))
     );
     for _ in 0..2 {
         stage(&mut shard, "1 0").unwrap();

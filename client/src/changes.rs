@@ -26,6 +26,7 @@ use std::time::Duration;
 use carousel_protocol::feed::{self, Entry, Positions, take_bytes};
 use carousel_protocol::{NodeId, Position, SlotId};
 
+pub use crate::feed::FeedError;
 use crate::feed::{Feed, FeedOptions};
 use crate::{Address, ConnectOptions};
 
@@ -62,24 +63,6 @@ pub struct Change {
     pub slot: SlotId,
     /// It grows within a slot, and the changes of one command or transaction share it. So it shows repeats.
     pub position: Position,
-}
-
-/// Why a feed cannot be read.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum FeedError {
-    /// No node answers, or some slots are not served. An open feed waits instead.
-    #[error("{0}")]
-    Unavailable(String),
-    /// The user lacks a permission, or a reply is malformed.
-    #[error("{0}")]
-    Refused(String),
-    /// Some node runs a version without feeds.
-    #[error("{0}")]
-    Unsupported(String),
-    /// The cursor is of another cluster than the node at this address.
-    #[error("{0} belongs to another cluster than the one that was read before")]
-    OtherSource(String),
 }
 
 /// Where a feed goes on. As text it has up to 100 KB, because it holds a position for each slot.

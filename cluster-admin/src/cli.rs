@@ -6,7 +6,6 @@ use clap::{Args, Parser, Subcommand};
 use crate::access::AccessArgs;
 use crate::backup::create::BackupArgs;
 use crate::backup::export::ExportArgs;
-use crate::backup::restore::RestoreArgs;
 use crate::bandwidth::Rate;
 use crate::config::ConfigArgs;
 use crate::copies::{self, ReadQuorum};
@@ -19,6 +18,7 @@ use crate::node_name::NodeName;
 use crate::playground::PlaygroundArgs;
 use crate::prompt::PromptArgs;
 use crate::rebalance::{MigrateArgs, RebalanceArgs, SetWeightArgs};
+use crate::restore::RestoreArgs;
 use crate::watch::WatchArgs;
 
 const AFTER_HELP: &str = "\

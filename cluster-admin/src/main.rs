@@ -33,6 +33,7 @@ mod prompt;
 mod quorum;
 mod rebalance;
 mod recover_config;
+mod restore;
 mod ring;
 mod source_access;
 mod standby;
@@ -152,7 +153,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Database(args) => database::run(&target, &args).await,
         Command::Import(args) => Box::pin(import::run(&target, &args)).await,
         Command::Backup(args) => Box::pin(backup::create::run(&target, &args)).await,
-        Command::Restore(args) => Box::pin(backup::restore::run(&target, &args)).await,
+        Command::Restore(args) => Box::pin(restore::run(&target, &args)).await,
         Command::Export(args) => Box::pin(backup::export::run(&target, &args)).await,
         Command::Archive(args) => Box::pin(archive::run(&target, &args)).await,
         Command::Standby(args) => Box::pin(standby::run(&target, &args)).await,

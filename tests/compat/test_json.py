@@ -111,3 +111,14 @@ def test_floats_keep_their_shortest_form_and_all_of_unicode_survives(node):
             [(name, found)] = json.loads(client.execute_command("JSON.GET", "all"), parse_float=str).items()
             assert name == text and list(map(float, found)) == floats
             assert [len(digits(number)) for number in found] == [len(digits(repr(number))) for number in floats]
+
+
+def test_a_document_cannot_outgrow_its_own_restore(node):
+    with redis.Redis(harness.HOST, node.port) as client:
+        before = client.config_get("proto-max-bulk-len")["proto-max-bulk-len"]
+        client.config_set("proto-max-bulk-len", 1 << 20)
+        client.json().set("growing", "$", [0] * 300)
+        with pytest.raises(redis.ResponseError, match="would exceed"):
+            client.json().set("growing", "$[*]", "x" * 10_000)
+        client.config_set("proto-max-bulk-len", before)
+        assert client.json().get("growing") == [0] * 300

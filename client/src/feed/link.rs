@@ -7,7 +7,7 @@ use bytes::Bytes;
 use carousel_protocol::feed::{Positions, Sources};
 use tokio::sync::Mutex;
 
-use crate::changes::FeedError;
+use super::FeedError;
 use crate::{Address, ConnectOptions, Connection, Reply};
 
 /// A node that sends nothing for this long while it owes a reply is given up.

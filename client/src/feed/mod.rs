@@ -3,6 +3,7 @@
 //! Each shard sends the records that it has made as a primary. If a slot's next record does not come, because its primary
 //! has died, all shards are searched for a copy. Only then is there a gap.
 
+mod error;
 mod link;
 
 use std::collections::BTreeMap;
@@ -13,9 +14,9 @@ use carousel_protocol::feed::{Entry, Positions, Sequencer, Sources};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub use self::error::FeedError;
 pub use self::link::Link;
 use self::link::{Page, Place};
-use crate::changes::FeedError;
 use crate::{Address, ConnectOptions};
 
 /// The pause after a failed request, and between two looks for missing records.

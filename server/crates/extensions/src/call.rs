@@ -118,7 +118,10 @@ impl<'a> Call<'a, '_> {
     }
 
     /// Checks the size of a value before it is allocated. `None` is a size that overflows.
-    pub(crate) fn fitting(&self, bytes: Option<u64>) -> Result<usize, Error> {
+    ///
+    /// # Errors
+    /// It exceeds [`Self::bytes_max`].
+    pub fn fitting(&self, bytes: Option<u64>) -> Result<usize, Error> {
         bytes.filter(|bytes| *bytes <= self.bytes_max as u64).map(|bytes| bytes as usize).ok_or_else(|| {
             format!(
                 "ERR the value would exceed {} bytes, the limit by proto-max-bulk-len and maxmemory",

@@ -148,6 +148,15 @@ fn a_cuckoo_filter_forgets_no_item_when_it_scales_or_others_are_deleted() {
 }
 
 #[test]
+fn insertions_into_a_full_cuckoo_filter_have_a_limit() {
+    Keys::default().check(&format!(
+        "CF.RESERVE c 255 BUCKETSIZE 255 MAXITERATIONS 65535 EXPANSION 0 => OK
+        CF.INSERT c ITEMS{} => LIMIT",
+        " a".repeat(2000)
+    ));
+}
+
+#[test]
 fn chunks_copy_a_filter_and_an_item_logs_little() {
     for (family, create) in [("BF", "BF.RESERVE f 0.001 1000000"), ("CF", "CF.RESERVE f 1000000")] {
         let (mut keys, mut iterator) = (Keys::default(), "0".to_owned());

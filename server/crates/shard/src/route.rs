@@ -3,7 +3,6 @@
 use carousel_cluster::config::ClusterState;
 use carousel_protocol::{NodeId, SlotId};
 
-use crate::feed::READ_ONLY;
 pub use crate::refusal::{Refusal, TRY_AGAIN};
 use crate::slot::Serve;
 use crate::{Membership, Shard};
@@ -15,6 +14,10 @@ pub(crate) const IN_DOUBT: &str = "MISCONF A transaction that holds the slot cou
                                    see the server's log. Nothing was executed.";
 const JOINING: &str = "CLUSTERDOWN The node is joining a cluster";
 const FORGOTTEN: &str = "CLUSTERDOWN The slot belongs to a cluster that this node waits to hear from";
+
+/// The error for a write to a standby.
+const READ_ONLY: &str =
+    "READONLY You can't write against a standby. Promote it with 'cluster-admin standby --promote'.";
 
 impl Shard {
     /// May a request that writes, or not, execute on the slot now? Hot: a few comparisons when it may.

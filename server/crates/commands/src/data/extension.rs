@@ -39,6 +39,17 @@ pub(super) fn execute(
     let bytes_max = (exec.value_bytes_max - PAYLOAD_OVERHEAD_BYTES).min(tables.bytes_max());
     let mut call = Call { argv, reply: &mut exec.reply, keys: &keys, bytes_max, writes: Vec::new() };
     of_type.execute(spec.id, &mut call).map_err(|error| CommandError::Extension(error.0))?;
+    for (index, write) in &call.writes {
+        let old = if let Held::Value(old) = keys(argv.get(*index)) { old.len() } else { 0 };
+        let new = match write {
+            Write::Store(bytes) => Some(bytes.len()),
+            Write::Edit(edits) => edits.edits().len_after(old),
+            Write::Delete => None,
+        };
+        if let Some(new) = new.filter(|new| *new > old) {
+            call.fitting(Some(new as u64)).map_err(|error| CommandError::Extension(error.0))?;
+        }
+    }
     let changes = call.writes;
     if !changes.is_empty() {
         let size = |(key, write): &(usize, Write)| {

@@ -163,6 +163,9 @@ fn create(
     Ok(Draft::zeroed(&words, call.fitting(len_of(words))?))
 }
 
+/// The places that the insertions of one command may look at, besides [`WORK_PER_ITEM`] for each.
+const WORK_MAX: u64 = 1 << 25;
+const WORK_PER_ITEM: u64 = 1 << 10;
 const CAPACITY_DEFAULT: u64 = 1024;
 /// The bucket size, the iterations and the expansion.
 const SHAPE_DEFAULT: [u64; 3] = [2, 20, 1];
@@ -211,10 +214,14 @@ fn insert(command: CommandId, call: &mut Call<'_, '_>) -> Result<(), Error> {
     if is_many {
         call.reply.array(items.len());
     }
+    let (mut work, work_max) = (0, WORK_MAX + WORK_PER_ITEM * items.len() as u64);
     for item in items.map(Hashes::of) {
+        if work > work_max {
+            return Err(Error::of("LIMIT the filter is too full for so many items in one command"));
+        }
         let is_there = matches!(command, CommandId::CfAddNx | CommandId::CfInsertNx)
             && traces(&filter, item).next().is_some();
-        match (is_there || add(call, &mut filter, item), command) {
+        match (is_there || add(call, &mut filter, item, &mut work), command) {
             (is_done, CommandId::CfInsert) if call.reply.version.number() == 3 => call.reply.boolean(is_done),
             (is_done, _) if is_many => call.reply.integer(if is_done { (!is_there).into() } else { -1 }),
             (true, _) => call.reply.boolean(!is_there),
@@ -226,11 +233,12 @@ fn insert(command: CommandId, call: &mut Call<'_, '_>) -> Result<(), Error> {
 }
 
 /// Returns false if the filter is full.
-fn add(call: &Call<'_, '_>, filter: &mut Draft<'_>, hashes: Hashes) -> bool {
+fn add(call: &Call<'_, '_>, filter: &mut Draft<'_>, hashes: Hashes, work: &mut u64) -> bool {
     let (mut header, item) = (Header::of(filter.words()), Item::of(hashes));
     let last = header.layers().last().expect("a valid filter has a layer");
+    *work += 2 * header.layers * header.bucket_size;
     if !header.layers().any(|layer| put(filter, layer, item))
-        && !displace(filter, last, item, header.iterations, hashes)
+        && !displace(filter, last, item, header.iterations, hashes, work)
     {
         header.layers += 1;
         let Ok(len) = call.fitting(len_of(header.words())) else { return false };
@@ -253,9 +261,11 @@ fn displace(
     mut item: Item,
     iterations: u64,
     mut random: Hashes,
+    work: &mut u64,
 ) -> bool {
     let mut taken = Vec::new();
     for _ in 0..iterations {
+        *work += 8 + 2 * layer.bucket_size;
         let at = layer.bucket(item).nth(random.below(layer.bucket_size)).expect("the bucket has that place");
         let fingerprint = filter.get(at);
         filter.put(at, item.fingerprint);

@@ -224,8 +224,8 @@ impl<'a> Node<'a> {
         if self.is_container() { 1 + self.items().map(Self::depth).max().unwrap_or(0) } else { 0 }
     }
 
-    /// Equality as JSON: `1` equals `1.0`, and the order of members does not count.
-    pub(super) fn equals(self, other: Self) -> bool {
+    /// Equality as JSON: the order of members does not count. `1` equals `1.0` unless it `is_strict`.
+    pub(super) fn equals(self, other: Self, is_strict: bool) -> bool {
         fn sorted(node: Node<'_>) -> Vec<(Option<&[u8]>, Node<'_>)> {
             let mut children: Vec<_> =
                 node.children().map(|(name, value)| (name.map(Node::body), value)).collect();
@@ -233,12 +233,14 @@ impl<'a> Node<'a> {
             children
         }
         match (self.number().zip(other.number()), self.string().zip(other.string())) {
+            (Some(_), _) if is_strict && self.kind() != other.kind() => false,
             (Some((a, b)), _) => a.compare(b) == Some(Ordering::Equal),
             (_, Some((a, b))) => a == b,
             _ if self.kind() != other.kind() || self.count() != other.count() => false,
-            _ if self.is_container() => {
-                sorted(self).into_iter().zip(sorted(other)).all(|(a, b)| a.0 == b.0 && a.1.equals(b.1))
-            }
+            _ if self.is_container() => sorted(self)
+                .into_iter()
+                .zip(sorted(other))
+                .all(|(a, b)| a.0 == b.0 && a.1.equals(b.1, is_strict)),
             _ => self.body() == other.body(),
         }
     }

@@ -12,6 +12,7 @@ use crate::{Call, Error, Held};
 
 /// The text of one reply. The largest document fits, whatever it escapes.
 const REPLY_BYTES_MAX: usize = 512 << 20;
+const STYLE_BYTES_MAX: usize = 64;
 const TOO_LONG: Error = Error::of("LIMIT the reply would be too long");
 
 /// Fails if values of this stored size cannot fit in the reply.
@@ -66,11 +67,15 @@ pub(super) fn get(call: &mut Call<'_, '_>) -> Result<(), Error> {
             Some((_, option)) => (**option, at) = (call.argument(at + 1).ok_or(Error::ARITY)?, at + 1),
             // Old clients send it.
             None if call.is(at, "NOESCAPE") => {}
-            None => paths.push((text, Path::parse(text)?)),
+            None => paths.push(text),
         }
         at += 1;
     }
+    if [style.indent, style.newline, style.space].iter().any(|text| text.len() > STYLE_BYTES_MAX) {
+        return Err(Error::of("ERR INDENT, NEWLINE and SPACE may have at most 64 bytes"));
+    }
     let Some(document) = call.value(1)? else {
+        paths.iter().try_for_each(|text| Path::parse(text).map(drop))?;
         call.reply.null();
         return Ok(());
     };
@@ -80,11 +85,12 @@ pub(super) fn get(call: &mut Call<'_, '_>) -> Result<(), Error> {
         });
     }
     let (is_legacy, mut budget, mut results) =
-        (paths.iter().all(|(_, path)| path.is_legacy), Budget::default(), Vec::new());
+        (paths.iter().all(|text| Path::is_legacy_text(text)), Budget::default(), Vec::new());
     let mut seen = std::collections::BTreeSet::new();
     budget.allow_for(document);
-    for (text, path) in paths.iter().filter(|(text, _)| paths.len() == 1 || seen.insert(*text)) {
-        let found = path.find(document, &mut budget)?;
+    // One path at a time, because its patterns take memory.
+    for text in paths.iter().filter(|text| paths.len() == 1 || seen.insert(**text)) {
+        let found = Path::parse(text)?.find(document, &mut budget)?;
         if is_legacy && found.iter().len() == 0 {
             return Err(no_path(text));
         }
@@ -171,7 +177,9 @@ pub(super) fn index_of(call: &mut Call<'_, '_>) -> Result<(), Error> {
             |index: i64| if index < 0 { (index + node.count() as i64).max(0) } else { index } as usize;
         let mut within =
             (0..).zip(node.items()).take(if stop == 0 { usize::MAX } else { place(stop) }).skip(place(start));
-        Ok(Some(within.find(|(_, item)| item.equals(Node::root(&value))).map_or(-1, |(index, _)| index)))
+        Ok(Some(
+            within.find(|(_, item)| item.equals(Node::root(&value), true)).map_or(-1, |(index, _)| index),
+        ))
     })
 }
 

@@ -133,6 +133,8 @@ pub(super) fn merge(call: &mut Call<'_, '_>) -> Result<(), Error> {
     let write = match document.zip(found) {
         Some((document, found)) => {
             let mut merge = Merge { changes: Vec::new(), bytes: 0, budget };
+            // The first match is paid for by the size of the request.
+            merge.budget.spend((found.iter().len() - 1) * patch.bytes().len().div_ceil(4))?;
             found.iter().try_for_each(|node| merge.apply(node, patch))?;
             rewrite(document, merge.changes)?.map(Write::Edit)
         }

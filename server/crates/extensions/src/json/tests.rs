@@ -86,6 +86,25 @@ fn limits_hold_and_a_small_change_logs_little() {
     }
 }
 
+#[test]
+fn a_small_request_cannot_take_long_or_much_memory() {
+    let nulls: Vec<_> = (0..20_000).map(|name| format!("\"{name}\":null")).collect();
+    Keys::default().check(&format!(
+        "JSON.SET k $ [\"{}\"] => OK
+        JSON.GET k $[?@=~\"a{{1900}}b\"] => LIMIT
+        JSON.GET k $[?@=~\"{}\"] => []
+        JSON.GET k INDENT {} => ERR INDENT, NEWLINE and SPACE may have at most 64 bytes
+        JSON.SET k $ [{}3.0,3] => OK
+        JSON.MERGE k $[*] {{\"a\":{{{}}}}} => LIMIT
+        JSON.ARRINDEX k $ 3 => (20001)",
+        "a".repeat(100_000),
+        "()".repeat(17),
+        "_".repeat(65),
+        "0,".repeat(20_000),
+        nulls.join(","),
+    ));
+}
+
 fn documents() -> impl Strategy<Value = serde_json::Value> {
     use serde_json::Value;
     let scalar = prop_oneof![

@@ -18,7 +18,6 @@ use carousel_protocol::{Epoch, Position, Seq, SlotId};
 
 use self::backlog::Backlog;
 pub use self::request::{FeedPage, FeedQuery};
-pub(crate) use self::standby::READ_ONLY;
 use crate::{CommitWait, CommitWaitState, Shard};
 
 /// The longest encoding of an entry without its payload.

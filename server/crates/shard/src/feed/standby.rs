@@ -22,9 +22,6 @@ use serde::{Deserialize, Serialize};
 use crate::command::ReserveLog;
 use crate::{Refusal, Shard};
 
-/// The error for a write to a standby.
-pub(crate) const READ_ONLY: &str =
-    "READONLY You can't write against a standby. Promote it with 'cluster-admin standby --promote'.";
 const SUPERSEDED: &str = "SUPERSEDED Another process writes to this standby, or it has been promoted";
 const DIVERGED: &str = "DIVERGED The slot has lost changes that it had applied";
 

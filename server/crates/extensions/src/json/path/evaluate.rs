@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use super::parser::{PATTERN_BYTES_MAX, compile};
+use super::parser::{PATTERN_BYTES_MAX, compile, states_of};
 use super::{Operand, Path, Pattern, Query, Segment, Selector, Test};
 use crate::Error;
 use crate::json::node::{Kind, Node, Number};
@@ -168,25 +168,20 @@ impl<'a> Search<'a, '_> {
                 let Some(text) = text.as_deref().and_then(|value| Node::root(value).string()) else {
                     return Ok(false);
                 };
-                let (regex, len) = match pattern {
-                    Pattern::Fixed(regex, len) => (regex, *len),
+                let regex = match pattern {
+                    Pattern::Fixed(regex) => regex,
                     Pattern::Found(pattern) => {
                         let pattern = self.operand(node, pattern)?.unwrap_or(Cow::Borrowed(&[0]));
-                        self.budget.spend(PATTERN_BYTES_MAX / 64 + pattern.len())?;
+                        self.budget.spend(PATTERN_BYTES_MAX / 8 + pattern.len())?;
                         *compiled =
                             Node::root(&pattern).string().and_then(|pattern| compile(pattern, *is_whole));
-                        (&*compiled, pattern.len())
+                        &*compiled
                     }
                 };
-                // A counted repetition can make a short pattern as large as its limit.
-                let is_counted = regex.as_ref().is_some_and(|regex| regex.as_str().contains('{'));
-                self.budget.spend(
-                    text.len() * (if is_counted { len.max(256) } else { len }).div_ceil(BYTES_PER_STEP),
-                )?;
-                regex
-                    .as_ref()
-                    .zip(str::from_utf8(text).ok())
-                    .is_some_and(|(regex, text)| regex.is_match(text))
+                let Some(regex) = regex else { return Ok(false) };
+                let steps = states_of(regex.as_str()).div_ceil(2);
+                self.budget.spend(regex.as_str().len() + text.len() * steps)?;
+                str::from_utf8(text).is_ok_and(|text| regex.is_match(text))
             }
         })
     }
@@ -232,6 +227,6 @@ fn compare(left: Option<Node<'_>>, right: Option<Node<'_>>) -> Option<Ordering> 
     match (left.number().zip(right.number()), left.string().zip(right.string())) {
         (Some((left, right)), _) => left.compare(right),
         (_, Some((left, right))) => Some(left.cmp(right)),
-        _ => left.equals(right).then_some(Ordering::Equal),
+        _ => left.equals(right, false).then_some(Ordering::Equal),
     }
 }

@@ -41,8 +41,8 @@ enum Test {
 }
 
 enum Pattern {
-    /// `None` if it is not valid. With its length.
-    Fixed(Option<Regex>, usize),
+    /// `None` if it is not valid.
+    Fixed(Option<Regex>),
     Found(Operand),
 }
 
@@ -68,6 +68,11 @@ impl Path {
     /// With the offset of the fault.
     pub fn parse(text: &[u8]) -> Result<Self, Error> {
         parser::parse(text)
+    }
+
+    /// Whether a path with this text is a legacy one.
+    pub(super) fn is_legacy_text(text: &[u8]) -> bool {
+        !matches!(text, [b'$'] | [b'$', b'.' | b'[' | b' ', ..])
     }
 
     /// Whether it names the whole document.

@@ -10,6 +10,8 @@ const PATH_BYTES_MAX: usize = 64 << 10;
 /// Filters, parentheses and functions within each other.
 const NESTING_MAX: usize = 32;
 const PATTERNS_MAX: usize = 32;
+/// Matching takes memory for each state of a pattern times each of its groups.
+const GROUPS_MAX: usize = 16;
 pub(super) const PATTERN_BYTES_MAX: usize = 64 << 10;
 /// These end a name that has no quotes.
 const NAME_ENDS: &[u8] = b".[]()<>=!&|,*?'\" \t\r\n";
@@ -21,7 +23,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Path, Error> {
     if text.len() > PATH_BYTES_MAX {
         return Err(Error::of("ERR a JSON path may have at most 64 KiB"));
     }
-    let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[' | b' ', ..]);
+    let is_legacy = Path::is_legacy_text(text);
     let mut parser = Parser { text, at: usize::from(!is_legacy || text == b"."), nesting: 0, patterns: 0 };
     match parser.path() {
         Ok(segments) => Ok(Path { is_legacy, segments }),
@@ -35,7 +37,18 @@ pub(super) fn parse(text: &[u8]) -> Result<Path, Error> {
 pub(super) fn compile(pattern: &[u8], is_whole: bool) -> Option<Regex> {
     let pattern = str::from_utf8(pattern).ok().filter(|_| pattern.len() <= PATTERN_BYTES_MAX)?;
     let anchored = if is_whole { &format!("^(?:{pattern})$") } else { pattern };
-    RegexBuilder::new(anchored).size_limit(PATTERN_BYTES_MAX).build().ok()
+    let regex = RegexBuilder::new(anchored).size_limit(PATTERN_BYTES_MAX).build().ok()?;
+    (regex.captures_len() <= 1 + GROUPS_MAX).then_some(regex)
+}
+
+/// An upper bound of the states that a pattern can be in at once. A counted repetition multiplies them.
+pub(super) fn states_of(pattern: &str) -> usize {
+    let count = |text: &str| {
+        let inside = text.split('}').next().unwrap_or_default();
+        inside.split(',').filter_map(|number| number.trim().parse::<usize>().ok()).max().unwrap_or(1).max(1)
+    };
+    let states = pattern.split('{').skip(1).map(count).fold(pattern.len() + 1, usize::saturating_mul);
+    states.min(PATTERN_BYTES_MAX / 32)
 }
 
 struct Parser<'a> {
@@ -211,10 +224,9 @@ impl<'a> Parser<'a> {
         self.patterns += 1;
         let pattern = match self.operand()? {
             _ if self.patterns > PATTERNS_MAX => return Err("at most 32 patterns"),
-            Operand::Literal(value) => Pattern::Fixed(
-                Node::root(&value).string().and_then(|pattern| compile(pattern, is_whole)),
-                value.len(),
-            ),
+            Operand::Literal(value) => {
+                Pattern::Fixed(Node::root(&value).string().and_then(|pattern| compile(pattern, is_whole)))
+            }
             other => Pattern::Found(other),
         };
         Ok(Test::Matches(text, pattern, is_whole))

@@ -1,5 +1,8 @@
 //! `restore`: loads a backup into a lone node or a cluster of any size.
 
+mod definitions;
+mod verify;
+
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -12,13 +15,13 @@ use carousel_store::rdb::file::Record;
 use clap::Args;
 use serde::Serialize;
 
-use super::create::write_into;
-use super::definitions::{restore_modes, restore_settings, restore_users};
-use super::manifest::Manifest;
-use super::meter::Meter;
-use super::signal::unless_stopped;
-use super::verify::{Backup, BackupFile};
+use self::definitions::{restore_modes, restore_settings, restore_users};
+use self::verify::{Backup, BackupFile};
 use crate::ask::Target;
+use crate::backup::create::write_into;
+use crate::backup::manifest::Manifest;
+use crate::backup::meter::Meter;
+use crate::backup::signal::unless_stopped;
 use crate::loader::{Batch, Destination, Outcome, Pipeline, REPLACE_HELP, Sink, Tally, Value};
 use crate::{Format, Verdict, archive, human, time};
 

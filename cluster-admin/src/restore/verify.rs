@@ -9,8 +9,8 @@ use carousel_commands::REVISION_FLOOR_MAX;
 use carousel_protocol::SlotId;
 use carousel_store::rdb::file::{FileReader, Record};
 
-use super::manifest::{COORDINATION, DATA, MANIFEST, Manifest, REVISION_FIELD, Summing, USERS};
-use super::meter::Meter;
+use crate::backup::manifest::{COORDINATION, DATA, MANIFEST, Manifest, REVISION_FIELD, Summing, USERS};
+use crate::backup::meter::Meter;
 
 const READ_BUFFER_BYTES: usize = 256 << 10;
 /// Progress is updated after this many records.

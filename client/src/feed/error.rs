@@ -1,0 +1,19 @@
+//! The error of feeds.
+
+/// Why a feed cannot be read.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FeedError {
+    /// No node answers, or some slots are not served. An open feed waits instead.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The user lacks a permission, or a reply is malformed.
+    #[error("{0}")]
+    Refused(String),
+    /// Some node runs a version without feeds.
+    #[error("{0}")]
+    Unsupported(String),
+    /// The cursor is of another cluster than the node at this address.
+    #[error("{0} belongs to another cluster than the one that was read before")]
+    OtherSource(String),
+}

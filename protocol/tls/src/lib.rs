@@ -10,6 +10,7 @@
 //! See `docs/decisions/0053-tls-uses-openssl.md`.
 
 mod failure;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it reads files")]
 pub mod pem;
 mod session;
 mod stream;

@@ -29,6 +29,7 @@ mod facts;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod hash_seed;
 pub mod log;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it sets the modes of real files")]
 mod private;
 pub mod record;
 pub mod recover;

@@ -119,7 +119,8 @@ pub(super) fn toggle(call: &mut Call<'_, '_>) -> Result<(), Error> {
 pub(super) fn calculate(command: CommandId, call: &mut Call<'_, '_>) -> Result<(), Error> {
     let (mut target, operand) = (Target::of(call, 1, 4)?, parse_argument(call.argv.get(3))?);
     let operand = Node::root(&operand).number().ok_or(Error::of("ERR the operand is not a number"))?;
-    let (exact, rounded): (fn(i128, i128) -> Option<i128>, fn(f64, f64) -> f64) = match command {
+    type Operation<T, R> = fn(T, T) -> R;
+    let (exact, rounded): (Operation<i128, Option<i128>>, Operation<f64, f64>) = match command {
         CommandId::JsonNumIncrBy => (i128::checked_add, |a, b| a + b),
         CommandId::JsonNumMultBy => (i128::checked_mul, |a, b| a * b),
         _ => (|a, b| a.checked_pow(b.try_into().ok()?), f64::powf),

@@ -81,7 +81,8 @@ mod tests {
         let (slot, main, other) = (SlotId::new(7).unwrap(), Database::MAIN, Database::new(1).unwrap());
         let new = || Tables::new(ShardId(0), 1, KeyHasher::new(1));
         let (at, key) = (new().key_at(slot, main, b"k1"), &b"k1"[..]);
-        let ways: [(&dyn Fn(&mut Tables, &mut EffectSink), Option<&[u8]>); 12] = [
+        type Way<'a> = &'a dyn Fn(&mut Tables, &mut EffectSink);
+        let ways: [(Way<'_>, Option<&[u8]>); 12] = [
             (&|tables, effects| _ = tables.set(at, key, b"w", None, effects), Some(key)),
             (&|tables, effects| tables.patch(at, key, 0, b"w", effects), Some(key)),
             (&|tables, effects| tables.set_expire(at, key, None, effects), Some(key)),

@@ -17,6 +17,7 @@
 //! | `CAROUSEL DATABASE [SHARD \| UNSHARD number...]` | [`Databases`] |
 //! | `CAROUSEL QUORUM [REPLICAS n] [WRITE-QUORUM w] [READ-QUORUM r]` | [`Quorum`] |
 //! | `CAROUSEL FAILOVER node [ACCEPT-DATA-LOSS]` | [`FailedOver`] |
+//! | `CAROUSEL INDEXES`, and `CAROUSEL SETINDEXES json` with the same array | an array of [`StoredIndex`] |
 //! | `CAROUSEL SLOTS` | [`ReplicaMap`] |
 //! | `CAROUSEL DIGEST first last` | [`Digests`] |
 //!
@@ -418,4 +419,30 @@ pub struct SlotDigest {
     pub keys: u64,
     /// Hash of all keys, values and expiry times, in hex. `None` if the slot was written while it was being read: ask again.
     pub digest: Option<String>,
+}
+
+/// The definition of a search index.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StoredIndex {
+    /// The number of its database.
+    pub database: u16,
+    /// Its name.
+    pub name: String,
+    /// The arguments of `FT.CREATE` after the name, and the attributes that `FT.ALTER` has added.
+    pub arguments: Vec<String>,
+    /// Its other names.
+    pub aliases: Vec<String>,
+}
+
+impl StoredIndex {
+    /// An index without aliases.
+    pub fn new(database: u16, name: String, arguments: Vec<String>) -> Self {
+        Self { database, name, arguments, aliases: Vec::new() }
+    }
+
+    /// Its name and its aliases.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.name).chain(&self.aliases).map(String::as_str)
+    }
 }

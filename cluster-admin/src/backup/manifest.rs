@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
+use carousel_protocol::admin::StoredIndex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -50,6 +51,9 @@ pub struct Manifest {
     /// The numbers of the unsharded databases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unsharded_databases: Vec<u16>,
+    /// The definitions of the search indexes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<StoredIndex>,
     /// What the files hold.
     #[serde(flatten)]
     pub contents: Contents,

@@ -7,6 +7,7 @@ use carousel_client::changes::FeedError;
 use carousel_client::feed::Link;
 use carousel_client::{Address, Reply};
 use carousel_protocol::SlotId;
+use carousel_protocol::admin::StoredIndex;
 use carousel_protocol::feed::{Cut, Positions};
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +39,8 @@ pub struct Definitions {
     pub settings: BTreeMap<String, String>,
     /// The slot of each unsharded database.
     pub homes: BTreeMap<u16, SlotId>,
+    /// The search indexes.
+    pub indexes: Vec<StoredIndex>,
 }
 
 /// It stays with one node until that fails.
@@ -98,14 +101,14 @@ impl Cutter {
                 .ok_or_else(|| link.not_understood())
         };
         // In this order on one connection, so the others are read right after the cut.
-        let (cut, libraries, users) =
-            futures::join!(cut, link.call(&[b"FUNCTION", b"DUMP"]), self.users(link));
+        let (cut, libraries, users, indexes) =
+            futures::join!(cut, link.call(&[b"FUNCTION", b"DUMP"]), self.users(link), indexes(link));
         let Cut { id, unix_ms, positions, settings, homes } = cut?;
         let positions = Positions::from_text(&positions).filter(|all| all.has_all() == has_cut);
         let (Reply::Bulk(libraries), Some(positions)) = (libraries?, positions) else {
             return Err(link.not_understood());
         };
-        let definitions = Definitions { libraries, users: users?, settings, homes };
+        let definitions = Definitions { libraries, users: users?, settings, homes, indexes: indexes? };
         Ok(Moment { source: id, unix_ms, positions, definitions })
     }
 
@@ -123,5 +126,15 @@ impl Cutter {
                 Ok(None)
             }
         }
+    }
+}
+
+async fn indexes(link: &Link) -> Result<Vec<StoredIndex>, FeedError> {
+    match link.call(&[b"CAROUSEL", b"INDEXES"]).await {
+        Err(FeedError::Unsupported(_)) => Ok(Vec::new()),
+        reply => reply?
+            .as_bytes()
+            .and_then(|json| serde_json::from_slice(json).ok())
+            .ok_or_else(|| link.not_understood()),
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
 use carousel_client::{Address, Reply};
+use carousel_protocol::admin::StoredIndex;
 use futures::future::join_all;
 
 use super::routes::Routes;
@@ -150,6 +151,30 @@ impl Destination {
             }
         }
         Ok(databases)
+    }
+
+    /// Gives the target these search indexes. With `keeps_others`, those of other names stay.
+    ///
+    /// # Errors
+    /// The target refuses, or stays unreachable.
+    pub async fn set_indexes(&self, wanted: &[StoredIndex], keeps_others: bool) -> Result<()> {
+        // An older version has no indexes.
+        let held = self.call(&[b"CAROUSEL", b"INDEXES"]).await?;
+        let held: Vec<StoredIndex> =
+            held.as_bytes().and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
+        let is_replaced = |old: &StoredIndex| {
+            wanted.iter().any(|new| {
+                new.database == old.database && new.names().any(|name| old.names().any(|other| other == name))
+            })
+        };
+        let all: Vec<_> = held.iter().filter(|old| keeps_others && !is_replaced(old)).chain(wanted).collect();
+        if !all.iter().copied().eq(&held)
+            && let Reply::Error(text) =
+                self.call(&[b"CAROUSEL", b"SETINDEXES", &serde_json::to_vec(&all)?]).await?
+        {
+            bail!("the target refuses the search indexes: {text}");
+        }
+        Ok(())
     }
 
     /// The names of the function libraries.

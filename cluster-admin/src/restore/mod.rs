@@ -158,6 +158,7 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
             notes.extend(restore_settings(target, settings).await?);
             restore_modes(target, &destination, &manifest.unsharded_databases).await?;
         }
+        destination.set_indexes(&manifest.indexes, !args.replace).await?;
         load_keys(&destination, data, manifest.contents.keys).await?;
         give_versions(&destination, &coordination).await.context("cannot give the keys their versions")?;
         if destination.lone_run_id().await? != run_id {

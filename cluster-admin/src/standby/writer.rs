@@ -105,6 +105,7 @@ impl Writer {
             self.call("the function libraries", &[b"FUNCTION", b"RESTORE", &definitions.libraries, b"FLUSH"])
                 .await?;
         }
+        self.slots.destination.set_indexes(&definitions.indexes, false).await?;
         Ok(true)
     }
 

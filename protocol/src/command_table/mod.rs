@@ -27,6 +27,7 @@ mod manual_tests;
 mod operators;
 mod pubsub;
 mod scripting;
+mod search;
 mod server;
 mod sets;
 mod sorted_sets;
@@ -90,7 +91,7 @@ pub enum Place {
     Slot,
     /// On every shard; the answers are merged.
     AllShards,
-    /// On the node's control thread, which answers later.
+    /// On the node's control thread, or for a search on all shards of the cluster. The answer comes later.
     Control,
     /// On the shard that owns its keys, as soon as one of them has what it asks for.
     Blocking,
@@ -172,6 +173,7 @@ command_ids! {
     TDigestCreate TDigestReset TDigestAdd TDigestMerge TDigestMin TDigestMax TDigestQuantile TDigestCdf TDigestRank
     TDigestRevRank TDigestByRank TDigestByRevRank TDigestTrimmedMean TDigestInfo
     JsonDebug Module
+    FtCreate FtAlter FtDropIndex FtAliasAdd FtAliasUpdate FtAliasDel FtList FtInfo FtSearch FtAggregate FtCursor
 }
 
 impl CommandId {
@@ -313,6 +315,7 @@ impl CommandSpec {
             (_, "hyperloglog") => Some("@hyperloglog"),
             (_, "geo") => Some("@geo"),
             (_, "coordination") => Some("@coordination"),
+            (_, "search") => Some("@search"),
             (_, "scripting") => Some("@scripting"),
             (_, "generic") => Some("@keyspace"),
             (_, "transactions") => Some("@transaction"),
@@ -476,6 +479,7 @@ const fn table() -> [CommandSpec; COMMAND_COUNT] {
         coordination::ROWS,
         extensions::ROWS,
         extensions::CONTAINERS,
+        search::ROWS,
     ];
     let mut table = [strings::ROWS[0]; COMMAND_COUNT];
     let (mut file, mut count) = (0, 0);

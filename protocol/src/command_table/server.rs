@@ -379,6 +379,12 @@ const CAROUSEL: &[SubcommandSpec] = &[
     SubcommandSpec::new("CUT", AtLeast(2), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Returns the position of every slot at one moment."),
+    SubcommandSpec::new("INDEXES", Exactly(2), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Returns the definitions of all search indexes."),
+    SubcommandSpec::new("SETINDEXES", Exactly(3), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Replaces the definitions of all search indexes."),
     SubcommandSpec::new("STANDBY", AtLeast(4), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Closes a slot to clients' writes, gives it another cluster's changes, or opens it."),

@@ -59,6 +59,7 @@ fn rows_are_complete_and_consistent() {
         "scripting",
         "pubsub",
         "coordination",
+        "search",
     ];
     for spec in all() {
         let name = spec.name;

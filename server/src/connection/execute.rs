@@ -117,6 +117,7 @@ impl Connection {
                 Work::Session(self.owned(spec, argv))
             }
             Plan::Session => return self.run_in_session(now, spec, argv),
+            Plan::Control if spec.group == "search" => Work::Proxied(self.owned(spec, argv), Kind::Search),
             Plan::Control => {
                 if let Some(text) = self.shard_endpoint_refusal(spec, argv) {
                     return self.refuse(spec, text);
@@ -305,7 +306,7 @@ impl Connection {
             if self.parked_since.is_none() {
                 self.make_way_for_flush(spec);
             }
-            if self.is_saved_after(spec) {
+            if self.is_saved_after(spec) || self.flushes_indexes(spec) {
                 return self.run_locked(spec, argv);
             }
         }
@@ -315,6 +316,13 @@ impl Connection {
         let flow = self.run_on(now, (self.handle.id, Scope::Shard, self.view.own_slot), spec, argv);
         hooks::note_flush(&self.handle, spec);
         flow
+    }
+
+    /// Whether it is a flush of all nodes, after which indexes must be dropped.
+    pub(super) fn flushes_indexes(&self, spec: &CommandSpec) -> bool {
+        let is_whole =
+            self.session.is_proxy || !self.handle.has_other_members() && self.session.only_shard.is_none();
+        is_flush(spec) && is_whole && self.proxy.has_indexes()
     }
 
     /// Ends the batch for a command that waits for locks, or runs in steps.

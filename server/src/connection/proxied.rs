@@ -48,7 +48,7 @@ impl Connection {
         argv: Argv<'_>,
     ) -> ControlFlow<Pause> {
         match kind_of(plan, spec, argv, self.database) {
-            Kind::Slot(slot) => {
+            Kind::Slot(slot) if spec.id != CommandId::FlushDb || !self.flushes_indexes(spec) => {
                 if spec.id == CommandId::Debug
                     && let Some(text) = debug_refusal(&self.session, &self.handle.node)
                 {
@@ -89,6 +89,7 @@ impl Connection {
             Kind::Slot(_) | Kind::Atomic | Kind::Blocking => proxy.execute_one(caller, command.clone()).await,
             Kind::Batch => proxy.execute_batch(caller, command).await,
             Kind::AllKeys => proxy.execute_on_all(command, caller.version).await,
+            Kind::Search => proxy.execute_search(caller, command).await,
             Kind::Nodes => proxy.execute_on_nodes(command, &mut self.session).await,
             Kind::Refused(text) => reply_of(caller.version, |out| out.error(text)),
             Kind::Track if let Some(text) = proxy.tracking_refusal() => {

@@ -130,6 +130,7 @@ impl Connection {
                 let executed = executed.inspect(|(_, spent_ns)| self.took(&command, *spent_ns));
                 let result =
                     self.when_released(executed.map(|(executed, _)| executed).map_err(Failure::from)).await;
+                let result = self.after_flush(&command, result).await;
                 self.save_after(self.is_saved_after(command.spec)).await;
                 return self.end_work(entry, result);
             }
@@ -158,7 +159,10 @@ impl Connection {
                 self.took(&command, 0);
                 return self.end_work(entry, Ok(reply));
             }
-            Work::Proxied(command, kind) => (Ok(self.proxied_reply(&command, kind).await), command),
+            Work::Proxied(command, kind) => {
+                let reply = self.proxied_reply(&command, kind).await;
+                (self.after_flush(&command, Ok(reply)).await, command)
+            }
             Work::ProxiedExec(command, commands) => {
                 let wanted = self.session.replies;
                 let reply = self.exec_proxied(commands).await;
@@ -179,6 +183,17 @@ impl Connection {
         };
         self.took(&command, handle.now().mono_ns - begun.mono_ns);
         self.end_work(entry, result)
+    }
+
+    async fn after_flush(
+        &self,
+        command: &OwnedCommand,
+        result: Result<Vec<u8>, Failure>,
+    ) -> Result<Vec<u8>, Failure> {
+        match self.flushes_indexes(command.spec) {
+            true => Ok(Box::pin(self.proxy.drop_flushed_indexes(command, result?)).await),
+            false => result,
+        }
     }
 
     async fn when_released(&self, executed: Result<(Vec<u8>, Waits), Failure>) -> Result<Vec<u8>, Failure> {

@@ -24,6 +24,8 @@ pub(crate) enum Kind {
     Batch,
     /// A command on all keys.
     AllKeys,
+    /// A command on a search index.
+    Search,
     /// Every node executes it.
     Nodes,
     /// It subscribes. Other nodes may have to be asked for their events first.

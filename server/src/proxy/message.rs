@@ -1,8 +1,10 @@
 //! Calls and their responses. They are part of the peer protocol: add enum variants only at the end.
 
+use carousel_cluster::SlotMask;
 use carousel_node::clients::FeedCursor;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{NodeId, SlotId};
+use carousel_search::{Part, Task};
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::{Blob, Check, Delivery, Step, resp_version};
 use carousel_shard::receipts::{Inquiry, Settled, Ticket};
@@ -40,6 +42,8 @@ pub(super) enum Call {
     Pop { command: Command, timeout_ms: Option<u64> },
     /// Waits a while for keys to change after this cursor. The response is `Changes`.
     Changes(Option<FeedCursor>),
+    /// A task on a search index. The response is `Searched`.
+    Search(Box<Search>),
 }
 
 impl Call {
@@ -79,6 +83,18 @@ pub(super) struct Run {
     pub(super) version: Version,
 }
 
+/// A task on an index, for some slots.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Search {
+    /// The client's command.
+    pub(super) command: OwnedCommand,
+    /// Names the index and its definition.
+    pub(super) fingerprint: u64,
+    pub(super) slots: SlotMask,
+    pub(super) task: Task,
+    pub(super) timeout_ns: u64,
+}
+
 /// See [`Call`].
 #[derive(Serialize, Deserialize)]
 pub(super) enum Response {
@@ -98,5 +114,10 @@ pub(super) enum Response {
     Changes {
         keys: Option<Vec<(SlotId, Blob)>>,
         cursor: FeedCursor,
+    },
+    /// The part for the slots that are served, which those are, and why others are not.
+    Searched {
+        result: Result<(Box<Part>, SlotMask), carousel_search::Error>,
+        reason: String,
     },
 }

@@ -15,6 +15,7 @@
 //! | `pop` | those of an unsharded database, which wait at their primary |
 //! | `settle` | finds out whether a write took effect, after its primary has failed |
 //! | `keyspace` | commands on all keys |
+//! | `search` | the `FT.*` commands, on the client port too |
 //! | `nodes` | commands that every node executes, such as `PUBLISH` |
 //! | `tracking` | client-side caching |
 //! | `routes`, `link`, `message` | where a call goes, and how |
@@ -32,6 +33,7 @@ mod one_slot;
 mod pipeline;
 mod pop;
 mod routes;
+mod search;
 mod serve;
 mod settle;
 mod stages;

@@ -1,9 +1,11 @@
 //! Finds the shard that serves a slot, by this node's map.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use carousel_cluster::SlotMask;
 use carousel_node::MapView;
 use carousel_protocol::{NodeId, ShardId, SlotId};
 use carousel_shard::distributed::{Location, Undelivered};
@@ -26,6 +28,8 @@ pub(super) struct Routes {
     nodes: Vec<Result<(Option<NodeId>, u16), Undelivered>>,
     /// For each slot, an index into `nodes`.
     by_slot: Box<[u16]>,
+    /// The same by target, from the first search on.
+    by_target: OnceCell<BTreeMap<Target, SlotMask>>,
     /// One shard of each other member that can be called.
     pub(super) others: Vec<Target>,
     /// Every slot has a primary that can be called.
@@ -44,6 +48,7 @@ impl Routes {
                 version,
                 nodes: vec![Ok((None, shard_count))],
                 by_slot,
+                by_target: OnceCell::new(),
                 others: Vec::new(),
                 are_complete: true,
                 reads_across: true,
@@ -56,6 +61,7 @@ impl Routes {
             version,
             nodes: vec![Err(lost("it has no primary", false))],
             by_slot,
+            by_target: OnceCell::new(),
             others: Vec::new(),
             are_complete: false,
             reads_across: map.state.supports(Feature::ReadsAcross),
@@ -89,6 +95,17 @@ impl Routes {
         let Ok(Target { node, shard }) = self.target(slot) else { return Location::default() };
         let number = u64::from(self.by_slot[slot.index()]) << 16 | u64::from(shard.0);
         Location { is_near: node.is_none(), shard: self.reads_across.then_some(number) }
+    }
+
+    /// The slots of each shard that can be called.
+    pub(super) fn slots_by_target(&self) -> &BTreeMap<Target, SlotMask> {
+        self.by_target.get_or_init(|| {
+            let mut all = BTreeMap::<_, SlotMask>::new();
+            for (target, slot) in SlotId::all().filter_map(|slot| Some((self.target(slot).ok()?, slot))) {
+                all.entry(target).or_default().insert(slot);
+            }
+            all
+        })
     }
 
     /// All shards of the other members that can be called.

@@ -67,6 +67,7 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, context: Contex
             Response::One(Box::pin(await_key(&handle, command, timeout_ms, context.cancelled)).await)
         }
         Call::List { command, slots } => Box::pin(list(&handle, command, slots)).await,
+        Call::Search(search) => Box::pin(super::search::serve(&handle, *search)).await,
         Call::Node(Command(command, version)) => {
             Response::One(one_reply(nodes::serve(&handle, &command, version)))
         }
@@ -136,7 +137,7 @@ pub(super) async fn wait_for_commits(handle: &ShardHandle, waits: impl Iterator<
     since.into_iter().for_each(|since| handle.note_commit_wait(since));
 }
 
-fn are_released(handle: &ShardHandle, waits: &[CommitWait]) -> bool {
+pub(super) fn are_released(handle: &ShardHandle, waits: &[CommitWait]) -> bool {
     waits.iter().all(|wait| handle.core.borrow().hold_state(*wait) == CommitWaitState::Released)
 }
 

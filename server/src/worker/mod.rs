@@ -5,6 +5,7 @@
 //!   log, and releases acks and replies.
 //! * The *mailbox* task handles messages from other threads.
 //! * The *tick* task runs expiry and eviction, and checks deadlines.
+//! * The *index* task keeps the search indexes up to date.
 //! * The *free* task frees deleted values in steps.
 //! * A second flush task writes the logs of the other shards that this thread has [visited](visits).
 //! * One task per link to a shard of another node ([`self::link`]).
@@ -16,6 +17,7 @@ mod commits;
 mod contention;
 pub(crate) mod forwarded;
 mod forwarding;
+mod indexing;
 mod iteration_end;
 pub mod journal;
 pub mod link;
@@ -58,6 +60,7 @@ pub(crate) use self::blocking::Wakeup;
 pub(crate) use self::commits::{Released, Waits, outcome_on, waits_on};
 use self::forwarding::Forwarding;
 pub(crate) use self::forwarding::RunAlone;
+pub(crate) use self::indexing::SearchHost;
 use self::iteration_end::IterationEnd;
 pub use self::message::Message;
 pub(crate) use self::message::ToProxy;
@@ -87,6 +90,7 @@ pub struct ShardHandle {
     visits: Visits,
     impatience: contention::Impatience,
     freeze: Freeze,
+    indexing: indexing::Indexing,
     /// Set when a tick could not free everything that has been deleted.
     has_garbage: LocalNotify,
     publications: Cell<publishing::Publications>,
@@ -168,6 +172,7 @@ pub(crate) fn start(context: ShardContext, run_alone: RunAlone) -> (Rc<ShardHand
         iteration_end: IterationEnd::default(),
         forwarding: Forwarding::new(run_alone),
         freeze: Freeze::default(),
+        indexing: Default::default(),
         has_garbage: LocalNotify::default(),
         publications: Cell::default(),
         waiting: RefCell::default(),
@@ -209,6 +214,7 @@ pub(crate) fn start(context: ShardContext, run_alone: RunAlone) -> (Rc<ShardHand
     handle.spawn_freezable(iteration_end::release_loop(handle.clone()));
     handle.spawn_freezable(tick::tick_loop(handle.clone()));
     current::spawn(tick::free_loop(handle.clone()));
+    current::spawn(indexing::index_loop(handle.clone()));
     current::spawn(visits::flush_loop(handle.clone()));
     (handle, mailbox)
 }

@@ -180,6 +180,7 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         if !handle.node.cannot_save() && !handle.node.scripts.running.is_busy() {
             remove(&handle, event::EXPIRE_CYCLE, Shard::expire_sessions).await;
         }
+        handle.tick_indexes();
         handle.refresh_settings();
         handle.refresh_memory_rules(handle.id);
         let evict = |core: &mut Shard, now| core.evict(now) == Evicted::Some;

@@ -8,7 +8,7 @@ const NAMES: [(&str, &str); 14] = [
         "",
         "commandlog hotkeys increx pfdebug pfselftest psync replconf sflush sync trimslots xcfgset xidmprecord xnack",
     ),
-    ("@", "array search timeseries"),
+    ("@", "array timeseries"),
     (
         "ar",
         "count del delrange get getrange grep info insert lastitems len mget mset next op ring scan seek set",
@@ -28,9 +28,8 @@ const NAMES: [(&str, &str); 14] = [
     ),
     (
         "ft.",
-        "_list add aggregate aliasadd aliasdel aliasupdate alter config create cursor del dictadd dictdel dictdump drop \
-         dropindex explain explaincli get hybrid info mget profile search spellcheck sugadd sugdel sugget suglen syndump \
-         synupdate tagvals",
+        "add config del dictadd dictdel dictdump drop explain explaincli get hybrid mget profile spellcheck sugadd sugdel \
+         sugget suglen syndump synupdate tagvals",
     ),
 ];
 

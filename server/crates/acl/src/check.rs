@@ -95,6 +95,20 @@ impl User {
         })
     }
 
+    /// Whether a selector that permits a command also lets it read, or write, all keys with these prefixes.
+    pub fn has_prefixes(
+        &self,
+        (spec, argv): (&CommandSpec, Argv<'_>),
+        prefixes: &[Vec<u8>],
+        writes: bool,
+    ) -> bool {
+        let access = if writes { WRITE } else { READ };
+        let mut permitting = self.selectors.iter().filter(|selector| selector.check(spec, argv).is_ok());
+        permitting.any(|selector| {
+            selector.all_keys || prefixes.iter().all(|prefix| selector.has_prefix(prefix, access))
+        })
+    }
+
     /// Whether the user may keep a subscription.
     pub fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.has_channel(name, is_pattern))
@@ -138,15 +152,20 @@ impl Selector {
         let is_step_of_adding =
             is_any(&["PROBE", "RESERVE", "SETASIDE"]) && self.allowed[spec.entry_of(b"ADDNODE").index()];
         // A backup needs these too, and they show no more.
-        if is_any(&["FEED", "CUT"]) && self.check_carousel(spec, b"READSLOT").is_ok() {
+        if is_any(&["FEED", "CUT", "INDEXES"]) && self.check_carousel(spec, b"READSLOT").is_ok() {
+            return Ok(());
+        }
+        // So does a restore or a standby.
+        let may = |other: &&[u8]| self.check_carousel(spec, other).is_ok();
+        if is_any(&["INDEXES", "SETINDEXES"]) && [&b"REVISION"[..], b"STANDBY"].iter().any(may) {
             return Ok(());
         }
         if !self.allowed[entry.index()] && !is_step_of_adding {
             return Err((0, Denial::Command(entry)));
         }
         let access = match () {
-            () if is_any(&["READSLOT", "DIGEST", "FEED", "CUT"]) => READ,
-            () if is_any(&["REVISION", "STANDBY"]) => WRITE,
+            () if is_any(&["READSLOT", "DIGEST", "FEED", "CUT", "INDEXES"]) => READ,
+            () if is_any(&["REVISION", "STANDBY", "SETINDEXES"]) => WRITE,
             () => return Ok(()),
         };
         if self.has_all_keys(access) || self.names(entry) {
@@ -176,10 +195,7 @@ impl Selector {
             }
         }
         if spec.id.is_coordination() {
-            let covers = |(pattern, granted): &(Vec<u8>, u8)| {
-                granted & access == access && has_open_end(pattern) && matches(pattern, argv.get(1))
-            };
-            if uses_prefix(spec.id, argv) && !self.keys.iter().any(covers) {
+            if uses_prefix(spec.id, argv) && !self.has_prefix(argv.get(1), access) {
                 return Err((1, Denial::Key(argv.get(1))));
             }
             if spec.id == CommandId::CoExec
@@ -196,6 +212,11 @@ impl Selector {
             return Err((argv.len(), sort_pattern(argv)));
         }
         Ok(())
+    }
+
+    fn has_prefix(&self, prefix: &[u8], access: u8) -> bool {
+        let mut granting = self.keys.iter().filter(|(_, granted)| granted & access == access);
+        granting.any(|(pattern, _)| has_open_end(pattern) && matches(pattern, prefix))
     }
 
     fn has_key(&self, key: &[u8], access: u8) -> bool {

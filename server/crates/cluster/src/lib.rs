@@ -16,4 +16,7 @@ pub mod pinned;
 pub mod placement;
 pub mod planted;
 pub mod quorum;
+mod slot_mask;
 pub mod successor;
+
+pub use self::slot_mask::SlotMask;

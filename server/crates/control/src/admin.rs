@@ -53,6 +53,7 @@ impl Control {
             ControlRequest::Databases { numbers, is_unsharded, homes } => {
                 self.databases(numbers, is_unsharded, homes).await.and_then(json)
             }
+            ControlRequest::Indexes(change) => Box::pin(self.change_indexes(change)).await,
             ControlRequest::FeedSources => self.feed_sources().and_then(json),
             ControlRequest::Cut(reached) => Box::pin(self.cut(reached)).await.and_then(json),
             ControlRequest::Status => json(self.status().await),

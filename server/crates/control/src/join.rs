@@ -66,6 +66,7 @@ impl Control {
                 && !self.view.map().state.lacks_tls_port(self.me, settings.announced_tls_port())
                 && !self.view.map().state.lacks_shard_ports(self.me, settings.announced_shard_ports())
                 && !self.functions.has_own()
+                && !self.indexes.has_own()
                 && !self.users.has_own(),
             keys: stats.keys,
             databases: settings.databases,

@@ -27,6 +27,7 @@ mod functions;
 mod gain;
 mod hash_seed;
 mod identity;
+mod indexes;
 mod inspect;
 mod join;
 pub mod load;

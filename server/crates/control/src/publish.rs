@@ -19,6 +19,7 @@ use super::activate::FoundOnDisk;
 use super::catch_up::CatchUp;
 use super::cluster_settings::AppliedSettings;
 use super::functions::FunctionStore;
+use super::indexes::IndexStore;
 use super::users::UserStore;
 
 /// How often the node checks whether its copies have caught up.
@@ -38,6 +39,7 @@ pub(super) struct Publisher {
     pub(super) was_member: bool,
     pub(super) settings: Arc<AppliedSettings>,
     pub(super) functions: Arc<FunctionStore>,
+    pub(super) indexes: Arc<IndexStore>,
     pub(super) users: Arc<UserStore>,
     /// Told when a shard's log has failed for good.
     pub(super) log_failed: Arc<Notify>,
@@ -67,9 +69,10 @@ impl Publisher {
         failure_ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             let state = states.borrow_and_update().clone();
-            // Before the map, so that a node that serves keys has the settings, the users and the functions too.
+            // Before the map, so that a node that serves keys has the settings, users, indexes and functions too.
             self.settings.apply(&self.view, &state);
             self.users.publish();
+            self.indexes.publish();
             self.functions.publish();
             let unreachable = Arc::new(reach.borrow_and_update().clone());
             for shard in &self.shards {

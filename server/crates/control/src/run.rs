@@ -28,6 +28,7 @@ use super::door::Door;
 use super::entrances::Entrances;
 use super::functions::FunctionStore;
 use super::identity::Identity;
+use super::indexes::IndexStore;
 use super::loading::load_shards;
 use super::node_rpc::node_handler;
 use super::publish::Publisher;
@@ -80,6 +81,7 @@ pub(super) struct Control {
     pub(super) checkpoints: Arc<Checkpoints>,
     pub(super) settings: Arc<AppliedSettings>,
     pub(super) functions: Arc<FunctionStore>,
+    pub(super) indexes: Arc<IndexStore>,
     pub(super) users: Arc<UserStore>,
     /// Held by whoever makes nodes members: one at a time, as they share the node's reservations.
     pub(super) joining: tokio::sync::Mutex<()>,
@@ -164,6 +166,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         let reason = "a member of a cluster needs a TCP port. Set port".into();
         return Err(SettingsError { place: "settings".into(), reason }.into());
     }
+    let indexes = IndexStore::open(view.clone(), group.clone())?;
     let functions = FunctionStore::open(me, view.clone(), group.clone(), was_member).await?;
     let users = UserStore::open(found_users, (me, process), view.clone(), group.clone(), was_member).await?;
     if was_member {
@@ -199,6 +202,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         checkpoints: checkpoints.clone(),
         settings: Arc::default(),
         functions: functions.clone(),
+        indexes: indexes.clone(),
         users: users.clone(),
         me,
         process,
@@ -217,6 +221,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     control.guard_identity(is_directory_new).await;
     control.use_seeds().await;
     tokio::spawn(control.clone().monitor_shards());
+    tokio::spawn(control.clone().merge_indexes_when_member());
     tokio::spawn(control.clone().open_abandoned_databases());
     tokio::spawn(super::service_ports::publish(control.clone()));
     tokio::spawn(control.clone().note_own_address());
@@ -242,6 +247,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         was_member,
         settings: control.settings.clone(),
         functions,
+        indexes,
         users,
         log_failed: log_failed.clone(),
     };

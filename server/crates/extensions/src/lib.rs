@@ -28,7 +28,7 @@ pub static TYPES: [&dyn ValueType; 6] =
     [&json::Json, &bloom::Bloom, &cuckoo::Cuckoo, &count_min::CountMin, &top_k::TopK, &t_digest::TDigest];
 
 /// The names and versions of Redis' modules whose commands exist here. Client libraries look for them.
-pub const MODULES: [(&str, u32); 2] = [("ReJSON", 20_800), ("bf", 20_800)];
+pub const MODULES: [(&str, u32); 3] = [("ReJSON", 20_800), ("bf", 20_800), ("search", 21_000)];
 
 /// The names of a type.
 pub struct Names {

@@ -107,8 +107,24 @@ async fn build(view: &NodeView, control: &WeakUnboundedSender<ToControl>) -> Val
         "activity": activity,
         "members": state.members.iter().map(member).collect::<Vec<_>>(),
         "ranges": ranges(state),
+        "indexes": indexes(view),
         "events": view.cluster_stats.events(),
     })
+}
+
+/// The search indexes, with this node's figures.
+fn indexes(view: &NodeView) -> Vec<Value> {
+    let all = view.search.usage().into_iter().map(|(index, usage)| {
+        json!({
+            "name": index.name,
+            "database": index.database.get(),
+            "documents": usage.documents,
+            "failures": usage.failures,
+            "pending": usage.pending,
+            "bytes": usage.bytes,
+        })
+    });
+    all.collect()
 }
 
 /// The control thread's answer; `None` while the node is loading or stopping.

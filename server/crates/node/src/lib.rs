@@ -14,6 +14,7 @@ pub mod metrics;
 mod published;
 mod pubsub;
 pub mod scripting;
+pub mod search;
 pub mod slot_moves;
 mod to_shard;
 pub mod users;

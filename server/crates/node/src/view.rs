@@ -94,6 +94,8 @@ pub struct NodeView {
     pub acl: crate::users::Acl,
     /// Cached scripts, function libraries and running scripts.
     pub scripts: Scripts,
+    /// Search indexes and cursors.
+    pub search: crate::search::Search,
     /// What each shard takes of `maxmemory`.
     pub memory_board: MemoryBoard,
     /// Which transactions on several shards are in all their logs.
@@ -197,6 +199,7 @@ impl NodeView {
             rates: Mutex::default(),
             peak_bytes: AtomicU64::new(0),
             allocator_reading: Mutex::default(),
+            search: Default::default(),
             beside_keys: Mutex::default(),
             beside_keys_bytes: AtomicU64::new(0),
             empty_bytes: AtomicU64::new(0),

@@ -1,6 +1,7 @@
 //! Commands on all keys, for a list of slots. A proxy sends each primary the slots that it expects there, and sends the
 //! ones that are not served elsewhere. So each slot counts exactly once, even while slots move.
 
+use carousel_cluster::SlotMask;
 use carousel_commands::{Exec, LogRoom, Now, execute, is_flush, scan_slots};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{OwnedCommand, ReserveLog};
 use crate::distributed::Blob;
-use crate::{CommitWait, Refusal, Shard, limits};
+use crate::slot::Serve;
+use crate::{CommitWait, Membership, Refusal, Shard, limits};
 
 /// One shard's part of the result.
 #[derive(Debug, Serialize, Deserialize)]
@@ -77,6 +79,61 @@ impl Shard {
             Found::Reply(Blob(out))
         };
         Listed { found, missed, refusal, waits: self.end_inline(now, (&served, false), room) }
+    }
+
+    /// Admits a search to those of `slots` that can be read here. Returns them, and why another one cannot. Adds what a
+    /// reply that has read them must wait for.
+    pub fn admit_search(
+        &mut self,
+        now: Now,
+        slots: &SlotMask,
+        waits: &mut Vec<CommitWait>,
+    ) -> (SlotMask, Option<Refusal>) {
+        /// So many slots in a row are on one shard.
+        const GROUP: usize = 16;
+        self.check_lease(now);
+        // A query is too short to look at each slot, so the usual case is found from the bytes of `serve`.
+        let mut served = SlotMask::default();
+        for (group, all) in
+            self.serve.as_chunks::<GROUP>().0.iter().enumerate().filter(|_| !self.lease.has_expired)
+        {
+            let bits = match all.map(|serve| serve as u8) == [Serve::Leading as u8; GROUP] {
+                true => (1 << GROUP) - 1,
+                false => {
+                    all.iter().rev().fold(0, |bits, serve| bits << 1 | u64::from(*serve == Serve::Leading))
+                }
+            };
+            served.insert_bits(self.slot_at(group * GROUP), bits);
+        }
+        let (mut served, mut refusal) = (served.intersection(slots), None);
+        let mut others = Vec::new();
+        for slot in slots.difference(&served).iter().filter(|slot| self.tables.local_slots().has(*slot)) {
+            match self.admit(slot, false) {
+                Ok(()) => others.push(slot),
+                Err(why) => refusal = Some(why),
+            }
+        }
+        self.confirm_without_lease(&others);
+        others.iter().for_each(|slot| served.insert(*slot));
+        // A transaction across nodes may have been acknowledged before its writes are applied here.
+        for slot in self.tables.slots_with_held_keys() {
+            if served.contains(slot)
+                && let Err(why) = self.admit_whole(slot)
+            {
+                served.remove(slot);
+                refusal = Some(why);
+            }
+        }
+        let all: Vec<_> = match self.standing {
+            Membership::Member { .. } => {
+                let open = self.slots.iter().enumerate().filter(|(_, slot)| slot.last_seq > slot.commit);
+                let open = open.map(|(index, _)| self.slot_at(index)).chain(others);
+                open.filter(|slot| served.contains(*slot)).map(|slot| self.hold_of(slot)).collect()
+            }
+            Membership::Lone | Membership::Reserved { .. } => vec![self.hold_of_seen(&[])],
+        };
+        waits.extend(all.into_iter().filter(|wait| *wait != CommitWait::None));
+        (served, refusal)
     }
 
     fn run_on_slots(

@@ -102,6 +102,9 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
         ConfigCommand::ChangeLibraries(change) => check_created(state)
             .and_then(|()| state.libraries.apply(change))
             .map(|()| ConfigReply::Applied { version: state.version }),
+        ConfigCommand::ChangeIndexes(change) => check_created(state)
+            .and_then(|()| state.indexes.apply(change))
+            .map(|()| ConfigReply::Applied { version: state.version }),
         ConfigCommand::ChangeUsers(change) => check_created(state)
             .and_then(|()| state.users.apply(change))
             .map(|()| ConfigReply::Applied { version: state.version }),

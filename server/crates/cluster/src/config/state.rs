@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 use serde::{Deserialize, Serialize};
 
+use super::indexes::{IndexChange, Indexes};
 use super::{
     DatabaseChange, DatabaseModes, Health, Libraries, LibraryChange, MemberChange, QuorumChange, Quorums,
     ServicePorts, SettingEdits, ShardPorts, SlotRange, SlotTable, StoppedPlan, StoredSetting, UserChange,
@@ -77,6 +78,8 @@ pub struct ClusterState {
     pub databases: DatabaseModes,
     /// Each member's proxy and Sentinel ports: for plain and for TLS clients.
     pub service_ports: BTreeMap<NodeId, [ServicePorts; 2]>,
+    /// The definitions of search indexes.
+    pub indexes: Indexes,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -367,6 +370,8 @@ pub enum ConfigCommand {
     ChangeDatabases(DatabaseChange),
     /// A member publishes its entry of [`ClusterState::service_ports`]. Replies [`ConfigReply::Done`].
     SetServicePorts(NodeId, [ServicePorts; 2]),
+    /// Changes [`ClusterState::indexes`]. Replies [`ConfigReply::Applied`].
+    ChangeIndexes(IndexChange),
 }
 
 /// What applying a command answers to its proposer.

@@ -45,6 +45,8 @@ pub enum Feature {
     Feed,
     /// JSON and the probabilistic types.
     Extensions,
+    /// Search indexes.
+    Search,
 }
 
 impl Feature {
@@ -61,7 +63,8 @@ impl Feature {
             | Self::ProxyTracking
             | Self::ReadsAcross
             | Self::Feed
-            | Self::Extensions => 5,
+            | Self::Extensions
+            | Self::Search => 5,
         }
     }
 
@@ -81,6 +84,7 @@ impl Feature {
             Self::ProxyTracking => "Tracking clients on the proxy port",
             Self::ReadsAcross => "Reads of several slots in one step",
             Self::Feed => "Feeds, cuts and standbys",
+            Self::Search => "Search indexes",
             Self::Extensions => "JSON and the probabilistic types",
         }
     }
@@ -170,6 +174,7 @@ impl ConfigCommand {
             Self::ReplaceBandwidth { .. } => Some(Feature::ConditionalBandwidth),
             Self::ChangeSettings(_) => Some(Feature::Settings),
             Self::ChangeDatabases(_) => Some(Feature::Unsharded),
+            Self::ChangeIndexes(_) => Some(Feature::Search),
             Self::SetServicePorts(..) => Some(Feature::Sentinel),
             // Their proposer has asked every member for its version.
             Self::CreateVersioned { .. } | Self::RaisePeerVersion(_) => None,

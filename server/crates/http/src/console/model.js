@@ -43,6 +43,7 @@ const COLOURS = 10;
  * @property {Record<string, Activity> | null} activity
  * @property {{id: string, address: string, zone: string, health: string}[]} members
  * @property {Range[]} ranges
+ * @property {{name: string, database: number, documents: number, failures: number, pending: number, bytes: number}[]} indexes
  * @property {{unix_ms: number, level: string, text: string}[]} events
  *
  * @typedef {{label: string, tone: "good" | "busy" | "warning" | "error"}} Verdict

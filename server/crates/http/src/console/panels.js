@@ -1,4 +1,4 @@
-// The parts of the page that are text: notices, totals, moves, nodes, events and the slow log.
+// The parts of the page that are text: notices, totals, moves, nodes, indexes, events and the slow log.
 
 import { byId, fill, html, swatch } from "./dom.js";
 import { UNKNOWN, bytes, compact, count, duration, plural, time } from "./format.js";
@@ -42,8 +42,19 @@ export function drawPanels(overview, cluster) {
   drawTotals(cluster);
   drawMoves(overview, cluster);
   drawNodes(cluster);
+  drawIndexes(overview);
   drawEvents(overview);
   drawSlowLog(cluster);
+}
+
+/** @param {Overview} overview */
+function drawIndexes({ indexes }) {
+  byId("indexes-card").toggleAttribute("hidden", indexes.length === 0);
+  const rows = indexes.map((index) => {
+    const counts = [index.database, index.documents, index.failures, index.pending].map(count);
+    return html("tr", "", ...[index.name, ...counts, bytes(index.bytes)].map((text) => html("td", "", text)));
+  });
+  fill("indexes", rows);
 }
 
 /**

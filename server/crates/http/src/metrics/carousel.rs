@@ -36,11 +36,31 @@ const COMMIT_BOUNDS: [(u64, &str); 16] = [
 pub(super) fn write(out: &mut Exposition, view: &NodeView, totals: &Totals) {
     let map = view.map();
     node(out, view, &map, totals);
+    indexes(out, view);
     if map.joined() {
         slots(out, &map);
         replication(out, view, &map, totals);
         leases(out, view, &map);
         moves(out, &map, totals);
+    }
+}
+
+fn indexes(out: &mut Exposition, view: &NodeView) {
+    let all = view.search.usage();
+    let families = [
+        ("carousel_index_documents", "Documents in a search index on this node, including replicas."),
+        ("carousel_index_failed_documents", "Documents on this node that a search index could not take."),
+        ("carousel_index_pending", "Keys, slots and vectors that wait to be indexed on this node."),
+        ("carousel_index_memory_bytes", "The estimated memory of a search index on this node."),
+        ("carousel_index_queries_total", "The parts of queries that this node's shards have executed."),
+    ];
+    for (at, (name, help)) in families.into_iter().enumerate().filter(|_| !all.is_empty()) {
+        let mut family =
+            if name.ends_with("_total") { out.counters(name, help) } else { out.gauges(name, help) };
+        for (index, usage) in &all {
+            let value = [usage.documents, usage.failures, usage.pending, usage.bytes, usage.queries][at];
+            family.sample(&[("index", &index.name), ("db", &format!("db{}", index.database))], value);
+        }
     }
 }
 

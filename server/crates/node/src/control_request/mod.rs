@@ -7,7 +7,7 @@ pub mod meet;
 mod settings;
 
 pub use acl::AclRequest;
-use carousel_cluster::config::{SettingEdits, SlotRange};
+use carousel_cluster::config::{IndexChange, SettingEdits, SlotRange};
 use carousel_cluster::controller::Event;
 use carousel_cluster::limits::{BANDWIDTH_MIN, REPLICAS_SETTING_MAX, WEIGHT_MAX};
 use carousel_protocol::SlotId;
@@ -120,6 +120,8 @@ pub enum ControlRequest {
     FeedSources,
     /// `CAROUSEL CUT [ARCHIVE | STANDBY unix-ms]`, with the last moment that the caller has stored
     Cut(Option<(Follower, u64)>),
+    /// `CAROUSEL INDEXES`, or a change by `CAROUSEL SETINDEXES`, a search command or a flush
+    Indexes(Option<IndexChange>),
     /// `CAROUSEL STATUS`
     Status,
     /// The load of every member, for the web console.
@@ -336,6 +338,11 @@ impl ControlRequest {
                 let numbers = numbers.iter().map(number).collect::<Result<_, _>>()?;
                 Ok(Self::Databases { numbers, is_unsharded: mode.eq_ignore_ascii_case("UNSHARD"), homes })
             }
+            [] if is(sub, "INDEXES") => Ok(Self::Indexes(None)),
+            [json] if is(sub, "SETINDEXES") => match serde_json::from_str(json) {
+                Ok(all) => Ok(Self::Indexes(Some(IndexChange::ReplaceAll(all)))),
+                Err(error) => Err(format!("ERR the indexes are not as CAROUSEL INDEXES gives them: {error}")),
+            },
             [] if is(sub, "FEED") => Ok(Self::FeedSources),
             [] if is(sub, "CUT") => Ok(Self::Cut(None)),
             [follower, unix_ms] if is(sub, "CUT") => {

@@ -279,7 +279,10 @@ impl Tables {
     /// Bytes that keys and tables take, exactly as the allocator's size classes have it.
     #[inline]
     pub fn used_bytes(&self) -> usize {
-        self.tables.capacity() * size_of::<Table>() + self.others.own_bytes() + self.used_bytes_of_keys()
+        self.tables.capacity() * size_of::<Table>()
+            + self.others.own_bytes()
+            + self.observed.derived_bytes
+            + self.used_bytes_of_keys()
     }
 
     /// Of those, the bytes of keys and of the tables that hold any: nothing where there are none.

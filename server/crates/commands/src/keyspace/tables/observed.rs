@@ -26,6 +26,8 @@ pub struct Changed {
 pub(super) struct Observed {
     pub(super) prefixes: Option<Arc<[Prefix]>>,
     pub(super) changed: Vec<Changed>,
+    /// See [`Tables::set_derived_bytes`].
+    pub(super) derived_bytes: usize,
 }
 
 impl Observed {
@@ -38,6 +40,7 @@ impl Observed {
 
     #[inline(never)]
     fn note_if_wanted(&mut self, slot: SlotId, database: Database, key: Option<&[u8]>) {
+        let database = database.plain();
         let is_wanted =
             |(of, prefix): &Prefix| *of == database && key.is_none_or(|key| key.starts_with(prefix));
         let is_last =
@@ -54,6 +57,11 @@ impl Tables {
     /// From now on, changes of these keys are collected. Without any, a change costs one test.
     pub fn observe(&mut self, prefixes: Vec<Prefix>) {
         self.observed.prefixes = (!prefixes.is_empty()).then(|| prefixes.into());
+    }
+
+    /// The memory of what the observer derives from the keys. It counts in [`Self::used_bytes`].
+    pub fn set_derived_bytes(&mut self, bytes: usize) {
+        self.observed.derived_bytes = bytes;
     }
 
     /// Whether [`Self::take_changed`] has anything.

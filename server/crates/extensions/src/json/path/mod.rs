@@ -13,6 +13,7 @@ pub struct Path {
     /// It does not begin with `$`. Commands then reply with one value instead of an array.
     pub is_legacy: bool,
     segments: Vec<Segment>,
+    patterns: usize,
 }
 
 struct Segment {
@@ -62,6 +63,14 @@ struct Query {
 }
 
 impl Path {
+    /// The regular expressions that a path may have.
+    pub const PATTERNS_MAX: usize = 32;
+
+    /// The number of its regular expressions. Each can take a megabyte.
+    pub fn patterns(&self) -> usize {
+        self.patterns
+    }
+
     /// Parses a path of either syntax.
     ///
     /// # Errors

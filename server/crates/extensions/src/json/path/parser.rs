@@ -9,7 +9,6 @@ use crate::json::node::{Node, put_value, string_kind};
 const PATH_BYTES_MAX: usize = 64 << 10;
 /// Filters, parentheses and functions within each other.
 const NESTING_MAX: usize = 32;
-const PATTERNS_MAX: usize = 32;
 /// Matching takes memory for each state of a pattern times each of its groups.
 const GROUPS_MAX: usize = 16;
 pub(super) const PATTERN_BYTES_MAX: usize = 64 << 10;
@@ -26,7 +25,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Path, Error> {
     let is_legacy = Path::is_legacy_text(text);
     let mut parser = Parser { text, at: usize::from(!is_legacy || text == b"."), nesting: 0, patterns: 0 };
     match parser.path() {
-        Ok(segments) => Ok(Path { is_legacy, segments }),
+        Ok(segments) => Ok(Path { is_legacy, segments, patterns: parser.patterns }),
         Err(expected) => {
             Err(format!("ERR invalid JSON path: expected {expected} at offset {}", parser.at).into())
         }
@@ -223,7 +222,7 @@ impl<'a> Parser<'a> {
     fn matches(&mut self, text: Operand, is_whole: bool) -> Parsed<Test> {
         self.patterns += 1;
         let pattern = match self.operand()? {
-            _ if self.patterns > PATTERNS_MAX => return Err("at most 32 patterns"),
+            _ if self.patterns > Path::PATTERNS_MAX => return Err("at most 32 patterns"),
             Operand::Literal(value) => {
                 Pattern::Fixed(Node::root(&value).string().and_then(|pattern| compile(pattern, is_whole)))
             }

@@ -1,0 +1,55 @@
+//! What a node's threads share of search: the definitions, the cursors, and the shards' figures.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use carousel_protocol::ShardId;
+use carousel_search::{Catalog, Cursors, Definition, IndexUsage};
+use parking_lot::Mutex;
+
+use crate::Published;
+
+/// A node's state of search.
+pub struct Search {
+    /// The control thread publishes here.
+    pub catalog: Published<Catalog>,
+    /// A client may read a cursor through any connection to this node.
+    pub cursors: Mutex<Cursors>,
+    /// By shard, and then by an index's fingerprint.
+    usage: Mutex<BTreeMap<ShardId, BTreeMap<u64, IndexUsage>>>,
+}
+
+impl Default for Search {
+    fn default() -> Self {
+        Self {
+            catalog: Published::new(Catalog::default()),
+            cursors: Mutex::default(),
+            usage: Mutex::default(),
+        }
+    }
+}
+
+impl Search {
+    /// Stores a shard's figures.
+    pub fn set_usage(&self, shard: ShardId, usage: BTreeMap<u64, IndexUsage>) {
+        self.usage.lock().insert(shard, usage);
+    }
+
+    /// Each index, with the sums of the shards' figures.
+    pub fn usage(&self) -> Vec<(Arc<Definition>, IndexUsage)> {
+        let (catalog, shards) = (self.catalog.load(), self.usage.lock());
+        let of = |definition: &Arc<Definition>| {
+            let parts = shards.values().filter_map(|shard| shard.get(&definition.fingerprint));
+            let sum = |figure: fn(&IndexUsage) -> u64| parts.clone().map(figure).sum();
+            let usage = IndexUsage {
+                documents: sum(|one| one.documents),
+                failures: sum(|one| one.failures),
+                pending: sum(|one| one.pending),
+                bytes: sum(|one| one.bytes),
+                queries: sum(|one| one.queries),
+            };
+            (definition.clone(), usage)
+        };
+        catalog.definitions().iter().map(of).collect()
+    }
+}

@@ -1,0 +1,234 @@
+//! Reads the attributes of a key.
+
+use carousel_extensions::json::{self, Budget, Node, Path};
+use carousel_store::{HashRef, KeyHasher, Table, Value as Stored};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::definition::{Attribute, Definition, Kind};
+use crate::error::Error;
+use crate::limits::RESULT_BYTES_MAX;
+use crate::quota::Quota;
+use crate::value::Value;
+use crate::vector::VectorOptions;
+use crate::words::number;
+
+/// The values of one attribute of a document.
+const VALUES_MAX: usize = 1 << 20;
+const TOO_MUCH: &str = "its path has too many matches";
+
+/// The value of a key that belongs to an index.
+#[derive(Clone, Copy)]
+pub(crate) enum Content<'a> {
+    Hash(HashRef<'a>, &'a KeyHasher),
+    Json(&'a [u8]),
+}
+
+/// What a key has for one attribute. A path may match several values.
+pub(crate) enum Field {
+    Missing,
+    Texts(Vec<Vec<u8>>),
+    Numbers(Vec<f64>),
+    Vector(Box<[f32]>),
+}
+
+/// A copy of what an index needs of a key.
+pub(crate) struct Document {
+    /// By attribute, or why the key cannot be indexed.
+    pub(crate) fields: Result<Vec<Field>, String>,
+    /// After this Unix time, the key or one of its fields has expired.
+    pub(crate) valid_until_ms: Option<u64>,
+}
+
+impl<'a> Content<'a> {
+    /// The content and its earliest expiry. `None` if the key is missing, has expired or has another type.
+    pub(crate) fn of(
+        definition: &Definition,
+        (table, hasher): (&'a Table, &'a KeyHasher),
+        key: &[u8],
+        now_ms: u64,
+    ) -> Option<(Self, Option<u64>)> {
+        let entry = table.get(hasher.hash(key), key)?;
+        let (expiry, fields) = (entry.expire_at_ms(), entry.expiring_hash());
+        if expiry.is_some_and(|at| at < now_ms) || fields.is_some_and(|hash| hash.is_all_due(now_ms)) {
+            return None;
+        }
+        match entry.value() {
+            Stored::Hash(hash) if !definition.is_json => {
+                let hash = hash.at(now_ms);
+                let indexed = definition.attributes.iter().take_while(|_| fields.is_some());
+                let expiries = indexed.filter_map(|one| hash.expiry(hasher, one.identifier.as_bytes())?);
+                let all = expiries.chain(fields.and_then(|hash| hash.earliest_ms())).chain(expiry);
+                Some((Self::Hash(hash, hasher), all.filter(|at| *at >= now_ms).min()))
+            }
+            Stored::Extension(value) if definition.is_json && value.kind == json::NAMES.kind => {
+                Some((Self::Json(value.bytes), expiry))
+            }
+            _ => None,
+        }
+    }
+
+    /// A field or the value at a path, as a reply shows it. `as_array` gives all matches of a path as one JSON text.
+    pub(crate) fn load(self, field: &[u8], path: Option<&Path>, as_array: bool) -> Value {
+        let (document, path) = match (self, path) {
+            (Self::Hash(hash, hasher), _) => {
+                return hash
+                    .get(hasher, field)
+                    .map_or(Value::Null, |item| Value::Text(item.as_bytes().into()));
+            }
+            (Self::Json(document), Some(path)) => (document, path),
+            (Self::Json(_), None) => return Value::Null,
+        };
+        let (nodes, mut text) = (matches(document, path).unwrap_or_default(), Vec::new());
+        let Some(first) = nodes.first().filter(|first| as_array || first.kind() != json::Kind::Null) else {
+            return Value::Null;
+        };
+        match (first.string(), first.boolean()) {
+            _ if as_array => {
+                // Matches can repeat and contain each other. The result's limit refuses what is cut off here.
+                for node in &nodes {
+                    if text.len() <= RESULT_BYTES_MAX {
+                        text.push(if text.is_empty() { b'[' } else { b',' });
+                        json::print(*node, &mut text);
+                    }
+                }
+                text.push(b']');
+            }
+            (Some(string), _) => text.extend_from_slice(string),
+            (_, Some(boolean)) => return boolean.into(),
+            _ => json::print(*first, &mut text),
+        }
+        Value::Text(text)
+    }
+
+    /// All fields of a hash, or the document under the name `$`. Names and values alternate.
+    pub(crate) fn load_all(self, as_array: bool) -> Result<Vec<Value>, Error> {
+        match self {
+            Self::Hash(hash, _) => {
+                let items = hash.iter().flat_map(|(name, value)| [name, value]);
+                let mut quota = Quota::default();
+                items
+                    .map(|item| {
+                        quota
+                            .charge(size_of::<Value>() + item.as_bytes().len())
+                            .map(|()| Value::Text(item.as_bytes().into()))
+                    })
+                    .collect()
+            }
+            Self::Json(document) => {
+                let mut text = Vec::from_iter(as_array.then_some(b'['));
+                json::print(Node::root(document), &mut text);
+                text.extend(as_array.then_some(b']'));
+                Ok(vec![Value::Text(b"$".into()), Value::Text(text)])
+            }
+        }
+    }
+
+    fn field(self, attribute: &Attribute) -> Result<Field, String> {
+        match (self, &attribute.path) {
+            (Self::Json(document), Some(path)) => json_field(&matches(document, path)?, &attribute.kind),
+            (Self::Json(_), None) => Ok(Field::Missing),
+            (Self::Hash(hash, hasher), _) => {
+                let Some(item) = hash.get(hasher, attribute.identifier.as_bytes()) else {
+                    return Ok(Field::Missing);
+                };
+                Ok(match (&attribute.kind, item.as_bytes()) {
+                    (Kind::Text { .. } | Kind::Tag { .. }, text) => Field::Texts(vec![text.into()]),
+                    (_, []) => Field::Missing,
+                    (Kind::Numeric, text) => Field::Numbers(vec![number(text).ok_or("it is not a number")?]),
+                    (Kind::Vector(options), bytes) => Field::Vector(options.decode(bytes)?),
+                })
+            }
+        }
+    }
+}
+
+fn matches<'a>(document: &'a [u8], path: &Path) -> Result<Vec<Node<'a>>, String> {
+    let mut budget = Budget::default();
+    budget.allow_for(document);
+    Ok(path.find(document, &mut budget).map_err(|_| TOO_MUCH)?.iter().collect())
+}
+
+fn json_field(nodes: &[Node<'_>], kind: &Kind) -> Result<Field, String> {
+    if nodes.iter().all(|node| node.kind() == json::Kind::Null) {
+        return Ok(Field::Missing);
+    }
+    let values = nodes.iter().flat_map(|node| {
+        let is_array = node.kind() == json::Kind::Array;
+        is_array.then(|| node.items()).into_iter().flatten().chain((!is_array).then_some(*node))
+    });
+    let values = values.filter(|node| node.kind() != json::Kind::Null || matches!(kind, Kind::Vector(_)));
+    if !matches!(kind, Kind::Vector(_)) && values.clone().nth(VALUES_MAX).is_some() {
+        return Err(TOO_MUCH.into());
+    }
+    let number = |node: Node<'_>| node.number().map(json::Number::as_f64).ok_or("it is not a number");
+    Ok(match kind {
+        Kind::Numeric => Field::Numbers(values.map(number).collect::<Result<_, _>>()?),
+        Kind::Vector(options) => json_vector(options, values.map(number))?,
+        Kind::Text { .. } | Kind::Tag { .. } => {
+            let (mut texts, mut bytes) = (Vec::new(), 0);
+            for node in values {
+                let mut text = node.string().map(Vec::from).unwrap_or_default();
+                match node.kind() {
+                    json::Kind::Plain | json::Kind::Escaped => {}
+                    json::Kind::Array | json::Kind::Object => return Err("it is not a string".into()),
+                    _ => json::print(node, &mut text),
+                }
+                bytes += text.len();
+                texts.push(text);
+                if bytes > RESULT_BYTES_MAX {
+                    return Err(TOO_MUCH.into());
+                }
+            }
+            Field::Texts(texts)
+        }
+    })
+}
+
+fn json_vector(
+    options: &VectorOptions,
+    numbers: impl Iterator<Item = Result<f64, &'static str>>,
+) -> Result<Field, String> {
+    let components = numbers.take(options.dimensions + 1).map(|number| number.map(|number| number as f32));
+    match components.collect::<Result<Box<[_]>, _>>()? {
+        // Applications store it until they have computed the vector.
+        vector if vector.is_empty() => Ok(Field::Missing),
+        vector => options.prepare(vector).map(Field::Vector),
+    }
+}
+
+impl Document {
+    pub(crate) fn of(definition: &Definition, (content, valid_until_ms): (Content<'_>, Option<u64>)) -> Self {
+        let field = |attribute: &Attribute| {
+            content
+                .field(attribute)
+                .map_err(|why| format!("cannot index the attribute {}: {why}", attribute.name))
+        };
+        Self { fields: definition.attributes.iter().map(field).collect(), valid_until_ms }
+    }
+
+    /// About its size.
+    pub(crate) fn bytes(&self) -> usize {
+        let bytes = |field: &Field| match field {
+            Field::Missing => 0,
+            Field::Texts(texts) => texts.iter().map(|text| 32 + text.len()).sum(),
+            Field::Numbers(numbers) => 32 * numbers.len(),
+            Field::Vector(vector) => 4 * vector.len(),
+        };
+        self.fields.iter().flatten().map(|field| 64 + bytes(field)).sum()
+    }
+}
+
+/// A hash of all but the components of vectors, which the index can compare.
+pub(crate) fn digest(fields: &[Field]) -> u64 {
+    let add = |hash, bytes: &[u8]| xxh3_64_with_seed(bytes, hash);
+    fields.iter().fold(0, |hash, field| match field {
+        Field::Missing => add(hash, b"missing"),
+        Field::Vector(_) => add(hash, b"vector"),
+        Field::Texts(texts) => {
+            texts.iter().fold(add(hash, &texts.len().to_le_bytes()), |hash, text| add(hash, text))
+        }
+        Field::Numbers(numbers) => numbers
+            .iter()
+            .fold(add(hash, &numbers.len().to_le_bytes()), |hash, number| add(hash, &number.to_le_bytes())),
+    })
+}

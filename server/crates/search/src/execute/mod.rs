@@ -1,0 +1,143 @@
+//! Executes a request on one shard's index.
+//!
+//! The index stays as it is meanwhile, but the keys go on changing. So a row whose key has changed is computed again, from an
+//! index of that document alone. Every row is then true of one version of its key.
+
+mod matching;
+mod rows;
+mod scoring;
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+
+use carousel_protocol::key_slot;
+use roaring::RoaringBitmap;
+
+use self::matching::Matcher;
+use self::rows::{Rows, Verdict};
+use crate::error::{Error, Result};
+use crate::host::Host;
+use crate::index::{Backlog, Index, Scope};
+use crate::order::Least;
+use crate::pace::Pace;
+use crate::part::{Part, Statistics};
+use crate::query::Node;
+use crate::quota::Quota;
+use crate::request::{Output, Request};
+
+/// Beyond the rows that are wanted, at least so many are ranked, to stand in for keys that change.
+const SPARE_MIN: usize = 16;
+
+/// What a request runs on.
+pub(crate) struct Context<'a> {
+    pub(crate) host: &'a dyn Host,
+    pub(crate) pace: &'a Pace<'a>,
+    pub(crate) index: &'a Index,
+    pub(crate) scope: &'a Scope,
+    /// The changes that the index lacks, once `collect` has been called.
+    pub(crate) changes: &'a RefCell<Backlog>,
+    pub(crate) collect: &'a dyn Fn(),
+}
+
+pub(crate) async fn count(context: &Context<'_>, request: &Request) -> Result<Part> {
+    let matcher = Matcher::new(context.index, &request.query, context.pace).await?;
+    Ok(Part { statistics: matcher.statistics(context.scope).await?, ..Part::default() })
+}
+
+pub(crate) async fn find(
+    context: &Context<'_>,
+    request: &Request,
+    statistics: Option<Statistics>,
+) -> Result<Part> {
+    let matcher = Matcher::new(context.index, &request.query, context.pace).await?;
+    let statistics = match statistics {
+        None if request.needs_statistics() => Some(matcher.statistics(context.scope).await?),
+        statistics => statistics,
+    };
+    let within = within_keys(context, request).await?;
+    let found = match request.query.root {
+        Node::Everything => within,
+        _ => Cow::Owned(matcher.matching(&request.query.root, &within).await?),
+    };
+    let rows = Rows::new(context, request, matcher, statistics.as_ref()).await?;
+    let mut part = Part { total: found.len(), ..Part::default() };
+    let (ranked, wanted) = match (request.query.knn, &request.output) {
+        (Some((wanted, clause)), _) => {
+            let (vectors, probe, _) = rows.matcher.vectors(clause);
+            let nearest =
+                vectors.nearest(probe, (wanted, wanted.max(SPARE_MIN)), &found, context.pace).await?;
+            (nearest.into_iter().map(|near| near.id()).collect(), wanted)
+        }
+        (None, Output::Page(page)) if page.count == 0 => return Ok(part),
+        (None, Output::Page(page)) => {
+            (rank(&rows, &found, page.offset + page.count).await?, page.offset + page.count)
+        }
+        (None, Output::Pipeline(pipeline)) => {
+            let ((stages, grouping), mut quota) = (pipeline.early(), Quota::default());
+            'docs: for doc in &*found {
+                let Some((mut row, _)) = rows.of(doc).await? else { continue };
+                for stage in stages.clone() {
+                    let (stays, bytes) = stage.run(&mut row.values)?;
+                    Quota::default().charge(row.bytes())?;
+                    context.pace.spend(100 + bytes).await?;
+                    if !stays {
+                        continue 'docs;
+                    }
+                }
+                match grouping {
+                    Some(grouping) => {
+                        part.groups.add(grouping, &row.values, &mut quota, context.pace).await?
+                    }
+                    None => quota.charge(row.bytes()).map(|()| part.rows.push(row))?,
+                }
+            }
+            return Ok(part);
+        }
+    };
+    let (mut kept, mut quota) = (0, Quota::default());
+    for doc in &ranked {
+        match rows.of(*doc).await? {
+            Some((row, verdict)) => {
+                kept += usize::from(verdict == Verdict::KeepsPlace);
+                quota.charge(row.bytes())?;
+                part.rows.push(row);
+            }
+            None => part.total -= 1,
+        }
+        if kept >= wanted {
+            return Ok(part);
+        }
+    }
+    // So many have changed that a document beyond the spare ones may belong in the result.
+    if kept < ranked.len() && (ranked.len() as u64) < found.len() && ranked.len() >= wanted {
+        Err(Error::Retry)
+    } else {
+        Ok(part)
+    }
+}
+
+/// The scope, or its documents that `INKEYS` names.
+async fn within_keys<'a>(context: &Context<'a>, request: &Request) -> Result<Cow<'a, RoaringBitmap>> {
+    let Some(keys) = &request.keys else { return Ok(Cow::Borrowed(&context.scope.docs)) };
+    let (mut named, home) = (RoaringBitmap::new(), context.scope.only_slot());
+    for key in keys {
+        let slot = home.unwrap_or_else(|| key_slot(key));
+        named.extend(context.index.id(&(slot, key[..].into())));
+        context.pace.spend(500 + key.len()).await?;
+    }
+    Ok(Cow::Owned(named & &context.scope.docs))
+}
+
+/// The first documents in the order of a page, with spare ones.
+async fn rank(rows: &Rows<'_>, found: &RoaringBitmap, wanted: usize) -> Result<Vec<u32>> {
+    let Matcher { index, pace, .. } = rows.matcher;
+    let mut least = Least::new(wanted + wanted.max(SPARE_MIN));
+    let mut quota = Quota::default();
+    for doc in found {
+        let order = rows.order(doc).await?;
+        quota.charge(order.bytes())?;
+        quota.0 -= least.push((order, &index.doc(doc).place.1, doc)).map_or(0, |(order, ..)| order.bytes());
+        pace.spend(60).await?;
+    }
+    Ok(least.into_sorted(pace).await?.into_iter().map(|(.., doc)| doc).collect())
+}

@@ -1,0 +1,145 @@
+//! Brings an index up to date with the keys that have changed.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use carousel_cluster::SlotMask;
+use carousel_protocol::SlotId;
+use carousel_store::ScanPosition;
+
+use super::{Index, Place};
+use crate::document::{Content, Document};
+use crate::host::Host;
+use crate::pace::Pace;
+
+/// The keys that a scan lists at once.
+const SCAN_KEYS: usize = 64;
+/// The estimated memory of a changed key.
+const KEY_BYTES: usize = 80;
+
+/// Keys whose documents may be outdated.
+#[derive(Default)]
+pub(crate) struct Backlog {
+    keys: BTreeSet<Place>,
+    /// Slots all of whose keys may be.
+    scans: BTreeMap<SlotId, Scan>,
+}
+
+/// How far the review of a slot has come.
+enum Scan {
+    /// It goes through the index's documents, after this key.
+    Indexed(Option<Arc<[u8]>>),
+    /// It looks for keys that the index lacks.
+    Stored(ScanPosition),
+}
+
+impl Backlog {
+    pub(crate) fn note(&mut self, slot: SlotId, key: Option<&[u8]>) {
+        match key {
+            Some(key) => _ = self.keys.insert((slot, key.into())),
+            None => _ = self.scans.insert(slot, Scan::Indexed(None)),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.scans.is_empty()
+    }
+
+    pub(crate) fn has(&self, place: &Place) -> bool {
+        self.keys.contains(place) || self.scans.contains_key(&place.0)
+    }
+
+    pub(crate) fn keys(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        KEY_BYTES * self.keys.len()
+    }
+
+    /// The slots under review, each with the share of it that is left.
+    pub(crate) fn scans(&self) -> impl ExactSizeIterator<Item = (SlotId, f64)> {
+        self.scans.iter().map(|(slot, scan)| match scan {
+            Scan::Indexed(_) => (*slot, 1.0),
+            Scan::Stored(position) => {
+                (*slot, 1.0 - position.get() as f64 / (1_u64 << ScanPosition::BITS) as f64)
+            }
+        })
+    }
+}
+
+impl Index {
+    /// Takes one key or one piece of a slot off [`Self::backlog`], or one document that had expired at `since_ms`. Returns
+    /// false if there is none. What lies in a locked slot goes to `later`, and the slot to `locked`.
+    pub(crate) async fn refresh_one(
+        &mut self,
+        (host, since_ms): (&dyn Host, u64),
+        (later, locked): (&RefCell<Backlog>, &mut SlotMask),
+        pace: &Pace<'_>,
+    ) -> bool {
+        let expired = || self.expiries.first().is_some_and(|(at, _)| *at < since_ms);
+        let place = match self.backlog.keys.pop_first() {
+            None if expired() => self.expiries.pop_first().map(|(_, id)| self.doc(id).place.clone()),
+            place => place,
+        };
+        if let Some(place) = place {
+            let (definition, mut document) = (&*self.definition, None);
+            let is_read = host.read(place.0, definition.database, &mut |table, hasher| {
+                let content = Content::of(definition, (table, hasher), &place.1, host.now_ms().max(since_ms));
+                document = content.map(|content| Document::of(definition, content));
+            });
+            let cost =
+                1000 + document.as_ref().map_or(0, Document::bytes) * if definition.is_json { 8 } else { 1 };
+            if is_read {
+                self.set(place, document, pace).await;
+            } else {
+                locked.insert(place.0);
+                later.borrow_mut().keys.insert(place);
+            }
+            pace.work(cost).await;
+            return true;
+        }
+        let Some((slot, scan)) = self.backlog.scans.pop_first() else { return false };
+        match self.list_some(host, slot, &scan) {
+            Some(next) => self.backlog.scans.extend(next.map(|next| (slot, next))),
+            None => {
+                locked.insert(slot);
+                later.borrow_mut().scans.entry(slot).or_insert(scan);
+            }
+        }
+        pace.work(2000).await;
+        true
+    }
+
+    /// Moves some keys of a slot to the backlog, and returns where to go on. `None` if the slot is locked.
+    fn list_some(&mut self, host: &dyn Host, slot: SlotId, scan: &Scan) -> Option<Option<Scan>> {
+        let (mut places, mut next) = (Vec::new(), None);
+        match scan {
+            Scan::Indexed(after) => {
+                places.extend(
+                    self.in_slot(slot, after.clone()).take(SCAN_KEYS).map(|(place, _)| place.clone()),
+                );
+                let last = places.get(SCAN_KEYS - 1).map(|(_, key)| key.clone());
+                next = Some(if last.is_some() {
+                    Scan::Indexed(last)
+                } else {
+                    Scan::Stored(ScanPosition::START)
+                });
+            }
+            Scan::Stored(position) => {
+                let is_read = host.read(slot, self.definition.database, &mut |table, hasher| {
+                    let end = table.scan(hasher, *position, SCAN_KEYS, &mut |entry| {
+                        places
+                            .extend(self.definition.covers(entry.key()).then(|| (slot, entry.key().into())));
+                    });
+                    next = end.map(Scan::Stored);
+                });
+                places.retain(|place| !self.ids.contains_key(place));
+                is_read.then_some(())?;
+            }
+        }
+        self.backlog.keys.extend(places);
+        Some(next)
+    }
+}

@@ -1,0 +1,77 @@
+//! Cuts long work into steps.
+
+use std::cell::Cell;
+use std::pin::Pin;
+
+use crate::error::{Error, Result};
+
+/// A wait.
+pub type Pending<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
+
+/// The event loop that runs the work.
+pub trait Scheduler {
+    /// Lets other tasks run.
+    fn pause(&self) -> Pending<'_>;
+    /// Waits for about a millisecond.
+    fn sleep(&self) -> Pending<'_>;
+    /// Whether the time for the work is over.
+    fn is_late(&self) -> bool;
+}
+
+/// Counts work in estimated nanoseconds, and pauses after each step.
+pub struct Pace<'a> {
+    scheduler: &'a dyn Scheduler,
+    step_ns: u64,
+    spent_ns: Cell<u64>,
+    step_ends_ns: Cell<u64>,
+    is_late: Cell<bool>,
+}
+
+impl<'a> Pace<'a> {
+    /// Before any work.
+    pub fn new(scheduler: &'a dyn Scheduler, step_ns: u64) -> Self {
+        Self { scheduler, step_ns, spent_ns: 0.into(), step_ends_ns: step_ns.into(), is_late: false.into() }
+    }
+
+    pub(crate) fn spent_ns(&self) -> u64 {
+        self.spent_ns.get()
+    }
+
+    /// Counts work that must be finished even if the time is over.
+    #[inline]
+    pub(crate) async fn work(&self, ns: usize) {
+        self.spent_ns.set(self.spent_ns.get() + ns as u64);
+        if self.spent_ns.get() >= self.step_ends_ns.get() {
+            self.wait(self.scheduler.pause()).await;
+        }
+    }
+
+    /// Counts work that may be given up.
+    #[inline]
+    pub(crate) async fn spend(&self, ns: usize) -> Result<()> {
+        self.work(ns).await;
+        self.check()
+    }
+
+    #[inline]
+    pub(crate) fn check(&self) -> Result<()> {
+        if self.is_late.get() { Err(Error::Late) } else { Ok(()) }
+    }
+
+    /// Looks at the time, after a wait for something else.
+    pub(crate) fn review(&self) -> Result<()> {
+        self.is_late.set(self.scheduler.is_late());
+        self.check()
+    }
+
+    pub(crate) async fn sleep(&self) -> Result<()> {
+        self.wait(self.scheduler.sleep()).await;
+        self.check()
+    }
+
+    async fn wait(&self, pending: Pending<'_>) {
+        pending.await;
+        self.step_ends_ns.set(self.spent_ns.get() + self.step_ns);
+        self.is_late.set(self.scheduler.is_late());
+    }
+}

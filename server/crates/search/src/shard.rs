@@ -1,0 +1,293 @@
+//! The indexes of one shard, and the order of the work on them.
+//!
+//! Each index has a lock. A query takes it, indexes the changes that were made before, and executes. Changes that come
+//! meanwhile wait outside the lock.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use carousel_cluster::SlotMask;
+use tokio::sync::Mutex;
+
+use crate::catalog::Catalog;
+use crate::definition::Definition;
+use crate::error::{Error, Result};
+use crate::execute::{self, Context};
+use crate::host::Host;
+use crate::index::{Backlog, Index, Scope};
+use crate::limits::KEYS_LISTED_MAX;
+use crate::pace::Pace;
+use crate::part::{Figures, Part, Row, Task};
+use crate::request::Request;
+
+/// How long background work keeps an index's lock: at least, and at most when it matches the time of queries.
+const TURN_NS_MIN: u64 = 200_000;
+const TURN_NS_MAX: u64 = 20_000_000;
+/// While keys wait to be indexed, the graphs get one turn in so many.
+const GRAPH_TURN: u64 = 8;
+/// `FT.INFO` indexes for so long, and then reports what is left.
+const DESCRIBE_NS: u64 = 20_000_000;
+
+/// The indexes of one shard.
+#[derive(Default)]
+pub struct Indexes {
+    by_fingerprint: RefCell<BTreeMap<u64, Rc<Entry>>>,
+    /// Those that have been dropped, and are not freed yet.
+    dropped: RefCell<Vec<Rc<Entry>>>,
+    turns: Cell<u64>,
+}
+
+struct Entry {
+    definition: Arc<Definition>,
+    index: Mutex<Index>,
+    changes: RefCell<Backlog>,
+    is_dropped: Cell<bool>,
+    /// The time of the queries since the last turn of background work. If that got less, queries would stay slow.
+    owed_ns: Cell<u64>,
+    usage: Cell<IndexUsage>,
+}
+
+/// What an index has on a shard or a node, in all its copies of slots.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct IndexUsage {
+    /// Indexed documents.
+    pub documents: u64,
+    /// Documents that could not be indexed.
+    pub failures: u64,
+    /// Keys and whole slots that wait to be indexed, and vectors that wait for their graph.
+    pub pending: u64,
+    /// An estimate of its memory.
+    pub bytes: u64,
+    /// The shard's parts of queries.
+    pub queries: u64,
+}
+
+impl Indexes {
+    /// Whether there is nothing to keep up to date or to free.
+    pub fn is_empty(&self) -> bool {
+        self.by_fingerprint.borrow().is_empty() && self.dropped.borrow().is_empty()
+    }
+
+    /// Begins the indexes of the catalog that are new, and drops those that it lacks.
+    pub fn follow(&self, catalog: &Catalog, host: &dyn Host) {
+        self.collect(host);
+        let mut old = self.by_fingerprint.take();
+        let entry = |definition: &Arc<Definition>| {
+            let entry =
+                old.remove(&definition.fingerprint).unwrap_or_else(|| Entry::new(definition, host).into());
+            (definition.fingerprint, entry)
+        };
+        self.by_fingerprint.replace(catalog.definitions().iter().map(entry).collect());
+        old.values().for_each(|entry| entry.is_dropped.set(true));
+        self.dropped.borrow_mut().extend(old.into_values());
+        let prefixes = catalog
+            .definitions()
+            .iter()
+            .flat_map(|one| one.prefixes.iter().map(|prefix| (one.database, prefix.clone())));
+        host.observe(prefixes.collect());
+    }
+
+    /// Takes the changes of keys from the shard.
+    pub fn collect(&self, host: &dyn Host) {
+        let entries = self.by_fingerprint.borrow();
+        host.take_changes(&mut |slot, database, key| {
+            let has = |one: &Definition| one.database == database && key.is_none_or(|key| one.covers(key));
+            entries
+                .values()
+                .filter(|entry| has(&entry.definition))
+                .for_each(|entry| entry.changes.borrow_mut().note(slot, key));
+        });
+    }
+
+    /// The figures of each index by its fingerprint, as of its last use.
+    pub fn usage(&self) -> BTreeMap<u64, IndexUsage> {
+        self.by_fingerprint
+            .borrow()
+            .iter()
+            .map(|(fingerprint, entry)| (*fingerprint, entry.usage.get()))
+            .collect()
+    }
+
+    /// Gives each index a turn of background work. Returns whether more can be done at once.
+    pub async fn work(&self, host: &dyn Host, pace: &Pace<'_>) -> bool {
+        for entry in self.dropped.take() {
+            entry.reset(&mut *entry.index.lock().await, host);
+            host.discard(Box::new(entry.changes.take()));
+        }
+        self.turns.update(|turns| turns + 1);
+        let (entries, mut has_more) = (Vec::from_iter(self.by_fingerprint.borrow().values().cloned()), false);
+        for entry in entries {
+            let mut index = entry.index.lock().await;
+            let until_ns = pace.spent_ns() + entry.owed_ns.take().clamp(TURN_NS_MIN, TURN_NS_MAX);
+            let is_graph_turn =
+                self.turns.get().is_multiple_of(GRAPH_TURN) && index.graph_with_work().is_some();
+            let is_current =
+                !is_graph_turn && self.catch_up((&entry, &mut index), host, until_ns, pace).await.is_some();
+            if index.is_hollow() {
+                entry.reset(&mut index, host);
+            }
+            while let Some(vectors) = index.graph_with_work().filter(|_| pace.spent_ns() < until_ns) {
+                vectors.work(pace).await;
+            }
+            has_more |= !is_current || index.graph_with_work().is_some();
+            entry.note_usage(&index, 0);
+            drop(index);
+            pace.work(200).await;
+        }
+        has_more
+    }
+
+    /// Indexes all changes that were made before the call, unless the pace reaches `until_ns` or is late. Returns the
+    /// slots that it has had to leave for later.
+    async fn catch_up(
+        &self,
+        (entry, index): (&Entry, &mut Index),
+        host: &dyn Host,
+        until_ns: u64,
+        pace: &Pace<'_>,
+    ) -> Option<SlotMask> {
+        let (since_ms, mut locked) = (host.now_ms(), SlotMask::default());
+        // First what an earlier call has left, and then what has come since.
+        for is_last in [false, true] {
+            if is_last {
+                self.collect(host);
+                (index.backlog, locked) = (entry.changes.take(), SlotMask::default());
+            }
+            while index.refresh_one((host, since_ms), (&entry.changes, &mut locked), pace).await {
+                if pace.spent_ns() >= until_ns || pace.check().is_err() {
+                    return None;
+                }
+            }
+        }
+        Some(locked)
+    }
+
+    /// Does a task for those of `slots` that are served here, and returns which these are. [`Task::Count`] and [`Task::Find`]
+    /// need the request.
+    ///
+    /// # Errors
+    /// Then no slot is served.
+    pub async fn execute(
+        &self,
+        (fingerprint, slots): (u64, &SlotMask),
+        (task, request): (Task, Option<&Request>),
+        host: &dyn Host,
+        pace: &Pace<'_>,
+    ) -> Result<(Part, SlotMask)> {
+        let entry = self.by_fingerprint.borrow().get(&fingerprint).cloned().ok_or(Error::Retry)?;
+        let mut index = entry.index.lock().await;
+        pace.review()?;
+        if entry.is_dropped.get() {
+            return Err(Error::Retry);
+        }
+        let (start_ns, is_query) = (pace.spent_ns(), matches!(task, Task::Find(_)));
+        let result = self.execute_locked((&entry, &mut index), slots, (task, request), host, pace).await;
+        entry.owed_ns.update(|owed| owed + pace.spent_ns() - start_ns);
+        entry.note_usage(&index, is_query.into());
+        result
+    }
+
+    async fn execute_locked(
+        &self,
+        (entry, index): (&Entry, &mut Index),
+        slots: &SlotMask,
+        (task, request): (Task, Option<&Request>),
+        host: &dyn Host,
+        pace: &Pace<'_>,
+    ) -> Result<(Part, SlotMask)> {
+        let (mut served, start_ns) = (host.admit(slots), pace.spent_ns());
+        let until_ns = if matches!(task, Task::Describe) { start_ns + DESCRIBE_NS } else { u64::MAX };
+        let locked = self.catch_up((entry, index), host, until_ns, pace).await;
+        pace.check()?;
+        // The keys were read after the slots were admitted. They count if the slots have stayed here, and were not replaced.
+        if pace.spent_ns() > start_ns {
+            self.collect(host);
+            served = host.admit(&served);
+            if let Some(locked) = locked {
+                let replaced = entry.changes.borrow().scans().map(|(slot, _)| slot).collect();
+                served = served.difference(&locked).difference(&replaced);
+            }
+        }
+        let own_scope = index.focus(&served, pace).await?;
+        let (index, collect) = (&*index, || self.collect(host));
+        let scope = own_scope.as_ref().unwrap_or(&index.scope);
+        let context = Context { host, pace, index, scope, changes: &entry.changes, collect: &collect };
+        let part = match (task, request) {
+            (Task::Count, Some(request)) => execute::count(&context, request).await?,
+            (Task::Find(statistics), Some(request)) => execute::find(&context, request, statistics).await?,
+            (Task::ListKeys, _) => list_keys(index, scope),
+            _ => Part {
+                total: scope.docs.len(),
+                figures: entry.figures(index, &served, pace).await?,
+                ..Part::default()
+            },
+        };
+        Ok((part, served))
+    }
+}
+
+fn list_keys(index: &Index, scope: &Scope) -> Part {
+    let row = |doc| Row { key: index.doc(doc).place.1.to_vec(), ..Row::default() };
+    let rows = scope.docs.iter().take(KEYS_LISTED_MAX).map(row).collect();
+    Part { total: scope.docs.len(), rows, ..Part::default() }
+}
+
+impl Entry {
+    fn new(definition: &Arc<Definition>, host: &dyn Host) -> Self {
+        let mut changes = Backlog::default();
+        host.used_slots(definition.database).into_iter().for_each(|slot| changes.note(slot, None));
+        Self {
+            definition: definition.clone(),
+            index: Mutex::new(Index::new(definition.clone())),
+            changes: changes.into(),
+            is_dropped: Cell::new(false),
+            owed_ns: Cell::new(0),
+            usage: Cell::default(),
+        }
+    }
+
+    fn reset(&self, index: &mut Index, host: &dyn Host) {
+        host.discard(Box::new(std::mem::replace(index, Index::new(self.definition.clone()))));
+    }
+
+    fn note_usage(&self, index: &Index, queries: u64) {
+        let backlogs = [&index.backlog, &*self.changes.borrow()];
+        let unlinked: u64 = index.vectors().map(|vectors| vectors.unlinked().len()).sum();
+        self.usage.set(IndexUsage {
+            documents: index.len() as u64,
+            failures: index.failed.len() as u64,
+            pending: unlinked
+                + backlogs.iter().map(|one| (one.keys() + one.scans().len()) as u64).sum::<u64>(),
+            bytes: (index.bytes() + backlogs.iter().map(|one| one.bytes()).sum::<usize>()) as u64,
+            queries: self.usage.get().queries + queries,
+        });
+    }
+
+    async fn figures(&self, index: &Index, slots: &SlotMask, pace: &Pace<'_>) -> Result<Figures> {
+        let terms = index.fields.iter().map(|field| &field.terms);
+        let scans: BTreeMap<_, _> = index.backlog.scans().chain(self.changes.borrow().scans()).collect();
+        let mut figures = Figures {
+            slots: slots.len() as u64,
+            slots_left: scans.iter().filter(|(slot, _)| slots.contains(**slot)).map(|(_, left)| left).sum(),
+            keys_left: index.backlog.keys() as u64,
+            vectors_unlinked: index.vectors().map(|vectors| vectors.unlinked().len()).sum(),
+            terms: terms.clone().map(|terms| terms.len() as u64).sum(),
+            records: terms.clone().map(|terms| terms.places() as u64).sum(),
+            term_bytes: terms.map(|terms| terms.bytes() as u64).sum(),
+            vector_bytes: index.vectors().map(|vectors| vectors.bytes() as u64).sum(),
+            bytes: index.bytes() as u64,
+            ..Figures::default()
+        };
+        for (doc, why) in &index.failed {
+            let (slot, key) = &index.doc(*doc).place;
+            if slots.contains(*slot) {
+                figures.failures += 1;
+                figures.failure.get_or_insert_with(|| (key.to_vec(), why.clone()));
+            }
+            pace.spend(50).await?;
+        }
+        Ok(figures)
+    }
+}

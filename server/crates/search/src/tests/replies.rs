@@ -1,0 +1,178 @@
+//! The replies to commands on a few documents, and the errors.
+
+use super::*;
+use crate::Definition;
+use crate::text::Language;
+
+fn shop() -> Shard {
+    let shard = Shard::new(
+        "SCHEMA title TEXT WEIGHT 2 body TEXT INDEXEMPTY tags TAG INDEXMISSING code TAG CASESENSITIVE SORTABLE \
+         weight NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE",
+    );
+    for (key, title, body, tags, code, weight, v) in [
+        ("a", "Running shoes", "They run in the rain", "sport, Out door", "x-1", "2", [1.0_f32, 0.0]),
+        ("b", "Rain coat", "A coat for runners", "out door", "X-1", "10", [0.0, 3.0]),
+        ("c", "Desk lamp", "", "", "é", "-1.5", [-2.0, 0.0]),
+        ("d", "Broken", "", "", "", "1", [f32::NAN, 0.0]),
+    ] {
+        let texts = [("title", title), ("body", body), ("tags", tags), ("code", code), ("weight", weight)];
+        let texts = texts
+            .into_iter()
+            .filter(|field| *field != ("tags", ""))
+            .map(|(name, text)| (name, text.as_bytes()));
+        let v = v.map(f32::to_le_bytes).concat();
+        shard.put(key, &texts.chain([("v", &v[..])]).collect::<Vec<_>>(), None);
+    }
+    shard
+}
+
+/// Each line has the query, ` ; `, the options, ` -> ` and the reply or a part of the error.
+fn check(command: &str, more: &str, script: &str) {
+    let (shard, vector) = (shop(), [1_f32, 0.0].map(f32::to_le_bytes).concat());
+    for (line, expected) in script.lines().map(|line| line.trim().split_once(" -> ").unwrap()) {
+        let (query, options) = line.split_once(" ; ").unwrap_or((line, more));
+
+        let mut arguments =
+            vec![query.as_bytes(), b"PARAMS", b"6", b"v", &vector, b"two", b"2", b"word", b"COAT"];
+        arguments.extend(options.split(' ').map(str::as_bytes));
+        match shard.run(command, &arguments) {
+            Ok(reply) => assert_eq!(text(&reply), expected, "{line}"),
+            Err(error) => assert!(
+                !expected.starts_with('(') && error.clone().into_text().contains(expected),
+                "{line}: {error:?}"
+            ),
+        }
+    }
+}
+
+#[test]
+fn queries_find_the_right_documents() {
+    check(
+        "FT.SEARCH",
+        "NOCONTENT",
+        r#"* -> (3 a b c)
+        runs -> (1 a)
+        runs ; NOCONTENT VERBATIM -> (0)
+        rain -> (2 b a)
+        rain ; NOCONTENT INFIELDS 1 body -> (1 a)
+        @title:(rain | desk) -lamp -> (1 b)
+        rain coat | lamp -> (2 b c)
+        rain-coat? -> (1 b)
+        "run in the rain" -> (1 a)
+        "rain run" -> (0)
+        the -> (0)
+        the $word -> (1 b)
+        run* -> (2 a b)
+        *amp|*oe* -> (2 c a)
+        rain ~shoes -> (2 a b)
+        (shoes)=>{$weight: 9} | coat -> (2 a b)
+        @body:"" -> (1 c)
+        @tags:{out\ door} @tags:{ SPORT | x } -> (1 a)
+        @code:{X\-1|"é"} -> (2 b c)
+        @code:{x*} -> (1 a)
+        ismissing(@tags) -> (1 c)
+        @weight:[(2 +inf] | @weight:[-inf -$two] -> (1 b)
+        @weight!=2 @weight<10 -> (1 c)
+        * ; NOCONTENT FILTER weight (-1.5 10 INKEYS 2 b c -> (1 b)
+        * ; SORTBY weight DESC LIMIT 1 5 RETURN 3 weight AS w -> (3 a (w 2) c (w -1.5))
+        * ; NOCONTENT SORTBY title -> (3 c b a)
+        * ; NOCONTENT SORTBY code -> (3 b a c)
+        * ; LIMIT 0 0 -> (3)
+        -@code:{x\-1}=>[KNN 5 @v $v AS d] ; RETURN 1 d -> (2 b (d 1) c (d 2))
+        *=>[KNN $two @v $v] ; NOCONTENT SORTBY weight DESC -> (2 b a)
+        @v:[VECTOR_RANGE 1 $v]=>{$YIELD_DISTANCE_AS: d} ; RETURN 1 d SORTBY d -> (2 a (d 0) b (d 1))"#,
+    );
+}
+
+#[test]
+fn a_bad_query_gets_an_error_that_says_where_or_what() {
+    let deep = format!("{}a -> 128 levels", "(".repeat(100_000));
+    check("FT.SEARCH", "NOCONTENT", &deep);
+    check(
+        "FT.SEARCH",
+        "NOCONTENT",
+        r#"(rain coat -> offset 10: expected ')'
+        rain @colour:{red} -> offset 6: Unknown field 'colour'
+        @weight:[1 x] -> offset 11: expected a number
+        @tags:{} -> offset 7: expected a tag
+        @tags:[1 2] -> offset 6: expected '{'
+        "rain -> the closing quote
+        $none -> No such parameter 'none'
+        %rain% -> fuzzy
+        ismissing(@code) -> needs INDEXMISSING
+        rain=>{$slop: 1} -> query attribute 'slop'
+        *=>[KNN 1 @v $two] -> the vector has 1 bytes instead of 8
+        *=>[KNN 1 @title $v] -> not a VECTOR
+        * ; HIGHLIGHT -> option of FT.SEARCH 'HIGHLIGHT'
+        * ; DIALECT 1 -> DIALECT '1'
+        * ; SORTBY v -> Property 'v'
+        * ; RETURN 2 title -> the count of RETURN
+        * ; LIMIT 999999 2 -> the count of LIMIT"#,
+    );
+}
+
+#[test]
+fn aggregations_compute_rows_and_groups() {
+    check(
+        "FT.AGGREGATE",
+        "",
+        r#"* ; LOAD 1 __key -> (3 (__key a) (__key b) (__key c))
+        * ; APPLY -@weight^2+1e+1%4 AS x FILTER @x>-50&&!exists(@tags) -> (1 (weight -1.5 x -0.25))
+        * ; APPLY format('%s%%',upper(substr(@title,-4,2))) AS x SORTBY 2 @x DESC MAX 2 -> (3 (title Desk lamp x LA%) (title Running shoes x HO%))
+        * ; APPLY split(lower(@tags)) AS t GROUPBY 1 @t REDUCE COUNT 0 AS n REDUCE TOLIST 1 @code AS all -> (3 (t out door n 2 all (X-1 x-1)) (t sport n 1 all (x-1)) (t nil n 1 all (é)))
+        rain ; GROUPBY 0 REDUCE AVG 1 weight REDUCE STDDEV 1 weight AS s APPLY floor(@s*100) AS s -> (1 (__generated_aliasavgweight 6 s 565))
+        * ; GROUPBY 0 REDUCE QUANTILE 2 @weight 0.5 AS m REDUCE FIRST_VALUE 4 @code BY @weight DESC AS f REDUCE MIN 1 @weight AS l -> (1 (m 2 f X-1 l -1.5))
+        *=>[KNN 2 @v $v AS d] ; GROUPBY 0 REDUCE SUM 1 @d AS s REDUCE COUNT_DISTINCT 1 @code AS c -> (1 (s 1 c 2))
+        * ; LOAD 1 @code LIMIT 1 1 -> (3 (code X-1))
+        * ; GROUPBY 1 @code FILTER @weight>1 -> Property 'weight'
+        * ; APPLY 1+*2 AS x -> offset 2 of an expression
+        * ; APPLY geodistance(1) AS x -> function 'geodistance'
+        * ; GROUPBY 0 REDUCE RANDOM_SAMPLE 2 @code 1 -> reducer 'RANDOM_SAMPLE'"#,
+    );
+    let doubling = " APPLY format('%s%s',@title,@title) AS title".repeat(40);
+    check("FT.AGGREGATE", "", &format!("lamp ;{doubling} -> LIMIT"));
+}
+
+#[test]
+fn a_definition_is_refused_by_the_name_of_what_is_wrong() {
+    for (definition, expected) in [
+        ("TEMPORARY 5 SCHEMA a TEXT", "'TEMPORARY'"),
+        ("ON HASH", "no SCHEMA"),
+        ("SCHEMA a GEO", "'GEO'"),
+        ("SCHEMA a TEXT PHONETIC dm:en", "'PHONETIC'"),
+        ("SCHEMA a NUMERIC NOSTEM", "'NOSTEM'"),
+        ("SCHEMA a TEXT b AS a TAG", "Duplicate field"),
+        ("ON JSON SCHEMA $[ AS a TAG", "offset 2"),
+        ("SCHEMA v VECTOR FLAT 4 TYPE FLOAT16 DIM 2", "'FLOAT16'"),
+        ("SCHEMA v VECTOR HNSW 4 TYPE FLOAT32 DIM 2", "DISTANCE_METRIC"),
+    ] {
+        let stored = StoredIndex::new(0, "index".into(), definition.split(' ').map(String::from).collect());
+        let error = Definition::parse(&stored).err().expect(definition).into_text();
+        assert!(error.contains(expected), "{definition}: {error}");
+    }
+}
+
+#[test]
+fn no_mix_of_tokens_and_no_word_panics() {
+    let tokens: Vec<_> = r#"( ) | - ~ * @title: @tags: @weight: @v: { } [ ] " ' \ $v $two => KNN VECTOR_RANGE 1 inf é rain $weight: @weight split( , ^ !"#
+        .split(' ')
+        .chain([" "; 3])
+        .collect();
+    let (shard, random) = (shop(), Random(Cell::new(0)));
+    let definition = &shard.catalog.definitions()[0];
+    for _ in 0..20_000 {
+        let line: String = (0..=random.below(9)).map(|_| tokens[random.below(tokens.len())]).collect();
+        let line = line.as_bytes();
+        let arguments: [&[u8]; 9] = [line, b"PARAMS", b"4", b"v", &[0; 8], b"two", b"2", b"DIALECT", b"2"];
+        _ = Request::parse(definition, lookup(b"FT.SEARCH").unwrap().id, &arguments);
+        _ = Request::parse(definition, lookup(b"FT.AGGREGATE").unwrap().id, &[b"*", b"FILTER", line]);
+    }
+    let alphabets =
+        ["aeiouysnrtlgéäßıi'", "αεηιουάίσντκμρ", "аеиоуыяйнтсвлё", "ابتنهيوالمةىكف", "கஙசடணதநபமயரலவனாிு்ை"];
+    for letters in alphabets.map(|letters| letters.chars().collect::<Vec<_>>()) {
+        for _ in 0..1000 {
+            let word: String = (0..=random.below(9)).map(|_| letters[random.below(letters.len())]).collect();
+            Language::ALL.iter().for_each(|language| _ = language.stem(word.as_bytes()));
+        }
+    }
+}

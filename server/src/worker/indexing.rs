@@ -1,0 +1,153 @@
+//! Keeps a shard's search indexes up to date, and is their host.
+//!
+//! The indexes belong to the shard's thread and not to its state, so work on them leaves the shard to other threads.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use carousel_cluster::SlotMask;
+use carousel_protocol::{Database, SlotId};
+use carousel_runtime::{LocalNotify, current};
+use carousel_search::limits::INDEXING_STEP_NS;
+use carousel_search::{Host, Indexes, NoteChange, Pace, Pending, Scheduler};
+use carousel_shard::slot::Serve;
+use carousel_shard::{CommitWait, Refusal};
+use carousel_store::{KeyHasher, Table};
+
+use super::ShardHandle;
+
+/// A thread's indexes.
+#[derive(Default)]
+pub(super) struct Indexing {
+    indexes: Indexes,
+    /// The version of the catalog that they follow.
+    version: Cell<u64>,
+    /// Set on each tick while there are any.
+    is_due: LocalNotify,
+    has_usage: Cell<bool>,
+}
+
+/// The shard and the event loop, as one piece of search work sees them.
+pub(crate) struct SearchHost<'a> {
+    handle: &'a ShardHandle,
+    until_ns: u64,
+    /// What the reply waits for.
+    pub(crate) waits: RefCell<Vec<CommitWait>>,
+    /// Why a slot was not admitted.
+    pub(crate) refusal: RefCell<Option<Refusal>>,
+}
+
+impl<'a> SearchHost<'a> {
+    pub(crate) fn new(handle: &'a ShardHandle, until_ns: u64) -> Self {
+        Self { handle, until_ns, waits: RefCell::default(), refusal: RefCell::default() }
+    }
+}
+
+impl Scheduler for SearchHost<'_> {
+    fn pause(&self) -> Pending<'_> {
+        self.handle.core.let_go();
+        Box::pin(async {
+            current::yield_now().await;
+            self.handle.now();
+        })
+    }
+
+    fn sleep(&self) -> Pending<'_> {
+        Box::pin(current::sleep(Duration::from_millis(1)))
+    }
+
+    fn is_late(&self) -> bool {
+        self.handle.now().mono_ns > self.until_ns
+    }
+}
+
+impl Host for SearchHost<'_> {
+    fn now_ms(&self) -> u64 {
+        self.handle.now().unix_ms
+    }
+
+    fn read(&self, slot: SlotId, database: Database, read: &mut dyn FnMut(&Table, &KeyHasher)) -> bool {
+        let core = self.handle.core.borrow();
+        // A locked slot may hold half of a transaction, or have lent its tables.
+        let is_free = core.serve(slot) != Serve::Locked;
+        is_free.then(|| read(core.tables.table(slot, database), core.tables.hasher())).is_some()
+    }
+
+    fn used_slots(&self, database: Database) -> Vec<SlotId> {
+        let core = self.handle.core.borrow();
+        let is_used = |slot: &SlotId| {
+            core.serve(*slot) == Serve::Locked || !core.tables.table(*slot, database).is_empty()
+        };
+        core.tables.slots().filter(is_used).collect()
+    }
+
+    fn observe(&self, prefixes: Vec<(Database, Vec<u8>)>) {
+        self.handle.core.borrow_mut().tables.observe(prefixes);
+    }
+
+    fn take_changes(&self, note: &mut NoteChange<'_>) {
+        let changes = self.handle.core.borrow_mut().tables.take_changed();
+        changes.iter().for_each(|changed| note(changed.slot, changed.database, changed.key.as_deref()));
+    }
+
+    fn admit(&self, slots: &SlotMask) -> SlotMask {
+        let now = self.handle.now();
+        let (served, refusal) =
+            self.handle.core.borrow_mut().admit_search(now, slots, &mut self.waits.borrow_mut());
+        self.refusal.replace_with(|earlier| refusal.or(earlier.take()));
+        self.handle.end_batch();
+        served
+    }
+
+    fn discard(&self, garbage: Box<dyn Send>) {
+        // If no thread can be started, it is freed here.
+        let _ = std::thread::Builder::new().name("free".into()).spawn(move || drop(garbage));
+    }
+}
+
+impl ShardHandle {
+    /// The shard's indexes, as the node's latest catalog has them. None before the data is loaded.
+    pub(crate) fn indexes(&self) -> &Indexes {
+        let (indexing, catalog) = (&self.indexing, &self.node.search.catalog);
+        let version = catalog.version();
+        if !self.is_loading() && indexing.version.replace(version) != version {
+            indexing.indexes.follow(&catalog.load(), &SearchHost::new(self, u64::MAX));
+            indexing.is_due.set();
+        }
+        &indexing.indexes
+    }
+
+    /// Collects the changed keys, publishes the figures, and ends idle cursors.
+    pub(super) fn tick_indexes(&self) {
+        let (indexes, host) = (self.indexes(), SearchHost::new(self, u64::MAX));
+        // A loan may bring changes that were collected for another shard's indexes.
+        indexes.collect(&host);
+        if self.indexing.has_usage.replace(!indexes.is_empty()) || !indexes.is_empty() {
+            self.publish_index_usage();
+            self.indexing.is_due.set();
+        }
+        if self.id.index() == 0 {
+            let idle = self.node.search.cursors.lock().expire(host.now_ms());
+            if !idle.is_empty() {
+                host.discard(Box::new(idle));
+            }
+        }
+    }
+
+    fn publish_index_usage(&self) {
+        let usage = self.indexing.indexes.usage();
+        self.core.borrow_mut().tables.set_derived_bytes(usage.values().map(|one| one.bytes as usize).sum());
+        self.node.search.set_usage(self.id, usage);
+    }
+}
+
+/// Indexes in the background, until the shard stops.
+pub(super) async fn index_loop(handle: Rc<ShardHandle>) {
+    let host = SearchHost::new(&handle, u64::MAX);
+    let pace = Pace::new(&host, INDEXING_STEP_NS);
+    while handle.is_running.get() {
+        handle.indexing.is_due.wait().await;
+        while handle.is_running.get() && handle.indexes().work(&host, &pace).await {}
+    }
+}

@@ -38,6 +38,7 @@ MODULE_COMMANDS = [
         "ARRINSERT ARRPOP ARRTRIM ARRINDEX ARRLEN OBJKEYS OBJLEN TYPE RESP DEBUG",
         "BF": "RESERVE ADD MADD INSERT EXISTS MEXISTS CARD INFO SCANDUMP LOADCHUNK",
         "CF": "RESERVE ADD ADDNX INSERT INSERTNX EXISTS MEXISTS COUNT DEL INFO SCANDUMP LOADCHUNK",
+        "FT": "CREATE ALTER DROPINDEX ALIASADD ALIASUPDATE ALIASDEL _LIST INFO SEARCH AGGREGATE CURSOR",
         "CMS": "INITBYDIM INITBYPROB INCRBY QUERY MERGE INFO",
         "TOPK": "RESERVE ADD INCRBY QUERY COUNT LIST INFO",
         "TDIGEST": "CREATE RESET ADD MERGE MIN MAX QUANTILE CDF RANK REVRANK BYRANK BYREVRANK TRIMMED_MEAN INFO",
@@ -64,7 +65,7 @@ LEFT_OUT = {
     "CLUSTERSCAN": "Redis does not have it; in the Rust tests",
     "CAROUSEL": "Redis has none of it; in the Rust tests",
     **{f"CO.{name}": "Redis does not have it; in the Rust tests" for name in "OPEN PING CLOSE PUT GET WATCH EXEC LOCK UNLOCK".split()},
-    **{name: "the other Redis has no modules; in test_json.py and test_value_types.py" for name in [*MODULE_COMMANDS, "MODULE"]},
+    **{name: "the other Redis has no modules; in test_json.py, test_value_types.py and test_search.py" for name in [*MODULE_COMMANDS, "MODULE"]},
     "CLIENT|QUORUM": "Redis does not have it; in the Rust tests",
     "CLIENT|FORWARD": "Redis does not have it; in test_unsharded.py",
 }

@@ -1,4 +1,4 @@
-"""Makes certificates and keys with the openssl program. Files are named by their stem: `node` is node.crt and node.key."""
+"""Makes certificates and keys with the openssl program. The stem `node` names node.crt and node.key."""
 
 import shutil
 import subprocess
@@ -46,7 +46,7 @@ class Issuer:
             self.slow_keys[name, kind] = shutil.copy(self.path(f"{name}.key"), self.path(f"{name}.{kind}"))
 
     def issue(self, name, by=None, extensions=None, key="EC:P-256", digest="sha256", days=(-1, 9), subject=None):
-        """Signs itself unless `by` is given. `extensions` default to a CA's or a leaf's; without any it is version 1."""
+        """Signs itself unless `by` is given. `extensions` default to a CA's or a leaf's. With none, it is version 1."""
         self.key(name, key)
         if extensions is None:
             extensions = LEAF if by else CA

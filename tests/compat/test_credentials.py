@@ -100,12 +100,12 @@ def test_unusual_certificates_work_between_nodes_and_in_cluster_admin(workspace,
         locked = ["--tls-client-cert-file", files.path("node.crt"), "--tls-client-key-file", files.path("locked.key")]
         nodes = [cluster.start(*locked, "--tls-client-key-file-pass", "word") for _ in range(2)]
         cluster.flags = [*cluster.flags[:-1], files.path("locked.key")]
-        with pytest.raises(AssertionError, match="locked.key is encrypted: give its password with --key-password"):
+        with pytest.raises(AssertionError, match=r"locked\.key is encrypted: give its password with --key-password"):
             cluster.admin("status")
         cluster.flags += ["--key-password", "word"]
         cluster.admin("create", "--replicas", "2", *(node.address for node in nodes))
         cluster.await_health()
-        with pytest.raises(AssertionError, match="not valid for the name 127.0.0.2"):
+        with pytest.raises(AssertionError, match=r"not valid for the name 127\.0\.0\.2"):
             cluster.admin("--sni", "127.0.0.2", "status")
 
 

@@ -10,6 +10,7 @@ import redis
 import harness
 
 NAMES = ["a", "b", "c", "é"]
+PATTERNS = ["a", "a.?", "[b-é]"]
 SCALARS = [None, True, False, 2, 3, -5, 2.0, 2.5, "", "a", "ab", "b", "é"]
 
 
@@ -71,9 +72,7 @@ class Generator(random.Random):
                 comparison,
                 comparison,
                 lambda: self.choice(["@", "!@"]) + self.segments(depth),
-                lambda: (
-                    f"{self.choice(['match', 'search'])}({self.singular(depth)}, '{self.choice(['a', 'a.?', '[b-é]'])}')"
-                ),
+                lambda: f"{self.choice(['match', 'search'])}({self.singular(depth)}, '{self.choice(PATTERNS)}')",
                 # Against the RFC, the other library fails the test `@` for a value such as `false`.
                 lambda: f"{comparison()} {self.choice(['&&', '||'])} {comparison()} && {self.singular(depth, 1)}",
                 lambda: f"!({comparison()} || {comparison()})",

@@ -1,4 +1,4 @@
-"""Generated certificates and keys: Carousel admits the clients that Redis admits, and serves with the files that it does."""
+"""Of generated certificates and keys, Carousel admits the clients and serves with the files that Redis does."""
 
 import socket
 import ssl
@@ -9,8 +9,20 @@ import pytest
 import harness
 from issuing import CA, LEAF, Issuer
 
-KEYS = "EC:P-256 EC:P-384 EC:P-521 EC:P-224 EC:secp256k1 RSA:1024 RSA:2048 RSA:4608 RSA-PSS:2048 ED25519 ED448".split()
-DIGESTS = "md5 sha1 sha224 sha256 sha384 sha512 sha3-256".split()
+KEYS = [
+    "EC:P-256",
+    "EC:P-384",
+    "EC:P-521",
+    "EC:P-224",
+    "EC:secp256k1",
+    "RSA:1024",
+    "RSA:2048",
+    "RSA:4608",
+    "RSA-PSS:2048",
+    "ED25519",
+    "ED448",
+]
+DIGESTS = ["md5", "sha1", "sha224", "sha256", "sha384", "sha512", "sha3-256"]
 DATES = [(-9, -2), (2, 9), (-1, 36500)]
 EXTENSIONS = [
     "basicConstraints=CA:FALSE",

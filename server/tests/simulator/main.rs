@@ -22,6 +22,7 @@ mod election;
 mod events;
 mod faults;
 mod group;
+mod indexes;
 mod links;
 mod membership;
 mod model;
@@ -130,16 +131,20 @@ fn requested_hand_overs_break_no_invariant() {
 }
 
 #[test]
-fn all_copies_of_json_and_probabilistic_values_end_the_same() {
+fn all_copies_of_json_and_probabilistic_values_end_the_same_and_indexes_equal_their_keys() {
     silence_panics();
-    let (count, copies) = (setting("CAROUSEL_SIM_EXTENSION_SEEDS").unwrap_or(20), AtomicU64::new(0));
+    let (count, copies) = (setting("CAROUSEL_SIM_EXTENSION_SEEDS").unwrap_or(20), [0, 0].map(AtomicU64::new));
     let failed = run_each(1, count, 1, |seed| {
-        copies.fetch_add(run::run_with_extensions(seed, STEPS)? as u64, Ordering::Relaxed);
+        let found = run::run_with_extensions(seed, STEPS)?;
+        copies.iter().zip(found).for_each(|(sum, found)| _ = sum.fetch_add(found, Ordering::Relaxed));
         Ok(())
     });
     assert!(failed.is_empty(), "by seed: {failed:?}");
-    let copies = copies.into_inner();
-    assert!(copies >= 10 * count, "{copies} copies in {count} seeds");
+    let [copies, documents] = copies.map(AtomicU64::into_inner);
+    assert!(
+        copies >= 10 * count && documents >= 2 * count,
+        "{copies} copies and {documents} documents in {count} seeds"
+    );
 }
 
 #[test]

@@ -9,6 +9,7 @@ use carousel_server::store::Value;
 
 use super::checks::Counts;
 use super::events::Event;
+use super::indexes::Indexing;
 use super::plant::Plant;
 use super::scenario::MS;
 use super::world::{PROGRESS, World};
@@ -58,8 +59,9 @@ pub fn run_with_requests(seed: u64, steps: u64) -> Result<Outcome, Violation> {
     })
 }
 
-/// As [`run`], with writes of JSON and probabilistic values. Returns how many copies of such values exist in the end.
-pub fn run_with_extensions(seed: u64, steps: u64) -> Result<usize, Violation> {
+/// As [`run`], with writes of JSON and probabilistic values. Returns how many copies of such values exist in the end, and
+/// how many documents the indexes have.
+pub fn run_with_extensions(seed: u64, steps: u64) -> Result<[u64; 2], Violation> {
     catch_violation(None, || {
         let mut world = World::new(seed, Plant::Nothing, false);
         world.uses_extensions = true;
@@ -68,10 +70,10 @@ pub fn run_with_extensions(seed: u64, steps: u64) -> Result<usize, Violation> {
             world.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(|process| &process.seats);
         let tables =
             seats.flat_map(|seat| seat.core.tables.slots().flat_map(|slot| seat.core.tables.tables_of(slot)));
-        tables
+        let values = tables
             .flat_map(|(_, table)| table.iter())
-            .filter(|entry| matches!(entry.value(), Value::Extension(_)))
-            .count()
+            .filter(|entry| matches!(entry.value(), Value::Extension(_)));
+        [values.count() as u64, world.indexed_documents]
     })
 }
 
@@ -99,15 +101,17 @@ fn run_world(world: &mut World, steps: u64) -> Outcome {
         world.apply(proposal, &ConfigCommand::RaisePeerVersion(PEER_VERSION));
     }
     world.after(100 * MS, Event::Fault);
-    let mut taken = 0;
+    let (mut taken, mut indexing) = (0, world.uses_extensions.then(Indexing::new));
     while taken < steps {
         let event = world.next().expect("ticks never end");
         world.happen(event);
         taken += 1;
+        indexing.iter_mut().filter(|_| taken % 100 == 0).for_each(|indexing| indexing.work(world));
     }
     world.heal();
     taken += world.come_to_rest();
     world.check_content();
+    world.indexed_documents = indexing.map_or(0, |mut indexing| indexing.check(world));
     let last = world.rng.next();
     world.trace.fold(&[last, world.checks.counts.requests]);
     Outcome { hash: world.trace.hash(), steps: taken, ms: world.now / MS, counts: world.checks.counts }

@@ -91,6 +91,8 @@ pub struct World {
     pub moves_by_request: bool,
     /// Clients change JSON and probabilistic values instead of big collections.
     pub uses_extensions: bool,
+    /// What the search indexes of such a run have in the end.
+    pub indexed_documents: u64,
     /// What happens at some step of a move.
     pub ambush: Option<Ambush>,
     /// A node that is not restarted until all faults have ended.
@@ -133,6 +135,7 @@ impl World {
             healed: false,
             moves_by_request: false,
             uses_extensions: false,
+            indexed_documents: 0,
             ambush: None,
             lost_node: None,
             queue: BinaryHeap::new(),

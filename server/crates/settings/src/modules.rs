@@ -31,7 +31,7 @@ pub(super) fn skipped(name: &str, values: &[String]) -> Option<String> {
     let stem = Path::new(path).file_stem()?.to_str()?;
     BUNDLED.contains(&stem.strip_prefix("lib").unwrap_or(stem)).then(|| {
         format!(
-            "loadmodule {path}: has no effect, modules are not supported. JSON and the probabilistic types are built in"
+            "loadmodule {path}: has no effect, modules are not supported. JSON, the probabilistic types and search are built in"
         )
     })
 }

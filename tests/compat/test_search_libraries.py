@@ -131,6 +131,9 @@ def test_redis_om_models(url):
     class Address(EmbeddedJsonModel, index=True):
         city: str = Field(index=True)
 
+        class Meta:
+            database, embedded = connection, True
+
     class Customer(JsonModel, index=True):
         email: str = Field(index=True)
         age: int = Field(index=True, sortable=True)

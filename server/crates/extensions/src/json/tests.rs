@@ -30,7 +30,7 @@ fn commands_change_all_matches_or_none() {
         JSON.ARRINSERT k $..a -2 "i" => (5 3)
         JSON.ARRPOP k $..a 1 => ({"a":["i",7,8]} 7)
         JSON.ARRTRIM k .a 1 -2 => 2
-        JSON.ARRINDEX k $.* 7.0 => (1 nil nil nil nil)
+        JSON.ARRINDEX k $.* 7 => (1 nil nil nil nil)
         JSON.NUMMULTBY k $..n 10 => ERR result is not a number
         JSON.NUMINCRBY k $.* 1 => [null,10,null,null,null]
         JSON.NUMINCRBY k s 1 => WRONGTYPE

@@ -90,8 +90,8 @@ impl FieldIndex {
         if attribute.has(Flag::Sortable) {
             let bytes = |text: &Option<Box<[u8]>>| text.as_ref().map_or(0, |text| 24 + text.len());
             let new = texts.first().map(|text| attribute.sort_text(text).into());
-            self.sort_bytes = self.sort_bytes + bytes(&new) - bytes(&self.sort_texts[doc]);
-            self.sort_texts[doc] = new;
+            self.sort_bytes += bytes(&new);
+            self.sort_bytes -= bytes(&std::mem::replace(&mut self.sort_texts[doc], new));
         }
         self.terms.remove(doc, pace).await;
         let (mut terms, mut word, mut words) = (Vec::new(), String::new(), 0);

@@ -7,7 +7,7 @@ use carousel_protocol::feed::Sources;
 use tokio::time::Instant;
 
 use super::slots::{Head, Note, Refusal, Slots};
-use super::writer::{NEEDS_CLUSTER, Writer};
+use super::writer::{NEEDS_CLUSTER, Writer, has_no_modes};
 use super::{Cluster, StandbyArgs, refused};
 use crate::backup::meter::Meter;
 use crate::backup::signal::until_stopped;
@@ -22,7 +22,7 @@ const PROMOTION_PATIENCE: Duration = Duration::from_secs(20);
 /// Runs until a signal comes, or another process takes over.
 pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyArgs) -> Result<()> {
     let destination = Destination::connect(&standby.target).await?;
-    check_fit(standby, &source.sources, destination.is_lone()).map_err(refused)?;
+    check_fit(standby, &source.sources, has_no_modes(&destination).await?).map_err(refused)?;
     let mut slots = Slots::new(&destination);
     let head = loop {
         let head = slots.head().await?;

@@ -10,6 +10,7 @@ use carousel_protocol::{Database, SlotId};
 
 use super::slots::{Head, Note, Refusal, Slots};
 use crate::capture::{Collected, Moment};
+use crate::loader::Destination;
 
 /// The nodes hold a batch in memory besides their keys. More changes take several batches, with no whole moment between.
 const BATCH_BYTES_MAX: usize = 64 << 20;
@@ -18,6 +19,12 @@ const PART_BYTES_MAX: usize = 512 << 10;
 const SENT_BYTES_MAX: usize = 4 << 20;
 
 pub(super) const NEEDS_CLUSTER: &str = "the source has unsharded databases, so the standby must be a cluster: run `cluster-admin create` with its node";
+
+/// Whether the standby is a node outside any cluster. A cluster of one node can have unsharded databases.
+pub(super) async fn has_no_modes(standby: &Destination) -> Result<bool> {
+    let is_refused = |reply: Reply| reply.as_error().is_some_and(|text| text.contains("in no cluster"));
+    Ok(standby.is_lone() && is_refused(standby.call(&[b"CAROUSEL", b"DATABASE"]).await?))
+}
 
 /// The only process that changes a standby, until another one sets the fence.
 pub(super) struct Writer {
@@ -134,7 +141,7 @@ impl Writer {
 
     /// Gives the databases the source's modes and slots. Returns false if one had to be emptied for that.
     async fn change_modes(&mut self, homes: &BTreeMap<u16, SlotId>) -> Result<bool> {
-        if self.slots.destination.is_lone() {
+        if has_no_modes(&self.slots.destination).await? {
             bail!(NEEDS_CLUSTER);
         }
         let mut clear = EffectsBuf::default();

@@ -21,7 +21,8 @@ from tokenizers import Tokenizer  # type: ignore[import-not-found]
 MANUAL = Path(__file__).resolve().parents[2]
 #: sentence-transformers/all-MiniLM-L6-v2 in the ONNX format, which runs without PyTorch.
 MODEL = "Xenova/all-MiniLM-L6-v2"
-SCHEMA = "page TAG text TEXT embedding VECTOR HNSW 6 TYPE FLOAT32 DIM 384 DISTANCE_METRIC COSINE"
+DEFINITION = """PREFIX 1 manual: SCHEMA page TAG text TEXT
+    embedding VECTOR HNSW 6 TYPE FLOAT32 DIM 384 DISTANCE_METRIC COSINE"""
 
 
 def passages() -> Iterator[tuple[str, str]]:
@@ -61,7 +62,7 @@ def main() -> None:
         pipeline = client.pipeline(transaction=False)
         for number, (page, text) in enumerate(passages()):
             pipeline.hset(f"manual:{number}", mapping={"page": page, "text": text, "embedding": model.embed(text)})
-        pipeline.execute_command("FT.CREATE", "manual", "PREFIX", 1, "manual:", "SCHEMA", *SCHEMA.split())
+        pipeline.execute_command("FT.CREATE", "manual", *DEFINITION.split())  # type: ignore[no-untyped-call]
         pipeline.execute()
 
     query = Query("*=>[KNN 3 @embedding $question AS distance]").return_fields("page", "text", "distance")

@@ -139,6 +139,8 @@ def test_a_user_needs_all_keys_of_an_index(tmp_path):
         f"FT.ALIASUPDATE alias own;FT.DROPINDEX own DD;FT.CURSOR READ wide {cursor};CAROUSEL INDEXES"
     ).split(";"):
         assert "permissions" in refusal(app, line), line
+    for line in "FT.CURSOR READ", "FT.CURSOR HELP", f"FT.CURSOR OTHER wide {cursor}":
+        assert "syntax error" in refusal(client, line)
     assert run(client, f"FT.CURSOR DEL wide {cursor}") == b"OK"
 
 
@@ -156,8 +158,24 @@ def test_the_memory_of_an_index_counts_towards_maxmemory(tmp_path):
 
     run(client, "FT.CREATE i SCHEMA t TEXT")
     eventually("writes are refused", is_full)
+    assert "maxmemory" in refusal(client, "FT.CREATE other SCHEMA t TAG")
     run(client, "FT.DROPINDEX i")
     eventually("writes are accepted", lambda: not is_full())
+
+    # The whole index takes 25 MiB, so about a third of the keys fit.
+    client.config_set("maxmemory-policy", "allkeys-lru")
+    run(client, "FT.CREATE i SCHEMA t TEXT")
+    assert run(client, "FT.SEARCH i * LIMIT 0 0")[0] > 0
+    eventually("keys are evicted", lambda: client.dbsize() < 1500)
+    time.sleep(0.5)
+    assert client.dbsize() > 400
+
+
+def test_a_key_whose_attributes_are_too_large_together_is_not_indexed(tmp_path):
+    client = moments.proxy(moments.lone(tmp_path))
+    client.hset("key", "field", "x" * 500_000)
+    run(client, "FT.CREATE i SCHEMA " + " ".join(f"field AS a{number} TAG" for number in range(1000)))
+    assert run(client, "FT.SEARCH i *") == [0] and client.ft("i").info()["hash_indexing_failures"] == 1
 
 
 def test_the_metrics_and_the_console_have_each_index(tmp_path):

@@ -5,6 +5,7 @@ use super::{Arity, CommandId, CommandSpec, Flags, Keys, Place, SubcommandSpec};
 
 const READ: &[Flags] = &[Flags::READONLY, Flags::NOSCRIPT, Flags::NO_MULTI];
 const WRITE: &[Flags] = &[Flags::WRITE, Flags::NOSCRIPT, Flags::NO_MULTI];
+const GROWING: &[Flags] = &[Flags::WRITE, Flags::DENYOOM, Flags::NOSCRIPT, Flags::NO_MULTI];
 const DROP: &[Flags] = &[Flags::WRITE, Flags::NOSCRIPT, Flags::NO_MULTI, Flags::DANGEROUS];
 /// The first version of Redis that has these commands without a separate module.
 const SINCE: &str = "8.0.0";
@@ -20,8 +21,14 @@ const fn row(
 }
 
 pub(super) const ROWS: &[CommandSpec] = &[
-    row(CommandId::FtCreate, "FT.CREATE", AtLeast(5), WRITE, "Creates an index of hashes or JSON documents."),
-    row(CommandId::FtAlter, "FT.ALTER", AtLeast(6), WRITE, "Adds attributes to an index."),
+    row(
+        CommandId::FtCreate,
+        "FT.CREATE",
+        AtLeast(5),
+        GROWING,
+        "Creates an index of hashes or JSON documents.",
+    ),
+    row(CommandId::FtAlter, "FT.ALTER", AtLeast(6), GROWING, "Adds attributes to an index."),
     row(
         CommandId::FtDropIndex,
         "FT.DROPINDEX",

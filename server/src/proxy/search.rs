@@ -7,7 +7,7 @@ use carousel_acl::{Context, Denial};
 use carousel_cluster::SlotMask;
 use carousel_cluster::config::IndexChange;
 use carousel_node::control_request::ControlRequest;
-use carousel_protocol::command_table::CommandId;
+use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::ReplyWriter;
 use carousel_runtime::random::random_bytes;
 use carousel_search::limits::{QUERY_STEP_NS, TIMEOUT_MS_DEFAULT};
@@ -66,6 +66,15 @@ impl Proxy {
         let (catalog, id) = (self.handle.node.search.catalog.load(), command.spec.id);
         let (arguments, database): (Vec<_>, _) =
             (command.argv().iter().skip(1).collect(), command.database.plain());
+        if id == CommandId::FtCursor
+            && !command.spec.subcommand(arguments[0]).is_some_and(|sub| sub.arity.fits(1 + arguments.len()))
+        {
+            return Err(Error::Refused("ERR syntax error. Use FT.CURSOR READ|DEL index cursor".into()));
+        }
+        if command.spec.flags.contains(Flags::DENYOOM) {
+            let made = self.handle.make_room(self.handle.now(), [self.handle.first_slot()]);
+            made.map_err(|refusal| Error::Refused(refusal.into_text().into()))?;
+        }
         match id {
             CommandId::FtList => {
                 let all = catalog.definitions().iter().filter(|one| one.database == database);
@@ -224,7 +233,7 @@ impl Proxy {
                     Err(undelivered) => reason = undelivered.reason,
                 }
             }
-            let Some(slot) = open.iter().next() else { return Ok(parts) };
+            let Some(slot) = open.first() else { return Ok(parts) };
             // The index may have been dropped or altered.
             let catalog = self.handle.node.search.catalog.load();
             if catalog.find(index.database, index.name.as_bytes())?.fingerprint != index.fingerprint {

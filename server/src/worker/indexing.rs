@@ -74,7 +74,7 @@ impl Host for SearchHost<'_> {
         is_free.then(|| read(core.tables.table(slot, database), core.tables.hasher())).is_some()
     }
 
-    fn used_slots(&self, database: Database) -> Vec<SlotId> {
+    fn used_slots(&self, database: Database) -> SlotMask {
         let core = self.handle.core.borrow();
         let is_used = |slot: &SlotId| {
             core.serve(*slot) == Serve::Locked || !core.tables.table(*slot, database).is_empty()
@@ -137,7 +137,9 @@ impl ShardHandle {
 
     fn publish_index_usage(&self) {
         let usage = self.indexing.indexes.usage();
-        self.core.borrow_mut().tables.set_derived_bytes(usage.values().map(|one| one.bytes as usize).sum());
+        let bytes = usage.values().map(|one| one.bytes as usize).sum();
+        let keys = usage.values().map(|one| one.documents as usize).max().unwrap_or(0);
+        self.core.borrow_mut().tables.set_derived_bytes(bytes, keys, self.indexing.indexes.waiting_keys());
         self.node.search.set_usage(self.id, usage);
     }
 }

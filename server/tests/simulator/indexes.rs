@@ -122,7 +122,7 @@ impl Host for Seat<'_> {
             .is_some()
     }
 
-    fn used_slots(&self, database: Database) -> Vec<SlotId> {
+    fn used_slots(&self, database: Database) -> SlotMask {
         let tables = &self.core.borrow().tables;
         tables.slots().filter(|slot| !tables.table(*slot, database).is_empty()).collect()
     }

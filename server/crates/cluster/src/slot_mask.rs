@@ -54,6 +54,12 @@ impl SlotMask {
         self.0.iter().all(|word| *word == 0)
     }
 
+    /// The least slot.
+    pub fn first(&self) -> Option<SlotId> {
+        let at = self.0.iter().position(|word| *word != 0)?;
+        SlotId::new(64 * at as u16 + self.0[at].trailing_zeros() as u16)
+    }
+
     /// The slots, ascending.
     pub fn iter(&self) -> impl Iterator<Item = SlotId> {
         (0..).zip(self.0.iter()).flat_map(|(at, word): (u16, _)| {

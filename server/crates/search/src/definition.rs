@@ -180,11 +180,18 @@ impl Attribute {
             }
         };
         let mut flags = BTreeSet::new();
-        // An attribute may have the name of an option.
-        while !words.0.get(1).is_some_and(|next| is(next, "AS") || KINDS.iter().any(|kind| is(next, kind))) {
+        loop {
             let flag = FLAGS.iter().find(|(_, name, kinds)| kinds.contains(&kind.name()) && words.take(name));
             match (&mut kind, flag) {
                 (_, Some((flag, ..))) => _ = flags.insert(*flag),
+                // The next attribute may be called `weight`.
+                _ if words
+                    .0
+                    .get(1)
+                    .is_some_and(|next| KINDS.iter().chain(&["AS"]).any(|word| is(next, word))) =>
+                {
+                    break;
+                }
                 (Kind::Text { weight }, _) if words.take("WEIGHT") => {
                     *weight = factor("WEIGHT", words.value("WEIGHT")?)?
                 }

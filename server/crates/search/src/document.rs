@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::definition::{Attribute, Definition, Kind};
 use crate::error::Error;
-use crate::limits::RESULT_BYTES_MAX;
+use crate::limits::{DOCUMENT_BYTES_MAX, RESULT_BYTES_MAX};
 use crate::quota::Quota;
 use crate::value::Value;
 use crate::vector::VectorOptions;
@@ -14,7 +14,7 @@ use crate::words::number;
 
 /// The values of one attribute of a document.
 const VALUES_MAX: usize = 1 << 20;
-const TOO_MUCH: &str = "its path has too many matches";
+const TOO_MUCH: &str = "the values are too many or too large";
 
 /// The value of a key that belongs to an index.
 #[derive(Clone, Copy)]
@@ -37,6 +37,14 @@ pub(crate) struct Document {
     pub(crate) fields: Result<Vec<Field>, String>,
     /// After this Unix time, the key or one of its fields has expired.
     pub(crate) valid_until_ms: Option<u64>,
+    /// The estimated time that it has taken to read.
+    pub(crate) cost_ns: usize,
+}
+
+/// What all paths into one key may take together.
+pub(crate) struct Effort {
+    budget: Budget,
+    steps_max: usize,
 }
 
 impl<'a> Content<'a> {
@@ -68,19 +76,24 @@ impl<'a> Content<'a> {
     }
 
     /// A field or the value at a path, as a reply shows it. `as_array` gives all matches of a path as one JSON text.
-    pub(crate) fn load(self, field: &[u8], path: Option<&Path>, as_array: bool) -> Value {
+    pub(crate) fn load(
+        self,
+        (field, path): (&[u8], Option<&Path>),
+        as_array: bool,
+        effort: &mut Effort,
+    ) -> Result<Value, Error> {
         let (document, path) = match (self, path) {
             (Self::Hash(hash, hasher), _) => {
-                return hash
+                return Ok(hash
                     .get(hasher, field)
-                    .map_or(Value::Null, |item| Value::Text(item.as_bytes().into()));
+                    .map_or(Value::Null, |item| Value::Text(item.as_bytes().into())));
             }
             (Self::Json(document), Some(path)) => (document, path),
-            (Self::Json(_), None) => return Value::Null,
+            (Self::Json(_), None) => return Ok(Value::Null),
         };
-        let (nodes, mut text) = (matches(document, path).unwrap_or_default(), Vec::new());
+        let (nodes, mut text) = (effort.matches(document, path).map_err(Error::limit)?, Vec::new());
         let Some(first) = nodes.first().filter(|first| as_array || first.kind() != json::Kind::Null) else {
-            return Value::Null;
+            return Ok(Value::Null);
         };
         match (first.string(), first.boolean()) {
             _ if as_array => {
@@ -94,10 +107,10 @@ impl<'a> Content<'a> {
                 text.push(b']');
             }
             (Some(string), _) => text.extend_from_slice(string),
-            (_, Some(boolean)) => return boolean.into(),
+            (_, Some(boolean)) => return Ok(boolean.into()),
             _ => json::print(*first, &mut text),
         }
-        Value::Text(text)
+        Ok(Value::Text(text))
     }
 
     /// All fields of a hash, or the document under the name `$`. Names and values alternate.
@@ -123,9 +136,11 @@ impl<'a> Content<'a> {
         }
     }
 
-    fn field(self, attribute: &Attribute) -> Result<Field, String> {
+    fn field(self, attribute: &Attribute, effort: &mut Effort) -> Result<Field, String> {
         match (self, &attribute.path) {
-            (Self::Json(document), Some(path)) => json_field(&matches(document, path)?, &attribute.kind),
+            (Self::Json(document), Some(path)) => {
+                json_field(&effort.matches(document, path)?, &attribute.kind)
+            }
             (Self::Json(_), None) => Ok(Field::Missing),
             (Self::Hash(hash, hasher), _) => {
                 let Some(item) = hash.get(hasher, attribute.identifier.as_bytes()) else {
@@ -142,10 +157,23 @@ impl<'a> Content<'a> {
     }
 }
 
-fn matches<'a>(document: &'a [u8], path: &Path) -> Result<Vec<Node<'a>>, String> {
-    let mut budget = Budget::default();
-    budget.allow_for(document);
-    Ok(path.find(document, &mut budget).map_err(|_| TOO_MUCH)?.iter().collect())
+impl Effort {
+    pub(crate) fn new(content: Content<'_>) -> Self {
+        let mut budget = Budget::default();
+        if let Content::Json(document) = content {
+            budget.allow_for(document);
+        }
+        Self { steps_max: budget.steps(), budget }
+    }
+
+    /// The estimated time so far.
+    pub(crate) fn ns(&self) -> usize {
+        10 * (self.steps_max - self.budget.steps())
+    }
+
+    fn matches<'a>(&mut self, document: &'a [u8], path: &Path) -> Result<Vec<Node<'a>>, &'static str> {
+        Ok(path.find(document, &mut self.budget).map_err(|_| TOO_MUCH)?.iter().collect())
+    }
 }
 
 fn json_field(nodes: &[Node<'_>], kind: &Kind) -> Result<Field, String> {
@@ -175,7 +203,7 @@ fn json_field(nodes: &[Node<'_>], kind: &Kind) -> Result<Field, String> {
                 }
                 bytes += text.len();
                 texts.push(text);
-                if bytes > RESULT_BYTES_MAX {
+                if bytes > DOCUMENT_BYTES_MAX {
                     return Err(TOO_MUCH.into());
                 }
             }
@@ -198,23 +226,29 @@ fn json_vector(
 
 impl Document {
     pub(crate) fn of(definition: &Definition, (content, valid_until_ms): (Content<'_>, Option<u64>)) -> Self {
+        let (mut effort, mut bytes) = (Effort::new(content), 0);
         let field = |attribute: &Attribute| {
-            content
-                .field(attribute)
-                .map_err(|why| format!("cannot index the attribute {}: {why}", attribute.name))
+            let field = content.field(attribute, &mut effort).and_then(|field| {
+                bytes += field.bytes();
+                if bytes <= DOCUMENT_BYTES_MAX { Ok(field) } else { Err(TOO_MUCH.into()) }
+            });
+            field.map_err(|why| format!("cannot index the attribute {}: {why}", attribute.name))
         };
-        Self { fields: definition.attributes.iter().map(field).collect(), valid_until_ms }
+        let fields = definition.attributes.iter().map(field).collect();
+        // The numbers of a JSON document are parsed.
+        Self { fields, valid_until_ms, cost_ns: effort.ns() + bytes * if definition.is_json { 8 } else { 1 } }
     }
+}
 
+impl Field {
     /// About its size.
-    pub(crate) fn bytes(&self) -> usize {
-        let bytes = |field: &Field| match field {
-            Field::Missing => 0,
-            Field::Texts(texts) => texts.iter().map(|text| 32 + text.len()).sum(),
-            Field::Numbers(numbers) => 32 * numbers.len(),
-            Field::Vector(vector) => 4 * vector.len(),
-        };
-        self.fields.iter().flatten().map(|field| 64 + bytes(field)).sum()
+    fn bytes(&self) -> usize {
+        64 + match self {
+            Self::Missing => 0,
+            Self::Texts(texts) => texts.iter().map(|text| 32 + text.len()).sum(),
+            Self::Numbers(numbers) => 32 * numbers.len(),
+            Self::Vector(vector) => 4 * vector.len(),
+        }
     }
 }
 

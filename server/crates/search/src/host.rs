@@ -16,7 +16,7 @@ pub trait Host {
     fn read(&self, slot: SlotId, database: Database, read: &mut dyn FnMut(&Table, &KeyHasher)) -> bool;
 
     /// The slots that may have keys of the database.
-    fn used_slots(&self, database: Database) -> Vec<SlotId>;
+    fn used_slots(&self, database: Database) -> SlotMask;
 
     /// From now on, changes of the keys with these prefixes are collected.
     fn observe(&self, prefixes: Vec<(Database, Vec<u8>)>);

@@ -4,6 +4,8 @@
 pub const ATTRIBUTES_MAX: usize = 1024;
 /// Prefixes of an index.
 pub const PREFIXES_MAX: usize = 128;
+/// The values of all attributes of one key.
+pub const DOCUMENT_BYTES_MAX: usize = 64 << 20;
 /// Components of a vector.
 pub const DIMENSIONS_MAX: u64 = 32_768;
 /// `EF_CONSTRUCTION` and `EF_RUNTIME`.
@@ -28,7 +30,7 @@ pub const STAGES_MAX: usize = 128;
 /// The text of an expression.
 pub const EXPRESSION_BYTES_MAX: usize = 64 << 10;
 /// What one evaluation of an expression may read and make.
-pub const EVALUATION_BYTES_MAX: usize = 64 << 20;
+pub const EVALUATION_BYTES_MAX: usize = 16 << 20;
 
 /// How long a query may run without `TIMEOUT`.
 pub const TIMEOUT_MS_DEFAULT: u64 = 10_000;

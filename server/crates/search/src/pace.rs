@@ -1,7 +1,9 @@
 //! Cuts long work into steps.
 
 use std::cell::Cell;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Poll, ready};
 
 use crate::error::{Error, Result};
 
@@ -58,10 +60,22 @@ impl<'a> Pace<'a> {
         if self.is_late.get() { Err(Error::Late) } else { Ok(()) }
     }
 
-    /// Looks at the time, after a wait for something else.
-    pub(crate) fn review(&self) -> Result<()> {
-        self.is_late.set(self.scheduler.is_late());
-        self.check()
+    /// Waits for something, unless the time is over or about so many milliseconds have passed.
+    pub(crate) async fn wait_for<T>(&self, future: impl Future<Output = T>, ms: u64) -> Option<T> {
+        let (mut future, mut sleep, mut slept) = (pin!(future), None::<Pending<'_>>, 0);
+        poll_fn(|context| {
+            loop {
+                if let Poll::Ready(result) = future.as_mut().poll(context) {
+                    return Poll::Ready(Some(result));
+                }
+                ready!(sleep.get_or_insert_with(|| self.scheduler.sleep()).as_mut().poll(context));
+                (sleep, slept) = (None, slept + 1);
+                if slept >= ms || self.scheduler.is_late() {
+                    return Poll::Ready(None);
+                }
+            }
+        })
+        .await
     }
 
     pub(crate) async fn sleep(&self) -> Result<()> {

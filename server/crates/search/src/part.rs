@@ -131,7 +131,12 @@ impl Groups {
                 rest /= list.len().max(1);
                 list.get(at).cloned().unwrap_or_default()
             };
-            let states = grouping.reducers.iter().map(|reducer| reducer.state_of(row)).collect();
+            let (mut states, mut own) = (Vec::with_capacity(grouping.reducers.len()), Quota(quota.0));
+            for state in grouping.reducers.iter().map(|reducer| reducer.state_of(row)) {
+                own.charge(state.bytes())?;
+                pace.spend(state.bytes()).await?;
+                states.push(state);
+            }
             self.merge((lists.iter().map(element).collect(), states), quota, pace).await?;
         }
         Ok(())

@@ -27,6 +27,8 @@ const TURN_NS_MIN: u64 = 200_000;
 const TURN_NS_MAX: u64 = 20_000_000;
 /// While keys wait to be indexed, the graphs get one turn in so many.
 const GRAPH_TURN: u64 = 8;
+/// How long background work waits for an index's lock.
+const PATIENCE_MS: u64 = 1000;
 /// `FT.INFO` indexes for so long, and then reports what is left.
 const DESCRIBE_NS: u64 = 20_000_000;
 
@@ -47,6 +49,8 @@ struct Entry {
     /// The time of the queries since the last turn of background work. If that got less, queries would stay slow.
     owed_ns: Cell<u64>,
     usage: Cell<IndexUsage>,
+    /// The keys that have been taken from `changes`, and still count in `usage`.
+    keys_taken: Cell<usize>,
 }
 
 /// What an index has on a shard or a node, in all its copies of slots.
@@ -73,10 +77,13 @@ impl Indexes {
     /// Begins the indexes of the catalog that are new, and drops those that it lacks.
     pub fn follow(&self, catalog: &Catalog, host: &dyn Host) {
         self.collect(host);
-        let mut old = self.by_fingerprint.take();
+        let (mut old, mut used) = (self.by_fingerprint.take(), BTreeMap::new());
         let entry = |definition: &Arc<Definition>| {
-            let entry =
-                old.remove(&definition.fingerprint).unwrap_or_else(|| Entry::new(definition, host).into());
+            let entry = old.remove(&definition.fingerprint).unwrap_or_else(|| {
+                let slots =
+                    used.entry(definition.database).or_insert_with(|| host.used_slots(definition.database));
+                Entry::new(definition, slots.clone()).into()
+            });
             (definition.fingerprint, entry)
         };
         self.by_fingerprint.replace(catalog.definitions().iter().map(entry).collect());
@@ -110,16 +117,32 @@ impl Indexes {
             .collect()
     }
 
+    /// The most keys that an index has yet to look at.
+    pub fn waiting_keys(&self) -> usize {
+        let entries = self.by_fingerprint.borrow();
+        entries
+            .values()
+            .map(|entry| entry.keys_taken.get() + entry.changes.borrow().keys())
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Gives each index a turn of background work. Returns whether more can be done at once.
     pub async fn work(&self, host: &dyn Host, pace: &Pace<'_>) -> bool {
         for entry in self.dropped.take() {
-            entry.reset(&mut *entry.index.lock().await, host);
-            host.discard(Box::new(entry.changes.take()));
+            match entry.index.try_lock() {
+                Ok(mut index) => entry.reset(&mut index, host),
+                Err(_) => self.dropped.borrow_mut().push(entry.clone()),
+            }
         }
         self.turns.update(|turns| turns + 1);
         let (entries, mut has_more) = (Vec::from_iter(self.by_fingerprint.borrow().values().cloned()), false);
         for entry in entries {
-            let mut index = entry.index.lock().await;
+            // A long query must not hold up the other indexes.
+            let Some(mut index) = pace.wait_for(entry.index.lock(), PATIENCE_MS).await else {
+                has_more = true;
+                continue;
+            };
             let until_ns = pace.spent_ns() + entry.owed_ns.take().clamp(TURN_NS_MIN, TURN_NS_MAX);
             let is_graph_turn =
                 self.turns.get().is_multiple_of(GRAPH_TURN) && index.graph_with_work().is_some();
@@ -154,6 +177,7 @@ impl Indexes {
             if is_last {
                 self.collect(host);
                 (index.backlog, locked) = (entry.changes.take(), SlotMask::default());
+                entry.keys_taken.update(|taken| taken + index.backlog.keys());
             }
             while index.refresh_one((host, since_ms), (&entry.changes, &mut locked), pace).await {
                 if pace.spent_ns() >= until_ns || pace.check().is_err() {
@@ -177,8 +201,7 @@ impl Indexes {
         pace: &Pace<'_>,
     ) -> Result<(Part, SlotMask)> {
         let entry = self.by_fingerprint.borrow().get(&fingerprint).cloned().ok_or(Error::Retry)?;
-        let mut index = entry.index.lock().await;
-        pace.review()?;
+        let mut index = pace.wait_for(entry.index.lock(), u64::MAX).await.ok_or(Error::Late)?;
         if entry.is_dropped.get() {
             return Err(Error::Retry);
         }
@@ -206,7 +229,7 @@ impl Indexes {
             self.collect(host);
             served = host.admit(&served);
             if let Some(locked) = locked {
-                let replaced = entry.changes.borrow().scans().map(|(slot, _)| slot).collect();
+                let replaced = entry.changes.borrow().slots.clone();
                 served = served.difference(&locked).difference(&replaced);
             }
         }
@@ -235,31 +258,31 @@ fn list_keys(index: &Index, scope: &Scope) -> Part {
 }
 
 impl Entry {
-    fn new(definition: &Arc<Definition>, host: &dyn Host) -> Self {
-        let mut changes = Backlog::default();
-        host.used_slots(definition.database).into_iter().for_each(|slot| changes.note(slot, None));
+    fn new(definition: &Arc<Definition>, slots: SlotMask) -> Self {
         Self {
             definition: definition.clone(),
             index: Mutex::new(Index::new(definition.clone())),
-            changes: changes.into(),
+            changes: Backlog::of(slots).into(),
             is_dropped: Cell::new(false),
             owed_ns: Cell::new(0),
             usage: Cell::default(),
+            keys_taken: Cell::new(0),
         }
     }
 
     fn reset(&self, index: &mut Index, host: &dyn Host) {
-        host.discard(Box::new(std::mem::replace(index, Index::new(self.definition.clone()))));
+        let old = std::mem::replace(index, Index::new(self.definition.clone()));
+        host.discard(Box::new((old, self.is_dropped.get().then(|| self.changes.take()))));
     }
 
     fn note_usage(&self, index: &Index, queries: u64) {
+        self.keys_taken.set(index.backlog.keys());
         let backlogs = [&index.backlog, &*self.changes.borrow()];
         let unlinked: u64 = index.vectors().map(|vectors| vectors.unlinked().len()).sum();
         self.usage.set(IndexUsage {
             documents: index.len() as u64,
             failures: index.failed.len() as u64,
-            pending: unlinked
-                + backlogs.iter().map(|one| (one.keys() + one.scans().len()) as u64).sum::<u64>(),
+            pending: unlinked + backlogs.iter().map(|one| (one.keys() + one.slots.len()) as u64).sum::<u64>(),
             bytes: (index.bytes() + backlogs.iter().map(|one| one.bytes()).sum::<usize>()) as u64,
             queries: self.usage.get().queries + queries,
         });
@@ -267,10 +290,10 @@ impl Entry {
 
     async fn figures(&self, index: &Index, slots: &SlotMask, pace: &Pace<'_>) -> Result<Figures> {
         let terms = index.fields.iter().map(|field| &field.terms);
-        let scans: BTreeMap<_, _> = index.backlog.scans().chain(self.changes.borrow().scans()).collect();
         let mut figures = Figures {
             slots: slots.len() as u64,
-            slots_left: scans.iter().filter(|(slot, _)| slots.contains(**slot)).map(|(_, left)| left).sum(),
+            slots_left: (index.backlog.slots_left(slots) + self.changes.borrow().slots_left(slots))
+                .min(slots.len() as f64),
             keys_left: index.backlog.keys() as u64,
             vectors_unlinked: index.vectors().map(|vectors| vectors.unlinked().len()).sum(),
             terms: terms.clone().map(|terms| terms.len() as u64).sum(),

@@ -4,7 +4,7 @@ use super::Context;
 use super::matching::Matcher;
 use super::scoring::Scoring;
 use crate::definition::{Flag, Kind};
-use crate::document::{Content, Document};
+use crate::document::{Content, Document, Effort};
 use crate::error::{Error, Result};
 use crate::index::Index;
 use crate::order::SortKey;
@@ -38,6 +38,7 @@ struct Loaded {
     order: Value,
     /// Present if the key is not as the index has it. The inner `None` means that it is gone.
     newer: Option<Option<Document>>,
+    cost_ns: usize,
 }
 
 impl<'a> Rows<'a> {
@@ -184,13 +185,14 @@ impl<'a> Rows<'a> {
         let mut result = Ok(Loaded { newer: Some(None), ..Loaded::default() });
         loop {
             collect();
-            let may_differ = changes.borrow().has(place);
+            let (may_differ, mut cost_ns) = (changes.borrow().has(place), 0);
             let is_read = host.read(place.0, definition.database, &mut |table, hasher| {
                 let Some(found) = Content::of(definition, (table, hasher), &place.1, host.now_ms()) else {
                     return;
                 };
                 let has_expired_field = index.doc(doc).valid_until_ms.is_some_and(|at| at < host.now_ms());
                 let newer = (may_differ || has_expired_field).then(|| Document::of(definition, found));
+                cost_ns = newer.as_ref().map_or(0, |document| document.cost_ns);
                 let newer = newer.filter(|document| !index.agrees(doc, document)).map(Some);
                 result = self.read(found.0, sources, loads_all).map(|loaded| Loaded { newer, ..loaded });
             });
@@ -199,26 +201,35 @@ impl<'a> Rows<'a> {
                 return Err(Error::Retry);
             }
             if is_read {
-                return pace.spend(500 * (1 + sources.len())).await.and(result);
+                let loaded: Loaded = result?;
+                return pace
+                    .spend(300 * (1 + sources.len()) + cost_ns + loaded.cost_ns)
+                    .await
+                    .map(|()| loaded);
             }
             pace.sleep().await?;
         }
     }
 
     fn read(&self, content: Content<'_>, sources: &[Option<Source>], loads_all: bool) -> Result<Loaded> {
-        let (request, mut quota) = (self.request, Quota::default());
+        let (request, mut quota, mut effort) = (self.request, Quota::default(), Effort::new(content));
         let mut load = |source: Option<&Source>, as_array| {
             let value = match source {
                 Some(Source::Attribute(at)) => {
                     let attribute = &request.definition.attributes[*at];
-                    let value =
-                        content.load(attribute.identifier.as_bytes(), attribute.path.as_ref(), as_array);
+                    let value = content.load(
+                        (attribute.identifier.as_bytes(), attribute.path.as_ref()),
+                        as_array,
+                        &mut effort,
+                    )?;
                     // A page shows a number as it is stored. Stages compare and group it.
                     let is_typed =
                         matches!((&attribute.kind, &request.output), (Kind::Numeric, Output::Pipeline(_)));
                     value.number().filter(|_| is_typed).map_or(value, Value::Number)
                 }
-                Some(Source::Other(name, path)) => content.load(name, path.as_ref(), as_array),
+                Some(Source::Other(name, path)) => {
+                    content.load((name, path.as_ref()), as_array, &mut effort)?
+                }
                 _ => Value::Null,
             };
             quota.charge(value.bytes()).map(|()| value)
@@ -231,6 +242,7 @@ impl<'a> Rows<'a> {
             order: load(self.stored_order, false)?,
             rest: if loads_all { content.load_all(request.loads_arrays)? } else { Vec::new() },
             newer: None,
+            cost_ns: effort.ns() + quota.0 / 4,
         })
     }
 }

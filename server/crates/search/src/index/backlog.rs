@@ -23,6 +23,8 @@ const KEY_BYTES: usize = 80;
 pub(crate) struct Backlog {
     keys: BTreeSet<Place>,
     /// Slots all of whose keys may be.
+    pub(crate) slots: SlotMask,
+    /// Those of them whose review has begun.
     scans: BTreeMap<SlotId, Scan>,
 }
 
@@ -35,19 +37,26 @@ enum Scan {
 }
 
 impl Backlog {
+    pub(crate) fn of(slots: SlotMask) -> Self {
+        Self { slots, ..Self::default() }
+    }
+
     pub(crate) fn note(&mut self, slot: SlotId, key: Option<&[u8]>) {
         match key {
             Some(key) => _ = self.keys.insert((slot, key.into())),
-            None => _ = self.scans.insert(slot, Scan::Indexed(None)),
+            None => {
+                self.slots.insert(slot);
+                self.scans.remove(&slot);
+            }
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.scans.is_empty()
+        self.keys.is_empty() && self.slots.is_empty()
     }
 
     pub(crate) fn has(&self, place: &Place) -> bool {
-        self.keys.contains(place) || self.scans.contains_key(&place.0)
+        self.keys.contains(place) || self.slots.contains(place.0)
     }
 
     pub(crate) fn keys(&self) -> usize {
@@ -58,14 +67,23 @@ impl Backlog {
         KEY_BYTES * self.keys.len()
     }
 
-    /// The slots under review, each with the share of it that is left.
-    pub(crate) fn scans(&self) -> impl ExactSizeIterator<Item = (SlotId, f64)> {
-        self.scans.iter().map(|(slot, scan)| match scan {
-            Scan::Indexed(_) => (*slot, 1.0),
-            Scan::Stored(position) => {
-                (*slot, 1.0 - position.get() as f64 / (1_u64 << ScanPosition::BITS) as f64)
+    /// How much of these slots is left to review, in slots.
+    pub(crate) fn slots_left(&self, slots: &SlotMask) -> f64 {
+        let done = self.scans.iter().map(|(slot, scan)| match scan {
+            Scan::Stored(position) if slots.contains(*slot) => {
+                position.get() as f64 / (1_u64 << ScanPosition::BITS) as f64
             }
-        })
+            _ => 0.0,
+        });
+        self.slots.intersection(slots).len() as f64 - done.sum::<f64>()
+    }
+
+    /// Keeps a review for later, unless the slot must be reviewed from its start.
+    fn put_back(&mut self, slot: SlotId, scan: Scan) {
+        if !self.slots.contains(slot) {
+            self.slots.insert(slot);
+            self.scans.insert(slot, scan);
+        }
     }
 }
 
@@ -89,8 +107,7 @@ impl Index {
                 let content = Content::of(definition, (table, hasher), &place.1, host.now_ms().max(since_ms));
                 document = content.map(|content| Document::of(definition, content));
             });
-            let cost =
-                1000 + document.as_ref().map_or(0, Document::bytes) * if definition.is_json { 8 } else { 1 };
+            let cost = 1000 + document.as_ref().map_or(0, |document| document.cost_ns);
             if is_read {
                 self.set(place, document, pace).await;
             } else {
@@ -100,12 +117,14 @@ impl Index {
             pace.work(cost).await;
             return true;
         }
-        let Some((slot, scan)) = self.backlog.scans.pop_first() else { return false };
+        let Some(slot) = self.backlog.slots.first() else { return false };
+        let scan = self.backlog.scans.remove(&slot).unwrap_or(Scan::Indexed(None));
+        self.backlog.slots.remove(slot);
         match self.list_some(host, slot, &scan) {
-            Some(next) => self.backlog.scans.extend(next.map(|next| (slot, next))),
+            Some(next) => next.into_iter().for_each(|next| self.backlog.put_back(slot, next)),
             None => {
                 locked.insert(slot);
-                later.borrow_mut().scans.entry(slot).or_insert(scan);
+                later.borrow_mut().put_back(slot, scan);
             }
         }
         pace.work(2000).await;

@@ -66,7 +66,7 @@ pub(crate) struct Scope {
 impl Scope {
     /// Its slot, if it has exactly one. In an unsharded database that is the slot of all keys.
     pub(crate) fn only_slot(&self) -> Option<SlotId> {
-        self.slots.iter().next().filter(|_| self.slots.len() == 1)
+        self.slots.first().filter(|_| self.slots.len() == 1)
     }
 
     fn set(&mut self, id: u32, doc: &Doc, is_in: bool) {

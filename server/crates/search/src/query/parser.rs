@@ -78,6 +78,8 @@ impl Parser<'_> {
         let is_skipped = |cursor: &Cursor<'_>, char| match char {
             // A hyphen within a word is no negation.
             '-' => cursor.follows_letter(),
+            // An apostrophe is no quote.
+            '\'' => cursor.follows_letter() || !cursor.rest[1..].contains('\''),
             _ => !is_letter(char) && !OPERATORS.contains(char),
         };
         while self.cursor.rest.starts_with(|char| is_skipped(&self.cursor, char)) {
@@ -101,34 +103,37 @@ impl Parser<'_> {
         } else {
             self.primary()?
         };
-        while self.cursor.take_both("=>", "{") {
-            self.attributes(leaves, vectors)?;
+        let factor = self.attributes(vectors)?;
+        if factor != 1.0 {
+            self.query.leaves[leaves..]
+                .iter_mut()
+                .flat_map(|leaf| &mut leaf.weight)
+                .for_each(|own| *own *= factor);
         }
         self.nesting -= 1;
         Ok(node)
     }
 
-    /// `$name: value; ... }`, which apply to the leaves and the vector clauses from these on.
-    pub(super) fn attributes(&mut self, leaves: usize, vectors: usize) -> Result<()> {
-        while !self.cursor.take("}") {
-            self.cursor.expect("$")?;
-            let name = self.cursor.take_while(is_letter);
-            self.cursor.expect(":")?;
-            let value = self.cursor.value()?;
-            if name.eq_ignore_ascii_case("weight") {
-                let factor = factor("$weight", &value)?;
-                self.query.leaves[leaves..]
-                    .iter_mut()
-                    .flat_map(|leaf| &mut leaf.weight)
-                    .for_each(|own| *own *= factor);
-            } else if self.query.vectors.len() == vectors + 1 {
-                self.vector_option(&name, value)?;
-            } else {
-                return Err(Error::unsupported("query attribute", name.as_bytes()));
+    /// `=>{$name: value; ...}`, which may apply to the vector clause with this number. Returns the weight.
+    pub(super) fn attributes(&mut self, clause: usize) -> Result<f64> {
+        let mut weight = 1.0;
+        while self.cursor.take_both("=>", "{") {
+            while !self.cursor.take("}") {
+                self.cursor.expect("$")?;
+                let name = self.cursor.take_while(is_letter);
+                self.cursor.expect(":")?;
+                let value = self.cursor.value()?;
+                if name.eq_ignore_ascii_case("weight") {
+                    weight = factor("$weight", &value)?;
+                } else if self.query.vectors.len() == clause + 1 {
+                    self.vector_option(&name, value)?;
+                } else {
+                    return Err(Error::unsupported("query attribute", name.as_bytes()));
+                }
+                self.cursor.take(";");
             }
-            self.cursor.take(";");
         }
-        Ok(())
+        Ok(weight)
     }
 
     fn primary(&mut self) -> Parsed {
@@ -144,7 +149,7 @@ impl Parser<'_> {
         }
         match self.cursor.peek() {
             Some('@') => self.cursor.expect("@").and_then(|()| self.condition()),
-            Some('"') => self.cursor.quoted().and_then(|text| self.phrase(text)),
+            Some('"' | '\'') => self.cursor.quoted().and_then(|text| self.phrase(text)),
             Some('%') => Err(self.cursor.error("fuzzy matching with % is not supported")),
             _ if self.cursor.rest.starts_with("w'") => Err(self.cursor.error("w'...' is not supported")),
             _ => self.word(),

@@ -28,10 +28,7 @@ impl Parser<'_> {
             let value = self.cursor.value()?;
             self.vector_option(&option, value)?;
         }
-        while self.cursor.take_both("=>", "{") {
-            self.attributes(self.query.leaves.len(), clause)?;
-        }
-        Ok(())
+        self.attributes(clause).map(drop)
     }
 
     /// `:[VECTOR_RANGE radius $vector]`
@@ -63,7 +60,9 @@ impl Parser<'_> {
             }
             name @ "EPSILON" => clause.epsilon = factor(name, &value)?,
             "HYBRID_POLICY" if is(&value, "ADHOC_BF") => clause.ef = None,
+            // A filter is applied during the walk, which needs no batches.
             "HYBRID_POLICY" if is(&value, "BATCHES") => {}
+            name @ "BATCH_SIZE" => _ = integer(name, &value, 1..=u32::MAX.into())?,
             "HYBRID_POLICY" => return Err(Error::unsupported("hybrid policy", &value)),
             _ => return Err(Error::unsupported("option of a vector query", option.as_bytes())),
         }

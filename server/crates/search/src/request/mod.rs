@@ -177,7 +177,8 @@ impl<'a> Options<'a> {
                 self.query.parameters.extend(pairs.iter().map(|[name, value]| (*name, *value)));
             }
             "DIALECT" => match words.value(name)? {
-                dialect @ (b"2" | b"3") => self.loads_arrays = dialect == b"3",
+                b"2" => self.loads_arrays = false,
+                b"3" if is_search => self.loads_arrays = true,
                 other => return Err(Error::unsupported("DIALECT", other)),
             },
             "TIMEOUT" => {

@@ -129,7 +129,7 @@ impl Host for Shard {
         is_free.then(|| read(self.tables.borrow().get(&slot).unwrap_or(&Keys::new()), &self.hasher)).is_some()
     }
 
-    fn used_slots(&self, _: Database) -> Vec<SlotId> {
+    fn used_slots(&self, _: Database) -> SlotMask {
         self.tables.borrow().keys().copied().collect()
     }
 

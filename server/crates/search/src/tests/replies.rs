@@ -6,7 +6,7 @@ use crate::text::Language;
 
 fn shop() -> Shard {
     let shard = Shard::new(
-        "SCHEMA title TEXT WEIGHT 2 body TEXT INDEXEMPTY tags TAG INDEXMISSING code TAG CASESENSITIVE SORTABLE \
+        "SCHEMA title TEXT WEIGHT 2 body TEXT INDEXEMPTY text NUMERIC SORTABLE vector TAG tags TAG INDEXMISSING code TAG CASESENSITIVE SORTABLE \
          weight NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE",
     );
     for (key, title, body, tags, code, weight, v) in [
@@ -60,6 +60,7 @@ fn queries_find_the_right_documents() {
         rain-coat? -> (1 b)
         "run in the rain" -> (1 a)
         "rain run" -> (0)
+        'rain coat' | it's 'em -> (1 b)
         the -> (0)
         the $word -> (1 b)
         run* -> (2 a b)
@@ -125,12 +126,19 @@ fn aggregations_compute_rows_and_groups() {
         *=>[KNN 2 @v $v AS d] ; GROUPBY 0 REDUCE SUM 1 @d AS s REDUCE COUNT_DISTINCT 1 @code AS c -> (1 (s 1 c 2))
         * ; LOAD 1 @code LIMIT 1 1 -> (3 (code X-1))
         * ; GROUPBY 1 @code FILTER @weight>1 -> Property 'weight'
+        * ; DIALECT 3 -> DIALECT '3'
         * ; APPLY 1+*2 AS x -> offset 2 of an expression
         * ; APPLY geodistance(1) AS x -> function 'geodistance'
         * ; GROUPBY 0 REDUCE RANDOM_SAMPLE 2 @code 1 -> reducer 'RANDOM_SAMPLE'"#,
     );
     let doubling = " APPLY format('%s%s',@title,@title) AS title".repeat(40);
     check("FT.AGGREGATE", "", &format!("lamp ;{doubling} -> LIMIT"));
+    let reducers: String = (0..100).map(|name| format!(" REDUCE TOLIST 1 @title AS {name}")).collect();
+    let line = format!(
+        "lamp ;{} GROUPBY 0{reducers} -> the rows of a query may take",
+        &doubling[..doubling.len() / 40 * 19]
+    );
+    check("FT.AGGREGATE", "", &line);
 }
 
 #[test]

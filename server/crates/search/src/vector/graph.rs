@@ -122,22 +122,16 @@ impl Vectors {
         count: usize,
         pace: &Pace<'_>,
     ) {
-        // Copies of one vector must not take all links.
-        let (mut last_distance, mut ties) = (f32::NAN, 0);
         for candidate in candidates {
             if chosen.len() >= count {
                 break;
             }
             let (vector, distance) = (&self.nodes[candidate.id()].vector, candidate.distance());
-            if distance == last_distance && ties >= count.div_ceil(2) {
-                continue;
-            }
             let is_nearer = |id: &u32| self.space.distance(vector, &self.nodes[*id].vector) < distance;
             let nearer = chosen.iter().position(is_nearer);
             pace.work(nearer.map_or(chosen.len(), |at| at + 1) * self.distance_ns() / 3).await;
             if nearer.is_none() {
                 chosen.push(candidate.id());
-                (last_distance, ties) = (distance, if distance == last_distance { ties + 1 } else { 1 });
             }
         }
     }
@@ -158,7 +152,7 @@ impl Vectors {
         self.set_links(from, level, &links);
     }
 
-    /// Puts a document's node into the graph.
+    /// Puts a document's node into the graph, or makes it the twin of a node with the same vector.
     pub(super) async fn link(&mut self, doc: u32, pace: &Pace<'_>) {
         let id = self.node_of_doc[doc].expect("an unlinked document has a node");
         self.draws += 1;
@@ -166,30 +160,46 @@ impl Vectors {
         let level = ((-uniform.ln() / (self.options.m as f64).ln()) as usize).min(LEVEL_MAX);
         self.nodes[id].links = vec![0; self.place(level).end].into();
         self.bytes += size_of_val(&*self.nodes[id].links);
-        self.connect(id, pace).await;
+        self.unlinked.remove(doc);
+        let levels = self.neighbours(id, pace).await;
+        let mut nearest = levels.first().into_iter().flatten().map(|near| near.id());
+        if let Some(twin) = nearest.find(|other| self.nodes[*other].vector == self.nodes[id].vector) {
+            self.release(id);
+            self.node_of_doc[doc] = Some(twin);
+            self.twins.entry(twin).or_default().insert(doc);
+            return;
+        }
+        self.connect(id, levels, pace).await;
         if self.entry.is_none_or(|entry| self.level_of(entry) < level) {
             self.entry = Some(id);
         }
-        self.unlinked.remove(doc);
         self.linked += 1;
     }
 
-    /// Gives a node new links on all its levels, and its neighbours links to it.
-    pub(super) async fn connect(&mut self, id: u32, pace: &Pace<'_>) {
-        let Some(entry) = self.entry else { return };
-        let (vector, top) = (self.nodes[id].vector.clone(), self.level_of(id).min(self.level_of(entry)));
-        let mut start = self.descend(&vector, entry, top, pace).await;
-        for level in (0..=top).rev() {
+    /// The nearest other nodes on each level of a node, from the lowest.
+    pub(super) async fn neighbours(&self, id: u32, pace: &Pace<'_>) -> Vec<Vec<Near>> {
+        let Some(entry) = self.entry else { return Vec::new() };
+        let (vector, top) = (&self.nodes[id].vector, self.level_of(id).min(self.level_of(entry)));
+        let (mut start, mut levels) =
+            (self.descend(vector, entry, top, pace).await, vec![Vec::new(); top + 1]);
+        for (level, found) in levels.iter_mut().enumerate().rev() {
             let effort = (self.options.ef_construction.max(self.options.m), usize::MAX);
             let accepts = |other, node: &Node| other != id && node.doc.is_some();
-            let found = self.search(&vector, (start, level), effort, accepts, pace).await.unwrap_or_default();
+            *found = self.search(vector, (start, level), effort, accepts, pace).await.unwrap_or_default();
+            start = found.first().copied().unwrap_or(start);
+        }
+        levels
+    }
+
+    /// Gives a node new links to some of its neighbours, and these links to it.
+    pub(super) async fn connect(&mut self, id: u32, levels: Vec<Vec<Near>>, pace: &Pace<'_>) {
+        for (level, found) in levels.iter().enumerate() {
             let mut links = Vec::new();
-            self.choose(&found, &mut links, self.options.m, pace).await;
+            self.choose(found, &mut links, self.options.m, pace).await;
             self.set_links(id, level, &links);
             for other in links {
                 self.add_link(other, id, level, pace).await;
             }
-            start = found.first().copied().unwrap_or(start);
         }
     }
 }

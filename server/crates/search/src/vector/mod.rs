@@ -10,6 +10,8 @@ mod repair;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use carousel_store::prefetch;
 use roaring::RoaringBitmap;
 
@@ -36,6 +38,8 @@ pub(crate) struct Vectors {
     node_of_doc: Column<Option<u32>>,
     /// The documents whose nodes are not in the graph yet.
     unlinked: RoaringBitmap,
+    /// The further documents of nodes. Nodes with equal vectors could not all be reached.
+    twins: BTreeMap<u32, RoaringBitmap>,
     /// A node on the highest level.
     entry: Option<u32>,
     /// The nodes in the graph that have a document.
@@ -46,6 +50,8 @@ pub(crate) struct Vectors {
     /// How many levels have been drawn.
     draws: u64,
     bytes: usize,
+    /// Of those, the bytes of deleted nodes.
+    deleted_bytes: usize,
 }
 
 #[derive(Default)]
@@ -73,17 +79,20 @@ impl Vectors {
             free: Vec::new(),
             node_of_doc: Column::default(),
             unlinked: RoaringBitmap::new(),
+            twins: BTreeMap::new(),
             entry: None,
             linked: 0,
             deleted: RoaringBitmap::new(),
             sweep: None,
             draws: 0,
             bytes: 0,
+            deleted_bytes: 0,
         }
     }
 
+    /// Deleted nodes do not count, because evicting more keys would not free them sooner.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes - self.deleted_bytes
     }
 
     pub(crate) fn unlinked(&self) -> &RoaringBitmap {
@@ -110,21 +119,45 @@ impl Vectors {
         }
         if let Some(old) = self.node_of_doc[doc].take() {
             self.unlinked.remove(doc);
-            self.nodes[old].doc = None;
-            if self.nodes[old].links.is_empty() {
-                self.release(old);
-            } else {
-                self.linked -= 1;
-                self.deleted.insert(old);
+            self.take_from(old, doc);
+        }
+        vector.into_iter().for_each(|vector| self.add(doc, vector));
+    }
+
+    /// Gives a document a node outside the graph.
+    fn add(&mut self, doc: u32, vector: Box<[f32]>) {
+        let id = self.free.pop().unwrap_or(self.nodes.len());
+        self.nodes[id] = Node { vector, links: Box::default(), doc: Some(doc) };
+        self.node_of_doc[doc] = Some(id);
+        self.bytes += self.nodes[id].bytes();
+        self.unlinked.extend(self.options.has_graph.then_some(doc));
+    }
+
+    /// Takes a document from its node.
+    fn take_from(&mut self, id: u32, doc: u32) {
+        let node = &mut self.nodes[id];
+        if let Some(twins) = self.twins.get_mut(&id) {
+            if !twins.remove(doc) {
+                node.doc = twins.min();
+                twins.remove_smallest(1);
             }
+            if twins.is_empty() {
+                self.twins.remove(&id);
+            }
+        } else if node.links.is_empty() {
+            self.release(id);
+        } else {
+            (node.doc, self.linked) = (None, self.linked - 1);
+            self.deleted.insert(id);
+            self.deleted_bytes += node.bytes();
         }
-        if let Some(vector) = vector {
-            let id = self.free.pop().unwrap_or(self.nodes.len());
-            self.nodes[id] = Node { vector, links: Box::default(), doc: Some(doc) };
-            self.node_of_doc[doc] = Some(id);
-            self.bytes += self.nodes[id].bytes();
-            self.unlinked.extend(self.options.has_graph.then_some(doc));
-        }
+    }
+
+    /// The documents of a node that are in `within`.
+    #[inline]
+    fn docs_of(&self, id: u32, within: &RoaringBitmap) -> impl Iterator<Item = u32> {
+        let twins = self.twins.get(&id).map(|twins| twins & within);
+        self.nodes[id].doc.filter(|doc| within.contains(*doc)).into_iter().chain(twins.into_iter().flatten())
     }
 
     fn release(&mut self, id: u32) {
@@ -196,11 +229,15 @@ impl Vectors {
             return Ok(None);
         }
         let start = self.descend(probe.vector, entry, 0, pace).await;
-        let accepts = |_, node: &Node| node.doc.is_some_and(|doc| within.contains(doc));
+        let accepts = |id, node: &Node| {
+            node.doc.is_some_and(|doc| within.contains(doc))
+                || self.twins.get(&id).is_some_and(|twins| !twins.is_disjoint(within))
+        };
         let found = self.search(probe.vector, (start, 0), (ef, eligible as usize), accepts, pace).await;
         pace.check()?;
-        let of_doc = |near: Near| Some(Near::new(near.distance(), self.nodes[near.id()].doc?));
-        Ok(found.map(|found| found.into_iter().filter_map(of_doc).collect()))
+        let docs =
+            |near: Near| self.docs_of(near.id(), within).map(move |doc| Near::new(near.distance(), doc));
+        Ok(found.map(|found| found.into_iter().flat_map(docs).take(ef).collect()))
     }
 
     async fn scan(

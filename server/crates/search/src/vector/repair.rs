@@ -62,6 +62,13 @@ impl Vectors {
             }
             pace.work(100).await;
         }
+        self.deleted_bytes = 0;
+        for (id, twins) in std::mem::take(&mut self.twins) {
+            for doc in twins {
+                self.add(doc, self.nodes[id].vector.clone());
+                pace.work(self.distance_ns()).await;
+            }
+        }
         (self.entry, self.linked, self.deleted, self.sweep) = (None, 0, RoaringBitmap::new(), None);
     }
 
@@ -82,6 +89,7 @@ impl Vectors {
         }
         let Some(last) = sweep.dying.max() else { return false };
         sweep.dying.remove(last);
+        self.deleted_bytes -= self.nodes[last].bytes();
         self.release(last);
         true
     }
@@ -113,7 +121,8 @@ impl Vectors {
             }
         }
         if is_live && self.links(id, 0).len() < 2 {
-            self.connect(id, pace).await;
+            let levels = self.neighbours(id, pace).await;
+            self.connect(id, levels, pace).await;
         }
     }
 }

@@ -81,6 +81,21 @@ fn the_graph_keeps_its_recall_through_replacements_and_deletions() {
     bench.assert_recall(&all, "after three replacements of all");
     bench.assert_recall(&(0..DOCS).step_by(2).collect(), "with a wide filter");
     bench.assert_recall(&(0..DOCS).step_by(100).collect(), "with a narrow filter");
+    let (twin, pace) = (bench.vector(), Pace::new(&bench.scheduler, 1 << 20));
+    (0..300).for_each(|doc| bench.vectors.set(doc, Some(twin.clone())));
+    for left in [300, 150] {
+        (0..300 - left).for_each(|doc| bench.vectors.set(doc, None));
+        while bench.vectors.has_work() {
+            block_on(bench.vectors.work(&pace));
+        }
+        let probe = Probe { vector: &twin, ef: Some(24) };
+        assert_eq!(
+            block_on(bench.vectors.in_range(probe, (0.0, 0.01), &all, &pace)).unwrap().len(),
+            left.into()
+        );
+        let nearest = block_on(bench.vectors.nearest(probe, (100, 0), &all, &pace)).unwrap();
+        assert!(nearest.iter().map(|near| near.distance()).eq([0.0; 100]));
+    }
     for left in [3000, 1000] {
         (left..DOCS).for_each(|doc| bench.vectors.set(doc, None));
         bench.work(usize::MAX);
@@ -88,5 +103,5 @@ fn the_graph_keeps_its_recall_through_replacements_and_deletions() {
     }
     (0..DOCS).for_each(|doc| bench.vectors.set(doc, None));
     bench.work(usize::MAX);
-    assert_eq!((bench.vectors.bytes(), bench.vectors.entry), (0, None));
+    assert_eq!((bench.vectors.bytes, bench.vectors.entry), (0, None));
 }

@@ -367,6 +367,9 @@ impl Tables {
                 self.change_table((slot, database, effect.key()), |table, hasher| {
                     effect.apply(table, hasher)
                 });
+                if let Effect::Delete { key } = effect {
+                    self.observed.note_deleted(key);
+                }
             }
         }
     }
@@ -697,6 +700,7 @@ impl Tables {
     pub fn evict(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) -> bool {
         let existed = effects.by_eviction(|effects| self.remove(at, key, effects));
         self.counters.evicted += u64::from(existed);
+        self.observed.note_deleted(key);
         existed
     }
 

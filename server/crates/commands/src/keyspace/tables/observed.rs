@@ -28,6 +28,8 @@ pub(super) struct Observed {
     pub(super) changed: Vec<Changed>,
     /// See [`Tables::set_derived_bytes`].
     pub(super) derived_bytes: usize,
+    bytes_per_key: usize,
+    deleted: usize,
 }
 
 impl Observed {
@@ -35,6 +37,14 @@ impl Observed {
     pub(super) fn note(&mut self, slot: SlotId, database: Database, key: Option<&[u8]>) {
         if self.prefixes.is_some() {
             self.note_if_wanted(slot, database, key);
+        }
+    }
+
+    /// Called after an eviction or a replica's deletion has been noted.
+    pub(super) fn note_deleted(&mut self, key: &[u8]) {
+        if self.changed.last().is_some_and(|last| last.key.as_deref() == Some(key)) {
+            (self.deleted, self.derived_bytes) =
+                (self.deleted + 1, self.derived_bytes.saturating_sub(self.bytes_per_key));
         }
     }
 
@@ -59,9 +69,14 @@ impl Tables {
         self.observed.prefixes = (!prefixes.is_empty()).then(|| prefixes.into());
     }
 
-    /// The memory of what the observer derives from the keys. It counts in [`Self::used_bytes`].
-    pub fn set_derived_bytes(&mut self, bytes: usize) {
-        self.observed.derived_bytes = bytes;
+    /// The memory that the observer has derived from so many keys. It counts in [`Self::used_bytes`].
+    ///
+    /// The observer has yet to look at `waiting` keys. Until it does, a deleted key counts as having freed its share.
+    /// Otherwise eviction would go on until the keys alone had made room.
+    pub fn set_derived_bytes(&mut self, bytes: usize, keys: usize, waiting: usize) {
+        let observed = &mut self.observed;
+        (observed.bytes_per_key, observed.deleted) = (bytes / keys.max(1), observed.deleted.min(waiting));
+        observed.derived_bytes = bytes.saturating_sub(observed.deleted * observed.bytes_per_key);
     }
 
     /// Whether [`Self::take_changed`] has anything.

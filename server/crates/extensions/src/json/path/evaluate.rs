@@ -39,6 +39,11 @@ impl Budget {
             (self.steps + STEPS_PER_BYTE * bytes, self.matches + bytes, self.bytes - bytes);
     }
 
+    /// The steps that are left. One takes some nanoseconds.
+    pub fn steps(&self) -> usize {
+        self.steps
+    }
+
     #[inline]
     pub(in crate::json) fn spend(&mut self, steps: usize) -> Result<(), Error> {
         self.steps.checked_sub(steps).map(|left| self.steps = left).ok_or(TOO_MUCH)

@@ -152,6 +152,7 @@ REPLIES = [
 
 #: COMMAND INFO: names, what differs (with + for what only we have, - for what only they have), reason.
 COMMAND_INFO = [
+    ("MODULE", r"subcommands: (-module\|\w*load\w* ?)+", "no modules can be loaded"),
     (r"B(LPOP|RPOP|LMOVE|RPOPLPUSH|ZPOPMIN|ZPOPMAX)|WAIT", r"flags: -noscript", "7.2 allows them in scripts, where they wait for nobody"),
     (r"Z(REV)?RANK", r"arity: :-3, not :3", "7.2 takes WITHSCORE"),
     (r"COMMAND\|GETKEYS(ANDFLAGS)?", r"arity: :-3, not :-4", "7.2 takes requests without arguments"),

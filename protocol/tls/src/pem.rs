@@ -4,6 +4,7 @@ use std::ffi::{c_char, c_int, c_void};
 use std::io::Read;
 use std::path::Path;
 use std::ptr::null_mut;
+use std::sync::OnceLock;
 
 use carousel_protocol::text;
 use foreign_types::ForeignType;
@@ -115,9 +116,51 @@ pub fn show(context: &mut SslContextBuilder, chain: &[X509], key: &PKey<Private>
         drop(ErrorStack::get());
         return Err(Unusable::OtherKey);
     }
+    show_any_signature(context);
     context.set_certificate(&chain[0]).map_err(refused)?;
     chain[1..].iter().try_for_each(|issuer| context.add_extra_chain_cert(issuer.clone())).map_err(refused)?;
     context.set_private_key(key).map_err(refused)
+}
+
+/// Leaves it to the other side whether the digests of our own certificates are strong enough, as OpenSSL does from 3.6.5.
+fn show_any_signature(context: &mut SslContextBuilder) {
+    type Check = unsafe extern "C" fn(
+        *const c_void,
+        *const c_void,
+        c_int,
+        c_int,
+        c_int,
+        *mut c_void,
+        *mut c_void,
+    ) -> c_int;
+    /// `SSL_SECOP_CA_MD`. The check of a peer's certificate has another number.
+    const OWN_DIGEST: c_int = 18 | 6 << 16;
+    static DEFAULT: OnceLock<Check> = OnceLock::new();
+    unsafe extern "C" {
+        fn SSL_CTX_get_security_callback(context: *const c_void) -> Check;
+        fn SSL_CTX_set_security_callback(context: *mut c_void, check: Check);
+    }
+    unsafe extern "C" fn check(
+        session: *const c_void,
+        context: *const c_void,
+        operation: c_int,
+        bits: c_int,
+        algorithm: c_int,
+        other: *mut c_void,
+        extra: *mut c_void,
+    ) -> c_int {
+        match DEFAULT.get() {
+            _ if operation == OWN_DIGEST => 1,
+            // SAFETY: these are the arguments that OpenSSL would have given its own function.
+            Some(default) => unsafe { default(session, context, operation, bits, algorithm, other, extra) },
+            None => 0,
+        }
+    }
+    // SAFETY: the context is valid and borrowed mutably. It always has a callback, which at the first call is OpenSSL's own.
+    unsafe {
+        DEFAULT.get_or_init(|| SSL_CTX_get_security_callback(context.as_ptr().cast()));
+        SSL_CTX_set_security_callback(context.as_ptr().cast(), check);
+    }
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {

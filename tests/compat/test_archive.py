@@ -121,3 +121,4 @@ def test_an_archive_of_version_1_restores(tmp_path):
         admin(target, "restore", archive, "--replace", "--users", "--to", time_wanted)
         assert proxy(target, db=2).lrange("list", 0, -1) == expected
         assert proxy(target).fcall("hello", 0) == b"hello" and "app" in proxy(target).acl_users()
+        assert proxy(target, db=2).execute_command("FT._LIST") == [b"items"]

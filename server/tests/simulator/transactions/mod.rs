@@ -155,6 +155,10 @@ fn run(seed: u64, bug: Option<Bug>, print: bool) -> Result<(u64, Tally), Violati
         for kinds in [Kind::WRITES, Kind::WRITES, Kind::WRITES, Kind::WRITES, &[Kind::Peek], audits] {
             world.add_client(kinds, u64::MAX);
         }
+        // The others soon wait for a cut. This one goes on writing until the pause.
+        if seed % 4 == 3 {
+            world.add_client(&[Kind::Note], u64::MAX);
+        }
         world.come_to_rest();
         world.bank.has_message_faults = true;
         (0..world.bank.clients.len()).for_each(|client| world.after_bank(MS, BankEvent::Act(client)));

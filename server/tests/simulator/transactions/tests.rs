@@ -247,5 +247,5 @@ fn a_cut_during_a_transaction_is_found() {
 
 #[test]
 fn a_cut_without_a_common_pause_is_found() {
-    is_found(Bug::CutWithoutPause, "a cut has");
+    is_found(Bug::CutWithoutPause, "a cut has the later write");
 }

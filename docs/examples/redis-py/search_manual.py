@@ -41,12 +41,11 @@ class Model:
     def __init__(self) -> None:
         self.session = onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"))
         self.tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
-        self.tokenizer.no_padding()
-        self.tokenizer.enable_truncation(256)
 
     def embed(self, text: str) -> bytes:
-        """The mean of the tokens' vectors."""
-        ids = np.array([self.tokenizer.encode(text).ids])
+        """The mean of the vectors of the first 128 tokens, without padding."""
+        tokens = self.tokenizer.encode(text)
+        ids = np.array(tokens.ids, dtype=np.int64)[np.array(tokens.attention_mask) == 1][np.newaxis]
         inputs = {"input_ids": ids, "attention_mask": np.ones_like(ids), "token_type_ids": np.zeros_like(ids)}
         return bytes(self.session.run(None, inputs)[0][0].mean(axis=0).astype(np.float32))
 

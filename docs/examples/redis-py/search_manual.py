@@ -1,6 +1,6 @@
 """Semantic search over Carousel's manual. See docs/search.md.
 
-    pip install redis numpy onnxruntime tokenizers huggingface-hub
+    pip install redis numpy onnxruntime "tokenizers<1" huggingface-hub
     python search_manual.py --port 6379 "How do I undo a mistaken FLUSHALL?"
 
 The first run downloads the model.

@@ -1,4 +1,4 @@
-# A cluster of three Carousel nodes on one machine. See docs/install.md.
+# A cluster of three Carousel nodes on one machine. See docs/start/install.md.
 #
 #   export CAROUSEL_PASSWORD=$(openssl rand -hex 16) CAROUSEL_CLUSTER_SECRET=$(openssl rand -hex 32)
 #   docker compose -f packaging/compose.yaml up --detach --build

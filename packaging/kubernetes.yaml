@@ -1,4 +1,4 @@
-# A cluster of three Carousel nodes. See docs/install.md.
+# A cluster of three Carousel nodes. See docs/start/install.md.
 #
 # Build packaging/Dockerfile, push it to your registry, and put its name in both `image:` lines. Then:
 #

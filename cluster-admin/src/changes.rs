@@ -1,4 +1,4 @@
-//! `changes`: prints the change feed as JSON lines. See `docs/changes.md`.
+//! `changes`: prints the change feed as JSON lines. See `docs/develop/changes.md`.
 
 use std::ffi::OsString;
 use std::io::{ErrorKind, IsTerminal as _, Write as _};

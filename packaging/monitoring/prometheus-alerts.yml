@@ -1,4 +1,4 @@
-# Alert rules for Carousel. They expect one scrape job per cluster, with a name that starts with "carousel". See docs/monitoring.md.
+# Alert rules for Carousel. They expect one scrape job per cluster, with a name that starts with "carousel". See docs/operate/monitoring.md.
 groups:
   - name: carousel
     rules:

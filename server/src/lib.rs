@@ -1,6 +1,6 @@
 //! A Carousel node: the drivers that own sockets, files, threads and clocks.
 //!
-//! The logic that they drive is in the crates under `server/crates`. `docs/architecture.md` shows how a request travels.
+//! The logic that they drive is in the crates under `server/crates`. `docs/internals/architecture.md` shows how a request travels.
 
 pub mod boot;
 mod connection;

@@ -18,7 +18,7 @@ from redis.crc import key_slot
 import harness
 from harness import admin, eventually
 
-MANUAL = Path(__file__).parents[2] / "docs/backup.md"
+MANUAL = Path(__file__).parents[2] / "docs/operate/backup.md"
 LIBRARY = "#!lua name=greetings\nredis.register_function('hello', function() return 'hello' end)"
 DEBUG = ["--enable-debug-command", "local"]
 

@@ -31,7 +31,7 @@ from importing import (
 )
 from test_tls import Certificates
 
-PAGE = (Path(__file__).parents[2] / "docs/moving-from-redis.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/start/moving-from-redis.md").read_text()
 long = pytest.mark.long
 
 

@@ -1,4 +1,4 @@
-//! `archive`: records a cluster's changes, so that `restore --to` finds every second. See `docs/archive.md`.
+//! `archive`: records a cluster's changes, so that `restore --to` finds every second. See `docs/operate/archive.md`.
 
 mod base;
 mod check;

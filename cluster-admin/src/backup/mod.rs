@@ -1,4 +1,4 @@
-//! `backup` and `export`. `docs/backup.md` has the format, and decisions 43 and 54 the design.
+//! `backup` and `export`. `docs/operate/backup.md` has the format, and decisions 43 and 54 the design.
 
 pub mod create;
 pub mod export;

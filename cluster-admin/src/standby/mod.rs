@@ -1,4 +1,4 @@
-//! `standby`: keeps a second cluster at a recent moment of the first, and promotes it. See `docs/standby.md`.
+//! `standby`: keeps a second cluster at a recent moment of the first, and promotes it. See `docs/operate/standby.md`.
 
 mod follow;
 mod promote;

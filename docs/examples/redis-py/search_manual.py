@@ -1,4 +1,4 @@
-"""Semantic search over Carousel's manual. See docs/search.md.
+"""Semantic search over Carousel's manual. See docs/develop/search.md.
 
     pip install redis numpy onnxruntime "tokenizers<1" huggingface-hub
     python search_manual.py --port 6379 "How do I undo a mistaken FLUSHALL?"

@@ -1,10 +1,10 @@
-//! `docs/commands.md` agrees with the table.
+//! `docs/reference/commands.md` agrees with the table.
 
 use super::{CommandSpec, all, lookup};
 
 /// The text between a second-level heading and the next one.
 fn section(title: &str) -> String {
-    let page = include_str!("../../../docs/commands.md");
+    let page = include_str!("../../../docs/reference/commands.md");
     let (_, rest) = page.split_once(&format!("\n## {title}\n")).expect(title);
     rest.split("\n## ").next().unwrap().to_owned()
 }
@@ -45,7 +45,10 @@ fn the_page_lists_exactly_the_commands_of_each_group() {
         format!("| {} | {} |\n", group[0].group, commands.join(", "))
     });
     let table = format!("| group | commands |\n|---|---|\n{}\n", rows.collect::<String>());
-    assert!(section("Supported commands").contains(&table), "docs/commands.md needs this table:\n\n{table}");
+    assert!(
+        section("Supported commands").contains(&table),
+        "docs/reference/commands.md needs this table:\n\n{table}"
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The feed of committed records: what nodes send, and how a reader puts it in order. Not a stable interface of this crate.
 //!
-//! `docs/feed.md` describes the requests and these encodings.
+//! `docs/internals/feed.md` describes the requests and these encodings.
 
 mod positions;
 mod sequencer;

@@ -131,7 +131,7 @@ async fn a_transaction_is_one_record_whichever_shard_its_client_is_on() {
     assert_eq!(found, tags.len());
 }
 
-/// The records of a segment of a log, as text: see `docs/disk.md`.
+/// The records of a segment of a log, as text: see `docs/internals/disk.md`.
 fn records_of(segment: &[u8]) -> Vec<String> {
     const HEADER_BYTES: usize = 64;
     let (mut records, mut rest) = (Vec::new(), &segment[HEADER_BYTES..]);

@@ -1,4 +1,4 @@
-//! Search: indexes of hashes and JSON documents, and the queries on them. See `docs/search.md`, and decision 56.
+//! Search: indexes of hashes and JSON documents, and the queries on them. See `docs/develop/search.md`, and decision 56.
 //!
 //! Each shard derives its [`Indexes`] from its own keys. A [`Request`] is executed at every shard for the slots that it
 //! leads, and the [`Part`]s are joined into a [`Table`].

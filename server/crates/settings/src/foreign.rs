@@ -394,7 +394,7 @@ pub(super) fn warnings(settings: &Settings) -> impl Iterator<Item = String> {
     })
 }
 
-/// The part of `docs/settings.md` about them.
+/// The part of `docs/reference/settings.md` about them.
 pub(super) fn markdown() -> String {
     let (mut refused, mut not_done) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
     let mut without_meaning = Vec::new();

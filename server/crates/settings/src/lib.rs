@@ -1,7 +1,7 @@
 //! What an operator may set: typed values, read from arguments and files in redis.conf syntax.
 //!
 //! [`table::TABLE`] is the one description of every setting; parsing, `CONFIG GET`, `CONFIG SET`, `CONFIG REWRITE`,
-//! `--help` and `docs/settings.md` all follow it. Settings of Redis that Carousel does not have are in
+//! `--help` and `docs/reference/settings.md` all follow it. Settings of Redis that Carousel does not have are in
 //! [`foreign`], so that a stock redis.conf starts a node.
 
 #![allow(missing_docs, reason = "only the server uses this crate, and obvious items have no comment")]

@@ -1,8 +1,8 @@
-//! The text of `docs/settings.md`.
+//! The text of `docs/reference/settings.md`.
 
 use super::TABLE;
 
-/// The table, and what is not in it, as Markdown: the text of `docs/settings.md`.
+/// The table, and what is not in it, as Markdown: the text of `docs/reference/settings.md`.
 pub fn markdown() -> String {
     let mut out = String::from(
         "# Settings\n\n\
@@ -11,10 +11,10 @@ pub fn markdown() -> String {
          An unknown setting or an invalid value stops the start with an error.\n\n\
          `CONFIG GET` shows the settings. `CONFIG SET` changes those marked *live*, and `CONFIG REWRITE` saves them to the file.\n\
          Most [other settings of Redis](#settings-of-redis-that-carousel-does-not-have) are accepted with a warning.\n\
-         The file may also have [`user` lines](security.md) and [`rename-command` lines](security.md#renaming-and-disabling-commands).\n\
+         The file may also have [`user` lines](../operate/security.md) and [`rename-command` lines](../operate/security.md#renaming-and-disabling-commands).\n\
          Valkey's `primaryauth`, `primaryuser`, `commandlog-execution-slower-than` and `commandlog-slow-execution-max-len` are\n\
          aliases of `masterauth`, `masteruser`, `slowlog-log-slower-than` and `slowlog-max-len`.\n\
-         See [text files](operating.md#text-files) for encodings and line ends.\n\n\
+         See [text files](../operate/node.md#text-files) for encodings and line ends.\n\n\
          | setting | default | unit | values | live | meaning |\n|---|---|---|---|---|---|\n",
     );
     for spec in TABLE {
@@ -32,7 +32,7 @@ mod tests {
 
     #[test]
     fn the_page_of_settings_is_this_table() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/settings.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/settings.md");
         if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::write(path, markdown()).unwrap();
         }

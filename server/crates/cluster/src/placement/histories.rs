@@ -49,7 +49,7 @@ fn a_cluster_grows_and_shrinks_one_node_at_a_time() {
     }
 }
 
-/// Prints the figures of docs/replication.md.
+/// Prints the figures of docs/internals/replication.md.
 #[test]
 #[ignore = "a measurement"]
 fn time_of_a_plan() {

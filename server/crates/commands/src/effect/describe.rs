@@ -1,6 +1,6 @@
-//! Effects as the changes that applications read: see `docs/changes.md`.
+//! Effects as the changes that applications read: see `docs/develop/changes.md`.
 //!
-//! `docs/feed.md` has the encoding.
+//! `docs/internals/feed.md` has the encoding.
 
 use carousel_extensions::type_of_kind;
 use carousel_protocol::Database;

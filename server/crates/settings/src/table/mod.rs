@@ -67,7 +67,7 @@ macro_rules! text {
 // After the macros, which it uses.
 mod cluster;
 
-/// Every setting, in the order of `docs/settings.md`.
+/// Every setting, in the order of `docs/reference/settings.md`.
 pub const TABLE: &[SettingSpec] = &[
     SettingSpec {
         name: "port",
@@ -663,7 +663,7 @@ pub const TABLE: &[SettingSpec] = &[
             },
         },
         mutable: true,
-        doc: "Which [keyspace notifications](pubsub.md#keyspace-notifications) this node publishes, as letters. `KEA` \
+        doc: "Which [keyspace notifications](../develop/pubsub.md#keyspace-notifications) this node publishes, as letters. `KEA` \
               selects nearly all, and an empty value none.",
     },
     SettingSpec {

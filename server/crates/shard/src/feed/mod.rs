@@ -1,4 +1,4 @@
-//! The feed of committed records. `docs/feed.md` describes the protocol, and decision 54 the design.
+//! The feed of committed records. `docs/internals/feed.md` describes the protocol, and decision 54 the design.
 //!
 //! While a reader wants it, a shard keeps its latest committed records in memory: those that it made as a primary, and
 //! *copies* of those that it applied as a replica. Writers never wait for a reader. One that falls behind finds a gap.

@@ -5,7 +5,7 @@
 //! the published batch and drops a later one. So a standby can always be brought to one whole moment.
 //!
 //! The state is in the slot's reserved database, so the log, replication and moves carry it. Every request may be
-//! repeated, and may arrive late. The upper 32 bits of a batch's number name its writer. `docs/feed.md` lists the requests.
+//! repeated, and may arrive late. The upper 32 bits of a batch's number name its writer. `docs/internals/feed.md` lists the requests.
 
 use carousel_commands::standby_items::{ALL, HEAD, MARK, STAGED};
 use carousel_commands::{

@@ -1,5 +1,5 @@
 //! How a slot's copies stay alike: the streams from a primary to its replicas, what a replica accepts,
-//! and reads at replicas. `docs/replication.md` tells the protocol; `shard` drives it.
+//! and reads at replicas. `docs/internals/replication.md` tells the protocol; `shard` drives it.
 
 pub(crate) mod batching;
 pub(crate) mod confirm;

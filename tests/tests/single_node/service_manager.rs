@@ -1,5 +1,6 @@
 //! What a node tells systemd, or whoever else sets `NOTIFY_SOCKET`.
 
+use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
@@ -24,16 +25,24 @@ impl Manager {
         self.files.path().join("notify").display().to_string()
     }
 
+    /// The next message. A signal interrupts a read with a timeout, and the nodes of other tests cause `SIGCHLD`.
+    fn receive(&self) -> io::Result<String> {
+        let mut message = [0; 1024];
+        loop {
+            match self.socket.recv(&mut message) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => {
+                    return result.map(|count| String::from_utf8(message[..count].to_vec()).expect("text"));
+                }
+            }
+        }
+    }
+
     /// The lines of messages up to the one that has `wanted`.
     fn until(&self, wanted: &str) -> Vec<String> {
         let mut lines = Vec::new();
         while !lines.iter().any(|line| line == wanted) {
-            let mut message = [0; 1024];
-            let count = self
-                .socket
-                .recv(&mut message)
-                .unwrap_or_else(|error| panic!("no {wanted}: {error}; only {lines:?}"));
-            let text = std::str::from_utf8(&message[..count]).expect("text");
+            let text = self.receive().unwrap_or_else(|error| panic!("no {wanted}: {error}; only {lines:?}"));
             lines.extend(text.lines().map(str::to_owned));
         }
         lines
@@ -82,10 +91,10 @@ async fn a_watchdog_is_fed_while_the_shards_go_on() {
         manager.until("WATCHDOG=1");
     }
     node.suspend();
-    while manager.socket.set_nonblocking(true).is_ok() && manager.socket.recv(&mut [0; 1024]).is_ok() {}
+    while manager.socket.set_nonblocking(true).is_ok() && manager.receive().is_ok() {}
     manager.socket.set_nonblocking(false).expect("a mode is set");
     manager.socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a time is set");
-    assert!(manager.socket.recv(&mut [0; 1024]).is_err(), "a node that stands still says nothing");
+    assert!(manager.receive().is_err(), "a node that stands still says nothing");
     node.resume();
     manager.socket.set_read_timeout(Some(LIMIT)).expect("a time is set");
     manager.until("WATCHDOG=1");

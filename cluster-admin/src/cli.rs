@@ -125,6 +125,7 @@ Examples:
 Examples:
   cluster-admin --node 10.0.0.1:6379 rebalance --dry-run     what would move
   cluster-admin --node 10.0.0.1:6379 rebalance --wait        move, and watch until it is done
+  cluster-admin --node 10.0.0.1:6379 rebalance --by memory --dry-run
   cluster-admin --node 10.0.0.1:6379 rebalance --max-bandwidth 50mb
   cluster-admin --node 10.0.0.1:6379 rebalance --cancel
 
@@ -192,6 +193,9 @@ Examples:
 
 Exits with 3 when slots or nodes are down. With --wait, exits with 1 if the move is cancelled or stops.")]
     Status(StatusArgs),
+
+    /// Show the busiest and largest keys and slots of the cluster, live
+    Top(crate::top::TopArgs),
 
     /// Draw the ring of slots, with each node's arcs and share
     #[command(after_help = "\
@@ -265,7 +269,7 @@ command has finished. Exits with 3 if the target has refused some keys.")]
 Examples:
   cluster-admin --node 10.0.0.1:6379 export --rdb dump.rdb
 
-The cluster keeps serving, and each slot is saved as of one moment. Locks and ephemeral keys are left out.
+The cluster keeps serving. All slots are saved as of one moment. Locks and ephemeral keys are left out.
 Redis loads the file from its directory when it starts with `appendonly no`.")]
     Export(ExportArgs),
 

@@ -32,6 +32,7 @@ mod progress;
 mod prompt;
 mod quorum;
 mod rebalance;
+mod rebalance_by;
 mod recover_config;
 mod restore;
 mod ring;
@@ -39,6 +40,7 @@ mod source_access;
 mod standby;
 mod status;
 mod time;
+mod top;
 mod wait;
 mod watch;
 
@@ -148,6 +150,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Quorum(args) => quorum::run(&target, &args).await,
         Command::Failover(args) => failover::run(&target, &args).await,
         Command::Status(args) => status::run(&target, &args).await,
+        Command::Top(args) => top::run(&target, &args).await,
         Command::Check(args) => check::run(&target, &args).await,
         Command::Config(args) => config::run(&target, args).await,
         Command::Database(args) => database::run(&target, &args).await,

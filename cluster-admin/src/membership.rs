@@ -111,6 +111,7 @@ pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
             async { wait::for_running(&first, first.carousel(&["STATUS"], TIMEOUT).await?, format).await };
         let report: StatusReport = follow.await.context("the cluster was created")?;
         (created.nodes, is_moving) = (report.status.nodes, false);
+        created.notes.retain(|note| !note.contains("a rebalance is copying them"));
     }
     // Fewer nodes than copies wanted hold one each.
     let there = |wanted: u8| usize::from(wanted).min(created.nodes.len());
@@ -243,6 +244,7 @@ pub async fn remove_node(target: &Target, args: &RemoveNodeArgs) -> Result<Verdi
     let MembersChanged { id, address, plan, notes } = &started.reply;
     args.options.format().text(match args.options.dry_run {
         true => format!("{address} would be removed"),
+        false if args.force => format!("{address} is leaving"),
         false => format!("{address} is leaving; do not stop it while `status` lists it"),
     });
     let leaver = Some((id.as_str(), has_left(address)));

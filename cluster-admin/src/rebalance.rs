@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use carousel_protocol::admin::{Bandwidth, Cancelled, MembersChanged, Plan, StatusReport};
-use clap::Args;
+use carousel_protocol::balance::Measure;
+use clap::{Args, ValueEnum};
 
 use crate::ask::Target;
 use crate::bandwidth::{self, Rate};
 use crate::moves::{Move, MoveOptions, Wording};
 use crate::node_name::NodeName;
-use crate::{Format, Verdict, human, wait};
+use crate::{Format, Verdict, human, rebalance_by, wait};
 
 /// `set-weight`.
 #[derive(Debug, Args)]
@@ -32,12 +33,28 @@ pub struct SetWeightArgs {
 #[derive(Debug, Args)]
 pub struct RebalanceArgs {
     /// End the running move; slots that have moved stay where they are
-    #[arg(long, conflicts_with_all = ["dry_run", "wait", "max_bandwidth"])]
+    #[arg(long, conflicts_with_all = ["dry_run", "wait", "max_bandwidth", "by"])]
     pub cancel: bool,
+
+    /// What to even out
+    #[arg(long, value_enum, default_value_t)]
+    pub by: By,
 
     /// For the move.
     #[command(flatten)]
     pub options: MoveOptions,
+}
+
+/// The values of `--by`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+pub enum By {
+    /// The numbers of slots
+    #[default]
+    Slots,
+    /// The memory of all copies on each node
+    Memory,
+    /// The requests to each node's primary slots in the last minute
+    Load,
 }
 
 /// `migrate`.
@@ -66,6 +83,11 @@ const WEIGHT_MAX: u32 = 1_000_000;
 pub async fn run(target: &Target, args: &RebalanceArgs) -> Result<Verdict> {
     if args.cancel {
         return cancel(target, args.options.format()).await;
+    }
+    match args.by {
+        By::Memory => return rebalance_by::run(target, Measure::Memory, args.options).await,
+        By::Load => return rebalance_by::run(target, Measure::Load, args.options).await,
+        By::Slots => {}
     }
     if let Some(limit) = args.options.max_bandwidth {
         let report: StatusReport = target.carousel(&["STATUS"], TIMEOUT).await?;
@@ -164,7 +186,8 @@ mod tests {
         let target = Target { node: server.address().clone(), password: None };
         for (dry_run, wait) in [(false, false), (true, false), (false, true)] {
             let options = MoveOptions { dry_run, wait, ..MoveOptions::default() };
-            let error = run(&target, &RebalanceArgs { cancel: false, options }).await.unwrap_err();
+            let error =
+                run(&target, &RebalanceArgs { cancel: false, by: By::Slots, options }).await.unwrap_err();
             assert_eq!(format!("{error:#}"), "cannot rebalance: h:2 is down; start it first");
         }
     }

@@ -39,8 +39,13 @@ def test_the_console_follows_a_rebalance_and_a_failover(browser):
     with monitoring.cluster_of(3) as cluster:
         first = cluster.nodes[0]
         monitoring.start_load(cluster, keys=20_000)
+        history = f"http://{first.admin_address}/api/history"
+        eventually("ten seconds have passed", lambda: monitoring.fetch(history).count("age_ms") > 30)
         browser.open(f"http://{first.admin_address}/")
         browser.await_text("#verdict", "Healthy")
+        points = "document.querySelector('#requests .area').getAttribute('d').split('L').length"
+        eventually("the chart has the time before the page opened", lambda: browser.evaluate(points) >= 20, seconds=4)
+        browser.await_text("#busiest-slots", "/s")
         browser.await_text("#totals", "Keys20K")
         assert len(browser.texts("#ring .primary")) == 3 and len(browser.texts("#ring .replica")) >= 3
         browser.await_text("#latency .commit b", "s")
@@ -91,6 +96,7 @@ def test_names_stay_text_and_passwords_stay_hidden(browser):
                 raw.call("SET", MARKUP, b"\xff" + b"x" * 1000)
             browser.open(f"http://default:sesame@{node.admin_address}/")
             browser.await_text("#slow code", f'SET {MARKUP} "\\xffxxxxxxx..."')
+            browser.await_text("#largest-keys code", MARKUP)
             browser.await_text("#slow small", f"from {MARKUP}")
             browser.await_text("#slow code", "requirepass (redacted)")
             assert browser.texts("main script, main img") == [] and browser.evaluate("window.ran") is None

@@ -135,7 +135,7 @@ impl ClusterClient {
 
     /// A handle whose reads at a replica consult `copies` copies (R).
     ///
-    /// Such a read is strong if R is at least 2 and R + W > N. Otherwise it may be stale. A read at the primary is
+    /// Such a read is strong if R is at least 2. Otherwise it may be stale. A read at the primary is
     /// strong whatever R is, so R has an effect only together with [`Self::with_read_policy`].
     #[must_use]
     pub fn with_read_quorum(&self, copies: u8) -> Self {

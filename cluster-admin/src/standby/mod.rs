@@ -101,7 +101,7 @@ pub async fn run(target: &Target, args: &StandbyArgs) -> Result<Verdict> {
     let note = match &args.from {
         _ if args.promote => Some(Box::pin(promote::promote(&standby, args, format)).await?),
         Some(from) => {
-            let source = Cluster::connect(args.access.at(from)?)
+            let source = connect_to_source(args, from)
                 .await
                 .map_err(|error| error.context("cannot read the source"))?;
             return Box::pin(follow::follow(&standby, &source, args)).await.map(|()| Verdict::Good);
@@ -139,4 +139,12 @@ pub async fn run(target: &Target, args: &StandbyArgs) -> Result<Verdict> {
 
 fn refused(error: anyhow::Error) -> anyhow::Error {
     anyhow!("{error:#}. Nothing was changed")
+}
+
+/// A hint in the error names the options of the source, not those of the standby.
+async fn connect_to_source(args: &StandbyArgs, node: &Address) -> Result<Cluster> {
+    let hint = |text: String| {
+        text.replace("--password or CAROUSEL_PASSWORD", "--from-password or CAROUSEL_FROM_PASSWORD")
+    };
+    Cluster::connect(args.access.at(node)?).await.map_err(|error| anyhow!(hint(format!("{error:#}"))))
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::follow::advance;
 use super::slots::{Head, Note, Slots};
 use super::writer::Writer;
-use super::{Cluster, StandbyArgs, refused};
+use super::{Cluster, StandbyArgs, connect_to_source, refused};
 use crate::Format;
 use crate::capture::{Capture, Purpose};
 use crate::loader::{Destination, unix_ms};
@@ -113,7 +113,7 @@ async fn find_source(note: &Note, args: &StandbyArgs) -> Result<Cluster> {
     let known = note.addresses.iter().filter_map(|address| address.parse().ok());
     let nodes: Vec<_> = args.from.clone().map_or_else(|| known.collect(), |from| vec![from]);
     let connect = async |node| {
-        let source = Cluster::connect(args.access.at(node)?).await?;
+        let source = connect_to_source(args, node).await?;
         anyhow::ensure!(source.sources.id == note.source, "{node} is not the source of this standby");
         Ok(source)
     };

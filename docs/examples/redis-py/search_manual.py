@@ -27,7 +27,7 @@ DEFINITION = """PREFIX 1 manual: SCHEMA page TAG text TEXT
 
 def passages() -> Iterator[tuple[str, str]]:
     """Each paragraph with its page. It begins with its headings, which say what it is about."""
-    for path in sorted(MANUAL.glob("*.md")):
+    for path in sorted(set(MANUAL.glob("*/*.md")) - set(MANUAL.glob("decisions/*"))):
         title = heading = ""
         for paragraph in re.split(r"\n\n+", path.read_text()):
             if paragraph.startswith("#"):

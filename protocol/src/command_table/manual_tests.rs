@@ -1,6 +1,6 @@
-//! `docs/reference/commands.md` agrees with the table.
+//! The manual's pages on commands agree with the table.
 
-use super::{CommandSpec, all, lookup};
+use super::{Arity, CommandSpec, all, lookup};
 
 /// The text between a second-level heading and the next one.
 fn section(title: &str) -> String {
@@ -26,29 +26,50 @@ fn is_supported(text: &str) -> bool {
     })
 }
 
-fn listed(spec: &CommandSpec) -> String {
-    let mut subcommands: Vec<_> = spec.shown_subcommands().iter().map(|sub| sub.name).collect();
-    subcommands.retain(|name| *name != "HELP");
-    subcommands.sort_unstable();
-    match subcommands.as_slice() {
-        [] => format!("`{}`", spec.name),
-        names => format!("`{}` ({})", spec.name, names.join(", ")),
+/// A row of the table. The numbers of arguments leave out the words of the name.
+fn row(name: &str, arity: Arity, categories: impl Iterator<Item = &'static str>, summary: &str) -> String {
+    let words = name.split(' ').count() as u8;
+    let arguments = match arity {
+        Arity::Exactly(count) => format!("{}", count - words),
+        Arity::AtLeast(count) => format!("{} or more", count - words),
+    };
+    let categories: Vec<_> = categories.map(|name| name.trim_start_matches('@')).collect();
+    format!("| `{name}` | {arguments} | {} | {} |\n", categories.join(", "), summary.replace('|', "\\|"))
+}
+
+fn rows(spec: &CommandSpec) -> String {
+    let mut subcommands: Vec<_> = spec.shown_subcommands().iter().filter(|sub| sub.name != "HELP").collect();
+    subcommands.sort_by_key(|sub| sub.name);
+    if subcommands.is_empty() {
+        return row(spec.name, spec.arity, spec.acl_categories(), spec.summary);
     }
+    let rows = subcommands.into_iter().map(|sub| {
+        row(&format!("{} {}", spec.name, sub.name), sub.arity, spec.acl_categories_of(sub), sub.summary)
+    });
+    rows.collect()
 }
 
 #[test]
-fn the_page_lists_exactly_the_commands_of_each_group() {
+#[allow(clippy::disallowed_methods, reason = "it reads and writes the page")]
+fn the_list_of_all_commands_is_the_table() {
     let mut specs: Vec<_> = all().iter().collect();
     specs.sort_by_key(|spec| (spec.group, spec.name));
-    let rows = specs.chunk_by(|a, b| a.group == b.group).map(|group| {
-        let commands: Vec<_> = group.iter().map(|spec| listed(spec)).collect();
-        format!("| {} | {} |\n", group[0].group, commands.join(", "))
-    });
-    let table = format!("| group | commands |\n|---|---|\n{}\n", rows.collect::<String>());
-    assert!(
-        section("Supported commands").contains(&table),
-        "docs/reference/commands.md needs this table:\n\n{table}"
+    let mut page = String::from(
+        "# All commands\n\nThis page is generated from the command table. `COMMAND DOCS NAME` shows a command's arguments.\n\
+         [Commands](commands.md) lists the differences from Redis.\n",
     );
+    for group in specs.chunk_by(|a, b| a.group == b.group) {
+        page += &format!(
+            "\n## {}\n\n| command | arguments | ACL categories | summary |\n|---|---|---|---|\n",
+            group[0].group
+        );
+        page.extend(group.iter().map(|spec| rows(spec)));
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/all-commands.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, &page).unwrap();
+    }
+    assert!(std::fs::read_to_string(path).unwrap() == page, "run the test with UPDATE_DOCS=1 set");
 }
 
 #[test]

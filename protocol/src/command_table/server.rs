@@ -367,6 +367,9 @@ const CAROUSEL: &[SubcommandSpec] = &[
     SubcommandSpec::new("REVISION", Exactly(4), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Raises a slot's revision above a number, after a restore."),
+    SubcommandSpec::new("TOP", AtLeast(2), Place::Control)
+        .flags(ADMIN)
+        .docs("0.1.0", "Returns the busiest and largest keys and slots of the cluster."),
     SubcommandSpec::new("DATABASE", AtLeast(2), Place::Control)
         .flags(ADMIN)
         .docs("0.1.0", "Lists the databases, or makes empty ones sharded or unsharded."),

@@ -494,6 +494,7 @@ impl ShardHandle {
         });
         let mut core = self.core.of(shard);
         core.effects.set_tracker(tracked.clone());
+        core.tables.sampler.set_meter(self.node.slot_meter());
         core.effects.set_event_classes(settings.notify_keyspace_events);
         core.rules.value_bytes_max = self.bulk_bytes_max.get();
         core.rules.is_cross_slot_strict = self.is_cross_slot_strict.get();

@@ -11,12 +11,14 @@
 pub mod config;
 pub mod controller;
 pub mod limits;
+pub mod measured;
 pub mod moves;
 pub mod pinned;
 pub mod placement;
 pub mod planted;
 pub mod quorum;
 mod slot_mask;
+mod spread;
 pub mod successor;
 
 pub use self::slot_mask::SlotMask;

@@ -61,6 +61,7 @@ pub use keyspace::effects_of::{
 pub use keyspace::evict::{Evicted, EvictionRules, Evictor, Order, Removal, Scope, StepBounds};
 pub use keyspace::expire::{ExpireCycle, Expired};
 pub use keyspace::local_slots::LocalSlots;
+pub use keyspace::sampler::{Sampler, Samples, SlotMeter};
 pub use keyspace::stream_pieces::StreamPosition;
 pub use keyspace::tables::{Changed, KeyAt, KeyCounters, Lent, Prefix, Tables};
 pub use now::Now;

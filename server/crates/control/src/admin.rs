@@ -31,6 +31,11 @@ impl Control {
             ControlRequest::Digest(range) => self.digests(range).await.and_then(json),
             ControlRequest::AddNode(address) => self.add_node(address).await.and_then(json),
             ControlRequest::Rebalance { dry_run } => self.rebalance(dry_run).await.and_then(json),
+            ControlRequest::RebalanceBy { by, dry_run } => {
+                Box::pin(self.rebalance_by(by, dry_run)).await.and_then(json)
+            }
+            ControlRequest::Top(count) => Box::pin(self.top(count)).await.and_then(json),
+            ControlRequest::History => json(Box::pin(self.history()).await),
             ControlRequest::AddNodeAndMove { address, replace, dry_run } => {
                 self.add_node_and_move(address, replace, dry_run).await.and_then(json)
             }

@@ -52,6 +52,7 @@ mod status;
 mod stop_signals;
 mod tls_clients;
 mod upgrade;
+mod usage;
 pub mod users;
 
 pub use activate::FoundOnDisk;

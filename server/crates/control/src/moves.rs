@@ -219,7 +219,7 @@ pub(super) fn member_named(state: &ClusterState, name: &str) -> Result<NodeId, S
     state.member_named(name).ok_or_else(unknown)
 }
 
-fn plan_id(reply: ConfigReply) -> Result<Option<u64>, String> {
+pub(super) fn plan_id(reply: ConfigReply) -> Result<Option<u64>, String> {
     match reply {
         ConfigReply::Planned(id) => Ok(id),
         other => Err(format!("ERR the config group answered {other:?}")),
@@ -261,18 +261,28 @@ pub(super) fn check_fit(
     stats: &BTreeMap<NodeId, NodeStats>,
 ) -> Result<(), String> {
     let mean = CopySize::of(plan, stats);
-    for node in plan.nodes.iter().filter(|node| node.slots_after > node.slots_before) {
-        let Some(stats) = stats.get(&node.id).filter(|stats| stats.bytes_max > 0) else { continue };
-        let needed = stats.bytes + mean.bytes(node.slots_after - node.slots_before);
-        let room = stats.bytes_max - headroom(stats.bytes_max as usize) as u64;
-        if needed > room {
-            return Err(format!(
-                "ERR {} would need about {} MiB, and its maxmemory leaves {} MiB for copies: raise it, at least for the time of the move, or give the node fewer slots",
-                state.address_of(node.id),
-                needed.div_ceil(1 << 20),
-                room >> 20
-            ));
-        }
+    let mut growing = plan.nodes.iter().filter(|node| node.slots_after > node.slots_before);
+    growing.try_for_each(|node| {
+        check_room(state, node.id, mean.bytes(node.slots_after - node.slots_before), stats)
+    })
+}
+
+/// Refuses to give a node more bytes than its `maxmemory` leaves.
+pub(super) fn check_room(
+    state: &ClusterState,
+    node: NodeId,
+    added: u64,
+    stats: &BTreeMap<NodeId, NodeStats>,
+) -> Result<(), String> {
+    let Some(stats) = stats.get(&node).filter(|stats| stats.bytes_max > 0) else { return Ok(()) };
+    let (needed, room) = (stats.bytes + added, stats.bytes_max - headroom(stats.bytes_max as usize) as u64);
+    if needed > room {
+        return Err(format!(
+            "ERR {} would need about {} MiB, and its maxmemory leaves {} MiB for copies: raise it, at least for the time of the move, or give the node fewer slots",
+            state.address_of(node),
+            needed.div_ceil(1 << 20),
+            room >> 20
+        ));
     }
     Ok(())
 }
@@ -305,7 +315,7 @@ impl CopySize {
     }
 }
 
-fn report(
+pub(super) fn report(
     state: &ClusterState,
     plan: &placement::Plan,
     id: Option<u64>,

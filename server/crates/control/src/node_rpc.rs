@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 use super::activity::{Activity, activity_here};
 use super::controller::Input;
 use super::pubsub::{Chunk, Receiver};
+use super::usage::{Answer, Question, Usage};
 
 /// A question to another node's control thread.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -54,6 +55,8 @@ pub enum NodeRequest {
     DatabaseUsage(u64),
     /// Take your shards through this round of a cut.
     Cut(CutAttempt, u8),
+    /// Report what is hot or big.
+    Usage(Question),
 }
 
 /// The answer.
@@ -85,6 +88,8 @@ pub enum NodeReply {
     DatabaseUsage(Option<super::databases::Usage>),
     /// To [`NodeRequest::Cut`]: encoded positions, or why the attempt has failed.
     Cut(Result<Vec<u8>, String>),
+    /// To [`NodeRequest::Usage`].
+    Usage(Answer),
 }
 
 /// Sums over a node's shards.
@@ -116,13 +121,15 @@ pub struct NodeStats {
 pub(super) fn node_handler(
     view: &Arc<NodeView>,
     shards: &[ShardSender],
+    usage: &Arc<Usage>,
     controller: &mpsc::UnboundedSender<Input>,
 ) -> NodeHandler {
-    let shared = Arc::new((view.clone(), shards.to_vec(), controller.clone(), Receiver::default()));
+    let shared =
+        Arc::new((view.clone(), shards.to_vec(), usage.clone(), controller.clone(), Receiver::default()));
     Arc::new(move |from, bytes| {
         let shared = shared.clone();
         Box::pin(async move {
-            let (view, shards, controller, messages) = &*shared;
+            let (view, shards, usage, controller, messages) = &*shared;
             encode(&match postcard::from_bytes(&bytes) {
                 Ok(NodeRequest::Seal { epoch, slots }) => {
                     NodeReply::Sealed(seal_here(view, shards, epoch, &slots).await)
@@ -155,6 +162,7 @@ pub(super) fn node_handler(
                 Ok(NodeRequest::Cut(attempt, round)) => {
                     NodeReply::Cut(super::cut::round_here(shards, attempt, round.into()).await)
                 }
+                Ok(NodeRequest::Usage(question)) => NodeReply::Usage(usage.answer(question).await),
                 Err(error) => NodeReply::NotUnderstood(error.to_string()),
             })
         })

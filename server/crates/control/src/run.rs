@@ -35,6 +35,7 @@ use super::publish::Publisher;
 use super::reservation::Reserved;
 use super::service_manager::{Watchdog, tell_stopping};
 use super::stop_signals::{StopSignals, outlive_others};
+use super::usage::Usage;
 use super::users::{self, UserStore};
 
 /// How often rates are sampled.
@@ -83,6 +84,7 @@ pub(super) struct Control {
     pub(super) functions: Arc<FunctionStore>,
     pub(super) indexes: Arc<IndexStore>,
     pub(super) users: Arc<UserStore>,
+    pub(super) usage: Arc<Usage>,
     /// Held by whoever makes nodes members: one at a time, as they share the node's reservations.
     pub(super) joining: tokio::sync::Mutex<()>,
     /// Whether the node waits to become a member, as what it is now. Held while its settings change.
@@ -156,7 +158,8 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         ..GroupOptions::new(found.dir().config_dir(), me)
     };
     let (to_controller, inputs) = mpsc::unbounded_channel();
-    let group = ConfigGroup::open(options, node_handler(&view, &shards, &to_controller)).await?;
+    let usage = Usage::new(&view, &shards);
+    let group = ConfigGroup::open(options, node_handler(&view, &shards, &usage, &to_controller)).await?;
     give_dialer(&shards, &group.dialer());
     // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
     let has_begun = group.has_begun().await;
@@ -204,6 +207,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         functions: functions.clone(),
         indexes: indexes.clone(),
         users: users.clone(),
+        usage,
         me,
         process,
         view: view.clone(),
@@ -221,6 +225,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     control.guard_identity(is_directory_new).await;
     control.use_seeds().await;
     tokio::spawn(control.clone().monitor_shards());
+    tokio::spawn(control.usage.clone().run());
     tokio::spawn(control.clone().merge_indexes_when_member());
     tokio::spawn(control.clone().open_abandoned_databases());
     tokio::spawn(super::service_ports::publish(control.clone()));

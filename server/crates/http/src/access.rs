@@ -28,6 +28,8 @@ pub(super) type Commands = &'static [&'static [&'static str]];
 
 pub(super) const FOR_METRICS: Commands = &[&["INFO"]];
 pub(super) const FOR_CONSOLE: Commands = &[&["INFO"], &["CAROUSEL", "STATUS"], &["SLOWLOG", "GET"]];
+/// It shows the names of keys.
+pub(super) const FOR_TOP: Commands = &[&["CAROUSEL", "TOP"]];
 
 /// Why a request is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

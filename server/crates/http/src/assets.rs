@@ -18,6 +18,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/model.js", SCRIPT, include_str!("console/model.js")),
     ("/panels.js", SCRIPT, include_str!("console/panels.js")),
     ("/ring.js", SCRIPT, include_str!("console/ring.js")),
+    ("/top.js", SCRIPT, include_str!("console/top.js")),
 ];
 
 pub(super) fn router() -> Router {

@@ -8,6 +8,7 @@
 mod access;
 mod assets;
 mod connections;
+mod documents;
 mod metrics;
 mod overview;
 mod probes;
@@ -22,7 +23,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use carousel_node::NodeView;
-use carousel_node::control_request::ToControl;
+use carousel_node::control_request::{ControlRequest, TOP_COUNT_DEFAULT, ToControl};
 use carousel_settings::Settings;
 use tokio::sync::mpsc::WeakUnboundedSender;
 
@@ -90,10 +91,13 @@ pub fn start(
 fn router(view: &Arc<NodeView>, control: WeakUnboundedSender<ToControl>) -> Router {
     let guard = |commands| middleware::from_fn_with_state((view.clone(), commands), access::guard);
     let metrics = Router::new().route("/metrics", get(metrics::serve)).with_state(view.clone());
-    let console = assets::router().merge(overview::router(view.clone(), control));
+    let top = documents::answer_router("/api/top", control.clone(), ControlRequest::Top(TOP_COUNT_DEFAULT));
+    let history = documents::answer_router("/api/history", control.clone(), ControlRequest::History);
+    let console = assets::router().merge(history).merge(overview::router(view.clone(), control));
     probes::router(view.clone())
         .merge(metrics.route_layer(guard(access::FOR_METRICS)))
         .merge(console.route_layer(guard(access::FOR_CONSOLE)))
+        .merge(top.route_layer(guard(access::FOR_TOP)))
         .fallback(async || {
             plain(StatusCode::NOT_FOUND, "No such page. Try /, /metrics, /healthz or /readyz.")
         })

@@ -1,43 +1,19 @@
-//! `/api/overview`: everything that the console shows, as one JSON document. `console/model.js` has its types.
-//!
-//! One task builds the document, and only on demand. All requests share its result, so the control thread is asked at most twice
-//! per [`REFRESH_PAUSE`], however many browsers are open.
+//! `/api/overview`: the cluster as the console shows it, as one JSON document. `console/model.js` has its types.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use bytes::Bytes;
 use carousel_cluster::config::{ClusterState, MemberStatus, host_port};
 use carousel_node::control_request::{ControlRequest, ToControl};
 use carousel_node::{CAROUSEL_VERSION, NodeView};
 use carousel_protocol::NodeId;
-use futures::channel::oneshot;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::WeakUnboundedSender;
-use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
-use super::{plain, probes};
-
-/// A document is reused for this long.
-const REFRESH_PAUSE: Duration = Duration::from_millis(500);
-
-/// A request waits this long for a new document.
-const PATIENCE: Duration = Duration::from_secs(3);
-
-#[derive(Clone)]
-struct Overview {
-    wanted: Arc<Notify>,
-    /// The last document, and when it was finished.
-    latest: watch::Receiver<Option<(Instant, Bytes)>>,
-}
+use super::documents::{self, ask};
+use super::probes;
 
 /// Neighbouring slots that look the same on the ring. Nodes are indexes into the document's `members`.
 #[derive(PartialEq, Eq, Debug, Serialize)]
@@ -52,33 +28,10 @@ struct Range {
 }
 
 pub(super) fn router(view: Arc<NodeView>, control: WeakUnboundedSender<ToControl>) -> Router {
-    let (publish, latest) = watch::channel(None);
-    let overview = Overview { wanted: Arc::default(), latest };
-    let wanted = overview.wanted.clone();
-    tokio::spawn(async move {
-        loop {
-            wanted.notified().await;
-            let document = build(&view, &control).await.to_string();
-            publish.send_replace(Some((Instant::now(), document.into())));
-            tokio::time::sleep(REFRESH_PAUSE).await;
-        }
-    });
-    Router::new().route("/api/overview", get(serve)).with_state(overview)
-}
-
-async fn serve(State(mut overview): State<Overview>) -> Response {
-    let asked = Instant::now();
-    let is_fresh = |latest: &Option<(Instant, Bytes)>| {
-        latest.as_ref().is_some_and(|(finished, _)| *finished + REFRESH_PAUSE > asked)
-    };
-    if !is_fresh(&overview.latest.borrow()) {
-        overview.wanted.notify_one();
-    }
-    let latest = tokio::time::timeout(PATIENCE, overview.latest.wait_for(is_fresh)).await;
-    match latest.ok().and_then(|latest| latest.ok()?.clone()) {
-        Some((_, document)) => ([(header::CONTENT_TYPE, "application/json")], document).into_response(),
-        None => plain(StatusCode::SERVICE_UNAVAILABLE, "The node's control thread is not responding."),
-    }
+    documents::router("/api/overview", move || {
+        let (view, control) = (view.clone(), control.clone());
+        async move { build(&view, &control).await }
+    })
 }
 
 async fn build(view: &NodeView, control: &WeakUnboundedSender<ToControl>) -> Value {
@@ -125,13 +78,6 @@ fn indexes(view: &NodeView) -> Vec<Value> {
         })
     });
     all.collect()
-}
-
-/// The control thread's answer; `None` while the node is loading or stopping.
-async fn ask(control: &WeakUnboundedSender<ToControl>, request: ControlRequest) -> Option<Value> {
-    let (reply, answer) = oneshot::channel();
-    control.upgrade()?.send(ToControl::Request { request, reply }).ok()?;
-    serde_json::from_str(&answer.await.ok()?.ok()?).ok()
 }
 
 fn ranges(state: &ClusterState) -> Vec<Range> {

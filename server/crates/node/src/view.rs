@@ -4,11 +4,11 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use carousel_commands::Now;
-use carousel_protocol::ShardId;
+use carousel_commands::{Now, SlotMeter};
 use carousel_protocol::command_table::EntryId;
+use carousel_protocol::{ShardId, SlotId};
 use carousel_settings::{Renames, Settings};
 use carousel_shard::{CommitBoard, MemoryBoard};
 use carousel_tls::SharedTls;
@@ -128,6 +128,8 @@ pub struct NodeView {
     hash_seed: AtomicU64,
     /// Its copies may lack acknowledged writes, which their primaries have yet to send.
     pub catches_up: AtomicBool,
+    /// See [`Self::slot_meter`].
+    slot_meter: OnceLock<Arc<SlotMeter>>,
 }
 
 /// The last samples of what the process uses beside its keys.
@@ -205,6 +207,7 @@ impl NodeView {
             empty_bytes: AtomicU64::new(0),
             hash_seed: AtomicU64::new(0),
             catches_up: AtomicBool::new(false),
+            slot_meter: OnceLock::new(),
         }
     }
 
@@ -300,6 +303,19 @@ impl NodeView {
         Totals::of(&self.shards)
     }
 
+    /// The costs of each slot, while `cluster-slot-stats-enabled` is on.
+    pub fn slot_meter(&self) -> Option<Arc<SlotMeter>> {
+        let new = || Arc::new(SlotMeter::new(carousel_runtime::clock::now_ns));
+        self.settings().meters_slots().then(|| self.slot_meter.get_or_init(new).clone())
+    }
+
+    /// Sets the costs of these slots to zero.
+    pub fn reset_slot_costs(&self, slots: impl Iterator<Item = SlotId>) {
+        if let Some(meter) = self.slot_meter.get() {
+            meter.reset(slots);
+        }
+    }
+
     /// Starts the totals over, as `CONFIG RESETSTAT` does. The shards' own counters go on.
     pub fn reset_totals(&self) {
         for shard in &self.shards {
@@ -307,6 +323,7 @@ impl NodeView {
             shard.busiest_turn.reset();
         }
         self.acl.log.reset_counts();
+        self.reset_slot_costs(SlotId::all());
         self.pubsub.overflows.store(0, Ordering::Relaxed);
         self.pubsub.dropped.store(0, Ordering::Relaxed);
         self.pubsub.events_dropped.store(0, Ordering::Relaxed);

@@ -204,7 +204,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("cluster-slot-migration-handoff-max-lag-bytes", "1048576", Memory(0, LONG)),
     row("cluster-slot-migration-log-max-len", "1000", Integer(0, LONG)),
     row("cluster-slot-migration-write-pause-timeout", "10000", Integer(0, LONG)),
-    row("cluster-slot-stats-enabled", "no", SomeOf(&["no", "yes", "cpu", "net", "mem"])),
     row("commandlog-large-reply-max-len", "128", Integer(0, LONG)),
     row("commandlog-large-request-max-len", "128", Integer(0, LONG)),
     row("commandlog-reply-larger-than", "1048576", Text),

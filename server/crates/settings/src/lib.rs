@@ -206,6 +206,8 @@ pub struct Settings {
     pub slowlog_max_len: u64,
     /// Milliseconds from which on something is a spike of latency; 0 for never.
     pub latency_monitor_threshold_ms: u64,
+    /// See [`Self::meters_slots`].
+    pub cluster_slot_stats_enabled: String,
     /// Keep the distribution of the times of commands.
     pub latency_tracking: bool,
     /// Percentiles that `INFO latencystats` shows.
@@ -309,6 +311,7 @@ impl Default for Settings {
             slowlog_log_slower_than: 0,
             slowlog_max_len: 0,
             latency_monitor_threshold_ms: 0,
+            cluster_slot_stats_enabled: String::new(),
             latency_tracking: false,
             latency_percentiles: Percentiles::default(),
             tracking_table_max_keys: 0,
@@ -345,6 +348,11 @@ the loopback interface are accepted. To connect from other computers, set a pass
 set protected-mode to no where the network is trusted.";
 
 impl Settings {
+    /// Whether the time and bytes of every request are added up by slot.
+    pub fn meters_slots(&self) -> bool {
+        self.cluster_slot_stats_enabled.split_whitespace().any(|word| ["yes", "cpu", "net"].contains(&word))
+    }
+
     /// After so many seconds with so many changes since the last checkpoint, there is to be another.
     pub fn save_points(&self) -> Vec<(u64, u64)> {
         table::save_points(&self.save).expect("checked when it was set")

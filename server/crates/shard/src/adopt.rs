@@ -73,8 +73,8 @@ impl Shard {
     fn slots_to_review(&self, old: Option<&ClusterState>, new: &ClusterState) -> Vec<SlotId> {
         let plan = |state: &ClusterState| state.plan.as_ref().map(|plan| plan.id);
         let is_alike = |old: &&ClusterState| {
-            (plan(old), old.write_quorum, &old.members, &old.health)
-                == (plan(new), new.write_quorum, &new.members, &new.health)
+            (plan(old), old.write_quorum, &old.members, &old.health, &old.stand_ins)
+                == (plan(new), new.write_quorum, &new.members, &new.health, &new.stand_ins)
         };
         let Some(old) = old.filter(is_alike) else { return self.tables.slots().collect() };
         let local = self.tables.local_slots();

@@ -3,7 +3,7 @@
 //! Logs live in generations. A rewrite, also one for another number of shards, fills the directory of the next
 //! generation beside the current one; then the file `layout`, replaced in one step, names it. So there is one
 //! moment at which the new logs become the logs, and a process that dies at any other leaves nothing but rubbish, which
-//! the next start removes. `docs/internals/disk.md` describes every byte.
+//! the next start removes. `docs/internals/disk.md` describes the files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -48,11 +48,8 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
         &ConfigCommand::Drain { node, incarnation } => {
             update_health(state, node, incarnation, |health| health.status = MemberStatus::Draining)
         }
-        &ConfigCommand::Resume { node, incarnation } => update_health(state, node, incarnation, |health| {
-            if health.status == MemberStatus::Standby {
-                health.status = MemberStatus::Active;
-            }
-        }),
+        &ConfigCommand::Resume { node, incarnation } => failover::resume(state, node, incarnation),
+        ConfigCommand::SetStandIns { absent, slots } => failover::set_stand_ins(state, *absent, slots),
         &ConfigCommand::ResetFailures { node, incarnation } => {
             update_health(state, node, incarnation, |health| health.failures = 0)
         }

@@ -79,6 +79,11 @@ impl ClusterState {
         self.health_of(node).status == MemberStatus::Active
     }
 
+    /// The nodes that a slot is handed to after a failover, best first. The first that is available gets it.
+    pub fn wanted_primaries(&self, slot: SlotId) -> impl Iterator<Item = NodeId> {
+        self.stand_ins.get(slot).into_iter().chain(self.preferred.get(slot))
+    }
+
     /// A member's client address, `host:port`.
     pub fn address_of(&self, node: NodeId) -> String {
         let spec = self.members.get(&node).map(|member| &member.spec);
@@ -113,6 +118,34 @@ pub(super) fn suspect(
 ) -> Applied {
     update_health(state, node, incarnation, Health::fail)?;
     mark_recovering(state, slots, |run| run.primary() == node);
+    Ok(ConfigReply::Done)
+}
+
+pub(super) fn resume(state: &mut ClusterState, node: NodeId, incarnation: Incarnation) -> Applied {
+    let was_on_standby = state.health_of(node).status == MemberStatus::Standby;
+    let reply = update_health(state, node, incarnation, |health| {
+        if was_on_standby {
+            health.status = MemberStatus::Active;
+        }
+    })?;
+    if was_on_standby {
+        // If another node is still down, the leader names new ones.
+        state.stand_ins = Default::default();
+    }
+    Ok(reply)
+}
+
+pub(super) fn set_stand_ins(
+    state: &mut ClusterState,
+    absent: NodeId,
+    slots: &[(SlotRange, NodeId)],
+) -> Applied {
+    if state.plan.is_some() || state.health_of(absent).status != MemberStatus::Standby {
+        return Err(format!("node {absent} is back, or a plan places the slots"));
+    }
+    state
+        .stand_ins
+        .update(slots.iter().flat_map(|(range, node)| range.slots().map(|slot| (slot, Some(*node)))));
     Ok(ConfigReply::Done)
 }
 
@@ -162,7 +195,7 @@ pub(super) fn recover(
 
 /// Follows a change of the slot map: notes whom displaced slots go back to, and ends their forced recovery.
 pub(super) fn slots_changed(state: &mut ClusterState, before: &SlotMap, changes: &[SlotChange]) {
-    let (mut preferred, mut recovered) = (Vec::new(), Vec::new());
+    let (mut preferred, mut recovered, mut overruled) = (Vec::new(), Vec::new(), Vec::new());
     for slot in changes.iter().flat_map(|change| SlotRange { first: change.first, last: change.last }.slots())
     {
         let (Some(old), Some(new)) = (before.run_of(slot), state.slots.run_of(slot)) else { continue };
@@ -175,8 +208,12 @@ pub(super) fn slots_changed(state: &mut ClusterState, before: &SlotMap, changes:
         // A planned slot goes where the plan says.
         let is_planned = state.plan.as_ref().is_some_and(|plan| plan.targets.run_of(slot).is_some());
         let health = state.health.get(&old.primary());
-        let is_displaced =
-            health.is_some_and(|health| old.recovering || health.status == MemberStatus::Draining);
+        let stand_in = state.stand_ins.get(slot).filter(|_| old.primary() != new.primary());
+        if stand_in.is_some_and(|node| node != new.primary()) {
+            overruled.push((slot, None));
+        }
+        let is_displaced = stand_in == Some(new.primary())
+            || health.is_some_and(|health| old.recovering || health.status == MemberStatus::Draining);
         let known = state.preferred.get(slot);
         let home = known.or((is_displaced && !is_planned).then(|| old.primary()));
         let home = home.filter(|home| new.replicas[1..].contains(home));
@@ -186,11 +223,13 @@ pub(super) fn slots_changed(state: &mut ClusterState, before: &SlotMap, changes:
     }
     state.preferred.update(preferred);
     state.forced.update(recovered);
+    state.stand_ins.update(overruled);
 }
 
 /// A new plan decides where every slot belongs.
 pub(super) fn plan_began(state: &mut ClusterState) {
     state.preferred = Default::default();
+    state.stand_ins = Default::default();
     for health in state.health.values_mut().filter(|health| health.status == MemberStatus::Draining) {
         health.status = MemberStatus::Active;
     }

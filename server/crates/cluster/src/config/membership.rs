@@ -132,7 +132,9 @@ pub(super) fn change_members(
     if let MemberChange::Repair(dead) = change {
         next.repairing.clone_from(dead);
         // Nobody asked for a repair, so it leaves other slots and drained nodes as they are.
-        next.preferred.update(targets.iter().flat_map(SlotRun::slots).map(|slot| (slot, None)));
+        let cleared = || targets.iter().flat_map(SlotRun::slots).map(|slot| (slot, None));
+        next.preferred.update(cleared());
+        next.stand_ins.update(cleared());
     } else if id.is_some() {
         failover::plan_began(&mut next);
     }

@@ -112,6 +112,11 @@ impl<T: Copy + PartialEq> SlotTable<T> {
         self.runs.iter().flat_map(|(range, value)| range.slots().map(move |slot| (slot, *value)))
     }
 
+    /// The ranges that have a value, in order.
+    pub(crate) fn into_runs(self) -> Vec<(SlotRange, T)> {
+        self.runs
+    }
+
     /// Sets or clears the values of some slots. If a slot is named twice, the last value counts.
     pub fn update(&mut self, changes: impl IntoIterator<Item = (SlotId, Option<T>)>) {
         let mut changes: Vec<_> = changes.into_iter().collect();

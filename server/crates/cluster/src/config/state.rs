@@ -80,6 +80,8 @@ pub struct ClusterState {
     pub service_ports: BTreeMap<NodeId, [ServicePorts; 2]>,
     /// The definitions of search indexes.
     pub indexes: Indexes,
+    /// The primaries that even out a failover. They hold until a failed node is active again.
+    pub stand_ins: SlotTable<NodeId>,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.
@@ -372,6 +374,13 @@ pub enum ConfigCommand {
     SetServicePorts(NodeId, [ServicePorts; 2]),
     /// Changes [`ClusterState::indexes`]. Replies [`ConfigReply::Applied`].
     ChangeIndexes(IndexChange),
+    /// Adds to [`ClusterState::stand_ins`].
+    SetStandIns {
+        /// A failed member. The command is refused unless it is still on standby.
+        absent: NodeId,
+        /// Slots with their primaries.
+        slots: Vec<(SlotRange, NodeId)>,
+    },
 }
 
 /// What applying a command answers to its proposer.

@@ -47,6 +47,8 @@ pub enum Feature {
     Extensions,
     /// Search indexes.
     Search,
+    /// Reports of hot and big keys and slots, and stand-ins after a failover.
+    Balance,
 }
 
 impl Feature {
@@ -64,7 +66,8 @@ impl Feature {
             | Self::ReadsAcross
             | Self::Feed
             | Self::Extensions
-            | Self::Search => 5,
+            | Self::Search
+            | Self::Balance => 5,
         }
     }
 
@@ -85,6 +88,7 @@ impl Feature {
             Self::ReadsAcross => "Reads of several slots in one step",
             Self::Feed => "Feeds, cuts and standbys",
             Self::Search => "Search indexes",
+            Self::Balance => "Reports of load and size",
             Self::Extensions => "JSON and the probabilistic types",
         }
     }
@@ -175,6 +179,7 @@ impl ConfigCommand {
             Self::ChangeSettings(_) => Some(Feature::Settings),
             Self::ChangeDatabases(_) => Some(Feature::Unsharded),
             Self::ChangeIndexes(_) => Some(Feature::Search),
+            Self::SetStandIns { .. } => Some(Feature::Balance),
             Self::SetServicePorts(..) => Some(Feature::Sentinel),
             // Their proposer has asked every member for its version.
             Self::CreateVersioned { .. } | Self::RaisePeerVersion(_) => None,

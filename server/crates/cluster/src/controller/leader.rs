@@ -9,6 +9,7 @@ use super::detector::Detector;
 use super::lease::Grants;
 use super::recovery::Recovery;
 use super::repair::Repair;
+use super::stand_ins::StandIns;
 use super::{Action, Leadership, LocalNode, MS, Renewal, SealReply, Step, Ticket};
 use crate::config::{ClusterState, ConfigReply};
 use crate::planted::{Bug, is_planted};
@@ -24,6 +25,7 @@ pub(super) struct Leader {
     detector: Detector,
     recovery: Recovery,
     repair: Repair,
+    stand_ins: StandIns,
     /// Renewals for the next round.
     waiting: Vec<(Ticket, Renewal)>,
     /// Renewals of the round in progress, if there is one.
@@ -43,6 +45,7 @@ impl Leader {
             detector: Detector::new(predecessor_silent_since_ns, step),
             recovery: Recovery::new(term),
             repair: Repair::default(),
+            stand_ins: StandIns::default(),
             waiting: Vec::new(),
             round: None,
             round_began_ns: 0,
@@ -96,6 +99,7 @@ impl Leader {
             self.confirmed_ns = self.round_began_ns;
             self.detector.judge(self.term, self.confirmed_ns, step);
             self.repair.judge(&self.detector, local.repair_delay_ms, self.confirmed_ns, step);
+            self.stand_ins.judge(&self.detector, self.confirmed_ns, step);
         }
     }
 

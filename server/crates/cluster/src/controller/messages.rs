@@ -150,7 +150,7 @@ pub enum Purpose {
     Changes,
     /// A confirmation of a new W.
     ConfirmQuorum,
-    /// The leader starts a repair, or a node stops a plan that does not fit it.
+    /// The leader starts a repair or names stand-ins, or a node stops a plan that does not fit it.
     Membership,
     /// The leader changes a member's health.
     Health {

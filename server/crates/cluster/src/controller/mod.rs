@@ -15,6 +15,7 @@ mod proposals;
 mod recovery;
 mod registration;
 mod repair;
+mod stand_ins;
 #[cfg(test)]
 mod tests;
 

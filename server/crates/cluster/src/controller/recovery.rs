@@ -14,8 +14,10 @@ use super::lease::Grants;
 use super::proposals::join;
 use super::{Action, MS, Purpose, ReadyChange, SealReply, SlotReport, Step};
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberStatus, SlotRange};
+use crate::moves::make_primary;
 use crate::planted::{Bug, is_planted};
 use crate::quorum::effective;
+use crate::spread::Spread;
 use crate::successor::{Choice, Report, choose, most_advanced};
 
 /// How long a member that is up may take to seal when the other reports are enough.
@@ -58,6 +60,8 @@ struct Seal {
 /// A slot's next set, primary first.
 struct Decision {
     replicas: Vec<NodeId>,
+    /// The nodes that are as good a primary as that one.
+    equals: Vec<NodeId>,
     is_lossy: bool,
 }
 
@@ -172,22 +176,28 @@ impl Recovery {
 
     fn commit(&mut self, detector: &Detector, step: &mut Step<'_>) {
         let Phase::Sealing(seal) = std::mem::replace(&mut self.phase, Phase::Idle) else { return };
-        let (mut changes, mut lossy, mut slots_left) = (Vec::new(), Vec::new(), 0);
-        for run in recovering(&seal.state).filter(|run| run.epoch < seal.epoch) {
+        let state = &*seal.state;
+        let (mut decided, mut slots_left, mut spread) = (Vec::new(), 0, Spread::new(state));
+        for run in recovering(state).filter(|run| run.epoch < seal.epoch) {
             for slot in run.slots() {
                 let reports = self.reports.get(&slot).map_or(&[][..], Vec::as_slice);
-                let Some(Decision { replicas, is_lossy }) =
-                    decide(&seal.state, run, slot, reports, detector, step)
-                else {
+                let Some(decision) = decide(state, run, slot, reports, detector, step) else {
                     slots_left += 1;
                     continue;
                 };
-                // A member that has restarted since it reported may have lost its copy or its promise. The entry names
-                // the processes, so the config group refuses it in that case.
-                let incarnations = replicas.iter().map(|node| seal.state.members[node].incarnation).collect();
-                changes.push(ReadyChange { slot, epoch: run.epoch, replicas, incarnations });
-                lossy.extend(is_lossy.then_some(slot));
+                spread.set_primary(slot, decision.replicas[0]);
+                decided.push((slot, run.epoch, decision));
             }
+        }
+        spread.even_out(decided.iter().map(|(slot, _, decision)| (*slot, &decision.equals[..])));
+        let (mut changes, mut lossy) = (Vec::new(), Vec::new());
+        for (slot, epoch, Decision { mut replicas, is_lossy, .. }) in decided {
+            make_primary(state, &mut replicas, spread.primary(slot));
+            // A member that has restarted since it reported may have lost its copy or its promise. The entry names the
+            // processes, so the config group refuses it in that case.
+            let incarnations = replicas.iter().map(|node| state.members[node].incarnation).collect();
+            changes.push(ReadyChange { slot, epoch, replicas, incarnations });
+            lossy.extend(is_lossy.then_some(slot));
         }
         if !is_planted(Bug::ReusedSealReports) {
             self.reports.clear();
@@ -268,5 +278,12 @@ fn decide(
         // The missing members leave the set, or no write could ever commit.
         replicas.retain(|node| *node == primary || has_reported(node));
     }
-    Some(Decision { replicas, is_lossy })
+    let whole_copy = |node: NodeId| {
+        reports.iter().find(|report| report.node == node && report.whole).map(|report| report.copy)
+    };
+    // A primary that can keep its slot does.
+    let best = whole_copy(primary).filter(|_| primary != run.primary() && !is_lossy);
+    let equals =
+        replicas.iter().copied().filter(|node| best.is_some() && whole_copy(*node) == best).collect();
+    Some(Decision { replicas, equals, is_lossy })
 }

@@ -87,21 +87,29 @@ pub fn initial_placement(members: &[PlacementMember], replicas: u8) -> Vec<SlotR
     let Some(quotas) = nodes.quotas(&none, &none, replicas) else { return Vec::new() };
 
     let order = nodes.ring_order(&ring);
-    let mut pieces = Vec::with_capacity(order.len());
+    // In a small cluster any two nodes share slots anyway. So an arc can have replicas on all nodes, which then share it in a
+    // failover, and no further pair of failures takes slots down.
+    let others = order.len() - 1;
+    let parts = if (quotas.replicas + 1..2 * quotas.replicas).contains(&order.len()) { others } else { 1 };
+    let mut pieces = Vec::with_capacity(order.len() * parts);
     let mut first = 0;
     for (at, &primary) in order.iter().enumerate() {
-        let len = quotas.leads[primary as usize] as u16;
-        if len == 0 {
-            continue;
+        let arc = quotas.leads[primary as usize] as usize;
+        for part in 0..parts {
+            let len = (arc * (part + 1) / parts - arc * part / parts) as u16;
+            if len == 0 {
+                continue;
+            }
+            let following = (0..others).map(|step| order[(at + 1 + (part + step) % others) % order.len()]);
+            let mut in_zone = vec![0; nodes.zone_count];
+            let successors = std::iter::once(primary).chain(following).filter(|&node| {
+                let there: &mut usize = &mut in_zone[nodes.zones[node as usize]];
+                *there += 1;
+                *there <= quotas.zone_limit
+            });
+            pieces.push(Piece { first, len, origin: None, set: Set::new(successors, quotas.replicas) });
+            first += len;
         }
-        let mut in_zone = vec![0; nodes.zone_count];
-        let successors = (0..order.len()).map(|step| order[(at + step) % order.len()]).filter(|&node| {
-            let there: &mut usize = &mut in_zone[nodes.zones[node as usize]];
-            *there += 1;
-            *there <= quotas.zone_limit
-        });
-        pieces.push(Piece { first, len, origin: None, set: Set::new(successors, quotas.replicas) });
-        first += len;
     }
     let mut board = Board::new(pieces, nodes.zones.clone(), quotas);
     balance(&mut board, &none);

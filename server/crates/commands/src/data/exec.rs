@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Keys, Place};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{Database, SlotId};
@@ -223,6 +223,31 @@ pub(super) fn view<'t, V: View<'t>>(entry: Option<EntryRef<'t>>) -> Result<Optio
 /// For a command that does not run on a shard.
 #[inline]
 pub fn execute(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) {
+    if spec.keys != Keys::NONE {
+        exec.tables.count_command(exec.slot, exec.database, spec, argv);
+        if exec.tables.sampler.meter().is_some() {
+            return execute_metered(spec, exec, argv);
+        }
+    }
+    execute_unmetered(spec, exec, argv);
+}
+
+/// Adds the command's time and bytes to its slot.
+#[cold]
+fn execute_metered(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) {
+    let Some(meter) = exec.tables.sampler.meter().cloned() else { return };
+    let (began_ns, start) = (meter.now_ns(), exec.reply.out.len());
+    execute_unmetered(spec, exec, argv);
+    // A length in RESP takes a type byte, its digits and a line end.
+    let header = |length: usize| length.checked_ilog10().unwrap_or(0) as usize + 4;
+    let request =
+        header(argv.len()) + argv.iter().map(|arg| header(arg.len()) + arg.len() + 2).sum::<usize>();
+    let reply = exec.reply.out.len().saturating_sub(start);
+    meter.add(exec.slot, [meter.now_ns().saturating_sub(began_ns), request as u64, reply as u64]);
+}
+
+#[inline(always)]
+fn execute_unmetered(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'_>) {
     let start = exec.reply.out.len();
     let writes_lock =
         exec.tables.has_coordination() && coordination::writes_lock(exec.tables, spec, exec.database, argv);

@@ -10,6 +10,7 @@ pub(crate) mod evict;
 pub(crate) mod expire;
 mod field_expiry;
 pub(crate) mod local_slots;
+pub(crate) mod sampler;
 mod slot_set;
 pub(crate) mod stream_pieces;
 pub(crate) mod tables;

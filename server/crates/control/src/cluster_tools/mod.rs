@@ -48,7 +48,12 @@ impl Control {
             Command::MigrateSlots(groups) => self.migrate_slots(groups).await?,
             Command::GetSlotMigrations => self.list_migrations(&mut reply),
             Command::CancelSlotMigrations => self.cancel_migrations()?,
-            Command::SlotStats(filter) => stats::write(&mut reply, self.keys_by_slot().await?, filter),
+            Command::SlotStats(filter) => stats::write(
+                &mut reply,
+                self.keys_by_slot().await?,
+                self.view.slot_meter().as_deref(),
+                filter,
+            )?,
         }
         Ok(if out.is_empty() {
             "+OK\r\n".into()

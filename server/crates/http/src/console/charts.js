@@ -1,4 +1,4 @@
-// Charts of the last minute. The history is kept in the page, so it starts when the page is opened.
+// Charts of the last five minutes. The nodes give their history when the page opens, and the page extends it.
 
 import { fill, html, svg, swatch } from "./dom.js";
 import { UNKNOWN, compact, duration } from "./format.js";
@@ -14,7 +14,7 @@ import { sum } from "./model.js";
  * @property {number | undefined} commit 99th percentile in ns
  */
 
-const WINDOW_MS = 60_000;
+const WINDOW_MS = 300_000;
 
 /** The plots' view box is this wide and high, and is stretched to fit. */
 const SIDE = 100;
@@ -25,6 +25,28 @@ let samples = [];
 /** @param {Sample} sample */
 export function record(sample) {
   samples = [...samples.filter(({ atMs }) => atMs > sample.atMs - WINDOW_MS - 2000), sample];
+}
+
+/**
+ * Puts the nodes' own records (see usage/history.rs in carousel-control) before the page's first sample.
+ * @param {Record<string, {age_ms: number, requests_per_s: number, execution_ns: number | null, commit_ns: number | null}[]>} history
+ */
+export function recordHistory(history) {
+  const nowMs = Date.now();
+  const firstMs = samples[0]?.atMs ?? nowMs;
+  /** @type {Sample[]} */
+  const earlier = [];
+  for (let atMs = firstMs - WINDOW_MS; atMs < firstMs; atMs += 1000) {
+    const points = Object.entries(history).flatMap(([id, points]) => {
+      const point = points.find(({ age_ms }) => nowMs - age_ms >= atMs);
+      return point && nowMs - point.age_ms < atMs + 2000 ? [{ id, ...point }] : [];
+    });
+    const slowest = (/** @type {"execution_ns" | "commit_ns"} */ kind) =>
+      Math.max(0, ...points.map((point) => point[kind] ?? 0)) || undefined;
+    const requests = new Map(points.map(({ id, requests_per_s }) => [id, requests_per_s]));
+    if (points.length > 0) earlier.push({ atMs, requests, execution: slowest("execution_ns"), commit: slowest("commit_ns") });
+  }
+  samples = [...earlier, ...samples];
 }
 
 /**
@@ -48,7 +70,7 @@ function draw(id, labels, shapes, legend) {
     html("div", "legend", ...legend),
     html("div", "y-axis", ...labels.map((label) => html("span", "", label))),
     svg("svg", { viewBox: `0 0 ${SIDE} ${SIDE}`, preserveAspectRatio: "none", "aria-hidden": "true" }, grid, ...shapes),
-    html("div", "x-axis", ...["60 s ago", "30 s", "now"].map((label) => html("span", "", label))),
+    html("div", "x-axis", ...["5 min ago", "2.5 min", "now"].map((label) => html("span", "", label))),
   ]);
 }
 

@@ -1,28 +1,32 @@
 // Polls the node and redraws the page.
 
-import { drawLatency, drawRequests, record } from "./charts.js";
+import { drawLatency, drawRequests, record, recordHistory } from "./charts.js";
 import { html } from "./dom.js";
 import { time } from "./format.js";
 import { describe, percentile99 } from "./model.js";
 import { drawPanels, drawVerdict, showNotices } from "./panels.js";
 import { drawRing } from "./ring.js";
+import { drawNoTop, drawTop } from "./top.js";
 
-/** @import {Overview} from "./model.js" */
+/** @import {Cluster, Overview} from "./model.js" */
 
 const INTERVAL_MS = 1000;
+const TOP_PAUSE_MS = 2000;
 const TIMEOUT_MS = 5000;
 
 /** @type {{overview: Overview, atMs: number} | undefined} */
 let last;
 
-/** @returns {Promise<Overview>} */
-async function load() {
+/** @param {string} name of a document under /api */
+async function load(name) {
   // `fetch` refuses an address with a password in it. The browser sends the page's credentials anyway.
-  const url = new URL("api/overview", location.origin + location.pathname);
+  const url = new URL(`api/${name}`, location.origin + location.pathname);
   const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => {
     throw new Error("This node does not answer. Open the console of another node to see the cluster.");
   });
-  if (!response.ok) throw new Error((await response.text()).trim() || `The node answered ${response.status}.`);
+  if (!response.ok) {
+    throw new Error((await response.text()).trim() || `The node answered ${response.status}.`, { cause: response.status });
+  }
   return response.json();
 }
 
@@ -43,9 +47,14 @@ function show(overview) {
   const cluster = describe(overview);
   drawPanels(overview, cluster);
   drawRing(cluster);
+  drawCharts(cluster);
+  document.body.className = "live";
+}
+
+/** @param {Cluster} cluster */
+function drawCharts(cluster) {
   drawRequests(cluster);
   drawLatency();
-  document.body.className = "live";
 }
 
 /** @param {unknown} error */
@@ -58,8 +67,29 @@ function showFailure(error) {
 
 async function poll() {
   const started = performance.now();
-  await load().then(show).catch(showFailure);
+  await load("overview").then(show).catch(showFailure);
   setTimeout(poll, Math.max(0, started + INTERVAL_MS - performance.now()));
 }
 
+async function pollTop() {
+  try {
+    const top = await load("top");
+    if (top) drawTop(top);
+    else drawNoTop("Not available while this node starts or the cluster is being upgraded.");
+  } catch (error) {
+    // Each refusal is written to the ACL log, so the page does not ask again.
+    if (error instanceof Error && error.cause === 403) return drawNoTop("Needs the permission to run CAROUSEL TOP.");
+  }
+  setTimeout(pollTop, TOP_PAUSE_MS);
+}
+
 poll();
+pollTop();
+// Without the history, the charts start when the page opens.
+load("history").then(
+  (history) => {
+    recordHistory(history ?? {});
+    if (last) drawCharts(describe(last.overview));
+  },
+  () => {},
+);

@@ -161,23 +161,20 @@ function verdictOf({ status, not_ready }, members, slotsDown) {
 }
 
 /**
- * The 99th percentile, in ns, of what all nodes have timed between two overviews. Undefined if they timed nothing.
+ * The highest 99th percentile, in ns, of what a node has timed between two overviews. Undefined if no node timed anything.
  * @param {Overview | undefined} before
  * @param {Overview} now
  * @param {"execution" | "commit"} kind
  */
 export function percentile99(before, now, kind) {
-  /** @type {Map<number, number>} */
-  const added = new Map();
-  for (const [id, activity] of Object.entries(now.activity ?? {})) {
+  const ofNodes = Object.entries(now.activity ?? {}).map(([id, activity]) => {
     const earlier = before?.activity?.[id];
-    if (earlier?.run_id !== activity.run_id) continue;
+    if (earlier?.run_id !== activity.run_id) return 0;
     const counted = new Map(earlier[kind]);
-    for (const [endNs, count] of activity[kind]) {
-      added.set(endNs, (added.get(endNs) ?? 0) + count - (counted.get(endNs) ?? 0));
-    }
-  }
-  const buckets = [...added].filter(([, count]) => count > 0).sort(([a], [b]) => a - b);
-  let rank = 0.99 * sum(buckets, ([, count]) => count);
-  return buckets.find(([, count]) => (rank -= count) <= 0)?.[0];
+    const added = activity[kind].map(([endNs, count]) => [endNs, count - (counted.get(endNs) ?? 0)]);
+    const buckets = added.filter(([, count]) => count > 0);
+    let rank = 0.99 * sum(buckets, ([, count]) => count);
+    return buckets.find(([, count]) => (rank -= count) <= 0)?.[0] ?? 0;
+  });
+  return Math.max(0, ...ofNodes) || undefined;
 }

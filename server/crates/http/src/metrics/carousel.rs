@@ -235,7 +235,7 @@ fn moves(out: &mut Exposition, map: &MapView, totals: &Totals) {
         "Slots that the running move changes.",
         plan.map_or(0, |plan| plan.slots_total),
     );
-    out.gauge("carousel_move_slots_remaining", "Those that it has not changed yet.", remaining);
+    out.gauge("carousel_move_slots_remaining", "Slots that the running move has not changed yet.", remaining);
     out.counter(
         "carousel_transfer_keys_total",
         "Keys sent to move slots or to fill replicas.",

@@ -49,8 +49,17 @@ pub enum SlotAction {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StatsFilter {
     Range(SlotRange),
-    ByKeyCount { limit: usize, is_ascending: bool },
+    /// `metric` is an index into [`STATS_METRICS`].
+    OrderBy {
+        metric: usize,
+        limit: usize,
+        is_ascending: bool,
+    },
 }
+
+/// What `CLUSTER SLOT-STATS` reports. All but the first need `cluster-slot-stats-enabled`.
+pub const STATS_METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
+pub const UNKNOWN_METRIC: &str = "ERR Unrecognized sort metric for ORDERBY.";
 
 impl ClusterRequest {
     /// The planner has checked that the subcommand exists, and its arity.
@@ -158,15 +167,20 @@ fn migrations(mut words: &[&str]) -> Result<Vec<(Vec<SlotRange>, String)>, Strin
 }
 
 fn stats_filter(words: &[&str]) -> Result<StatsFilter, String> {
-    let mut options = match words {
+    let (metric, mut options) = match words {
         [keyword, first, last] if is(keyword, "SLOTSRANGE") => {
             return range(first, last).map(StatsFilter::Range);
         }
-        [keyword, metric, options @ ..] if is(keyword, "ORDERBY") && is(metric, "KEY-COUNT") => options,
-        [keyword, _, ..] if is(keyword, "ORDERBY") => {
-            return Err("ERR Unrecognized sort metric for ORDERBY. Only KEY-COUNT is measured".into());
+        [keyword, metric, options @ ..] if is(keyword, "ORDERBY") => (
+            STATS_METRICS.iter().position(|name| name.eq_ignore_ascii_case(metric)).ok_or(UNKNOWN_METRIC)?,
+            options,
+        ),
+        _ => {
+            return Err(
+                "ERR unknown subcommand or wrong number of arguments for 'SLOT-STATS'. Try CLUSTER HELP."
+                    .into(),
+            );
         }
-        _ => return Err(SYNTAX.into()),
     };
     let (mut limit, mut is_ascending) = (None, None);
     while !options.is_empty() {
@@ -187,7 +201,8 @@ fn stats_filter(words: &[&str]) -> Result<StatsFilter, String> {
             return Err("ERR Multiple filters of the same type are disallowed.".into());
         }
     }
-    Ok(StatsFilter::ByKeyCount {
+    Ok(StatsFilter::OrderBy {
+        metric,
         limit: limit.unwrap_or(STATS_LIMIT_DEFAULT),
         is_ascending: is_ascending.unwrap_or(false),
     })
@@ -230,7 +245,7 @@ mod tests {
             ("MIGRATESLOTS SLOTSRANGE 1 2 NODE", "syntax"),
             ("MIGRATESLOTS SLOTSRANGE 1 2 3 NODE a", "out of range"),
             ("MIGRATESLOTS SLOTSRANGE 1 5 NODE a SLOTSRANGE 5 6 NODE b", "Slot 5 specified multiple times"),
-            ("SLOT-STATS ORDERBY cpu-usec", "Unrecognized sort metric"),
+            ("SLOT-STATS ORDERBY memory", "Unrecognized sort metric"),
             ("SLOT-STATS ORDERBY key-count LIMIT 0", "Limit has to lie"),
             ("SLOT-STATS ORDERBY key-count ASC DESC", "Multiple filters"),
             ("SLOT-STATS SLOTSRANGE 1", "syntax"),

@@ -11,6 +11,7 @@ use carousel_cluster::config::{IndexChange, SettingEdits, SlotRange};
 use carousel_cluster::controller::Event;
 use carousel_cluster::limits::{BANDWIDTH_MIN, REPLICAS_SETTING_MAX, WEIGHT_MAX};
 use carousel_protocol::SlotId;
+use carousel_protocol::balance::{Measure, TOP_COUNT_MAX};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, Version};
 use carousel_settings::SettingsChange;
@@ -19,6 +20,9 @@ pub use function::FunctionRequest;
 use futures::channel::oneshot;
 pub use meet::JoinRequest;
 pub use settings::parse_setting_edits;
+
+/// The entries of each list of `CAROUSEL TOP`.
+pub const TOP_COUNT_DEFAULT: usize = 10;
 
 /// A message to the control thread.
 pub enum ToControl {
@@ -60,6 +64,17 @@ pub enum ControlRequest {
         /// Only say what would be done.
         dry_run: bool,
     },
+    /// `CAROUSEL REBALANCE BY MEMORY | LOAD [DRYRUN]`
+    RebalanceBy {
+        /// What to even out.
+        by: Measure,
+        /// Only say what would be done.
+        dry_run: bool,
+    },
+    /// `CAROUSEL TOP [count]`
+    Top(usize),
+    /// The last minutes of every member, for the web console.
+    History,
     /// `CAROUSEL ADDNODE host:port REBALANCE | REPLACE node [DRYRUN]`
     AddNodeAndMove {
         /// The new node.
@@ -352,6 +367,11 @@ impl ControlRequest {
                     _ => Err("ERR syntax error".into()),
                 }
             }
+            [] if is(sub, "TOP") => Ok(Self::Top(TOP_COUNT_DEFAULT)),
+            [count] if is(sub, "TOP") => match count.parse() {
+                Ok(count @ 1..=TOP_COUNT_MAX) => Ok(Self::Top(count)),
+                _ => Err(format!("ERR the count is a number from 1 to {TOP_COUNT_MAX}")),
+            },
             [] if is(sub, "STATUS") => Ok(Self::Status),
             [] if is(sub, "PROBE") => Ok(Self::Probe),
             [ms, token] if is(sub, "RESERVE") => {
@@ -378,6 +398,14 @@ fn parse_move(sub: &[u8], words: &[String]) -> Result<Option<ControlRequest>, St
     };
     Ok(Some(match words {
         [] if is(sub, "REBALANCE") => ControlRequest::Rebalance { dry_run },
+        [word, measure] if is(sub, "REBALANCE") && is_word(word, "BY") => {
+            let by = match measure.to_ascii_uppercase().as_str() {
+                "MEMORY" => Measure::Memory,
+                "LOAD" => Measure::Load,
+                _ => return Err("ERR a rebalance is by MEMORY or by LOAD".into()),
+            };
+            ControlRequest::RebalanceBy { by, dry_run }
+        }
         [word] if is(sub, "REBALANCE") && is_word(word, "CANCEL") && !dry_run => {
             ControlRequest::CancelRebalance
         }

@@ -707,6 +707,25 @@ pub const TABLE: &[SettingSpec] = &[
         doc: "Events that take at least this long are recorded for `LATENCY`. 0 turns this off.",
     },
     SettingSpec {
+        name: "cluster-slot-stats-enabled",
+        default: "no",
+        unit: "",
+        kind: Kind::Text {
+            get: |settings| settings.cluster_slot_stats_enabled.clone(),
+            set: |settings, text| {
+                let text = text.to_ascii_lowercase();
+                if !text.split_whitespace().all(|word| ["no", "yes", "cpu", "net", "mem"].contains(&word)) {
+                    return Err("argument must be 'yes' or 'no'".into());
+                }
+                settings.cluster_slot_stats_enabled = text;
+                Ok(())
+            },
+        },
+        mutable: true,
+        doc: "With `yes`, `CLUSTER SLOT-STATS` also reports each slot's processor time and network bytes. Every request is \
+              then timed. Redis' values `cpu` and `net` count as `yes`.",
+    },
+    SettingSpec {
         name: "latency-tracking",
         default: "yes",
         unit: "",

@@ -89,6 +89,7 @@ impl Shard {
         let mut checks = gather.checks.iter();
         let failed = checks.find(|(_, check)| !self.passes(now, slot, check)).map(|(index, _)| *index);
         let copies = self.copy_keys(now, slot, &gather.copied, &mut context.copy_bytes_left)?;
+        gather.copied.iter().for_each(|key| self.tables.count_copy(slot, key, now.unix_ms));
         let replies =
             self.run_commands(now, slot, (&gather.reads, gather.version), &mut context.reply_bytes_left);
         Ok(Vote { token, failed, replies, copies })

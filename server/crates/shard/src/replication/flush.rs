@@ -210,6 +210,10 @@ fn is_displaced(state: &ClusterState, node: NodeId) -> bool {
         // The map does not note who led a slot that a plan moves.
         MemberStatus::Standby if state.plan.is_some() => true,
         MemberStatus::Active if state.plan.is_some() && health.failures > 0 => true,
-        MemberStatus::Standby | MemberStatus::Active => state.preferred.iter().any(|(_, home)| home == node),
+        MemberStatus::Standby => state.preferred.iter().any(|(_, home)| home == node),
+        // An active node gives slots to their stand-ins by hand-overs.
+        MemberStatus::Active => {
+            state.preferred.iter().any(|(slot, home)| home == node && !state.stand_ins.contains(slot))
+        }
     }
 }

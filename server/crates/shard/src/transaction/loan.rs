@@ -116,7 +116,11 @@ impl Shard {
         if self.tables.has_coordination() || self.effects.audience() & Audience::TRACKING != 0 {
             self.expire_keys_of(now, request);
         }
+        if slots.contains(&request.slot) {
+            self.tables.count_command(request.slot, request.database, request.spec, request.argv);
+        }
         if to.loans == 0 {
+            to.tables.sampler.set_meter(self.tables.sampler.meter().cloned());
             to.tables.imitate(&self.tables);
             to.effects.set_recording(false);
             to.effects.set_event_classes(self.effects.event_classes());

@@ -1,5 +1,5 @@
-//! Which replica set a primary works towards: away from a draining node, as the plan or an operator's request says, or
-//! back to the primary that a failover displaced.
+//! Which replica set a primary works towards: away from a draining node, as the plan or an operator's request says, to
+//! a stand-in, or back to the primary that a failover displaced.
 
 use carousel_cluster::config::{ClusterState, MemberStatus};
 use carousel_protocol::{NodeId, SlotId};
@@ -37,7 +37,7 @@ impl Shard {
             requested
         } else {
             let home =
-                state.preferred.get(slot).filter(|home| is_available(home) && lead.set.contains(home))?;
+                state.wanted_primaries(slot).find(|node| is_available(node) && lead.set.contains(node))?;
             with_primary(&lead.set, home)
         };
         (target != lead.set).then_some(target)

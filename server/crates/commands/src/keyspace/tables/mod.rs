@@ -3,6 +3,7 @@
 mod coordinated;
 mod lending;
 mod observed;
+mod sampled;
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use super::dice::Dice;
 use super::evict::Order;
 use super::field_expiry::{self, FieldBudget};
 use super::local_slots::LocalSlots;
+use super::sampler::Sampler;
 use super::slot_set::SlotSet;
 use crate::effect::{Effect, EffectSink};
 use crate::error::CommandError;
@@ -80,6 +82,8 @@ pub struct Tables {
     extensions_refusal: Option<Arc<str>>,
     /// What the running command has done to coordination state.
     pub coordination: CoordinationWork,
+    /// Finds the busiest keys and slots.
+    pub sampler: Sampler,
 }
 
 impl Tables {
@@ -117,6 +121,7 @@ impl Tables {
             observed: Observed::default(),
             extensions_refusal: None,
             coordination: CoordinationWork::default(),
+            sampler: Sampler::new(hasher.hash(b"sampler")),
             hasher,
         }
     }

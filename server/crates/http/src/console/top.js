@@ -1,0 +1,58 @@
+// The busiest and largest keys and slots. The types are those of carousel_protocol::balance.
+
+import { fill, html } from "./dom.js";
+import { bytes, compact, plural } from "./format.js";
+
+/**
+ * @typedef {{key: string, database: number, slot: number, node: string}} Key
+ * @typedef {{slot: number, node: string, requests_per_s: number, keys: number, bytes: number}} Slot
+ *
+ * @typedef {object} Top
+ * @property {number} requests_per_s
+ * @property {number} bytes
+ * @property {(Key & {requests_per_s: number})[]} busiest_keys
+ * @property {(Key & {type: string, bytes: number})[]} largest_keys
+ * @property {Slot[]} busiest_slots
+ * @property {Slot[]} largest_slots
+ */
+
+const LISTS = ["busiest-keys", "busiest-slots", "largest-keys", "largest-slots"];
+
+/**
+ * @param {string} name
+ * @param {string[]} details
+ * @param {string} amount
+ * @param {number} share from 0 to 1
+ */
+function row(name, details, amount, share) {
+  const what = html("span", "", html("code", "", name), html("small", "muted", details.filter(Boolean).join(" · ")));
+  what.title = name;
+  const percent = html("small", "muted", `${(100 * Math.min(1, share)).toFixed(1)} %`);
+  return html("li", "", what, html("b", "amount", amount, percent));
+}
+
+/** @param {Key} key */
+function place({ database, slot, node }) {
+  return [database > 0 ? `database ${database}` : "", `slot ${slot}`, node];
+}
+
+/** @param {Top} top */
+export function drawTop(top) {
+  /** @type {(name: string, details: string[], item: {requests_per_s: number}) => Element} */
+  const busy = (name, details, item) =>
+    row(name, details, `${item.requests_per_s < 1 ? "<1" : compact(item.requests_per_s)}/s`, item.requests_per_s / top.requests_per_s);
+  /** @type {(name: string, details: string[], item: {bytes: number}) => Element} */
+  const large = (name, details, item) => row(name, details, bytes(item.bytes), item.bytes / top.bytes);
+  const lists = [
+    top.busiest_keys.map((key) => busy(key.key, place(key), key)),
+    top.busiest_slots.map((slot) => busy(String(slot.slot), [slot.node], slot)),
+    top.largest_keys.map((key) => large(key.key, [key.type, ...place(key)], key)),
+    top.largest_slots.map((slot) => large(String(slot.slot), [plural(slot.keys, "key"), slot.node], slot)),
+  ];
+  lists.forEach((rows, index) => fill(LISTS[index], rows.length > 0 ? rows : [html("li", "muted", "None.")]));
+}
+
+/** @param {string} why */
+export function drawNoTop(why) {
+  for (const id of LISTS) fill(id, [html("li", "muted", why)]);
+}

@@ -110,6 +110,15 @@ Keep the node running until it is removed; --wait returns then. `rebalance --can
 A removed node can join again only with an empty data directory.")]
     RemoveNode(RemoveNodeArgs),
 
+    /// Create, grow, shrink or repair a cluster until its members are the given nodes
+    Reconcile(crate::reconcile::ReconcileArgs),
+
+    /// Exit with 0 if a node is a member and its copies are complete
+    Ready(crate::reconcile::ready::ReadyArgs),
+
+    /// Empty the data directory of a stopped node, if that node was removed from its cluster
+    ClearRemoved(crate::reconcile::clear::ClearArgs),
+
     /// Change a node's weight, and move slots until the shares follow the weights
     #[command(after_help = "\
 Examples:

@@ -32,6 +32,7 @@ mod progress;
 mod prompt;
 mod quorum;
 mod rebalance;
+mod reconcile;
 mod recover_config;
 mod restore;
 mod ring;
@@ -140,6 +141,9 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Create(args) => membership::create(&target, &args).await,
         Command::AddNode(args) => membership::add_node(&target, &args).await,
         Command::RemoveNode(args) => membership::remove_node(&target, &args).await,
+        Command::Reconcile(args) => Box::pin(reconcile::run(&target, &args)).await,
+        Command::Ready(args) => reconcile::ready::run(&target, &args).await,
+        Command::ClearRemoved(args) => reconcile::clear::run(&args),
         Command::SetWeight(args) => rebalance::set_weight(&target, &args).await,
         Command::Migrate(args) => rebalance::migrate(&target, &args).await,
         Command::RecoverConfig(args) => recover_config::run(&target, &args).await,

@@ -81,7 +81,7 @@ impl NodeName {
 }
 
 /// The members with this address, or else those whose address resolves to the same socket.
-async fn members_at<'a>(address: &Address, nodes: &'a [NodeStatus]) -> Vec<&'a NodeStatus> {
+pub async fn members_at<'a>(address: &Address, nodes: &'a [NodeStatus]) -> Vec<&'a NodeStatus> {
     let with_port = |node: &'a NodeStatus| {
         node.address.parse::<Address>().ok().filter(|own| own.port() == address.port()).map(|own| (node, own))
     };

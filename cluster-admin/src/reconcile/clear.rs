@@ -1,7 +1,7 @@
 //! `clear-removed`: lets the volume of a removed node start a new one.
 //!
-//! A removed node cannot join again. It writes its id to the file `removed` when it learns of its removal, which happens only after
-//! the other members hold all its slots.
+//! A removed node cannot join again. It writes its id to the file `removed` when it learns of its removal. By then it is in no
+//! slot's replica set.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;

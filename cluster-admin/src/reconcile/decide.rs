@@ -302,7 +302,10 @@ impl View<'_> {
 
     fn slots_down(&self) -> Option<Decision> {
         let range = self.report.status.slots_down.first()?;
-        Some(Decision::Wait(format!("slots {}-{} are down: {}", range.first, range.last, range.reason)))
+        let (first, last) = (range.first, range.last);
+        Some(Decision::Wait(format!(
+            "slots {first}-{last} are down. If this lasts, see `cluster-admin status`"
+        )))
     }
 
     fn running_move(&self) -> Option<Decision> {

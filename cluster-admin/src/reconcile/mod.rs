@@ -247,7 +247,7 @@ impl<'a> Reconciler<'a> {
                 let MembersChanged { address, plan, .. } =
                     Move::request(&member, &words, options).await?.reply;
                 self.drained.extend(address.parse().ok().filter(|_| !is_down));
-                (format!("removing {address}"), plan)
+                (format!("removing the node {id} at {address}"), plan)
             }
             Step::Rebalance => {
                 let plan = Move::<Plan>::request(&member, &["REBALANCE"], options).await?.reply;

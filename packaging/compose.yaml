@@ -54,19 +54,16 @@ services:
     command: [--include, /etc/carousel/carousel.conf, --cluster-announce-ip, carousel-2]
     volumes: [data-2:/data]
 
-  # Creates the cluster unless it exists, and exits.
-  create:
+  # Creates the cluster, keeps its members equal to this list, and replaces a node that has lost its volume. To grow, add a service
+  # above and its address here. To shrink, take the address out first, and the service and its volume when `status` no longer
+  # shows the node.
+  reconcile:
     <<: *image
+    restart: unless-stopped
     depends_on: [carousel-0, carousel-1, carousel-2]
     healthcheck:
       disable: true
-    entrypoint:
-      - sh
-      - -c
-      - >-
-        until cluster-admin --node carousel-0:6379 status --json | grep -q '"cluster_id": "'; do
-        cluster-admin create carousel-0:6379 carousel-1:6379 carousel-2:6379 || sleep 2;
-        done
+    entrypoint: [cluster-admin, reconcile, --watch, "carousel-0:6379", "carousel-1:6379", "carousel-2:6379"]
 
 configs:
   settings:

@@ -1,4 +1,5 @@
-# A cluster of three Carousel nodes. See docs/start/install.md.
+# A cluster of three Carousel nodes, without Helm. The chart in helm/carousel also grows, shrinks and repairs a cluster by itself.
+# See docs/start/kubernetes.md.
 #
 # Build packaging/Dockerfile, push it to your registry, and put its name in both `image:` lines. Then:
 #
@@ -150,13 +151,12 @@ spec:
           image: carousel
           imagePullPolicy: IfNotPresent
           command:
-            - sh
-            - -c
-            - >-
-              at=carousel.$(POD_NAMESPACE).svc:6379;
-              until cluster-admin --node carousel-0.$at status --json | grep -q '"cluster_id": "'; do
-              cluster-admin create carousel-0.$at carousel-1.$at carousel-2.$at || sleep 2;
-              done
+            - cluster-admin
+            - reconcile
+            - --only=create
+            - carousel-0.carousel.$(POD_NAMESPACE).svc:6379
+            - carousel-1.carousel.$(POD_NAMESPACE).svc:6379
+            - carousel-2.carousel.$(POD_NAMESPACE).svc:6379
           env:
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }

@@ -40,7 +40,7 @@ class Compose:
     def __init__(self):
         os.environ["CAROUSEL_CLUSTER_SECRET"] = SECRET
         self.model = json.loads(run("docker-compose", "-f", PACKAGING / "compose.yaml", "config", "--format", "json"))
-        self.create = self.model["services"]["create"]["entrypoint"]
+        self.reconcile = self.model["services"]["reconcile"]["entrypoint"]
 
     def names(self, n):
         return [f"carousel-{n}"]
@@ -67,7 +67,7 @@ class Kubernetes:
         assert (spec["serviceName"], spec["replicas"]) == (self.service, NODES)
         [self.container] = spec["template"]["spec"]["containers"]
         [job] = objects["Job"]["spec"]["template"]["spec"]["containers"]
-        self.create = self.expand(job, job["command"], "job")
+        self.reconcile = self.expand(job, job["command"], "job")
 
     def expand(self, container, words, pod):
         fields = {"metadata.name": pod, "metadata.namespace": "shop"}
@@ -127,7 +127,7 @@ def check(deployment, directory, hosts, networks):
         for address in addresses:
             run("ip", "address", "add", f"{address}/32", "dev", "lo")
         nodes = [start(deployment, n, address, directory / str(n)) for n, address in enumerate(addresses)]
-        run(*deployment.create)
+        reconciler = subprocess.Popen(deployment.reconcile)
         for n, address in enumerate(addresses):
             eventually(f"node {n} is ready", lambda n=n, address=address: deployment.is_ready(n, address))
         eventually("the cluster is healthy", lambda: succeeds(*admin, "status"))
@@ -136,6 +136,9 @@ def check(deployment, directory, hosts, networks):
         # Slots are still being handed back after a restart, so a request may have to be repeated.
         eventually("a write succeeds", lambda network=network: succeeds(*admin, "cli", "SADD", "networks", network))
         eventually("all writes are there", lambda count=generation + 1: has_members(admin, count))
+        if "--watch" in deployment.reconcile:
+            reconciler.terminate()
+        assert reconciler.wait(timeout=60) == 0
         for node in nodes:
             node.terminate()
         assert [node.wait(timeout=60) for node in nodes] == [0] * NODES

@@ -1,0 +1,112 @@
+{{/* The labels that select one component's pods. Takes (list $ COMPONENT). */}}
+{{- define "carousel.selector" -}}
+app.kubernetes.io/name: carousel
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{/* The labels of an object. Takes (list $ COMPONENT). */}}
+{{- define "carousel.labels" -}}
+{{ include "carousel.selector" . }}
+app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
+{{- end }}
+
+{{/* The name that resolves to all nodes. Each pod has a name below it. */}}
+{{- define "carousel.domain" -}}
+{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{- define "carousel.secret" -}}
+{{ .Values.existingSecret | default .Release.Name | quote }}
+{{- end }}
+
+{{/* The fields that all pods share. */}}
+{{- define "carousel.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- with .Values.imagePullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* The fields that all containers share. */}}
+{{- define "carousel.container" -}}
+image: {{ quote .Values.image }}
+imagePullPolicy: {{ .Values.imagePullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* The variables with which cluster-admin reaches the nodes. */}}
+{{- define "carousel.env" -}}
+- name: POD_NAME
+  valueFrom: { fieldRef: { fieldPath: metadata.name } }
+- name: CAROUSEL_PASSWORD
+  valueFrom: { secretKeyRef: { name: {{ include "carousel.secret" . }}, key: password } }
+{{- if .Values.tls.enabled }}
+- { name: CAROUSEL_CACERT, value: /etc/carousel-tls/ca.crt }
+- { name: CAROUSEL_CERT, value: /etc/carousel-tls/tls.crt }
+- { name: CAROUSEL_KEY, value: /etc/carousel-tls/tls.key }
+{{- end }}
+{{- end }}
+
+{{- define "carousel.tlsMount" -}}
+- { name: tls, mountPath: /etc/carousel-tls, readOnly: true }
+{{- end }}
+
+{{/* The mode is 0440. */}}
+{{- define "carousel.tlsVolume" -}}
+- name: tls
+  secret: { secretName: {{ quote .Values.tls.existingSecret }}, defaultMode: 288 }
+{{- end }}
+
+{{/* The spec of a pod that runs `cluster-admin reconcile` on all nodes. Takes (list $ OPTION...). */}}
+{{- define "carousel.reconcilePod" -}}
+{{- $root := first . -}}
+{{ include "carousel.pod" $root }}
+containers:
+  - name: reconcile
+    {{- include "carousel.container" $root | nindent 4 }}
+    command: [cluster-admin, reconcile]
+    args:
+      {{- range rest . }}
+      - {{ quote . }}
+      {{- end }}
+      {{- range until (int $root.Values.replicas) }}
+      - {{ $root.Release.Name }}-{{ . }}.{{ include "carousel.domain" $root }}:6379
+      {{- end }}
+    env:
+      {{- include "carousel.env" $root | nindent 6 }}
+    resources: {{ toJson $root.Values.adminResources }}
+    terminationMessagePolicy: FallbackToLogsOnError
+{{- if $root.Values.tls.enabled }}
+    volumeMounts:
+      {{- include "carousel.tlsMount" $root | nindent 6 }}
+volumes:
+  {{- include "carousel.tlsVolume" $root | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* The values that an upgrade must not change, as JSON. The StatefulSet records them. */}}
+{{- define "carousel.fixed" -}}
+{{- dict
+  "copies" (toString .Values.copies)
+  "writeQuorum" (toString .Values.writeQuorum)
+  "persistence.size" .Values.persistence.size
+  "persistence.storageClass" .Values.persistence.storageClass
+  "settings.databases" (get (.Values.settings | default dict) "databases" | default 16 | toString)
+  "tls.enabled" (toString .Values.tls.enabled)
+  | toJson }}
+{{- end }}

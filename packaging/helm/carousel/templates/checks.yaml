@@ -1,0 +1,49 @@
+{{- /* Renders nothing. Refuses what values.schema.json cannot express or explain. */ -}}
+
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$" .Release.Name) }}
+  {{- fail "The release name must start with a letter, and have at most 40 letters, digits and hyphens." }}
+{{- end }}
+{{- if not .Values.image }}
+  {{- fail "image is not set. Build packaging/Dockerfile, push it to your registry, and set image to its name." }}
+{{- end }}
+
+{{- $quorum := int .Values.writeQuorum }}
+{{- if gt $quorum (int .Values.copies) }}
+  {{- fail (printf "writeQuorum is %d, which is more than copies." $quorum) }}
+{{- end }}
+{{- if lt (int .Values.replicas) $quorum }}
+  {{- fail (printf "A write needs %d nodes. Set replicas to at least %d." $quorum $quorum) }}
+{{- end }}
+
+{{- if and .Values.tls.enabled (not .Values.tls.existingSecret) }}
+  {{- fail "tls.enabled needs tls.existingSecret." }}
+{{- end }}
+{{- if and .Values.backup.enabled (not .Values.backup.existingClaim) }}
+  {{- fail "backup.enabled needs backup.existingClaim." }}
+{{- end }}
+
+{{- range $name, $_ := .Values.settings }}
+  {{- if has $name (list "dir" "appendonly") }}
+    {{- fail (printf "settings.%s is not allowed, because restarted nodes could lose their data." $name) }}
+  {{- end }}
+  {{- if regexMatch "^(.*-)?(port|bind)$|^(cluster-announce-ip|cluster-secret-file|join|requirepass|shards|maxmemory|admin-tls)$" $name }}
+    {{- fail (printf "settings.%s is not allowed, because the chart manages it." $name) }}
+  {{- end }}
+{{- end }}
+
+{{- $volumes := "The volumes would have to be replaced, which drops their data. To grow them, edit each claim." }}
+{{- $quorums := "Use `cluster-admin quorum` instead." }}
+{{- $reasons := dict
+  "copies" $quorums
+  "writeQuorum" $quorums
+  "persistence.size" $volumes
+  "persistence.storageClass" $volumes
+  "settings.databases" "All nodes need the same number, and keys in a dropped database would be out of reach."
+  "tls.enabled" "Nodes with and without TLS cannot reach each other." }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $wanted := include "carousel.fixed" . | fromJson }}
+{{- range $name, $was := dig "metadata" "annotations" "carousel/fixed-values" "{}" $running | fromJson }}
+  {{- if ne $was (get $wanted $name) }}
+    {{- fail (printf "%s cannot change from %q to %q. %s" $name $was (get $wanted $name) (get $reasons $name)) }}
+  {{- end }}
+{{- end }}

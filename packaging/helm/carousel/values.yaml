@@ -1,0 +1,85 @@
+# See docs/start/kubernetes.md.
+
+# Required: the image that you built from packaging/Dockerfile, with its tag or digest.
+image: ""
+imagePullPolicy: IfNotPresent
+# Names of Secrets.
+imagePullSecrets: []
+
+# The number of nodes. Change it with `helm upgrade`, because `kubectl scale` stops nodes without draining them.
+replicas: 3
+
+# The copies of each slot, and how many of them must hold a write. They apply when the cluster is created.
+copies: 3
+writeQuorum: 2
+
+# A Secret to use in place of the generated one. It needs the keys `password`, `cluster-secret` and `carousel.conf`, which has the
+# line `requirepass PASSWORD`. A ServiceMonitor also needs `metrics-user` and `metrics-password`.
+existingSecret: ""
+
+# Keep these three in step: a node uses one core per shard, and needs some memory beyond maxmemory.
+shards: 1
+maxmemory: 1536mb
+resources:
+  requests: { cpu: "1", memory: 2Gi }
+  limits: { memory: 2Gi }
+
+# More settings of the server, such as `appendfsync: always`. A change restarts the nodes one at a time.
+settings: {}
+
+# Each node's volume. These cannot change after the installation.
+persistence:
+  size: 10Gi
+  # Empty means the default class.
+  storageClass: ""
+
+# Whether pods may be placed unevenly over zones or machines if they fit nowhere else: ScheduleAnyway or DoNotSchedule.
+spread:
+  zones: ScheduleAnyway
+  machines: ScheduleAnyway
+
+# These apply to all pods.
+nodeSelector: {}
+tolerations: []
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 6379
+  runAsGroup: 6379
+  fsGroup: 6379
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+
+# These apply to the nodes' pods.
+podAnnotations: {}
+priorityClassName: ""
+
+# The Service of the proxy port. Only this one works from outside Kubernetes.
+proxy:
+  serviceType: ClusterIP
+  annotations: {}
+
+# TLS on all ports. It cannot be turned on or off after the installation.
+tls:
+  enabled: false
+  # A Secret with `tls.crt`, `tls.key` and `ca.crt`. The certificate must be valid for servers and clients, and for the names
+  # `RELEASE.NAMESPACE.svc` and `*.RELEASE-nodes.NAMESPACE.svc`.
+  existingSecret: ""
+  # Whether clients must show a certificate.
+  authClients: false
+
+# Needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+
+# Each backup is a new directory on the claim. Old ones are not deleted.
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  # A PersistentVolumeClaim. It is not part of the release, so that the backups outlive it.
+  existingClaim: ""
+
+# For the pods that run cluster-admin: the reconciler, its Jobs and the backups.
+adminResources:
+  requests: { cpu: 50m, memory: 64Mi }

@@ -1,0 +1,393 @@
+"""Checks the chart's values, and installs and upgrades it with Helm. Start this with `tests/helm/run`."""
+
+import base64
+import contextlib
+import http.client
+import itertools
+import json
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from clients import Connection, Writer
+from control_plane import ADDRESS, PATIENCE, ControlPlane, certificate, eventually, run
+from kubelet import MISSING_IMAGE, ZONES, Kubelet, selects
+
+CHART = Path(__file__).parents[2] / "packaging/helm/carousel"
+OPTIONS = (
+    "tls.enabled=true,tls.existingSecret=tls,serviceMonitor.enabled=true,"
+    "backup.enabled=true,backup.existingClaim=backups"
+)
+# A busy test machine must not look like a failure.
+SETTINGS = "settings.failover-timeout=3000"
+
+ACCEPTED = [
+    "replicas=3",
+    OPTIONS + ",tls.authClients=true,serviceMonitor.labels.release=prometheus",
+    "replicas=1,copies=1,writeQuorum=1,existingSecret=own,persistence.storageClass=fast,persistence.size=1Ti",
+    "replicas=12,copies=5,writeQuorum=3,shards=8,maxmemory=24gb,spread.zones=DoNotSchedule,priorityClassName=high,"
+    "imagePullSecrets={registry},nodeSelector.disk=ssd,tolerations[0].operator=Exists,podAnnotations.team=shop,"
+    "proxy.serviceType=LoadBalancer,proxy.annotations.internal=yes,settings.appendfsync=always,settings.timeout=300",
+]
+REFUSED = {
+    "image=": "image is not set",
+    "replicas=1": "A write needs 2 nodes",
+    "replicas=2,copies=5,writeQuorum=3": "A write needs 3 nodes",
+    "replicas=0": "/replicas",
+    "replicas=three": "/replicas",
+    "replica=5": "'replica' not allowed",
+    "copies=6": "/copies",
+    "writeQuorum=4,replicas=5": "more than copies",
+    "persistence.enabled=false": "'enabled' not allowed",
+    "persistence.size=10": "/persistence/size",
+    "settings.appendonly=no": "could lose their data",
+    "settings.dir=/tmp": "could lose their data",
+    "settings.peer-port=1": "the chart manages it",
+    "tls.enabled=true": "needs tls.existingSecret",
+    "backup.enabled=true": "needs backup.existingClaim",
+    "backup.schedule=daily": "/backup/schedule",
+}
+REFUSED_UPGRADES = {
+    "replicas=1": "A write needs 2 nodes",
+    "replicas=1,writeQuorum=1": "writeQuorum cannot change",
+    "persistence.storageClass=other": "drops their data",
+    "settings.databases=1": "settings.databases cannot change",
+    "tls.enabled=true,tls.existingSecret=tls": "tls.enabled cannot change",
+}
+
+
+@contextlib.contextmanager
+def step(name):
+    started = time.monotonic()
+    yield
+    print(f"ok: {name} ({time.monotonic() - started:.0f} s)")
+
+
+def create(*objects):
+    run("kubectl", "create", "-f", "-", input="".join(map(json.dumps, objects)))
+
+
+def prepare():
+    """Makes the namespace, and a definition of ServiceMonitor that accepts any fields."""
+    security = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
+    namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "labels": security}}
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    monitors = {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": "servicemonitors.monitoring.coreos.com"},
+        "spec": {
+            "group": "monitoring.coreos.com",
+            "scope": "Namespaced",
+            "names": {"kind": "ServiceMonitor", "plural": "servicemonitors"},
+            "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}],
+        },
+    }
+    create(namespace, monitors)
+    eventually("ServiceMonitor exists", lambda: run("kubectl", "get", "servicemonitors", check=False).returncode == 0)
+
+
+def assert_refused(result, reason):
+    assert result.returncode != 0 and reason in result.stderr, (reason, result.stdout[-500:], result.stderr)
+
+
+class Release:
+    def __init__(self, kubelet, name, tls=None):
+        self.kubelet, self.api, self.name, self.tls = kubelet, kubelet.api, name, tls
+
+    def helm(self, command, *options, check=True):
+        return run("helm", command, self.name, *options, f"--timeout={PATIENCE}s", check=check)
+
+    def upgrade(self, values, check=True):
+        return self.helm("upgrade", CHART, "--reuse-values", "--wait", "--set", values, check=check)
+
+    def node(self, n):
+        return self.kubelet.pod(f"{self.name}-{n}")
+
+    def address(self, n):
+        return f"{self.name}-{n}.{self.name}-nodes.shop.svc:6379"
+
+    def secret(self, key):
+        return base64.b64decode(self.api.get(f"secrets/{self.name}")["data"][key]).decode()
+
+    def admin(self, *words):
+        result = self.node(0).execute("cluster-admin", *words)
+        assert result.returncode == 0, (words, result.stdout, result.stderr)
+        return result.stdout
+
+    def reconcile(self, count):
+        """Starts one more reconciler beside those of the chart."""
+        argv = ["cluster-admin", "reconcile", *map(self.address, range(count))]
+        return subprocess.Popen(argv, env=self.node(0).variables, stdout=subprocess.DEVNULL)
+
+    def settled(self, count):
+        """Waits until the first pods are the members, each with slots and ready. Returns the status."""
+
+        def status():
+            result = self.node(0).execute("cluster-admin", "status", "--json")
+            if result.returncode != 0:
+                return None
+            status = json.loads(result.stdout)
+            members = sorted((node["address"], node["primaries"] > 0) for node in status["nodes"])
+            is_settled = members == [(self.address(n), True) for n in range(count)] and not status["rebalance"]
+            return is_settled and all(self.node(n).is_ready for n in range(count)) and status
+
+        return eventually(f"{count} members have slots", status)
+
+    def service(self, suffix):
+        """The host and port of a Service, which must lead to the same port of the pods."""
+        [port] = self.api.get(f"services/{self.name}{suffix}")["spec"]["ports"]
+        assert port["port"] == self.node(0).port(port["targetPort"])
+        host = f"{self.name}{suffix}.shop.svc"
+        eventually(f"{host} resolves", lambda: f" {host}\n" in Path("/etc/hosts").read_text())
+        return host, port["port"]
+
+    def check_services(self):
+        password = self.secret("password")
+        assert "cluster_state:ok" in Connection(*self.service(""), password, self.tls).call("CLUSTER", "INFO")
+        sentinel = Connection(*self.service("-sentinel"), tls=self.tls)
+        master = eventually("a master", lambda: sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"))
+        assert Connection(*master, password, self.tls).call("MSET", "a", "1", "b", "2") == "OK"
+        assert Connection(*self.service("-proxy"), password, self.tls).call("MGET", "a", "b") == ["1", "2"]
+
+    def lose_volumes(self, *ordinals):
+        """Kills the pods and deletes their claims. Returns when the new pods run."""
+        old = [self.node(n) for n in ordinals]
+        for pod in old:
+            pod.lose_machine()
+            self.api.call("DELETE", f"persistentvolumeclaims/data-{pod.name}")
+        for pod in old:
+            self.api.call("DELETE", f"pods/{pod.name}")
+        eventually("new pods run", lambda: all(self.node(n) not in old and self.node(n).process for n in ordinals))
+
+    def uninstall(self):
+        self.helm("uninstall")
+        eventually("the pods are gone", lambda: not self.kubelet.running(self.name))
+
+
+def values(kubelet):
+    with step("helm lint and the API server accept good values"):
+        run("helm", "lint", CHART)
+        for accepted in ACCEPTED:
+            options = ["--set", "image=carousel", "--set", accepted]
+            run("helm", "lint", "--strict", CHART, *options)
+            rendered = run("helm", "template", "a" * 40, CHART, "--namespace=shop", *options).stdout
+            strict = ["--dry-run=server", "--validate=strict", "--warnings-as-errors"]
+            run("kubectl", "create", *strict, "-f", "-", input=rendered)
+    with step("bad values are refused"):
+        for refused, reason in REFUSED.items():
+            assert_refused(run("helm", "template", "db", CHART, "--set", f"image=x,{refused}", check=False), reason)
+        assert_refused(run("helm", "template", "a" * 41, CHART, "--set", "image=x", check=False), "release name")
+
+
+def lifecycle(kubelet):
+    release = Release(kubelet, "db")
+    with step("install"):
+        release.helm("install", CHART, "--wait", "--set", f"image=carousel:1,{SETTINGS}")
+        cluster_id, secrets = release.settled(3)["cluster_id"], kubelet.api.get("secrets/db")["data"]
+        release.check_services()
+        zones = [
+            json.loads(release.node(n).execute("cluster-admin", "cli", "CAROUSEL", "PROBE").stdout) for n in range(3)
+        ]
+        assert [probe["zone"] for probe in zones] == ZONES, zones
+    proxy, password = release.service("-proxy"), release.secret("password")
+    writer = Writer(lambda: Connection(*proxy, password), kubelet.faults)
+
+    @contextlib.contextmanager
+    def change(name, members):
+        with step(name):
+            before = len(writer.acknowledged)
+            yield
+            assert len(writer.acknowledged) > before, "no write succeeded meanwhile"
+            assert release.settled(members)["cluster_id"] == cluster_id
+            eventually("all writes can be read", writer.verify)
+
+    with change("upgrades that would drop data are refused", 3):
+        for refused, reason in REFUSED_UPGRADES.items():
+            assert_refused(release.upgrade(refused, check=False), reason)
+        # The values do not know this quorum, so only the hook can refuse.
+        release.admin("quorum", "--write-quorum", "3", "--wait")
+        assert_refused(release.upgrade("replicas=2", check=False), "pre-upgrade hooks failed")
+        assert any("a write needs 3 copies" in log.read_text() for log in kubelet.directory.glob("db-drain-*.log"))
+        release.admin("quorum", "--write-quorum", "2", "--wait")
+        eventually("there is data to move", lambda: len(writer.acknowledged) > 100)
+
+    first = [release.node(n) for n in range(3)]
+    with change("grow from 3 to 5", 5):
+        release.upgrade("replicas=5")
+
+    with change("shrink to 3", 3), drained_first(release, 3, 4):
+        release.upgrade("replicas=3")
+    assert [release.node(n) for n in range(3)] == first, "a change of replicas has restarted a node"
+
+    with change("lose a volume", 3):
+        lose_a_volume(release)
+
+    with change("rolling upgrade", 3):
+        old = [release.node(n) for n in range(3)]
+        release.upgrade("image=carousel:2")
+        new = [release.node(n) for n in range(3)]
+        assert [pod.container["image"] for pod in new] == ["carousel:2"] * 3
+        assert [pod.process.returncode for pod in old] == [0] * 3
+        gaps = sorted((before.stopped_at, after.ready_at) for before, after in zip(old, new, strict=True))
+        assert all(one[1] < other[0] for one, other in itertools.pairwise(gaps)), "two nodes were down at once"
+
+    with change("grow to 4 on the volume of a removed node", 4):
+        assert (kubelet.volume("data-db-3") / "removed").exists()
+        release.upgrade("replicas=4")
+
+    with change("roll back to 3", 3), drained_first(release, 3):
+        release.helm("rollback", "--wait")
+
+    with step("install again on the same volumes, with the same secrets"):
+        writer.stop()
+        release.uninstall()
+        release.helm("install", CHART, "--wait", "--set", f"image=carousel:2,{SETTINGS}")
+        assert release.settled(3)["cluster_id"] == cluster_id
+        eventually("all writes can be read", writer.verify)
+        release.admin("check", "--deep")
+        assert kubelet.api.get("secrets/db")["data"] == secrets
+        release.uninstall()
+        assert not [pod.name for pod in kubelet.pods.values() if pod.restarts]
+    print(f"{len(writer.acknowledged)} writes were acknowledged and none is lost; {writer.failed} attempts failed")
+
+
+@contextlib.contextmanager
+def drained_first(release, *ordinals):
+    """Asserts that these pods get stopped, and that their nodes know by then that they were removed."""
+    was_removed = {}
+    for pod in map(release.node, ordinals):
+        pod.before_stop = lambda pod=pod: was_removed.update({pod.name: (pod.mounts["data"] / "removed").exists()})
+    yield
+    eventually("the pods are stopped", lambda: all(release.node(n).is_over for n in ordinals))
+    assert list(was_removed.values()) == [True] * len(ordinals), was_removed
+
+
+def lose_a_volume(release):
+    def disruptions_allowed():
+        return release.api.get("poddisruptionbudgets/db", "apis/policy/v1")["status"]["disruptionsAllowed"]
+
+    eventually("one pod may be evicted", lambda: disruptions_allowed() == 1)
+    # The replacement lasts until this limit is lifted.
+    release.admin("cli", "CAROUSEL", "BANDWIDTH", "1024")
+    release.lose_volumes(1)
+    pod = release.node(1)
+    eventually("the new node has joined", lambda: pod.probe("readinessProbe"))
+    eventually("no pod may be evicted", lambda: disruptions_allowed() == 0)
+    assert not pod.probe("startupProbe") and not pod.is_ready
+    [reconciler] = release.kubelet.running("db-reconciler")
+    reconciler.lose_machine()
+    release.api.call("DELETE", f"pods/{reconciler.name}")
+    second = release.reconcile(3)
+    release.admin("cli", "CAROUSEL", "BANDWIDTH", "0")
+    assert second.wait(PATIENCE) == 0
+
+
+def tls(kubelet):
+    directory = kubelet.directory
+    ca, ca_key = certificate(directory, "ca", "-addext", "keyUsage=keyCertSign")
+    names = ",".join(f"DNS:{name}.shop.svc" for name in ("safe", "*.safe-nodes", "safe-proxy", "safe-sentinel"))
+    extensions = ["-addext", "basicConstraints=CA:FALSE", "-addext", f"subjectAltName={names}"]
+    crt, key = certificate(directory, "tls", "-CA", ca, "-CAkey", ca_key, *extensions)
+    run("kubectl", "create", "secret", "generic", "tls", *(f"--from-file={file}" for file in (ca, crt, key)))
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    create({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups"}, "spec": claim})
+    release = Release(kubelet, "safe", ssl.create_default_context(cafile=ca))
+
+    with step("install with TLS and a wrong image, and repair that"):
+        release.helm("install", CHART, "--set", f"image={MISSING_IMAGE},{OPTIONS},{SETTINGS}")
+        eventually("the pods are pending", lambda: len(kubelet.running("safe-")) == 5)
+        release.helm("upgrade", CHART, "--reuse-values", "--set", "image=carousel")
+
+        def knows_the_image():
+            stateful_set = kubelet.api.get("statefulsets/safe", "apis/apps/v1")
+            return stateful_set["status"].get("observedGeneration") == stateful_set["metadata"]["generation"]
+
+        eventually("the StatefulSet has the new image", knows_the_image)
+        # A rolling update does not get past a pod that is not ready.
+        run("kubectl", "delete", "pod", "safe-0", "safe-1", "--ignore-not-found", "--wait=false")
+        eventually("the first node runs", lambda: any(pod.process for pod in kubelet.running("safe-0")))
+        release.settled(3)
+        release.check_services()
+
+    with step("scrape as the ServiceMonitor says"):
+        scrape(release)
+
+    with step("back up"):
+        run("kubectl", "create", "job", "backup-now", "--from=cronjob/safe-backup")
+        eventually("the backup", lambda: kubelet.api.get("jobs/backup-now", "apis/batch/v1")["status"].get("succeeded"))
+        [manifest] = kubelet.volume("backups").glob("backup-now-*/manifest.json")
+        assert "backup of 2 keys" in run("cluster-admin", "restore", "--check", manifest.parent).stdout
+
+    with step("no new cluster after the loss of all volumes"):
+        release.lose_volumes(0, 1, 2)
+        [reconciler] = kubelet.running("safe-reconciler")
+        eventually("the reconciler reports the loss", lambda: "is lost" in reconciler.log.read_text())
+        release.helm("upgrade", CHART, "--reuse-values")
+        assert not [
+            job for job in kubelet.api.get("jobs", "apis/batch/v1")["items"] if "create" in job["metadata"]["name"]
+        ]
+        assert json.loads(release.admin("status", "--json"))["cluster_id"] is None
+
+    with step("two reconcilers create one cluster"):
+        assert [process.wait(PATIENCE) for process in [release.reconcile(3), release.reconcile(3)]] == [0, 0]
+        release.settled(3)
+        release.uninstall()
+
+
+def scrape(release):
+    monitor = release.api.get(f"servicemonitors/{release.name}", "apis/monitoring.coreos.com/v1")["spec"]
+    [endpoint], services = monitor["endpoints"], release.api.get("services")["items"]
+    [service] = (it for it in services if selects(monitor["selector"]["matchLabels"], it["metadata"]["labels"]))
+    [port] = (port["targetPort"] for port in service["spec"]["ports"] if port["name"] == endpoint["port"])
+    pod, ca = release.node(0), endpoint["tlsConfig"]["ca"]["secret"]
+    login = b":".join(
+        pod.secret(it["name"])[it["key"]] for it in map(endpoint["basicAuth"].get, ("username", "password"))
+    )
+    assert endpoint["scheme"] == "https"
+    context = ssl.create_default_context(cadata=pod.secret(ca["name"])[ca["key"]].decode())
+    connection = http.client.HTTPConnection(pod.address, pod.port(port))
+    plain = socket.create_connection((pod.address, pod.port(port)), timeout=20)
+    connection.sock = context.wrap_socket(plain, server_hostname=endpoint["tlsConfig"]["serverName"])
+    connection.request("GET", endpoint["path"], headers={"Authorization": f"Basic {base64.b64encode(login).decode()}"})
+    assert b"carousel_slots_down" in connection.getresponse().read()
+
+
+def main():
+    parts = {part.__name__: part for part in (values, lifecycle, tls)}
+    chosen = sys.argv[1:] or list(parts)
+    assert set(chosen) <= set(parts), f"choose from {list(parts)}"
+    assert os.getpid() == 1, "run this through tests/helm/run, which makes the namespaces"
+    for variable in [name for name in os.environ if name.startswith(("CAROUSEL_", "HELM_", "XDG_"))]:
+        del os.environ[variable]
+    os.environ["NO_PROXY"] = "*"
+    directory = Path(tempfile.mkdtemp(prefix="carousel-helm-"))
+    (directory / "hosts").write_text("127.0.0.1 localhost\n")
+    run("mount", "--bind", directory / "hosts", "/etc/hosts")
+    run("ip", "link", "set", "lo", "up")
+    # On the loopback interface, this makes the whole network local.
+    run("ip", "address", "add", f"{ADDRESS}/16", "dev", "lo")
+    try:
+        with step("start the control plane"):
+            api = ControlPlane(directory)
+            prepare()
+        kubelet = Kubelet(api, directory)
+        for name in chosen:
+            parts[name](kubelet)
+        assert not kubelet.faults, kubelet.faults
+    except BaseException:
+        for log in sorted(directory.glob("*.log"), key=lambda log: log.stat().st_mtime)[-10:]:
+            print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-12:], sep="\n")
+        print(f"all logs are in {directory}")
+        raise
+    shutil.rmtree(directory, ignore_errors=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -273,7 +273,8 @@ def test_a_failover_spreads_the_slots_evenly_and_they_all_return(created, added)
 
         client, keys = through_proxy(first), [f"key:{n}" for n in range(200)]
         with repeating(client, [("INCR", key) for key in keys]) as errors:
-            eventually("the load runs", lambda: client.get(keys[0]))
+            # The proxy cannot settle a write that was sent while the first copies were being made.
+            eventually("the load has run for a second", lambda: int(client.get(keys[0]) or 0) > 50)
             lost.kill()
             eventually("the survivors differ by at most 5 %", is_even, seconds=30)
             lost.start()

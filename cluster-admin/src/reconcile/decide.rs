@@ -251,7 +251,16 @@ impl View<'_> {
         let status = &self.report.status;
         let holders = || status.nodes.iter().filter(|member| member.weight > 0);
         let copies: usize = status.nodes.iter().map(|member| member.slots as usize).sum();
+        let weights: u64 = holders().map(|member| u64::from(member.weight)).sum();
+        let is_short = holders().any(|member| {
+            10 * u64::from(member.primaries) * weights
+                < 9 * u64::from(SlotId::COUNT) * u64::from(member.weight)
+        });
+        // A move that an operator has cancelled stays cancelled.
+        let has_stopped =
+            self.report.moves.stopped.as_ref().is_some_and(|plan| !plan.reason.contains("cancelled"));
         let is_needed = holders().any(|member| member.slots == 0)
+            || has_stopped && is_short
             || copies < holders().count().min(status.replicas.into()) * usize::from(SlotId::COUNT);
         if !is_needed || !self.goal.allows(Change::Add) || history.balanced_at == Some(status.config_version)
         {

@@ -1,6 +1,6 @@
 //! The decisions, on nodes `h:1`, `h:2`, ... whose members have the ids `1`, `2`, ...
 
-use carousel_protocol::admin::{DownRange, NodeStatus, Progress, StatusReport};
+use carousel_protocol::admin::{DownRange, NodeStatus, Progress, StatusReport, Stopped};
 
 use super::decide::{Change, Decision, Goal, History, Step, decide};
 use super::observe::{Cluster, Observed, Probe, Wanted};
@@ -205,6 +205,15 @@ fn only_a_member_without_slots_or_missing_copies_start_a_rebalance() {
     let mut tiny_weight = case(4, 4).without_slots(4);
     tiny_weight.history.balanced_at = Some(7);
     tiny_weight.is_done();
+}
+
+#[test]
+fn a_rebalance_that_has_stopped_half_way_is_repeated_unless_it_was_cancelled() {
+    let stopped = |reason: &str| {
+        case(4, 4).with(|report| report.moves.stopped = Some(Stopped { plan: 1, reason: reason.into() }))
+    };
+    stopped("h:4 has too little memory").takes(Step::Rebalance);
+    stopped("an operator cancelled it").is_done();
 }
 
 #[test]

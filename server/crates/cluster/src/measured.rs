@@ -176,12 +176,13 @@ impl Planner<'_> {
 
     fn indivisible(&self) -> Vec<SlotId> {
         let lowest = self.nodes.values().map(Node::level).fold(f64::INFINITY, f64::min);
+        let mean = self.nodes.values().map(|node| node.amount).sum::<u64>() / self.nodes.len().max(1) as u64;
         let mut slots = BTreeSet::new();
         for node in self.nodes.values() {
             let Some(&(value, _, slot)) = node.slots.last().filter(|rank| rank.0 > 0) else { continue };
             // Otherwise it is not the size of the slots that keeps the node full.
-            let is_cause = value as f64 >= (node.level() - lowest) * node.weight / 2.0;
-            if 2 * value >= node.amount || is_cause && node.level() > lowest * UNEVEN_RATIO {
+            let is_cause = 2.0 * value as f64 >= (node.level() - lowest) * node.weight;
+            if 2 * value >= mean || is_cause && node.amount > mean && node.level() > lowest * UNEVEN_RATIO {
                 slots.insert((value, slot));
             }
         }
@@ -262,6 +263,14 @@ mod tests {
             let zones: BTreeSet<_> = set.iter().map(|node| &state.members[node].spec.zone).collect();
             assert_eq!(zones.len(), 3);
         }
+    }
+
+    #[test]
+    fn a_tiny_slot_is_not_named_even_if_it_is_all_that_a_node_has() {
+        let sizes = values(|at| {
+            [(slot(1), 100_000), (slot(9_000), 16)].iter().find(|one| one.0 == at).map_or(0, |one| one.1)
+        });
+        assert_eq!(plan(&balanced_cluster(6), Measure::Memory, &sizes).indivisible, [slot(1)]);
     }
 
     #[test]

@@ -234,6 +234,22 @@ mod tests {
     }
 
     #[test]
+    fn a_repair_keeps_the_survivors_even() {
+        let mut state = balanced_cluster(6);
+        fail_over(&mut state);
+        let command = ConfigCommand::SetStandIns { absent: node(1), slots: stand_ins(&state) };
+        apply(&mut state, &command);
+        settle(&mut state);
+        let (change, down) = (MemberChange::Repair([node(1)].into()), [node(1)].into());
+        let targets = moves::for_change(&state, &change, &down).unwrap().targets;
+        apply(&mut state, &ConfigCommand::ChangeMembers { change, replaces: None, targets });
+        finish_plan(&mut state);
+        assert_eq!(stand_ins(&state), []);
+        settle(&mut state);
+        assert!((2..=6).all(|n| (3_250..3_300).contains(&state.slots_led_by(node(n)).count())));
+    }
+
+    #[test]
     fn stand_ins_are_refused_once_the_node_is_back() {
         let mut state = balanced_cluster(6);
         fail_over(&mut state);

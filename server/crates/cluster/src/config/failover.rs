@@ -226,6 +226,14 @@ pub(super) fn slots_changed(state: &mut ClusterState, before: &SlotMap, changes:
     state.stand_ins.update(overruled);
 }
 
+/// After a repair the dead node gets no slots back. So the survivors keep those that they have taken from each other.
+pub(super) fn keep_stand_ins(state: &mut ClusterState) {
+    let stand_ins = std::mem::take(&mut state.stand_ins);
+    let is_lent = |slot: &SlotId| state.preferred.get(*slot).is_some_and(|home| state.is_active(home));
+    let lent: Vec<_> = stand_ins.iter().map(|(slot, _)| slot).filter(is_lent).collect();
+    state.preferred.update(lent.into_iter().map(|slot| (slot, None)));
+}
+
 /// A new plan decides where every slot belongs.
 pub(super) fn plan_began(state: &mut ClusterState) {
     state.preferred = Default::default();

@@ -132,9 +132,8 @@ pub(super) fn change_members(
     if let MemberChange::Repair(dead) = change {
         next.repairing.clone_from(dead);
         // Nobody asked for a repair, so it leaves other slots and drained nodes as they are.
-        let cleared = || targets.iter().flat_map(SlotRun::slots).map(|slot| (slot, None));
-        next.preferred.update(cleared());
-        next.stand_ins.update(cleared());
+        next.preferred.update(targets.iter().flat_map(SlotRun::slots).map(|slot| (slot, None)));
+        failover::keep_stand_ins(&mut next);
     } else if id.is_some() {
         failover::plan_began(&mut next);
     }

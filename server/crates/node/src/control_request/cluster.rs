@@ -248,7 +248,7 @@ mod tests {
             ("SLOT-STATS ORDERBY memory", "Unrecognized sort metric"),
             ("SLOT-STATS ORDERBY key-count LIMIT 0", "Limit has to lie"),
             ("SLOT-STATS ORDERBY key-count ASC DESC", "Multiple filters"),
-            ("SLOT-STATS SLOTSRANGE 1", "syntax"),
+            ("SLOT-STATS SLOTSRANGE 1", "wrong number of arguments"),
         ] {
             assert!(parsed(line).unwrap_err().contains(why), "{line}");
         }

@@ -125,7 +125,9 @@ def test_top_searches_a_slot_of_many_keys_and_sees_commands_over_several_shards(
                 client.mset({f"{{one}}{n}": "x" * (5_000 if n == 12_345 else 5) for n in range(start, start + 1_000)})
             assert report(node, "top")["largest_keys"][0]["key"] == "{one}12345"
             with repeating(client, [("SUNION", "hot", *(f"set:{n}:{m}" for m in range(4))) for n in range(50)]):
-                eventually("it is first", lambda: [key["key"] for key in report(node, "top")["busiest_keys"][:1]] == ["hot"])
+                eventually(
+                    "it is first", lambda: [key["key"] for key in report(node, "top")["busiest_keys"][:1]] == ["hot"]
+                )
         finally:
             node.kill()
 

@@ -15,8 +15,15 @@ LIBRARY = "#!lua name=greetings\nredis.register_function('hello', function() ret
 
 
 def await_moment(standby):
-    after = time.time() * 1000
-    eventually("the standby holds a later moment", lambda: report(standby, "standby", "--status")["moment_ms"] > after)
+    """Until reads show the present. A moment is reported when it is committed, and applied before the next one is."""
+
+    def moment_after(unix_ms):
+        moment_ms = report(standby, "standby", "--status")["moment_ms"] or 0
+        return moment_ms > unix_ms and moment_ms
+
+    now_ms = time.time() * 1000
+    committed_ms = eventually("the standby holds a later moment", lambda: moment_after(now_ms))
+    eventually("it has applied that moment", lambda: moment_after(committed_ms))
 
 
 def assert_refuses_writes(node):

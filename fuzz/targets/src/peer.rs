@@ -46,7 +46,9 @@ fn node_messages(data: &[u8]) {
     }
     if let Ok(reply) = postcard::from_bytes::<NodeReply>(data) {
         let again = postcard::to_stdvec(&reply).expect("it encodes");
-        assert_eq!(postcard::from_bytes(&again), Ok(reply));
+        // Bytes are compared, because a rate may be NaN.
+        let decoded: NodeReply = postcard::from_bytes(&again).expect("it decodes");
+        assert_eq!(postcard::to_stdvec(&decoded), Ok(again));
     }
 }
 

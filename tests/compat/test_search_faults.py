@@ -83,7 +83,7 @@ def test_a_query_fails_while_a_slot_has_no_primary(tmp_path):
     client.execute_command("FT.CREATE", "i", "SCHEMA", "t", "TAG")
     for node in cluster.nodes[1:]:
         node.kill()
-    with pytest.raises(redis.ResponseError, match="is not served|lease has expired"):
+    with pytest.raises(redis.ResponseError, match=r"is not served|lease has expired"):
         client.execute_command("FT.SEARCH", "i", "*")
 
 

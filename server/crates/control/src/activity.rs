@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_node::NodeView;
-use carousel_node::metrics::{SlowEntry, Times};
-use carousel_protocol::command_table::EntryId;
+use carousel_node::metrics::SlowEntry;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +32,7 @@ pub struct Activity {
     /// Keys in its primary slots.
     keys: u64,
     memory_bytes: u64,
-    /// Execution times of all commands since the start, as in [`Times::buckets`].
+    /// Execution times of all commands since the start, as in [`Times::buckets`](carousel_node::metrics::Times::buckets).
     execution: Vec<(u64, u64)>,
     /// Commit waits since the start.
     commit: Vec<(u64, u64)>,
@@ -79,15 +78,13 @@ pub(super) async fn activity_here(view: &Arc<NodeView>) -> NodeReply {
 
 fn collect(view: &NodeView) -> Activity {
     let totals = view.totals_since_start();
-    let mut execution = Times::default();
-    EntryId::all().for_each(|entry| execution.add(&view.times_ever(entry)));
     Activity {
         run_id: view.process.run_id.clone(),
         requests_per_s: view.rates().commands,
         clients: totals.connections,
         keys: totals.keys_led,
         memory_bytes: carousel_node::metrics::process::allocated_bytes(),
-        execution: execution.buckets().collect(),
+        execution: view.execution_times().buckets().collect(),
         commit: view.commit_waits().buckets().collect(),
         slow: view.slowlog.newest(SLOW_ENTRIES).iter().map(slow_command).collect(),
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
-use carousel_cluster::config::{ClusterState, MemberStatus, host_port};
+use carousel_cluster::config::{ClusterState, MemberStatus};
 use carousel_node::control_request::{ControlRequest, ToControl};
 use carousel_node::{CAROUSEL_VERSION, NodeView};
 use carousel_protocol::NodeId;
@@ -37,7 +37,7 @@ pub(super) fn router(view: Arc<NodeView>, control: WeakUnboundedSender<ToControl
 async fn build(view: &NodeView, control: &WeakUnboundedSender<ToControl>) -> Value {
     let (status, activity) =
         tokio::join!(ask(control, ControlRequest::Status), ask(control, ControlRequest::Activity));
-    let (map, settings) = (view.map(), view.settings());
+    let map = view.map();
     let state = &map.state;
     let member = |(id, member): (&NodeId, &carousel_cluster::config::Member)| {
         let health = match state.health_of(*id).status {
@@ -47,9 +47,7 @@ async fn build(view: &NodeView, control: &WeakUnboundedSender<ToControl>) -> Val
         };
         json!({ "id": id.to_string(), "address": state.address_of(*id), "zone": member.spec.zone, "health": health })
     };
-    let host = settings.announced_host().unwrap_or_else(|| "127.0.0.1".into());
-    let address =
-        if map.joined() { state.address_of(map.me) } else { host_port(&host, settings.announced_port()) };
+    let address = if map.joined() { state.address_of(map.me) } else { view.own_address() };
     json!({
         "version": CAROUSEL_VERSION,
         "me": map.me.to_string(),

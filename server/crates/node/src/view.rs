@@ -298,6 +298,20 @@ impl NodeView {
         sum
     }
 
+    /// The execution times of all commands since the start. With many shards, this takes milliseconds.
+    pub fn execution_times(&self) -> Times {
+        let mut sum = Times::default();
+        EntryId::all().for_each(|entry| sum.add(&self.times_ever(entry)));
+        sum
+    }
+
+    /// The client address that this node's settings give, for when no cluster has stored one.
+    pub fn own_address(&self) -> String {
+        let settings = self.settings();
+        let host = settings.announced_host().unwrap_or_else(|| "127.0.0.1".into());
+        carousel_cluster::config::host_port(&host, settings.announced_port())
+    }
+
     /// Sums over the shards since the start, whatever was reset.
     pub fn totals_since_start(&self) -> Totals {
         Totals::of(&self.shards)

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use carousel_node::NodeView;
 use carousel_node::metrics::Times;
-use carousel_protocol::command_table::EntryId;
 use serde::{Deserialize, Serialize};
 
 use super::{Answer, Question};
@@ -35,9 +34,7 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn record(&mut self, view: &NodeView) {
-        let mut execution = Times::default();
-        EntryId::all().for_each(|entry| execution.add(&view.times_ever(entry)));
-        let before = std::mem::replace(&mut self.times, [execution, view.commit_waits()]);
+        let before = std::mem::replace(&mut self.times, [view.execution_times(), view.commit_waits()]);
         let [execution_ns, commit_ns] = [0, 1].map(|kind| {
             let added = self.times[kind].since(&before[kind]);
             (added.total() > 0).then(|| added.percentile(99.0))

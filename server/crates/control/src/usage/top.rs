@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use carousel_cluster::config::{Feature, host_port};
+use carousel_cluster::config::Feature;
 use carousel_protocol::SlotId;
 use carousel_protocol::balance::{BusyKey, KeyPlace, LargeKey, SlotFigures, TOP_COUNT_MAX, Top, key_text};
 use serde::{Deserialize, Serialize};
@@ -61,12 +61,11 @@ impl Usage {
 
 impl Control {
     pub(crate) async fn top(&self, count: usize) -> Result<Top, String> {
-        let (state, settings) = (self.view.map().state.clone(), self.view.settings());
+        let state = self.view.map().state.clone();
         state.require(Feature::Balance).map_err(|why| format!("ERR {why}"))?;
-        let host = settings.announced_host().unwrap_or_else(|| "127.0.0.1".into());
         let address = |node| match state.members.contains_key(&node) {
             true => state.address_of(node),
-            false => host_port(&host, settings.announced_port()),
+            false => self.view.own_address(),
         };
         let primary = |slot: SlotId| address(state.primary_of(slot).unwrap_or(self.me));
         let place = |(slot, database, name): Key| KeyPlace {

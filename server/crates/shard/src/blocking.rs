@@ -260,7 +260,9 @@ impl Shard {
         };
         let slot = self.blocked.coordination_places[&connection].0;
         let (reign, writes) = (*reign, waiter.request.spec.flags.contains(Flags::WRITE));
-        let is_held = self.admit_keys(waiter.request.spec, slot, waiter.request.argv()).is_err();
+        let is_held = self
+            .admit_keys(waiter.request.spec, (slot, waiter.request.database), waiter.request.argv())
+            .is_err();
         self.check_lease(now);
         self.turn.news = true;
         if is_held || self.admit(slot, writes).is_err() || reign != self.slot(slot).reign() {
@@ -595,7 +597,7 @@ impl Shard {
     /// The [`Refusal`] of a slot that it needs: that of the key, or of another one of its keys.
     fn has_for(&self, waiter: &Waiter, wanted: &Wanted, place: &KeyPlace, now: Now) -> Result<bool, Refusal> {
         self.admit(place.0, waiter.request.spec.flags.contains(Flags::WRITE))?;
-        self.admit_keys(waiter.request.spec, place.0, waiter.request.argv())?;
+        self.admit_keys(waiter.request.spec, (place.0, waiter.request.database), waiter.request.argv())?;
         let awaited = match wanted {
             Wanted::Elements(awaited) => awaited,
             Wanted::Coordination { reign, .. } if *reign != self.slot(place.0).reign() => {

@@ -66,7 +66,7 @@ impl Shard {
         if request.spec.id != CommandId::ClusterScan {
             self.admit_database(request.database, write)?;
         }
-        self.admit_keys(request.spec, request.slot, request.argv)?;
+        self.admit_keys(request.spec, (request.slot, request.database), request.argv)?;
         if request.spec.id.is_coordination() {
             self.admit_coordination()?;
         }
@@ -108,7 +108,7 @@ impl Shard {
         self.check_lease(now);
         slots.iter().try_for_each(|slot| self.admit(*slot, write))?;
         self.admit_database(request.database, write)?;
-        self.admit_keys(request.spec, request.slot, request.argv)?;
+        self.admit_keys(request.spec, (request.slot, request.database), request.argv)?;
         if write {
             let flags = request.spec.flags_for(request.argv);
             self.make_room_for(now, flags, &room)?;

@@ -7,7 +7,7 @@ use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{check_uses_only_its_key, looks_up_keys};
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
-use carousel_protocol::{SlotId, key_slot};
+use carousel_protocol::{Database, SlotId};
 
 use super::message::TxnId;
 use super::stored::HOLDS;
@@ -29,12 +29,26 @@ impl Shard {
 
     /// Admits a command whose first key is in `slot`, as far as held keys are concerned.
     #[inline]
-    pub(crate) fn admit_keys(&self, spec: &CommandSpec, slot: SlotId, argv: Argv<'_>) -> Result<(), Refusal> {
-        if self.tables.has_coordination() { self.admit_keys_slowly(spec, slot, argv) } else { Ok(()) }
+    pub(crate) fn admit_keys(
+        &self,
+        spec: &CommandSpec,
+        (slot, database): (SlotId, Database),
+        argv: Argv<'_>,
+    ) -> Result<(), Refusal> {
+        if self.tables.has_coordination() {
+            self.admit_keys_slowly(spec, (slot, database), argv)
+        } else {
+            Ok(())
+        }
     }
 
     #[inline(never)]
-    fn admit_keys_slowly(&self, spec: &CommandSpec, slot: SlotId, argv: Argv<'_>) -> Result<(), Refusal> {
+    fn admit_keys_slowly(
+        &self,
+        spec: &CommandSpec,
+        (slot, database): (SlotId, Database),
+        argv: Argv<'_>,
+    ) -> Result<(), Refusal> {
         if spec.keys.is_one() && !self.has_holds(slot)
             || is_planted(Bug::ReadPastIntent) && !spec.flags.contains(Flags::WRITE)
         {
@@ -53,7 +67,7 @@ impl Shard {
             _ => {}
         }
         let is_held = |index| {
-            let (key, slot) = (argv.get(index), key_slot(argv.get(index)));
+            let (key, slot) = (argv.get(index), database.slot_of(argv.get(index)));
             self.tables.local_slots().has(slot) && self.holder_of_key(slot, key).is_some()
         };
         if spec.key_indices(argv).any(is_held) { Err(Refusal::Held) } else { Ok(()) }

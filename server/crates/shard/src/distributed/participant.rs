@@ -239,7 +239,7 @@ impl Shard {
                 unreachable!("it is not about one slot, and has been handled")
             }
             Action::FixIds(command) => {
-                self.admit_keys(command.spec, slot, command.argv())?;
+                self.admit_keys(command.spec, (slot, command.database), command.argv())?;
                 match with_fixed_ids(command.spec, command.argv(), &self.tables, command.database) {
                     Some(args) => Answer::Replies(args.into_iter().map(Blob).collect()),
                     None => Answer::Done,

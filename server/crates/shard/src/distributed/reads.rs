@@ -50,7 +50,7 @@ impl Shard {
                 let first_slot = |read: &OwnedCommand| key_slot(read.argv().get(1));
                 for read in reads {
                     self.admit_database(read.database, false)?;
-                    self.admit_keys(read.spec, first_slot(read), read.argv())?;
+                    self.admit_keys(read.spec, (first_slot(read), read.database), read.argv())?;
                 }
                 self.collect();
                 let mut replies = Vec::new();

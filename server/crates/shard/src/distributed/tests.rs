@@ -272,3 +272,14 @@ fn a_late_duplicate_of_a_watch_does_not_hide_a_change() {
     step(&mut shard, watch);
     assert!(!shard.is_unchanged(NOW, &check));
 }
+
+#[test]
+fn a_held_name_is_free_in_an_unsharded_database() {
+    let mut shard = lone_shard();
+    let (_transfer, rename) = (Undecided::new(&mut shard), request("RENAME {a}money {b}money"));
+    let admit = |database: Database| {
+        shard.admit_keys(rename.spec, (database.slot_of(b"{a}money"), database), rename.argv())
+    };
+    assert_eq!(admit(Database::MAIN), Err(Refusal::Held));
+    assert_eq!(admit(Database::new(1).unwrap().with_home(SlotId::new(7))), Ok(()));
+}

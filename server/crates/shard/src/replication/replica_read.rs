@@ -54,7 +54,7 @@ impl Shard {
         let Some(unix_ms) = self.probe(now, slot, copies as u8, arrived_ns) else {
             return Err(Refusal::Park(NOT_CONFIRMED.into()));
         };
-        self.admit_keys(request.spec, slot, request.argv)?;
+        self.admit_keys(request.spec, (slot, request.database), request.argv)?;
         // Only the primary can expire a key or a field, so its clock decides, and a key with either due is read there.
         let is_due = |index: usize| {
             let key = request.argv.get(index);

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use carousel_protocol::command_table::{self, CommandId, Flags, Place};
+use carousel_protocol::command_table::{self, CommandId, Flags, Group, Place};
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{SlotId, key_slot};
 use tokio::time::Instant;
@@ -183,7 +183,7 @@ fn batchable<'a>(args: &[&'a [u8]]) -> Option<(&'a [u8], Flags)> {
     let is_allowed = match spec.id {
         CommandId::XReadGroup => !args.iter().any(|arg| arg.eq_ignore_ascii_case(b"BLOCK")),
         id if id.is_coordination() => id == CommandId::CoPut,
-        _ => place == Place::Key && flags.contains(Flags::WRITE) && spec.group != "scripting",
+        _ => place == Place::Key && flags.contains(Flags::WRITE) && spec.id.group() != Group::Scripting,
     };
     let mut keys = spec.keys.indices(args.len(), |index| args[index]).filter_map(|index| args.get(index));
     let first = keys.next()?;

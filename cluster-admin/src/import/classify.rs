@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use carousel_protocol::command_table::{CommandId as Id, CommandSpec, Flags, lookup};
+use carousel_protocol::command_table::{CommandId as Id, CommandSpec, Flags, Group, lookup};
 use carousel_protocol::resp::number::parse_i64;
 
 use super::filter::Expiry;
@@ -99,7 +99,7 @@ pub(super) fn classify<'a>(database: u64, args: &[&'a [u8]]) -> Step<'a> {
         Id::FlushDb => Step::FlushDatabase,
         Id::Eval | Id::EvalSha | Id::FCall => Step::Script,
         // The source's filters are not imported, and a part of one would give wrong answers.
-        _ if carousel_extensions::type_of_group(spec.group).is_some_and(|one| !one.is_portable()) => {
+        _ if carousel_extensions::type_of_group(spec.id.group()).is_some_and(|one| !one.is_portable()) => {
             Step::Unknown
         }
         Id::Del | Id::Unlink => Step::DeleteEach,
@@ -156,7 +156,7 @@ fn write<'a>(spec: &CommandSpec, database: u64, args: &[&'a [u8]]) -> Option<Wri
         Id::Sort | Id::GeoSearchStore | Id::GeoRadius | Id::GeoRadiusByMember => How::Recopy,
         // The payload may be too long, or have expiring fields.
         Id::Restore | Id::RestoreAsking => How::Recopy,
-        _ if spec.group == "json" && !is_plain_json(spec, args) => How::Recopy,
+        _ if spec.id.group() == Group::Json && !is_plain_json(spec, args) => How::Recopy,
         _ => How::Replay,
     };
     let is_timed = has(options, &["PXAT", "EXAT"]);

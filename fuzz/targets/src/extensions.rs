@@ -59,7 +59,7 @@ pub fn stored(data: &[u8]) {
 }
 
 fn execute(of_type: &dyn ValueType, value: &[u8], words: &[&[u8]]) {
-    let Some(spec) = lookup(words[0]).filter(|spec| spec.group == of_type.names().group) else { return };
+    let Some(spec) = lookup(words[0]).filter(|spec| spec.id.group() == of_type.names().group) else { return };
     let (buffer, mut end, mut out) = (words.concat(), 0, Vec::new());
     let range = |word: &&[u8]| {
         end += word.len() as u32;

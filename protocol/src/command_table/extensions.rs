@@ -2,7 +2,7 @@
 
 use super::Arity::{AtLeast, Exactly};
 use super::KeyAccess::{Change, Create, Insert, Read, Remove, Take, Update};
-use super::{CommandId, CommandSpec, Flags, Keys, Place, SubcommandSpec};
+use super::{CommandId, CommandSpec, Flags, Group, Keys, Place, SubcommandSpec};
 
 const READ: &[Flags] = &[Flags::READONLY];
 const FAST_READ: &[Flags] = &[Flags::READONLY, Flags::FAST];
@@ -14,13 +14,13 @@ const TRIPLES: Keys = Keys { step: 3, ..Keys::PAIRS };
 const SINCE: &str = "8.0.0";
 
 /// The groups, with their ACL categories.
-pub(super) const CATEGORIES: [(&str, &str); 6] = [
-    ("json", "@json"),
-    ("bf", "@bloom"),
-    ("cf", "@cuckoo"),
-    ("cms", "@cms"),
-    ("topk", "@topk"),
-    ("tdigest", "@tdigest"),
+pub(super) const CATEGORIES: [(Group, &str); 6] = [
+    (Group::Json, "@json"),
+    (Group::Bloom, "@bloom"),
+    (Group::Cuckoo, "@cuckoo"),
+    (Group::CountMin, "@cms"),
+    (Group::TopK, "@topk"),
+    (Group::TDigest, "@tdigest"),
 ];
 
 macro_rules! rows {

@@ -14,6 +14,7 @@ mod extensions;
 mod flags;
 mod generic;
 mod geo;
+mod group;
 mod hash_expiry;
 mod hashes;
 mod hyperloglog;
@@ -46,6 +47,7 @@ pub use arguments::{Argument, Times, arguments_of};
 pub use docs::{Change, complexity_of, deprecation_of, doc_flags_of, history_of};
 pub use entries::{ENTRY_COUNT, EntryId};
 pub use flags::Flags;
+pub use group::Group;
 pub use key_descriptions::{KeyDescription, SearchStep, SearchValue};
 pub use key_specs::{KeyAccess, KeyPlaces, KeySpec};
 pub use keys::{KeyOption, Keys};
@@ -273,7 +275,7 @@ impl CommandSpec {
         // Containers leave it to their subcommands, as in Redis.
         let subject = self.subject().filter(|_| !self.is_container());
         // A read-only script is still a script: permission to read does not cover it.
-        let is_script = self.group == "scripting";
+        let is_script = self.id.group() == Group::Scripting;
         let implied =
             self.shown_flags().acl_categories().filter(move |name| !(is_script && *name == "@read"));
         implied.chain(subject).chain(others.iter().copied())
@@ -299,30 +301,30 @@ impl CommandSpec {
 
     /// The category of what it is about, as opposed to what it does.
     fn subject(&self) -> Option<&'static str> {
-        match (self.id, self.group) {
+        match (self.id, self.id.group()) {
             (CommandId::DbSize | CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb, _)
             | (CommandId::RestoreAsking | CommandId::ClusterScan, _) => Some("@keyspace"),
             (CommandId::Command | CommandId::ReadOnly | CommandId::ReadWrite, _) => Some("@connection"),
             (CommandId::Asking | CommandId::Wait | CommandId::WaitAof, _) => Some("@connection"),
             (CommandId::Sort | CommandId::SortRo, _) => None,
-            (_, "string") => Some("@string"),
-            (_, "list") => Some("@list"),
-            (_, "hash") => Some("@hash"),
-            (_, "set") => Some("@set"),
-            (_, "sorted-set") => Some("@sortedset"),
-            (_, "bitmap") => Some("@bitmap"),
-            (_, "stream") => Some("@stream"),
-            (_, "hyperloglog") => Some("@hyperloglog"),
-            (_, "geo") => Some("@geo"),
-            (_, "coordination") => Some("@coordination"),
-            (_, "search") => Some("@search"),
-            (_, "scripting") => Some("@scripting"),
-            (_, "generic") => Some("@keyspace"),
-            (_, "transactions") => Some("@transaction"),
-            (_, "connection") => Some("@connection"),
+            (_, Group::String) => Some("@string"),
+            (_, Group::List) => Some("@list"),
+            (_, Group::Hash) => Some("@hash"),
+            (_, Group::Set) => Some("@set"),
+            (_, Group::SortedSet) => Some("@sortedset"),
+            (_, Group::Bitmap) => Some("@bitmap"),
+            (_, Group::Stream) => Some("@stream"),
+            (_, Group::HyperLogLog) => Some("@hyperloglog"),
+            (_, Group::Geo) => Some("@geo"),
+            (_, Group::Coordination) => Some("@coordination"),
+            (_, Group::Search) => Some("@search"),
+            (_, Group::Scripting) => Some("@scripting"),
+            (_, Group::Generic) => Some("@keyspace"),
+            (_, Group::Transactions) => Some("@transaction"),
+            (_, Group::Connection) => Some("@connection"),
             _ => extensions::CATEGORIES
                 .iter()
-                .find(|(group, _)| *group == self.group)
+                .find(|(group, _)| *group == self.id.group())
                 .map(|(_, category)| *category),
         }
     }

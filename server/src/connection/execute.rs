@@ -8,7 +8,7 @@ use carousel_commands::subcommand::wrong_subcommand;
 use carousel_commands::{cluster_scan_without_slot, is_flush};
 use carousel_node::LOADING;
 use carousel_node::control_request::ControlRequest;
-use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Place};
+use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Group, Place};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{ShardId, SlotId};
 use carousel_shard::backup::slot_of_backup_request;
@@ -55,7 +55,7 @@ impl Connection {
                     spec.id,
                     CommandId::Keys | CommandId::Scan | CommandId::RandomKey | CommandId::FlushDb
                 ))
-            && spec.group != "pubsub"
+            && spec.id.group() != Group::PubSub
             && spec.id != CommandId::ClusterScan
         {
             return self.run_unsharded_on_client_port(spec, argv);
@@ -117,7 +117,9 @@ impl Connection {
                 Work::Session(self.owned(spec, argv))
             }
             Plan::Session => return self.run_in_session(now, spec, argv),
-            Plan::Control if spec.group == "search" => Work::Proxied(self.owned(spec, argv), Kind::Search),
+            Plan::Control if spec.id.group() == Group::Search => {
+                Work::Proxied(self.owned(spec, argv), Kind::Search)
+            }
             Plan::Control => {
                 if let Some(text) = self.shard_endpoint_refusal(spec, argv) {
                     return self.refuse(spec, text);

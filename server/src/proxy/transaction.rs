@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use carousel_commands::{KeyPlace, Now, batch_reply_in};
 use carousel_protocol::SlotId;
+use carousel_protocol::command_table::Group;
 use carousel_protocol::resp::Version;
 use carousel_runtime::current;
 use carousel_shard::command::{Caller, OwnedCommand};
@@ -151,7 +152,8 @@ impl Proxy {
         watched: Option<Vec<Check>>,
         is_gone: Option<IsGone>,
     ) -> Outcome {
-        let is_exec = watched.is_some() || !commands.iter().all(|command| command.spec.group == "scripting");
+        let is_exec =
+            watched.is_some() || !commands.iter().all(|command| command.spec.id.group() == Group::Scripting);
         let watched = watched.unwrap_or_default();
         let slots = commands.iter().flat_map(OwnedCommand::slots).chain(watched.iter().map(Check::slot));
         let slots: BTreeSet<_> = slots.collect();

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::outcome_on;
 use carousel_commands::KeyAt;
-use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Flags, Place};
+use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Flags, Group, Place};
 use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version};
 use carousel_protocol::{Database, ShardId, SlotId};
 use carousel_shard::command::{Caller, User};
@@ -324,7 +324,7 @@ impl ForwardedBatch {
         let reply = self.ends.len();
         let &ForwardedRequest { spec, slot, scope, database, version, consistency, .. } =
             &self.requests[reply];
-        if spec.group == "scripting" {
+        if spec.id.group() == Group::Scripting {
             return Some(Progress::Alone);
         }
         if !run.takes(spec, handle) {

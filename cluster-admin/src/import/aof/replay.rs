@@ -5,7 +5,7 @@ use std::fs::File;
 
 use anyhow::{Context, Result, bail, ensure};
 use carousel_commands::{EffectSink, Exec, LogRoom, Now, PAYLOAD_BYTES_MAX, Tables, execute};
-use carousel_protocol::command_table::{CommandId as Id, CommandSpec, Flags, Place, lookup};
+use carousel_protocol::command_table::{CommandId as Id, CommandSpec, Flags, Group, Place, lookup};
 use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version, parse_reply};
 use carousel_protocol::{Database, ShardId, key_slot};
 use carousel_store::rdb::file::{FileWriter, Record};
@@ -69,7 +69,7 @@ impl Replay {
         let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
         let spec = lookup(args[0]).filter(|spec| {
             spec.flags.contains(Flags::WRITE)
-                && spec.group != "coordination"
+                && spec.id.group() != Group::Coordination
                 && spec.id != Id::Migrate
                 && matches!(spec.place, Place::Key | Place::Blocking | Place::AllShards)
         });
@@ -161,7 +161,7 @@ impl Replay {
             self.write(&[b"PERSIST", key], FROZEN_MS)?;
         }
         self.write(args, unix_ms())?;
-        match expiry.filter(|_| spec.group == "stream") {
+        match expiry.filter(|_| spec.id.group() == Group::Stream) {
             Some(at_ms) => self.write(&[b"PEXPIREAT", key, at_ms.to_string().as_bytes()], FROZEN_MS),
             None => Ok(()),
         }
@@ -213,6 +213,6 @@ fn reads_clock(spec: &CommandSpec, args: &[&[u8]]) -> bool {
         Id::Expire | Id::PExpire | Id::SetEx | Id::PSetEx => true,
         Id::Set => has(3, "EX") || has(3, "PX"),
         Id::Restore | Id::RestoreAsking => args[2] != b"0" && !has(4, "ABSTTL"),
-        _ => spec.group == "stream",
+        _ => spec.id.group() == Group::Stream,
     }
 }

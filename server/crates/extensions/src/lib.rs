@@ -18,7 +18,7 @@ mod top_k;
 
 use std::borrow::Cow;
 
-use carousel_protocol::command_table::CommandId;
+use carousel_protocol::command_table::{CommandId, Group};
 
 pub use self::call::{Call, Error, Held, Write};
 pub use self::edits::{Edits, EditsBuf};
@@ -37,7 +37,7 @@ pub struct Names {
     /// As `TYPE` says it.
     pub name: &'static str,
     /// The group of its commands in the command table.
-    pub group: &'static str,
+    pub group: Group,
     /// The module type and the version of its RDB form.
     pub rdb: (&'static [u8; 9], u16),
 }
@@ -79,6 +79,6 @@ pub fn type_of_kind(kind: u8) -> Option<&'static dyn ValueType> {
 }
 
 /// The type that has the commands of this group.
-pub fn type_of_group(group: &str) -> Option<&'static dyn ValueType> {
+pub fn type_of_group(group: Group) -> Option<&'static dyn ValueType> {
     TYPES.iter().copied().find(|one| one.names().group == group)
 }

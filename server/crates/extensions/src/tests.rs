@@ -25,7 +25,7 @@ impl Keys {
         let (argv, spec, before) =
             (parser.argv(&request, &ranges), lookup(words[0]).unwrap(), self.values.clone());
         assert!(spec.arity_ok(words.len()));
-        let (of_type, keys) = (type_of_group(spec.group).unwrap(), |key: &[u8]| {
+        let (of_type, keys) = (type_of_group(spec.id.group()).unwrap(), |key: &[u8]| {
             before.get(key).map_or(Held::Nothing, |value| Held::Value(value))
         });
         let mut reply = ReplyWriter::new(&mut out, Version::Resp2);

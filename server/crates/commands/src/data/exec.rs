@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use carousel_protocol::command_table::{CommandId, CommandSpec, Keys, Place};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Group, Keys, Place};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{Database, SlotId};
@@ -314,21 +314,23 @@ fn dispatch_others(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<'
         CommandId::RandomKey => database::random_key(exec),
         CommandId::Cluster => database::cluster(exec, argv),
         CommandId::RestoreAsking => key::execute(spec, exec, argv),
-        _ => match spec.group {
-            "list" | "sorted-set" if spec.place == Place::Blocking => blocking::execute(spec, exec, argv),
-            "string" => string::execute(spec, exec, argv),
-            "generic" => key::execute(spec, exec, argv),
-            "hash" => hash::execute(spec, exec, argv),
-            "list" => list::execute(spec, exec, argv),
-            "set" => set::execute(spec, exec, argv),
-            "sorted-set" => sorted_set::execute(spec, exec, argv),
-            "stream" => stream::execute(spec, exec, argv),
-            "bitmap" => bitmap::execute(spec, exec, argv),
-            "coordination" => coordination::execute(spec, exec, argv),
-            "geo" => geo::execute(spec, exec, argv),
-            "hyperloglog" => hyperloglog::execute(spec, exec, argv),
+        _ => match spec.id.group() {
+            Group::List | Group::SortedSet if spec.place == Place::Blocking => {
+                blocking::execute(spec, exec, argv)
+            }
+            Group::String => string::execute(spec, exec, argv),
+            Group::Generic => key::execute(spec, exec, argv),
+            Group::Hash => hash::execute(spec, exec, argv),
+            Group::List => list::execute(spec, exec, argv),
+            Group::Set => set::execute(spec, exec, argv),
+            Group::SortedSet => sorted_set::execute(spec, exec, argv),
+            Group::Stream => stream::execute(spec, exec, argv),
+            Group::Bitmap => bitmap::execute(spec, exec, argv),
+            Group::Coordination => coordination::execute(spec, exec, argv),
+            Group::Geo => geo::execute(spec, exec, argv),
+            Group::HyperLogLog => hyperloglog::execute(spec, exec, argv),
             // The caller runs scripts, and sends their commands here one by one.
-            "scripting" => Err(CommandError::Argument("a script cannot run here")),
+            Group::Scripting => Err(CommandError::Argument("a script cannot run here")),
             group => super::extension::execute(
                 carousel_extensions::type_of_group(group)
                     .unwrap_or_else(|| panic!("{} does not run on a shard", spec.name)),

@@ -3,7 +3,7 @@
 //! By default a command sends its own name for each key that it changes, in the class of its group. Only commands that
 //! differ from that, or that remove items, need a rule here.
 
-use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
 use carousel_protocol::resp::Argv;
 
 use super::Events;
@@ -113,18 +113,18 @@ fn rule(spec: &CommandSpec, argv: Argv<'_>) -> Rule {
 
         C::CoPut => Write(String, "set"),
         _ if spec.id.is_coordination() => Rule::Silent,
-        _ => Write(class_of_group(spec.group), spec.name),
+        _ => Write(class_of_group(spec.id.group()), spec.name),
     }
 }
 
-fn class_of_group(group: &str) -> Class {
+fn class_of_group(group: Group) -> Class {
     match group {
-        "string" | "bitmap" | "hyperloglog" => Class::String,
-        "list" => Class::List,
-        "set" => Class::Set,
-        "hash" => Class::Hash,
-        "sorted-set" | "geo" => Class::SortedSet,
-        "stream" => Class::Stream,
+        Group::String | Group::Bitmap | Group::HyperLogLog => Class::String,
+        Group::List => Class::List,
+        Group::Set => Class::Set,
+        Group::Hash => Class::Hash,
+        Group::SortedSet | Group::Geo => Class::SortedSet,
+        Group::Stream => Class::Stream,
         _ if carousel_extensions::type_of_group(group).is_some() => Class::Module,
         _ => Class::Generic,
     }

@@ -3,7 +3,7 @@
 //! A header of five words is followed by the bits of each layer. A layer with k hashes has k / ln 2 bits per item, so its
 //! error rate is 2^-k when it is full. Each further layer has one more hash, so all together stay below twice the first's rate.
 
-use carousel_protocol::command_table::CommandId;
+use carousel_protocol::command_table::{CommandId, Group};
 
 use crate::draft::{Draft, words};
 use crate::filter::{EXISTS, Hashes, NOT_FOUND, load_chunk, reply_exists, scan_dump};
@@ -75,7 +75,7 @@ fn len_of(words: [u64; WORDS]) -> Option<u64> {
 
 impl ValueType for Bloom {
     fn names(&self) -> &'static Names {
-        &Names { kind: 17, name: "MBbloom--", group: "bf", rdb: (b"Carous-BF", 1) }
+        &Names { kind: 17, name: "MBbloom--", group: Group::Bloom, rdb: (b"Carous-BF", 1) }
     }
 
     fn is_valid(&self, bytes: &[u8]) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! The words width, depth and total count are followed by the rows of 32-bit counters.
 
-use carousel_protocol::command_table::CommandId;
+use carousel_protocol::command_table::{CommandId, Group};
 
 use crate::draft::{Draft, words};
 use crate::filter::Hashes;
@@ -24,7 +24,7 @@ fn len_of([width, depth, _]: [u64; 3]) -> Option<u64> {
 
 impl ValueType for CountMin {
     fn names(&self) -> &'static Names {
-        &Names { kind: 19, name: "CMSk-TYPE", group: "cms", rdb: (b"CarousCMS", 1) }
+        &Names { kind: 19, name: "CMSk-TYPE", group: Group::CountMin, rdb: (b"CarousCMS", 1) }
     }
 
     fn is_valid(&self, bytes: &[u8]) -> bool {

@@ -4,7 +4,7 @@
 //! buckets are powers of two and never fall. So two items that share a place in a layer share one in all earlier layers, and a
 //! deletion that begins at the last layer never removes the only trace of another item.
 
-use carousel_protocol::command_table::CommandId;
+use carousel_protocol::command_table::{CommandId, Group};
 
 use crate::draft::{Draft, words};
 use crate::filter::{EXISTS, Hashes, NOT_FOUND, load_chunk, reply_exists, scan_dump};
@@ -112,7 +112,7 @@ fn len_of(words: [u64; WORDS]) -> Option<u64> {
 
 impl ValueType for Cuckoo {
     fn names(&self) -> &'static Names {
-        &Names { kind: 18, name: "MBbloomCF", group: "cf", rdb: (b"Carous-CF", 1) }
+        &Names { kind: 18, name: "MBbloomCF", group: Group::Cuckoo, rdb: (b"Carous-CF", 1) }
     }
 
     fn is_valid(&self, bytes: &[u8]) -> bool {

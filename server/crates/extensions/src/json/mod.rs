@@ -13,7 +13,7 @@ mod tests;
 
 use std::borrow::Cow;
 
-use carousel_protocol::command_table::CommandId;
+use carousel_protocol::command_table::{CommandId, Group};
 
 pub use self::node::{Kind, Node, Number};
 pub use self::parse::parse;
@@ -22,7 +22,7 @@ pub use self::print::{print, print_string};
 use crate::{Call, Error, Names, ValueType};
 
 /// The names of the type. Its RDB form is the text, as RedisJSON 2 and Valkey write it.
-pub const NAMES: Names = Names { kind: 16, name: "ReJSON-RL", group: "json", rdb: (b"ReJSON-RL", 3) };
+pub const NAMES: Names = Names { kind: 16, name: "ReJSON-RL", group: Group::Json, rdb: (b"ReJSON-RL", 3) };
 
 const NO_KEY: Error = Error::of("ERR could not perform this operation on a key that doesn't exist");
 

@@ -2,7 +2,7 @@
 
 mod digest;
 
-use carousel_protocol::command_table::CommandId;
+use carousel_protocol::command_table::{CommandId, Group};
 
 use self::digest::{COMPRESSION_MAX, Centroid, Curve, Digest, HEADER_BYTES, WEIGHT_MAX};
 use crate::draft::Draft;
@@ -18,7 +18,7 @@ pub(crate) struct TDigest;
 
 impl ValueType for TDigest {
     fn names(&self) -> &'static Names {
-        &Names { kind: 21, name: "TDIS-TYPE", group: "tdigest", rdb: (b"Carous-TD", 1) }
+        &Names { kind: 21, name: "TDIS-TYPE", group: Group::TDigest, rdb: (b"Carous-TD", 1) }
     }
 
     fn is_valid(&self, bytes: &[u8]) -> bool {

@@ -7,7 +7,7 @@
 //! | heap | k pairs of 32 bits, with the least count first: the index of a name, and its count |
 //! | names | k strings, each after its length |
 
-use carousel_protocol::command_table::CommandId;
+use carousel_protocol::command_table::{CommandId, Group};
 use carousel_protocol::feed::{put_bytes, take_bytes};
 
 use crate::draft::{Draft, words};
@@ -136,7 +136,7 @@ impl<'a> Sketch<'a> {
 
 impl ValueType for TopK {
     fn names(&self) -> &'static Names {
-        &Names { kind: 20, name: "TopK-TYPE", group: "topk", rdb: (b"CarouTopK", 1) }
+        &Names { kind: 20, name: "TopK-TYPE", group: Group::TopK, rdb: (b"CarouTopK", 1) }
     }
 
     fn is_valid(&self, bytes: &[u8]) -> bool {

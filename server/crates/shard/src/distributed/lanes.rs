@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use carousel_protocol::command_table::Group;
 use carousel_protocol::resp::Version;
 use carousel_store::KeyHasher;
 
@@ -34,7 +35,7 @@ impl Traits {
         (user, version): (Option<User>, Version),
         hasher: &KeyHasher,
     ) -> Option<Self> {
-        let is_script = |command: &OwnedCommand| command.spec.group == "scripting";
+        let is_script = |command: &OwnedCommand| command.spec.id.group() == Group::Scripting;
         // Merging would make a command such as `LMOVE` copy its whole lists.
         let may_merge = |command| is_script(command) || needs_copies(command) == Some(false);
         if commands.iter().map(OwnedCommand::len_bytes).sum::<usize>() > MEMBER_BYTES_MAX

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_commands::{OnceRequest, check_uses_only_its_key, is_stream_read, looks_up_keys};
 use carousel_protocol::command_table::coordination::{Batch, Condition};
-use carousel_protocol::command_table::{CommandId, Flags, Merge};
+use carousel_protocol::command_table::{CommandId, Flags, Group, Merge};
 use carousel_protocol::resp::{ArgRange, Version};
 use carousel_protocol::{SlotId, key_slot};
 
@@ -177,7 +177,7 @@ pub(super) fn needs_copies(command: &OwnedCommand) -> Option<bool> {
     match command.spec.id {
         CommandId::Sort | CommandId::SortRo if looks_up_keys(command.spec, command.argv()) => Some(true),
         // A command without keys is malformed, and only needs its error.
-        _ if command.spec.group == "scripting" || keys_of(command).next().is_none() => Some(true),
+        _ if command.spec.id.group() == Group::Scripting || keys_of(command).next().is_none() => Some(true),
         _ if command.spec.merge != Merge::None || has_one_slot(command) => Some(false),
         _ => composed::reads_of(command).is_none().then_some(true),
     }

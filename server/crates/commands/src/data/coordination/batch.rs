@@ -1,7 +1,7 @@
 //! `CO.EXEC`: conditions and commands in one record, and replies that are remembered for retries.
 
 use carousel_protocol::command_table::coordination::{Batch, Condition, Once};
-use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Group, Place};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter, Version};
 use xxhash_rust::xxh3::Xxh3;
@@ -45,7 +45,7 @@ fn check(exec: &Exec<'_>, batch: &Batch<'_>) -> Outcome {
 pub(super) fn check_command(spec: &'static CommandSpec, argv: Argv<'_>) -> Outcome {
     let is_allowed = match spec.place_for(argv) {
         _ if spec.id.is_coordination() => matches!(spec.id, CommandId::CoPut | CommandId::CoGet),
-        Place::Key => spec.group != "scripting" && !spec.routes_by_other_than_keys(),
+        Place::Key => spec.id.group() != Group::Scripting && !spec.routes_by_other_than_keys(),
         Place::Blocking => !may_block(spec, argv),
         _ => false,
     };

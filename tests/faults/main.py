@@ -12,6 +12,7 @@ import bank
 import coordination
 import moves
 import pressure
+import proxy_faults
 import scenarios
 from cluster import Setup
 from network import Network
@@ -25,8 +26,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="chooses the faults and their order (default 1)")
     parser.add_argument(
         "--only",
-        choices=[*USUAL, "moves", "coordination", "bank", "pressure"],
-        help="run one scenario (default: all but moves, coordination, bank and pressure)",
+        choices=[*USUAL, "moves", "coordination", "bank", "proxy", "pressure"],
+        help="run one scenario (default: all but moves, coordination, bank, proxy and pressure)",
     )
     # Set by tests/faults/run.
     for name in ("--binaries", "--checker", "--work"):
@@ -47,6 +48,7 @@ def main() -> int:
         "moves": lambda path: moves.kills_during_moves(setup, path, arguments.seed, arguments.faults),
         "coordination": lambda path: coordination.coordination(setup, path, arguments.seed, arguments.faults),
         "bank": lambda path: bank.bank(setup, path, arguments.seed, arguments.faults),
+        "proxy": lambda path: proxy_faults.proxy(setup, path, arguments.seed, arguments.faults),
         "pressure": lambda path: pressure.pressure(setup, path, arguments.seed, arguments.faults),
     }
     names = [arguments.only] if arguments.only else USUAL

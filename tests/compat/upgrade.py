@@ -3,6 +3,7 @@
 It needs that second build, so pytest collects this file only when it is named: `.ci/long upgrade`.
 """
 
+import json
 import os
 import shutil
 from pathlib import Path
@@ -69,6 +70,10 @@ def upgrade_note(cluster, node):
     return "".join(note for note in cluster.status(node)["notes"] if "peer protocol" in note)
 
 
+def newest_protocol(node):
+    return json.loads(call(node, "CAROUSEL", "PROBE").split(b"\r\n", 1)[1])["peer_protocol_max"]
+
+
 @pytest.fixture
 def old_cluster(tmp_path):
     cluster = harness.Cluster(tmp_path)
@@ -123,8 +128,9 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
         assert b":%d@" % shard_port not in call(first, "CLUSTER", "NODES")
         start(older, CURRENT)
         await_healthy(cluster)
+        newest = newest_protocol(first)
         for node in cluster.nodes:
-            harness.eventually(f"{node.name} uses protocol 5", lambda node=node: not upgrade_note(cluster, node))
+            harness.eventually(f"{node.name} uses protocol {newest}", lambda node=node: not upgrade_note(cluster, node))
         assert not any(b"-ERR" in reply for reply in try_new_commands(first))
         harness.eventually("the TLS port is published", lambda: tls_port in call(first, "CLUSTER", "SHARDS"))
         harness.eventually("the shard is listed", lambda: b":%d@" % shard_port in call(first, "CLUSTER", "NODES"))
@@ -141,7 +147,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
 
     # From now on the older build can neither join nor restart, even from a backup.
     stranger = start(harness.carousel(tmp_path), BEFORE)
-    with pytest.raises(AssertionError, match="speaks peer protocol 2, but the cluster needs 5"):
+    with pytest.raises(AssertionError, match=f"speaks peer protocol 2, but the cluster needs {newest}"):
         harness.admin(first, "add-node", stranger.address)
     older.stop()
     older.argv[0] = str(BEFORE / "carousel-server")
@@ -150,7 +156,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
     shutil.rmtree(older.directory)
     backup.rename(older.directory)
     start(older, BEFORE)
-    harness.eventually("it logs the reason", lambda: "speaks peer protocol version 5" in older.log_tail())
+    harness.eventually("it logs the reason", lambda: f"speaks peer protocol version {newest}" in older.log_tail())
     older.kill()
     start(older, CURRENT)
     await_healthy(cluster)

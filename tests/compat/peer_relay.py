@@ -1,0 +1,146 @@
+"""A cluster whose nodes reach each other through relays, which can hold or drop the bytes of a link.
+
+docs/internals/wire.md describes the hello by which a relay tells the links apart.
+"""
+
+import socket
+import threading
+from contextlib import ExitStack, closing, contextmanager, suppress
+
+import harness
+from ports import SHARDS, ask
+from test_failover import await_healthy
+
+#: Variants of `Hello`.
+REPLICATION, PROXY = 1, 2
+PRELUDE_BYTES = 8
+#: The dialler's id in the body of a hello. The variant and the cluster's id come before it.
+DIALLER = slice(21, 41)
+
+
+def shut(connection, how=socket.SHUT_RDWR):
+    with suppress(OSError):
+        connection.shutdown(how)
+
+
+class Flow:
+    """One direction of a link. While it is held, neither its bytes nor its end are passed on."""
+
+    def __init__(self, source, sink):
+        self.source, self.sink = source, sink
+        self.lock = threading.Lock()
+        self.waiting = bytearray()
+        self.is_held = self.has_ended = False
+
+    def run(self):
+        while not self.has_ended:
+            data = b""
+            with suppress(OSError):
+                data = self.source.recv(1 << 18)
+            with self.lock:
+                self.waiting += data
+                self.has_ended = not data
+                if not self.is_held:
+                    self.pass_on()
+
+    def hold(self):
+        with self.lock:
+            self.is_held = True
+
+    def release(self):
+        with self.lock:
+            self.is_held = False
+            self.pass_on()
+
+    def pass_on(self):
+        with suppress(OSError):
+            self.sink.sendall(self.waiting)
+        self.waiting.clear()
+        if self.has_ended:
+            shut(self.sink, socket.SHUT_WR)
+
+
+class Link:
+    def __init__(self, hello, dialler, listener):
+        self.hello = hello
+        self.requests, self.responses = Flow(dialler, listener), Flow(listener, dialler)
+
+    @property
+    def dialling_shard(self):
+        """It follows the incarnation, which is a varint."""
+        rest = self.hello[DIALLER.stop :]
+        return next(rest[at + 1] for at, byte in enumerate(rest) if byte < 0x80)
+
+    def break_at_dialler(self):
+        """The dialler sees the link end, and gets no more responses. Held requests can still reach the listener."""
+        shut(self.requests.source)
+
+
+class Relay:
+    """Listens in front of one peer port."""
+
+    def __init__(self, peer_port):
+        self.peer_port, self.port, self.links = peer_port, harness.free_proxy_port(), []
+        self.socket = socket.create_server((harness.HOST, self.port))
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def close(self):
+        shut(self.socket)
+        self.socket.close()
+
+    def accept(self):
+        with suppress(OSError):
+            while True:
+                threading.Thread(target=self.carry, args=[self.socket.accept()[0]], daemon=True).start()
+
+    def carry(self, dialler):
+        with suppress(OSError), dialler, socket.create_connection((harness.HOST, self.peer_port)) as listener:
+            for connection in (dialler, listener):
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            prelude = dialler.recv(PRELUDE_BYTES, socket.MSG_WAITALL)
+            hello = dialler.recv(int.from_bytes(prelude[6:], "little"), socket.MSG_WAITALL)
+            if not hello:
+                return
+            listener.sendall(prelude + hello)
+            link = Link(hello, dialler, listener)
+            self.links.append(link)
+            responding = threading.Thread(target=link.responses.run, daemon=True)
+            responding.start()
+            link.requests.run()
+            responding.join()
+            self.links.remove(link)
+
+
+def links(kind, dialler, *listeners):
+    """The open links of one kind from a node to others."""
+    node_id = bytes.fromhex(ask(dialler.port, "CLUSTER", "MYID"))
+    accepted = [link for node in listeners for link in node.relay.links.copy()]
+    found = [link for link in accepted if link.hello[0] == kind and link.hello[DIALLER] == node_id]
+    assert found, f"{dialler.name} has no link of kind {kind}"
+    return found
+
+
+@contextmanager
+def held(flows):
+    flows = list(flows)
+    with ExitStack() as stack:
+        for flow in flows:
+            flow.hold()
+            stack.callback(flow.release)
+        yield flows
+
+
+@contextmanager
+def relayed(*settings):
+    """Three nodes with proxy ports. Each has its `relay`."""
+    with harness.Workspace() as path, ExitStack() as stack:
+        cluster = harness.Cluster(path)
+        stack.callback(cluster.stop)
+        for port in harness.free_ports(3):
+            node = harness.carousel(path, port, SHARDS, lease_ms=harness.LONG_LEASE_MS, proxy=True)
+            node.relay = stack.enter_context(closing(Relay(port + harness.PEER_PORT_OFFSET)))
+            node.argv += ["--cluster-announce-bus-port", str(node.relay.port), *settings]
+            cluster.nodes.append(node.start())
+        harness.admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
+        await_healthy(cluster)
+        yield cluster

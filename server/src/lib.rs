@@ -5,11 +5,12 @@
 pub mod boot;
 mod connection;
 pub mod descriptors;
-mod dispatch;
+mod execute;
 pub mod log_file;
 pub mod log_filter;
 mod moved;
-mod proxy;
+mod plan;
+mod remote;
 mod shard_start;
 mod shard_thread;
 mod worker;

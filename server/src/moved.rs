@@ -30,10 +30,6 @@ pub(crate) mod root {
 
     pub mod conn {
         pub use crate::connection::serve;
-
-        pub mod errand {
-            pub use crate::worker::forwarded::{ForwardedBatch as Errand, Progress};
-        }
     }
 
     pub mod control {

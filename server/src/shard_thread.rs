@@ -7,13 +7,13 @@ use carousel_runtime::current;
 use futures::FutureExt as _;
 
 use crate::connection::serve;
-use crate::dispatch::run_alone;
-use crate::proxy::Proxy;
+
+use crate::remote::Proxy;
 use crate::worker::{self, Accepted, ShardContext, ShardHandle};
 
 /// Runs a shard until it is told to stop.
 pub async fn run_shard(context: ShardContext) {
-    let (handle, mailbox) = worker::start(context, run_alone);
+    let (handle, mailbox) = worker::start(context);
     let proxy = Proxy::start(handle.clone());
     let on_client = |accepted| {
         if let Err(error) = start_client(&handle, &proxy, accepted) {
@@ -38,9 +38,8 @@ fn start_client(handle: &Rc<ShardHandle>, proxy: &Rc<Proxy>, accepted: Accepted)
     handle.node.log_in_by_certificate(&mut session, &names, handle.now());
     handle.metrics.connections.add(1);
     handle.metrics.connections_accepted.add(1);
-    let (handle, id) = (handle.clone(), session.id);
+    let handle = handle.clone();
     current::spawn(serve(handle.clone(), proxy.clone(), stream, session).map(move |()| {
-        handle.forget_forwarded(id);
         handle.metrics.connections.sub(1);
         drop(place);
     }));

@@ -66,7 +66,7 @@ fn rows_are_complete_and_consistent() {
         assert!(
             groups
                 .iter()
-                .chain(&extensions::CATEGORIES.map(|(group, _)| group))
+                .chain(&["json", "bf", "cf", "cms", "topk", "tdigest"])
                 .any(|group| *group == spec.group)
                 && !spec.since.is_empty()
                 && spec.summary.ends_with('.'),

@@ -1,99 +1,43 @@
-//! Blocking commands: waits until the client is served, times out or disconnects.
+//! Blocks a client until it is served, times out, is unblocked or disconnects.
 
-use std::collections::BTreeSet;
-use std::future::poll_fn;
-use std::ops::ControlFlow;
-use std::pin::Pin;
-use std::rc::Rc;
+use std::future::{Future, pending, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 
-use carousel_commands::{awaited_keys, block_timeout_ms, must_wait, reply_still_waiting};
-use carousel_node::clients::{Client, Unblock};
-use carousel_protocol::command_table::CommandSpec;
-use carousel_protocol::resp::{Argv, Version};
-use carousel_protocol::{ShardId, key_slot};
+use carousel_acl::Context;
+use carousel_commands::{DirtyFlag, Now, block_timeout_ms, must_wait};
+use carousel_node::clients::Unblock;
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::Argv;
+use carousel_protocol::{ShardId, SlotId};
+use carousel_relay::{Fate, Options, Reach, RequestId, Traits};
 use carousel_runtime::current;
 use carousel_shard::Refusal;
-use carousel_shard::blocking::{Claim, Waiter};
-use carousel_shard::command::{Caller, OwnedCommand};
-use futures::StreamExt as _;
-use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
-use futures::future::LocalBoxFuture;
+use carousel_shard::blocking::Claim;
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::receipts::Stamp;
+use futures::FutureExt as _;
+use futures::future::{OptionFuture, select};
 
 use super::input::Input;
-use super::serve::{Connection, Pause};
-use super::work::Work;
-use crate::Now;
-use crate::dispatch::plan::Target;
-use crate::dispatch::{Failure, Footprint, Transaction, reply_of};
-use crate::worker::{ShardHandle, Stopped, Wakeup, waits_on};
+use super::outbox::Outbox;
+use super::request::{Flow, later};
+use super::serve::Connection;
+use super::work::Task;
+use crate::execute::blocking::{
+    Began, Wait, begin, deadline_ns, has_gone, sleep_until, timeout_reply, try_begin,
+};
+use crate::execute::observe::seen;
+use crate::execute::{Executed, Failure};
+use crate::plan::{Target, is_permitted};
+use crate::remote::{RemoteWait, describe, refusal_of_node};
+use crate::worker::link::either;
+use crate::worker::{Stopped, Waits};
 
-/// A blocking command that has found nothing, or has not run yet.
-pub(super) struct Block {
-    pub(super) command: OwnedCommand,
-    /// `None` means no timeout.
-    pub(super) timeout_ms: Option<u64>,
-    /// When it was read, monotonic.
-    pub(super) since_ns: u64,
-    /// Time of the first attempt. It is reported as the command's duration, because waiting does not count.
-    pub(super) looked_ns: u64,
-    /// Set if the client is already blocked.
-    pub(super) waits_here: Option<Wait>,
-    /// What it waits for, if not for elements.
-    pub(super) condition: Option<Condition>,
-}
-
-/// Something other than elements that a command waits for.
-pub(super) struct Condition {
-    /// Ends the wait early.
-    pub(super) is_met: LocalBoxFuture<'static, ()>,
-    /// The reply, whenever the wait ends.
-    pub(super) reply: Box<dyn Fn() -> Vec<u8>>,
-}
-
-/// A command that was delayed for at most this long, by locks or earlier requests, counts as executed on arrival.
-const AT_ONCE_NS: u64 = 10_000_000;
-
-/// Whether the client of a delayed command has disconnected, and so must not take an element. A command that runs on
-/// arrival executes even if the client has closed its side.
-pub(super) fn has_gone(client: &Client, since_ns: u64, now: Now) -> bool {
-    now.mono_ns > since_ns + AT_ONCE_NS && !client.is_there()
-}
-
-/// A blocked client's registration on its shards, and the channel for its reply.
-pub(super) struct Wait {
-    claim: Claim,
-    wakeup: UnboundedSender<Wakeup>,
-    wakeups: UnboundedReceiver<Wakeup>,
-    shards: Vec<ShardId>,
-}
-
-impl Wait {
-    pub(super) fn new(client: &Arc<Client>) -> Self {
-        let ((wakeup, wakeups), client) = (unbounded(), client.clone());
-        Self { claim: Claim::new(move || client.is_there()), wakeup, wakeups, shards: Vec::new() }
-    }
-
-    /// Blocks the client on the shards of its keys. Nothing may have changed them since its command found nothing.
-    fn begin(&mut self, handle: &ShardHandle, connection: u64, command: &OwnedCommand, version: Version) {
-        let (argv, owner) = (command.argv(), |key: &[u8]| handle.owner(key_slot(key)));
-        let shards: BTreeSet<_> = match command.spec.id.is_coordination() {
-            true => BTreeSet::from([owner(argv.get(1))]),
-            false => awaited_keys(command.spec, argv).map(|index| owner(argv.get(index))).collect(),
-        };
-        let whole = (shards.len() > 1).then(|| Arc::new(command.clone()));
-        for shard in shards {
-            let request =
-                if whole.is_some() { command.waiting_on(|key| owner(key) == shard) } else { command.clone() };
-            let waiter =
-                Waiter { connection, claim: self.claim.clone(), request, whole: whole.clone(), version };
-            handle.block(shard, waiter, self.wakeup.clone());
-            self.shards.push(shard);
-        }
-    }
-}
+/// The pause before a blocking command is tried again after a refusal.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Connection {
     /// Runs a command that may block.
@@ -103,220 +47,303 @@ impl Connection {
         spec: &'static CommandSpec,
         target: Target,
         argv: Argv<'_>,
-    ) -> ControlFlow<Pause> {
-        let timeout_ms = match block_timeout_ms(spec, argv) {
-            Ok(timeout_ms) => timeout_ms,
-            Err(error) => return self.fail(spec, &error.to_string()),
+    ) -> Flow {
+        let until_ns = match block_timeout_ms(spec, argv) {
+            Ok(timeout_ms) => deadline_ns(now, timeout_ms),
+            Err(error) => return self.fail(&error.to_string()),
         };
-        let since_ns = self.input_since_ns.unwrap_or(now.mono_ns);
-        if has_gone(&self.session.client, since_ns, now) {
-            return ControlFlow::Break(Pause::Close);
+        let (Target::One(_, scope, slot), false) = (target, self.has_gone()) else {
+            return later(Task::Block(until_ns, None));
+        };
+        match try_begin(
+            &self.handle,
+            (self.caller(), &self.new_claim()),
+            &self.owned(spec, argv),
+            (scope, slot),
+            None,
+        ) {
+            Ok(Began::Served(executed)) => self.reply_with(executed, true),
+            Ok(Began::Blocked(wait)) => later(Task::Block(until_ns, Some(wait))),
+            // Locks would let it overtake a client of another node that has an offer.
+            Err(Refusal::Locked) if self.handle.has_other_members() => Err(Refusal::Locked),
+            Err(Refusal::NotAlone | Refusal::Locked) => later(Task::Block(until_ns, None)),
+            Err(refusal) => Err(refusal),
         }
-        let command = self.owned(spec, argv);
-        let mut waits_here = None;
-        // The commands that were forwarded before it come first.
-        if let Target::One(shard, ..) = target
-            && (shard == self.handle.id || self.batch.forwarded.is_empty())
-            && self.enter_for(now, shard, spec)
-        {
-            let handle = self.handle.clone();
-            let (start, version) = (self.batch.out.len(), self.session.version);
-            let reserve_log = |bytes| handle.reserve_log_of(shard, bytes);
-            let result = handle.core_of(shard).on_behalf_of(self.session.id, |core| {
-                command.execute(core, now, version, &mut self.batch.out, &reserve_log)
-            });
-            let is_done = match result {
-                Ok(_) if is_nothing(&command, &self.batch.out[start..], version) => {
-                    let mut wait = Wait::new(&self.session.client);
-                    wait.begin(&handle, self.session.id, &command, version);
-                    self.blocked_on = Some(shard);
-                    waits_here = Some(wait);
-                    self.batch.out.truncate(start);
-                    None
+    }
+
+    fn has_gone(&self) -> bool {
+        self.input_since_ns
+            .is_some_and(|since_ns| has_gone(&self.session.client, since_ns, self.handle.now()))
+    }
+
+    fn new_claim(&self) -> Claim {
+        let client = Arc::clone(&self.session.client);
+        Claim::new(move || client.is_there())
+    }
+
+    /// Executes a blocking command on keys of this node, unless it already has its `wait`.
+    pub(super) async fn block_here(
+        &self,
+        command: &OwnedCommand,
+        (until_ns, wait): (Option<u64>, Option<Wait>),
+        input: &mut Input,
+    ) -> Result<Executed, Failure> {
+        let mut wait = match wait {
+            Some(wait) => wait,
+            None => {
+                match begin(&self.handle, (self.caller(), &self.new_claim()), command, || self.has_gone())
+                    .await?
+                    .ok_or(Stopped)?
+                {
+                    Began::Served(executed) => return Ok(executed),
+                    Began::Blocked(wait) => wait,
                 }
-                Ok(waits) => {
-                    self.add_commit_waits(waits_on(shard, waits), true, start);
-                    Some(Ok(()))
-                }
-                Err(Refusal::NotAlone | Refusal::Locked) => None,
-                Err(refusal) => Some(Err(refusal)),
+            }
+        };
+        let served = self
+            .block(command, wait.claim.clone(), wait.served(sleep_until(&self.handle, until_ns)), input)
+            .await?;
+        Ok(served
+            .flatten()
+            .transpose()?
+            .unwrap_or_else(|| (timeout_reply(command, self.session.version), Waits::new())))
+    }
+
+    /// Executes a blocking command of the proxy port: relays it, and after each attempt in vain waits at the primaries of its keys. The
+    /// reply is empty if the batch is to get it from the relay.
+    pub(super) async fn block_remote(
+        &mut self,
+        command: &OwnedCommand,
+        until_ns: Option<u64>,
+        input: &mut Input,
+    ) -> Result<Vec<u8>, Failure> {
+        let (proxy, version, mut remote) = (self.proxy.clone(), self.session.version, None);
+        let reply = if command.spec.id.is_coordination() {
+            self.until(input, Outbox::is_settled).await;
+            let timeout_ms = block_timeout_ms(command.spec, command.argv()).ok().flatten();
+            self.block_until(
+                command,
+                proxy.coordination_reply(command.clone(), version, timeout_ms),
+                None,
+                input,
+            )
+            .await
+        } else {
+            self.attempt_until_served(command, (until_ns, &mut remote), input).await
+        };
+        remote.into_iter().for_each(RemoteWait::withdraw);
+        Ok(reply?.unwrap_or_else(|| timeout_reply(command, version)))
+    }
+
+    /// `None` after the timeout. `remote` gets the places that the client still has at other nodes.
+    async fn attempt_until_served(
+        &mut self,
+        first: &OwnedCommand,
+        (until_ns, remote): (Option<u64>, &mut Option<RemoteWait>),
+        input: &mut Input,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let (handle, proxy, version) = (self.handle.clone(), self.proxy.clone(), self.session.version);
+        let (reach, traits) = describe(&handle, [seen(first)].into_iter(), &[]).map_err(Failure::error)?;
+        let slot = if let Reach::Slot(slot) = reach { Some(slot) } else { None };
+        let here = || {
+            slot.and_then(|slot| {
+                Some((slot, proxy.routes().target(slot).ok().filter(|target| target.node.is_none())?))
+            })
+        };
+        if here().is_some() || first.spec.id == CommandId::XRead {
+            self.until(input, Outbox::is_executed).await;
+        }
+        let (later, mut is_first) = (proxy.for_later_attempts(first).await.map_err(Failure::error)?, true);
+        loop {
+            if self.has_gone() {
+                return Err(Failure::Stopped);
+            }
+            // The wait outlasts any outage, and so does the first attempt in an unsharded database.
+            let is_sent_once = !is_first || first.database.home().is_some() && here().is_none();
+            let options = Options {
+                is_part: true,
+                waiter: remote.as_ref().and_then(RemoteWait::waiter),
+                ..Options::default()
             };
-            handle.leave(shard);
-            if let Some(result) = is_done {
-                return self.answer(spec, result, start);
+            let (command, traits) = (
+                if is_first { first } else { &later },
+                Traits { needs_client: true, is_sent_once, ..traits },
+            );
+            let id = self.relay((reach.clone(), traits), (command.spec, command.argv()), Some(options));
+            if let Some((_, target)) = here().filter(|_| is_first)
+                && self.may_go_on(command, id, target.shard, input).await
+            {
+                self.batch.add_relayed(id);
+                return Ok(Some(Vec::new()));
             }
-            self.parked_since = None;
-        }
-        let looked_ns = self.meter.spent_ns(self.handle.now().mono_ns);
-        let block = Block { command, timeout_ms, since_ns, looked_ns, waits_here, condition: None };
-        ControlFlow::Break(Pause::Work(Work::Block(block)))
-    }
-}
-
-/// How waiting has ended.
-pub(super) enum Waited {
-    /// With this reply.
-    Reply(Vec<u8>),
-    /// The client has disconnected, or the process is about to end.
-    Over,
-}
-
-impl From<Stopped> for Waited {
-    fn from(_: Stopped) -> Self {
-        Self::Over
-    }
-}
-
-/// Whether a blocking command's reply says that there is nothing.
-pub(super) fn is_nothing(command: &OwnedCommand, reply: &[u8], version: Version) -> bool {
-    must_wait(command.spec, reply, version)
-}
-
-/// Executes a blocking command. Waits until it is served, times out, or the client disconnects.
-pub(super) async fn wait(
-    handle: &Rc<ShardHandle>,
-    client: &Arc<Client>,
-    caller: Caller,
-    block: Block,
-    input: &mut Input,
-) -> Waited {
-    let Block { command, timeout_ms, since_ns, waits_here, condition, .. } = block;
-    let (waits, version) = (waits_here.is_some(), caller.version);
-    let mut waiting = Waiting {
-        handle: handle.clone(),
-        client,
-        connection: client.id,
-        version,
-        command,
-        condition,
-        timer: timeout_ms
-            .map(|ms| Box::pin(current::sleep(Duration::from_millis(ms))) as LocalBoxFuture<'static, ()>),
-        wait: waits_here.unwrap_or_else(|| Wait::new(client)),
-    };
-    let outcome = if waits { Ok(None) } else { waiting.begin(caller, since_ns).await };
-    let waited = match outcome {
-        Ok(None) => waiting.wait_for_wakeup(input).await,
-        Ok(Some(reply)) => Ok(Waited::Reply(reply)),
-        Err(failure) => Ok(failure.into_reply(version).map_or(Waited::Over, Waited::Reply)),
-    };
-    waiting.end().await;
-    waited.unwrap_or_else(Waited::from)
-}
-
-struct Waiting<'a> {
-    handle: Rc<ShardHandle>,
-    client: &'a Client,
-    connection: u64,
-    version: Version,
-    command: OwnedCommand,
-    condition: Option<Condition>,
-    timer: Option<LocalBoxFuture<'static, ()>>,
-    wait: Wait,
-}
-
-/// What unblocks a client.
-enum Event {
-    Served(Wakeup),
-    /// By `CLIENT UNBLOCK`.
-    Unblocked(Unblock),
-    TimeOver,
-    Gone,
-}
-
-impl Waiting<'_> {
-    /// Executes the command, or blocks the client if it finds nothing. Both happen under the same locks, so no write is
-    /// missed.
-    async fn begin(&mut self, caller: Caller, since_ns: u64) -> Result<Option<Vec<u8>>, Failure> {
-        let Self { handle, command, version, .. } = self;
-        let footprint = Footprint::of_command(handle, command.spec, command.argv()).with_locks();
-        let mut transaction = Transaction::begin(handle, caller, footprint).await?;
-        if !has_gone(self.client, since_ns, handle.now()) {
-            let reply = transaction.reply_to(command);
-            if !is_nothing(command, &reply, *version) {
-                return Ok(Some(transaction.finish_with(reply).await));
+            let (reply, fate) = self.relayed_reply(id, input).await;
+            let is_refused = fate == Fate::NotExecuted && (is_sent_once || first.database.home().is_some());
+            if !is_refused && !must_wait(command.spec, &reply, version) {
+                // The primary of the only slot has removed the waiter.
+                remote.take_if(|_| slot.is_some() && !reply.starts_with(b"-"));
+                return Ok(Some(reply));
             }
-            self.wait.begin(handle, self.connection, command, *version);
-        }
-        // No reply is sent yet, so nothing waits for the commit.
-        drop(transaction.finish());
-        Ok(None)
-    }
-
-    async fn wait_for_wakeup(&mut self, input: &mut Input) -> Result<Waited, Stopped> {
-        self.handle.metrics.blocked_clients.add(1);
-        let claim = self.wait.claim.clone();
-        self.client.set_blocked(Some(claim.clone()));
-        self.client.set_waiting(Some(Box::new(move || claim.take())));
-        let waited = self.wait_until_served(input).await;
-        self.client.set_waiting(None);
-        self.client.set_blocked(None);
-        self.handle.metrics.blocked_clients.sub(1);
-        waited
-    }
-
-    async fn wait_until_served(&mut self, input: &mut Input) -> Result<Waited, Stopped> {
-        let mut event = self.event(input).await?;
-        let is_coordination = self.command.spec.id.is_coordination();
-        if let (Event::TimeOver, true, Some(&shard)) = (&event, is_coordination, self.wait.shards.first()) {
-            // The reply depends on the slot's state and waits for its commit, so the shard makes it.
-            self.timer = None;
-            self.handle.enter(shard).await;
-            self.handle.time_out(shard, self.connection);
-            event = self.event(input).await?;
-        }
-        if matches!(event, Event::TimeOver | Event::Gone) && !self.wait.claim.take() {
-            // A shard or `CLIENT UNBLOCK` has just claimed the client.
-            event = poll_fn(|context| self.poll_ended(context)).await?;
-        }
-        match event {
-            Event::Served(Wakeup { reply, waits, .. }) => {
-                Ok(Waited::Reply(self.handle.when_released((reply, waits)).await))
+            is_first = false;
+            let waited = match here() {
+                _ if until_ns.is_some_and(|until_ns| handle.now().mono_ns >= until_ns) => None,
+                Some(place) if !is_refused => {
+                    self.wait_at_own_shard(&later, (place, traits), until_ns, input).await?
+                }
+                _ => {
+                    let remote = remote.get_or_insert_with(|| RemoteWait::new(&proxy, &later));
+                    let offer = OptionFuture::from(is_refused.then(|| current::sleep(RETRY_PAUSE)))
+                        .then(|_| remote.offer());
+                    self.block_until(&later, offer.map(|()| None), until_ns, input).await?
+                }
+            };
+            match waited {
+                Some(Some(reply)) if !must_wait(later.spec, &reply, version) => return Ok(Some(reply)),
+                Some(_) => {}
+                None => return Ok(None),
             }
-            Event::TimeOver | Event::Unblocked(Unblock::Timeout) => {
-                Ok(Waited::Reply(match &self.condition {
-                    Some(condition) => (condition.reply)(),
-                    None if is_coordination => reply_of(self.version, |out| {
-                        reply_still_waiting(self.command.spec, self.command.argv(), out)
-                    }),
-                    // Also for a move, although its non-blocking nil is a null string.
-                    None => reply_of(self.version, |out| out.null_array()),
-                }))
-            }
-            Event::Unblocked(Unblock::Error) => {
-                Ok(Waited::Reply(b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n".to_vec()))
-            }
-            Event::Gone => Ok(Waited::Over),
         }
     }
 
-    async fn event(&mut self, input: &mut Input) -> Result<Event, Stopped> {
+    /// Whether an attempt has been served on this node, and further requests have arrived before its commit. Without those it awaits
+    /// the commit, so that it can still block if a failover undoes the attempt.
+    async fn may_go_on(
+        &self,
+        command: &OwnedCommand,
+        id: RequestId,
+        shard: ShardId,
+        input: &mut Input,
+    ) -> bool {
+        self.until(input, Outbox::is_executed).await;
+        let is_served =
+            |reply: &[u8]| !reply.starts_with(b"-") && !must_wait(command.spec, reply, self.session.version);
+        if !self.with_relay(|relay| relay.peek(shard).is_some_and(is_served)) {
+            return false;
+        }
         poll_fn(|context| {
-            if let Poll::Ready(ended) = self.poll_ended(context) {
-                return Poll::Ready(ended);
-            }
-            let is_met = self.condition.as_mut().map(|condition| &mut condition.is_met);
-            if is_met.into_iter().chain(&mut self.timer).any(|end| Pin::new(end).poll(context).is_ready()) {
-                return Poll::Ready(Ok(Event::TimeOver));
-            }
-            input.poll_gone(context, self.handle.input_bytes_max()).map(|()| Ok(Event::Gone))
+            let has_more = self.done < self.input.len() || input.poll_gone(context, 0).is_ready();
+            self.outbox.is_awaited.set(!has_more && !self.has_relayed_reply(id));
+            if self.outbox.is_awaited.get() { Poll::Pending } else { Poll::Ready(has_more) }
         })
         .await
     }
 
-    /// Ready once the client has been served or unblocked.
-    fn poll_ended(&mut self, context: &mut Context<'_>) -> Poll<Result<Event, Stopped>> {
-        if let Poll::Ready(wakeup) = self.wait.wakeups.poll_next_unpin(context) {
-            return Poll::Ready(wakeup.map(Event::Served).ok_or(Stopped));
+    /// Blocks a client of the proxy port like any other, but with a ticket. Returns its reply, unless it is to try again. `None` after
+    /// `CLIENT UNBLOCK` or the timeout.
+    async fn wait_at_own_shard(
+        &self,
+        command: &OwnedCommand,
+        ((slot, target), traits): ((SlotId, carousel_relay::Target), Traits),
+        until_ns: Option<u64>,
+        input: &mut Input,
+    ) -> Result<Option<Option<Vec<u8>>>, Failure> {
+        let (handle, routes, began) = (&self.handle, self.proxy.routes(), self.handle.now());
+        let ticket = self.with_relay(|relay| relay.sender.take_tickets(1, &routes));
+        let stamp = routes.receipts_by.is_some().then(|| Stamp::new(Some(ticket), DirtyFlag::default()));
+        let client = (Caller { client: 0, ..self.caller() }, &self.new_claim());
+        let admitted = if self.has_gone() {
+            Err(Refusal::Locked)
+        } else {
+            refusal_of_node(handle, began, (target.shard, slot), traits.writes)
+        };
+        let (reply, waits) = match admitted
+            .and_then(|()| try_begin(handle, client, command, (Scope::Slot, slot), stamp))
+        {
+            Ok(Began::Served(executed)) => executed,
+            Ok(Began::Blocked(mut wait)) => {
+                let end = either(sleep_until(handle, until_ns), self.proxy.until_rerouted(slot, target));
+                match self.block(command, wait.claim.clone(), wait.served(end), input).await? {
+                    Some(Some(Ok(executed))) => executed,
+                    Some(_) if until_ns.is_none_or(|until_ns| handle.now().mono_ns < until_ns) => {
+                        return Ok(Some(None));
+                    }
+                    _ => return Ok(None),
+                }
+            }
+            Err(_) => {
+                return self
+                    .block_until(command, current::sleep(RETRY_PAUSE / 10).map(|()| None), until_ns, input)
+                    .await;
+            }
+        };
+        // It may have waited for longer than receipts are kept, but it has been served just now.
+        let served_ns =
+            began.mono_ns.max(handle.now().mono_ns.saturating_sub(handle.commit_timeout_ns() / 2));
+        if handle.released(&waits).await.is_ok() {
+            return Ok(Some(Some(reply)));
         }
-        self.client.wake_when_unblocked(context.waker());
-        self.client.unblocked().map_or(Poll::Pending, |how| Poll::Ready(Ok(Event::Unblocked(how))))
+        let (traits, options) =
+            (Traits { is_sent_once: true, ..traits }, Options { is_part: true, ..Options::default() });
+        let id = self.relay((Reach::Slot(slot), traits), (command.spec, command.argv()), Some(options));
+        self.with_relay(|relay| relay.sender.doubt(handle.relay_time(), id, (ticket, &routes), served_ns));
+        let (reply, fate) = self.relayed_reply(id, input).await;
+        Ok(Some((fate != Fate::NotExecuted).then_some(reply)))
     }
 
-    /// Unblocks the client on all its shards.
-    async fn end(&mut self) {
-        for shard in self.wait.shards.drain(..) {
-            self.handle.enter(shard).await;
-            self.handle.unblock(shard, self.connection);
-        }
+    /// As [`Self::block`], for an event that takes nothing from a key. `None` also after the timeout.
+    pub(super) async fn block_until<T>(
+        &self,
+        command: &OwnedCommand,
+        event: impl Future<Output = T>,
+        until_ns: Option<u64>,
+        input: &mut Input,
+    ) -> Result<Option<T>, Failure> {
+        let (claim, event) = (self.new_claim(), Box::pin(event.map(Some)));
+        let claimed = async {
+            let result = select(event, pin!(sleep_until(&self.handle, until_ns).map(|()| None)))
+                .await
+                .factor_first()
+                .0;
+            if claim.take() { result } else { pending().await }
+        };
+        Ok(self.block(command, claim.clone(), claimed, input).await?.flatten())
+    }
+
+    /// Blocks the client until `event` completes, which must have taken the claim by then. `None` after `CLIENT UNBLOCK`. A change of the
+    /// users wakes the client, which then checks its permission again.
+    async fn block<T>(
+        &self,
+        command: &OwnedCommand,
+        claim: Claim,
+        event: impl Future<Output = T>,
+        input: &mut Input,
+    ) -> Result<Option<T>, Failure> {
+        let (handle, client, mut event, for_unblock) =
+            (&self.handle, &self.session.client, pin!(event), claim.clone());
+        let (users, mut checked) = (&handle.node.acl.table, self.session.login.version);
+        handle.metrics.blocked_clients.add(1);
+        client.set_blocked(Some(claim.clone()));
+        client.set_waiting(Some(Box::new(move || for_unblock.take())));
+        let ended = poll_fn(|context| {
+            client.wake_when_unblocked(context.waker());
+            Poll::Ready(match (event.as_mut().poll(context), client.unblocked()) {
+                (Poll::Ready(result), _) => Ok(Some(result)),
+                (_, Some(Unblock::Timeout)) => Ok(None),
+                (_, Some(Unblock::Error)) => {
+                    Err(Failure::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"))
+                }
+                _ if input.poll_gone(context, handle.input_bytes_max()).is_ready() && claim.take() => {
+                    self.check_input(input.early_bytes());
+                    Err(Failure::Stopped)
+                }
+                _ if std::mem::replace(&mut checked, users.version()) != checked
+                    && let Some(account) = users.load().numbered(client.user_serial())
+                    && !is_permitted(Some(account), command.spec, command.argv())
+                    && claim.take() =>
+                {
+                    Err(Failure::error(self.observer.denied(
+                        handle,
+                        account,
+                        seen(command),
+                        Context::TopLevel,
+                    )))
+                }
+                _ => return Poll::Pending,
+            })
+        })
+        .await;
+        client.set_waiting(None);
+        client.set_blocked(None);
+        handle.metrics.blocked_clients.sub(1);
+        ended
     }
 }

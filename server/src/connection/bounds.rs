@@ -1,7 +1,15 @@
 //! Limits on a connection's memory: incomplete requests and unread replies.
 
-use carousel_node::limits;
+use std::future::poll_fn;
+use std::task::Poll;
 
+use carousel_node::limits;
+use carousel_runtime::current;
+use futures::FutureExt as _;
+use futures::future::maybe_done;
+
+use super::input::Input;
+use super::outbox::Outbox;
 use super::serve::Connection;
 
 /// Clears a buffer for reuse, and frees it if it has grown large.
@@ -24,76 +32,38 @@ pub(crate) fn grow<T>(buffer: &mut Vec<T>, more: usize, bytes_max: usize) {
 }
 
 impl Connection {
-    /// Whether the batch must be sent before more requests execute.
-    #[inline]
-    pub(crate) fn is_full(&self) -> bool {
-        self.batch.out.len() >= limits::BATCH_REPLY_BYTES_MAX
-            || self.batch.has_forwarded() && self.batch.forwarded_count() >= self.forwarded_max
-    }
-
-    /// Adjusts how many requests the next batch may forward, after the replies to `forwarded` requests have arrived.
-    /// Reply sizes are not known in advance. So the limit shrinks after long replies and doubles otherwise.
-    pub(crate) fn adjust_forwarded_max(&mut self, forwarded: usize) {
-        let bytes = self.batch.out.len();
-        self.forwarded_max = if bytes > limits::BATCH_REPLY_BYTES_MAX {
-            (forwarded * limits::BATCH_REPLY_BYTES_MAX / bytes).max(1)
-        } else {
-            (2 * self.forwarded_max).clamp(limits::ASKED_MIN, limits::ASKED_MAX)
-        };
-    }
-
-    /// Accounts for the batch's replies before they are sent. Returns false if they exceed the output limit.
+    /// Waits for something that the outbox brings about.
     ///
-    /// The soft limit also counts unsent bytes in the kernel. No more replies are made until the client reads, so short
-    /// replies would otherwise never reach that limit.
+    /// Many clients send a whole pipeline before they read the first reply. Once the socket's buffers are full in both directions, that
+    /// would deadlock. So while a write stalls, this reads ahead, up to `client-query-buffer-limit`.
+    pub(super) async fn until(&self, input: &mut Input, is_met: impl Fn(&Outbox) -> bool) {
+        let (outbox, mut patience) = (&*self.outbox, None);
+        poll_fn(|context| {
+            // An unauthenticated client gets neither a backlog nor a buffer for reading ahead.
+            if !outbox.is_writing() || self.caller().user.is_none() {
+                patience = None;
+            } else if patience
+                .get_or_insert_with(|| Box::pin(maybe_done(current::sleep(limits::SEND_PATIENCE))))
+                .poll_unpin(context)
+                .is_ready()
+            {
+                if self.handle.has_hard_output_limit() {
+                    outbox.allow_backlog();
+                }
+                if !is_met(outbox) {
+                    input.read_ahead(context, self.handle.input_bytes_max().saturating_sub(self.input.len()));
+                    self.session.client.set_input(self.input.len() + input.early_bytes());
+                }
+            }
+            outbox.is_awaited.set(!is_met(outbox));
+            if outbox.is_awaited.get() { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+    }
+
+    /// Whether `bytes` of unexecuted input are within the limit. If not, it disconnects the client.
     #[inline]
-    pub(crate) fn begin_output(&self, waiting_bytes: usize) -> bool {
-        let bytes = self.batch.out.len();
-        let before = waiting_bytes + self.handle.unsent_in_kernel(&self.session.client);
-        let metrics = &self.handle.metrics;
-        metrics.writes.add(1);
-        metrics.net_out_bytes.add(bytes as u64);
-        self.session.client.set_output(before + bytes);
-        !self.is_too_slow(bytes)
-    }
-
-    /// Whether `bytes` of replies exceed the output limit. The caller must then disconnect the client.
-    #[inline]
-    pub(crate) fn is_too_slow(&self, bytes: usize) -> bool {
-        let is_too_slow = bytes > self.handle.output_bytes_max() && !self.is_subscriber_within_limit(bytes);
-        if is_too_slow {
-            self.too_slow(bytes);
-        }
-        is_too_slow
-    }
-
-    /// A subscriber's messages leave with its replies, and its class may allow more than `normal` does.
-    #[cold]
-    fn is_subscriber_within_limit(&self, bytes: usize) -> bool {
-        self.session.client.is_subscriber() && bytes <= self.handle.node.subscriber_bytes_max()
-    }
-
-    /// Accounts for the end of a send. If a backlog remains, its task keeps the count.
-    #[inline]
-    pub(crate) fn end_output(&self, waiting_bytes: usize) {
-        if waiting_bytes == 0 {
-            self.session.client.set_output(0);
-        }
-    }
-
-    #[cold]
-    fn too_slow(&self, bytes: usize) {
-        self.handle.metrics.clients_cut_for_output.add(1);
-        tracing::warn!(
-            client = %self.session.client.addr,
-            bytes,
-            "a client's replies are more than client-output-buffer-limit allows: it is disconnected"
-        );
-    }
-
-    /// Whether `bytes` of unexecuted input are within the limit. If not, the caller must disconnect the client.
-    #[inline]
-    pub(crate) fn may_keep_input(&self, bytes: usize) -> bool {
+    pub(crate) fn check_input(&self, bytes: usize) -> bool {
         self.session.client.set_input(bytes);
         if bytes <= self.handle.input_bytes_max() {
             return true;
@@ -109,6 +79,7 @@ impl Connection {
             bytes,
             "a client's request is longer than client-query-buffer-limit allows: it is disconnected"
         );
+        self.session.client.kill();
         false
     }
 }

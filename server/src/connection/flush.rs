@@ -8,8 +8,10 @@ use carousel_node::control_request::{ControlRequest, SaveRequest};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_runtime::current;
+use carousel_shard::command::OwnedCommand;
 
 use super::serve::Connection;
+use crate::execute::Executed;
 
 /// Memory that a flush needs per slot, until its record is written and its keys are freed.
 const BYTES_PER_SLOT: usize = 224;
@@ -69,10 +71,31 @@ impl Connection {
         spec.id == CommandId::FlushAll && self.handle.node.settings().relies_on_saves()
     }
 
-    /// Takes a checkpoint if `is_saved`. A failure does not change the reply. The server's log and `INFO` report it.
-    pub(super) async fn save_after(&self, is_saved: bool) {
+    /// Whether it is a flush of all nodes, after which indexes must be dropped.
+    pub(super) fn flushes_indexes(&self, spec: &CommandSpec) -> bool {
+        let is_whole =
+            self.session.is_proxy || !self.handle.has_other_members() && self.session.only_shard.is_none();
+        is_flush(spec) && is_whole && self.proxy.has_indexes()
+    }
+
+    /// Once a command has been committed, drops the indexes of a flush, and takes a checkpoint if `is_saved`. A failure of that does not
+    /// change the reply. The server's log and `INFO` report it.
+    pub(super) async fn after_flush(
+        &self,
+        command: &OwnedCommand,
+        is_saved: bool,
+        executed: Executed,
+    ) -> Executed {
+        if !is_saved && !self.flushes_indexes(command.spec) {
+            return executed;
+        }
+        let mut reply = self.handle.released(&executed.1).await.err().unwrap_or(executed.0);
+        if self.flushes_indexes(command.spec) {
+            reply = Box::pin(self.proxy.drop_flushed_indexes(command, reply)).await;
+        }
         if is_saved {
             let _ = self.handle.ask_control(ControlRequest::Save(SaveRequest::BegunSince)).await;
         }
+        (reply, executed.1)
     }
 }

@@ -1,24 +1,20 @@
-//! Hooks around a request: timing, `MONITOR`, tracking, `CLIENT PAUSE` and `CLIENT REPLY`.
+//! Hooks around a request: timing, tracking, `CLIENT PAUSE` and `CLIENT REPLY`.
 
 use std::ops::ControlFlow;
 
+use carousel_commands::Now;
 use carousel_node::clients::PauseKind;
 use carousel_node::clients::session::Replies;
 use carousel_node::metrics::CheckpointKind;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::{Argv, RequestParser};
-use carousel_shard::command::OwnedCommand;
 
 use super::batch::Mark;
-use super::multi::is_never_queued;
 use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
-use super::work::Work;
-use crate::Now;
-use crate::dispatch::CANNOT_SAVE;
-use crate::dispatch::hooks::tell_monitors;
-use crate::dispatch::plan::{is_permitted, is_write, may_write};
-use crate::worker::timing::TimingSettings;
+use crate::execute::observe::Observer;
+use crate::execute::{CANNOT_SAVE, view};
+use crate::plan::{View, is_permitted, is_write, may_write};
 
 impl Connection {
     /// Records the time of the executed requests before `end` that are not timed yet.
@@ -27,9 +23,17 @@ impl Connection {
         if self.meter.is_empty() {
             return;
         }
-        let now = self.handle.now();
-        if let Some((from, spent_ns)) = self.meter.stop(end, now.mono_ns, &self.handle.metrics) {
-            self.note_long(self.meter.settings, window, from..end, parser, input, (now, spent_ns));
+        let (handle, observer) = (&self.handle, &self.observer);
+        let slow = self
+            .meter
+            .stop(end, handle.now().mono_ns, |entry, calls, ns| Observer::timed(handle, entry, calls, ns));
+        // Among requests that were timed together, it blames the longest one.
+        if let Some((from, spent_ns)) = slow
+            && let Some((spec, n)) = (from..end)
+                .filter_map(|n| Some((window.ahead(n).spec?, n)))
+                .max_by_key(|(_, n)| window.ahead(*n).bytes())
+        {
+            observer.check_time(handle, (spec, window.get(parser, input, n).1), spent_ns);
         }
     }
 
@@ -52,43 +56,25 @@ impl Connection {
         self.meter.start(spec, spec.entry_for(argv))
     }
 
-    /// Records the duration of a command that was timed individually.
-    pub(super) fn took(&self, command: &OwnedCommand, spent_ns: u64) {
-        self.handle.note_time(self.session.id, command, spent_ns);
-    }
-
-    /// Reports a slow request. Among requests that were timed together, it blames the longest one.
-    #[cold]
-    fn note_long(
-        &self,
-        settings: TimingSettings,
-        window: &Window,
-        range: std::ops::Range<usize>,
-        parser: &RequestParser,
-        input: &[u8],
-        (now, spent_ns): (Now, u64),
-    ) {
-        let known = range.filter(|n| window.ahead(*n).spec.is_some());
-        let Some(n) = known.max_by_key(|n| window.ahead(*n).bytes()) else { return };
-        let (request, argv) = window.get(parser, input, n);
-        let spec = request.spec.expect("only known ones are looked at");
-        self.handle.note_slow(settings, self.session.id, (spec, argv), (now, spent_ns));
-    }
-
     /// Refreshes the planner's view and checks whether any hook applies. Runs once per window, and after a command of
     /// this connection that may change either.
     #[inline]
     pub(super) fn refresh_hooks(&mut self, now: Now) {
-        self.view = crate::dispatch::view(&self.handle);
+        self.view = View { is_proxy: self.session.is_proxy, ..view(&self.handle) };
         self.view.may_cross_slots |= self.session.is_proxy;
         let node = &self.handle.node;
-        let version = node.map.version();
+        let version = (node.map.version(), self.view.is_loading);
         if self.routed_version.replace(version) != Some(version)
             || self.database.plain() != self.session.database
         {
-            self.database = node.map().state.databases.route(self.session.database);
+            let map = node.map();
+            self.database = map.state.databases.route(self.session.database);
+            self.lacks_map = self.session.is_proxy
+                && !map.registered
+                && node.cluster_stats.started_as_member() == Some(true);
         }
         node.refresh_login(&mut self.session);
+        self.observer.tracker = None;
         self.is_plain = self.session.replies == Replies::On
             && self.session.monitor.is_none()
             && self.session.tracking.is_none()
@@ -114,60 +100,46 @@ impl Connection {
 
     #[cold]
     fn run_with_hooks(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
-        let (mut shown, mut refused) = (None, None);
-        if let Some(spec) = request.spec {
-            if spec.arity_ok(argv.len()) && self.is_paused(spec, argv, now) {
-                return ControlFlow::Break(Pause::Parked);
+        let (spec, mut refused) = (request.spec.filter(|spec| spec.arity_ok(argv.len())), None);
+        if spec.is_some_and(|spec| self.is_paused(spec, argv, now)) {
+            self.meter.exclude_last();
+            return ControlFlow::Break(Pause::Parked);
+        }
+        let spec = spec.filter(|spec| {
+            (self.caller().user.is_some() || spec.flags.contains(Flags::NOAUTH))
+                && is_permitted(self.session.login.limits.as_deref(), spec, argv)
+        });
+        self.observer = Observer::of(&self.session);
+        match spec {
+            Some(spec) if self.writes(spec) && self.handle.node.cannot_save() => refused = Some(CANNOT_SAVE),
+            Some(spec)
+                if self.session.monitor.is_some()
+                    && (is_write(spec) || spec.flags.contains(Flags::READONLY)) =>
+            {
+                refused = Some("ERR Replica can't interact with the keyspace")
             }
-            let is_served = spec.arity_ok(argv.len())
-                && (self.caller().user.is_some() || spec.flags.contains(Flags::NOAUTH))
-                && is_permitted(self.session.login.limits.as_deref(), spec, argv);
-            let is_data = spec.flags.contains(Flags::WRITE) || spec.flags.contains(Flags::READONLY);
-            if is_served && self.writes(spec) && self.handle.node.cannot_save() {
-                refused = Some((spec, CANNOT_SAVE));
-            } else if is_served && is_data && self.session.monitor.is_some() {
-                refused = Some((spec, "ERR Replica can't interact with the keyspace"));
+            Some(spec) if !self.multi.is_open() => {
+                self.observer.track(&self.handle, (spec, argv, self.database))
             }
-            // `MONITOR` shows a queued command when it executes.
-            let is_queued = self.multi.is_open() && !is_never_queued(spec);
-            shown = (is_served && !is_queued && refused.is_none()).then_some(spec);
+            _ => {}
         }
         let (wanted, mark) = (self.session.replies, self.batch.mark());
         if wanted == Replies::SkipNext {
             self.session.replies = Replies::SkipThis;
         }
-        let flow = match (refused, &self.session.tracking, shown) {
-            (Some((spec, why)), ..) => {
-                self.entry = Some(spec.entry_for(argv));
-                self.reject(spec, why)
+        let flow = match spec.zip(refused) {
+            Some((spec, why)) => {
+                let refusal = self.rejection(spec, why);
+                self.refuse(spec.entry_for(argv), refusal);
+                ControlFlow::Continue(())
             }
-            (None, Some(_), Some(spec)) => self.run_tracked(now, request, spec, argv),
-            _ => self.run(now, request, argv),
+            None => self.run(now, request, argv),
         };
-        if matches!(flow, ControlFlow::Break(Pause::Parked)) {
-            // It will be tried again.
-            self.session.replies = wanted;
-            return flow;
-        }
-        // Show it after execution, as Redis does, so that `SELECT` has the new database. An `EXEC` under locks shows
-        // itself.
-        let is_to_come =
-            matches!(flow, ControlFlow::Break(Pause::Work(Work::Exec(..) | Work::ProxiedExec(..))));
-        if let Some(spec) = shown.filter(|_| !is_to_come) {
-            tell_monitors(&self.handle, &self.session, spec, argv, now);
-        }
-        let is_late = matches!(flow, ControlFlow::Break(Pause::Work(_) | Pause::Control(_) | Pause::Sync(_)));
-        match (wanted, self.session.replies) {
-            // `CLIENT REPLY ON` is always answered.
-            (Replies::On, _) | (_, Replies::On) => {}
-            // The reply comes later: see `end_late_reply`.
-            (_, Replies::SkipThis) if is_late => {}
-            (_, wanted_next) => {
-                self.batch.mute_since(mark);
-                if wanted_next == Replies::SkipThis {
-                    self.session.replies = Replies::On;
-                }
-            }
+        match flow {
+            // It will be tried again, or ends later.
+            ControlFlow::Break(Pause::Parked | Pause::Behind) => self.session.replies = wanted,
+            ControlFlow::Break(Pause::Work(_)) => {}
+            _ => self.end_hooks(spec, wanted, mark),
         }
         flow
     }
@@ -195,13 +167,21 @@ impl Connection {
         }
     }
 
-    /// Finishes the reply of a request that outlasted its batch. Drops it if `CLIENT REPLY` says so.
-    pub(super) fn end_late_reply(&mut self, mark: Mark) {
-        match self.session.replies {
-            Replies::On | Replies::SkipNext => return,
-            Replies::Off => {}
-            Replies::SkipThis => self.session.replies = Replies::On,
+    /// Ends a request whose reply begins at `mark`. `wanted` is the `CLIENT REPLY` mode from before it.
+    pub(super) fn end_hooks(&mut self, spec: Option<&CommandSpec>, wanted: Replies, mark: Mark) {
+        // `CLIENT REPLY ON` is always answered.
+        if wanted != Replies::On && self.session.replies != Replies::On {
+            self.batch.mute_since(mark);
         }
-        self.batch.mute_since(mark);
+        if self.session.replies == Replies::SkipThis {
+            self.session.replies = Replies::On;
+        }
+        // `CLIENT CACHING` applies only to the next command or transaction.
+        if let Some(tracking) = &mut self.session.tracking
+            && spec.is_some_and(|spec| spec.id != CommandId::Client)
+            && !self.multi.is_open()
+        {
+            tracking.caching_override = false;
+        }
     }
 }

@@ -3,7 +3,6 @@
 //! Two clock reads would cost more than a `GET`. So consecutive quick requests of a window are timed together and share
 //! the time evenly. If `slowlog-log-slower-than` is below a millisecond, every request is timed individually.
 
-use carousel_node::metrics::ShardMetrics;
 use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId};
 
 use crate::worker::timing::TimingSettings;
@@ -114,7 +113,12 @@ impl Meter {
 
     /// Records the time of the requests before `end` of the window. If they were slow enough to report, returns the
     /// window index of the first and the time in ns.
-    pub(super) fn stop(&mut self, end: usize, now_ns: u64, metrics: &ShardMetrics) -> Option<(usize, u64)> {
+    pub(super) fn stop(
+        &mut self,
+        end: usize,
+        now_ns: u64,
+        mut timed: impl FnMut(EntryId, u64, u64),
+    ) -> Option<(usize, u64)> {
         let spent_ns = now_ns.saturating_sub(std::mem::replace(&mut self.since_ns, now_ns));
         let runs = &self.runs[..std::mem::take(&mut self.used)];
         let from = std::mem::replace(&mut self.from, end);
@@ -122,17 +126,22 @@ impl Meter {
         let total: u64 = runs.iter().map(|run| u64::from(run.count)).sum();
         let share_ns = spent_ns.checked_div(total)?;
         for run in runs.iter().filter(|run| run.count > 0) {
-            metrics.took(run.entry, share_ns, run.count.into(), self.settings.distribution);
+            timed(run.entry, run.count.into(), share_ns);
         }
-        self.settings.is_long(spent_ns / 1000).then_some((from, spent_ns))
+        (spent_ns >= self.settings.long_ns()).then_some((from, spent_ns))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use carousel_node::metrics::ShardMetrics;
     use carousel_protocol::command_table::lookup;
 
     use super::*;
+
+    fn noting(metrics: &ShardMetrics) -> impl Fn(EntryId, u64, u64) {
+        |entry, calls, ns| metrics.took(entry, ns, calls, true)
+    }
 
     fn settings(slow_micros: u64) -> TimingSettings {
         TimingSettings { slow_micros: Some(slow_micros), slow_entries: 1, spike_ms: None, distribution: true }
@@ -147,12 +156,12 @@ mod tests {
         for spec in [get, get, None, set, get] {
             assert!(meter.joins(spec));
         }
-        // Another shard executes the last one.
+        // Another node executes the last one.
         meter.exclude_last();
         assert!(!meter.joins(keys));
-        assert_eq!(meter.stop(5, 4000, &metrics), None);
+        assert_eq!(meter.stop(5, 4000, noting(&metrics)), None);
         assert!(meter.is_empty() && meter.start(keys.unwrap(), CommandId::Keys.into()));
-        assert_eq!(meter.stop(6, 20_004_000, &metrics), Some((5, 20_000_000)));
+        assert_eq!(meter.stop(6, 20_004_000, noting(&metrics)), Some((5, 20_000_000)));
         let total = |id: CommandId| (metrics.times(id.into()).total(), metrics.nanos(id.into()));
         assert_eq!(total(CommandId::Get), (2, 2000));
         assert_eq!(total(CommandId::Set), (1, 1000));
@@ -167,7 +176,7 @@ mod tests {
         for n in 0..3 {
             assert!(!meter.joins(get));
             assert!(meter.start(get.unwrap(), CommandId::Get.into()));
-            assert_eq!(meter.stop(n + 1, 100 * (n as u64 + 1), &metrics), Some((n, 100)));
+            assert_eq!(meter.stop(n + 1, 100 * (n as u64 + 1), noting(&metrics)), Some((n, 100)));
         }
         assert_eq!(metrics.times(CommandId::Get.into()).total(), 3);
     }
@@ -178,7 +187,7 @@ mod tests {
         meter.begin(0, settings(1000));
         assert!(meter.joins(lookup(b"GET")));
         meter.exclude_last();
-        assert_eq!(meter.stop(1, 9_000_000, &metrics), None);
+        assert_eq!(meter.stop(1, 9_000_000, noting(&metrics)), None);
         assert_eq!(metrics.times(CommandId::Get.into()).total(), 0);
         // More runs than fit.
         let names = ["GET", "SET", "INCR", "DECR", "STRLEN", "HGET", "HSET", "SADD", "ZADD"];

@@ -9,9 +9,10 @@ use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
 use carousel_protocol::resp::Argv;
 use carousel_shard::command::OwnedCommand;
+use carousel_shard::distributed::Check;
 
-use crate::dispatch::plan::may_write;
-use crate::proxy::RemoteWatch;
+use crate::plan::may_write;
+use crate::remote::RemoteWatch;
 use crate::worker::ShardHandle;
 
 /// Approximate overhead of a watched key. The connection and the shard each pay it.
@@ -159,13 +160,19 @@ impl Multi {
     }
 
     /// The watched keys and their flag.
-    pub(super) fn watched(&self) -> crate::dispatch::exec::Watches<'_> {
+    pub(super) fn watched(&self) -> crate::execute::exec::Watches<'_> {
         (&self.watches, &self.dirty)
     }
 
     /// Set once a watched key has changed.
     pub(super) fn dirty_flag(&self) -> &DirtyFlag {
         &self.dirty
+    }
+
+    /// As [`Self::unwatch`], for an `EXEC` that is relayed. Returns its conditions, and the watch to end after it.
+    pub(super) fn hand_over_watch(&mut self) -> (Vec<Check>, Option<RemoteWatch>) {
+        let Some(watch) = self.remote.take() else { return Default::default() };
+        (watch.checks(&std::mem::take(self).watches), Some(watch))
     }
 
     /// UNWATCH, and the end of a transaction or of the connection.

@@ -1,28 +1,26 @@
-//! Waits for replicas: `WAIT`, `WAITAOF`, and writes with the connection's own W that outlast their batch.
+//! Waits for replicas: `WAIT` and `WAITAOF`.
 
 use std::cell::Cell;
-use std::ops::ControlFlow;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_admin::{replicas_acknowledging, replicas_wanted};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_protocol::resp::Argv;
 use carousel_protocol::{ShardId, SlotId};
 use carousel_runtime::current;
 use carousel_shard::Shard;
+use carousel_shard::command::OwnedCommand;
 use carousel_shard::replication::progress::{Holders, WriteMark};
-use futures::FutureExt as _;
-use futures::future::{join, join_all, select};
+use carousel_shard::replication::quorum::effective;
+use futures::future::{join, join_all};
 
-use super::blocking::{Block, Condition, Wait};
-use super::serve::{Connection, Pause};
-use super::work::Work;
-use crate::Now;
-use crate::dispatch::exec::syncs_always;
-use crate::dispatch::reply_of;
+use super::input::Input;
+use super::serve::Connection;
+use crate::execute::blocking::deadline_ns;
+use crate::execute::session::syncs_always;
+use crate::execute::{Failure, reply_of};
 use crate::worker::ShardHandle;
 
 /// First and longest pause between two checks of the replicas.
@@ -110,72 +108,59 @@ async fn count_replicas(
     }
 }
 
+/// Whether this node's logs must be synced, the number of replicas, and the timeout in ms or 0.
+pub(super) type ReplicasWanted = (bool, usize, u64);
+
 impl Connection {
-    /// Starts a `WAIT` or `WAITAOF` that has replicas to count. `None` if the command is to be answered at once.
-    pub(super) fn wait_for_replicas(
-        &mut self,
-        now: Now,
-        spec: &'static CommandSpec,
-        argv: Argv<'_>,
-    ) -> Option<ControlFlow<Pause>> {
-        let (handle, version, is_aof) =
-            (self.handle.clone(), self.session.version, spec.id == CommandId::WaitAof);
-        let (local, wanted, timeout_ms) = replicas_wanted(spec, argv, &handle.node)?;
-        if !handle.is_member() && (is_aof || wanted == 0) {
-            return None;
+    /// Whether `CLIENT QUORUM` has raised W above the cluster's.
+    pub(super) fn asks_for_more_copies(&self) -> bool {
+        self.session.write_quorum.is_some_and(|own| {
+            let state = &self.handle.node.map().state;
+            let copies = state.copies_wanted().max(1);
+            usize::from(own) > effective(state.write_quorum, copies)
+        })
+    }
+
+    /// What a `WAIT` or `WAITAOF` waits for. `None` if it is answered at once.
+    pub(super) fn replicas_to_wait_for(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<ReplicasWanted> {
+        match replicas_wanted(spec, argv, &self.handle.node)? {
+            wanted if self.handle.is_member() => Some(wanted),
+            (local, _, timeout_ms) if spec.id == CommandId::WaitAof => Some((local, 0, timeout_ms)),
+            wanted => Some(wanted).filter(|(_, replicas, _)| *replicas > 0),
         }
+    }
+
+    /// Executes such a command. The client's earlier writes have been committed.
+    pub(super) async fn wait_for_replicas(
+        &mut self,
+        command: &OwnedCommand,
+        (local, wanted, timeout_ms): ReplicasWanted,
+        input: &mut Input,
+    ) -> Result<Vec<u8>, Failure> {
+        let (slots, handle, is_aof) =
+            (std::mem::take(&mut self.written), &self.handle, command.spec.id == CommandId::WaitAof);
         // The count to report if this node is the primary of no slot.
         let committed = if is_aof || self.session.write_quorum.is_some() {
             0
         } else {
             replicas_acknowledging(&handle.node)
         };
-        let counts =
-            Rc::new((Cell::new(syncs_always(&handle.node.settings())), Cell::new(committed as usize)));
-        let (slots, counted) = (std::mem::take(&mut self.written), counts.clone());
-        let is_met = async move {
-            let synced_here = async {
-                if local {
-                    counted.0.set(join_all(handle.sync_all()).await.iter().all(Result::is_ok));
-                }
-            };
-            join(synced_here, count_replicas(&handle, slots, wanted, is_aof, &counted.1)).await;
+        let (is_synced, count) =
+            (Cell::new(syncs_always(&handle.node.settings())), Cell::new(committed as usize));
+        let sync_here = async {
+            if local {
+                is_synced.set(join_all(handle.sync_all()).await.iter().all(Result::is_ok));
+            }
         };
-        let reply = move || {
-            reply_of(version, |out| {
-                if is_aof {
-                    out.array(2);
-                    out.integer(counts.0.get().into());
-                }
-                out.integer(counts.1.get() as i64);
-            })
-        };
-        Some(ControlFlow::Break(Pause::Work(Work::Block(Block {
-            command: self.owned(spec, argv),
-            timeout_ms: (timeout_ms > 0).then_some(timeout_ms),
-            since_ns: now.mono_ns,
-            looked_ns: 0,
-            // It is in no key's queue.
-            waits_here: Some(Wait::new(&self.session.client)),
-            condition: Some(Condition { is_met: is_met.boxed_local(), reply: Box::new(reply) }),
-        }))))
-    }
-
-    /// Waits until a committed write to `slots` also reaches the connection's own W. On a timeout, replaces its reply,
-    /// which is the only one in the batch.
-    pub(super) async fn wait_for_write_quorum(&mut self, slots: WrittenSlots, copies: u8) {
-        if self.batch.out.first().is_none_or(|first| *first == b'-') {
-            return;
-        }
-        let wanted = usize::from(copies) - 1;
-        let count = Cell::new(0);
-        let timeout = pin!(self.handle.time_out_after(self.handle.commit_timeout_ns()));
-        select(pin!(count_replicas(&self.handle, slots, wanted, false, &count)), timeout).await;
-        if count.get() < wanted {
-            self.batch.out.clear();
-            let text =
-                format!("NOQUORUM {} of {copies} replicas hold the write, outcome unknown", count.get() + 1);
-            ReplyWriter::new(&mut self.batch.out, self.session.version).error(&text);
-        }
+        let is_met = join(sync_here, count_replicas(handle, slots, wanted, is_aof, &count));
+        let until_ns = deadline_ns(handle.now(), (timeout_ms > 0).then_some(timeout_ms));
+        self.block_until(command, is_met, until_ns, input).await?;
+        Ok(reply_of(self.session.version, |out| {
+            if is_aof {
+                out.array(2);
+                out.integer(is_synced.get().into());
+            }
+            out.integer(count.get() as i64);
+        }))
     }
 }

@@ -1,32 +1,29 @@
 //! Requests that are redirected or refused because nodes have `announce-shards`.
 
 use std::net::Ipv4Addr;
-use std::ops::ControlFlow;
 
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{NodeId, SlotId};
-use carousel_shard::Refusal;
 use carousel_shard::command::Scope;
+use carousel_shard::{Redirection, Refusal};
 
-use super::serve::{Connection, Pause};
+use super::serve::Connection;
 use crate::config::ClusterState;
-use crate::dispatch::plan::{Plan, Target};
+use crate::plan::{Plan, Target};
 
 const NO_SLOT_CHANGES: &str = "ERR Slots belong to nodes, not to the shard endpoints that announce-shards lists. \
                                Use cluster-admin to create or change this cluster";
 
 impl Connection {
-    /// For a client on a shard's own port: answers `MOVED` if the slot map gives the request to another shard of this node.
-    #[cold]
-    pub(super) fn redirect_to_shard(&mut self, plan: Plan, spec: &CommandSpec) -> Option<ControlFlow<Pause>> {
-        let slot = slot_of(plan).filter(|slot| self.handle.owner(*slot) != self.handle.id)?;
-        let text = self.moved_to_own_shard(slot)?;
-        Some(self.refused(spec, Refusal::Answer(text)))
+    /// For a client on a shard's own port: refuses a request that the slot map gives to another shard of this node.
+    pub(super) fn redirect_to_shard(&self, plan: Plan) -> Result<(), Refusal> {
+        let slot = slot_of(plan).filter(|slot| self.handle.owner(*slot) != self.handle.id);
+        slot.and_then(|slot| self.moved_to_own_shard(slot)).map_or(Ok(()), |to| Err(Refusal::Redirect(to)))
     }
 
     /// `None` unless the map that clients get lists this node's shard for the slot.
-    fn moved_to_own_shard(&self, slot: SlotId) -> Option<String> {
+    fn moved_to_own_shard(&self, slot: SlotId) -> Option<Box<Redirection>> {
         let node = &self.handle.node;
         let (map, settings) = (node.map(), node.settings());
         let (ports, preferred) =
@@ -38,17 +35,14 @@ impl Connection {
         if map.joined() {
             let is_listed =
                 map.run_of(slot)?.primary() == map.me && map.state.shard_ports_of(map.me) == Some(ports);
-            let hostname = map.state.hostnames.get(&map.me).map_or("", String::as_str);
-            let host = preferred.endpoint(&map.member(map.me)?.spec.host, hostname);
-            // The port is translated for a TLS client, as in all redirections of a member.
-            return is_listed.then(|| format!("MOVED {slot} {host}:{}", ports.port_of(shard, false)));
+            return is_listed.then(|| Redirection::new(slot, map.me, &map.state, preferred));
         }
         let ip = match settings.cluster_announce_ip.as_str() {
             "" => self.session.client.laddr.ip().unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string(),
             announced => announced.into(),
         };
         let host = preferred.endpoint(&ip, &settings.cluster_announce_hostname);
-        Some(format!("MOVED {slot} {host}:{}", ports.port_of(shard, self.session.is_tls)))
+        Some(Redirection::to(slot, map.me, host, |is_tls| ports.port_of(shard, is_tls)))
     }
 
     /// The error for a `CLUSTER` subcommand that takes a shard for a node, as `redis-cli --cluster` does.

@@ -1,21 +1,20 @@
 //! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH` of a connection. [`Exec`] executes the queued commands.
 
-use std::ops::ControlFlow;
-
-use carousel_commands::{DirtyFlag, KeyPlace};
+use carousel_commands::{KeyPlace, Now};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
-use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_protocol::resp::Argv;
 use carousel_shard::Refusal;
 use carousel_shard::command::slots_of;
 
 use super::multi::Queued;
-use super::serve::{Connection, Pause};
-use super::work::Work;
-use crate::Now;
-use crate::dispatch::exec::{Exec, NotNow, aborted_because};
-use crate::dispatch::key_slots;
-use crate::dispatch::plan::{CROSS_SLOT, may_write};
+use super::request::{Begun, Flow, later};
+use super::serve::Connection;
+use super::work::Task;
+use crate::execute::exec::{Exec, NotNow, refusal_of_exec};
+use crate::execute::{error_reply, key_slots, reply_of};
+use crate::plan::{CROSS_SLOT, may_write};
+use crate::remote::RemoteWatch;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
@@ -27,194 +26,138 @@ impl Connection {
         spec: &'static CommandSpec,
         slot: Option<SlotId>,
         argv: Argv<'_>,
-    ) -> ControlFlow<Pause> {
-        let is_proxy = self.session.is_proxy;
-        if let Some(text) = slot
-            .filter(|_| !is_proxy && self.handle.is_member())
-            .and_then(|slot| self.handle.core.borrow().redirect(slot))
-        {
-            return self.refuse(spec, &text);
+    ) -> Flow {
+        if !self.session.is_proxy && spec.id != CommandId::Unwatch {
+            slot.and_then(|slot| self.redirection_of(slot)).map_or(Ok(()), Err)?;
+            // As in Redis, check memory for any command, because the queue takes memory too. Without keys, check this shard.
+            let slots = key_slots(spec, argv).chain(slot.is_none().then(|| self.handle.first_slot()));
+            self.handle
+                .make_room(now, slots)
+                .map_err(|refusal| Refusal::Answer(refusal.into_text().into()))?;
         }
-        // As in Redis, check memory for any command, because the queue takes memory too. Without keys, check this
-        // shard.
-        let slots = key_slots(spec, argv).chain(slot.is_none().then(|| self.handle.first_slot()));
-        if spec.id != CommandId::Unwatch
-            && !is_proxy
-            && let Err(refusal) = self.handle.make_room(now, slots)
-        {
-            return self.refuse(spec, &refusal.into_text());
+        self.multi.push(spec, self.session.database, argv).map_err(|text| Refusal::Answer(text.into()))?;
+        self.session.client.set_queued(self.multi.queued());
+        self.reply(|out| out.simple("QUEUED")).and(Ok(Begun::PassedOn))
+    }
+
+    /// Any shard knows, but the slot's own is needed next.
+    fn redirection_of(&self, slot: SlotId) -> Option<Refusal> {
+        let handle = Some(&self.handle).filter(|handle| handle.is_member())?;
+        match handle.enter_for(handle.owner(slot), Some(slot)) {
+            Ok(()) => handle.core_of(handle.owner(slot)).redirect(slot),
+            Err(refusal) => Some(refusal).filter(|refusal| !refusal.waits()),
         }
-        match self.multi.push(spec, self.session.database, argv) {
-            Ok(()) => {
-                self.session.client.set_queued(self.multi.queued());
-                ReplyWriter::new(&mut self.batch.out, self.session.version).simple("QUEUED");
-            }
-            Err(text) => return self.refuse(spec, text),
-        }
-        ControlFlow::Continue(())
     }
 
     /// MULTI, EXEC, DISCARD, WATCH, UNWATCH.
-    pub(super) fn run_transaction(
-        &mut self,
-        now: Now,
-        spec: &'static CommandSpec,
-        argv: Argv<'_>,
-    ) -> ControlFlow<Pause> {
+    pub(super) fn run_transaction(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
         match spec.id {
-            CommandId::Multi if !self.multi.open() => {
-                return self.fail(spec, "ERR MULTI calls can not be nested");
-            }
-            CommandId::Multi => {
-                self.session.client.set_queued(self.multi.queued());
-                self.reply().ok();
-            }
-            CommandId::Exec => {
-                self.session.client.set_queued(None);
-                return self.exec(now, spec, argv);
-            }
-            CommandId::Discard if !self.multi.discard() => {
-                return self.fail(spec, "ERR DISCARD without MULTI");
-            }
-            CommandId::Discard | CommandId::Unwatch => {
-                self.session.client.set_queued(None);
-                self.multi.unwatch(&self.handle);
-                self.reply().ok();
-            }
+            CommandId::Multi if !self.multi.open() => return self.fail("ERR MULTI calls can not be nested"),
+            CommandId::Multi => self.session.client.set_queued(self.multi.queued()),
+            CommandId::Exec => return self.exec(now, spec, argv),
+            CommandId::Discard if !self.multi.is_open() => return self.fail("ERR DISCARD without MULTI"),
+            CommandId::Discard | CommandId::Unwatch => self.discard_transaction(),
             CommandId::Watch if self.multi.is_open() => {
-                return self.fail(spec, "ERR WATCH inside MULTI is not allowed");
+                return self.fail("ERR WATCH inside MULTI is not allowed");
             }
             CommandId::Watch => return self.watch(now, spec, argv),
             other => unreachable!("{other:?} is not about transactions"),
         }
-        ControlFlow::Continue(())
+        self.reply(|out| out.ok())
     }
 
-    /// An EXEC that is refused ends the transaction.
-    pub(super) fn abort(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
+    pub(super) fn discard_transaction(&mut self) {
         self.multi.discard();
         self.multi.unwatch(&self.handle);
         self.session.client.set_queued(None);
-        let text = aborted_because(text);
-        self.handle.metrics.command_rejected(spec.id.into(), text.as_bytes());
-        self.reply().error(&text);
-        ControlFlow::Continue(())
     }
 
-    /// Replies with an error that counts as a failed command, not a rejected one.
-    pub(super) fn fail(&mut self, spec: &CommandSpec, text: &str) -> ControlFlow<Pause> {
-        self.handle.metrics.command_failed(spec.id.into(), format!("-{text}").as_bytes());
-        self.reply().error(text);
-        ControlFlow::Continue(())
-    }
-
-    fn reply(&mut self) -> ReplyWriter<'_> {
-        ReplyWriter::new(&mut self.batch.out, self.session.version)
-    }
-
-    fn watch(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
+    fn watch(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
         let slots = if self.session.is_proxy { Vec::new() } else { slots_of(spec, argv) };
         if !self.handle.may_cross_slots() && slots.iter().any(|slot| *slot != slots[0]) {
-            return self.fail(spec, CROSS_SLOT);
+            return self.fail(CROSS_SLOT);
         }
-        for &slot in slots.iter().filter(|_| self.handle.is_member()) {
-            let redirect = self.handle.core.borrow().redirect(slot);
-            if let Some(text) = redirect {
-                return self.fail(spec, &text);
-            }
+        if let Some(redirection) = slots.iter().find_map(|slot| self.redirection_of(*slot)) {
+            return self.fail(&redirection.into_text_for(self.session.is_tls));
         }
         if self.multi.dirty_flag().is_set() {
             // EXEC will fail in any case.
-            self.reply().ok();
-            return ControlFlow::Continue(());
+            return self.reply(|out| out.ok());
         }
         let (new, dirty) = match self.multi.watch(self.caller().database, argv) {
             Ok(watched) => watched,
-            Err(text) => return self.fail(spec, text),
+            Err(text) => return self.fail(text),
         };
         self.session.client.set_watch(&dirty);
         for (n, key) in new.iter().enumerate() {
             if self.session.is_proxy || !self.handle.try_enter(self.handle.owner(key.0)) {
-                return ControlFlow::Break(Pause::Work(Work::Watch(new[n..].to_vec(), dirty)));
+                return later(Task::Watch(new[n..].to_vec()));
             }
-            self.watch_key(now, key, &dirty);
+            self.watch_key(now, key);
         }
-        self.reply().ok();
-        ControlFlow::Continue(())
+        self.reply(|out| out.ok())
     }
 
-    fn exec(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> ControlFlow<Pause> {
-        let commands = match self.multi.take() {
-            Queued::Nothing => return self.fail(spec, "ERR EXEC without MULTI"),
-            Queued::Broken => {
-                self.multi.unwatch(&self.handle);
-                return self.fail(spec, ABORTED);
-            }
-            Queued::Commands(commands) => commands,
-        };
-        if self.session.is_proxy {
-            return ControlFlow::Break(Pause::Work(Work::ProxiedExec(self.owned(spec, argv), commands)));
-        }
-        let Some(exec) =
-            Exec::plan(&self.handle, commands, self.multi.watches(), self.session.only_shard, &self.view)
-        else {
-            self.multi.unwatch(&self.handle);
-            return self.fail(spec, CROSS_SLOT);
-        };
-        exec.commands().for_each(|command| self.make_way_for_flush(command.spec));
-        let (start, writes) = (self.batch.out.len(), exec.commands().any(|command| may_write(command.spec)));
-        let is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
-        // The commands that were forwarded before it come first.
-        let executed = match is_saved || !self.batch.forwarded.is_empty() {
-            true => Err(NotNow::Waits(Box::new(exec))),
-            false => exec.execute_now(
-                &self.handle,
-                now,
-                (&mut self.session, self.multi.watched()),
-                &mut self.batch.out,
-            ),
-        };
-        let flow = match executed {
-            Ok(waits) => {
-                // A command may have turned on tracking, say, or changed a setting.
-                self.handle.spread_settings();
-                self.refresh_hooks(now);
-                self.add_commit_waits(waits, writes, start);
-                if self.session.closing {
-                    ControlFlow::Break(Pause::Close)
-                } else {
-                    ControlFlow::Continue(())
+    fn exec(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
+        self.session.client.set_queued(None);
+        let flow = match self.multi.take() {
+            Queued::Nothing => return self.fail("ERR EXEC without MULTI"),
+            Queued::Broken => self.fail(ABORTED),
+            Queued::Commands(commands) if self.session.is_proxy => self.relay_exec((spec, argv), commands),
+            Queued::Commands(commands) => {
+                match Exec::plan(&self.handle, commands, self.multi.watches(), self.caller(), &self.view) {
+                    Some(exec) => self.exec_here(now, exec),
+                    None => self.fail(CROSS_SLOT),
                 }
             }
-            Err(NotNow::Waits(exec)) => {
-                return ControlFlow::Break(Pause::Work(Work::Exec(self.owned(spec, argv), *exec)));
-            }
-            Err(NotNow::Refused(refusal)) => self.refused(spec, refusal_of_exec(refusal)),
         };
-        self.multi.unwatch(&self.handle);
+        if !matches!(flow, Ok(Begun::Task(_))) {
+            self.multi.unwatch(&self.handle);
+        }
         flow
     }
 
-    fn watch_key(&self, now: Now, key: &KeyPlace, dirty: &DirtyFlag) {
+    fn exec_here(&mut self, now: Now, exec: Exec) -> Flow {
+        exec.commands().for_each(|command| self.make_way_for_flush(command.spec));
+        let (start, writes) = (self.batch.out.len(), exec.commands().any(|command| may_write(command.spec)));
+        if exec.commands().any(|command| self.is_saved_after(command.spec)) {
+            return later(Task::Exec(exec));
+        }
+        match exec.execute_now(
+            &self.handle,
+            now,
+            (&mut self.session, self.multi.watched()),
+            &mut self.batch.out,
+        ) {
+            Ok(waits) => {
+                // A command may have turned on tracking, say, or changed a setting.
+                self.after_session_command(now);
+                Ok(self.replied(waits, writes, start))
+            }
+            Err(NotNow::Waits(exec)) => later(Task::Exec(*exec)),
+            Err(NotNow::Refused(refusal)) => Err(refusal_of_exec(refusal)),
+        }
+    }
+
+    fn watch_key(&self, now: Now, key: &KeyPlace) {
         let shard = self.handle.owner(key.0);
-        self.handle.core_of(shard).watch(now, std::slice::from_ref(key), dirty);
+        self.handle.core_of(shard).watch(now, std::slice::from_ref(key), self.multi.dirty_flag());
         self.handle.leave(shard);
     }
 
     /// Watches keys whose shards are busy or on other nodes.
-    pub(super) async fn watch_later(&mut self, new: Vec<KeyPlace>, dirty: DirtyFlag) -> Vec<u8> {
-        if self.session.is_proxy {
-            return self.watch_proxied(new, &dirty).await;
+    pub(super) async fn watch_later(&mut self, new: Vec<KeyPlace>) -> Vec<u8> {
+        if !self.session.is_proxy {
+            for key in &new {
+                self.handle.enter(self.handle.owner(key.0)).await;
+                self.watch_key(self.handle.now(), key);
+            }
+        } else if let Err(text) =
+            self.multi.remote.get_or_insert_with(|| RemoteWatch::new(&self.proxy)).add(new).await
+        {
+            self.multi.dirty_flag().set();
+            return error_reply(&text);
         }
-        for key in &new {
-            self.handle.enter(self.handle.owner(key.0)).await;
-            self.watch_key(self.handle.now(), key, &dirty);
-        }
-        b"+OK\r\n".to_vec()
+        reply_of(self.session.version, |out| out.ok())
     }
-}
-
-/// What a client hears of the refusal of its `EXEC`.
-pub(super) fn refusal_of_exec(refusal: Refusal) -> Refusal {
-    if refusal.aborts_exec() { Refusal::Answer(aborted_because(&refusal.into_text())) } else { refusal }
 }

@@ -11,7 +11,7 @@ use carousel_settings::{Renames, Resolved};
 use carousel_shard::command::OwnedCommand;
 
 use super::bounds::reuse;
-use crate::dispatch::plan::first_slot;
+use crate::plan::first_slot;
 use crate::worker::ShardHandle;
 
 /// Requests parsed ahead.
@@ -185,7 +185,7 @@ impl Window {
         (request, argv)
     }
 
-    /// Prefetches the table memory for the window's keys, on each shard that this thread will use and that is free.
+    /// Prefetches the table memory for the window's keys, on each shard that is free.
     pub(super) fn prefetch(&mut self, input: &[u8], handle: &ShardHandle, database: Database) {
         if let [Ahead { slot: Some(slot), .. }] = self.requests[..] {
             // With one request, deeper prefetching would only move the wait.
@@ -201,7 +201,7 @@ impl Window {
                 *request
             {
                 shards[n] = handle.owner(slot);
-                left |= u32::from(shards[n] == handle.id || !handle.has_other_members()) << n;
+                left |= 1 << n;
             }
         }
         while left != 0 {

@@ -1,241 +1,197 @@
 //! Requests that a connection awaits between two batches, because they must wait or take long.
 
-mod revocation;
-
-use std::ops::ControlFlow;
 use std::task::Context;
 
-use carousel_commands::{DirtyFlag, KeyPlace};
-use carousel_node::clients::session::Replies;
-use carousel_protocol::SlotId;
-use carousel_protocol::command_table::{CommandId, EntryId};
-use carousel_shard::command::OwnedCommand;
-use futures::channel::oneshot;
+use carousel_cluster::config::host_port;
+use carousel_commands::KeyPlace;
+use carousel_node::clients::Activity;
+use carousel_node::control_request::ControlRequest;
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::{ShardId, SlotId};
+use carousel_shard::Refusal;
+use carousel_shard::command::{OwnedCommand, Scope};
+use futures::future::LocalBoxFuture;
 
-use super::blocking::{self, Block, Waited};
 use super::input::Input;
-use super::replicas::WrittenSlots;
+use super::outbox::Outbox;
+use super::remote_exec::Part;
+use super::replicas::ReplicasWanted;
 use super::serve::Connection;
-use super::transaction::refusal_of_exec;
-use crate::dispatch::exec::{Exec, execute_in_session};
-use crate::dispatch::plan::{Target, may_write};
-use crate::dispatch::{Failure, debug, each_shard, execute_locked, hooks, migrate, reply_of, script};
-use crate::proxy::Kind;
-use crate::worker::Waits;
+use crate::execute::blocking::Wait;
+use crate::execute::command::{execute_at_owner, execute_locked};
+use crate::execute::exec::{Exec, refusal_of_exec};
+use crate::execute::observe::{Observer, seen};
+use crate::execute::{Executed, Failure, debug, each_shard, migrate, reply_of};
+use crate::plan::{Plan, Remote, Target, is_script, may_write};
+use crate::worker::{Stopped, Waits};
 
-pub(super) enum Work {
-    /// A command that waits for locks, or runs in steps.
-    Locked(OwnedCommand),
-    EachShard(OwnedCommand, Target),
-    Session(OwnedCommand),
-    Report(OwnedCommand),
-    Debug(OwnedCommand),
-    Migrate(OwnedCommand),
-    /// A script, the slot of its first key, and its result if it has started.
-    Script(OwnedCommand, Option<SlotId>, Option<oneshot::Receiver<script::Executed>>),
-    /// The `EXEC` as it was sent, and its commands.
-    Exec(OwnedCommand, Exec),
-    /// `WATCH` of keys, whose shards are busy or on other nodes.
-    Watch(Vec<KeyPlace>, DirtyFlag),
-    Block(Block),
-    /// A command that the proxy executes outside a pipeline.
-    Proxied(OwnedCommand, Kind),
-    /// An `EXEC` on the proxy port, and its commands.
-    ProxiedExec(OwnedCommand, Vec<OwnedCommand>),
+pub(super) struct Work {
+    pub(super) command: OwnedCommand,
+    pub(super) task: Task,
+    /// The time that it has taken in its batch.
+    pub(super) spent_ns: u64,
 }
 
-impl Work {
-    /// Whether it is timed by itself, and not with its batch.
-    pub(super) fn is_timed(&self) -> bool {
-        !matches!(self, Self::Exec(..) | Self::ProxiedExec(..) | Self::Watch(..))
-    }
+pub(super) enum Task {
+    /// A command that waits for locks, or runs in steps.
+    Locked,
+    /// In a cluster, a slow command on another thread's shard.
+    AtOwner(ShardId, Scope, SlotId),
+    /// A script that has begun. It may hold locks, so it must go on at once.
+    Script(LocalBoxFuture<'static, Result<Executed, Refusal>>),
+    Exec(Exec),
+    /// `WATCH` of keys whose shards are busy or on other nodes.
+    Watch(Vec<KeyPlace>),
+    /// A blocking command with its deadline, and its wait if that has begun.
+    Block(Option<u64>, Option<Wait>),
+    EachShard(Target),
+    Report,
+    Debug,
+    Migrate,
+    Control(ControlRequest),
+    Replicas(ReplicasWanted),
+    Remote(Remote),
+    RemoteExec(Vec<Part>),
+}
 
-    /// Its first command.
-    fn command(&self) -> Option<&OwnedCommand> {
-        match self {
-            Self::Locked(command)
-            | Self::EachShard(command, _)
-            | Self::Session(command)
-            | Self::Report(command)
-            | Self::Debug(command)
-            | Self::Migrate(command)
-            | Self::Script(command, ..)
-            | Self::Exec(command, _)
-            | Self::Proxied(command, _)
-            | Self::ProxiedExec(command, _)
-            | Self::Block(Block { command, .. }) => Some(command),
-            Self::Watch(..) => None,
-        }
-    }
-
-    /// The slots that it writes to.
-    fn written_slots(&self) -> Option<WrittenSlots> {
-        let commands: Vec<_> = match self {
-            // Their slots are on other nodes, and their own W applies.
-            Self::Proxied(..) | Self::ProxiedExec(..) => return None,
-            Self::Exec(_, exec) => exec.commands().collect(),
-            _ => self.command().into_iter().collect(),
-        };
-        let mut written = None;
-        for command in commands.into_iter().filter(|command| may_write(command.spec)) {
-            written.get_or_insert_with(WrittenSlots::default).note(command.slots().first().copied());
-        }
-        written
+impl Task {
+    /// Whether it begins only after the commits of earlier requests. Relayed ones could otherwise be sent again behind it, and an
+    /// operator's command should find the writes in the log.
+    fn follows_commits(&self) -> bool {
+        use Task::{Control, Debug, Migrate, RemoteExec, Replicas, Report};
+        matches!(self, Report | Debug | Migrate | Control(_) | Replicas(_) | Self::Remote(_) | RemoteExec(_))
     }
 }
 
 impl Connection {
-    /// Does the work and appends its reply. Breaks if the connection is to end.
-    pub(super) async fn do_work(&mut self, work: Work, input: &mut Input) -> ControlFlow<()> {
-        let own_quorum = self.session.write_quorum.and_then(|copies| Some((work.written_slots()?, copies)));
-        self.execute_work(work, input).await?;
-        if let Some((slots, copies)) = own_quorum {
-            self.wait_for_write_quorum(slots, copies).await;
+    /// Does the work, and passes its reply to the outbox.
+    pub(super) async fn do_work(&mut self, Work { command, task, mut spent_ns }: Work, input: &mut Input) {
+        let (handle, is_exec) = (self.handle.clone(), command.spec.id == CommandId::Exec);
+        self.session.client.set_busy(true, handle.now());
+        if task.follows_commits() {
+            self.until(input, Outbox::is_settled).await;
         }
-        ControlFlow::Continue(())
-    }
-
-    async fn execute_work(&mut self, work: Work, input: &mut Input) -> ControlFlow<()> {
-        let (handle, caller) = (self.handle.clone(), self.caller());
-        let (entry, begun) =
-            (work.command().map_or(CommandId::Watch.into(), OwnedCommand::entry), handle.now());
-        let mut poll_gone = |context: &mut Context<'_>| input.poll_gone(context, handle.input_bytes_max());
-        self.note_work(&work);
-        let is_report = matches!(work, Work::Report(_));
-        let (result, command) = match work {
-            Work::EachShard(command, target) => {
-                (each_shard::execute(&handle, caller, &command, target).await, command)
-            }
-            Work::Debug(command) => (debug::execute(&handle, caller, &command).await, command),
-            Work::Migrate(command) => {
-                (migrate::execute(&handle, caller, &command, &mut poll_gone).await, command)
-            }
-            Work::Script(command, slot, running) => {
-                let executed = match running {
-                    Some(running) => running.await.unwrap_or(Err(Failure::Stopped)),
-                    None => Box::pin(script::execute(handle.clone(), caller, command.clone(), slot)).await,
-                };
-                (self.when_released(executed).await, command)
-            }
-            Work::Session(command) | Work::Report(command) => {
-                if is_report {
-                    each_shard::publish_metrics(&handle).await;
+        self.outbox.begin(&mut self.batch);
+        self.outbox.activity.set(Activity::Executing);
+        let (wanted, mark) = (self.session.replies, self.batch.mark());
+        (self.observer, self.parked_since, self.batch.request_bytes) =
+            (Observer::of(&self.session), None, command.len_bytes());
+        self.observer.track(&handle, seen(&command));
+        // `MONITOR` shows a command that waits when it arrives.
+        if !is_exec && !is_script(command.spec) {
+            self.observer.show(&handle, seen(&command), false);
+        }
+        let writes = may_write(command.spec)
+            || matches!(&task, Task::Exec(exec) if exec.commands().any(|one| may_write(one.spec)));
+        match self.execute_task(&command, task, &mut spent_ns, input).await {
+            Ok((reply, waits)) => {
+                if is_exec {
+                    self.observer.show(&handle, (command.spec, command.argv(), self.session.database), false);
                 }
-                let mut reply = Vec::new();
-                execute_in_session(&command, &mut self.session, &handle, &mut reply, handle.now());
-                (Ok(reply), command)
-            }
-            Work::Locked(command) => {
-                let executed = execute_locked(&handle, caller, &command).await;
-                let executed = executed.inspect(|(_, spent_ns)| self.took(&command, *spent_ns));
-                let result =
-                    self.when_released(executed.map(|(executed, _)| executed).map_err(Failure::from)).await;
-                let result = self.after_flush(&command, result).await;
-                self.save_after(self.is_saved_after(command.spec)).await;
-                return self.end_work(entry, result);
-            }
-            Work::Watch(new, dirty) => {
-                let reply = self.watch_later(new, dirty).await;
-                return self.end_work(entry, Ok(reply));
-            }
-            Work::Exec(command, exec) => {
-                let wanted = self.session.replies;
-                let is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
-                let client = (&mut self.session, self.multi.watched());
-                let executed = match exec.execute(&handle, client, &mut poll_gone).await {
-                    Err(Failure::Refused(refusal)) => Err(refusal_of_exec(refusal).into()),
-                    executed => executed,
-                };
-                handle.spread_settings();
-                hooks::tell_monitors(&handle, &self.session, command.spec, command.argv(), handle.now());
-                let result = self.when_released(executed).await;
-                self.save_after(is_saved).await;
-                return self.end_exec(entry, result, wanted);
-            }
-            Work::Proxied(command, Kind::Blocking) => {
-                let Waited::Reply(reply) = self.block_proxied(&command, input).await else {
-                    return ControlFlow::Break(());
-                };
-                self.took(&command, 0);
-                return self.end_work(entry, Ok(reply));
-            }
-            Work::Proxied(command, kind) => {
-                let reply = self.proxied_reply(&command, kind).await;
-                (self.after_flush(&command, Ok(reply)).await, command)
-            }
-            Work::ProxiedExec(command, commands) => {
-                let wanted = self.session.replies;
-                let reply = self.exec_proxied(commands).await;
-                hooks::tell_monitors(&handle, &self.session, command.spec, command.argv(), handle.now());
-                return self.end_exec(entry, Ok(reply), wanted);
-            }
-            Work::Block(block) => {
-                let (command, looked_ns) = (block.command.clone(), block.looked_ns);
-                let waiting = blocking::wait(&handle, &self.session.client, caller, block, input);
-                let Waited::Reply(reply) = self.wait_while_permitted(&command, waiting).await else {
-                    // Logs a warning if the client has sent too much meanwhile.
-                    let _ = self.may_keep_input(input.early_bytes());
-                    return ControlFlow::Break(());
-                };
-                self.took(&command, looked_ns);
-                return self.end_work(entry, Ok(reply));
-            }
-        };
-        self.took(&command, handle.now().mono_ns - begun.mono_ns);
-        self.end_work(entry, result)
-    }
-
-    async fn after_flush(
-        &self,
-        command: &OwnedCommand,
-        result: Result<Vec<u8>, Failure>,
-    ) -> Result<Vec<u8>, Failure> {
-        match self.flushes_indexes(command.spec) {
-            true => Ok(Box::pin(self.proxy.drop_flushed_indexes(command, result?)).await),
-            false => result,
-        }
-    }
-
-    async fn when_released(&self, executed: Result<(Vec<u8>, Waits), Failure>) -> Result<Vec<u8>, Failure> {
-        Ok(self.handle.when_released(executed?).await)
-    }
-
-    /// As [`Self::end_work`], for an `EXEC`. `wanted` is the client's `CLIENT REPLY` mode from before it.
-    fn end_exec(
-        &mut self,
-        entry: EntryId,
-        result: Result<Vec<u8>, Failure>,
-        wanted: Replies,
-    ) -> ControlFlow<()> {
-        self.multi.unwatch(&self.handle);
-        // A `CLIENT REPLY` among its commands applies to what follows it.
-        let wanted_next = std::mem::replace(&mut self.session.replies, wanted);
-        let flow = self.end_work(entry, result);
-        if wanted_next != wanted {
-            self.session.replies = wanted_next;
-        }
-        flow
-    }
-
-    /// Appends the reply of finished work. Breaks if the process is about to end.
-    pub(super) fn end_work(&mut self, entry: EntryId, result: Result<Vec<u8>, Failure>) -> ControlFlow<()> {
-        let reply = match result {
-            Ok(reply) => {
-                self.handle.metrics.command_answered(entry, &reply);
-                reply
+                self.observer.count(&handle, seen(&command), &reply, Some(spent_ns));
+                self.batch.out = reply;
+                self.replied(waits, writes, 0);
             }
             Err(Failure::Refused(refusal)) => {
-                let text = refusal.into_text();
-                self.handle.metrics.command_not_executed(entry);
-                self.handle.metrics.command_rejected(entry, text.as_bytes());
-                reply_of(self.session.version, |out| out.error(&text))
+                self.refuse(command.entry(), if is_exec { refusal_of_exec(refusal) } else { refusal })
             }
-            Err(Failure::Stopped) => return ControlFlow::Break(()),
+            Err(Failure::Stopped) => self.session.closing = true,
+        }
+        if is_exec {
+            self.multi.unwatch(&handle);
+            handle.spread_settings();
+        }
+        self.end_hooks(Some(command.spec), wanted, mark);
+        self.outbox.seal(&mut self.batch);
+        self.outbox.activity.set(Activity::Reading);
+        self.session.client.set_busy(false, handle.now());
+    }
+
+    /// Adds the time of the execution to `spent_ns`. Waiting for keys, locks or the control thread does not count.
+    async fn execute_task(
+        &mut self,
+        command: &OwnedCommand,
+        task: Task,
+        spent_ns: &mut u64,
+        input: &mut Input,
+    ) -> Result<Executed, Failure> {
+        let (handle, caller, begun) = (&self.handle.clone(), self.caller(), self.handle.now());
+        let mut poll_gone = |context: &mut Context<'_>| input.poll_gone(context, handle.input_bytes_max());
+        let (alone, mut is_saved) = (|reply| (reply, Waits::new()), false);
+        let timed = |executed: Executed| (executed, handle.now().mono_ns - begun.mono_ns);
+        let (executed, ns) = match task {
+            Task::Locked => {
+                is_saved = self.is_saved_after(command.spec);
+                execute_locked(handle, caller, command).await?
+            }
+            Task::AtOwner(shard, scope, slot) => {
+                execute_at_owner(
+                    handle,
+                    (caller, self.consistency(begun)),
+                    command.clone(),
+                    (shard, scope, slot),
+                )
+                .await?
+            }
+            Task::Script(running) => timed(running.await?),
+            Task::Exec(exec) => {
+                is_saved = exec.commands().any(|command| self.is_saved_after(command.spec));
+                timed(
+                    Box::pin(exec.execute(handle, (&mut self.session, self.multi.watched()), &mut poll_gone))
+                        .await?,
+                )
+            }
+            Task::Watch(new) => (alone(self.watch_later(new).await), 0),
+            Task::Block(until_ns, _) if self.session.is_proxy => {
+                (alone(self.block_remote(command, until_ns, input).await?), 0)
+            }
+            Task::Block(until_ns, wait) => (self.block_here(command, (until_ns, wait), input).await?, 0),
+            Task::EachShard(target) => {
+                timed(alone(each_shard::execute(handle, caller, command, target).await?))
+            }
+            Task::Debug => timed(alone(debug::execute(handle, caller, command).await?)),
+            Task::Migrate => {
+                timed(Box::pin(migrate::execute(handle, caller, command, &mut poll_gone)).await?)
+            }
+            Task::Control(request) => (alone(self.ask_control(request).await?), 0),
+            Task::Replicas(wanted) => (alone(self.wait_for_replicas(command, wanted, input).await?), 0),
+            Task::Report => timed(alone(self.execute_apart(command, Plan::Report).await)),
+            Task::Remote(remote) => timed(alone(self.execute_apart(command, Plan::Remote(remote)).await)),
+            Task::RemoteExec(queued) => {
+                timed(alone(Box::pin(self.exec_in_parts(command, queued, input)).await))
+            }
         };
-        self.clear_caching_override();
-        let mark = self.batch.mark();
-        self.batch.out.extend_from_slice(&reply);
-        self.end_late_reply(mark);
-        ControlFlow::Continue(())
+        *spent_ns += ns;
+        Ok(self.after_flush(command, is_saved, executed).await)
+    }
+
+    /// The control thread's answer. A stopping node closes the connection without a reply, as Redis does for `SHUTDOWN`.
+    async fn ask_control(&mut self, mut request: ControlRequest) -> Result<Vec<u8>, Stopped> {
+        let is_encoded = request.encode_answer_in(self.session.version);
+        let (is_status, is_count) = (request.answers_status(), request.answers_count());
+        let answer = self.handle.ask_control(request).await.ok_or(Stopped)?;
+        // The client may have deleted its own user.
+        self.handle.node.refresh_login(&mut self.session);
+        Ok(reply_of(self.session.version, |out| match answer {
+            Ok(encoded) if is_encoded => out.out.extend_from_slice(encoded.as_bytes()),
+            Ok(count) if is_count => out.integer(count.parse().expect("the answer is a number")),
+            Ok(status) if is_status => out.simple(&status),
+            Ok(json) if self.session.is_tls => out.bulk(self.with_tls_addresses(json).as_bytes()),
+            Ok(json) => out.bulk(json.as_bytes()),
+            Err(text) => out.error(&text),
+        }))
+    }
+
+    /// Translates the members' addresses in the JSON reply to a `CAROUSEL` command.
+    fn with_tls_addresses(&self, mut json: String) -> String {
+        let state = &self.handle.node.map().state;
+        for (id, member) in &state.members {
+            let (host, port, tls_port) = (&member.spec.host, member.spec.port, state.port_for_tls(*id));
+            if tls_port != port {
+                let [plain, tls] = [port, tls_port].map(|port| format!("\"{}\"", host_port(host, port)));
+                json = json.replace(&plain, &tls);
+            }
+        }
+        json
     }
 }

@@ -4,6 +4,7 @@ use carousel_protocol::ShardId;
 use carousel_shard::Refusal;
 use carousel_shard::blocking::{Served, Waiter};
 use futures::channel::mpsc::UnboundedSender;
+use std::rc::Rc;
 
 use super::{ShardHandle, Waits, waits_on};
 
@@ -29,13 +30,25 @@ impl ShardHandle {
         self.serve_blocked(self.id);
     }
 
-    /// Unblocks a client.
-    pub(crate) fn unblock(&self, shard: ShardId, connection: u64) {
-        if self.core.blocked_of(shard).remove(&connection).is_some() {
-            self.core_of(shard).unblock(connection);
-            self.serve_blocked(shard);
-            self.leave(shard);
+    /// Unblocks a client: now, or later if the shard is busy. One that has an offer keeps its place.
+    pub(crate) fn unblock(self: &Rc<Self>, shard: ShardId, connection: u64) {
+        if !self.is_running.get() {
+            return;
         }
+        if !self.try_enter(shard) {
+            return self.post(shard, move |handle| handle.unblock(shard, connection));
+        }
+        self.core.blocked_of(shard).remove(&connection);
+        if !self.core_of(shard).has_offer(connection) {
+            self.withdraw(shard, connection);
+        }
+    }
+
+    /// Takes a client out of the queues of a shard, and serves those behind it.
+    pub(crate) fn withdraw(&self, shard: ShardId, connection: u64) {
+        self.core_of(shard).unblock(connection);
+        self.serve_blocked(shard);
+        self.leave(shard);
     }
 
     /// Answers a blocked `CO.LOCK` or `CO.WATCH` whose time is over.

@@ -76,7 +76,8 @@ impl ShardHandle {
             self.subscribe(&self.core.shared().logged);
         }
         if !self.try_enter(shard) {
-            return None;
+            return is_overdue
+                .then(|| Err(b"-NOQUORUM The slot's shard does not answer, outcome unknown\r\n".into()));
         }
         let outcome = outcome_on(&self.core.of(shard), wait, is_overdue);
         if outcome.is_none() && (shard != self.id || !self.is_member()) {

@@ -15,8 +15,7 @@ mod checkpoint;
 mod clients;
 mod commits;
 mod contention;
-pub(crate) mod forwarded;
-mod forwarding;
+
 mod indexing;
 mod iteration_end;
 pub mod journal;
@@ -57,18 +56,19 @@ use journal::Journal;
 use link::{LinkIn, LinkOut};
 
 pub(crate) use self::blocking::Wakeup;
-pub(crate) use self::commits::{Released, Waits, outcome_on, waits_on};
-use self::forwarding::Forwarding;
-pub(crate) use self::forwarding::RunAlone;
+#[cfg(test)]
+pub(crate) use self::commits::outcome_on;
+pub(crate) use self::commits::{Released, Waits, waits_on};
+
 pub(crate) use self::indexing::SearchHost;
 use self::iteration_end::IterationEnd;
 pub use self::message::Message;
 pub(crate) use self::message::ToProxy;
 pub use self::states::Cores;
 use self::states::States;
-use self::tasks::Freeze;
-pub(crate) use self::tasks::ScriptLock;
+
 pub use self::tasks::Stopped;
+pub(crate) use self::tasks::{Frozen, ScriptLock};
 pub(crate) use self::timeouts::Since;
 use self::timing::TimingSettings;
 use self::visits::Visits;
@@ -86,17 +86,17 @@ pub struct ShardHandle {
     pub node: Arc<NodeView>,
     pub(crate) metrics: Arc<ShardMetrics>,
     iteration_end: IterationEnd,
-    forwarding: Forwarding,
+
     visits: Visits,
     impatience: contention::Impatience,
-    freeze: Freeze,
+    /// The tasks that wait for the end of a [freeze](Frozen).
+    frozen_tasks: RefCell<Vec<Waker>>,
     indexing: indexing::Indexing,
     /// Set when a tick could not free everything that has been deleted.
     has_garbage: LocalNotify,
     publications: Cell<publishing::Publications>,
     waiting: RefCell<Vec<Waker>>,
-    /// How often those have been woken.
-    wakes: Cell<u64>,
+
     mailboxes: Vec<Sender<Message>>,
     control: tokio::sync::mpsc::UnboundedSender<ToControl>,
     pub(crate) links_out: RefCell<BTreeMap<PeerIndex, Rc<LinkOut>>>,
@@ -125,6 +125,8 @@ pub struct ShardHandle {
     is_loading: Cell<bool>,
     is_member: Cell<bool>,
     has_other_members: Cell<bool>,
+    /// The version of the agreed state that this shard has.
+    state_version: Cell<u64>,
     has_memory_limit: Cell<bool>,
     incarnation: Cell<Incarnation>,
 }
@@ -156,7 +158,7 @@ pub(crate) struct Accepted {
 }
 
 /// Starts a shard's background tasks. [`run`] must follow.
-pub(crate) fn start(context: ShardContext, run_alone: RunAlone) -> (Rc<ShardHandle>, Mailbox<Message>) {
+pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>) {
     let ShardContext { id, cores, log, mailbox, mailboxes, control, node } = context;
     let metrics = node.shard_metrics(id);
     node.liveness.shard(id).watch_this_thread();
@@ -170,13 +172,13 @@ pub(crate) fn start(context: ShardContext, run_alone: RunAlone) -> (Rc<ShardHand
         metrics,
         node,
         iteration_end: IterationEnd::default(),
-        forwarding: Forwarding::new(run_alone),
-        freeze: Freeze::default(),
+
+        frozen_tasks: RefCell::default(),
         indexing: Default::default(),
         has_garbage: LocalNotify::default(),
         publications: Cell::default(),
         waiting: RefCell::default(),
-        wakes: Cell::new(0),
+
         mailboxes,
         control,
         links_out: RefCell::default(),
@@ -200,6 +202,7 @@ pub(crate) fn start(context: ShardContext, run_alone: RunAlone) -> (Rc<ShardHand
         is_loading: Cell::new(is_loading),
         is_member: Cell::new(false),
         has_other_members: Cell::new(false),
+        state_version: Cell::new(0),
         has_memory_limit: Cell::new(false),
         incarnation: Cell::default(),
     });
@@ -223,19 +226,14 @@ pub(crate) fn start(context: ShardContext, run_alone: RunAlone) -> (Rc<ShardHand
 pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, serve: impl Fn(Accepted)) {
     let (mut messages, mut deferred) = (Vec::new(), Vec::new());
     loop {
-        handle.next_messages(&mut mailbox, &mut messages).await;
+        mailbox.drain(&mut messages).await;
         handle.now(); // Starts the clock of this event-loop iteration.
+        let _duty = handle.begin_duty();
         if !deferred.is_empty() && !handle.is_frozen() {
             messages.splice(..0, std::mem::take(&mut deferred));
         }
         for message in messages.drain(..) {
             match message {
-                Message::Forwarded(batch) => handle.forwarding.accept(batch),
-                Message::Returned { shard, batch } => {
-                    if let Some(orphan) = handle.forwarding.take_back(shard, batch) {
-                        handle.recycle_forwarded(orphan);
-                    }
-                }
                 Message::Work(work) => work(&handle),
                 Message::Flush => handle.touch(),
                 Message::News => handle.take_news_of_others(),
@@ -257,7 +255,7 @@ pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, 
                 Message::Control(message) => handle.deliver(message),
             }
         }
-        handle.advance_forwarded();
+
         handle.end_batch();
     }
 }
@@ -525,27 +523,27 @@ impl ShardHandle {
                 return Poll::Ready(());
             }
             asked = true;
-            self.waiting.borrow_mut().push(context.waker().clone());
+            self.wake_later(context.waker());
             Poll::Pending
         })
     }
 
-    /// Makes all waiting requests check again, including forwarded and blocked ones.
+    /// As [`Self::woken`], for a task that polls.
+    pub(crate) fn wake_later(&self, task: &Waker) {
+        let mut waiting = self.waiting.borrow_mut();
+        if !waiting.last().is_some_and(|last| last.will_wake(task)) {
+            waiting.push(task.clone());
+        }
+    }
+
+    /// Makes all waiting requests check again, including blocked ones.
     pub(crate) fn wake_waiting(self: &Rc<Self>) {
-        self.advance_forwarded();
         self.wake_tasks();
         self.serve_blocked(self.id);
         self.wake_served(self.id);
     }
 
-    /// Changes whenever [`Self::woken`] completes.
-    #[inline]
-    pub(crate) fn wakes(&self) -> u64 {
-        self.wakes.get()
-    }
-
     fn wake_tasks(&self) {
-        self.wakes.update(|wakes| wakes + 1);
         self.waiting.borrow_mut().drain(..).for_each(Waker::wake);
     }
 
@@ -616,6 +614,7 @@ impl ShardHandle {
             ToShard::Lease { version, until_ns } => self.core.borrow_mut().grant_lease(version, until_ns),
             ToShard::Map { state, incarnation } => {
                 self.is_member.set(true);
+                self.state_version.set(state.version);
                 self.has_other_members.set(state.members.len() > 1);
                 let incarnation = incarnation.filter(|_| !self.core.borrow().is_removed_since(&state));
                 self.core.borrow_mut().apply_map(state, incarnation);

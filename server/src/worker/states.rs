@@ -6,7 +6,7 @@
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use carousel_protocol::ShardId;
@@ -55,6 +55,10 @@ pub(super) struct Posted {
     pub(super) released: Signal,
     /// Raised when the shard has news for waiting requests.
     pub(super) news: Signal,
+    /// How many scripts have [frozen](super::Frozen) the shard.
+    pub(super) freezes: AtomicUsize,
+    /// Its thread is in the middle of work that a freeze must not interrupt.
+    pub(super) is_on_duty: AtomicBool,
 }
 
 /// What the threads of a node's shards share.

@@ -1,8 +1,8 @@
 //! Starting tasks on this or another shard's thread, and freezing the shard while a busy script is suspended.
 
-use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 
 use carousel_protocol::ShardId;
@@ -32,10 +32,37 @@ impl From<oneshot::Canceled> for Stopped {
 
 /// While a shard is frozen it answers clients, but it does not replicate, log, take checkpoints or follow the slot map.
 /// To other nodes it looks like a paused process.
-#[derive(Default)]
-pub(super) struct Freeze {
-    depth: Cell<usize>,
-    waiting: RefCell<Vec<Waker>>,
+///
+/// A script on another thread's shard freezes both shards. A shard counts as busy, and keeps its lease, only while a stalled one uses
+/// the processor.
+pub(crate) struct Frozen {
+    handle: Rc<ShardHandle>,
+    shards: [ShardId; 2],
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        for shard in self.shards {
+            self.handle.core.posted(shard).freezes.fetch_sub(1, Ordering::SeqCst);
+            // This also wakes the mailbox loop for the messages that it has deferred.
+            let thaw =
+                |handle: &Rc<ShardHandle>| handle.frozen_tasks.take().into_iter().for_each(Waker::wake);
+            self.handle.mailboxes[shard.index()].send(Message::Work(Box::new(thaw)));
+        }
+    }
+}
+
+/// Keeps other threads from beginning scripts on this thread's shard, also while its mutex is free.
+pub(super) struct Duty<'a>(&'a ShardHandle);
+
+impl Drop for Duty<'_> {
+    fn drop(&mut self) {
+        let posted = self.0.core.posted(self.0.id);
+        posted.is_on_duty.store(false, Ordering::SeqCst);
+        if !self.0.core.holds(self.0.id) {
+            posted.released.raise();
+        }
+    }
 }
 
 impl ShardHandle {
@@ -43,10 +70,11 @@ impl ShardHandle {
     pub(super) fn spawn_freezable(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
         let (handle, mut task) = (self.clone(), Box::pin(task));
         current::spawn(poll_fn(move |context| {
+            let _duty = handle.begin_duty();
             if !handle.is_frozen() {
                 return task.as_mut().poll(context);
             }
-            let mut waiting = handle.freeze.waiting.borrow_mut();
+            let mut waiting = handle.frozen_tasks.borrow_mut();
             if !waiting.iter().any(|known| known.will_wake(context.waker())) {
                 waiting.push(context.waker().clone());
             }
@@ -54,21 +82,36 @@ impl ShardHandle {
         }));
     }
 
+    /// Waits until another thread's script on this shard has ended or has frozen it.
+    #[inline]
+    pub(super) fn begin_duty(&self) -> Option<Duty<'_>> {
+        (self.shard_count > 1 && self.is_member()).then(|| {
+            let _entered = self.core.borrow();
+            self.core.posted(self.id).is_on_duty.store(true, Ordering::Relaxed);
+            Duty(self)
+        })
+    }
+
+    /// Whether a script that may freeze this shard can begin. The caller has its mutex. If not, [`Self::woken`] completes when it can.
+    pub(crate) fn may_freeze(&self, shard: ShardId) -> bool {
+        let posted = self.core.posted(shard);
+        let is_off_duty = || !posted.is_on_duty.load(Ordering::SeqCst);
+        shard == self.id || is_off_duty() || {
+            self.subscribe(&posted.released);
+            is_off_duty()
+        }
+    }
+
     #[inline]
     pub(super) fn is_frozen(&self) -> bool {
-        self.freeze.depth.get() > 0
+        self.core.posted(self.id).freezes.load(Ordering::SeqCst) > 0
     }
 
-    /// Freezes the shard until the matching [`Self::thaw`].
-    pub(crate) fn freeze(&self) {
-        self.freeze.depth.update(|depth| depth + 1);
-    }
-
-    pub(crate) fn thaw(&self) {
-        self.freeze.depth.update(|depth| depth - 1);
-        self.freeze.waiting.take().into_iter().for_each(Waker::wake);
-        // Wakes the mailbox loop for the messages that it has deferred.
-        self.mailboxes[self.id.index()].send(Message::Work(Box::new(|_| {})));
+    /// Freezes a shard whose mutex the caller has held since [`Self::may_freeze`].
+    pub(crate) fn freeze(self: &Rc<Self>, shard: ShardId) -> Frozen {
+        let shards = [shard, self.id];
+        shards.iter().for_each(|shard| _ = self.core.posted(*shard).freezes.fetch_add(1, Ordering::SeqCst));
+        Frozen { handle: self.clone(), shards }
     }
 
     /// Runs a future until it first waits. Returns its result, or else a receiver for it: the future then goes on as a task

@@ -167,7 +167,7 @@ async fn remove(handle: &ShardHandle, event: &'static str, step: impl Fn(&mut Sh
 /// Ticks until the shard stops.
 pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
     let (mut tidied_ns, mut publisher) = (0, Publisher::default());
-    let mut ticked = handle.since_now();
+    let (mut ticked, mut map_version) = (handle.since_now(), 0);
     while handle.is_running.get() {
         current::sleep(limits::TICK).await;
         handle.set_wall_clock();
@@ -193,12 +193,15 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         handle.core.borrow_mut().tick_flushes(now);
         handle.core.borrow_mut().end_idle_slot_reads(now);
         handle.core.borrow_mut().tick_feed(handle.now());
-        handle.core.borrow_mut().repeat_notices();
+        handle.core.borrow_mut().expire_offers();
         handle.core.borrow_mut().tick_receipts(handle.now());
         let excused_ns = handle.excused_ns(std::mem::replace(&mut ticked, handle.since_now()));
         handle.core.borrow_mut().postpone_recoveries(excused_ns);
         let recoveries = handle.core.borrow_mut().tick_transactions(now);
         recoveries.into_iter().for_each(|recovery| handle.tell_proxy(ToProxy::Recovery(recovery)));
+        if std::mem::replace(&mut map_version, handle.node.map.version()) != map_version {
+            handle.tell_proxy(ToProxy::NewMap);
+        }
         handle.drop_slow_replica(now);
         if handle.links_out.borrow().values().any(|out| out.is_sending_long_piece()) {
             handle.node.liveness.note_long_send();

@@ -32,6 +32,16 @@ impl ShardHandle {
         (self.now().mono_ns - since.mono_ns).saturating_sub(self.excused_ns(since))
     }
 
+    /// The time for a relay.
+    pub(crate) fn relay_time(&self) -> carousel_relay::Time {
+        let Since { mono_ns, excused_ns } = self.since_now();
+        carousel_relay::Time {
+            mono_ns,
+            counted_ns: mono_ns.saturating_sub(excused_ns),
+            timeout_ns: self.commit_timeout_ns(),
+        }
+    }
+
     /// Whether a wait has lasted for `write-timeout`.
     #[inline]
     pub(crate) fn is_overdue(&self, since: Since) -> bool {

@@ -7,9 +7,9 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 use std::time::Duration;
 
-use carousel_protocol::ShardId;
+use carousel_protocol::{ShardId, SlotId};
 use carousel_runtime::LocalNotify;
-use carousel_shard::Shard;
+use carousel_shard::{Refusal, Shard};
 use parking_lot::RwLockReadGuard;
 
 use super::contention::PATIENCE;
@@ -59,6 +59,21 @@ impl ShardHandle {
     #[inline]
     pub(crate) fn try_enter(&self, shard: ShardId) -> bool {
         shard == self.id || self.core.holds(shard) || self.try_enter_other(shard)
+    }
+
+    /// As [`Self::try_enter`], for a request on a slot of another thread's shard. If that shard hangs, only this thread's map shows
+    /// that the slot has failed over.
+    #[inline]
+    pub(crate) fn enter_for(&self, shard: ShardId, slot: Option<SlotId>) -> Result<(), Refusal> {
+        let is_current =
+            || self.core.of(shard).cluster().is_none_or(|state| state.version >= self.state_version.get());
+        if self.try_enter(shard) && is_current() {
+            return Ok(());
+        }
+        match slot.and_then(|slot| self.core.borrow().redirect(slot)) {
+            None if self.try_enter(shard) => Ok(()),
+            redirection => Err(redirection.unwrap_or(Refusal::Locked)),
+        }
     }
 
     fn try_enter_other(&self, shard: ShardId) -> bool {

@@ -105,6 +105,8 @@ impl Plant {
                 | Bug::DecisionBeforeCommit
                 | Bug::ReadPastIntent
                 | Bug::ResendExecuted
+                | Bug::UnfencedLink
+                | Bug::OvertakenRefusal
                 | Bug::CutPastHeldKeys
                 | Bug::CutWithoutPause,
             ) => unreachable!("its workload has its own scenarios"),

@@ -589,7 +589,7 @@ mod tests {
                 DatabaseKeys { database, keys, volatile: 1, mean_ttl_ms: 70 }
             };
             shard.set_databases(vec![of(0, 4), of(15, 7)]);
-            shard.command(CommandId::MGet.into());
+            shard.command(CommandId::MGet.into(), 1);
             shard.command_rejected(CommandId::Set.into(), b"ERR no");
         }
         let info = tester.run("INFO everything");

@@ -58,7 +58,7 @@ mod tests {
         let mut tester = Tester::new();
         let entry = EntryId::from(CommandId::Get);
         for shard in &tester.node.shards {
-            shard.command(entry);
+            shard.command(entry, 1);
             shard.took(entry, 1_500, 1, true);
             shard.command_failed(entry, b"-WRONGTYPE Operation against a key\r\n");
         }

@@ -4,6 +4,7 @@ use carousel_commands::Now;
 use carousel_node::NodeView;
 use carousel_node::clients::session::Session;
 use carousel_node::metrics::revealed;
+use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandSpec, Flags};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 
@@ -19,13 +20,17 @@ pub(super) fn monitor(session: &mut Session, node: &NodeView, reply: &mut ReplyW
 /// The line that tells of a command, with its ending; `None` for what watchers are not shown.
 ///
 /// Operators' commands may hold secrets, as Redis has it.
-pub fn monitor_line(spec: &CommandSpec, argv: Argv<'_>, session: &Session, now: Now) -> Option<Vec<u8>> {
+pub fn monitor_line(
+    spec: &CommandSpec,
+    argv: Argv<'_>,
+    (database, source): (Database, &str),
+    now: Now,
+) -> Option<Vec<u8>> {
     if spec.flags_for(argv).contains(Flags::ADMIN) {
         return None;
     }
     let (seconds, micros) = (now.unix_us() / 1_000_000, now.unix_us() % 1_000_000);
-    let mut line =
-        format!("+{seconds}.{micros:06} [{} {}]", session.database.get(), session.client.addr).into_bytes();
+    let mut line = format!("+{seconds}.{micros:06} [{} {source}]", database.get()).into_bytes();
     for arg in revealed(spec, argv) {
         line.extend_from_slice(b" \"");
         match arg {
@@ -69,8 +74,13 @@ mod tests {
         assert!(matches!(parser.parse(&request, &mut ranges), Ok(Parsed::Complete { .. })));
         let tester = Tester::new();
         let argv = parser.argv(&request, &ranges);
-        monitor_line(lookup(args[0]).unwrap(), argv, &tester.session, tester.now)
-            .map(|line| String::from_utf8(line).unwrap())
+        monitor_line(
+            lookup(args[0]).unwrap(),
+            argv,
+            (Database::MAIN, &tester.session.client.addr.to_string()),
+            tester.now,
+        )
+        .map(|line| String::from_utf8(line).unwrap())
     }
 
     #[test]

@@ -9,6 +9,7 @@ use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::{Argv, ReplyWriter};
 use carousel_protocol::{SlotId, key_slot};
 use carousel_settings::CrossSlot;
+use carousel_shard::{Redirection, Refusal};
 
 /// Executes a publish/subscribe command. Those that subscribe or unsubscribe write one reply per name.
 pub(super) fn execute(
@@ -23,7 +24,7 @@ pub(super) fn execute(
             let message = Message { is_sharded: false, channel: argv.get(1), payload: argv.get(2) };
             reply.integer(node.publish(message, Forward::ToAll) as i64);
         }
-        CommandId::SPublish => spublish(argv, node, reply),
+        CommandId::SPublish => spublish(argv, session, node, reply),
         CommandId::Subscribe => subscribe(Kind::Channel, "subscribe", argv, session, node, reply),
         CommandId::PSubscribe => subscribe(Kind::Pattern, "psubscribe", argv, session, node, reply),
         CommandId::SSubscribe => ssubscribe(argv, session, node, reply),
@@ -90,7 +91,7 @@ fn ssubscribe(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mu
         return reply.error("CROSSSLOT Keys in request don't hash to the same slot");
     }
     if !map.serves_channels(slot, &session.client) {
-        return reply.error(&redirect(slot, &map, node));
+        return reply.error(&redirect(slot, &map, node, session));
     }
     subscribe(Kind::ShardChannel, "ssubscribe", argv, session, node, reply);
     if node.map.version() != map_version {
@@ -99,27 +100,27 @@ fn ssubscribe(argv: Argv<'_>, session: &mut Session, node: &NodeView, reply: &mu
     }
 }
 
-fn spublish(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>) {
+fn spublish(argv: Argv<'_>, session: &Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     let (map, slot) = (node.map(), key_slot(argv.get(1)));
     let forward = match map.run_of(slot) {
         Some(run) if run.primary() == map.me => Forward::To(&run.replicas),
         None if !map.joined() && !map.has_left() => Forward::Nowhere,
-        _ => return reply.error(&redirect(slot, &map, node)),
+        _ => return reply.error(&redirect(slot, &map, node, session)),
     };
     let message = Message { is_sharded: true, channel: argv.get(1), payload: argv.get(2) };
     reply.integer(node.publish(message, forward) as i64);
 }
 
 /// The error for a shard channel that this node does not serve.
-fn redirect(slot: SlotId, map: &MapView, node: &NodeView) -> String {
+fn redirect(slot: SlotId, map: &MapView, node: &NodeView, session: &Session) -> String {
     let primary = map.state.slots.run_of(slot).map(|run| run.primary());
     let reachable = primary.filter(|id| *id != map.me && !map.unreachable.contains(id));
     let Some(member) = reachable.and_then(|id| map.member(id)) else {
         return "CLUSTERDOWN Hash slot not served".into();
     };
-    let hostname = map.state.hostnames.get(&member.spec.id).map_or("", String::as_str);
-    let host = node.settings().cluster_preferred_endpoint_type.endpoint(&member.spec.host, hostname);
-    format!("MOVED {slot} {host}:{}", map.state.port_for_slot(member.spec.id, slot, false))
+    let to =
+        Redirection::new(slot, member.spec.id, &map.state, node.settings().cluster_preferred_endpoint_type);
+    Refusal::Redirect(to).into_text_for(session.is_tls).into()
 }
 
 fn pubsub(

@@ -250,7 +250,7 @@ mod tests {
     #[test]
     fn resetstat_starts_the_totals_over() {
         let mut tester = Tester::new();
-        tester.node.shards[0].command(CommandId::Get.into());
+        tester.node.shards[0].command(CommandId::Get.into(), 1);
         assert!(tester.run("INFO stats").contains("total_commands_processed:1\r\n"));
         check(&mut tester, &[("CONFIG RESETSTAT", "+OK|")]);
         assert!(tester.run("INFO stats").contains("total_commands_processed:0\r\n"));

@@ -62,6 +62,10 @@ pub enum Bug {
     DecisionBeforeCommit,
     /// A primary denies the receipts that it has, so a proxy sends a write again that has taken effect.
     ResendExecuted,
+    /// A shard executes what an old proxy link delivers after it has accepted a newer one.
+    UnfencedLink,
+    /// A shard executes a client's later requests on a slot after it has refused one.
+    OvertakenRefusal,
     /// Reads do not wait for held keys.
     ReadPastIntent,
     /// A reply that depends on a transaction over several shards does not wait for the logs of the other shards.

@@ -47,15 +47,21 @@ pub(super) struct Publisher {
 
 impl Publisher {
     /// Publishes every new state. It ends only if the node must stop, and returns the cause.
-    pub(super) async fn run(self, found: &mut FoundOnDisk) -> String {
-        match self.publish_states(found).await {
+    ///
+    /// The node ends `LOADING` and calls `ready` after the first state, because a member without its map would answer as a lone node.
+    pub(super) async fn run(self, found: &mut FoundOnDisk, ready: impl FnOnce()) -> String {
+        match self.publish_states(found, Some(ready)).await {
             Ok(()) => format!("the config group stopped: {}", self.group.stopped().await),
             Err(why) => why,
         }
     }
 
     /// Returns when the config group has stopped.
-    async fn publish_states(&self, found: &mut FoundOnDisk) -> Result<(), String> {
+    async fn publish_states(
+        &self,
+        found: &mut FoundOnDisk,
+        mut ready: Option<impl FnOnce()>,
+    ) -> Result<(), String> {
         let (mut states, mut reach) = (self.group.state(), self.group.unreachable());
         self.view.catches_up.store(self.was_member, Ordering::Relaxed);
         self.view.cluster_stats.set_started_as_member(self.was_member);
@@ -100,6 +106,11 @@ impl Publisher {
                 let view = MapView::new(state, self.me, unreachable);
                 let view = view.with_registered(incarnation.is_some());
                 super::pubsub::publish_map(&self.view, &self.group, self.process, view);
+            }
+            if let Some(ready) = ready.take() {
+                self.view.loading.end();
+                self.shards.iter().for_each(|shard| shard.send(ToShard::Open));
+                ready();
             }
             loop {
                 tokio::select! {

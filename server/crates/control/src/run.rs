@@ -238,10 +238,6 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         registering.settle_host().await;
         run_controller(registering, channel, note).await;
     });
-    view.loading.end();
-    shards.iter().for_each(|shard| shard.send(ToShard::Open));
-    ready();
-
     let log_failed = Arc::new(Notify::new());
     let publisher = Publisher {
         group: group.clone(),
@@ -256,7 +252,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         users,
         log_failed: log_failed.clone(),
     };
-    let publishing = publisher.run(&mut found);
+    let publishing = publisher.run(&mut found, ready);
     let serving = async {
         let mut sample = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let mut watchdog = Watchdog::from_environment();

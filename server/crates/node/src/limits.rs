@@ -53,12 +53,6 @@ pub const READ_BYTES_MAX: usize = 256 * 1024;
 /// Buffers of a connection that have grown above this are given back.
 pub const CONNECTION_BUFFER_BYTES_KEPT: usize = 64 * 1024;
 
-/// Requests of one batch that other shards are asked at first, and at most: what bounds replies whose length is not known
-/// before they come.
-pub const ASKED_MIN: usize = 8;
-/// See [`ASKED_MIN`].
-pub const ASKED_MAX: usize = 4096;
-
 /// Bytes that the commands of one `EXEC` on one shard may change beyond those of their arguments, as `BITOP` and `COPY` do: all of it is
 /// in memory until it is written. The longest value is to fit.
 pub const EXEC_RESULTS_BYTES_MAX: usize = BULK_BYTES_MAX as usize + 1024 * RECORD_OVERHEAD_BYTES;

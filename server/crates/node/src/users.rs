@@ -7,8 +7,6 @@ use carousel_acl::{Account, Context, Denial, DenialLog, Event, Reason, Table};
 use carousel_cluster::config::Users;
 use carousel_commands::Now;
 use carousel_protocol::Database;
-use carousel_protocol::command_table::CommandSpec;
-use carousel_protocol::resp::Argv;
 use carousel_shard::command::{OwnedCommand, User};
 
 use super::{NodeView, Published};
@@ -153,24 +151,6 @@ impl NodeView {
     pub fn limits_of(&self, user: Option<User>) -> Option<Arc<Account>> {
         let Some(User::Limited(serial)) = user else { return None };
         Some(self.acl.table.load().numbered(serial).cloned().unwrap_or_else(|| Account::deleted("(deleted)")))
-    }
-
-    /// Records that the planner has denied a command, and returns the error for the client.
-    #[cold]
-    pub fn deny(
-        &self,
-        account: &Account,
-        (spec, argv): (&CommandSpec, Argv<'_>),
-        context: Context,
-        client: u64,
-        now: Now,
-    ) -> String {
-        let denial = account.user.check(spec, argv).expect_err("the planner has made the same check");
-        self.log_denial(account, denial, context, client, now);
-        denial.error(
-            if context == Context::Script { "ERR ACL failure in script:" } else { "NOPERM" },
-            &account.name,
-        )
     }
 
     /// Records a denial in `ACL LOG`.

@@ -437,13 +437,13 @@ mod tests {
     #[test]
     fn a_reset_starts_totals_over_and_keeps_gauges() {
         let node = testing::node();
-        node.shards[1].command(CommandId::Get.into());
+        node.shards[1].command(CommandId::Get.into(), 1);
         node.shards[1].took(CommandId::Get.into(), 10, 1, true);
         node.shards[1].keys.set(5);
         node.reject_client();
         node.reset_totals();
         node.reject_client();
-        node.shards[0].command(CommandId::Get.into());
+        node.shards[0].command(CommandId::Get.into(), 1);
         node.shards[0].took(CommandId::Get.into(), 10, 1, true);
         assert_eq!(node.times(CommandId::Get.into()).total(), 1);
         assert_eq!((node.totals().commands, node.totals().keys, node.clients_rejected()), (1, 5, 1));

@@ -12,6 +12,7 @@ mod host;
 mod library;
 pub mod limits;
 mod lua;
+mod mentions;
 mod script;
 mod shebang;
 #[cfg(test)]
@@ -21,4 +22,5 @@ pub use engine::{Engine, Options, Outcome};
 pub use flags::Flags;
 pub use host::{Host, LogLevel};
 pub use library::{Declaration, Function, Library};
+pub use mentions::Mentions;
 pub use script::{Script, Sha, SourceError};

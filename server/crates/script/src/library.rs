@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::flags::Flags;
+use crate::mentions::Mentions;
 use crate::script::SourceError;
 use crate::shebang::Shebang;
 
@@ -14,6 +15,7 @@ pub struct Library(pub(crate) Arc<Parts>);
 pub(crate) struct Parts {
     name: String,
     source: Box<[u8]>,
+    mentions: Mentions,
     declarations: Vec<Declaration>,
 }
 
@@ -41,7 +43,12 @@ impl Library {
 
     /// Rebuilds a library from the stored parts of one that [`Self::load`] returned. Nothing runs.
     pub fn from_parts(name: String, source: &[u8], declarations: Vec<Declaration>) -> Self {
-        Self(Arc::new(Parts { name, source: source.into(), declarations }))
+        Self(Arc::new(Parts {
+            name,
+            source: source.into(),
+            mentions: Mentions::default().with(source),
+            declarations,
+        }))
     }
 
     /// The name in the shebang.
@@ -66,6 +73,11 @@ impl Library {
 }
 
 impl Function {
+    /// What the source of its library names.
+    pub fn mentions(&self) -> Mentions {
+        self.library.0.mentions
+    }
+
     /// The name as it was registered.
     pub fn name(&self) -> &str {
         &self.library.declarations()[self.index].name

@@ -9,6 +9,7 @@ use crate::flags::Flags;
 use crate::host::Deadline;
 use crate::limits::{MEMORY_BYTES_DEFAULT, SOURCE_BYTES_MAX};
 use crate::lua::{Error, State};
+use crate::mentions::Mentions;
 use crate::shebang::{self, Malformed, Shebang};
 
 /// A script that compiles. Clones share the source, and engines compile them only once.
@@ -21,6 +22,7 @@ pub(crate) struct Parts {
     /// `None` without a shebang.
     flags: Option<Flags>,
     source: Box<[u8]>,
+    mentions: Mentions,
 }
 
 /// Why a script or library was refused. The text is a complete error reply.
@@ -77,7 +79,17 @@ impl Script {
                 SourceError::quoting("Error compiling script (new function): ", &reason)
             })
         })?;
-        Ok(Self(Arc::new(Parts { sha: Sha::of(source), flags, source: source.into() })))
+        Ok(Self(Arc::new(Parts {
+            sha: Sha::of(source),
+            flags,
+            source: source.into(),
+            mentions: Mentions::default().with(source),
+        })))
+    }
+
+    /// What the source names.
+    pub fn mentions(&self) -> Mentions {
+        self.0.mentions
     }
 
     /// The digest of the source.

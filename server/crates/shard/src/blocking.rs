@@ -4,9 +4,11 @@
 //! those who wait are served before anything else is executed, in the order in which they came: their command is executed
 //! for them, as if it had been sent now. A client that waits on several shards is served by the one that *claims* it first;
 //! so is the end of its patience a claim. What a transaction over several shards has filled is served by that transaction
-//! (`dispatch/transaction/ready_keys.rs`), and a command that may bring what somebody waits to move to another shard becomes one: see `Moves`.
+//! (`execute/transaction/ready_keys.rs`), and a command that may bring what somebody waits to move to another shard becomes one: see `Moves`.
 //! `CO.LOCK` and `CO.WATCH` wait in the same way, on a name in the slot's coordination state.
 //! Source: `blocked.c` of Redis 7.2.
+
+mod offers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,8 +22,9 @@ use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, Flags};
 use carousel_protocol::resp::{ReplyWriter, Version};
 
+use self::offers::is_pop;
 use crate::command::OwnedCommand;
-use crate::receipts::Ticket;
+use crate::receipts::Stamp;
 use crate::route::TRY_AGAIN;
 use crate::slot::Serve;
 use crate::{CommitWait, LogReservation, Refusal, Shard};
@@ -142,10 +145,10 @@ pub(crate) struct Blocked {
     served: Vec<Served>,
     /// The waiters that are only told when a key is ready: see [`Shard::await_ready`].
     notices: BTreeSet<u64>,
-    /// Keys of which one such waiter was told. If it takes nothing, the next one must be told.
-    noticed: Vec<KeyPlace>,
-    /// The tickets of the waiters that proxies have sent.
-    tickets: BTreeMap<u64, Ticket>,
+    /// Those of them that have been told and keep their places, each for so many more ticks.
+    offers: BTreeMap<u64, u8>,
+    /// The stamps of the waiters of proxy ports.
+    stamps: BTreeMap<u64, Stamp>,
     /// How many of the waiters wait on other shards too.
     on_several: usize,
     moves: Moves,
@@ -231,21 +234,8 @@ impl Shard {
     }
 
     /// Makes the command of a client that has just blocked leave a receipt when it is served.
-    pub fn set_ticket(&mut self, connection: u64, ticket: Ticket) {
-        self.blocked.tickets.insert(connection, ticket);
-    }
-
-    /// As [`Self::block`], but the command is not executed: the waiter is served an empty reply once a key is ready,
-    /// which may be now. Its client then tries its command again, with keys of other nodes too.
-    pub fn await_ready(&mut self, waiter: Waiter) {
-        self.blocked.postponed.extend(self.places_of(&waiter));
-        self.blocked.notices.insert(waiter.connection);
-        self.block(waiter);
-    }
-
-    /// Looks again at the keys that waiters were told of. To be called every few dozen milliseconds.
-    pub fn repeat_notices(&mut self) {
-        self.blocked.postponed.append(&mut self.blocked.noticed);
+    pub fn set_stamp(&mut self, connection: u64, stamp: Stamp) {
+        self.blocked.stamps.insert(connection, stamp);
     }
 
     /// Removes a client from all queues, if it is in any.
@@ -297,11 +287,12 @@ impl Shard {
     }
 
     fn remove_waiter(&mut self, connection: u64) -> Option<Waiter> {
+        self.end_offer(connection);
         let waiter = self.blocked.waiters.remove(&connection)?;
         self.blocked.on_several -= usize::from(waiter.whole.is_some());
         self.blocked.moves.remove(&waiter.request);
         self.blocked.notices.remove(&connection);
-        self.blocked.tickets.remove(&connection);
+        self.blocked.stamps.remove(&connection);
         let places = self.places_of(&waiter);
         self.blocked.coordination_places.remove(&connection);
         for place in places {
@@ -470,21 +461,22 @@ impl Shard {
                 Next::Nothing => return true,
                 Next::Later => return false,
                 Next::Serve(connection) => {
-                    let ticket = self.blocked.tickets.get(&connection).copied();
+                    let mut stamp = self.blocked.stamps.remove(&connection);
                     let Some(waiter) = self.take_waiter(connection) else { continue };
                     let request = self.now_possible(waiter.request);
                     // A lock that is granted writes nothing more, and a full log must not hide the grant.
                     let is_grant = request.spec.id == CommandId::CoLock;
                     let room = |bytes| if is_grant { Ok(()) } else { room(bytes) };
-                    let execute = |shard: &mut Self| Ok(request.reply(shard, now, waiter.version, &room));
-                    let executed = match ticket {
-                        Some(ticket) => {
-                            self.with_receipt((place.0, ticket), |_| (), execute).map(|(done, _)| done)
+                    let mut reply = Vec::new();
+                    let execute =
+                        |shard: &mut Self| request.execute(shard, now, waiter.version, &mut reply, &room);
+                    let (holds, refusal) = match self.with_stamp(place.0, stamp.as_mut(), execute) {
+                        Ok(holds) => (holds, None),
+                        Err(refusal) => {
+                            ReplyWriter::new(&mut reply, waiter.version).error(&refusal.clone().into_text());
+                            (Vec::new(), Some(refusal))
                         }
-                        None => execute(self),
                     };
-                    let refusal = executed.as_ref().err().cloned();
-                    let (reply, holds) = executed.unwrap_or_default();
                     self.blocked.served.push(Served { connection, reply, holds, refusal });
                 }
             }
@@ -509,7 +501,8 @@ impl Shard {
     /// Claims the first of those who wait for a key that it has something for, from the place `at` in the queue on: for those before
     /// there is nothing.
     fn claim_next(&mut self, now: Now, place: &KeyPlace, at: &mut usize) -> Next {
-        let mut has_told = false;
+        // The waiters so far that have an offer, or wait behind one.
+        let mut ahead = 0;
         loop {
             let Some(queue) = self.blocked.queues.get(place) else { return Next::Nothing };
             let Some(&(connection, ref awaited)) = queue.get(*at) else { return Next::Nothing };
@@ -531,21 +524,16 @@ impl Shard {
                     continue;
                 }
             }
-            if self.blocked.notices.contains(&connection) {
-                let takes = waiter.request.spec.flags.contains(Flags::WRITE);
-                // One at a time: what it takes changes the key, and then the next one is told.
-                if takes && std::mem::replace(&mut has_told, true) {
-                    *at += 1;
-                    continue;
+            let (is_remote, pops) = (self.blocked.notices.contains(&connection), is_pop(waiter.request.spec));
+            if pops && ahead > 0 && ahead >= self.element_count(now, place) {
+                return Next::Nothing;
+            }
+            if is_remote || pops && ahead > 0 {
+                // One reader of a group may take all new entries, so those get their offers one by one.
+                let is_next = pops || ahead == 0 || !waiter.request.spec.flags.contains(Flags::WRITE);
+                if !is_remote || !is_next || self.make_offer(connection) {
+                    (*at, ahead) = (*at + 1, ahead + 1);
                 }
-                self.blocked.noticed.extend(takes.then(|| place.clone()));
-                self.blocked.served.push(Served {
-                    connection,
-                    reply: Vec::new(),
-                    holds: Vec::new(),
-                    refusal: None,
-                });
-                self.unblock(connection);
                 continue;
             }
             if waiter.claim.take_to_serve() {
@@ -571,16 +559,16 @@ impl Shard {
     }
 
     /// The next client to be served by the acting transaction with what is in a key: its command is to be executed. It waits no
-    /// more, and has been claimed. With a ticket, its reply must become a receipt.
-    pub fn claim_filled(&mut self, now: Now, place: &KeyPlace) -> Option<(Waiter, Option<Ticket>)> {
+    /// more, and has been claimed. With a stamp, its reply must become a receipt.
+    pub fn claim_filled(&mut self, now: Now, place: &KeyPlace) -> Option<(Waiter, Option<Stamp>)> {
         loop {
             let next = self.claim_next(now, place, &mut 0);
             self.turn.news |= !self.blocked.served.is_empty();
             let Next::Serve(connection) = next else { return None };
-            let ticket = self.blocked.tickets.get(&connection).copied();
+            let stamp = self.blocked.stamps.remove(&connection);
             let waiter = self.take_waiter(connection)?;
-            match ticket.and_then(|ticket| self.admit_ticket(place.0, ticket).err()) {
-                None => return Some((waiter, ticket)),
+            match stamp.as_ref().and_then(|stamp| self.admit_stamp(place.0, stamp).err()) {
+                None => return Some((waiter, stamp)),
                 refusal => self.blocked.served.push(Served {
                     connection,
                     reply: Vec::new(),

@@ -47,9 +47,17 @@ pub struct Caller {
     pub client: u64,
     /// The shard whose own port the client is on. Commands on the whole keyspace cover only that shard.
     pub only_shard: Option<carousel_protocol::ShardId>,
+    /// Redirections name TLS ports.
+    pub is_tls: bool,
 }
 
 impl Caller {
+    /// A caller whose permissions have been checked, and which is no client of this node.
+    pub fn internal(database: Database, version: Version) -> Self {
+        let user = Some(User::Unlimited);
+        Self { user, database, version, counts_as_use: true, client: 0, only_shard: None, is_tls: false }
+    }
+
     /// A request of this caller whose first key is in `slot`.
     #[inline]
     pub fn request<'a>(self, spec: &'static CommandSpec, slot: SlotId, argv: Argv<'a>) -> Request<'a> {
@@ -229,6 +237,12 @@ impl OwnedCommand {
             Vec::new()
         });
         (out, waits)
+    }
+}
+
+impl From<Request<'_>> for OwnedCommand {
+    fn from(request: Request<'_>) -> Self {
+        Self::of(request.spec, request.database, request.argv).counting_as_use(request.counts_as_use)
     }
 }
 

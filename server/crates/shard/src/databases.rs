@@ -55,7 +55,7 @@ impl Shard {
             state.databases.route(database) == database
                 && !(writes && state.databases.closed.contains(&database.get()))
         });
-        if fits { Ok(()) } else { Err(changing(database)) }
+        if fits { Ok(()) } else { Err(Refusal::ModeChange(database)) }
     }
 
     /// Follows a change of the modes. Clients that wait in such a database may be waiting in the wrong slot.
@@ -66,7 +66,8 @@ impl Shard {
         self.tables
             .set_modes(numbers.into_iter().filter_map(Database::new).map(|one| modes.route(one)).collect());
         self.fail_waiters(|request| {
-            (modes.route(request.database) != request.database).then(|| changing(request.database))
+            (modes.route(request.database) != request.database)
+                .then_some(Refusal::ModeChange(request.database))
         });
     }
 
@@ -99,8 +100,4 @@ impl Shard {
             Err(error) => reply.error(&error.to_string()),
         }
     }
-}
-
-fn changing(database: Database) -> Refusal {
-    Refusal::Answer(format!("TRYAGAIN Database {database} is changing between sharded and unsharded"))
 }

@@ -2,6 +2,9 @@
 
 use std::net::IpAddr;
 
+use carousel_cluster::config::ClusterState;
+use carousel_protocol::{NodeId, SlotId};
+
 /// How redirections and the slot map name a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EndpointType {
@@ -33,5 +36,36 @@ impl EndpointType {
             Self::Hostname => "?",
             Self::Unknown => "",
         }
+    }
+}
+
+/// Sends a client to the node that serves a slot. The port depends on the client's transport, so it is chosen last.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Redirection {
+    /// The slot.
+    pub slot: SlotId,
+    /// Its node.
+    pub node: NodeId,
+    host: Box<str>,
+    port: u16,
+    tls_port: u16,
+}
+
+impl Redirection {
+    /// A redirection to a member of `state`.
+    pub fn new(slot: SlotId, node: NodeId, state: &ClusterState, preferred: EndpointType) -> Box<Self> {
+        let hostname = state.hostnames.get(&node).map_or("", String::as_str);
+        let host = preferred.endpoint(&state.members[&node].spec.host, hostname);
+        Self::to(slot, node, host, |is_tls| state.port_for_slot(node, slot, is_tls))
+    }
+
+    /// A redirection to this host. `port_of` gives the port for a client without TLS, and with it.
+    pub fn to(slot: SlotId, node: NodeId, host: &str, port_of: impl Fn(bool) -> u16) -> Box<Self> {
+        Box::new(Self { slot, node, host: host.into(), port: port_of(false), tls_port: port_of(true) })
+    }
+
+    /// Clients split at the last colon, so an IPv6 address has no brackets.
+    pub(crate) fn text(&self, code: &str, is_tls: bool) -> String {
+        format!("{code} {} {}:{}", self.slot, self.host, if is_tls { self.tls_port } else { self.port })
     }
 }

@@ -326,7 +326,7 @@ impl Shard {
         if request.spec.id.is_coordination() {
             self.reset_if_lossy(now, request.slot);
         }
-        let (start, ticket_number) = (out.len(), self.receipts.take_wanted());
+        let (start, ticket) = (out.len(), self.receipts.take_wanted());
         self.run_command(now, request, out, room);
         if !self.tables.coordination.timers.is_empty() {
             self.change_timers(now);
@@ -334,8 +334,8 @@ impl Shard {
         self.tables.set_read_only(false);
         self.confirm_without_lease(seen);
         if !self.effects.is_empty() {
-            if let Some(number) = ticket_number {
-                self.finish_receipt(request.slot, number, &out[start..]);
+            if let Some(ticket) = ticket {
+                self.finish_receipt(request.slot, ticket, &out[start..]);
             }
             if self.tracks_growth() && !seen.is_empty() {
                 let (seq, bytes) = (self.slot(request.slot).last_seq.next(), self.tables.used_bytes());

@@ -53,7 +53,7 @@ use carousel_commands::{DatabaseKeys, EffectSink, ExpireCycle, Tables};
 use carousel_protocol::{Incarnation, NodeId, Seq, ShardId, SlotId};
 use carousel_store::{KeyHasher, Packing};
 pub use consistency::{Consistency, too_few_copies};
-pub use endpoint::EndpointType;
+pub use endpoint::{EndpointType, Redirection};
 pub use memory::MemoryRules;
 pub use memory::share::MemoryBoard;
 pub use refusal::Refusal;

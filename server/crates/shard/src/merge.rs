@@ -1,6 +1,7 @@
 //! Merges the replies to the parts of a command that was split by its keys.
 
 use carousel_protocol::command_table::Merge;
+
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Reply, ReplyWriter, Version, parse_reply};
 
@@ -84,4 +85,31 @@ fn integer(reply: &Reply) -> i64 {
         Reply::Integer(n) => *n,
         other => unreachable!("the command answers an integer, not {other:?}"),
     }
+}
+
+/// The encoded elements of an array that a shard has written. `None` for any other reply, such as nil.
+pub fn elements(reply: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
+    let (b'*', Some(_), mut rest) = first_line(reply)? else { return None };
+    Some(std::iter::from_fn(move || {
+        let (mut after, mut open) = (rest, 1);
+        while open > 0 {
+            let (kind, count);
+            (kind, count, after) = first_line(after)?;
+            open -= 1;
+            match (kind, count) {
+                (b'$' | b'=' | b'!', Some(bytes)) => after = after.get(bytes + 2..)?,
+                (b'*' | b'~' | b'>', Some(count)) => open += count,
+                (b'%', Some(count)) => open += 2 * count,
+                _ => {}
+            }
+        }
+        rest.split_off(..rest.len() - after.len())
+    }))
+}
+
+/// The type of a reply, the length that follows it, and the bytes after that line.
+fn first_line(reply: &[u8]) -> Option<(u8, Option<usize>, &[u8])> {
+    let end = reply.iter().position(|byte| *byte == b'\r')?;
+    let count = parse_i64(reply.get(1..end)?).and_then(|count| usize::try_from(count).ok());
+    Some((reply[0], count, reply.get(end + 2..)?))
 }

@@ -3,19 +3,24 @@
 //! A proxy gives each request a [`Ticket`]. The primary puts the ticket's number and the reply into the request's record, so a
 //! copy has the receipt exactly if it has the write. Every shard remembers the receipts of its last seconds, in memory only.
 //!
-//! To *settle* requests, the proxy asks the slot's present primary for their receipts. That also fences them: if they are still on
-//! their way, they are refused. A request without a receipt has taken no effect, provided that the shard remembers all receipts of
-//! the slot since the request was sent. Only the proxy knows when that was, so the answer says how far back the memory reaches.
+//! To *settle* requests, the proxy asks the slot's present primary for their receipts. A request without a receipt has taken no
+//! effect, provided that the shard remembers all receipts of the slot since the request was sent. Only the proxy knows when that
+//! was, so the answer says how far back the memory reaches.
+//!
+//! Such a request must not take effect later either. Its old primary refuses it because its link is *fenced*: the proxy has asked
+//! over a newer one. The primary of a later epoch refuses it because of the ticket.
 
 use std::collections::VecDeque;
 
+use carousel_cluster::SlotMask;
 use carousel_cluster::planted::{Bug, is_planted};
-use carousel_commands::Now;
+use carousel_commands::{DirtyFlag, Now};
 use carousel_protocol::varint::{put_varint, take_varint};
 use carousel_protocol::{Epoch, SlotId};
 use serde::{Deserialize, Serialize};
 
 use crate::distributed::Blob;
+use crate::merge::elements;
 use crate::route::TRY_AGAIN;
 use crate::{CommitWait, Refusal, Shard};
 
@@ -23,15 +28,17 @@ use crate::{CommitWait, Refusal, Shard};
 pub const REPLY_BYTES_MAX: usize = 64 * 1024;
 /// How long receipts are remembered, unless they take more memory than the tails may.
 const KEPT_NS: u64 = 15_000_000_000;
-/// How long a settled request is refused. A link that delivers nothing for so long has ended.
-const FENCED_NS: u64 = 120_000_000_000;
+/// A reply of at most this length is kept in any case, so that earlier reads do not displace the reply to a write.
+const SHORT_REPLY_BYTES: usize = 24;
+/// How many flushes a shard remembers.
+const FLUSHES_KEPT: usize = 32;
 
 /// Names a request of a proxy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ticket {
-    /// A random number of the proxy's thread and process.
+    /// A random number of the client's connection.
     pub origin: u64,
-    /// Counts that proxy's requests.
+    /// Counts its requests. The commands of an `EXEC` have the numbers after its own.
     pub number: u64,
     /// The last epoch that the proxy knew of. A primary of a later one refuses the request, which may have been settled elsewhere.
     pub epoch: Epoch,
@@ -42,18 +49,48 @@ pub struct Ticket {
 pub struct Receipt(Vec<u8>);
 
 impl Receipt {
-    /// Empties it, for requests of this origin.
-    fn begin(&mut self, origin: u64) {
-        self.0.clear();
-        self.0.extend(origin.to_le_bytes());
-    }
-
     /// Adds a request.
-    pub fn add(&mut self, number: u64, reply: &[u8]) {
-        let kept = if self.0.len() + reply.len() <= REPLY_BYTES_MAX { reply } else { &[] };
-        put_varint(&mut self.0, number);
+    pub fn add(&mut self, ticket: Ticket, reply: &[u8]) {
+        let fits = reply.len() <= SHORT_REPLY_BYTES || self.0.len() + reply.len() <= REPLY_BYTES_MAX;
+        let kept = if fits { reply } else { &[] };
+        self.0.reserve(kept.len() + 24);
+        if self.0.is_empty() {
+            self.0.extend(ticket.origin.to_le_bytes());
+        }
+        put_varint(&mut self.0, ticket.number);
         put_varint(&mut self.0, kept.len() as u64);
         self.0.extend_from_slice(kept);
+    }
+
+    /// Removes the requests before this one. Returns whether any is left.
+    pub fn keep_from(&mut self, number: u64) -> bool {
+        let mut rest = self.0.get(size_of::<u64>()..).unwrap_or_default();
+        let mut kept_bytes = rest.len();
+        while take_varint(&mut rest).is_ok_and(|own| own < number) && take_bytes(&mut rest).is_some() {
+            kept_bytes = rest.len();
+        }
+        self.0.drain(if kept_bytes == 0 { 0 } else { size_of::<u64>() }..self.0.len() - kept_bytes);
+        kept_bytes > 0
+    }
+}
+
+/// What makes a relayed write take effect at most once.
+#[derive(Clone, Default)]
+pub struct Stamp {
+    /// `None` where writes leave no receipts.
+    pub ticket: Option<Ticket>,
+    /// Set once its link has ended or has been replaced.
+    pub is_fenced: DirtyFlag,
+    /// The client's earlier requests on the slot that have made no record. They cannot be repeated after this write.
+    pub receipt: Receipt,
+    /// The write has made a record, and the receipt has moved there.
+    pub is_recorded: bool,
+}
+
+impl Stamp {
+    /// One without earlier requests.
+    pub fn new(ticket: Option<Ticket>, is_fenced: DirtyFlag) -> Self {
+        Self { ticket, is_fenced, receipt: Receipt::default(), is_recorded: false }
     }
 }
 
@@ -110,10 +147,12 @@ pub(crate) struct Receipts {
     past_bytes: usize,
     /// Everything from this time on is remembered. `None` before the first tick.
     since_ns: Option<u64>,
-    fenced: VecDeque<(u64, Inquiry)>,
-    /// For the command that is about to be executed: its number, and a receipt to add it to.
-    wanted: Option<u64>,
+    /// The last flushes, with their slots. An empty slot makes no record, so a flush has no receipts.
+    flushes: VecDeque<(Ticket, SlotMask)>,
+    /// For the command that is about to be executed: its ticket, a receipt to add it to, and whether that has been done.
+    wanted: Option<Ticket>,
     draft: Receipt,
+    is_recorded: bool,
 }
 
 impl Receipts {
@@ -125,13 +164,23 @@ impl Receipts {
         all.extend_from_slice(receipt);
     }
 
+    pub(crate) fn remember_flush(&mut self, ticket: Ticket, slots: SlotMask) {
+        self.flushes.truncate(FLUSHES_KEPT - 1);
+        self.flushes.push_front((ticket, slots));
+    }
+
+    /// The earlier executions of a flush.
+    pub(crate) fn flushes_of(&self, ticket: Ticket) -> impl Iterator<Item = &(Ticket, SlotMask)> {
+        self.flushes.iter().filter(move |(own, _)| (own.origin, own.number) == (ticket.origin, ticket.number))
+    }
+
     pub(crate) fn note_replaced(&mut self, slot: SlotId) {
         self.current.replaced.push(slot);
     }
 
-    /// The number of the request that [`Shard::with_receipt`] executes. Commands that it wakes do not get it.
+    /// The ticket of the request that [`Shard::with_stamp`] executes. Commands that it wakes do not get it.
     #[inline]
-    pub(crate) fn take_wanted(&mut self) -> Option<u64> {
+    pub(crate) fn take_wanted(&mut self) -> Option<Ticket> {
         self.wanted.take()
     }
 
@@ -150,7 +199,6 @@ impl Receipts {
             self.past_bytes -= period.receipts.len();
             self.since_ns = Some(ended_ns);
         }
-        while self.fenced.pop_front_if(|(at_ns, _)| now_ns > *at_ns + FENCED_NS).is_some() {}
     }
 
     /// Answers inquiries of one origin, whose slots ascend.
@@ -191,66 +239,83 @@ fn replies_in(receipt: &[u8], inquiry: &Inquiry) -> impl Iterator<Item = (u64, B
 }
 
 impl Shard {
-    /// Admits a request with a ticket.
+    /// Whether the slot has had a new epoch since a ticket was made.
+    #[inline]
+    pub(crate) fn is_outdated(&self, slot: SlotId, ticket: Ticket) -> bool {
+        self.slot(slot).lead().is_some_and(|lead| lead.epoch > ticket.epoch)
+    }
+
+    /// Admits a relayed write.
     ///
     /// # Errors
-    /// It may have been settled as not executed.
+    /// Its proxy may have sent it again.
     #[inline]
-    pub fn admit_ticket(&self, slot: SlotId, ticket: Ticket) -> Result<(), Refusal> {
-        let is_settled = |(_, inquiry): &(u64, Inquiry)| {
-            inquiry.first.origin == ticket.origin && inquiry.slot == slot && inquiry.covers(ticket.number)
-        };
-        let is_late = self.slot(slot).lead().is_some_and(|lead| lead.epoch > ticket.epoch);
-        if is_late || self.receipts.fenced.iter().any(is_settled) {
-            return Err(Refusal::Unavailable(TRY_AGAIN.into()));
+    pub fn admit_stamp(&self, slot: SlotId, stamp: &Stamp) -> Result<(), Refusal> {
+        match stamp.is_fenced.is_set() || stamp.ticket.is_some_and(|ticket| self.is_outdated(slot, ticket)) {
+            true => Err(Refusal::Unavailable(TRY_AGAIN.into())),
+            false => Ok(()),
         }
-        Ok(())
     }
 
-    /// Runs `execute`, which executes one command. If that changes anything, its record gets a receipt, with the requests that
-    /// `earlier` adds. Returns whether it has.
+    /// Runs `execute`, which executes one command. If that has a stamp and changes anything, its record gets a receipt.
     ///
     /// # Errors
-    /// Those of `execute` and of [`Self::admit_ticket`].
+    /// Those of `execute` and of [`Self::admit_stamp`].
     #[inline]
-    pub fn with_receipt<T>(
+    pub fn with_stamp<T>(
         &mut self,
-        (slot, ticket): (SlotId, Ticket),
-        earlier: impl FnOnce(&mut Receipt),
+        slot: SlotId,
+        mut stamp: Option<&mut Stamp>,
         execute: impl FnOnce(&mut Self) -> Result<T, Refusal>,
-    ) -> Result<(T, bool), Refusal> {
-        self.admit_ticket(slot, ticket)?;
-        self.receipts.draft.begin(ticket.origin);
-        earlier(&mut self.receipts.draft);
-        self.receipts.wanted = Some(ticket.number);
-        let remembered = self.receipts.current.receipts.len();
+    ) -> Result<T, Refusal> {
+        // Swapping keeps the state of a command while the clients that it wakes are served.
+        let swap = |receipts: &mut Receipts, stamp: &mut Stamp| {
+            std::mem::swap(&mut receipts.draft, &mut stamp.receipt);
+            std::mem::swap(&mut receipts.is_recorded, &mut stamp.is_recorded);
+        };
+        if let Some(stamp) = &mut stamp {
+            self.admit_stamp(slot, stamp)?;
+            swap(&mut self.receipts, stamp);
+            self.receipts.wanted = stamp.ticket;
+        }
         let result = execute(self);
-        self.receipts.wanted = None;
-        Ok((result?, self.receipts.current.receipts.len() > remembered))
+        if let Some(stamp) = stamp {
+            self.receipts.wanted = None;
+            swap(&mut self.receipts, stamp);
+        }
+        result
     }
 
-    /// Ends the record of the command that [`Self::with_receipt`] executes.
-    pub(crate) fn finish_receipt(&mut self, slot: SlotId, number: u64, reply: &[u8]) {
+    /// Ends the record of the command that [`Self::with_stamp`] executes.
+    pub(crate) fn finish_receipt(&mut self, slot: SlotId, ticket: Ticket, reply: &[u8]) {
         let mut receipt = std::mem::take(&mut self.receipts.draft);
-        receipt.add(number, reply);
-        self.add_receipt(slot, &receipt);
-        self.receipts.draft = receipt;
+        receipt.add(ticket, reply);
+        self.add_receipt(slot, &mut receipt);
+        (self.receipts.draft, self.receipts.is_recorded) = (receipt, true);
     }
 
-    /// Adds a receipt to the slot's next record, for the requests from this ticket on.
-    pub fn add_receipt_for(&mut self, slot: SlotId, first: Ticket, replies: &[Vec<u8>]) {
-        let mut receipt = Receipt::default();
-        receipt.begin(first.origin);
-        (first.number..).zip(replies).for_each(|(number, reply)| receipt.add(number, reply));
-        self.add_receipt(slot, &receipt);
+    /// Adds a receipt to the record of a transaction. An `EXEC` stores the reply of each command, so that a long one loses no other.
+    pub fn record_stamp(&mut self, slot: SlotId, stamp: &mut Stamp, reply: &[u8], is_exec: bool) {
+        let Some(ticket) = stamp.ticket else { return };
+        match elements(reply).filter(|_| is_exec) {
+            Some(replies) => {
+                for (number, reply) in (ticket.number.wrapping_add(1)..).zip(replies) {
+                    stamp.receipt.add(Ticket { number, ..ticket }, reply);
+                }
+            }
+            None => stamp.receipt.add(ticket, reply),
+        }
+        self.add_receipt(slot, &mut stamp.receipt);
+        stamp.is_recorded = true;
     }
 
-    fn add_receipt(&mut self, slot: SlotId, receipt: &Receipt) {
+    fn add_receipt(&mut self, slot: SlotId, receipt: &mut Receipt) {
         self.effects.push_receipt(slot, &receipt.0);
         self.receipts.remember(slot, &receipt.0);
+        receipt.0.clear();
     }
 
-    /// Answers inquiries of one origin about different slots, and fences their requests. An answer holds once its wait is released.
+    /// Answers inquiries of one origin about different slots. An answer holds once its wait is released.
     /// `None` for a slot that is not served here.
     pub fn settle(&mut self, now: Now, inquiries: &[Inquiry]) -> Vec<Option<(Settled, CommitWait)>> {
         let can_answer = |inquiry: &&Inquiry| {
@@ -264,13 +329,6 @@ impl Shard {
         if is_planted(Bug::ResendExecuted) {
             answers.iter_mut().for_each(|answer| answer.replies.clear());
         }
-        // In a later epoch, the ticket's epoch fences them.
-        let needs_fence = |inquiry: &&&Inquiry| {
-            self.slot(inquiry.slot).lead().is_some_and(|lead| lead.epoch <= inquiry.first.epoch)
-        };
-        let fenced: Vec<_> =
-            served.iter().filter(needs_fence).map(|inquiry| (now.mono_ns, (*inquiry).clone())).collect();
-        self.receipts.fenced.extend(fenced);
         let answer = |inquiry: &Inquiry| {
             let index = served.binary_search_by_key(&inquiry.slot, |one| one.slot).ok()?;
             Some((std::mem::take(&mut answers[index]), self.commit_hold_of(inquiry.slot)))

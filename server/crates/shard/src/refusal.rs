@@ -3,6 +3,9 @@
 use std::borrow::Cow;
 
 use carousel_commands::OUT_OF_MEMORY;
+use carousel_protocol::Database;
+
+use crate::endpoint::Redirection;
 
 /// What a parked request gets when its time is up.
 pub const TRY_AGAIN: &str = "TRYAGAIN The slot is being handed over, try again";
@@ -20,8 +23,12 @@ pub enum Refusal {
     Locked,
     /// Execute it with locks: a blocked client will move what the request adds to a slot that this shard cannot use.
     NotAlone,
-    /// Another node serves the slot: `MOVED` or `ASK`.
-    Redirect(String),
+    /// Another node serves the slot: `MOVED`.
+    Redirect(Box<Redirection>),
+    /// The slot is being handed over. Wait as for `Park`, and then answer `ASK`.
+    Ask(Box<Redirection>),
+    /// The request does not fit the present mode of its database.
+    ModeChange(Database),
     /// The request may succeed later: `CLUSTERDOWN`, `TRYAGAIN`, `LOADING` and others.
     Unavailable(String),
     /// `maxmemory` is reached, and nothing can be evicted.
@@ -39,22 +46,9 @@ impl Refusal {
         Self::NoStorage(text.into())
     }
 
-    /// Reads a refusal that another node has sent. The peer protocol carries refusals as the text of their errors.
-    pub fn decode(text: &str) -> Self {
-        match text.split(' ').next() {
-            Some("MOVED" | "ASK") => Self::Redirect(text.into()),
-            Some("TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "LOADING" | "BUSY") => {
-                Self::Unavailable(text.into())
-            }
-            Some("MISCONF") => Self::NoStorage(text.to_owned().into()),
-            _ if text == OUT_OF_MEMORY => Self::OutOfMemory,
-            _ => Self::Answer(text.into()),
-        }
-    }
-
     /// Whether the request waits for a bounded time before it gets the error.
     pub fn is_parked(&self) -> bool {
-        matches!(self, Self::Park(_) | Self::Held)
+        matches!(self, Self::Park(_) | Self::Ask(_) | Self::Held)
     }
 
     /// Whether the request should wait for its slot.
@@ -64,7 +58,7 @@ impl Refusal {
 
     /// Whether the request may succeed later, or at another node.
     pub fn is_transient(&self) -> bool {
-        !matches!(self, Self::OutOfMemory | Self::NoStorage(_) | Self::Answer(_))
+        !matches!(self, Self::OutOfMemory | Self::NoStorage(_) | Self::ModeChange(_) | Self::Answer(_))
     }
 
     /// Whether an `EXEC` reports it as `EXECABORT`.
@@ -72,14 +66,34 @@ impl Refusal {
         matches!(self, Self::OutOfMemory | Self::NoStorage(_))
     }
 
-    /// The error reply.
+    /// The error for a client of the proxy port, which is never redirected.
+    pub fn into_proxy_text(self) -> Cow<'static, str> {
+        match self {
+            Self::Redirect(to) | Self::Ask(to) => {
+                format!("CLUSTERDOWN Hash slot {} is not served", to.slot).into()
+            }
+            other => other.into_text(),
+        }
+    }
+
+    /// The error for a client without TLS.
     pub fn into_text(self) -> Cow<'static, str> {
+        self.into_text_for(false)
+    }
+
+    /// The error for a client with or without TLS.
+    pub fn into_text_for(self, is_tls: bool) -> Cow<'static, str> {
         match self {
             Self::Park(text) | Self::NoStorage(text) => text,
             Self::Held => HELD.into(),
             Self::Locked | Self::NotAlone => TRY_AGAIN.into(),
             Self::OutOfMemory => OUT_OF_MEMORY.into(),
-            Self::Redirect(text) | Self::Unavailable(text) | Self::Answer(text) => text.into(),
+            Self::Redirect(to) => to.text("MOVED", is_tls).into(),
+            Self::Ask(to) => to.text("ASK", is_tls).into(),
+            Self::ModeChange(database) => {
+                format!("TRYAGAIN Database {database} is changing between sharded and unsharded").into()
+            }
+            Self::Unavailable(text) | Self::Answer(text) => text.into(),
         }
     }
 }

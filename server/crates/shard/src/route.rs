@@ -1,8 +1,8 @@
 //! Who answers a request: this shard, later, or another node.
 
-use carousel_cluster::config::ClusterState;
 use carousel_protocol::{NodeId, SlotId};
 
+use crate::endpoint::Redirection;
 pub use crate::refusal::{Refusal, TRY_AGAIN};
 use crate::slot::Serve;
 use crate::{Membership, Shard};
@@ -69,12 +69,12 @@ impl Shard {
     }
 
     /// The error that sends a client to the node that leads the slot, if the map names another one. Any shard knows.
-    pub fn redirect(&self, slot: SlotId) -> Option<String> {
+    pub fn redirect(&self, slot: SlotId) -> Option<Refusal> {
         let leads = |run: &carousel_protocol::SlotRun| run.primary() == self.options.me;
         if self.cluster()?.slots.run_of(slot).is_some_and(leads) {
             return None;
         }
-        Some(self.moved(slot).into_text().into_owned())
+        Some(self.moved(slot))
     }
 
     /// A hand-over usually takes some milliseconds and ends with MOVED, which every client understands; so a request
@@ -85,36 +85,26 @@ impl Shard {
         let to = self.slot(slot).lead().and_then(|lead| lead.change.target()).map(|target| target[0]);
         let state = self.cluster().expect("only a member freezes a slot");
         let known = |node: &NodeId| state.slots.runs().iter().any(|run| run.primary() == *node);
-        Refusal::Park(match to.filter(known).filter(|node| state.members.contains_key(node)) {
-            Some(node) => format!("ASK {slot} {}", self.endpoint_of(state, node, slot)).into(),
-            None => TRY_AGAIN.into(),
-        })
-    }
-
-    /// A member's endpoint for a slot, as redirections name it. Clients split at the last colon, so an IPv6 address has no brackets.
-    fn endpoint_of(&self, state: &ClusterState, node: NodeId, slot: SlotId) -> String {
-        let (spec, hostname) = (&state.members[&node].spec, state.hostnames.get(&node));
-        format!(
-            "{}:{}",
-            self.refusals.endpoint_type.endpoint(&spec.host, hostname.map_or("", String::as_str)),
-            state.port_for_slot(node, slot, false)
-        )
+        match to.filter(known).filter(|node| state.members.contains_key(node)) {
+            Some(node) => Refusal::Ask(Redirection::new(slot, node, state, self.refusals.endpoint_type)),
+            None => Refusal::Park(TRY_AGAIN.into()),
+        }
     }
 
     /// Where a removed node sends clients. Its last map may still name itself; any member can redirect them further.
-    fn redirect_after_removal(&self, slot: SlotId) -> Option<String> {
+    fn redirect_after_removal(&self, slot: SlotId) -> Option<Refusal> {
         let state = self.cluster()?;
         let planned = state.plan.as_ref().and_then(|plan| plan.targets.run_of(slot));
         let primaries = state.slots.run_of(slot).into_iter().chain(planned).map(|run| run.primary());
         let node = primaries.chain(state.members.keys().copied()).find(|node| *node != self.options.me)?;
-        Some(format!("MOVED {slot} {}", self.endpoint_of(state, node, slot)))
+        Some(Refusal::Redirect(Redirection::new(slot, node, state, self.refusals.endpoint_type)))
     }
 
     pub(crate) fn moved(&self, slot: SlotId) -> Refusal {
         if let Some(error) = &self.refusals.of_data {
             return self
                 .redirect_after_removal(slot)
-                .map_or_else(|| Refusal::Unavailable(error.to_string()), Refusal::Redirect);
+                .unwrap_or_else(|| Refusal::Unavailable(error.to_string()));
         }
         let Membership::Member { state, incarnation } = &self.standing else {
             let lone = matches!(self.standing, Membership::Lone);
@@ -142,6 +132,6 @@ impl Shard {
                 "CLUSTERDOWN Hash slot {slot} is led by {address}, which is down"
             ));
         }
-        Refusal::Redirect(format!("MOVED {slot} {}", self.endpoint_of(state, primary, slot)))
+        Refusal::Redirect(Redirection::new(slot, primary, state, self.refusals.endpoint_type))
     }
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{OwnedCommand, ReserveLog};
 use crate::distributed::Blob;
+use crate::receipts::Stamp;
 use crate::slot::Serve;
 use crate::{CommitWait, Membership, Refusal, Shard, limits};
 
@@ -43,21 +44,25 @@ pub struct Listed {
 
 impl Shard {
     /// Executes `KEYS`, `DBSIZE`, `RANDOMKEY`, `SCAN`, `FLUSHDB` or `FLUSHALL` on those of `slots` that are served here.
-    /// They must ascend.
+    /// They must ascend. A flush that comes again with the same ticket leaves out the slots that it has flushed here.
     pub fn execute_on_list(
         &mut self,
         now: Now,
         (command, version): (&OwnedCommand, Version),
-        slots: &[SlotId],
+        (slots, stamp): (&[SlotId], &Stamp),
         room: &ReserveLog<'_>,
     ) -> Listed {
         let (writes, mut refusal) = (is_flush(command.spec), None);
         self.check_lease(now);
         let (served, missed): (Vec<SlotId>, _) = slots.iter().partition(|slot| {
             let admitted = match self.tables.local_slots().has(**slot) {
-                true => self
-                    .admit(**slot, writes)
-                    .and_then(|()| if writes { self.admit_whole(**slot) } else { Ok(()) }),
+                true => self.admit(**slot, writes).and_then(|()| {
+                    if writes {
+                        self.admit_stamp(**slot, stamp).and_then(|()| self.admit_whole(**slot))
+                    } else {
+                        Ok(())
+                    }
+                }),
                 false => Err(Refusal::Locked),
             };
             admitted.map_err(|why| refusal = Some(why)).is_ok()
@@ -75,7 +80,14 @@ impl Shard {
                 }
             }
         } else {
-            self.run_on_slots(now, (command, version), &served, &mut out, room);
+            let mut open = served.clone();
+            for (earlier, done) in stamp.ticket.iter().flat_map(|ticket| self.receipts.flushes_of(*ticket)) {
+                open.retain(|slot| !done.contains(*slot) || self.is_outdated(*slot, *earlier));
+            }
+            self.run_on_slots(now, (command, version), &open, &mut out, room);
+            if let Some(ticket) = stamp.ticket.filter(|_| !open.is_empty() && out.first() == Some(&b'+')) {
+                self.receipts.remember_flush(ticket, open.into_iter().collect());
+            }
             Found::Reply(Blob(out))
         };
         Listed { found, missed, refusal, waits: self.end_inline(now, (&served, false), room) }

@@ -11,7 +11,7 @@ use carousel_shard::testing::request;
 
 use super::driver::Machine;
 use super::history::{Fate, Operation};
-use super::settled::SettledWrite;
+
 use super::{BankEvent, parse};
 use crate::coordination::{list, number, text};
 use crate::events::At;
@@ -307,10 +307,7 @@ impl World {
         let task = self.bank.clients[client].task.as_ref().expect("it has one");
         let lines = &self.bank.history.operations[task.operation.expect("it has begun")].commands;
         let transaction = match &task.once {
-            None if task.kind == Kind::Note => {
-                let until_ns = self.clock(at.node).mono_ns + self.bank.timeout_ns;
-                return Machine::Write(SettledWrite::new(request(&lines[0]), until_ns));
-            }
+            None if task.kind == Kind::Note => return Machine::Command(Some(request(&lines[0]))),
             Some((line, _)) => Transaction::of_batch(&request(line)).expect("a valid batch"),
             None => {
                 let check = |account: &usize| {

@@ -9,10 +9,8 @@ use carousel_shard::distributed::{
 };
 
 use super::BankEvent;
-use super::settled::{Move, SettledWrite};
 use super::transport::Request;
 use crate::events::At;
-use crate::scenario::MS;
 use crate::world::World;
 
 /// One sending of a driver. Answers to its earlier ones are ignored.
@@ -31,7 +29,6 @@ pub enum Machine {
     Round(Round),
     /// A command on one slot, which is sent once. `None` when it has been sent.
     Command(Option<OwnedCommand>),
-    Write(SettledWrite),
 }
 
 /// A task of a node.
@@ -52,14 +49,14 @@ impl Driver {
             Machine::Coordinator(coordinator) => Some(coordinator.as_mut()),
             Machine::Recovery(recovery) => Some(recovery),
             Machine::Round(round) => Some(round),
-            Machine::Command(_) | Machine::Write(_) => None,
+            Machine::Command(_) => None,
         }
     }
 
     /// What its client is told when it is done. A coordinator has replied before.
     fn into_outcome(mut self) -> Option<Outcome> {
         Some(match (self.machine, self.results.pop().map(|(_, delivery)| delivery)) {
-            (Machine::Coordinator(_) | Machine::Recovery(_) | Machine::Write(_), _) => return None,
+            (Machine::Coordinator(_) | Machine::Recovery(_), _) => return None,
             (Machine::Round(round), _) => match round.refusal().map(String::from).or(round.silence()) {
                 Some(why) => Outcome::Refused(why),
                 // The receipts of a watch, as pairs of slot and receipt.
@@ -152,20 +149,6 @@ impl World {
                 && let Some(command) = command.take()
             {
                 break (vec![Request::Command(command)], now.mono_ns + self.bank.timeout_ns);
-            }
-            if let Machine::Write(write) = &mut driver.machine {
-                let result = has_sent.then(|| driver.results.pop().map(|(_, delivery)| delivery));
-                let state = self.group.state(self.nodes[at.node].process.as_ref().expect("it runs").view);
-                let epochs =
-                    (state.slots.run_of(write.slot()).expect("it has a run").epoch, state.last_epoch);
-                match write.next((sender.driver, now.mono_ns), result, epochs, &mut self.bank.tally) {
-                    Move::Send(request) => break (vec![request], now.mono_ns + self.bank.timeout_ns / 2),
-                    Move::Pause => break (Vec::new(), now.mono_ns + 10 * MS),
-                    Move::End(outcome) => {
-                        self.bank.drivers.remove(&sender.driver);
-                        return self.conclude(client.expect("a write has one"), sender.driver, Some(outcome));
-                    }
-                }
             }
             match driver.protocol().map_or(Next::Done, |protocol| protocol.next(now)) {
                 Next::Send { steps, until_ns } => {

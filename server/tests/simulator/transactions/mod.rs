@@ -6,10 +6,11 @@
 //! | module | job |
 //! |---|---|
 //! | `client` | chooses requests, and notes their outcomes |
-//! | `driver` | runs coordinators and recoveries on nodes, as `proxy::transaction` does |
-//! | `transport` | carries their messages, and serves them as `proxy::serve` does |
+//! | `driver` | runs coordinators and recoveries on nodes, as `remote::transaction` does |
+//! | `transport` | carries their messages, and serves them as `remote::serve` does |
 //! | `history` | checks atomicity, the total, strict serializability and every reply |
 //! | `cuts` | takes cuts and reads the feeds, and checks them against the history |
+//! | `relay` | another workload on this network: the pipelines of proxy ports |
 //! | `crash` | runs one transaction with a crash at a chosen message |
 
 mod client;
@@ -17,7 +18,7 @@ mod crash;
 mod cuts;
 mod driver;
 mod history;
-mod settled;
+mod relay;
 mod tests;
 mod transport;
 
@@ -65,6 +66,8 @@ pub enum BankEvent {
     Answer { to: Sender, slot: SlotId, from: Option<At>, delivery: Delivery },
     /// Something happens in a cut.
     Cut(CutEvent),
+    /// Something happens to a pipeline, on this node.
+    Relay(usize, relay::RelayEvent),
 }
 
 impl BankEvent {
@@ -75,6 +78,7 @@ impl BankEvent {
             Self::Resume(sender) | Self::Answer { to: sender, .. } => Some(sender.node),
             Self::Arrive(message) => Some(message.to),
             Self::Cut(event) => event.node(),
+            Self::Relay(node, _) => Some(*node),
         }
     }
 }
@@ -117,6 +121,7 @@ pub struct Bank {
     transport: Transport,
     history: History,
     cuts: Cuts,
+    relay: relay::Pipelines,
     tally: Tally,
     /// The setting `write-timeout`.
     timeout_ns: u64,
@@ -241,6 +246,7 @@ impl World {
     /// Handles an event of this workload.
     pub fn handle_bank_event(&mut self, event: BankEvent) {
         match event {
+            BankEvent::Relay(_, event) => self.handle_relay_event(event),
             BankEvent::Act(client) => self.act(client),
             BankEvent::Disconnect { client, driver } => self.conclude(client, driver, None),
             BankEvent::Resume(sender) => self.resume(sender),

@@ -39,8 +39,6 @@ const EXERCISED: &[(&str, u64)] = &[
     ("transfers with MSETNX", 110),
     ("transfers with WATCH", 70),
     ("plain writes", 110),
-    ("writes settled as executed", 2),
-    ("writes settled as not executed", 5),
     ("plain reads", 1_900),
     ("reads of several slots in one step", 25),
     ("audits", 100),
@@ -95,7 +93,7 @@ fn report((seed, violation): &(u64, Violation)) -> String {
 }
 
 /// Runs all cases, and returns the failures and the sum of the tallies.
-fn run_all(
+pub(super) fn run_all(
     first: u64,
     count: u64,
     run_one: impl Fn(u64) -> Result<Tally, Violation> + Sync,
@@ -223,11 +221,6 @@ fn a_participant_that_decides_alone_is_found() {
 #[test]
 fn a_decision_that_is_lost_in_a_failover_is_found() {
     is_found(Bug::DecisionBeforeCommit, "took effect in part");
-}
-
-#[test]
-fn a_write_that_is_sent_again_although_it_had_taken_effect_is_found() {
-    is_found(Bug::ResendExecuted, "took effect twice");
 }
 
 #[test]

@@ -10,9 +10,8 @@ use carousel_protocol::SlotId;
 use carousel_protocol::resp::Version;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::{Action, Answer, Blob, Delivery, Step, StepContext, Undelivered};
-use carousel_shard::receipts::{Inquiry, Ticket};
 use carousel_shard::testing::room;
-use carousel_shard::{CommitWait, CommitWaitState, Refusal, Shard};
+use carousel_shard::{CommitWait, CommitWaitState, Refusal};
 
 use super::BankEvent;
 use super::crash::Moment;
@@ -21,9 +20,9 @@ use crate::events::{At, Event, Life};
 use crate::scenario::{MS, US};
 use crate::world::World;
 
-/// The longest wait for a slot or a key, as in `proxy::serve`.
+/// The longest wait for a slot or a key, as in `remote::serve`.
 const WAIT_NS_MAX: u64 = 500 * MS;
-/// The time for an answer's way back, as in `proxy::transaction`.
+/// The time for an answer's way back, as in `remote::transaction`.
 const RETURN_NS: u64 = 70 * MS;
 
 /// What a primary is asked for.
@@ -31,16 +30,13 @@ const RETURN_NS: u64 = 70 * MS;
 pub enum Request {
     Step(Step),
     Command(OwnedCommand),
-    Ticketed(Ticket, OwnedCommand),
-    Settle(Inquiry),
 }
 
 impl Request {
     pub fn slot(&self) -> SlotId {
         match self {
             Self::Step(step) => step.slot,
-            Self::Command(command) | Self::Ticketed(_, command) => command.slots()[0],
-            Self::Settle(inquiry) => inquiry.slot,
+            Self::Command(command) => command.slots()[0],
         }
     }
 }
@@ -89,7 +85,7 @@ fn undelivered(reason: &str, is_uncertain: bool) -> Delivery {
 }
 
 impl World {
-    fn is_message_fault(&mut self, one_in: u64) -> bool {
+    pub(super) fn is_message_fault(&mut self, one_in: u64) -> bool {
         self.bank.has_message_faults && self.rng.one_in(one_in)
     }
 
@@ -97,7 +93,7 @@ impl World {
         self.bank.transport.stranded_until.get(&node).is_some_and(|until| self.now < *until)
     }
 
-    fn is_cut(&self, from: usize, to: usize) -> bool {
+    pub(super) fn is_cut(&self, from: usize, to: usize) -> bool {
         self.blocked[from][to] && !self.is_stranded(from) && !self.is_stranded(to)
     }
 
@@ -142,7 +138,7 @@ impl World {
     }
 
     /// Most late messages meet their own transaction, and some arrive when it is long over.
-    fn lateness(&mut self) -> u64 {
+    pub(super) fn lateness(&mut self) -> u64 {
         let most = self.rng.pick(&[2, 2, 20, 1_500]) * MS;
         self.rng.between(100 * US, most)
     }
@@ -217,8 +213,7 @@ impl World {
                 }
                 Err(refusal) if refusal.waits() && self.now < kept.deadline => {
                     let is_new = self.now + kept.message.wait_ns == kept.deadline;
-                    let is_counted =
-                        is_new && matches!(kept.message.request, Request::Command(_) | Request::Ticketed(..));
+                    let is_counted = is_new && matches!(kept.message.request, Request::Command(_));
                     self.bank
                         .tally
                         .add("plain commands that met a held key", is_counted && refusal == Refusal::Held);
@@ -267,27 +262,11 @@ impl World {
                 let waits = command.execute(core, now, Version::Resp2, &mut reply, &room)?;
                 Ok((Answer::Replies(vec![Blob(reply)]), waits))
             }
-            Request::Ticketed(ticket, command) => {
-                let mut reply = Vec::new();
-                let execute =
-                    |core: &mut Shard| command.execute(core, now, Version::Resp2, &mut reply, &room);
-                let (waits, _) = core.with_receipt((command.slots()[0], *ticket), |_| (), execute)?;
-                Ok((Answer::Replies(vec![Blob(reply)]), waits))
-            }
-            Request::Settle(inquiry) => match core.settle(now, std::slice::from_ref(inquiry)).remove(0) {
-                Some((settled, wait)) => Ok((super::settled::answer_of(settled), vec![wait])),
-                None => Err(Refusal::Unavailable("TRYAGAIN it is not the primary".into())),
-            },
         }
     }
 
     /// Counts a step that has been executed, and causes the faults that aim at this moment.
     fn after_execution(&mut self, message: &Message, answer: &Answer) {
-        // Random faults rarely hit the short time between a write and its answer.
-        if matches!(message.request, Request::Ticketed(..)) && self.is_message_fault(40) {
-            let lasts = self.rng.between(100 * MS, 1_800 * MS);
-            self.strand(message.to, lasts);
-        }
         let (Request::Step(Step { slot, action }), node) = (&message.request, message.to) else { return };
         if self.trace.is_printed() {
             let (action, answer, from) = (format!("{action:?}"), format!("{answer:?}"), message.from.node);

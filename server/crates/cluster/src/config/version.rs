@@ -8,7 +8,7 @@ use std::fmt;
 use super::{ClusterState, ConfigCommand};
 
 /// The newest peer protocol that this build speaks.
-pub const PEER_VERSION: u16 = 5;
+pub const PEER_VERSION: u16 = 6;
 /// The oldest one. A cluster that has stored no version uses it.
 pub const PEER_VERSION_MIN: u16 = 2;
 
@@ -49,6 +49,8 @@ pub enum Feature {
     Search,
     /// Reports of hot and big keys and slots, and stand-ins after a failover.
     Balance,
+    /// Batches of any requests on proxy links, several at a time.
+    Relay,
 }
 
 impl Feature {
@@ -68,6 +70,7 @@ impl Feature {
             | Self::Extensions
             | Self::Search
             | Self::Balance => 5,
+            Self::Relay => 6,
         }
     }
 
@@ -88,6 +91,7 @@ impl Feature {
             Self::ReadsAcross => "Reads of several slots in one step",
             Self::Feed => "Feeds, cuts and standbys",
             Self::Search => "Search indexes",
+            Self::Relay => "Relayed batches",
             Self::Balance => "Reports of load and size",
             Self::Extensions => "JSON and the probabilistic types",
         }

@@ -304,18 +304,11 @@ fn error_prefixes(shards: &[Arc<ShardMetrics>]) -> BTreeMap<String, u64> {
 }
 
 impl ShardMetrics {
-    /// Counts one executed request, in the total and for its command.
+    /// Counts executed requests, in the total and for their command.
     #[inline]
-    pub fn command(&self, entry: EntryId) {
-        self.commands.add(1);
-        self.commands_by_id.calls[entry.index()].add(1);
-    }
-
-    /// Takes back [`Self::command`]: the request was not executed. It has to wait, and is counted again when it is its turn, or
-    /// was refused.
-    pub fn command_not_executed(&self, entry: EntryId) {
-        self.commands.sub(1);
-        self.commands_by_id.calls[entry.index()].sub(1);
+    pub fn command(&self, entry: EntryId, calls: u64) {
+        self.commands.add(calls);
+        self.commands_by_id.calls[entry.index()].add(calls);
     }
 
     /// Stores the numbers of keys that clients see, by database.
@@ -326,14 +319,6 @@ impl ShardMetrics {
     /// Stores how far the replicas of this shard's slots are behind.
     pub fn set_replica_lag(&self, lag: BTreeMap<NodeId, Lag>) {
         *self.replica_lag.lock().unwrap_or_else(PoisonError::into_inner) = lag;
-    }
-
-    /// Counts a failure where what an executed request has answered is an error.
-    #[inline]
-    pub fn command_answered(&self, entry: EntryId, reply: &[u8]) {
-        if reply.first() == Some(&b'-') {
-            self.command_failed(entry, reply);
-        }
     }
 
     /// Counts a request that executed and answered with this error.
@@ -456,8 +441,8 @@ mod tests {
     fn totals_add_up_over_shards_and_start_over_at_a_reset() {
         let shards: [Arc<ShardMetrics>; 2] = Default::default();
         let [get, set] = [CommandId::Get, CommandId::Set].map(EntryId::from);
-        shards[0].command(get);
-        shards[1].command(get);
+        shards[0].command(get, 1);
+        shards[1].command(get, 1);
         shards[1].command_failed(set, b"-WRONGTYPE Operation\r\n");
         shards[0].command_rejected(set, b"ERR wrong number of arguments");
         shards[0].error(b"-ERR unknown command\r\n");
@@ -471,7 +456,7 @@ mod tests {
         let prefixes: Vec<_> =
             before.error_prefixes.iter().map(|(word, count)| (word.as_str(), *count)).collect();
         assert_eq!(prefixes, [("ERR", 2), ("WRONGTYPE", 1)]);
-        shards[0].command(get);
+        shards[0].command(get, 1);
         shards[0].error(b"OOM command not allowed");
         shards[0].keys.sub(1);
         let since = Totals::of(&shards).since(&before);

@@ -86,6 +86,11 @@ impl Running {
         runs.iter().find(|run| run.is_busy()).map_or(Kind::Script, |run| run.kind()).busy_error()
     }
 
+    /// Whether there is no script to kill.
+    pub fn is_idle(&self) -> bool {
+        self.0.runs.lock().is_empty()
+    }
+
     /// The function that has been running for the longest time.
     pub fn oldest_function(&self) -> Option<Arc<Run>> {
         self.0.runs.lock().iter().filter(|run| run.function.is_some()).min_by_key(|run| run.started).cloned()

@@ -1,5 +1,6 @@
 //! Drives one transaction through its phases, and starts it again after a conflict.
 
+use crate::command::OwnedCommand;
 use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_commands::Now;
@@ -184,6 +185,11 @@ impl Coordinator {
     /// Aborts the transaction at its next chance, unless its decision has been sent.
     pub fn abandon(&mut self) {
         self.is_abandoned = true;
+    }
+
+    /// The transaction's commands.
+    pub fn commands(&self) -> &[OwnedCommand] {
+        &self.transaction.commands
     }
 
     fn enter(&mut self, phase: Phase, steps: impl IntoIterator<Item = (SlotId, Action)>, until_ns: u64) {

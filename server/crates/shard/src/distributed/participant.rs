@@ -122,6 +122,8 @@ impl Shard {
         self.keep_memory_posted();
         let is_early = match (action, &answer) {
             (Action::Prepare(prepare), Ok(Answer::Vote(_))) => prepare.work.is_none(),
+            // If the slot loses what the watch has seen, it has a new primary, and the `EXEC` fails.
+            (Action::Watch { .. }, _) => true,
             (Action::Decide { .. }, _) => is_planted(Bug::DecisionBeforeCommit),
             _ => false,
         };

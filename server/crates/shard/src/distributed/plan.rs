@@ -35,7 +35,7 @@ const COMMANDS_TOO_LONG: &str = "LIMIT A transaction over several slots may have
 
 /// Commands that are to be executed atomically, if all conditions hold.
 pub struct Transaction {
-    commands: Vec<OwnedCommand>,
+    pub(super) commands: Vec<OwnedCommand>,
     checks: Vec<Check>,
     pub(super) version: Version,
     /// For a `CO.EXEC`: its home, and its `ONCE` clause.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::Refusal;
 use carousel_commands::Now;
 use carousel_protocol::SlotId;
 
@@ -81,9 +80,7 @@ impl Round {
     /// Why a slot has not answered, for a person. `None` if all have.
     pub fn silence(&self) -> Option<String> {
         let slot = self.pending.keys().next()?;
-        let reason =
-            self.reason.as_deref().filter(|text| !matches!(Refusal::decode(text), Refusal::Redirect(_)));
-        Some(match reason.and_then(|text| text.split_once(' ')) {
+        Some(match self.reason.as_ref().and_then(|text| text.split_once(' ')) {
             Some((_, words)) => format!("slot {slot} is not available ({words})"),
             None => format!("slot {slot} has not answered in time"),
         })

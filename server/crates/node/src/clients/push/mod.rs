@@ -208,27 +208,22 @@ impl Client {
         })
     }
 
-    /// Adds everything that is queued to `replies`, which answer all requests that have been executed.
-    #[inline]
-    pub fn drain_pushes(&self, replies: &mut Vec<u8>) {
-        if self.has_pushes() {
-            self.drain_pending(replies);
-        }
-    }
-
+    /// Takes everything that is queued: what precedes the latest replies, and what follows them. All requests that have been executed
+    /// must have their replies.
     #[cold]
-    fn drain_pending(&self, replies: &mut Vec<u8>) {
+    pub fn drain_pushes(&self) -> [Vec<u8>; 2] {
+        let (mut before, mut after) = (Vec::new(), Vec::new());
         self.pushes.change(|state| {
-            (state.is_woken, state.writing_bytes) = (false, 0);
+            state.is_woken = false;
             // With RESP2, one of the replies may be the confirmation that starts subscriber mode.
             if self.version() == Version::Resp3 {
-                let mut before = Vec::new();
                 self.encode_invalidations(&state.invalidations.take_undeferred(), &mut before);
-                replies.splice(0..0, before);
             }
-            self.encode_invalidations(&std::mem::take(&mut state.invalidations), replies);
-            replies.extend(std::mem::take(&mut state.messages));
+            self.encode_invalidations(&std::mem::take(&mut state.invalidations), &mut after);
+            after.extend(std::mem::take(&mut state.messages));
+            state.writing_bytes = 0;
         });
+        [before, after]
     }
 }
 

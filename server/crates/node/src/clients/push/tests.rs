@@ -15,9 +15,7 @@ fn invalidate(client: &Client, key: &[u8]) {
 }
 
 fn drained(client: &Client, replies: &str) -> String {
-    let mut replies = replies.as_bytes().to_vec();
-    client.drain_pushes(&mut replies);
-    String::from_utf8(replies).unwrap().replace("\r\n", "|")
+    String::from_utf8(client.drain_pushes().join(replies.as_bytes())).unwrap().replace("\r\n", "|")
 }
 
 #[test]

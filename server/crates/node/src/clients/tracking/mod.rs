@@ -10,7 +10,7 @@ mod tracker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use carousel_protocol::{ShardId, SlotId};
 pub use feed::{Changes, FeedCursor};
@@ -28,6 +28,8 @@ pub struct ClientTracking {
     /// By client id.
     trackers: Mutex<BTreeMap<u64, Arc<Tracker>>>,
     following: Mutex<Following>,
+    /// See [`Self::reports`].
+    reports: AtomicU64,
 }
 
 /// Which keys a client tracks.
@@ -83,6 +85,7 @@ impl ClientTracking {
             tables: (0..shard_count).map(|_| Arc::default()).collect(),
             trackers: Mutex::default(),
             following: Mutex::new(Following::No),
+            reports: AtomicU64::new(0),
         }
     }
 
@@ -129,11 +132,22 @@ impl ClientTracking {
 
     /// Invalidates all keys for this node's clients.
     pub fn invalidate_here(&self) {
+        self.note_report();
         let trackers = self.trackers.lock();
         if !trackers.is_empty() {
             self.tables.iter().for_each(|table| table.forget_all());
             trackers.values().for_each(|tracker| tracker.invalidate(None));
         }
+    }
+
+    /// Counts a report of changes on another node. Call it before their invalidations.
+    pub fn note_report(&self) {
+        self.reports.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// The number of those reports. A key that is tracked only after it was read may have missed one.
+    pub fn reports(&self) -> u64 {
+        self.reports.load(Ordering::SeqCst)
     }
 
     /// Sums over all shards.
@@ -149,21 +163,54 @@ impl ClientTracking {
     }
 }
 
+/// Tracks the keys of one request, on whichever thread that runs.
+#[derive(Clone)]
+pub struct RequestTracker {
+    tracking: Arc<ClientTracking>,
+    tracker: Arc<Tracker>,
+    /// The client may cache what it reads.
+    pub tracks_reads: bool,
+    defers: bool,
+}
+
+impl RequestTracker {
+    /// See [`TrackingHandle::note_request`].
+    pub fn note(&self, shard: ShardId, slot: SlotId, key: &[u8], is_read: bool) {
+        if self.defers {
+            self.tracker.client.defer_invalidation(key);
+        }
+        if is_read && self.tracks_reads {
+            self.tracking.table(shard).track(slot, key, &self.tracker);
+        }
+    }
+
+    /// Tells the client not to keep a key, or with `None` any key.
+    pub fn invalidate(&self, key: Option<&[u8]>) {
+        self.tracker.invalidate(key);
+    }
+}
+
 impl TrackingHandle {
     /// The client is about to execute a command on a key of that shard and slot.
     pub fn note_request(&self, shard: ShardId, slot: SlotId, key: &[u8], is_read: bool) {
-        // Nothing orders the messages on another connection with the replies on this one.
-        if self.redirect().is_none_or(|id| id == self.tracker.client.id) {
-            self.tracker.client.defer_invalidation(key);
-        }
-        let is_tracked = match self.mode {
+        self.for_next_request().note(shard, slot, key, is_read);
+    }
+
+    /// How the keys of the client's next request are tracked.
+    pub fn for_next_request(&self) -> RequestTracker {
+        let tracks_reads = match self.mode {
             TrackingMode::All => true,
             TrackingMode::OptIn => self.caching_override,
             TrackingMode::OptOut => !self.caching_override,
             TrackingMode::Broadcast => false,
         };
-        if is_read && is_tracked {
-            self.tracking.table(shard).track(slot, key, &self.tracker);
+        // Nothing orders the messages on another connection with the replies on this one.
+        let defers = self.redirect().is_none_or(|id| id == self.tracker.client.id);
+        RequestTracker {
+            tracking: self.tracking.clone(),
+            tracker: self.tracker.clone(),
+            tracks_reads,
+            defers,
         }
     }
 

@@ -285,7 +285,7 @@ mod tests {
         for key in keys {
             handle.note_request(ShardId(0), key_slot(key.as_bytes()), key.as_bytes(), true);
         }
-        handle.tracker.client.drain_pushes(&mut Vec::new());
+        handle.tracker.client.drain_pushes();
     }
 
     fn change(keys: &TrackingTable, key: &str, author: u64) {
@@ -365,8 +365,7 @@ mod tests {
         read(&client, &["a", "b"]);
         assert_eq!(told(&client), 0);
         client.note_request(ShardId(0), key_slot(b"c"), b"c", true);
-        let mut messages = Vec::new();
-        clients[0].drain_pushes(&mut messages);
+        let messages = clients[0].drain_pushes().concat();
         assert_eq!(messages.iter().filter(|byte| **byte == b'>').count(), 1);
         assert_eq!(keys.counts(), (2, 2));
     }

@@ -1,0 +1,149 @@
+//! Which earlier requests of its client a request must wait for.
+//!
+//! Requests on one slot keep their order. Others may overtake each other, except where applications depend on it:
+//!
+//! * A producer stores a job and then pushes its name to a queue. So a push waits for the commit of earlier writes to other slots.
+//! * A subscriber reads what a message is about. So a message waits for the execution of all earlier requests.
+
+use carousel_cluster::SlotMask;
+use carousel_protocol::SlotId;
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
+
+/// What a request uses. The driver executes all but those on one slot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Reach {
+    /// One slot.
+    Slot(SlotId),
+    /// These slots.
+    Slots(Box<[SlotId]>),
+    /// Any slot.
+    Any,
+    /// No slot: it publishes.
+    Message,
+}
+
+/// What decides when a request is sent, and whether again.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Traits {
+    /// It must not be executed twice.
+    pub writes: bool,
+    /// It writes something that a consumer may depend on.
+    pub stores: bool,
+    /// It can wake a consumer.
+    pub pushes: bool,
+    /// It is a script that may publish, and must not overtake earlier messages.
+    pub publishes: bool,
+    /// It names a script by its digest.
+    pub needs_sources: bool,
+    /// It is a blocking command, which is dropped once its client has left.
+    pub needs_client: bool,
+    /// After a refusal its caller decides what to do.
+    pub is_sent_once: bool,
+    /// Once it has its reply it goes on as a [`Reach::Message`], which makes the final one.
+    pub has_sequel: bool,
+    /// The number of an `EXEC`'s commands.
+    pub queued: u32,
+}
+
+impl Traits {
+    /// Those of a data command.
+    #[inline]
+    pub fn of(spec: &CommandSpec) -> Self {
+        let mut traits = Self::default();
+        traits.add(spec);
+        traits
+    }
+
+    /// Adds those of a data command.
+    #[inline]
+    pub fn add(&mut self, spec: &CommandSpec) {
+        use CommandId::{
+            Expire, ExpireAt, LPush, LPushX, LTrim, PExpire, PExpireAt, RPush, RPushX, XAdd, XTrim, ZAdd,
+        };
+        let writes = spec.flags.contains(Flags::WRITE);
+        self.writes |= writes;
+        match spec.id {
+            LPush | RPush | LPushX | RPushX | XAdd | ZAdd => self.pushes = true,
+            // Upkeep often follows each push. Waiting for it would send the pushes one by one.
+            Expire | PExpire | ExpireAt | PExpireAt | LTrim | XTrim => {}
+            _ => self.stores |= writes,
+        }
+    }
+}
+
+/// How far a request without a reply has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    Waiting,
+    Started,
+    Executed,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Stores {
+    #[default]
+    None,
+    In(SlotId),
+    InSeveral,
+}
+
+/// A summary of the earlier requests that have no reply yet. One that is outdated allows less, never more.
+#[derive(Default)]
+pub(crate) struct Earlier {
+    /// Their slots, if any request needs to know them.
+    used: Option<Box<SlotMask>>,
+    /// The slots on which nothing may follow them yet.
+    closed: Option<Box<SlotMask>>,
+    are_all_closed: bool,
+    stores: Stores,
+    has_any: bool,
+    has_messages: bool,
+    has_unexecuted: bool,
+}
+
+impl Earlier {
+    /// Without `notes_slots`, it never allows a request on several slots.
+    pub(crate) fn new(notes_slots: bool) -> Self {
+        Self { used: notes_slots.then(Box::default), ..Self::default() }
+    }
+
+    #[inline]
+    pub(crate) fn allows(&self, reach: &Reach, traits: Traits) -> bool {
+        let is_stored = |own: Stores| !traits.pushes || self.stores == Stores::None || self.stores == own;
+        !(self.are_all_closed || traits.publishes && self.has_messages)
+            && match reach {
+                Reach::Slot(slot) => {
+                    self.closed.as_ref().is_none_or(|closed| !closed.contains(*slot))
+                        && is_stored(Stores::In(*slot))
+                }
+                Reach::Slots(slots) => {
+                    self.used.as_ref().is_some_and(|used| !slots.iter().any(|slot| used.contains(*slot)))
+                        && is_stored(Stores::None)
+                }
+                Reach::Any => !self.has_any,
+                Reach::Message => !self.has_unexecuted,
+            }
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, reach: &Reach, traits: Traits, progress: Progress) {
+        let (slots, closes) = match reach {
+            Reach::Slot(slot) => (std::slice::from_ref(slot), progress == Progress::Waiting),
+            Reach::Slots(slots) => (&slots[..], true),
+            Reach::Any | Reach::Message => (&[][..], false),
+        };
+        for &slot in slots {
+            self.used.iter_mut().for_each(|used| used.insert(slot));
+            if closes {
+                self.closed.get_or_insert_default().insert(slot);
+            }
+            if traits.stores && self.stores != Stores::In(slot) {
+                self.stores = if self.stores == Stores::None { Stores::In(slot) } else { Stores::InSeveral };
+            }
+        }
+        self.has_any = true;
+        self.are_all_closed |= matches!(reach, Reach::Any);
+        self.has_messages |= matches!(reach, Reach::Message) || traits.has_sequel;
+        self.has_unexecuted |= progress != Progress::Executed || traits.has_sequel;
+    }
+}

@@ -1,0 +1,234 @@
+//! Starts the requests that need not wait any longer.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use carousel_shard::distributed::Blob;
+
+use super::responses::Response;
+use super::{Action, Call, CallId, Content, Fate, PAUSE_NS_MAX, RequestId, Sender, State, Time};
+use crate::order::{Earlier, Reach};
+use crate::routes::{Routes, Target, not_served};
+use crate::wire::Batch;
+
+/// How long a call may still take after one of its slots has left its shard. A shard that works answers much sooner.
+const REROUTED_NS_MAX: u64 = 2_000_000_000;
+/// With so many bytes of replies that the client has not taken, only the requests before the first of them are sent.
+const REPLY_BYTES_MAX: usize = 16 << 20;
+const CLIENT_GONE: &str = "TRYAGAIN The client has closed its connection";
+
+/// The requests for each shard.
+type Batches = Vec<(Target, Vec<RequestId>)>;
+
+impl Sender {
+    /// Adds what must be done now to `actions`. Returns after how many nanoseconds to call this again, if that does not depend on an
+    /// event. New routes are an event too.
+    pub fn advance(
+        &mut self,
+        time: Time,
+        routes: &Rc<Routes>,
+        is_client_gone: &dyn Fn() -> bool,
+        actions: &mut Vec<Action>,
+    ) -> Option<u64> {
+        if !self.calls.is_empty() && !self.routes.as_ref().is_some_and(|own| Rc::ptr_eq(own, routes)) {
+            let left_ns = self.abandon_rerouted(time, routes, actions);
+            if !self.calls.is_empty() {
+                return left_ns;
+            }
+        }
+        if self.entries.is_empty() || !self.calls.is_empty() && (self.is_draining || routes.has_old_peers) {
+            return None;
+        }
+        if let Some(left_ns) = self.pause(time) {
+            return Some(left_ns);
+        }
+        (self.routes, self.rerouted_ns, self.is_draining) = (Some(routes.clone()), None, false);
+        if !self.doubts.is_empty() {
+            self.inquire(time, routes, actions);
+        }
+        let (mut batches, is_summary_old) = (Batches::new(), self.started.is_some());
+        self.start_all(time, routes, is_client_gone, (&mut batches, actions));
+        if is_summary_old && self.started.is_none() {
+            self.start_all(time, routes, is_client_gone, (&mut batches, actions));
+        }
+        actions
+            .extend(batches.into_iter().map(|(target, requests)| self.send(time, routes, target, requests)));
+        self.pause(time)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.reply_bytes > REPLY_BYTES_MAX
+    }
+
+    /// Begins a pause if one is due, and returns what is left of it.
+    fn pause(&mut self, time: Time) -> Option<u64> {
+        if std::mem::take(&mut self.is_pause_due) {
+            self.paused_until_ns = time.mono_ns + self.pause_ns;
+            self.pause_ns = (2 * self.pause_ns).min(PAUSE_NS_MAX);
+        }
+        self.paused_until_ns.checked_sub(time.mono_ns).filter(|left_ns| *left_ns > 0)
+    }
+
+    /// Gives up the shards that have lost a slot and do not answer, because they hang. Returns the time until then.
+    #[cold]
+    fn abandon_rerouted(&mut self, time: Time, routes: &Routes, actions: &mut Vec<Action>) -> Option<u64> {
+        loop {
+            let is_rerouted = |call: &&Call| {
+                let has_left = |slot| routes.target(slot) != Ok(call.target);
+                match &call.content {
+                    Content::Batch { requests, .. } => {
+                        requests.iter().any(|id| has_left(self.entries[id.0 - self.first].slot()))
+                    }
+                    Content::Inquiries(slots) => slots.iter().copied().any(has_left),
+                }
+            };
+            let target = self.calls.iter().find(is_rerouted)?.target;
+            let until_ns = *self.rerouted_ns.get_or_insert(time.counted_ns) + REROUTED_NS_MAX;
+            if time.counted_ns < until_ns {
+                return Some(until_ns - time.counted_ns);
+            }
+            actions.push(Action::Abandon(target));
+            for call in self.calls.iter_mut().filter(|call| call.target == target) {
+                call.response.get_or_insert(Response::Lost { is_uncertain: true });
+            }
+            self.use_responses(time, target);
+        }
+    }
+
+    /// Asks for the receipts of the requests in doubt. No batch is in flight.
+    #[cold]
+    fn inquire(&mut self, time: Time, routes: &Routes, actions: &mut Vec<Action>) {
+        let (mut by_target, mut ended) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for (&slot, doubt) in &mut self.doubts {
+            let is_over = std::mem::replace(&mut doubt.was_asked, true) && time.is_overdue(doubt.since_ns);
+            match (
+                doubt.inquiry.as_ref().filter(|_| doubt.last_write.is_some() && !is_over),
+                routes.target(slot),
+            ) {
+                (None, _) => ended.push((slot, None)),
+                (Some(inquiry), Ok(target)) => by_target.entry(target).or_default().push(inquiry.clone()),
+                (Some(_), Err(_)) => self.is_pause_due = true,
+            }
+        }
+        self.end_doubts(time, ended);
+        self.is_draining = !self.doubts.is_empty();
+        for (target, inquiries) in by_target {
+            let call =
+                self.add_call(target, Content::Inquiries(inquiries.iter().map(|one| one.slot).collect()));
+            actions.push(Action::Settle { call, target, inquiries });
+        }
+    }
+
+    /// Goes through the requests that may be waiting, and starts those that the earlier ones allow.
+    fn start_all(
+        &mut self,
+        time: Time,
+        routes: &Routes,
+        is_client_gone: &dyn Fn() -> bool,
+        (batches, actions): (&mut Batches, &mut Vec<Action>),
+    ) {
+        let (from, mut earlier) = self.started.take().filter(|_| !self.is_full()).unwrap_or_else(|| {
+            (0, Earlier::new(self.entries.iter().any(|entry| matches!(entry.reach, Reach::Slots(_)))))
+        });
+        let (end, mut are_all_started) = (self.first + self.entries.len(), true);
+        for id in (from.max(self.first)..end).map(RequestId) {
+            let entry = &mut self.entries[id.0 - self.first];
+            let is_late = *entry.since_ns.get_or_insert(time.counted_ns) != time.counted_ns;
+            match entry.state {
+                State::Waiting if earlier.allows(&entry.reach, entry.traits) => {
+                    match entry.traits.needs_client && is_late && is_client_gone() {
+                        true => self.fail(id, Fate::NotExecuted, CLIENT_GONE),
+                        false => self.start(id, time, routes, (batches, actions)),
+                    }
+                }
+                State::Answered(_) if self.reply_bytes > REPLY_BYTES_MAX => {
+                    // The wait for the client does not count towards the timeouts.
+                    return self
+                        .entries
+                        .range_mut(id.0 - self.first..)
+                        .for_each(|entry| entry.since_ns = None);
+                }
+                _ => {}
+            }
+            let entry = self.entry(id);
+            are_all_started &= entry.state != State::Waiting;
+            entry
+                .progress()
+                .into_iter()
+                .for_each(|progress| earlier.add(&entry.reach, entry.traits, progress));
+        }
+        self.started = are_all_started.then_some((end, earlier));
+    }
+
+    #[inline]
+    fn start(
+        &mut self,
+        id: RequestId,
+        time: Time,
+        routes: &Routes,
+        (batches, actions): (&mut Batches, &mut Vec<Action>),
+    ) {
+        let entry = &self.entries[id.0 - self.first];
+        let run = || Action::Run { id, request: self.encoded_of(entry).to_vec() };
+        let state = match entry.reach {
+            Reach::Slot(slot) if self.doubts.contains_key(&slot) => return,
+            Reach::Slot(slot) => {
+                let target = match routes.target(slot) {
+                    Ok(target) => target,
+                    Err(why) => return self.refuse(id, time, || not_served(slot, why)),
+                };
+                let at = batches.iter().position(|(own, _)| *own == target).unwrap_or_else(|| {
+                    batches.push((target, Vec::with_capacity(16)));
+                    batches.len() - 1
+                });
+                batches[at].1.push(id);
+                State::Started
+            }
+            Reach::Message => {
+                actions.push(if entry.reply.is_some() {
+                    Action::Continue { id, reply: entry.reply().to_vec() }
+                } else {
+                    run()
+                });
+                State::Executed
+            }
+            Reach::Slots(_) | Reach::Any if self.tasks >= self.tasks_max => return,
+            Reach::Slots(_) | Reach::Any => {
+                actions.push(run());
+                self.tasks += 1;
+                State::Started
+            }
+        };
+        self.entry(id).state = state;
+    }
+
+    fn send(&mut self, time: Time, routes: &Routes, target: Target, requests: Vec<RequestId>) -> Action {
+        let entries = requests.iter().map(|id| &self.entries[id.0 - self.first]);
+        let mut bytes = Vec::with_capacity(entries.clone().map(|entry| entry.bytes.len()).sum());
+        let (mut tickets, mut needs_sources) = (0, false);
+        for entry in entries {
+            bytes.extend_from_slice(self.encoded_of(entry));
+            tickets += 1 + u64::from(entry.traits.queued);
+            needs_sources |= entry.traits.needs_sources;
+        }
+        let first = self.take_tickets(tickets, routes);
+        let oldest = self.calls.iter().find_map(|call| match call.content {
+            Content::Batch { first, .. } if call.target == target => Some(first),
+            Content::Batch { .. } | Content::Inquiries(_) => None,
+        });
+        let (has_receipts, open_from) = (routes.receipts_by.is_some(), oldest.unwrap_or(first).number);
+        let call = self.add_call(target, Content::Batch { first, requests, sent_ns: time.mono_ns });
+        Action::Send {
+            call,
+            target,
+            batch: Batch { first, has_receipts, open_from, requests: Blob(bytes) },
+            needs_sources,
+        }
+    }
+
+    fn add_call(&mut self, target: Target, content: Content) -> CallId {
+        self.next_call += 1;
+        self.calls.push_back(Call { id: CallId(self.next_call), target, content, response: None });
+        CallId(self.next_call)
+    }
+}

@@ -1,0 +1,145 @@
+//! The order in which requests start. The simulator has the faults.
+
+use carousel_protocol::Database;
+use carousel_shard::command::{Caller, OwnedCommand};
+
+use super::*;
+use crate::wire::{Requests, Status, put_result};
+
+struct Client {
+    sender: Sender,
+    routes: Rc<Routes>,
+    time: Time,
+    is_gone: bool,
+    calls: Vec<(CallId, usize)>,
+    tasks: Vec<RequestId>,
+}
+
+impl Client {
+    fn new(lines: &[&str]) -> Self {
+        let time = Time { mono_ns: 0, counted_ns: 0, timeout_ns: 5 * PAUSE_NS_MAX };
+        let mut client = Self {
+            sender: Sender::new(1),
+            routes: Rc::new(Routes::alone(1)),
+            time,
+            is_gone: false,
+            calls: Vec::new(),
+            tasks: Vec::new(),
+        };
+        lines.iter().for_each(|line| client.add(line));
+        client
+    }
+
+    fn add(&mut self, line: &str) {
+        let command =
+            OwnedCommand::command(Database::MAIN, &Vec::from_iter(line.split(' ').map(str::as_bytes)));
+        let (reach, slot) = match command.slots()[..] {
+            [] => (Reach::Message, SlotId::new(0).unwrap()),
+            [slot] => (Reach::Slot(slot), slot),
+            ref slots => (Reach::Slots(slots.into()), slots[0]),
+        };
+        let traits = Traits { needs_client: line.starts_with("BLPOP"), ..Traits::of(command.spec) };
+        self.sender.add(
+            reach,
+            traits,
+            Caller::internal(Database::MAIN, Version::Resp2).request(command.spec, slot, command.argv()),
+            None,
+        );
+    }
+
+    /// The requests that start now, or after a pause.
+    fn started(&mut self) -> Vec<String> {
+        let (mut actions, mut lines) = (Vec::new(), Vec::new());
+        while let Some(pause_ns) =
+            self.sender.advance(self.time, &self.routes, &|| self.is_gone, &mut actions)
+        {
+            self.time.mono_ns += pause_ns;
+            self.time.counted_ns += pause_ns;
+        }
+        for action in actions {
+            let requests = match action {
+                Action::Send { call, batch, .. } => {
+                    let requests = Requests::decode(batch.requests.0);
+                    self.calls.push((call, requests.count()));
+                    requests
+                }
+                Action::Run { id, request } => {
+                    self.tasks.push(id);
+                    Requests::decode(request)
+                }
+                other => panic!("{other:?}"),
+            };
+            lines.extend((0..requests.count()).map(|at| {
+                String::from_utf8(Vec::from_iter(requests.get(at).argv.iter()).join(&b' ')).unwrap()
+            }));
+        }
+        lines
+    }
+
+    /// Gives this result to all that have started, and returns those that start next.
+    fn respond(&mut self, status: Status) -> Vec<String> {
+        for (call, count) in self.calls.drain(..) {
+            let mut results = Vec::new();
+            (0..count).for_each(|_| put_result(&mut results, status, b"TRYAGAIN"));
+            self.sender.on_results(self.time, call, results);
+        }
+        self.tasks.drain(..).for_each(|id| self.sender.on_finished(id, b"+OK\r\n".into()));
+        self.started()
+    }
+}
+
+fn stages(lines: &[&str]) -> Vec<String> {
+    let mut client = Client::new(lines);
+    let stages = std::iter::successors(Some(client.started()), |_| Some(client.respond(Status::Answered)));
+    stages.take_while(|lines| !lines.is_empty()).map(|lines| lines.join("; ")).collect()
+}
+
+#[test]
+fn a_push_waits_for_earlier_writes_to_other_slots_only() {
+    assert_eq!(
+        stages(&["SET a 1", "RPUSH q a", "SET b 1", "RPUSH q b", "LLEN q"]),
+        ["SET a 1; SET b 1", "RPUSH q a; RPUSH q b; LLEN q"]
+    );
+    assert_eq!(stages(&["SET {q}a 1", "GET b", "RPUSH q a"]).len(), 1);
+    assert_eq!(stages(&["RPUSH a 1", "EXPIRE a 9", "RPUSH b 1", "SET c 1"]).len(), 1);
+}
+
+#[test]
+fn requests_on_several_slots_wait_only_for_those_that_share_one() {
+    assert_eq!(
+        stages(&["SET a 1", "MGET a b", "MGET c d", "GET b", "GET e"]),
+        ["MGET c d; SET a 1; GET e", "MGET a b", "GET b"]
+    );
+}
+
+#[test]
+fn a_message_waits_for_the_execution_of_earlier_requests_but_not_for_their_commit() {
+    let mut client = Client::new(&["SET a 1", "PUBLISH c a", "SET b 1", "PUBLISH c b"]);
+    assert_eq!(client.started(), ["SET a 1", "SET b 1"]);
+    client.sender.on_executed(client.calls[0].0);
+    assert_eq!(client.started(), ["PUBLISH c a", "PUBLISH c b"]);
+}
+
+#[test]
+fn refused_requests_are_sent_again_in_order_until_their_time_is_over() {
+    let mut client = Client::new(&["INCR a"]);
+    client.started();
+    client.add("GET a");
+    assert_eq!(client.started(), ["GET a"], "it does not wait for the response");
+    while client.time.counted_ns < client.time.timeout_ns {
+        assert_eq!(client.respond(Status::Refused), ["INCR a", "GET a"]);
+    }
+    assert!(client.respond(Status::Refused).is_empty());
+    assert_eq!(
+        client.sender.first_answer().map(|it| (it.fate, it.reply)),
+        Some((Fate::NotExecuted, &b"-TRYAGAIN\r\n"[..]))
+    );
+}
+
+#[test]
+fn a_pop_is_not_sent_again_for_a_client_that_has_left() {
+    let mut client = Client::new(&["SET q 1", "BLPOP q 0"]);
+    client.is_gone = true;
+    assert_eq!(client.started().len(), 2);
+    assert_eq!(client.respond(Status::Refused), ["SET q 1"]);
+}

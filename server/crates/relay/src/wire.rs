@@ -1,0 +1,224 @@
+//! The bytes of requests and their results. They are part of the peer protocol. Numbers are little endian.
+//!
+//! | bytes | request | | bytes | result |
+//! |---|---|---|---|---|
+//! | 2 | slot | | 1 | [`Status`] |
+//! | 2 | database | | 4 | length |
+//! | 1 | 1: RESP3; 2: counts as a use; 4: unsharded; 8: has options | | | the reply, or the text of a refusal |
+//! | 4 | number of arguments | | | |
+//! | 4 each | their lengths; then their bytes | | | |
+//!
+//! [`Options`] follow in postcard, then the number of queued commands (4 bytes), and each of those as a request without options.
+
+use std::ops::Range;
+
+use carousel_protocol::command_table::{CommandSpec, lookup};
+use carousel_protocol::resp::{ArgRange, Argv, Version};
+use carousel_protocol::{Database, SlotId};
+use carousel_shard::Request;
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::distributed::{Blob, Check};
+use carousel_shard::receipts::Ticket;
+use serde::{Deserialize, Serialize};
+
+const RESP3: u8 = 1;
+const COUNTS_AS_USE: u8 = 2;
+const UNSHARDED: u8 = 4;
+const HAS_OPTIONS: u8 = 8;
+pub(crate) const RESULT_HEADER_BYTES: usize = 5;
+
+/// Requests of one client for one shard.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Batch {
+    /// The ticket of the first request. The others have the following numbers.
+    pub first: Ticket,
+    /// Its writes leave receipts.
+    pub has_receipts: bool,
+    /// The number of the first request to this shard that has had no response yet.
+    pub open_from: u64,
+    /// See the module.
+    pub requests: Blob,
+}
+
+impl Batch {
+    /// Whether it continues earlier batches that are still in flight.
+    pub fn follows(&self) -> bool {
+        self.open_from != self.first.number
+    }
+}
+
+/// What a request may have beside its arguments.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Options {
+    /// The commands of an `EXEC`.
+    #[serde(skip)]
+    pub queued: Vec<OwnedCommand>,
+    /// The conditions of an `EXEC`.
+    pub watched: Vec<Check>,
+    /// The user whose permissions apply inside scripts, unless it may do everything.
+    pub user: Option<String>,
+    /// The place of a blocked client in the queues of its keys.
+    pub waiter: Option<u64>,
+    /// It is only a part or an attempt of the client's request, so it does not count in the statistics. Queued commands still do.
+    pub is_part: bool,
+    /// The client caches what its scripts read.
+    pub tracks_reads: bool,
+}
+
+/// Appends a request.
+pub fn encode(out: &mut Vec<u8>, request: Request<'_>, options: Option<&Options>) {
+    let Request { slot, argv, database, version, counts_as_use, .. } = request;
+    let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
+    out.extend(database.home().unwrap_or(slot).get().to_le_bytes());
+    out.extend(database.get().to_le_bytes());
+    out.push(
+        flag(version == Version::Resp3, RESP3)
+            | flag(counts_as_use, COUNTS_AS_USE)
+            | flag(database.home().is_some(), UNSHARDED)
+            | flag(options.is_some(), HAS_OPTIONS),
+    );
+    out.extend((argv.len() as u32).to_le_bytes());
+    argv.iter().for_each(|arg| out.extend((arg.len() as u32).to_le_bytes()));
+    argv.iter().for_each(|arg| out.extend_from_slice(arg));
+    let Some(options) = options else { return };
+    *out = postcard::to_extend(options, std::mem::take(out)).expect("numbers and bytes always encode");
+    out.extend((options.queued.len() as u32).to_le_bytes());
+    for command in &options.queued {
+        let OwnedCommand { spec, database, counts_as_use, .. } = *command;
+        encode(out, Request { spec, argv: command.argv(), database, counts_as_use, slot, version }, None);
+    }
+}
+
+/// Decoded requests.
+pub struct Requests {
+    bytes: Vec<u8>,
+    args: Vec<ArgRange>,
+    list: Vec<Decoded>,
+}
+
+struct Decoded {
+    spec: &'static CommandSpec,
+    slot: SlotId,
+    database: Database,
+    flags: u8,
+    bytes: Range<usize>,
+    args: Range<usize>,
+    options: Option<Box<Options>>,
+}
+
+impl Decoded {
+    fn read(all: &[u8], rest: &mut &[u8], args: &mut Vec<ArgRange>) -> Option<Self> {
+        let slot = SlotId::new(u16::from_le_bytes(take(rest)?))?;
+        let database = Database::new(u16::from_le_bytes(take(rest)?))?;
+        let ([flags], first, mut end) = (take(rest)?, args.len(), 0_u32);
+        for _ in 0..u32::from_le_bytes(take(rest)?) {
+            let start = end;
+            end = end.checked_add(u32::from_le_bytes(take(rest)?))?;
+            args.push(ArgRange { start, end });
+        }
+        let start = all.len() - rest.len();
+        let argv = Argv::new(rest.split_off(..end as usize)?, &args[first..]);
+        let spec = lookup(argv.iter().next()?).filter(|spec| spec.arity_ok(argv.len()))?;
+        let database = database.with_home((flags & UNSHARDED != 0).then_some(slot));
+        Some(Self {
+            spec,
+            slot,
+            database,
+            flags,
+            bytes: start..start + end as usize,
+            args: first..args.len(),
+            options: None,
+        })
+    }
+
+    fn read_with_options(all: &[u8], rest: &mut &[u8], args: &mut Vec<ArgRange>) -> Option<Self> {
+        let mut this = Self::read(all, rest, args)?;
+        if this.flags & HAS_OPTIONS != 0 {
+            let mut options: Box<Options>;
+            (options, *rest) = postcard::take_from_bytes(rest).ok()?;
+            for _ in 0..u32::from_le_bytes(take(rest)?) {
+                options.queued.push(Self::read(all, rest, args)?.request(all, args).into());
+                args.truncate(this.args.end);
+            }
+            this.options = Some(options);
+        }
+        Some(this)
+    }
+
+    #[inline]
+    fn request<'a>(&self, all: &'a [u8], args: &'a [ArgRange]) -> Request<'a> {
+        let Self { spec, slot, database, flags, .. } = *self;
+        let argv = Argv::new(&all[self.bytes.clone()], &args[self.args.clone()]);
+        let version = if flags & RESP3 == 0 { Version::Resp2 } else { Version::Resp3 };
+        Request { spec, slot, argv, database, version, counts_as_use: flags & COUNTS_AS_USE != 0 }
+    }
+}
+
+impl Requests {
+    /// Decodes up to the first malformed request.
+    pub fn decode(bytes: Vec<u8>) -> Self {
+        let (mut rest, mut args, mut list) = (&bytes[..], Vec::with_capacity(64), Vec::with_capacity(16));
+        while let Some(request) = Decoded::read_with_options(&bytes, &mut rest, &mut args) {
+            list.push(request);
+        }
+        Self { bytes, args, list }
+    }
+
+    /// How many there are.
+    pub fn count(&self) -> usize {
+        self.list.len()
+    }
+
+    /// A request.
+    #[inline]
+    pub fn get(&self, index: usize) -> Request<'_> {
+        self.list[index].request(&self.bytes, &self.args)
+    }
+
+    /// Takes its options.
+    #[inline]
+    pub fn take_options(&mut self, index: usize) -> Options {
+        self.list[index].options.take().map_or_else(Options::default, |options| *options)
+    }
+
+    /// Its queued commands.
+    pub fn queued(&self, index: usize) -> &[OwnedCommand] {
+        self.list[index].options.as_ref().map_or(&[], |options| &options.queued)
+    }
+}
+
+/// What a shard has done with a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Status {
+    /// The result is its reply.
+    Answered,
+    /// It was not executed, and its slot may be served later or elsewhere. The result is the text of an error.
+    Refused,
+    /// It was not executed, and can be sent again at once.
+    Deferred,
+    /// It may have been executed.
+    Uncertain,
+    /// It was not executed, because a script needs keys of other slots.
+    NeedsOtherSlots,
+}
+
+/// Appends a result.
+pub fn put_result(out: &mut Vec<u8>, status: Status, bytes: &[u8]) {
+    out.push(status as u8);
+    out.extend((bytes.len() as u32).to_le_bytes());
+    out.extend_from_slice(bytes);
+}
+
+/// Takes the first result.
+pub fn next_result<'a>(bytes: &mut &'a [u8]) -> Option<(Status, &'a [u8])> {
+    use Status::{Answered, Deferred, NeedsOtherSlots, Refused, Uncertain};
+    let ([status], len) = (take(bytes)?, u32::from_le_bytes(take(bytes)?));
+    let status = [Answered, Refused, Deferred, Uncertain, NeedsOtherSlots].get(usize::from(status))?;
+    Some((*status, bytes.split_off(..len as usize)?))
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*first)
+}

@@ -1,0 +1,195 @@
+//! Requests that may need other nodes. [`crate::remote`] executes them.
+
+use std::sync::Arc;
+
+use carousel_commands::Now;
+use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
+use carousel_protocol::resp::Argv;
+use carousel_relay::{Fate, Options, Reach, RequestId, Traits};
+use carousel_shard::Refusal;
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::databases::needs_proxy_port;
+
+use super::input::Input;
+use super::request::{Begun, Flow, later, refused};
+use super::serve::Connection;
+use super::work::Task;
+use crate::execute::observe::Observer;
+use crate::execute::session::execute_in_session;
+use crate::execute::{each_shard, error_reply};
+use crate::plan::{Plan, Remote, Target, is_script, route};
+use crate::remote::{Relay, describe};
+
+/// What a request on several slots counts towards the bound of its connection. Few of those run at a time.
+const TRANSACTION_BYTES: usize = 16 << 10;
+/// The same for a message, which needs a call to each node.
+const MESSAGE_BYTES: usize = 1 << 10;
+const NO_MAP: &str = "CLUSTERDOWN This node has restarted, and has not reached its cluster yet";
+
+impl Connection {
+    /// Executes a request that is not queued for `EXEC`.
+    pub(super) fn run_remote(&mut self, remote: Remote, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
+        let described = match remote {
+            Remote::Slot(slot) if !self.flushes_indexes(spec) => (Reach::Slot(slot), Traits::of(spec)),
+            Remote::Publish if !self.is_monitored() => (Reach::Message, Traits::default()),
+            Remote::Atomic => match describe(&self.handle, [(spec, argv, self.database)].into_iter(), &[]) {
+                Ok(described) => described,
+                Err(text) => {
+                    self.observer.show(&self.handle, (spec, argv, self.database), false);
+                    return self.fail(&text);
+                }
+            },
+            Remote::Blocking if self.is_monitored() && !self.outbox.is_executed() => {
+                return Ok(Begun::Behind);
+            }
+            Remote::Blocking => return self.run_blocking(self.handle.now(), spec, Target::Several, argv),
+            Remote::Refused(text) => return refused(text),
+            _ => return later(Task::Remote(remote)),
+        };
+        let has_options =
+            is_script(spec) && (self.session.login.limits.is_some() || self.observer.is_tracking());
+        self.pass_on(described, (spec, argv), has_options.then(Options::default));
+        Ok(Begun::PassedOn)
+    }
+
+    /// Refuses a command on keys of an unsharded database, unless the client has sent `CLIENT FORWARD ON`.
+    #[cold]
+    pub(super) fn run_unsharded_on_client_port(
+        &mut self,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> Flow {
+        match route(spec, argv, None, Caller { database: self.database, ..self.caller() }, &self.view) {
+            Plan::Data(Target::One(_, _, home)) if self.session.forwards && !self.multi.is_open() => {
+                self.run_remote(Remote::Slot(home), spec, argv)
+            }
+            _ => refused(needs_proxy_port(self.database)),
+        }
+    }
+
+    /// Holds up a request that depends on the mode of its database, for at most `write-timeout`.
+    #[cold]
+    pub(super) fn await_map(&mut self, now: Now, plan: Plan, spec: &CommandSpec) -> Result<(), Refusal> {
+        use Remote::{AllKeys, Atomic, Batch, Blocking, Search, Slot};
+        if !matches!(plan, Plan::Remote(Slot(_) | Atomic | Blocking | Batch | AllKeys | Search))
+            && !matches!(spec.id, CommandId::Watch | CommandId::Exec)
+        {
+            return Ok(());
+        }
+        if now.mono_ns < self.consistency(now).1 + self.handle.commit_timeout_ns() {
+            return Err(Refusal::Locked);
+        }
+        match spec.id {
+            CommandId::Exec => self.discard_transaction(),
+            // It fails by itself, and makes its `EXEC` fail.
+            CommandId::Watch => return Ok(()),
+            _ => {}
+        }
+        Err(Refusal::Unavailable(NO_MAP.into()))
+    }
+
+    /// `MONITOR` shows a relayed command once it has run. To keep the order of its lines, other commands wait for that.
+    pub(super) fn is_monitored(&self) -> bool {
+        !self.handle.node.monitors.is_empty()
+    }
+
+    /// Whether a command that this node executes by itself could tell that it has overtaken relayed requests.
+    pub(super) fn follows_relayed(&self, spec: &CommandSpec) -> bool {
+        let is_own = matches!(spec.id.group(), Group::Connection | Group::Transactions)
+            || matches!(spec.id, CommandId::Time | CommandId::Wait);
+        !is_own || spec.id == CommandId::Watch || self.session.subscriber.is_some() || self.is_monitored()
+    }
+
+    #[inline]
+    pub(super) fn with_relay<T>(&self, work: impl FnOnce(&mut Relay) -> T) -> T {
+        let new =
+            || Relay::new(&self.proxy, Some(Arc::clone(&self.session.client)), Observer::of(&self.session));
+        work(self.outbox.relay.borrow_mut().get_or_insert_with(new))
+    }
+
+    /// Relays a request. Options also get what its scripts need to know of the client.
+    #[inline]
+    pub(super) fn relay(
+        &self,
+        described: (Reach, Traits),
+        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        mut options: Option<Options>,
+    ) -> RequestId {
+        let slot = if let Reach::Slot(slot) = described.0 { slot } else { self.view.own_slot };
+        // The commands of an `EXEC` have their own databases.
+        let database = if spec.id == CommandId::Exec { self.database.plain() } else { self.database };
+        self.with_relay(|relay| {
+            if let Some(options) = &mut options {
+                let tracker = self.observer.tracker.clone().filter(|tracker| tracker.tracks_reads);
+                (options.user, options.tracks_reads) = (
+                    self.session.login.limits.as_ref().map(|account| account.name.clone()),
+                    tracker.is_some(),
+                );
+                relay.observer.tracker = tracker.or(relay.observer.tracker.take());
+            }
+            relay.add(
+                described,
+                Caller { database, ..self.caller() }.request(spec, slot, argv),
+                options.as_ref(),
+            )
+        })
+    }
+
+    /// As [`Self::relay`], and leaves a place for the reply in the batch.
+    #[inline]
+    pub(super) fn pass_on(
+        &mut self,
+        described: (Reach, Traits),
+        command: (&'static CommandSpec, Argv<'_>),
+        options: Option<Options>,
+    ) -> RequestId {
+        self.batch.request_bytes += match described.0 {
+            Reach::Slot(_) => 0,
+            Reach::Message => MESSAGE_BYTES,
+            Reach::Slots(_) | Reach::Any => TRANSACTION_BYTES,
+        };
+        let id = self.relay(described, command, options);
+        self.batch.add_relayed(id);
+        id
+    }
+
+    pub(super) fn has_relayed_reply(&self, id: RequestId) -> bool {
+        self.with_relay(|relay| relay.sender.first_answer().is_some_and(|answered| answered.id == id))
+    }
+
+    /// Awaits the reply to a relayed request that has no place in a batch.
+    pub(super) async fn relayed_reply(&self, id: RequestId, input: &mut Input) -> (Vec<u8>, Fate) {
+        self.until(input, |_| self.has_relayed_reply(id)).await;
+        let mut reply = Vec::new();
+        let fate = self.with_relay(|relay| relay.take(id, &mut reply));
+        (reply, fate.expect("it has its reply"))
+    }
+
+    /// Executes a command that is neither relayed nor part of a transaction. All earlier requests have ended.
+    pub(super) async fn execute_apart(&mut self, command: &OwnedCommand, plan: Plan) -> Vec<u8> {
+        let (proxy, caller, mut reply) = (self.proxy.clone(), self.caller(), Vec::new());
+        match plan {
+            Plan::Remote(Remote::Slot(_)) => {
+                let command = OwnedCommand::of(command.spec, self.database, command.argv());
+                return proxy.execute_all([command].into_iter()).await.concat();
+            }
+            Plan::Remote(Remote::Batch) => return proxy.execute_batch(caller, command).await,
+            Plan::Remote(Remote::AllKeys) => return proxy.execute_on_all(command, caller.version).await,
+            Plan::Remote(Remote::Search) => return proxy.execute_search(caller, command).await,
+            Plan::Remote(Remote::Nodes) => return proxy.execute_on_nodes(command, &mut self.session).await,
+            Plan::Remote(Remote::Publish) => return proxy.publish(command, None).await,
+            Plan::Remote(Remote::Refused(text)) => return error_reply(text),
+            Plan::Remote(Remote::Track) if let Some(text) = proxy.tracking_refusal() => {
+                return error_reply(&text);
+            }
+            Plan::Remote(Remote::Subscribe) if !proxy.is_listening() => proxy.listen().await,
+            Plan::Report => each_shard::publish_metrics(&self.handle).await,
+            _ => {}
+        }
+        execute_in_session(command, &mut self.session, &self.handle, &mut reply, self.handle.now());
+        if plan == Plan::Remote(Remote::Track) && self.session.tracking.is_some() {
+            proxy.follow_changes().await;
+        }
+        reply
+    }
+}

@@ -1,0 +1,209 @@
+//! `EXEC` on the proxy port.
+//!
+//! The commands on keys are relayed as one transaction. The others run in their order after it has committed, so a subscriber that
+//! gets a message finds the writes. A command on all keys cannot be part of it, and may only stand at either end.
+
+use std::future::{Future, ready};
+
+use carousel_commands::data::exec::database_of;
+use carousel_commands::is_flush;
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::{Argv, Version};
+use carousel_relay::{Options, Reach, Traits};
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::merge::elements;
+use futures::FutureExt as _;
+use futures::future::{Either, join_all};
+
+use super::input::Input;
+use super::request::{Begun, Flow, later};
+use super::serve::Connection;
+use super::work::Task;
+use crate::execute::exec::{aborted_because, refusal_at_exec};
+use crate::execute::observe::{Observer, seen};
+use crate::execute::script::Program;
+use crate::execute::session::execute_in_session;
+use crate::execute::{error_reply, reply_of};
+use crate::plan::{Plan, Remote, is_publish, is_script, route_owned};
+use crate::remote::{Attached, Proxy, RemoteWatch, describe};
+use crate::worker::ShardHandle;
+
+const BETWEEN_KEYS: &str = "on the proxy port, KEYS, SCAN, DBSIZE and RANDOMKEY must come before or after the commands on \
+                            keys, and a flush after them";
+
+const BATCH_IN_EXEC: &str = "ERR CO.EXEC over several slots is not allowed inside a transaction";
+
+const DEBUG_IN_EXEC: &str = "ERR this DEBUG subcommand is not allowed inside a transaction on the proxy port";
+
+/// Where a queued command gets its reply.
+pub(super) enum Part {
+    /// In the transaction, which takes the command.
+    OnKeys(Option<OwnedCommand>),
+    /// Afterwards.
+    Later(OwnedCommand, Plan),
+    /// It has run, and has this reply.
+    Known(OwnedCommand, Vec<u8>),
+}
+
+impl Part {
+    fn is_on_keys(&self) -> bool {
+        matches!(self, Self::OnKeys(_))
+    }
+}
+
+impl Connection {
+    /// Relays an `EXEC`. The connection waits for it only if one of its commands needs the session.
+    pub(super) fn relay_exec(
+        &mut self,
+        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        commands: Vec<OwnedCommand>,
+    ) -> Flow {
+        if self.multi.dirty_flag().is_set() {
+            return self.reply(|out| out.null_array());
+        }
+        let mut parts = self.sort_out(commands);
+        let has_sequel = !parts.iter().all(Part::is_on_keys);
+        let needs_session =
+            |part: &Part| matches!(part, Part::Later(command, _) if !is_publish(command.spec));
+        if parts.iter().any(needs_session) || has_sequel && self.is_monitored() {
+            return later(Task::RemoteExec(parts));
+        }
+        let ((reach, traits), options, watch) = self.transaction_of(&mut parts);
+        // Its commands may have come with earlier batches.
+        self.batch.request_bytes =
+            self.batch.request_bytes.max(options.queued.iter().map(OwnedCommand::len_bytes).sum());
+        let id = self.pass_on((reach, Traits { has_sequel, ..traits }), (spec, argv), Some(options));
+        if has_sequel || watch.is_some() {
+            let (proxy, observer) = (self.proxy.clone(), self.observer.clone());
+            let handle = self.handle.clone();
+            let sequel = move |reply| complete((&handle, &proxy, &observer), parts, reply).boxed_local();
+            self.with_relay(|relay| {
+                relay.attached.insert(id, Attached { watch, sequel: Some(Box::new(sequel)) })
+            });
+        }
+        Ok(Begun::PassedOn)
+    }
+
+    /// Executes such an `EXEC`, and returns its reply.
+    pub(super) async fn exec_in_parts(
+        &mut self,
+        exec: &OwnedCommand,
+        mut parts: Vec<Part>,
+        input: &mut Input,
+    ) -> Vec<u8> {
+        let (first, last) =
+            (parts.iter().position(Part::is_on_keys), parts.iter().rposition(Part::is_on_keys));
+        for (index, part) in parts.iter_mut().enumerate().take(last.unwrap_or(0)) {
+            if let Part::Later(command, Plan::Remote(Remote::AllKeys)) = part {
+                if Some(index) > first || is_flush(command.spec) {
+                    return error_reply(&aborted_because(BETWEEN_KEYS));
+                }
+                self.execute_part(part).await;
+            }
+        }
+        let (described, options, watch) = self.transaction_of(&mut parts);
+        let id = self.relay(described, (exec.spec, exec.argv()), Some(Options { is_part: true, ..options }));
+        let (reply, _) = self.relayed_reply(id, input).await;
+        watch.into_iter().for_each(RemoteWatch::end);
+        for part in parts.iter_mut().filter(|_| elements(&reply).is_some()) {
+            self.execute_part(part).await;
+        }
+        complete((&self.handle, &self.proxy, &self.observer), parts, reply).await
+    }
+
+    async fn execute_part(&mut self, part: &mut Part) {
+        if let Part::Later(command, plan) = part {
+            *part = Part::Known(command.clone(), self.execute_apart(command, *plan).await);
+        }
+    }
+
+    /// Takes the commands on keys, and the client's watch.
+    fn transaction_of(&mut self, parts: &mut [Part]) -> ((Reach, Traits), Options, Option<RemoteWatch>) {
+        let queued: Vec<_> = parts
+            .iter_mut()
+            .filter_map(|part| if let Part::OnKeys(command) = part { command.take() } else { None })
+            .collect();
+        queued.iter().for_each(|command| self.observer.track(&self.handle, seen(command)));
+        let (watched, watch) = self.multi.hand_over_watch();
+        // A script that has been flushed meanwhile gets its error when it is to run.
+        let (reach, traits) = describe(&self.handle, queued.iter().map(seen), &watched)
+            .unwrap_or((Reach::Any, Traits::default()));
+        (
+            (reach, Traits { queued: queued.len() as u32, ..traits }),
+            Options { queued, watched, ..Options::default() },
+            watch,
+        )
+    }
+
+    /// Decides where each command runs, and gives it the database that an earlier `SELECT` has chosen.
+    fn sort_out(&mut self, commands: Vec<OwnedCommand>) -> Vec<Part> {
+        let (caller, handle, mut database) = (self.caller(), &self.handle, self.database);
+        let part_of = |mut command: OwnedCommand| {
+            (command.database, command.counts_as_use) = (database, caller.counts_as_use);
+            let (spec, argv, mut reply) = (command.spec, command.argv(), Vec::new());
+            let is_script_command = |name: &str| {
+                spec.id == CommandId::Script && argv.get(1).eq_ignore_ascii_case(name.as_bytes())
+            };
+            match route_owned(&command, caller, &self.view) {
+                _ if let Some(text) = refusal_at_exec(handle, &self.session, &command) => {
+                    reply = error_reply(&text)
+                }
+                Plan::Remote(Remote::Batch) => reply = error_reply(BATCH_IN_EXEC),
+                _ if spec.id == CommandId::Debug && spec.place_for(argv) != spec.place => {
+                    reply = error_reply(DEBUG_IN_EXEC)
+                }
+                _ if is_script(spec)
+                    && let Err(text) = Program::find(handle, spec, argv) =>
+                {
+                    reply = error_reply(&text)
+                }
+                Plan::Remote(Remote::Slot(_) | Remote::Atomic | Remote::Blocking) => {
+                    return Part::OnKeys(Some(command));
+                }
+                // These change nothing. `SCRIPT EXISTS` must not see the scripts that later commands add to the cache here.
+                _ if matches!(
+                    spec.id,
+                    CommandId::Ping | CommandId::Echo | CommandId::Time | CommandId::Unwatch
+                ) || is_script_command("EXISTS") =>
+                {
+                    execute_in_session(&command, &mut self.session, handle, &mut reply, handle.now());
+                }
+                plan => {
+                    if spec.id == CommandId::Select
+                        && let Ok(selected) = database_of(argv.get(1), handle.node.settings().databases)
+                    {
+                        database = handle.node.map().state.databases.route(selected);
+                    } else if is_script_command("LOAD") {
+                        // A later command of this transaction may run it.
+                        execute_in_session(&command, &mut self.session, handle, &mut reply, handle.now());
+                    }
+                    command.database = database;
+                    return Part::Later(command, plan);
+                }
+            }
+            Part::Known(command, reply)
+        };
+        commands.into_iter().map(part_of).collect()
+    }
+}
+
+/// Sends the remaining messages now, and puts all replies in order. `reply` is that of the transaction, and stays if that has not run.
+fn complete(
+    (handle, proxy, observer): (&ShardHandle, &Proxy, &Observer),
+    parts: Vec<Part>,
+    reply: Vec<u8>,
+) -> impl Future<Output = Vec<u8>> + use<> {
+    let Some(mut on_keys) = elements(&reply) else { return Either::Left(ready(reply.clone())) };
+    let head = reply_of(Version::Resp2, |out| out.array(parts.len()));
+    let reply_to = |part| match part {
+        Part::OnKeys(_) => Either::Left(ready(on_keys.next().unwrap_or_default().to_vec())),
+        Part::Later(message, _) => Either::Right(proxy.publish(&message, Some(observer))),
+        Part::Known(command, reply) => {
+            observer.ran(handle, seen(&command), &reply, Some(0));
+            Either::Left(ready(reply))
+        }
+    };
+    Either::Right(
+        join_all(parts.into_iter().map(reply_to)).map(move |replies| [head, replies.concat()].concat()),
+    )
+}

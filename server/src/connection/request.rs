@@ -1,0 +1,471 @@
+//! Carries out the plan of one request: at once if it can, else by ending the batch with a [`Pause`].
+
+use std::ops::ControlFlow;
+
+use carousel_acl::Context;
+use carousel_admin::{debug_refusal, run_connection_command};
+use carousel_commands::subcommand::wrong_subcommand;
+use carousel_commands::{Now, cluster_scan_without_slot, is_flush};
+use carousel_node::LOADING;
+use carousel_node::control_request::ControlRequest;
+use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Place};
+use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_protocol::{ShardId, SlotId};
+use carousel_shard::backup::slot_of_backup_request;
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::{CommitWait, Consistency, Refusal};
+use futures::FutureExt as _;
+
+use super::multi::is_never_queued;
+use super::serve::{Connection, Pause};
+use super::window::{Ahead, Window};
+use super::work::{Task, Work};
+use crate::execute::command::Terms;
+use crate::execute::exec::aborted_because;
+use crate::execute::{
+    Executed, Footprint, OVERTAKEN_NS, Transaction, caller, command, error_reply, script, takes_steps,
+};
+use crate::plan::{CROSS_SLOT, Plan, Rejection, Remote, Target, may_write, plan, uses_database};
+use crate::worker::Waits;
+
+const ANY_SLOT_WITH_QUORUM: &str =
+    "ERR CO.EXEC over several slots waits only for the cluster's W. Send CLIENT QUORUM W DEFAULT first";
+
+/// What has become of a request that was not refused.
+pub(super) enum Begun {
+    /// It has been executed, and its reply is in the batch.
+    Replied,
+    /// It has been queued or relayed, and is observed when it executes.
+    PassedOn,
+    /// The connection must await this.
+    Task(Box<Task>),
+    /// See [`Pause::Behind`].
+    Behind,
+}
+
+pub(super) type Flow = Result<Begun, Refusal>;
+
+/// A refusal that is final.
+pub(super) fn refused(text: impl Into<String>) -> Flow {
+    Err(Refusal::Answer(text.into()))
+}
+
+pub(super) fn later(task: Task) -> Flow {
+    Ok(Begun::Task(Box::new(task)))
+}
+
+impl Connection {
+    /// Plans one request, executes it and has it observed.
+    #[inline]
+    pub(super) fn run(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
+        let Some(spec) = request.spec else { return self.unknown_command(argv) };
+        let (entry, start) = (*self.entry.insert(spec.entry_for(argv)), self.batch.out.len());
+        let pause = match self.begin(now, (spec, request.slot), argv) {
+            Ok(Begun::Replied) => {
+                self.observer.ran(
+                    &self.handle,
+                    (spec, argv, self.session.database),
+                    &self.batch.out[start..],
+                    None,
+                );
+                self.parked_since = None;
+                return if self.session.closing {
+                    ControlFlow::Break(Pause::Close)
+                } else {
+                    ControlFlow::Continue(())
+                };
+            }
+            Ok(Begun::PassedOn) => None,
+            Ok(Begun::Behind) => Some(Pause::Behind),
+            Ok(Begun::Task(task)) => {
+                let (command, spent_ns) =
+                    (self.owned(spec, argv), self.meter.spent_ns(self.handle.now().mono_ns));
+                Some(Pause::Work(Box::new(Work { command, task: *task, spent_ns })))
+            }
+            Err(refusal) if self.may_wait(&refusal) => Some(Pause::Parked),
+            Err(refusal) => {
+                self.refuse(entry, refusal);
+                return ControlFlow::Continue(());
+            }
+        };
+        self.meter.exclude_last();
+        pause.map_or(ControlFlow::Continue(()), ControlFlow::Break)
+    }
+
+    #[inline]
+    fn begin(
+        &mut self,
+        now: Now,
+        (spec, slot): (&'static CommandSpec, Option<SlotId>),
+        argv: Argv<'_>,
+    ) -> Flow {
+        let plan = plan(spec, argv, slot, self.caller(), self.session.login.limits.as_deref(), &self.view);
+        if let Plan::Reject(rejection) = plan {
+            return self.reject(rejection, spec, argv);
+        }
+        if self.session.is_resp2_subscriber()
+            && let Some(text) = carousel_admin::pubsub::refusal(spec, argv)
+        {
+            return Err(self.rejection(spec, &text));
+        }
+        if self.database.home().is_some() && !self.session.is_proxy && uses_database(spec, slot) {
+            return self.run_unsharded_on_client_port(spec, argv);
+        }
+        if self.handle.is_member() && !self.session.is_proxy && may_write(spec) {
+            self.written.note(slot);
+        }
+        match plan {
+            _ if self.multi.is_open() && !is_never_queued(spec) => self.queue(now, spec, slot, argv),
+            Plan::Data(Target::One(shard, Scope::Slot, slot))
+                if self.session.only_shard.is_none_or(|only| only == shard) =>
+            {
+                self.run_on(now, (shard, Scope::Slot, slot), spec, argv)
+            }
+            _ => self.run_plan(now, plan, spec, argv),
+        }
+    }
+
+    fn run_plan(&mut self, now: Now, plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
+        if self.session.only_shard.is_some() {
+            self.redirect_to_shard(plan)?;
+        }
+        if self.lacks_map {
+            self.await_map(now, plan, spec)?;
+        }
+        if spec.id == CommandId::Debug
+            && spec.place_for(argv) == Place::Slot
+            && let Some(text) = debug_refusal(&self.session, &self.handle.node)
+        {
+            return refused(text);
+        }
+        match plan {
+            Plan::Remote(remote) => self.run_remote(remote, spec, argv),
+            Plan::Session | Plan::Transaction if self.follows_relayed(spec) && !self.outbox.is_executed() => {
+                Ok(Begun::Behind)
+            }
+            Plan::Data(Target::One(..) | Target::All) if spec.place == Place::AllShards => {
+                self.run_on_all(now, spec, argv)
+            }
+            Plan::Copy(_) if self.copy_takes_steps(argv) => later(Task::Locked),
+            Plan::Data(Target::One(shard, scope, slot)) | Plan::Copy(Target::One(shard, scope, slot)) => {
+                self.run_on(now, (shard, scope, slot), spec, argv)
+            }
+            Plan::Data(Target::All) => self.run_on_all(now, spec, argv),
+            Plan::Data(Target::Several) | Plan::Copy(_) => {
+                self.run_as_transaction(now, Target::Several, spec, argv)
+            }
+            Plan::Blocking(target) => self.run_blocking(now, spec, target, argv),
+            Plan::Script(slot) => {
+                let client = (self.caller(), self.observer.clone());
+                let mut running =
+                    script::execute(self.handle.clone(), client, self.owned(spec, argv), slot).boxed_local();
+                let Some(executed) = running.as_mut().now_or_never() else {
+                    return later(Task::Script(running));
+                };
+
+                self.reply_with(executed?, may_write(spec))
+            }
+            Plan::Transaction => self.run_transaction(now, spec, argv),
+            Plan::ClusterScanStart if let Some(text) = &*self.handle.node.refusal.load() => refused(&**text),
+            Plan::ClusterScanStart => self.reply(|out| cluster_scan_without_slot(argv, out)),
+            Plan::Session => self.run_in_session(now, spec, argv),
+            Plan::Control if let Some(text) = self.shard_endpoint_refusal(spec, argv) => refused(text),
+            Plan::Control => match slot_of_backup_request(spec, argv, self.view.shard_count) {
+                Some(Ok(slot)) => {
+                    self.run_on(now, (self.handle.owner(slot), Scope::Backup, slot), spec, argv)
+                }
+                Some(Err(text)) => refused(text),
+                None => ControlRequest::parse(spec, argv)
+                    .map_or_else(refused, |request| later(Task::Control(request))),
+            },
+            Plan::Reject(rejection) => self.reject(rejection, spec, argv),
+            Plan::AnySlot(slot) if let Some(redirection) = self.handle.core.borrow().redirect(slot) => {
+                Err(redirection)
+            }
+            Plan::AnySlot(_) if self.asks_for_more_copies() => refused(ANY_SLOT_WITH_QUORUM),
+            Plan::AnySlot(_) => later(Task::Remote(Remote::Batch)),
+            Plan::EachShard(target) => later(Task::EachShard(target)),
+            Plan::Migrate => later(Task::Migrate),
+            Plan::Report => later(Task::Report),
+            Plan::Debug => later(Task::Debug),
+        }
+    }
+
+    /// Executes a command on one shard.
+    #[inline]
+    fn run_on(
+        &mut self,
+        now: Now,
+        (shard, scope, slot): (ShardId, Scope, SlotId),
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> Flow {
+        let (request, start) =
+            ((shard, scope, self.caller().request(spec, slot, argv)), self.batch.out.len());
+        let terms = Terms { client: self.session.id, consistency: self.consistency(now), ..Terms::default() };
+        // Nearly every reply waits for one thing at most, and that needs no allocation.
+        let mut waits = (CommitWait::None, Vec::new());
+        let wait = |wait| if waits.0 == CommitWait::None { waits.0 = wait } else { waits.1.push(wait) };
+        if let Err(refusal) = command::execute(&self.handle, now, request, terms, &mut self.batch.out, wait) {
+            return self.not_executed(now, (shard, scope, slot), (spec, argv), refusal);
+        }
+        self.batch.add_wait(shard, waits.0, start);
+        waits.1.into_iter().for_each(|wait| self.batch.add_wait(shard, wait, start));
+        Ok(Begun::Replied)
+    }
+
+    /// A shard has refused a command.
+    #[cold]
+    fn not_executed(
+        &mut self,
+        now: Now,
+        (shard, scope, slot): (ShardId, Scope, SlotId),
+        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        refusal: Refusal,
+    ) -> Flow {
+        let handle = self.handle.clone();
+        let holder = || handle.try_enter(shard).then(|| handle.core_of(shard).holder_of(slot)).flatten();
+        match refusal {
+            Refusal::NotAlone if handle.has_other_members() && shard != handle.id => {
+                return later(Task::AtOwner(shard, scope, slot));
+            }
+            Refusal::NotAlone => {
+                return self.run_as_transaction(now, Target::One(shard, scope, slot), spec, argv);
+            }
+            Refusal::Locked
+                if scope == Scope::Slot
+                    && let Some(mut last) = holder() =>
+            {
+                let mut backoff = handle.backoff();
+                while backoff.pause_for(last) {
+                    let Some(next) = holder() else {
+                        return self.run_on(now, (shard, scope, slot), spec, argv);
+                    };
+                    last = next;
+                }
+                // If one transaction follows another, only a claim gets this command in between.
+                let now_ns = handle.now().mono_ns;
+                let (first, since_ns) = *self.blocker.get_or_insert((last, now_ns));
+                if last != first && now_ns > since_ns + OVERTAKEN_NS && self.session.consistency().is_plain()
+                {
+                    return later(Task::Locked);
+                }
+            }
+            Refusal::Locked
+                if scope == Scope::Shard
+                    && spec.place == Place::AllShards
+                    && self.session.only_shard.is_none() =>
+            {
+                return later(Task::Locked);
+            }
+            _ => {}
+        }
+        if refusal.waits() {
+            handle.await_news_of(shard);
+        }
+        Err(refusal)
+    }
+
+    /// Executes a command as a transaction of its own: at once if its slots are free.
+    fn run_as_transaction(
+        &mut self,
+        now: Now,
+        target: Target,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> Flow {
+        let mut footprint = Footprint::of_command(&self.handle, spec, argv).with_locks();
+        let mut transaction = match Transaction::try_begin(&self.handle, self.caller(), now, &mut footprint) {
+            Err(refusal) if refusal.waits() => return later(Task::Locked),
+            begun => begun?,
+        };
+        let start = self.batch.out.len();
+        let (result, waits) =
+            (transaction.execute((spec, argv), target, &mut self.batch.out), transaction.finish());
+        result.map(|()| self.replied(waits, may_write(spec), start))
+    }
+
+    fn run_on_all(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
+        if is_flush(spec) {
+            if self.needs_memory() {
+                return Err(Refusal::Locked);
+            }
+            if self.parked_since.is_none() {
+                self.make_way_for_flush(spec);
+            }
+            if self.is_saved_after(spec) || self.flushes_indexes(spec) {
+                return later(Task::Locked);
+            }
+        }
+        if self.view.shard_count > 1 && self.session.only_shard.is_none() {
+            return self.run_as_transaction(now, Target::All, spec, argv);
+        }
+        self.run_on(now, (self.handle.id, Scope::Shard, self.view.own_slot), spec, argv)
+    }
+
+    /// Assumes so if the key's shard is busy.
+    fn copy_takes_steps(&self, argv: Argv<'_>) -> bool {
+        let (key, shard) = (argv.get(1), self.handle.owner(carousel_protocol::key_slot(argv.get(1))));
+        !self.handle.try_enter(shard) || takes_steps(&self.handle.core_of(shard), self.session.database, key)
+    }
+
+    /// A command that needs only the connection and what the node publishes.
+    fn run_in_session(&mut self, now: Now, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
+        if matches!(spec.id, CommandId::Wait | CommandId::WaitAof)
+            && !self.session.is_proxy
+            && let Some(wanted) = self.replicas_to_wait_for(spec, argv)
+        {
+            return later(Task::Replicas(wanted));
+        }
+        let start = self.batch.out.len();
+        let mut reply = ReplyWriter::new(&mut self.batch.out, self.session.version);
+        run_connection_command(spec, argv, &mut self.session, &self.handle.node, &mut reply, now);
+        self.session.push_before_reply(spec, &mut self.batch.out, start);
+        self.after_session_command(now);
+        if spec.id == CommandId::Reset {
+            self.discard_transaction();
+        }
+        self.session
+            .settings_change
+            .take()
+            .map_or(Ok(Begun::Replied), |change| later(Task::Control(ControlRequest::Configure(change))))
+    }
+
+    /// The connection's quorums, and a time by which all its buffered requests had arrived.
+    pub(super) fn consistency(&self, now: Now) -> (Consistency, u64) {
+        (self.session.consistency(), self.input_since_ns.unwrap_or(now.mono_ns))
+    }
+
+    /// While a request is parked, starts the probes that the later reads will need at a replica.
+    #[cold]
+    pub(super) fn probe_ahead(&self, now: Now, window: &Window, from: usize) {
+        let consistency = self.consistency(now);
+        if !consistency.0.reads_at_replicas {
+            return;
+        }
+        for slot in (from..window.len()).filter_map(|n| window.ahead(n).slot) {
+            self.handle.visit(self.handle.owner(slot), move |core| core.probe_ahead(now, slot, consistency));
+        }
+    }
+
+    #[inline]
+    pub(super) fn caller(&self) -> Caller {
+        let caller = caller(&self.handle, &self.session);
+        if self.session.is_proxy { Caller { database: self.database, ..caller } } else { caller }
+    }
+
+    /// A copy of a request that outlives the batch.
+    pub(super) fn owned(&self, spec: &'static CommandSpec, argv: Argv<'_>) -> OwnedCommand {
+        OwnedCommand::of_caller(self.caller(), spec, argv)
+    }
+
+    /// Appends a reply that waits for nothing.
+    pub(super) fn reply(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Flow {
+        write(&mut ReplyWriter::new(&mut self.batch.out, self.session.version));
+        Ok(Begun::Replied)
+    }
+
+    /// Replies with an error that counts as a failed command, not a rejected one.
+    pub(super) fn fail(&mut self, text: &str) -> Flow {
+        self.reply(|out| out.error(text))
+    }
+
+    pub(super) fn reply_with(&mut self, (reply, waits): Executed, writes: bool) -> Flow {
+        let start = self.batch.out.len();
+        self.batch.out.extend(reply);
+        Ok(self.replied(waits, writes, start))
+    }
+
+    /// Makes the reply from `start` on wait for `waits`. A write also waits for the connection's own W.
+    pub(super) fn replied(&mut self, waits: Waits, writes: bool, start: usize) -> Begun {
+        let write_quorum = self.session.write_quorum.filter(|_| writes);
+        waits
+            .into_iter()
+            .for_each(|(shard, wait)| self.batch.add_wait(shard, wait.at_least(write_quorum), start));
+        Begun::Replied
+    }
+
+    /// Whether a refused request is parked, or gets its error.
+    #[cold]
+    fn may_wait(&mut self, refusal: &Refusal) -> bool {
+        let (handle, since) = (&self.handle, &mut self.parked_since);
+        *refusal == Refusal::Locked
+            || refusal.is_parked()
+                && handle.waited_ns(*since.get_or_insert_with(|| handle.since_now()))
+                    < handle.park_ns_for(refusal)
+    }
+
+    /// Answers an error without having executed anything.
+    #[cold]
+    pub(super) fn refuse(&mut self, entry: EntryId, refusal: Refusal) {
+        (self.entry, self.parked_since) = (Some(entry), None);
+        self.meter.exclude_last();
+        self.put_error(Some(entry), &error_reply(&refusal.into_text_for(self.session.is_tls)));
+    }
+
+    fn put_error(&mut self, entry: Option<EntryId>, error: &[u8]) {
+        self.multi.refuse();
+        self.observer.rejected(&self.handle, entry, error);
+        self.batch.out.extend_from_slice(error);
+    }
+
+    #[cold]
+    fn reject(&mut self, rejection: Rejection, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
+        let text = match rejection {
+            Rejection::Arity => {
+                &format!("ERR wrong number of arguments for '{}' command", spec.name.to_ascii_lowercase())
+            }
+            Rejection::Subcommand => {
+                // An unknown subcommand counts only as an error.
+                let entry = spec.subcommand(argv.get(1)).and(self.entry);
+                self.put_error(entry, &wrong_subcommand(spec, argv).unwrap_or_default());
+                return Ok(Begun::PassedOn);
+            }
+            Rejection::NoAuth => "NOAUTH Authentication required.",
+            Rejection::NoPermission => {
+                let account = self.session.login.limits.as_deref().expect("only a limited user is denied");
+                let context = if self.multi.is_open() { Context::Multi } else { Context::TopLevel };
+                &self.observer.denied(&self.handle, account, (spec, argv, self.database), context)
+            }
+            Rejection::Loading => LOADING,
+            Rejection::Busy => self.handle.node.scripts.running.busy_error(),
+            Rejection::CrossSlot => CROSS_SLOT,
+        };
+        Err(self.rejection(spec, text))
+    }
+
+    /// The refusal of a command before it is routed. A rejected `EXEC` discards its transaction.
+    #[cold]
+    pub(super) fn rejection(&mut self, spec: &CommandSpec, text: &str) -> Refusal {
+        if spec.id != CommandId::Exec {
+            return Refusal::Answer(text.into());
+        }
+        self.discard_transaction();
+        Refusal::Answer(aborted_because(text))
+    }
+
+    fn unknown_command(&mut self, argv: Argv<'_>) -> ControlFlow<Pause> {
+        // An HTTP request starts like this, and may be a cross-protocol attack from a browser. Disconnect, as Redis
+        // does.
+        if argv.get(0).eq_ignore_ascii_case(b"POST") || argv.get(0).eq_ignore_ascii_case(b"Host:") {
+            return ControlFlow::Break(Pause::Close);
+        }
+        // As Redis: at most 128 bytes of the name and of all arguments together.
+        let text =
+            |bytes: &[u8], room: usize| String::from_utf8_lossy(&bytes[..bytes.len().min(room)]).into_owned();
+        let name = text(argv.get(0), 128);
+        let mut rest = String::new();
+        for arg in argv.iter().skip(1) {
+            if rest.len() >= 128 {
+                break;
+            }
+            let room = 128 - rest.len();
+            rest.push_str(&format!("'{}' ", text(arg, room)));
+        }
+        self.put_error(
+            None,
+            &error_reply(&format!("ERR unknown command '{name}', with args beginning with: {rest}")),
+        );
+        ControlFlow::Continue(())
+    }
+}

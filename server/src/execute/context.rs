@@ -1,0 +1,76 @@
+//! What the commands of one `EXEC` or script share.
+
+use std::rc::Rc;
+
+use carousel_protocol::SlotId;
+use carousel_shard::command::Caller;
+
+use super::copies::Copies;
+use super::observe::Observer;
+use super::transaction::Transaction;
+use crate::worker::{ShardHandle, Waits};
+
+/// The keys that they run on.
+pub(super) enum Keyspace {
+    Stored(Transaction),
+    /// In a transaction across nodes.
+    Copied(Box<Copies>),
+}
+
+/// What a script does when it names a slot that it may not use, before anything visible has happened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Restart {
+    /// The command gets an error.
+    Never,
+    /// If it has declared no key, it stops and starts again on that slot.
+    OnSlot,
+    /// It stops, so that its proxy can run it over several slots.
+    ByProxy,
+}
+
+/// It is always boxed, because at most 1 KiB can be moved to a script's stack.
+pub(super) struct Context {
+    pub(super) handle: Rc<ShardHandle>,
+    pub(super) caller: Caller,
+    pub(super) observer: Observer,
+    pub(super) keyspace: Keyspace,
+    pub(super) restart: Restart,
+    /// A command has written or published.
+    pub(super) has_effects: bool,
+    /// A script has stopped, and is to [start again](Restart).
+    pub(super) restarts_on: Option<SlotId>,
+}
+
+impl Context {
+    pub(super) fn new(
+        handle: &Rc<ShardHandle>,
+        (caller, observer): (Caller, &Observer),
+        keyspace: Keyspace,
+        restart: Restart,
+    ) -> Box<Self> {
+        let (handle, observer) = (handle.clone(), observer.clone());
+        Box::new(Self { handle, caller, observer, keyspace, restart, has_effects: false, restarts_on: None })
+    }
+
+    /// The transaction on stored keys, for the next command.
+    #[inline]
+    pub(super) fn transaction(&mut self) -> &mut Transaction {
+        let Keyspace::Stored(transaction) = &mut self.keyspace else {
+            unreachable!("copies need no transaction")
+        };
+        transaction.caller = self.caller;
+        transaction
+    }
+
+    /// Whether the result will be discarded.
+    #[inline]
+    pub(super) fn is_stopped(&self) -> bool {
+        self.restarts_on.is_some()
+            || matches!(&self.keyspace, Keyspace::Copied(copies) if copies.workspace.is_stopped())
+    }
+
+    /// Ends the transaction, and returns what its reply waits for.
+    pub(super) fn finish(self) -> Waits {
+        if let Keyspace::Stored(transaction) = self.keyspace { transaction.finish() } else { Waits::new() }
+    }
+}

@@ -1,0 +1,142 @@
+//! Executes the commands and scripts of a transaction over several slots, on copies of their keys.
+
+use std::rc::Rc;
+
+use carousel_commands::{Case, glob_match};
+use carousel_node::clients::pubsub::Kind;
+use carousel_protocol::Database;
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_relay::report::Report;
+use carousel_shard::Refusal;
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::distributed::{BYTES_MAX, Computation, Computed, Workspace};
+
+use super::context::{Context, Keyspace, Restart};
+use super::exec::{run_steps, steps_on};
+use super::observe::{Observer, wanted};
+use crate::plan::Target;
+use crate::worker::ShardHandle;
+
+/// How long the scripts of one transaction may run. Their keys are held meanwhile.
+const RUN_NS_MAX: u64 = 1_000_000_000;
+
+/// See [`count_copies`].
+const HINT_BYTES: u64 = 64 << 20;
+
+const TOO_SLOW: &str = "LIMIT A script over several slots may run for at most 1 s. Nothing was changed";
+const REPLIES_TOO_LONG: &str = "LIMIT The replies exceed client-output-buffer-limit. Nothing was changed";
+const MESSAGES_TOO_LONG: &str =
+    "LIMIT A script over several slots may publish at most 64 MiB. Nothing was changed";
+pub(crate) const MIXES_DATABASES: &str =
+    "ERR A transaction or script that uses an unsharded database cannot use other databases";
+
+/// The copied keys, and what has been done to them.
+pub(super) struct Copies {
+    pub(super) workspace: Workspace,
+    messages: Vec<OwnedCommand>,
+    message_bytes: usize,
+    until_ns: u64,
+}
+
+/// What counts only if the transaction commits.
+#[derive(Default)]
+pub(crate) struct Tentative {
+    /// The scripts' `PUBLISH` commands.
+    pub(crate) messages: Vec<OwnedCommand>,
+    /// Each command with its nanoseconds, and the report on the commands inside it.
+    pub(crate) commands: Vec<(OwnedCommand, u64, Report)>,
+}
+
+pub(crate) async fn compute(
+    handle: &Rc<ShardHandle>,
+    (caller, observer): (Caller, &Observer),
+    mut computation: Computation,
+) -> (Computed, Tentative) {
+    count_copies(handle, &computation);
+    let (mut workspace, map) =
+        (handle.core.borrow_mut().workspace(handle.now(), &mut computation), handle.node.map());
+    // The copies come from the slots of the keys' names. After a change of the mode, the keys are not there.
+    let modes = &map.state.databases;
+    let is_changing =
+        |database: &Database| modes.route(*database) != *database || modes.closed.contains(&database.get());
+    if let Some(database) = computation.commands.iter().map(|command| command.database).find(is_changing) {
+        workspace.refuse(&Refusal::ModeChange(database).into_text());
+    }
+    let copies = Copies {
+        workspace,
+        messages: Vec::new(),
+        message_bytes: 0,
+        until_ns: handle.now().mono_ns + RUN_NS_MAX,
+    };
+    let client = (Caller { version: computation.version, ..caller }, &observer.reporting(wanted(handle)));
+    let context = Context::new(handle, client, Keyspace::Copied(Box::new(copies)), Restart::ByProxy);
+    let (mut replies, mut commands, mut reply_bytes) = (Vec::new(), Vec::new(), 0);
+    let keep = |context: &mut Context, command, (out, _): (&mut Vec<u8>, usize), spent_ns| {
+        reply_bytes += out.len();
+        if let Keyspace::Copied(copies) = &mut context.keyspace
+            && reply_bytes > handle.output_bytes_max()
+        {
+            copies.workspace.refuse(REPLIES_TOO_LONG);
+        }
+        replies.push(std::mem::take(out));
+        commands.push((command, spent_ns, context.observer.take_report()));
+    };
+    let steps = steps_on(computation.commands, Target::Several);
+    let Keyspace::Copied(copies) =
+        run_steps(context, steps, (None, None), &mut Vec::new(), keep).await.keyspace
+    else {
+        unreachable!("it stays")
+    };
+    (copies.workspace.finish(replies), Tentative { messages: copies.messages, commands })
+}
+
+impl Copies {
+    /// Keeps a script's message for the commit. Returns its reply.
+    pub(super) fn publish(&mut self, handle: &ShardHandle, command: OwnedCommand) -> usize {
+        let receivers = receivers_here(handle, command.spec, command.argv().get(1));
+        self.message_bytes += command.memory_bytes();
+        if self.message_bytes > BYTES_MAX {
+            self.workspace.refuse(MESSAGES_TOO_LONG)
+        } else {
+            self.messages.push(command)
+        }
+        receivers
+    }
+
+    pub(super) fn check_time(&mut self, now_ns: u64) {
+        if now_ns > self.until_ns {
+            self.workspace.refuse(TOO_SLOW);
+        }
+    }
+}
+
+/// Counts the copied bytes, and logs a hint when their total reaches [`HINT_BYTES`] and each time it has doubled.
+fn count_copies(handle: &ShardHandle, computation: &Computation) {
+    let (counter, bytes) = (&handle.metrics.transaction_copied_bytes, computation.copied_bytes() as u64);
+    let before = counter.get();
+    counter.add(bytes);
+    if let Some(command) = computation.commands.first()
+        && (before + bytes) / HINT_BYTES > 0
+        && (before / HINT_BYTES).checked_ilog2() != ((before + bytes) / HINT_BYTES).checked_ilog2()
+    {
+        tracing::warn!(
+            "Scripts and commands over several slots have copied {} MiB of values, most recently {} in database {}. \
+             To avoid copies, give their keys the same hash tag, or use an unsharded database (cluster-admin database unshard)",
+            (before + bytes) >> 20,
+            command.spec.name.to_uppercase(),
+            command.database,
+        );
+    }
+}
+
+/// The subscriptions on this node that a message would match.
+fn receivers_here(handle: &ShardHandle, spec: &CommandSpec, channel: &[u8]) -> usize {
+    let pubsub = &handle.node.pubsub;
+    if spec.id == CommandId::SPublish {
+        return pubsub.subscriber_count(Kind::ShardChannel, channel, None);
+    }
+    let patterns = pubsub.names(Kind::Pattern, None, None);
+    let matching = patterns.iter().filter(|pattern| glob_match(pattern, channel, Case::Sensitive));
+    pubsub.subscriber_count(Kind::Channel, channel, None)
+        + matching.map(|pattern| pubsub.subscriber_count(Kind::Pattern, pattern, None)).sum::<usize>()
+}

@@ -1,0 +1,131 @@
+//! Reads that each shard answers separately, without slot locks.
+
+use std::pin::pin;
+use std::rc::Rc;
+
+use carousel_commands::{draw, parse_scan_cursor, scan_cursor_shard};
+use carousel_node::limits;
+use carousel_protocol::ShardId;
+use carousel_protocol::command_table::{CommandSpec, Merge};
+use carousel_protocol::resp::number::parse_i64;
+use carousel_protocol::resp::{Reply, Version, parse_reply};
+use carousel_runtime::current;
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::{Refusal, Shard};
+use futures::future::{join_all, select};
+
+use super::{Failure, Footprint, Transaction, reply_of};
+use crate::plan::Target;
+use crate::worker::{ShardHandle, waits_on};
+
+/// Executes a command whose plan is `EachShard`.
+pub(crate) async fn execute(
+    handle: &Rc<ShardHandle>,
+    caller: Caller,
+    command: &OwnedCommand,
+    target: Target,
+) -> Result<Vec<u8>, Failure> {
+    if let Target::One(shard, ..) = target {
+        return scan(handle, caller, command, shard).await;
+    }
+    let parts = join_all(handle.shards().map(|shard| read(handle, shard, caller, command))).await;
+    Ok(merge(command.spec, caller.version, parts.into_iter().collect::<Result<_, _>>()?))
+}
+
+/// `SCAN`: goes on to the next shard while the `COUNT` is not reached.
+async fn scan(
+    handle: &Rc<ShardHandle>,
+    caller: Caller,
+    command: &OwnedCommand,
+    mut shard: ShardId,
+) -> Result<Vec<u8>, Failure> {
+    let args: Vec<_> = command.argv().iter().collect();
+    let count = args[2..].chunks_exact(2).rfind(|option| option[0].eq_ignore_ascii_case(b"COUNT"));
+    let count = count.and_then(|option| parse_i64(option[1])).unwrap_or(10) as usize;
+    let (mut cursor, mut keys) = (args[1].to_vec(), Vec::new());
+    loop {
+        let request =
+            OwnedCommand::new(command.spec, command.database, &[&[args[0], &cursor], &args[2..]].concat());
+        let reply = read(handle, shard, caller, &request).await?.reply;
+        let Ok(Some((Reply::Array(parts), _))) = parse_reply(&reply) else { return Ok(reply) };
+        let Ok([Reply::Bulk(next), Reply::Array(found)]) = <[Reply; 2]>::try_from(parts) else {
+            return Ok(reply);
+        };
+        let next_shard = scan_cursor_shard(parse_scan_cursor(&next).unwrap_or(0), handle.shard_count);
+        keys.extend(
+            found.into_iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(key) } else { None }),
+        );
+        cursor = next;
+        if next_shard <= std::mem::replace(&mut shard, next_shard) || keys.len() >= count {
+            return Ok(reply_of(caller.version, |out| {
+                out.array(2);
+                out.bulk(&cursor);
+                out.array(keys.len());
+                keys.iter().for_each(|key| out.bulk(key));
+            }));
+        }
+    }
+}
+
+/// One shard's reply, once it may be sent. It may take long, so the shard's own thread executes it.
+async fn read(
+    handle: &Rc<ShardHandle>,
+    shard: ShardId,
+    caller: Caller,
+    command: &OwnedCommand,
+) -> Result<Part, Failure> {
+    let command = command.clone();
+    let read = async move |handle: Rc<ShardHandle>| {
+        let execute = |core: &mut Shard| {
+            let (reserve_log, mut out) = (|bytes| handle.reserve_log(bytes), Vec::new());
+            let waits = command.execute(core, handle.now(), caller.version, &mut out, &reserve_log)?;
+            Ok((Part::new(core, &command, out), waits_on(shard, waits)))
+        };
+        let executed = execute(&mut handle.core.borrow_mut());
+        if !matches!(executed, Err(Refusal::Locked)) {
+            return executed;
+        }
+        let footprint = Footprint::of_shards([shard].into_iter()).with_locks();
+        let mut transaction = Transaction::begin(&handle, caller, footprint).await?;
+        let (executed, waits) = (transaction.act(shard, execute), transaction.finish());
+        executed.map(|(part, _)| (part, waits))
+    };
+    let (part, waits) = handle.run_on(shard, read).await??;
+    Ok(Part { reply: handle.when_released((part.reply, waits)).await, ..part })
+}
+
+/// Makes all shards publish their counters, so that `INFO` includes earlier commands. Does not wait long for a slow
+/// shard.
+pub(crate) async fn publish_metrics(handle: &Rc<ShardHandle>) {
+    let published =
+        join_all(handle.shards().map(|shard| handle.on_shard(shard, |handle| handle.publish_metrics())));
+    select(pin!(published), pin!(current::sleep(limits::PUBLISH_PATIENCE))).await;
+}
+
+/// One shard's reply to a command on all keys.
+pub(super) struct Part {
+    reply: Vec<u8>,
+    /// If any shard's reply will do: the shard's number of keys in the database, and a random number.
+    weight: (usize, u64),
+}
+
+impl Part {
+    pub(super) fn new(core: &mut Shard, command: &OwnedCommand, reply: Vec<u8>) -> Self {
+        if command.spec.merge != Merge::Any {
+            return Self { reply, weight: (0, 0) };
+        }
+        let keys =
+            core.keys_by_database().iter().find(|of| of.database == command.database).map_or(0, |of| of.keys);
+        Self { reply, weight: (keys as usize, core.tables.roll()) }
+    }
+}
+
+/// Merges the replies of all shards. If any will do, picks a random one, weighted by the shards' numbers of keys.
+pub(super) fn merge(spec: &CommandSpec, version: Version, mut parts: Vec<Part>) -> Vec<u8> {
+    if spec.merge == Merge::Any {
+        let first = draw(parts[0].weight.1, || parts.iter().map(|part| part.weight.0));
+        parts.rotate_left(first.unwrap_or(0));
+    }
+    let replies: Vec<_> = parts.into_iter().map(|part| (part.reply, Vec::new())).collect();
+    carousel_shard::merge::merge(spec.merge, version, &replies)
+}

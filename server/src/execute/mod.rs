@@ -1,0 +1,108 @@
+//! Executes requests on this node's shards, for clients of every port and for other nodes. Nothing here needs a socket, and nothing
+//! waits for a commit: a reply comes with what it must wait for.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`command`] | one command, under its shard's mutex |
+//! | [`exec`], [`script`] | `EXEC` and scripts, in a [`context`] |
+//! | [`transaction`] | makes them atomic, and commands on several shards too |
+//! | [`copies`] | the keys of a transaction across nodes |
+//! | [`blocking`] | commands that wait for a key |
+//! | [`session`] | commands without keys |
+//! | [`observe`] | statistics, the slow log, `MONITOR`, tracking and the ACL log |
+
+pub(crate) mod blocking;
+pub(crate) mod command;
+mod context;
+pub(crate) mod copies;
+mod copy;
+mod coroutine;
+pub(crate) mod debug;
+pub(crate) mod each_shard;
+pub(crate) mod exec;
+mod footprint;
+pub(crate) mod migrate;
+mod migrate_target;
+pub(crate) mod observe;
+pub(crate) mod script;
+pub(crate) mod session;
+mod transaction;
+
+use carousel_node::clients::session::Session;
+use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_shard::Refusal;
+use carousel_shard::command::Caller;
+
+pub(crate) use self::copy::takes_steps;
+pub(crate) use self::footprint::{Footprint, key_slots};
+pub(crate) use self::transaction::{OVERTAKEN_NS, Parking, Transaction};
+use crate::plan::View;
+use crate::worker::{ShardHandle, Stopped, Waits};
+
+pub(crate) const CANNOT_SAVE: &str = "MISCONF The last checkpoint has failed, and without a log a restart finds nothing newer: writes are refused \
+until one succeeds. The server's log says why (setting stop-writes-on-bgsave-error)";
+
+/// A reply, and what it waits for.
+pub(crate) type Executed = (Vec<u8>, Waits);
+
+/// Why a command did not run.
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// The reply is this error.
+    Refused(Refusal),
+    /// The process is about to end, or the client has left.
+    Stopped,
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl From<Stopped> for Failure {
+    fn from(_: Stopped) -> Self {
+        Self::Stopped
+    }
+}
+
+impl Failure {
+    pub(crate) fn error(text: impl Into<String>) -> Self {
+        Self::Refused(Refusal::Answer(text.into()))
+    }
+}
+
+/// The bytes that `write` writes.
+pub(crate) fn reply_of(version: Version, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Vec<u8> {
+    let mut out = Vec::new();
+    write(&mut ReplyWriter::new(&mut out, version));
+    out
+}
+
+/// An error reply. It is the same in both protocol versions.
+pub(crate) fn error_reply(text: &str) -> Vec<u8> {
+    reply_of(Version::Resp2, |out| out.error(text))
+}
+
+/// The planner's current view of the node from this shard.
+#[inline]
+pub(crate) fn view(handle: &ShardHandle) -> View {
+    View {
+        own_slot: handle.first_slot(),
+        shard_count: handle.shard_count,
+        may_cross_slots: handle.may_cross_slots(),
+        is_loading: handle.is_loading(),
+        is_busy: handle.node.scripts.running.is_busy(),
+        is_proxy: false,
+    }
+}
+
+/// The caller of a session's next command.
+#[inline]
+pub(crate) fn caller(handle: &ShardHandle, session: &Session) -> Caller {
+    let Session { database, version, counts_as_use, id: client, only_shard, is_tls, .. } = *session;
+    // The password may have been removed since the client connected.
+    let is_in = session.authenticated || session.login.is_open && !handle.has_password();
+    let user = is_in.then_some(session.login.user);
+    Caller { user, database, version, counts_as_use, client, only_shard, is_tls }
+}

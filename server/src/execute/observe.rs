@@ -1,0 +1,279 @@
+//! Everything that observes commands: the statistics, the slow log, the latency monitor, `MONITOR`, client tracking and the ACL log.
+//!
+//! They belong to the client's node. Another node that executes its request collects a [`Report`] instead, which that node replays. So
+//! does a transaction across nodes, because only one of its attempts counts.
+
+use std::sync::Arc;
+
+use carousel_acl::Account;
+use carousel_admin::monitor_line;
+use carousel_node::clients::session::Session;
+use carousel_node::clients::{RequestTracker, TrackingHandle};
+use carousel_node::limits;
+use carousel_node::metrics::{SlowEntry, event, shown_args};
+use carousel_protocol::Database;
+use carousel_protocol::command_table::{CommandId, CommandSpec, EntryId, Flags};
+use carousel_protocol::resp::Argv;
+use carousel_relay::report::{Event, Named, Report, Wanted};
+use carousel_shard::command::OwnedCommand;
+
+use parking_lot::Mutex;
+
+use crate::plan::is_script;
+use crate::worker::ShardHandle;
+
+/// Takes what the commands of one client do.
+#[derive(Clone, Default)]
+pub(crate) struct Observer {
+    client: u64,
+    pub(crate) tracker: Option<RequestTracker>,
+    /// Reads are reported, because the tracker is on another node.
+    pub(crate) reports_reads: bool,
+    report: Option<Arc<(Wanted, Mutex<Report>)>>,
+}
+
+/// A command, with its database.
+pub(crate) type Seen<'a> = (&'static CommandSpec, Argv<'a>, Database);
+
+pub(crate) fn seen(command: &OwnedCommand) -> Seen<'_> {
+    (command.spec, command.argv(), command.database)
+}
+
+/// What this node needs in a report.
+#[inline]
+pub(crate) fn wanted(handle: &ShardHandle) -> Wanted {
+    Wanted { is_monitored: !handle.node.monitors.is_empty(), long_ns: handle.timing().long_ns() }
+}
+
+/// Invalidates all tracked keys after a flush or `SWAPDB`. Call it once the command has run on all its shards.
+#[inline]
+pub(crate) fn note_flush(handle: &ShardHandle, spec: &CommandSpec) {
+    if matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb | CommandId::SwapDb) {
+        handle.node.tracking.invalidate_all();
+    }
+}
+
+impl Observer {
+    /// The observer of a session's next request.
+    pub(crate) fn of(session: &Session) -> Self {
+        Self {
+            client: session.id,
+            tracker: session.tracking.as_ref().map(TrackingHandle::for_next_request),
+            ..Self::default()
+        }
+    }
+
+    /// One that collects a report. It still tracks keys at once, if it can.
+    pub(crate) fn reporting(&self, wanted: Wanted) -> Self {
+        Self { report: Some(Arc::new((wanted, Mutex::default()))), ..self.clone() }
+    }
+
+    pub(crate) fn take_report(&self) -> Report {
+        self.report.as_ref().map(|report| std::mem::take(&mut *report.1.lock())).unwrap_or_default()
+    }
+
+    #[inline]
+    pub(crate) fn is_tracking(&self) -> bool {
+        self.tracker.is_some() || self.reports_reads
+    }
+
+    /// A command is about to execute.
+    #[inline]
+    pub(crate) fn track(&self, handle: &ShardHandle, command: Seen<'_>) {
+        if self.tracker.is_some() {
+            self.track_keys(handle, command, &|_| true);
+        }
+    }
+
+    /// As [`Self::track`], for those of its keys that have not been tracked with the request.
+    pub(crate) fn track_keys(
+        &self,
+        handle: &ShardHandle,
+        (spec, argv, database): Seen<'_>,
+        is_new: &dyn Fn(&[u8]) -> bool,
+    ) {
+        let is_read = spec.flags_for(argv).contains(Flags::READONLY) || is_script(spec);
+        let keys = spec.key_indices(argv).map(|index| argv.get(index));
+        for key in keys.filter(|key| !spec.routes_by_other_than_keys() && is_new(key)) {
+            let slot = database.slot_of(key);
+            match &self.tracker {
+                Some(tracker) => tracker.note(handle.owner(slot), slot, key, is_read),
+                None if is_read => self.note(handle, Event::Read(slot, key.into())),
+                None => {}
+            }
+        }
+    }
+
+    /// Sends a command to the clients that run `MONITOR`.
+    #[inline]
+    pub(crate) fn show(&self, handle: &ShardHandle, (spec, argv, database): Seen<'_>, is_in_script: bool) {
+        if self
+            .report
+            .as_ref()
+            .map_or_else(|| !handle.node.monitors.is_empty(), |report| report.0.is_monitored)
+        {
+            self.note(handle, Event::Shown { command: OwnedCommand::of(spec, database, argv), is_in_script });
+        }
+    }
+
+    /// A command has run and has this reply. A script has been shown before its commands.
+    #[inline]
+    pub(crate) fn ran(&self, handle: &ShardHandle, command: Seen<'_>, reply: &[u8], spent_ns: Option<u64>) {
+        if !is_script(command.0) {
+            self.show(handle, command, false);
+        }
+        self.count(handle, command, reply, spent_ns);
+    }
+
+    /// As [`Self::ran`], without showing it. Without a time, [`Self::timed`] must follow.
+    #[inline]
+    pub(crate) fn count(
+        &self,
+        handle: &ShardHandle,
+        (spec, argv, _): Seen<'_>,
+        reply: &[u8],
+        spent_ns: Option<u64>,
+    ) {
+        let entry = spec.entry_for(argv);
+        if let Some(report) = &self.report {
+            report.1.lock().count(entry, spent_ns.unwrap_or(0));
+        } else {
+            handle.metrics.command(entry, 1);
+            spent_ns.into_iter().for_each(|ns| Self::timed(handle, entry, 1, ns));
+        }
+        if reply.first() == Some(&b'-') {
+            self.note(handle, Event::failed(entry, reply));
+        }
+        spent_ns.into_iter().for_each(|ns| self.check_time(handle, (spec, argv), ns));
+    }
+
+    /// So many calls of a command have taken this long each.
+    #[inline]
+    pub(crate) fn timed(handle: &ShardHandle, entry: EntryId, calls: u64, each_ns: u64) {
+        handle.metrics.took(entry, each_ns, calls, handle.timing().distribution);
+    }
+
+    /// Passes a command to the slow log and the latency monitor, if it took long enough for them.
+    #[inline]
+    pub(crate) fn check_time(
+        &self,
+        handle: &ShardHandle,
+        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        spent_ns: u64,
+    ) {
+        if spent_ns
+            >= self.report.as_ref().map_or_else(|| handle.timing().long_ns(), |report| report.0.long_ns)
+        {
+            self.note(
+                handle,
+                Event::Slow { entry: Named(spec.id.into()), args: shown_args(spec, argv), spent_ns },
+            );
+        }
+    }
+
+    /// A request has got this error without having run. An unknown command has no entry.
+    #[cold]
+    pub(crate) fn rejected(&self, handle: &ShardHandle, entry: Option<EntryId>, error: &[u8]) {
+        self.note(handle, Event::rejected(entry, error));
+    }
+
+    /// The user lacks the permission for a command. Returns the error.
+    #[cold]
+    pub(crate) fn denied(
+        &self,
+        handle: &ShardHandle,
+        account: &Account,
+        (spec, argv, database): Seen<'_>,
+        context: carousel_acl::Context,
+    ) -> String {
+        let denial = account.user.check(spec, argv).expect_err("the caller has made the same check");
+        if context == carousel_acl::Context::Script {
+            self.note(
+                handle,
+                Event::DeniedInScript {
+                    user: account.name.clone(),
+                    command: OwnedCommand::of(spec, database, argv),
+                },
+            );
+            return denial.error("ERR ACL failure in script:", &account.name);
+        }
+        handle.node.log_denial(account, denial, context, self.client, handle.now());
+        denial.error("NOPERM", &account.name)
+    }
+
+    /// Takes what has happened elsewhere. `reports` is the node's [count](carousel_node::clients::ClientTracking::reports) from before.
+    pub(crate) fn replay(&self, handle: &ShardHandle, report: Report, reports: u64) {
+        for (Named(entry), calls, spent_ns) in report.totals {
+            handle.metrics.command(entry, calls);
+            Self::timed(handle, entry, calls, spent_ns / calls.max(1));
+        }
+        for event in report.events {
+            match (event, &self.tracker) {
+                (Event::Read(slot, key), Some(tracker)) => {
+                    tracker.note(handle.owner(slot), slot, &key, true);
+                    if handle.node.tracking.reports() != reports {
+                        tracker.invalidate(Some(&key));
+                    }
+                }
+                (event, _) => self.note(handle, event),
+            }
+        }
+        self.tracker.iter().filter(|_| report.is_incomplete).for_each(|tracker| tracker.invalidate(None));
+    }
+
+    #[cold]
+    fn note(&self, handle: &ShardHandle, event: Event) {
+        if let Some(report) = &self.report {
+            return report.1.lock().add(event);
+        }
+        let (node, now, timing) = (&handle.node, handle.now(), handle.timing());
+        let address =
+            || node.clients.get(self.client).map(|client| client.addr.to_string()).unwrap_or_default();
+        match event {
+            Event::Failed(Named(entry), error) => handle.metrics.command_failed(entry, &error),
+            Event::Rejected(Some(Named(entry)), error) => handle.metrics.command_rejected(entry, &error),
+            Event::Rejected(None, error) => handle.metrics.error(&error),
+            Event::Shown { command, is_in_script } => {
+                let source = if is_in_script { "lua".into() } else { address() };
+                if let Some(line) =
+                    monitor_line(command.spec, command.argv(), (command.database, &source), now)
+                {
+                    let cut =
+                        node.monitors.feed(&line, handle.output_bytes_max().min(limits::MONITOR_BYTES_MAX));
+                    handle.metrics.clients_cut_for_output.add(cut as u64);
+                }
+            }
+            Event::Slow { entry: Named(entry), args, spent_ns } => {
+                let (flags, micros, unix_s) = (entry.spec().flags, spent_ns / 1000, now.unix_ms / 1000);
+                if !flags.contains(Flags::SKIP_SLOWLOG)
+                    && timing.slow_micros.is_some_and(|least| micros >= least)
+                {
+                    let name = node
+                        .clients
+                        .get(self.client)
+                        .map(|client| client.names().name.clone())
+                        .unwrap_or_default();
+                    node.slowlog.push(
+                        SlowEntry { id: 0, unix_s, micros, args, addr: address(), name },
+                        timing.slow_entries,
+                    );
+                }
+                if timing.spike_ms.is_some_and(|least| micros / 1000 >= least) {
+                    node.latency.note(
+                        if flags.contains(Flags::FAST) { event::FAST_COMMAND } else { event::COMMAND },
+                        unix_s,
+                        micros / 1000,
+                    );
+                }
+            }
+            Event::DeniedInScript { user, command } => {
+                if let Some(account) = node.acl.table.load().named(user.as_bytes())
+                    && let Err(denial) = account.user.check(command.spec, command.argv())
+                {
+                    node.log_denial(account, denial, carousel_acl::Context::Script, self.client, now);
+                }
+            }
+            Event::Read(..) => {}
+        }
+    }
+}

@@ -1,0 +1,425 @@
+//! What a running script sees of the server: `redis.call`, and the checks between its instructions.
+
+use std::borrow::Cow;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use carousel_acl::Account;
+use carousel_commands::OUT_OF_MEMORY;
+use carousel_node::clients::session::Session;
+use carousel_node::control_request::{ControlRequest, SaveRequest};
+use carousel_node::scripting::RunGuard;
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, lookup};
+use carousel_protocol::resp::{Argv, ReplyWriter, Version};
+use carousel_protocol::{SlotId, key_slot};
+use carousel_runtime::{clock, current};
+use carousel_script::LogLevel;
+use carousel_settings::Resolved;
+use carousel_shard::Refusal;
+use carousel_shard::command::{OwnedCommand, Scope};
+
+use super::Interpreter;
+use super::program::{Code, Program};
+use crate::execute::context::{Context, Keyspace, Restart};
+use crate::execute::copies::MIXES_DATABASES;
+use crate::execute::coroutine::Suspender;
+use crate::execute::footprint::SlotSet;
+use crate::execute::session::execute_in_session;
+use crate::execute::{CANNOT_SAVE, copy, error_reply, key_slots, view};
+use crate::plan::{
+    Plan, Rejection, Target, View, first_slot, is_permitted, is_publish, is_write, plan, reads_unnamed_keys,
+    uses_all_slots,
+};
+use crate::worker::ShardHandle;
+
+/// A script that ends sooner cannot be killed or listed, which saves it the node's registry.
+const REGISTERED_AFTER: Duration = Duration::from_millis(1);
+/// How long a script runs between two chances for other clients, where it gives them any.
+const SLICE: Duration = Duration::from_millis(5);
+
+const UNKNOWN: &str = "ERR Unknown Redis command called from script";
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
+const OTHER_NODE: &str = "ERR Script attempted to access a non local key in a cluster node";
+const WHOLE_KEYSPACE: &str =
+    "ERR In a cluster a script uses one slot, so it cannot run this command on all keys";
+const UNDECLARED: &str = "ERR On the proxy port a script that has written or published can use only the slot of its \
+                          declared keys. Pass all its keys in KEYS";
+const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+const ALL_KEYS_ON_PROXY: &str = "ERR On the proxy port a script cannot run this command on all keys";
+
+pub(super) struct Host<'a> {
+    handle: Rc<ShardHandle>,
+    view: View,
+    is_replicated: bool,
+    context: &'a mut Context,
+    /// The caller's user as of the script's start, if its commands must be checked.
+    limits: Option<Arc<Account>>,
+    program: &'a Program,
+    /// The script's own command.
+    argv: Argv<'a>,
+    slot: Option<SlotId>,
+    has_written: bool,
+    session: &'a mut Session,
+    suspender: Suspender<'a>,
+    /// The first look at the clock, and the start of the current slice.
+    clock_ns: Option<(u64, u64)>,
+    registration: Option<RunGuard>,
+}
+
+impl Host<'_> {
+    /// Runs the program, and returns its reply.
+    pub(super) fn run(
+        context: &mut Context,
+        (program, argv, slot): (&Program, Argv<'_>, Option<SlotId>),
+        Interpreter { engine, session }: &mut Interpreter,
+        suspender: Suspender<'_>,
+    ) -> Vec<u8> {
+        let (handle, caller, mut reply) = (context.handle.clone(), context.caller, Vec::new());
+        let (mut view, is_stored) =
+            (View { is_busy: false, ..view(&handle) }, matches!(context.keyspace, Keyspace::Stored(_)));
+        view.may_cross_slots |= !is_stored;
+        if is_stored {
+            let (transaction, slots) =
+                (context.transaction(), argv.skip(3).iter().take(program.key_count).map(key_slot));
+            let is_checked_first =
+                program.has_flags && !program.is_read_only && !program.allows_oom && !transaction.has_begun;
+            if is_checked_first && transaction.is_out_of_memory(slots) {
+                return error_reply(OUT_OF_MEMORY);
+            }
+            view.own_slot = handle.first_slot_of(transaction.home());
+        }
+        (session.is_proxy, session.only_shard, session.is_tls) =
+            (context.restart == Restart::ByProxy, caller.only_shard, caller.is_tls);
+        let (is_replicated, limits) = (handle.has_other_members(), handle.node.limits_of(caller.user));
+        let mut host = Host {
+            handle,
+            view,
+            is_replicated,
+            context,
+            limits,
+            program,
+            argv,
+            slot,
+            has_written: false,
+            session,
+            suspender,
+            clock_ns: None,
+            registration: None,
+        };
+        program.run(engine, argv, caller.version, &mut host, &mut reply);
+        if host.has_written && !is_replicated {
+            host.suspender.wait(host.context.transaction().extend_to_destinations());
+        }
+        // `SELECT` in a script does not change the client's database.
+        host.context.caller = caller;
+        reply
+    }
+
+    /// Plans one command, executes it and has it observed. An error is the text of its reply.
+    fn execute(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
+        let (spec, caller) = (lookup(argv.get(0)).ok_or(UNKNOWN)?, self.context.caller);
+        let (at, began_ns, command) = (out.len(), clock::now_ns(), (spec, argv, caller.database));
+        let executed =
+            match plan(spec, argv, first_slot(spec, argv), caller, self.limits.as_deref(), &self.view) {
+                Plan::Reject(Rejection::Subcommand) if spec.subcommand(argv.get(1)).is_none() => {
+                    return Err(UNKNOWN.into());
+                }
+                Plan::Reject(Rejection::Arity | Rejection::Subcommand) => {
+                    return Err("ERR Wrong number of args calling Redis command from script".into());
+                }
+                _ if spec.flags_for(argv).contains(Flags::NOSCRIPT) || self.context.is_stopped() => {
+                    Err(NOT_ALLOWED.into())
+                }
+                Plan::Reject(Rejection::NoPermission) => {
+                    let account = self.limits.as_deref().expect("only a limited user is denied");
+                    Err(self
+                        .context
+                        .observer
+                        .denied(&self.handle, account, command, carousel_acl::Context::Script)
+                        .into())
+                }
+                _ if self.program.is_read_only && (is_write(spec) || is_publish(spec)) => {
+                    Err("ERR Write commands are not allowed from read-only scripts.".into())
+                }
+                Plan::Reject(_) => Err(self.outside_slot(OTHER_SLOT).into()),
+                Plan::Session | Plan::Report => {
+                    self.execute_without_keys(OwnedCommand::of_caller(caller, spec, argv), out)
+                }
+                plan => plan
+                    .target(&self.view)
+                    .map_or(Err(NOT_ALLOWED.into()), |target| self.execute_on_keys(spec, argv, target, out)),
+            };
+        let Context { handle, observer, caller, .. } = &*self.context;
+        match &executed {
+            Err(_) if self.context.is_stopped() => {}
+            Err(text) => observer.rejected(handle, Some(spec.entry_for(argv)), text.as_bytes()),
+            Ok(()) => {
+                observer.show(handle, (spec, argv, caller.database), true);
+                observer.count(handle, command, &out[at..], Some(clock::now_ns() - began_ns));
+            }
+        }
+        executed
+    }
+
+    fn execute_without_keys(
+        &mut self,
+        command: OwnedCommand,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Cow<'static, str>> {
+        let Context { handle, caller, keyspace, has_effects, .. } = &mut *self.context;
+        *has_effects |= is_publish(command.spec);
+        if let Keyspace::Copied(copies) = keyspace
+            && is_publish(command.spec)
+        {
+            ReplyWriter::new(out, caller.version).integer(copies.publish(handle, command) as i64);
+            return Ok(());
+        }
+        let at = out.len();
+        (self.session.database, self.session.version) = (caller.database.plain(), caller.version);
+        execute_in_session(&command, self.session, handle, out, handle.now());
+        if command.spec.id == CommandId::Select {
+            let selected = handle.node.map().state.databases.route(self.session.database);
+            if selected.home().is_some() && matches!(keyspace, Keyspace::Copied(_)) {
+                out.truncate(at);
+                return Err(MIXES_DATABASES.into());
+            }
+            caller.database = selected;
+        }
+        Ok(())
+    }
+
+    fn may_restart(&self, how: Restart) -> bool {
+        self.context.restart == how && !self.context.has_effects
+    }
+
+    /// The error for a command that needs more than the script's slot. A proxy's script starts again, if it still can.
+    fn outside_slot(&mut self, error: &'static str) -> &'static str {
+        if self.may_restart(Restart::ByProxy) {
+            self.context.restarts_on = self.slot;
+        }
+        if self.session.is_proxy { UNDECLARED } else { error }
+    }
+
+    /// Where commands may not cross slots, neither may the script.
+    fn check_slot(&mut self, spec: &CommandSpec, argv: Argv<'_>, target: Target) -> Result<(), &'static str> {
+        let home = self.context.caller.database.home();
+        match (target, self.slot) {
+            (Target::One(_, Scope::Slot, _), own) if home.is_some() => {
+                if own == home {
+                    Ok(())
+                } else {
+                    Err(OTHER_SLOT)
+                }
+            }
+            _ if self.view.may_cross_slots => Ok(()),
+            _ if self.may_restart(Restart::ByProxy) && reads_unnamed_keys(spec, argv) => Err(OTHER_SLOT),
+            (Target::One(_, Scope::Shard, _) | Target::All, _) => {
+                // A proxy's client would take this node's keys for all keys.
+                let sees_all = !self.session.is_proxy
+                    && self.view.shard_count == 1
+                    && self.context.transaction().may_use_whole_shard();
+                if sees_all || !self.is_replicated { Ok(()) } else { Err(WHOLE_KEYSPACE) }
+            }
+            (Target::One(_, Scope::Slot, _), _) if first_slot(spec, argv).is_none() => Ok(()),
+            (Target::One(_, Scope::Slot, slot), own)
+                if own != Some(slot)
+                    && self.is_replicated
+                    && self.handle.core_of(self.context.transaction().home()).redirect(slot).is_some() =>
+            {
+                Err(OTHER_NODE)
+            }
+            (Target::One(_, Scope::Slot, slot), Some(own)) if slot == own => Ok(()),
+            (Target::One(_, Scope::Slot, slot), None) if !self.is_replicated => {
+                self.slot = Some(slot);
+                Ok(())
+            }
+            (Target::One(_, Scope::Slot, slot), None) if self.may_restart(Restart::OnSlot) => {
+                self.context.restarts_on = Some(slot);
+                Err(OTHER_SLOT)
+            }
+            _ => Err(OTHER_SLOT),
+        }
+    }
+
+    fn execute_on_keys(
+        &mut self,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+        target: Target,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Cow<'static, str>> {
+        let Context { handle, caller, observer, keyspace, .. } = &mut *self.context;
+        if observer.is_tracking() {
+            let is_undeclared =
+                |key: &[u8]| !self.argv.skip(3).iter().take(self.program.key_count).any(|own| own == key);
+            observer.track_keys(handle, (spec, argv, caller.database), &is_undeclared);
+        }
+        match keyspace {
+            Keyspace::Copied(_) if spec.routes_by_other_than_keys() => return Err(NOT_ALLOWED.into()),
+            Keyspace::Copied(_) if uses_all_slots(spec, argv) && spec.keys.first == 0 => {
+                return Err(ALL_KEYS_ON_PROXY.into());
+            }
+            Keyspace::Copied(copies) => {
+                copies.workspace.execute(&OwnedCommand::of_caller(*caller, spec, argv), caller.version, out);
+                return Ok(());
+            }
+            Keyspace::Stored(_) => {
+                self.check_slot(spec, argv, target).map_err(|error| self.outside_slot(error))?
+            }
+        }
+        let (had_effects, transaction) = (self.context.has_effects, self.context.transaction());
+        let is_first_write = is_write(spec) && !transaction.has_begun;
+        let is_checked =
+            is_first_write && !self.program.has_flags && spec.flags_for(argv).contains(Flags::DENYOOM);
+        if is_checked && transaction.is_out_of_memory(key_slots(spec, argv)) {
+            return Err(OUT_OF_MEMORY.into());
+        }
+        if is_write(spec) {
+            if !self.has_written && self.handle.node.cannot_save() {
+                return Err(CANNOT_SAVE.into());
+            }
+            if self.registration.as_ref().is_some_and(|run| !run.begin_write()) {
+                return Err(KILLED.into());
+            }
+            (self.has_written, self.context.has_effects) = (true, true);
+        }
+        self.execute_checked(spec, argv, target, out).map_err(|refusal| match refusal {
+            Refusal::Answer(text) => text.into(),
+            // The error may become the script's reply. Its code would tell the client to send the script again.
+            _ if had_effects => {
+                format!("ERR The script has run in part, and cannot go on: {}", refusal.into_proxy_text())
+                    .into()
+            }
+            _ => refusal.into_text_for(self.session.is_tls),
+        })?;
+        self.context.transaction().has_begun |= is_first_write;
+        if spec.id == CommandId::FlushAll && self.handle.node.settings().relies_on_saves() {
+            self.handle.tell_control(ControlRequest::Save(SaveRequest::BgSaveLater));
+        }
+        Ok(())
+    }
+
+    /// Takes the slots and the log space of a command, and executes it.
+    fn execute_checked(
+        &mut self,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+        target: Target,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let (handle, transaction, suspender) =
+            (&self.handle, self.context.transaction(), &mut self.suspender);
+        let is_in_home =
+            transaction.caller.database.home().is_some() && matches!(target, Target::One(_, Scope::Slot, _));
+        let is_wide =
+            !is_in_home && uses_all_slots(spec, argv) && (self.view.may_cross_slots || spec.keys.first == 0);
+        match target {
+            Target::One(shard, Scope::Slot, slot) if !is_wide && transaction.has_slot(shard, slot) => {
+                if is_write(spec) && !transaction.has_begun {
+                    transaction.reserve_for(spec, argv, &[shard])?;
+                }
+            }
+            Target::One(shard, ..) if self.is_replicated && shard != transaction.home() => {
+                return Err(Refusal::Answer(OTHER_SLOT.into()));
+            }
+            _ => {
+                let slots =
+                    if is_wide { SlotSet::all(handle) } else { SlotSet::of(handle, key_slots(spec, argv)) };
+                let shards: Vec<_> = slots.parts().iter().map(|(shard, _)| *shard).collect();
+                suspender.wait(transaction.extend(slots))?;
+                if is_write(spec) {
+                    transaction.reserve_for(spec, argv, &shards)?;
+                }
+            }
+        }
+        if !transaction.copies_in_steps(spec, argv) {
+            return transaction.execute((spec, argv), target, out);
+        }
+        let command = OwnedCommand::of_caller(transaction.caller, spec, argv);
+        out.extend(suspender.wait(copy::in_steps(transaction, &command)));
+        Ok(())
+    }
+}
+
+impl carousel_script::Host for Host<'_> {
+    fn call(&mut self, argv: Argv<'_>, version: Version, out: &mut Vec<u8>) {
+        self.context.caller.version = version;
+        let executed = match self.handle.node.renames.resolve(argv) {
+            Resolved::Unchanged => self.execute(argv, out),
+            Resolved::Unknown => Err(UNKNOWN.into()),
+            Resolved::Translated(command) => self.execute(command.argv(), out),
+        };
+        if let Err(text) = executed {
+            ReplyWriter::new(out, version).error(&text);
+        }
+    }
+
+    fn permits(&mut self, argv: Argv<'_>) -> bool {
+        let limits = self.limits.as_deref();
+        match self.handle.node.renames.resolve(argv) {
+            Resolved::Unchanged => lookup(argv.get(0)).is_some_and(|spec| is_permitted(limits, spec, argv)),
+            Resolved::Unknown => false,
+            Resolved::Translated(command) => is_permitted(limits, command.spec, command.argv()),
+        }
+    }
+
+    fn lookup(&mut self, name: &[u8]) -> Option<&'static CommandSpec> {
+        self.handle.node.renames.lookup(name)
+    }
+
+    fn poll(&mut self) -> ControlFlow<()> {
+        if self.context.is_stopped() {
+            return ControlFlow::Break(());
+        }
+        let now_ns = self.handle.now().mono_ns;
+        let (began_ns, slice_began_ns) = self.clock_ns.get_or_insert((now_ns, now_ns));
+        let elapsed = Duration::from_nanos(now_ns - *began_ns);
+        if elapsed < REGISTERED_AFTER {
+            return ControlFlow::Continue(());
+        }
+        let is_slice_over = now_ns >= *slice_began_ns + SLICE.as_nanos() as u64;
+        if let Keyspace::Copied(copies) = &mut self.context.keyspace {
+            copies.check_time(now_ns);
+            if is_slice_over {
+                self.suspender.wait(current::yield_now());
+                *slice_began_ns = self.handle.now().mono_ns;
+            }
+            return ControlFlow::Continue(());
+        }
+        let running = &self.handle.node.scripts.running;
+        let name =
+            if let Code::Function(function) = &self.program.code { Some(function.name()) } else { None };
+        let run = self
+            .registration
+            .get_or_insert_with(|| running.register(name, self.argv, elapsed, self.has_written));
+        if run.is_killed() {
+            return ControlFlow::Break(());
+        }
+        if !is_slice_over {
+            return ControlFlow::Continue(());
+        }
+        let threshold_ms = self.handle.node.settings().busy_reply_threshold_ms;
+        let is_busy = threshold_ms > 0 && elapsed.as_millis() >= threshold_ms as u128;
+        if is_busy {
+            run.mark_busy();
+        }
+        match (self.is_replicated, is_busy) {
+            (false, _) => self.suspender.wait(self.context.transaction().yield_now()),
+            (true, true) => self.suspender.wait(self.context.transaction().yield_frozen()),
+            (true, false) => {}
+        }
+        *slice_began_ns = self.handle.now().mono_ns;
+        ControlFlow::Continue(())
+    }
+
+    fn log(&mut self, level: LogLevel, text: &str) {
+        match level {
+            LogLevel::Debug | LogLevel::Verbose => tracing::debug!("script: {text}"),
+            LogLevel::Notice => tracing::info!("script: {text}"),
+            LogLevel::Warning => tracing::warn!("script: {text}"),
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Runs scripts and functions atomically: `EVAL`, `FCALL` and their other forms.
+//!
+//! A script is a [`Transaction`] that begins with the slots of its declared keys. `redis.call` is a plain function call.
+//!
+//! * On a node without other members it may use any key, and has the node's script lock.
+//! * In a cluster it may use one slot, and its effects are one record.
+//! * In a transaction across nodes it runs on [copies](super::copies).
+
+mod host;
+mod program;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use carousel_commands::OUT_OF_MEMORY;
+use carousel_node::clients::session::Session;
+use carousel_protocol::SlotId;
+use carousel_runtime::random::random_bytes;
+use carousel_script::{Engine, Options};
+use carousel_shard::Refusal;
+use carousel_shard::command::{Caller, OwnedCommand};
+
+use self::host::Host;
+pub(crate) use self::program::{Program, cache, cached};
+use super::context::{Context, Keyspace, Restart};
+use super::coroutine::{Stack, Suspender};
+use super::footprint::Footprint;
+use super::observe::{Observer, seen};
+use super::session::detached_session;
+use super::transaction::Transaction;
+use super::{Executed, error_reply};
+use crate::worker::{ShardHandle, Waits};
+
+thread_local! {
+    /// The interpreters of this thread that run no script. There is a second only while a script is suspended.
+    static IDLE: RefCell<Vec<(Box<Interpreter>, Stack)>> = RefCell::default();
+}
+
+struct Interpreter {
+    engine: Engine,
+    /// For commands such as `PING` and `PUBLISH`. It is in no client list.
+    session: Session,
+}
+
+/// Executes a script that is a command of its own. `slot` is that of its first key.
+pub(crate) async fn execute(
+    handle: Rc<ShardHandle>,
+    (caller, observer): (Caller, Observer),
+    mut command: OwnedCommand,
+    mut slot: Option<SlotId>,
+) -> Result<Executed, Refusal> {
+    let mut restart = if handle.has_other_members() { Restart::OnSlot } else { Restart::Never };
+    observer.show(&handle, seen(&command), false);
+    loop {
+        let program = match Program::find(&handle, command.spec, command.argv()) {
+            Ok(program) => program,
+            Err(text) => return Ok((error_reply(&text), Waits::new())),
+        };
+        let mut footprint = Footprint::of(&handle, std::iter::once((command.spec, command.argv())), slot);
+        footprint.writes = !program.is_read_only;
+        let keyspace = Keyspace::Stored(Transaction::begin(&handle, caller, footprint).await?);
+        let (mut context, mut reply) =
+            (Context::new(&handle, (caller, &observer), keyspace, restart), Vec::new());
+        (context, command) = run(context, (program, command), slot, &mut reply).await;
+        (slot, restart) = (context.restarts_on, Restart::Never);
+        let waits = context.finish();
+        if slot.is_none() {
+            return Ok((reply, waits));
+        }
+    }
+}
+
+/// Runs a program to its end on an interpreter's own stack, and appends its reply. `slot` is the one that it may use in a cluster.
+pub(super) async fn run(
+    mut context: Box<Context>,
+    (program, command): (Program, OwnedCommand),
+    slot: Option<SlotId>,
+    out: &mut Vec<u8>,
+) -> (Box<Context>, OwnedCommand) {
+    let idle = IDLE.with_borrow_mut(Vec::pop);
+    let Some((mut interpreter, stack)) =
+        idle.or_else(|| Some((new_interpreter(&context.handle), Stack::new().ok()?)))
+    else {
+        out.extend(error_reply(OUT_OF_MEMORY));
+        return (context, command);
+    };
+    let work = move |suspender: Suspender<'_>| {
+        let reply = Host::run(&mut context, (&program, command.argv(), slot), &mut interpreter, suspender);
+        (context, command, interpreter, reply)
+    };
+    let ((context, command, interpreter, reply), stack) = stack.run(work).await;
+    IDLE.with_borrow_mut(|idle| idle.push((interpreter, stack)));
+    if out.capacity() == 0 {
+        *out = reply
+    } else {
+        out.extend(reply)
+    }
+    (context, command)
+}
+
+#[cold]
+fn new_interpreter(handle: &ShardHandle) -> Box<Interpreter> {
+    let engine = Engine::new(Options { seed: u64::from_le_bytes(random_bytes()), ..Options::default() });
+    let session = detached_session(handle);
+    Box::new(Interpreter { engine, session })
+}

@@ -1,0 +1,122 @@
+//! Finds the script or function that a command names, and checks its flags.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use carousel_node::scripting::{LocalScripts, NO_FUNCTION, NOSCRIPT};
+use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::resp::number::parse_i64;
+use carousel_protocol::resp::{Argv, Version};
+use carousel_script::{Engine, Flags, Function, Host, Mentions, Script};
+
+use crate::plan::may_write;
+use crate::worker::ShardHandle;
+
+thread_local! {
+    static SCRIPTS: std::cell::RefCell<LocalScripts> = Default::default();
+}
+
+#[derive(Clone)]
+pub(crate) enum Code {
+    Script(Rc<Script>),
+    Function(Rc<Function>),
+}
+
+/// What a command runs.
+pub(crate) struct Program {
+    pub(crate) code: Code,
+    /// How many of the arguments are keys.
+    pub(crate) key_count: usize,
+    pub(crate) is_read_only: bool,
+    /// It may write when memory is full.
+    pub(crate) allows_oom: bool,
+    /// It has declared its flags, so it is refused before it starts if it may write and memory is full.
+    pub(crate) has_flags: bool,
+}
+
+/// The cached script with this digest.
+pub(crate) fn cached(handle: &ShardHandle, digest: &[u8]) -> Option<Rc<Script>> {
+    SCRIPTS.with_borrow_mut(|scripts| scripts.by_sha(&handle.node.scripts, digest))
+}
+
+/// Adds a script to the cache, as `EVAL` does. If that fails, its `EVALSHA` gets `NOSCRIPT`.
+pub(crate) fn cache(handle: &ShardHandle, source: &[u8]) {
+    let _ = SCRIPTS.with_borrow_mut(|scripts| scripts.by_source(&handle.node.scripts, source));
+}
+
+impl Program {
+    /// The commands that its source names, or that it gets as arguments.
+    pub(crate) fn mentions(&self, argv: Argv<'_>) -> Mentions {
+        let own = match &self.code {
+            Code::Script(script) => script.mentions(),
+            Code::Function(function) => function.mentions(),
+        };
+        argv.skip(3 + self.key_count)
+            .iter()
+            .filter(|arg| arg.len() <= "SPUBLISH".len())
+            .fold(own, Mentions::with)
+    }
+
+    /// Runs it with the keys and arguments of its command.
+    pub(crate) fn run(
+        &self,
+        engine: &mut Engine,
+        argv: Argv<'_>,
+        version: Version,
+        host: &mut dyn Host,
+        reply: &mut Vec<u8>,
+    ) {
+        let (keys, args) = (argv.skip(3).iter().take(self.key_count), argv.skip(3 + self.key_count));
+        match &self.code {
+            Code::Script(script) => engine.eval(script, keys, args, version, host, reply),
+            Code::Function(function) => engine.fcall(function, keys, args, version, host, reply),
+        };
+    }
+
+    /// # Errors
+    /// The text of the error reply.
+    pub(crate) fn find(
+        handle: &ShardHandle,
+        spec: &CommandSpec,
+        argv: Argv<'_>,
+    ) -> Result<Self, Cow<'static, str>> {
+        let shared = &handle.node.scripts;
+        let is_function = matches!(spec.id, CommandId::FCall | CommandId::FCallRo);
+        let key_count = match parse_i64(argv.get(2)) {
+            None if is_function => Err("ERR Bad number of keys provided"),
+            None => Err("ERR value is not an integer or out of range"),
+            Some(..0) => Err("ERR Number of keys can't be negative"),
+            Some(count) if count as usize > argv.len() - 3 => {
+                Err("ERR Number of keys can't be greater than number of args")
+            }
+            Some(count) => Ok(count as usize),
+        };
+        if !is_function {
+            key_count?;
+        }
+        let code = SCRIPTS.with_borrow_mut(|scripts| match spec.id {
+            CommandId::Eval | CommandId::EvalRo => scripts
+                .by_source(shared, argv.get(1))
+                .map(Code::Script)
+                .map_err(|error| Cow::Owned(error.to_string())),
+            _ if is_function => {
+                scripts.function(shared, argv.get(1)).map(Code::Function).ok_or(NO_FUNCTION.into())
+            }
+            _ => scripts.by_sha(shared, argv.get(1)).map(Code::Script).ok_or(NOSCRIPT.into()),
+        })?;
+        let key_count = key_count?;
+        let (flags, has_flags) = match &code {
+            Code::Script(script) => (script.flags(), script.has_shebang()),
+            Code::Function(function) => (function.flags(), true),
+        };
+        let (no_writes, is_ro_command) = (flags.contains(Flags::NO_WRITES), !may_write(spec));
+        if flags.contains(Flags::NO_CLUSTER) && handle.node.is_cluster() {
+            return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
+        }
+        if has_flags && is_ro_command && !no_writes {
+            return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+        }
+        let is_read_only = no_writes || is_ro_command;
+        Ok(Self { code, key_count, is_read_only, allows_oom: flags.contains(Flags::ALLOW_OOM), has_flags })
+    }
+}

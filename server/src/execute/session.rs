@@ -1,0 +1,79 @@
+//! Commands without keys, inside transactions and scripts and for other nodes.
+
+use carousel_admin::{run_connection_command, wait_aof_reply};
+use carousel_commands::Now;
+use carousel_node::clients::ClientRegistry;
+use carousel_node::clients::session::Session;
+use carousel_node::control_request::{ControlRequest, SaveRequest};
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::resp::ReplyWriter;
+use carousel_settings::{AppendFsync, Settings};
+use carousel_shard::command::OwnedCommand;
+
+use crate::worker::ShardHandle;
+
+/// The shards of a transaction wait until it ends, and opening sockets and logs takes too long for that.
+const NOT_IN_EXEC: &str =
+    "ERR CONFIG SET of appendonly, port, peer-port and bind is not possible within a transaction";
+
+/// A session that is in no client list, for the commands of scripts and of other nodes that need no key.
+pub(crate) fn detached_session(handle: &ShardHandle) -> Session {
+    let nowhere = std::net::SocketAddr::from(([0, 0, 0, 0], 0));
+    let client =
+        std::sync::Arc::new(ClientRegistry::default()).register(nowhere, nowhere, handle.id, handle.now());
+    let mut session = Session::new(client, &handle.node.settings());
+    (session.id, session.authenticated) = (0, true);
+    session
+}
+
+/// Executes a command of a transaction that needs no shard. Nothing waits.
+pub(crate) fn execute_in_session(
+    command: &OwnedCommand,
+    session: &mut Session,
+    handle: &ShardHandle,
+    out: &mut Vec<u8>,
+    now: Now,
+) {
+    let mut reply = ReplyWriter::new(out, session.version);
+    match command.spec.id {
+        // EXEC is about to do that.
+        CommandId::Unwatch => reply.ok(),
+        CommandId::Monitor => reply.error("ERR MONITOR isn't allowed for DENY BLOCKING client"),
+        CommandId::BgSave | CommandId::BgRewriteAof => save_later(command, handle, &mut reply),
+        _ => {
+            command.with_argv(|argv| {
+                run_connection_command(command.spec, argv, session, &handle.node, &mut reply, now)
+            });
+            if let Some(duration) = session.standstill.take() {
+                handle.stand_still(duration);
+            }
+            if session.settings_change.take().is_some() {
+                reply.error(NOT_IN_EXEC);
+            }
+            if session.wait_aof.take().is_some() {
+                // As in Redis: within a transaction nothing is waited for.
+                wait_aof_reply(syncs_always(&handle.node.settings()), &mut reply);
+            }
+        }
+    }
+}
+
+/// Schedules a checkpoint that a transaction asks for. It starts after the transaction, and no client waits for it.
+fn save_later(command: &OwnedCommand, handle: &ShardHandle, reply: &mut ReplyWriter<'_>) {
+    match command.with_argv(|argv| ControlRequest::parse(command.spec, argv)) {
+        Ok(ControlRequest::Save(SaveRequest::BgRewriteAof)) => {
+            handle.tell_control(ControlRequest::Save(SaveRequest::BgRewriteAof));
+            reply.simple("Background append only file rewriting scheduled");
+        }
+        Ok(_) => {
+            handle.tell_control(ControlRequest::Save(SaveRequest::BgSaveLater));
+            reply.simple("Background saving scheduled");
+        }
+        Err(text) => reply.error(&text),
+    }
+}
+
+/// Whether every acknowledged write is already synced.
+pub(crate) fn syncs_always(settings: &Settings) -> bool {
+    settings.appendonly && settings.appendfsync == AppendFsync::Always
+}

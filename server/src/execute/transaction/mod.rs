@@ -1,0 +1,304 @@
+//! Executes commands atomically on this thread, whichever shards own their keys.
+//!
+//! A transaction on one shard is *inline*: it keeps that shard's mutex and takes no slot locks. Otherwise it [locks](locks) its
+//! slots. A command on one shard then runs on that shard's state, and a command on several [borrows](borrow) their tables. An
+//! inline transaction takes locks as soon as it has to let go of its shard.
+//!
+//! A transaction must reach [`Transaction::finish`], or its slots stay locked. So the tasks that run one are never cancelled,
+//! not even when their client disconnects.
+
+mod borrow;
+mod brief;
+mod commit;
+mod locks;
+mod ready_keys;
+
+use std::rc::Rc;
+
+use carousel_commands::{KeyPlace, Now};
+use carousel_node::limits;
+use carousel_protocol::command_table::CommandSpec;
+use carousel_protocol::resp::{Argv, ReplyWriter};
+use carousel_protocol::{ShardId, SlotId, key_slot};
+use carousel_runtime::current;
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::{Consistency, Refusal, Shard};
+use carousel_wal::transactions::TransactionId;
+
+pub(crate) use self::brief::is_brief;
+pub(crate) use self::locks::{OVERTAKEN_NS, Parking};
+use super::footprint::Footprint;
+use super::observe::note_flush;
+use super::{copy, each_shard, view};
+use crate::plan::{Target, is_copy, is_write, route_owned};
+use crate::worker::{Frozen, ScriptLock, ShardHandle};
+
+const TOO_MANY_CHANGES: &str = "LIMIT A script or transaction may write at most 256 MiB more than its arguments. Its earlier writes stay";
+
+/// Commands that are being executed atomically, and the slots that they hold.
+pub(crate) struct Transaction {
+    pub(crate) handle: Rc<ShardHandle>,
+    pub(crate) caller: Caller,
+    /// The time of all its commands, so that no key expires between two of them.
+    pub(crate) now: Now,
+    footprint: Footprint,
+    state: State,
+    /// An earlier command may have changed something, so later ones may use the logs' reserves.
+    pub(super) has_begun: bool,
+    /// Set while its changes must become one record.
+    record: Option<Record>,
+    /// Bytes of its changes since the logs were last written.
+    pending_bytes: usize,
+    /// Keys that it has changed under locks and that clients are blocked on, in the order of the changes.
+    ready: Vec<KeyPlace>,
+    script_lock: Option<ScriptLock>,
+    frozen: Option<Frozen>,
+}
+
+enum State {
+    /// Its owner must neither await anything nor use another shard.
+    Inline(ShardId),
+    Locked {
+        id: TransactionId,
+        /// The shards where it holds locks.
+        shards: Vec<ShardId>,
+        has_written: bool,
+    },
+}
+
+/// The size of a record that is being collected.
+#[derive(Clone, Copy)]
+struct Record {
+    shard: ShardId,
+    /// Bound on the records of the event-loop iteration, this one included.
+    bytes_max: usize,
+    /// Bytes that are [set aside](Shard::set_collected_aside).
+    aside_bytes: usize,
+}
+
+impl Record {
+    fn new(core: &Shard, footprint: &Footprint) -> Self {
+        let bytes = match footprint.has_scripts {
+            true => limits::WRITE_ARGUMENTS_BYTES_MAX,
+            false => footprint.need.log_bytes + limits::EXEC_RESULTS_BYTES_MAX,
+        };
+        Self {
+            bytes_max: core.turn_log_bytes() + bytes.min(limits::WRITE_ARGUMENTS_BYTES_MAX),
+            aside_bytes: 0,
+            shard: core.options.id,
+        }
+    }
+}
+
+impl Transaction {
+    /// The shard whose mutex it keeps, if it is inline.
+    pub(super) fn inline_shard(&self) -> Option<ShardId> {
+        if let State::Inline(shard) = self.state { Some(shard) } else { None }
+    }
+
+    /// In a cluster, the shard of its slot.
+    pub(super) fn home(&self) -> ShardId {
+        self.record.map_or(self.handle.id, |record| record.shard)
+    }
+
+    /// Runs `work` on a shard's state for this transaction. An inline transaction has only its own shard.
+    #[inline]
+    pub(crate) fn act<T>(&mut self, shard: ShardId, work: impl FnOnce(&mut Shard) -> T) -> T {
+        let (mut core, client) = (self.handle.core_of(shard), self.caller.client);
+        let pending_bytes = &mut self.pending_bytes;
+        let work = |core: &mut Shard| {
+            let before = core.turn_log_bytes();
+            let result = work(core);
+            *pending_bytes += core.turn_log_bytes().saturating_sub(before);
+            result
+        };
+        let State::Locked { id, has_written, .. } = &mut self.state else {
+            return core.on_behalf_of(client, work);
+        };
+        let record = self.record.as_mut().filter(|record| record.shard == shard);
+        if record.is_some() {
+            core.collect();
+        }
+        let ready = &mut self.ready;
+        let (result, has_recorded) = core.act(*id, |core| {
+            let result = core.on_behalf_of(client, work);
+            if core.has_to_serve() {
+                ready.extend(core.take_filled());
+            }
+            result
+        });
+        *has_written |= has_recorded;
+        if let Some(record) = record {
+            record.aside_bytes += core.effects.len_bytes();
+            core.set_collected_aside(*id);
+        }
+        result
+    }
+
+    /// Executes a command whose slots it has, and appends the reply.
+    ///
+    /// # Errors
+    /// Nothing was executed.
+    pub(crate) fn execute(
+        &mut self,
+        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        target: Target,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        if self.pending_bytes > limits::PENDING_CHANGES_BYTES_MAX && is_write(spec) {
+            self.check_pending_bytes()?;
+        }
+        match target {
+            Target::One(shard, scope, slot) if self.caller.database.home().is_some() => {
+                self.execute_on((shard, scope, slot), (spec, argv), out)?;
+            }
+            // A malformed command has no key, and any shard can report its error.
+            Target::One(_, Scope::Slot, _)
+                if !spec.keys.is_one() && spec.key_indices(argv).next().is_none() =>
+            {
+                let shard = self.inline_shard().unwrap_or(self.handle.id);
+                self.execute_on((shard, Scope::Slot, self.handle.first_slot_of(shard)), (spec, argv), out)?;
+            }
+            Target::One(shard, scope, slot) if self.runs_in_place(shard, spec, argv) => {
+                self.execute_on((shard, scope, slot), (spec, argv), out)?;
+            }
+            Target::One(..) | Target::Several => self.execute_borrowed(spec, argv, out)?,
+            Target::All if self.handle.shard_count == 1 => {
+                self.execute_on((self.handle.id, Scope::Shard, self.handle.first_slot()), (spec, argv), out)?;
+            }
+            Target::All => self.execute_on_all(spec, argv, out),
+        }
+        note_flush(&self.handle, spec);
+        Ok(())
+    }
+
+    /// The command that crosses the limit runs, so anything that one command can do alone it can also do here.
+    #[cold]
+    fn check_pending_bytes(&self) -> Result<(), Refusal> {
+        let arguments = self.footprint.need.log_bytes + self.footprint.script_bytes;
+        match self.pending_bytes <= limits::PENDING_CHANGES_BYTES_MAX + arguments {
+            true => Ok(()),
+            false => Err(Refusal::Answer(TOO_MANY_CHANGES.into())),
+        }
+    }
+
+    /// A slow command on another shard borrows its tables, so that the shard's thread goes on serving other slots.
+    fn runs_in_place(&mut self, shard: ShardId, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+        // A `CLUSTERSCAN` that names no slot is planned for this thread's shard.
+        if self.inline_shard().is_some_and(|inline| inline != shard) {
+            self.take_locks();
+        }
+        shard == self.handle.id
+            || self.handle.has_other_members()
+            || is_brief(&self.handle.core_of(shard), self.caller.database, spec, argv)
+    }
+
+    fn execute_on(
+        &mut self,
+        (shard, scope, slot): (ShardId, Scope, SlotId),
+        (spec, argv): (&'static CommandSpec, Argv<'_>),
+        out: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let (handle, record, now) = (self.handle.clone(), self.record, self.now);
+        let reserve_log = |bytes: usize| match record {
+            Some(record) if bytes + record.aside_bytes > record.bytes_max => Err(limits::RECORD_TOO_LONG),
+            _ => handle.reserve_log_within(shard, bytes + record.map_or(0, |record| record.aside_bytes)),
+        };
+        let request = (scope, self.caller.request(spec, slot, argv));
+        self.act(shard, |core| {
+            core.execute_in(now, request, (Consistency::default(), 0), out, reserve_log, drop)
+        })
+    }
+
+    /// Executes a command without keys on every shard. No part may fail after another one has run, so the parts may exceed the
+    /// limits that were checked at the beginning.
+    fn execute_on_all(&mut self, spec: &'static CommandSpec, argv: Argv<'_>, out: &mut Vec<u8>) {
+        let (command, now, version) =
+            (OwnedCommand::of_caller(self.caller, spec, argv), self.now, self.caller.version);
+        let execute = |core: &mut Shard| {
+            let reply = core.beyond_limit(|core| command.reply(core, now, version, &|_| Ok(())).0);
+            each_shard::Part::new(core, &command, reply)
+        };
+        let parts = self.handle.shards().map(|shard| self.act(shard, execute)).collect();
+        out.extend(each_shard::merge(spec, version, parts));
+    }
+
+    /// As [`Self::execute`], for a command that has not been planned. A refusal becomes its reply.
+    pub(crate) fn reply_to(&mut self, command: &OwnedCommand) -> Vec<u8> {
+        let (spec, argv, view, mut out) = (command.spec, command.argv(), view(&self.handle), Vec::new());
+        let target = route_owned(command, self.caller, &view).target(&view);
+        (self.caller.database, self.caller.counts_as_use) = (command.database, command.counts_as_use);
+        if let Err(refusal) = self.execute((spec, argv), target.unwrap_or(Target::Several), &mut out) {
+            ReplyWriter::new(&mut out, self.caller.version).error(&refusal.into_text_for(self.caller.is_tls));
+        }
+        out
+    }
+
+    /// Whether a command copies a collection that is too big for one event-loop iteration: see [`copy::in_steps`].
+    #[inline]
+    pub(super) fn copies_in_steps(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+        is_copy(spec, argv) && !self.handle.has_other_members() && self.caller.database.home().is_none() && {
+            let (database, key) = (self.caller.database, argv.get(1));
+            copy::takes_steps(&self.handle.core_of(self.handle.owner(key_slot(key))), database, key)
+        }
+    }
+
+    /// Whether a write that runs in steps names a coordination lock. Its steps would find that out too late.
+    pub(super) fn writes_lock(&self, command: &OwnedCommand) -> bool {
+        let mut shards = command.slots().into_iter().map(|slot| self.handle.owner(slot));
+        shards.any(|shard| self.handle.core_of(shard).is_write_of_lock(command))
+    }
+
+    /// Whether a shard of these slots, or without slots this thread's shard, is out of memory.
+    pub(super) fn is_out_of_memory(&self, slots: impl Iterator<Item = SlotId>) -> bool {
+        let home = self.caller.database.home();
+        let (handle, mut slots) = (&self.handle, slots.filter(|_| home.is_none()).chain(home).peekable());
+        let own = slots.peek().is_none().then(|| handle.first_slot());
+        slots.chain(own).any(|slot| match (handle.owner(slot), self.inline_shard()) {
+            (shard, Some(inline)) if shard != inline => handle.was_out_of_memory(shard),
+            (shard, Some(_)) => {
+                let core = handle.core_of(shard);
+                core.is_out_of_memory() || core.has_full_replica(slot)
+            }
+            (_, None) => handle.make_room(self.now, [slot]).is_err(),
+        })
+    }
+
+    /// Lets the thread run its other tasks once.
+    pub(super) async fn yield_now(&mut self) {
+        self.prepare_to_wait();
+        current::yield_now().await;
+        self.pending_bytes = 0;
+    }
+
+    /// Must precede every await. The changes so far become records.
+    pub(super) fn prepare_to_wait(&mut self) {
+        self.take_locks();
+        self.end_record();
+        self.leave_shards();
+    }
+
+    /// As [`Self::yield_now`], in a cluster. The changes so far stay out of the log and away from replicas, so the shard is
+    /// frozen until the transaction ends.
+    pub(super) async fn yield_frozen(&mut self) {
+        if self.frozen.is_none() {
+            self.frozen = Some(self.handle.freeze(self.home()));
+        }
+        self.take_locks();
+        current::yield_now().await;
+    }
+
+    /// Records the changes that it has set aside.
+    fn end_record(&mut self) {
+        if let (Some(record), State::Locked { id, has_written, .. }) = (&mut self.record, &mut self.state) {
+            *has_written |= self.handle.core_of(record.shard).record_collected(*id);
+            record.aside_bytes = 0;
+        }
+    }
+
+    fn leave_shards(&self) {
+        if let State::Locked { shards, .. } = &self.state {
+            shards.iter().for_each(|shard| self.handle.leave(*shard));
+        }
+    }
+}

@@ -1,0 +1,450 @@
+//! The planner: decides whether a command may run, and where. It is a pure function of the command and a [`View`].
+
+mod remote;
+
+use carousel_acl::Account;
+use carousel_commands::subcommand::wrong_subcommand;
+use carousel_commands::{
+    cluster_scan_has_slot, looks_up_keys, may_block, parse_scan_cursor, scan_cursor_shard, spans_slots,
+};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Group, KeyOption, Merge, Place};
+use carousel_protocol::resp::Argv;
+use carousel_protocol::resp::number::parse_i64;
+use carousel_protocol::{Database, ShardId, SlotId, key_slot};
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+
+pub(crate) use self::remote::Remote;
+
+pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// What the planner knows of the node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct View {
+    /// Any slot of the planning shard. It answers malformed commands that have no key.
+    pub(crate) own_slot: SlotId,
+    pub(crate) shard_count: u16,
+    /// One command may use keys of several slots.
+    pub(crate) may_cross_slots: bool,
+    pub(crate) is_loading: bool,
+    /// A script has run for longer than `busy-reply-threshold`.
+    pub(crate) is_busy: bool,
+    /// The request is carried to the primaries of its slots instead of being redirected. It may cross slots.
+    pub(crate) is_proxy: bool,
+}
+
+/// How a command is executed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Plan {
+    Reject(Rejection),
+    /// A command on keys.
+    Data(Target),
+    /// A command on keys that may wait for them.
+    Blocking(Target),
+    /// `COPY` or `RENAME`. A big value is copied in steps, under locks.
+    Copy(Target),
+    /// A `CO.EXEC ... ANYSLOT` over several slots, with its first one.
+    AnySlot(SlotId),
+    /// A read that each shard answers by itself, without locks.
+    EachShard(Target),
+    /// A script or function, with the slot of its first key.
+    Script(Option<SlotId>),
+    Migrate,
+    /// It needs only the session and the node's shared state.
+    Session,
+    /// As `Session`, after all shards have published their counters.
+    Report,
+    /// A `DEBUG` subcommand on all keys.
+    Debug,
+    /// A `CLUSTERSCAN` whose cursor names no slot.
+    ClusterScanStart,
+    /// The control thread answers it.
+    Control,
+    /// It may need other nodes.
+    Remote(Remote),
+    /// `MULTI`, `EXEC`, `DISCARD`, `WATCH` or `UNWATCH`.
+    Transaction,
+}
+
+/// Where a command's keys are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Target {
+    /// On one shard. The slot is that of the first key, if there is a key.
+    One(ShardId, Scope, SlotId),
+    /// On several shards.
+    Several,
+    /// The command names no keys and runs on every shard.
+    All,
+}
+
+/// Why a command is not executed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Rejection {
+    Arity,
+    /// The subcommand is unknown or has the wrong number of arguments.
+    Subcommand,
+    NoAuth,
+    /// The user lacks a command, key or channel: see [`carousel_acl::Denial`].
+    NoPermission,
+    Loading,
+    Busy,
+    CrossSlot,
+}
+
+/// Plans a command. `slot` is its [`first_slot`]. `limits` is the caller's user, unless that may do everything.
+#[inline]
+pub(crate) fn plan(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    slot: Option<SlotId>,
+    caller: Caller,
+    limits: Option<&Account>,
+    view: &View,
+) -> Plan {
+    Plan::Reject(if !spec.arity_ok(argv.len()) {
+        Rejection::Arity
+    } else if !spec.subcommands.is_empty() && wrong_subcommand(spec, argv).is_some() {
+        Rejection::Subcommand
+    } else if caller.user.is_none() && !spec.flags.contains(Flags::NOAUTH) {
+        Rejection::NoAuth
+    } else if !is_permitted(limits, spec, argv) {
+        Rejection::NoPermission
+    } else if view.is_loading && !spec.flags_for(argv).contains(Flags::LOADING) {
+        Rejection::Loading
+    } else if view.is_busy && !spec.flags_for(argv).contains(Flags::ALLOW_BUSY) {
+        Rejection::Busy
+    } else {
+        return route(spec, argv, slot, caller, view);
+    })
+}
+
+/// The permission check of [`plan`]. The command's arity has been checked.
+#[inline]
+pub(crate) fn is_permitted(limits: Option<&Account>, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    limits.is_none_or(|account| account.user.check(spec, argv).is_ok())
+}
+
+/// The plan of a command on keys of an unsharded database. It is a request on one slot, even if it names no key.
+#[inline]
+fn route_unsharded(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    database: Database,
+    view: &View,
+) -> Option<Plan> {
+    use CommandId::{ClusterScan, DbSize, Debug, FlushDb, Keys, RandomKey, Scan};
+    let home = database.home()?;
+    let target = Target::One(view.owner(home), Scope::Slot, home);
+    match (spec.place_for(argv), spec.id) {
+        _ if is_script(spec) => Some(Plan::Script(Some(home))),
+        (_, ClusterScan) => None,
+        (Place::Blocking, _) if may_block(spec, argv) => Some(Plan::Blocking(target)),
+        (Place::Key | Place::Blocking, _)
+        | (Place::Slot, Scan | Debug)
+        | (_, Keys | DbSize | RandomKey | FlushDb) => Some(Plan::Data(target)),
+        _ => None,
+    }
+}
+
+/// The routing half of [`plan`], for a command that has passed its checks.
+#[inline]
+pub(crate) fn route(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    slot: Option<SlotId>,
+    caller: Caller,
+    view: &View,
+) -> Plan {
+    let here = route_unsharded(spec, argv, caller.database, view)
+        .unwrap_or_else(|| route_sharded(spec, argv, slot, caller.only_shard, view));
+    if view.is_proxy {
+        remote::route(here, spec, argv, caller.database).map_or(here, Plan::Remote)
+    } else {
+        here
+    }
+}
+
+/// As [`route`], for a command that has been queued or made up.
+pub(crate) fn route_owned(command: &OwnedCommand, caller: Caller, view: &View) -> Plan {
+    let (spec, argv) = (command.spec, command.argv());
+    route(spec, argv, first_slot(spec, argv), Caller { database: command.database, ..caller }, view)
+}
+
+#[inline]
+fn route_sharded(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    slot: Option<SlotId>,
+    only_shard: Option<ShardId>,
+    view: &View,
+) -> Plan {
+    let place = spec.place_for(argv);
+    match slot {
+        Some(slot)
+            if place == Place::Key
+                && spec.keys.is_one()
+                && !matches!(spec.id, CommandId::SortRo | CommandId::ClusterScan | CommandId::CoExec) =>
+        {
+            Plan::Data(Target::One(view.owner(slot), Scope::Slot, slot))
+        }
+        _ => route_other(spec, argv, slot, place, only_shard, view),
+    }
+}
+
+fn route_other(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    slot: Option<SlotId>,
+    place: Place,
+    only_shard: Option<ShardId>,
+    view: &View,
+) -> Plan {
+    let is_spread = view.shard_count > 1;
+    if let Some(shard) = only_shard
+        && matches!(place, Place::Slot | Place::AllShards)
+        && spec.id != CommandId::Debug
+    {
+        return Plan::Data(Target::One(shard, Scope::Shard, view.own_slot));
+    }
+    match place {
+        Place::Connection if is_debug_on_all_keys(spec, argv) => Plan::Debug,
+        Place::Connection if is_report(spec, argv) => Plan::Report,
+        Place::Connection => Plan::Session,
+        Place::Control if spec.id.group() == Group::Search => Plan::Remote(Remote::Search),
+        Place::Control => Plan::Control,
+        Place::Transaction => Plan::Transaction,
+        Place::Slot => {
+            let target = Target::One(named_shard(spec, argv, view.shard_count), Scope::Shard, view.own_slot);
+            if is_spread && spec.id == CommandId::Scan { Plan::EachShard(target) } else { Plan::Data(target) }
+        }
+        Place::AllShards => {
+            // Where commands can span shards, a read must not see half of one.
+            let is_atomic = is_write(spec) || view.may_cross_slots && spec.merge != Merge::Any;
+            if is_spread && !is_atomic { Plan::EachShard(Target::All) } else { Plan::Data(Target::All) }
+        }
+        Place::Key if spec.id == CommandId::CoExec && spans_slots(argv) => {
+            Plan::AnySlot(key_slot(argv.get(1)))
+        }
+        Place::Key if spec.id == CommandId::ClusterScan && !cluster_scan_has_slot(argv) => {
+            Plan::ClusterScanStart
+        }
+        Place::Key | Place::Blocking | Place::Remote => {
+            let target = match target_of_keys(spec, argv, slot, view) {
+                Target::One(_, Scope::Slots, _) | Target::Several if !view.may_cross_slots => {
+                    return Plan::Reject(Rejection::CrossSlot);
+                }
+                _ if is_spread && view.may_cross_slots && reads_unnamed_keys(spec, argv) => Target::Several,
+                target => target,
+            };
+            match place {
+                Place::Blocking if may_block(spec, argv) => Plan::Blocking(target),
+                Place::Remote => Plan::Migrate,
+                _ if is_script(spec) => Plan::Script(slot),
+                _ if view.may_cross_slots && is_copy(spec, argv) => Plan::Copy(target),
+                _ => Plan::Data(target),
+            }
+        }
+    }
+}
+
+impl Plan {
+    /// Where a command on keys runs. Inside a transaction nothing blocks and everything is locked, so only this matters.
+    pub(crate) fn target(self, view: &View) -> Option<Target> {
+        match self {
+            Self::Data(target) | Self::Blocking(target) | Self::Copy(target) | Self::EachShard(target) => {
+                Some(target)
+            }
+            // Inside a transaction it gets `CROSSSLOT` there.
+            Self::AnySlot(slot) => Some(Target::One(view.owner(slot), Scope::Slot, slot)),
+            Self::ClusterScanStart => {
+                Some(Target::One(view.owner(view.own_slot), Scope::Slot, view.own_slot))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl View {
+    #[inline]
+    fn owner(&self, slot: SlotId) -> ShardId {
+        if self.shard_count == 1 { ShardId(0) } else { ShardId::of_slot(slot, self.shard_count) }
+    }
+}
+
+/// The slot of a request's first key, if it has a key. The arity need not have been checked.
+#[inline]
+pub(crate) fn first_slot(spec: &CommandSpec, argv: Argv<'_>) -> Option<SlotId> {
+    if spec.keys.option == KeyOption::Keys || is_script(spec) {
+        return spec.key_indices(argv).next().map(|index| key_slot(argv.get(index)));
+    }
+    let first = spec.keys.first;
+    (first > 0 && (first as usize) < argv.len()).then(|| key_slot(argv.get(first as usize)))
+}
+
+fn target_of_keys(spec: &CommandSpec, argv: Argv<'_>, first: Option<SlotId>, view: &View) -> Target {
+    let first = first.unwrap_or(view.own_slot);
+    let (shard, mut scope) = (view.owner(first), Scope::Slot);
+    for slot in spec.key_indices(argv).map(|index| key_slot(argv.get(index))) {
+        if view.owner(slot) != shard {
+            return Target::Several;
+        }
+        if slot != first {
+            scope = Scope::Slots;
+        }
+    }
+    Target::One(shard, scope, first)
+}
+
+/// The shard of a command's cursor, or of the slot or key that it names. Shard 0 reports a malformed one.
+fn named_shard(spec: &CommandSpec, argv: Argv<'_>, shard_count: u16) -> ShardId {
+    let slot = match spec.id {
+        CommandId::Scan => {
+            return scan_cursor_shard(parse_scan_cursor(argv.get(1)).unwrap_or(0), shard_count);
+        }
+        _ if argv.len() <= 2 => None,
+        CommandId::Debug => Some(key_slot(argv.get(2))),
+        _ => parse_i64(argv.get(2)).and_then(|slot| SlotId::new(u16::try_from(slot).ok()?)),
+    };
+    slot.map_or(ShardId(0), |slot| ShardId::of_slot(slot, shard_count))
+}
+
+#[inline]
+pub(crate) fn is_write(spec: &CommandSpec) -> bool {
+    spec.flags.contains(Flags::WRITE)
+}
+
+#[inline]
+pub(crate) fn is_script(spec: &CommandSpec) -> bool {
+    use CommandId::{Eval, EvalRo, EvalSha, EvalShaRo, FCall, FCallRo};
+    matches!(spec.id, Eval | EvalSha | FCall | EvalRo | EvalShaRo | FCallRo)
+}
+
+/// Whether a command writes, or is a script that may.
+#[inline]
+pub(crate) fn may_write(spec: &CommandSpec) -> bool {
+    is_write(spec) || matches!(spec.id, CommandId::Eval | CommandId::EvalSha | CommandId::FCall)
+}
+
+/// Whether a command uses more than the slots of its keys.
+pub(crate) fn uses_all_slots(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    matches!(spec.place_for(argv), Place::AllShards | Place::Slot) || reads_unnamed_keys(spec, argv)
+}
+
+/// Whether a command uses keys of the selected database. `slot` is its [`first_slot`].
+pub(crate) fn uses_database(spec: &CommandSpec, slot: Option<SlotId>) -> bool {
+    use CommandId::{FlushDb, Keys, RandomKey, Scan};
+    slot.is_some() && !spec.routes_by_other_than_keys()
+        || is_script(spec)
+        || matches!(spec.id, Keys | Scan | RandomKey | FlushDb)
+}
+
+pub(crate) fn is_publish(spec: &CommandSpec) -> bool {
+    matches!(spec.id, CommandId::Publish | CommandId::SPublish)
+}
+
+/// Whether it is a `SORT` with patterns.
+pub(crate) fn reads_unnamed_keys(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    matches!(spec.id, CommandId::Sort | CommandId::SortRo) && looks_up_keys(spec, argv)
+}
+
+/// Whether a command may copy a big collection.
+pub(crate) fn is_copy(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    match spec.id {
+        CommandId::Copy => true,
+        CommandId::Rename | CommandId::RenameNx => key_slot(argv.get(1)) != key_slot(argv.get(2)),
+        _ => false,
+    }
+}
+
+fn is_report(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    match spec.id {
+        CommandId::Info => true,
+        CommandId::Memory => argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(b"STATS"),
+        CommandId::Config => argv.len() == 2 && argv.get(1).eq_ignore_ascii_case(b"RESETSTAT"),
+        _ => false,
+    }
+}
+
+fn is_debug_on_all_keys(spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    let sub = |name: &str| argv.get(1).eq_ignore_ascii_case(name.as_bytes());
+    spec.id == CommandId::Debug
+        && match argv.len() {
+            2 => sub("DIGEST") || sub("LOADAOF") || sub("RELOAD"),
+            3.. if sub("RELOAD") => true,
+            3..=5 => sub("POPULATE"),
+            _ => false,
+        }
+}
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::resp::Version;
+    use carousel_shard::command::User;
+
+    use super::*;
+
+    fn lone() -> View {
+        let own_slot = SlotId::new(0).unwrap();
+        View {
+            own_slot,
+            shard_count: 2,
+            may_cross_slots: true,
+            is_loading: false,
+            is_busy: false,
+            is_proxy: false,
+        }
+    }
+
+    fn planned(line: &str, user: Option<User>, view: View) -> Plan {
+        let command =
+            OwnedCommand::command(Database::MAIN, &line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+        let caller = Caller { user, ..Caller::internal(Database::MAIN, Version::Resp2) };
+        plan(command.spec, command.argv(), first_slot(command.spec, command.argv()), caller, None, &view)
+    }
+
+    /// The nth key of a shard. No two share a slot.
+    fn key(shard: u16, nth: usize) -> String {
+        let keys = ('a'..='z').map(String::from);
+        keys.filter(|key| lone().owner(key_slot(key.as_bytes())) == ShardId(shard)).nth(nth).unwrap()
+    }
+
+    #[test]
+    fn commands_go_to_the_shards_of_their_keys() {
+        let (a, b, c) = (key(1, 0), key(1, 1), key(0, 0));
+        let slot = key_slot(a.as_bytes());
+        let one = |scope| Target::One(ShardId(1), scope, slot);
+        let cross_slot = Plan::Reject(Rejection::CrossSlot);
+        for (line, alone, in_a_cluster) in [
+            (format!("GET {a}"), Plan::Data(one(Scope::Slot)), None),
+            (format!("MGET {a} {{{a}}}x"), Plan::Data(one(Scope::Slot)), None),
+            (format!("MGET {a} {b}"), Plan::Data(one(Scope::Slots)), Some(cross_slot)),
+            (format!("BLPOP {a} {c} 0"), Plan::Blocking(Target::Several), Some(cross_slot)),
+            (format!("RENAME {a} {c}"), Plan::Copy(Target::Several), Some(cross_slot)),
+            (format!("SORT_RO {a} BY w*"), Plan::Data(Target::Several), Some(Plan::Data(one(Scope::Slot)))),
+            (format!("EVAL x 2 {a} {c}"), Plan::Script(Some(slot)), Some(cross_slot)),
+            (format!("EVAL x 0 {a}"), Plan::Script(None), None),
+            ("DBSIZE".into(), Plan::Data(Target::All), Some(Plan::EachShard(Target::All))),
+            ("FLUSHALL".into(), Plan::Data(Target::All), None),
+            ("INFO".into(), Plan::Report, None),
+        ] {
+            assert_eq!(planned(&line, Some(User::Unlimited), lone()), alone, "{line}");
+            let cluster = View { may_cross_slots: false, ..lone() };
+            assert_eq!(
+                planned(&line, Some(User::Unlimited), cluster),
+                in_a_cluster.unwrap_or(alone),
+                "{line}"
+            );
+        }
+    }
+
+    #[test]
+    fn checks_come_in_the_order_that_clients_expect() {
+        let worst = View { is_loading: true, is_busy: true, ..lone() };
+        assert_eq!(planned("GET", None, worst), Plan::Reject(Rejection::Arity));
+        assert_eq!(planned("CLIENT NOPE", None, worst), Plan::Reject(Rejection::Subcommand));
+        assert_eq!(planned("GET a", None, worst), Plan::Reject(Rejection::NoAuth));
+        assert_eq!(planned("GET a", Some(User::Unlimited), worst), Plan::Reject(Rejection::Loading));
+        let busy = View { is_busy: true, ..lone() };
+        assert_eq!(planned("PING", Some(User::Unlimited), busy), Plan::Reject(Rejection::Busy));
+        assert_eq!(planned("SCRIPT KILL", Some(User::Unlimited), busy), Plan::Session);
+    }
+}

@@ -1,0 +1,97 @@
+//! The plans of requests that may need other nodes. Most come from the proxy port.
+
+use carousel_protocol::admin::is_cluster_wide_setting;
+use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
+use carousel_protocol::resp::Argv;
+use carousel_protocol::{Database, SlotId, key_slot};
+use carousel_shard::command::Scope;
+
+use super::{Plan, Target, reads_unnamed_keys};
+
+const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
+
+/// How such a request is executed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Remote {
+    /// A data command, at the primary of this slot.
+    Slot(SlotId),
+    /// A script, or a command over several slots.
+    Atomic,
+    /// A command that may wait for a key.
+    Blocking,
+    /// A `CO.EXEC ... ANYSLOT` over several slots.
+    Batch,
+    /// A command on all keys.
+    AllKeys,
+    /// A command on a search index.
+    Search,
+    /// Every node executes it.
+    Nodes,
+    /// It subscribes. Other nodes may have to be asked for their events first.
+    Subscribe,
+    /// It turns tracking on. Its node must then hear of the changes on other nodes.
+    Track,
+    /// Every node delivers its message.
+    Publish,
+    /// It gets this error.
+    Refused(&'static str),
+}
+
+/// What becomes of a lone node's plan on the proxy port. `None` if it stays.
+#[inline]
+pub(super) fn route(
+    plan: Plan,
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    database: Database,
+) -> Option<Remote> {
+    match plan {
+        Plan::Data(Target::One(_, Scope::Slot, slot))
+            if spec.id != CommandId::ClusterScan
+                && (spec.keys.is_one() && spec.id != CommandId::SortRo || database.home().is_some()) =>
+        {
+            Some(Remote::Slot(slot))
+        }
+        _ => route_other(plan, spec, argv),
+    }
+}
+
+fn route_other(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Option<Remote> {
+    let is = |name: &str| argv.len() > 1 && argv.get(1).eq_ignore_ascii_case(name.as_bytes());
+    Some(match spec.id {
+        CommandId::Cluster | CommandId::ClusterScan => Remote::Refused(NO_CLUSTER),
+        CommandId::SwapDb => Remote::Refused("ERR SWAPDB is not available on the proxy port"),
+        CommandId::Migrate => Remote::Refused("ERR MIGRATE is not available on the proxy port"),
+        CommandId::WaitAof => Remote::Refused("ERR WAITAOF is not available on the proxy port"),
+        CommandId::Client if is("TRACKING") && argv.get(2).eq_ignore_ascii_case(b"ON") => Remote::Track,
+        CommandId::Debug if spec.place_for(argv) == Place::Slot => one_slot(argv.skip(2).iter())
+            .map_or(Remote::Refused("ERR on the proxy port, DEBUG takes the keys of one slot"), Remote::Slot),
+        CommandId::Publish | CommandId::SPublish => Remote::Publish,
+        CommandId::PubSub if !is("HELP") => Remote::Nodes,
+        CommandId::Script if is("LOAD") || is("FLUSH") || is("KILL") => Remote::Nodes,
+        CommandId::Function if is("KILL") => Remote::Nodes,
+        CommandId::Config if is("SET") && argv.skip(2).iter().step_by(2).any(is_cluster_wide_setting) => {
+            Remote::Nodes
+        }
+        CommandId::PSubscribe | CommandId::SSubscribe => Remote::Subscribe,
+        CommandId::Subscribe if argv.iter().any(|channel| channel.starts_with(b"__key")) => Remote::Subscribe,
+        _ if reads_unnamed_keys(spec, argv) => Remote::Atomic,
+        _ => match plan {
+            Plan::AnySlot(_) => Remote::Batch,
+            Plan::Blocking(_) => Remote::Blocking,
+            Plan::EachShard(_) | Plan::Data(Target::All | Target::One(_, Scope::Shard, _)) => Remote::AllKeys,
+            Plan::Data(Target::One(_, Scope::Slot, slot)) | Plan::Copy(Target::One(_, Scope::Slot, slot))
+                if spec.key_indices(argv).next().is_some() =>
+            {
+                Remote::Slot(slot)
+            }
+            Plan::Data(_) | Plan::Copy(_) | Plan::Script(_) => Remote::Atomic,
+            _ => return None,
+        },
+    })
+}
+
+fn one_slot<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Option<SlotId> {
+    let mut slots = keys.map(key_slot);
+    slots.next().filter(|first| slots.all(|slot| slot == *first))
+}

@@ -1,0 +1,241 @@
+//! Waits for keys of other nodes. The client waits in their queues at the primaries until it gets an
+//! [offer](carousel_shard::Shard::await_ready), and then sends its command again. So it takes exactly one element from keys of any nodes,
+//! and only while it is still there.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+
+use carousel_commands::{awaited_keys, is_move, with_keys_at};
+use carousel_protocol::SlotId;
+use carousel_protocol::command_table::{CommandId, Flags};
+use carousel_protocol::resp::Version;
+use carousel_relay::{not_served, outcome_unknown};
+use carousel_runtime::current;
+use carousel_shard::blocking::Claim;
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::distributed::{Action, Answer, Delivery, Undelivered, check_divisible};
+use carousel_shard::receipts::Stamp;
+use futures::FutureExt as _;
+use futures::future::{Either, select};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+
+use super::message::{Call, Command, Response};
+use super::serve::{Origin, one_reply, refusal_of_node, unconfirmed};
+use super::{PAUSE_MAX, Proxy};
+use crate::execute::blocking::{Began, Wait, deadline_ns, sleep_until, timeout_reply, try_begin};
+use crate::execute::reply_of;
+use crate::plan::is_write;
+use crate::worker::{ShardHandle, Waits};
+
+fn like(command: &OwnedCommand, args: &[&[u8]]) -> OwnedCommand {
+    OwnedCommand::command(command.database, args).counting_as_use(command.counts_as_use)
+}
+
+/// The indices of the keys that a command waits on, and the same by slot.
+fn awaited_by_slot(command: &OwnedCommand) -> (Vec<usize>, BTreeMap<SlotId, Vec<usize>>) {
+    let (argv, mut by_slot) = (command.argv(), BTreeMap::<_, Vec<_>>::new());
+    let awaited: Vec<_> = awaited_keys(command.spec, argv).collect();
+    awaited.iter().for_each(|index| {
+        by_slot.entry(command.database.slot_of(argv.get(*index))).or_default().push(*index)
+    });
+    (awaited, by_slot)
+}
+
+/// For each slot that a command waits on, a command that waits only there.
+fn parts(command: &OwnedCommand) -> Vec<(SlotId, OwnedCommand)> {
+    let (argv, (awaited, by_slot)) = (command.argv(), awaited_by_slot(command));
+    let part = |own: &[usize]| match is_move(command.spec) {
+        true => like(command, &[b"BLPOP", argv.get(1), b"0"]),
+        false => {
+            let args = with_keys_at(command.spec, argv, &awaited, own);
+            like(command, &args.iter().map(Vec::as_slice).collect::<Vec<_>>())
+        }
+    };
+    by_slot.iter().map(|(slot, own)| (*slot, part(own))).collect()
+}
+
+impl Proxy {
+    /// The command for the attempts after the first. In an `XREAD`, `$` then stands for the last id as of now.
+    ///
+    /// # Errors
+    /// The text of the error reply.
+    pub(crate) async fn for_later_attempts(&self, command: &OwnedCommand) -> Result<OwnedCommand, String> {
+        let argv = command.argv();
+        if command.spec.id != CommandId::XRead || !argv.iter().any(|arg| matches!(arg, b"$" | b"+")) {
+            return Ok(command.clone());
+        }
+        check_divisible(command)?;
+        let answers = self
+            .ask_slots(parts(command).into_iter().map(|(slot, part)| (slot, Action::FixIds(part))))
+            .await?;
+        let ((keys, by_slot), mut args) = (awaited_by_slot(command), argv.iter().collect::<Vec<_>>());
+        for (slot, answer) in &answers {
+            let Answer::Replies(fixed) = answer else { continue };
+            // The ids are the last arguments, in the order of the keys.
+            let own = by_slot[slot].iter().rev();
+            own.zip(fixed.iter().rev()).for_each(|(index, id)| args[index + keys.len()] = id);
+        }
+        Ok(like(command, &args))
+    }
+
+    /// Makes a call that may be repeated, and whose response is `One`.
+    async fn call_primary(&self, slot: SlotId, call: Call) -> Delivery {
+        let target = self
+            .routes()
+            .target(slot)
+            .map_err(|why| Undelivered { reason: not_served(slot, why), is_uncertain: false })?;
+        match self.call_for(slot, target, call).await.map_err(|lost| lost.on(slot))? {
+            Response::One(delivery) => delivery,
+            _ => unconfirmed(slot),
+        }
+    }
+
+    /// The reply to a `CO.LOCK` or `CO.WATCH` with `BLOCK`. These wait at their primary, and may always be repeated.
+    pub(crate) async fn coordination_reply(
+        self: Rc<Self>,
+        command: OwnedCommand,
+        version: Version,
+        timeout_ms: Option<u64>,
+    ) -> Vec<u8> {
+        let (slot, since_ns) = (command.database.slot_of(command.argv().get(1)), self.handle.now().mono_ns);
+        let (mut retries, mut may_have_run) = (self.retries(), false);
+        let text = loop {
+            let sent_ns = self.handle.now().mono_ns;
+            let timeout_ms = timeout_ms.map(|ms| ms.saturating_sub((sent_ns - since_ns) / 1_000_000));
+            match self
+                .call_primary(slot, Call::Await { command: Command(command.clone(), version), timeout_ms })
+                .await
+            {
+                Ok(Answer::Replies(mut replies)) if replies.len() == 1 => return replies.remove(0).0,
+                Ok(Answer::Refused(text)) => break text,
+                Ok(_) => break outcome_unknown(slot),
+                Err(lost) => {
+                    may_have_run |= lost.is_uncertain && command.spec.flags.contains(Flags::WRITE);
+                    // The time that it has blocked for does not count.
+                    retries.timeout_ns += self.handle.now().mono_ns - sent_ns;
+                    if !retries.pause().await {
+                        break if may_have_run { outcome_unknown(slot) } else { lost.reason };
+                    }
+                }
+            }
+        };
+        reply_of(version, |out| out.error(&text))
+    }
+}
+
+/// A blocked client's places at the primaries of its slots.
+pub(crate) struct RemoteWait {
+    proxy: Rc<Proxy>,
+    /// For each slot: the waiter's number, and a command that waits only there.
+    parts: Vec<(SlotId, u64, OwnedCommand)>,
+}
+
+impl RemoteWait {
+    pub(crate) fn new(proxy: &Rc<Proxy>, command: &OwnedCommand) -> Self {
+        Self {
+            proxy: proxy.clone(),
+            parts: parts(command)
+                .into_iter()
+                .map(|(slot, part)| (slot, proxy.unique_number(), part))
+                .collect(),
+        }
+    }
+
+    /// See [`carousel_relay::Options::waiter`].
+    pub(crate) fn waiter(&self) -> Option<u64> {
+        self.parts.first().map(|(_, waiter, _)| *waiter)
+    }
+
+    /// Completes when a key may be ready. It outlasts moves and failovers.
+    pub(crate) async fn offer(&self) {
+        let wait = async |&(slot, waiter, ref command): &(SlotId, u64, OwnedCommand)| {
+            while self
+                .proxy
+                .call_primary(slot, Call::AwaitOffer { waiter, command: command.clone() })
+                .await
+                .is_err()
+            {
+                current::sleep(PAUSE_MAX).await;
+            }
+        };
+        self.parts.iter().map(&wait).collect::<FuturesUnordered<_>>().next().await;
+    }
+
+    /// Gives the places up, so that other clients need not wait for an offer to expire.
+    pub(crate) fn withdraw(self) {
+        for (slot, waiter, _) in self.parts {
+            self.proxy
+                .routes()
+                .target(slot)
+                .into_iter()
+                .for_each(|target| drop(self.proxy.call(target, Call::Withdraw(waiter))));
+        }
+    }
+}
+
+impl Origin {
+    /// The claim of a waiter, which is there as long as its node is.
+    fn claim(&self, handle: &ShardHandle) -> Claim {
+        let (node, sender, is_fenced) = (handle.node.clone(), self.sender, self.is_fenced.clone());
+        Claim::new(move || {
+            !is_fenced.is_set() && sender.is_none_or(|sender| !node.map().unreachable.contains(&sender))
+        })
+    }
+}
+
+/// Answers an `AwaitOffer` call.
+pub(super) async fn await_offer(
+    handle: &Rc<ShardHandle>,
+    waiter: u64,
+    command: OwnedCommand,
+    origin: Origin,
+) -> Delivery {
+    let admitted = command
+        .slots()
+        .into_iter()
+        .try_for_each(|slot| refusal_of_node(handle, handle.now(), (handle.id, slot), false));
+    if let Err(refusal) = admitted.and_then(|()| handle.core.borrow().admit_database(command.database, false))
+    {
+        return refusal.into_delivery();
+    }
+    let mut wait = Wait::for_offer(handle, waiter, origin.claim(handle), command);
+    match wait.served(origin.cancelled.map(drop)).await {
+        Some(Err(refusal)) => refusal.into_delivery(),
+        Some(Ok(_)) | None => one_reply(Vec::new()),
+    }
+}
+
+/// Executes a blocking command here, and waits until it is served.
+pub(super) async fn execute_blocking(
+    handle: &Rc<ShardHandle>,
+    (Command(command, version), timeout_ms): (Command, Option<u64>),
+    stamp: Stamp,
+    origin: Origin,
+) -> Delivery {
+    let (now, slot) = (handle.now(), command.database.slot_of(command.argv().get(1)));
+    // These commands may be repeated, so nothing is lost if their node has gone.
+    let claim = if command.spec.id.is_coordination() { Claim::new(|| true) } else { origin.claim(handle) };
+    let client = (
+        Caller { counts_as_use: command.counts_as_use, ..Caller::internal(command.database, version) },
+        &claim,
+    );
+    let admitted = refusal_of_node(handle, now, (handle.id, slot), is_write(command.spec));
+    let served =
+        match admitted.and_then(|()| try_begin(handle, client, &command, (Scope::Slot, slot), Some(stamp))) {
+            Ok(Began::Served(executed)) => Ok(executed),
+            Ok(Began::Blocked(mut wait)) => {
+                let served = pin!(wait.served(sleep_until(handle, deadline_ns(now, timeout_ms))));
+                let Either::Left((served, _)) = select(served, origin.cancelled).await else {
+                    return unconfirmed(slot);
+                };
+                served.unwrap_or_else(|| Ok((timeout_reply(&command, version), Waits::new())))
+            }
+            Err(refusal) => Err(refusal),
+        };
+    match served {
+        Ok((reply, waits)) if handle.released(&waits).await.is_ok() => one_reply(reply),
+        Ok(_) => unconfirmed(slot),
+        Err(refusal) => refusal.into_delivery(),
+    }
+}

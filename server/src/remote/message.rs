@@ -1,0 +1,143 @@
+//! Calls and their responses. They are part of the peer protocol: add enum variants only at the end.
+
+use std::collections::BTreeMap;
+
+use carousel_cluster::SlotMask;
+use carousel_node::clients::FeedCursor;
+use carousel_protocol::resp::Version;
+use carousel_protocol::{NodeId, SlotId};
+use carousel_relay::report::{Report, Wanted};
+use carousel_search::{Part, Task};
+use carousel_shard::command::OwnedCommand;
+use carousel_shard::distributed::{Blob, Delivery, Step, resp_version};
+use carousel_shard::receipts::{Inquiry, Settled, Ticket};
+use carousel_shard::slot_list::Found;
+use serde::{Deserialize, Serialize};
+
+/// What a proxy asks of a shard. [`super::legacy`] explains the variants that begin with `Old`.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Call {
+    OldPipeline(Blob),
+    OldSteps {
+        steps: Vec<Step>,
+        wait_ns: u64,
+    },
+    OldRun(Box<super::legacy::Run>),
+    /// Executes a `CO.LOCK` or `CO.WATCH`, which blocks for at most `timeout_ms`. The response is `One`, with its reply.
+    Await {
+        command: Command,
+        timeout_ms: Option<u64>,
+    },
+    /// A command on all keys, for these slots. The response is `Listed`.
+    List {
+        command: Command,
+        slots: Vec<SlotId>,
+    },
+    /// A command that needs no key. The response is `One`, with its reply.
+    Node(Command),
+    /// This node has subscribers on its proxy port. The response is `One`.
+    Listen(NodeId),
+    /// Ends the waiting call with the same number. It has no response.
+    Cancel,
+    /// The response is `One`, with each pattern that has a subscriber on this node.
+    Patterns,
+    /// A flush, with its ticket.
+    Ticketed(Ticket, Box<Call>),
+    /// Asks what has become of requests with tickets. The response is `Settled`.
+    Settle(Vec<Inquiry>),
+    OldPop {
+        command: Command,
+        timeout_ms: Option<u64>,
+    },
+    /// Waits a while for keys to change after this cursor. The response is `Changes`.
+    Changes(Option<FeedCursor>),
+    /// A task on a search index. The response is `Searched`.
+    Search(Box<Search>),
+    /// Requests on one slot each. The response is `Results`.
+    Batch(Relayed),
+    /// Steps of a transaction, each of which may wait for so long. The response is `Steps`.
+    Steps {
+        steps: Vec<Step>,
+        wait_ns: u64,
+    },
+    /// Waits in the queues of a blocking command's keys until one is ready. The response is `One`.
+    AwaitOffer {
+        waiter: u64,
+        command: OwnedCommand,
+    },
+    /// That waiter will not take its offer. The response is `One`.
+    Withdraw(u64),
+}
+
+impl Call {
+    /// Whether it may wait for a key, until it is cancelled.
+    pub(super) fn awaits(&self) -> bool {
+        match self {
+            Self::Ticketed(_, call) => call.awaits(),
+            call => matches!(call, Self::Await { .. } | Self::AwaitOffer { .. } | Self::OldPop { .. }),
+        }
+    }
+}
+
+/// A command, and the protocol version of its reply.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Command(pub(super) OwnedCommand, #[serde(with = "resp_version")] pub(super) Version);
+
+/// A batch for another node.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Relayed {
+    pub(super) batch: carousel_relay::Batch,
+    /// The scripts that it names, by their digests. Each node has its own cache.
+    pub(super) sources: BTreeMap<Blob, Blob>,
+    pub(super) wanted: Wanted,
+}
+
+/// What has become of a step.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Stepped {
+    pub(super) delivery: Delivery,
+    /// See [`carousel_shard::Refusal::aborts_exec`].
+    pub(super) aborts_exec: bool,
+    pub(super) spent_ns: u64,
+}
+
+/// A task on an index, for some slots.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Search {
+    /// The client's command.
+    pub(super) command: OwnedCommand,
+    /// Names the index and its definition.
+    pub(super) fingerprint: u64,
+    pub(super) slots: SlotMask,
+    pub(super) task: Task,
+    pub(super) timeout_ns: u64,
+}
+
+/// See [`Call`].
+#[derive(Serialize, Deserialize)]
+pub(super) enum Response {
+    OldPipeline(Blob),
+    OldSteps(Vec<Delivery>),
+    One(Delivery),
+    /// The result for the slots that are served, the other slots, and why. Without a reason, they may have executed it.
+    Listed {
+        found: Option<Found>,
+        missed: Vec<SlotId>,
+        reason: String,
+    },
+    /// In the order of the inquiries. `None` for a slot that is not served there.
+    Settled(Vec<Option<Settled>>),
+    /// See [`carousel_node::clients::Changes`].
+    Changes {
+        keys: Option<Vec<(SlotId, Blob)>>,
+        cursor: FeedCursor,
+    },
+    /// The part for the slots that are served, which those are, and why others are not.
+    Searched {
+        result: Result<(Box<Part>, SlotMask), carousel_search::Error>,
+        reason: String,
+    },
+    Results(Blob, Report),
+    /// In the order of the steps.
+    Steps(Vec<Stepped>),
+}

@@ -1,0 +1,250 @@
+//! Executes requests at the primaries of their slots, wherever those are. `proxy-port` and `CO.EXEC ... ANYSLOT` use it.
+//!
+//! Each shard thread has one [`Proxy`]. It makes *calls* to shards: directly within the node, and otherwise over one link
+//! per remote shard, which all its clients share. The calling node checks permissions.
+//!
+//! | module | job |
+//! |---|---|
+//! | `relay` | drives a client's [`carousel_relay::Sender`] |
+//! | `receive` | executes its batches at their shards |
+//! | `transaction`, `merged` | two-phase commit, for requests on several slots, and `WATCH` |
+//! | `blocking` | waits for keys of other nodes |
+//! | `keyspace` | commands on all keys |
+//! | `search` | the `FT.*` commands, on the client port too |
+//! | `nodes` | commands that every node executes, such as `PUBLISH` |
+//! | `tracking` | client-side caching |
+//! | `link`, `message`, `serve` | how a call travels, and its execution |
+//! | `legacy` | the calls of peer protocols 4 and 5 |
+
+mod blocking;
+mod keyspace;
+mod legacy;
+mod link;
+mod merged;
+mod message;
+mod nodes;
+mod receive;
+mod relay;
+mod search;
+mod serve;
+mod tracking;
+mod transaction;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use carousel_commands::DirtyFlag;
+use carousel_protocol::SlotId;
+use carousel_relay::{Fence, NO_ANSWER, Routes, Target, not_served};
+use carousel_runtime::current;
+use carousel_runtime::random::random_bytes;
+use carousel_shard::distributed::Undelivered;
+use futures::channel::{mpsc, oneshot};
+use futures::future::{Either, Shared, select};
+use futures::{FutureExt as _, StreamExt as _};
+
+pub(crate) use self::blocking::RemoteWait;
+use self::link::Link;
+use self::message::{Call, Response};
+pub(crate) use self::relay::{Attached, Relay, describe};
+use self::serve::Origin;
+pub(crate) use self::serve::refusal_of_node;
+pub(crate) use self::transaction::RemoteWatch;
+use crate::worker::{ShardHandle, Since, ToProxy};
+
+/// The longest pause before a request is sent again.
+const PAUSE_MAX: Duration = Duration::from_nanos(carousel_relay::PAUSE_NS_MAX);
+/// How long a shard that has lost a slot may take to say so. One that hangs never does.
+const REROUTE_GRACE_NS: u64 = 300_000_000;
+
+type NextMap = Shared<oneshot::Receiver<()>>;
+
+/// The routes and links that the clients of one thread share.
+pub struct Proxy {
+    handle: Rc<ShardHandle>,
+    /// With the version of their map.
+    routes: RefCell<Option<(u64, Rc<Routes>)>>,
+    /// Completes when its sender is dropped, at the next map.
+    next_map: RefCell<Option<(oneshot::Sender<()>, NextMap)>>,
+    fence: RefCell<Fence>,
+    links: RefCell<BTreeMap<Target, Rc<Link>>>,
+    /// When the other nodes were last asked for their keyspace events.
+    listened_ns: Cell<Option<u64>>,
+    /// See [`Self::unique_number`].
+    last_number: Cell<u64>,
+    lanes: RefCell<merged::Waiting>,
+}
+
+impl Proxy {
+    /// Starts the proxy of a shard's thread. It also accepts links and runs the shard's recoveries.
+    pub(crate) fn start(handle: Rc<ShardHandle>) -> Rc<Self> {
+        let (sender, mut inbox) = mpsc::unbounded();
+        handle.to_proxy.set(sender).expect("a shard has one proxy");
+        let proxy = Rc::new(Self {
+            handle,
+            routes: RefCell::default(),
+            links: RefCell::default(),
+            listened_ns: Cell::default(),
+            last_number: Cell::new(u64::from_le_bytes(random_bytes())),
+            next_map: RefCell::default(),
+            fence: RefCell::default(),
+            lanes: RefCell::default(),
+        });
+        let this = proxy.clone();
+        current::spawn(async move {
+            while let Some(message) = inbox.next().await {
+                let this = this.clone();
+                match message {
+                    ToProxy::Link(hello, socket) => current::spawn(link::accept(this, hello, socket)),
+                    ToProxy::NewMap => drop(this.next_map.take()),
+                    ToProxy::Recovery(mut recovery) => current::spawn(async move {
+                        drop(this.drive(&mut recovery, &mut Default::default()).await)
+                    }),
+                }
+            }
+        });
+        if proxy.handle.id.index() == 0 && proxy.handle.node.settings().has_proxy_port() {
+            current::spawn(proxy.clone().keep_listening());
+        }
+        proxy
+    }
+
+    /// A number that no other thread or process uses, because each counts from a random one.
+    fn unique_number(&self) -> u64 {
+        self.last_number.replace(self.last_number.get().wrapping_add(1))
+    }
+
+    pub(crate) fn routes(&self) -> Rc<Routes> {
+        let (handle, mut routes) = (&self.handle, self.routes.borrow_mut());
+        let version = handle.node.map.version();
+        routes.take_if(|(own, _)| *own != version);
+        let new = || match handle.node.map() {
+            map if map.joined() => {
+                Routes::new(&map.state, (map.me, handle.id, handle.shard_count), &map.unreachable)
+            }
+            _ => Routes::alone(handle.shard_count),
+        };
+        routes.get_or_insert_with(|| (version, Rc::new(new()))).1.clone()
+    }
+
+    /// Completes within a tick after the routes have changed.
+    fn next_map(&self) -> NextMap {
+        let new = || {
+            let (sender, receiver) = oneshot::channel();
+            (sender, receiver.shared())
+        };
+        self.next_map.borrow_mut().get_or_insert_with(new).1.clone()
+    }
+
+    /// Completes a little after a slot has left a shard.
+    pub(crate) async fn until_rerouted(&self, slot: SlotId, target: Target) {
+        while self.routes().target(slot) == Ok(target) {
+            let _ = self.next_map().await;
+        }
+        self.handle.time_out_after(REROUTE_GRACE_NS).await;
+    }
+
+    /// Makes one call now, so calls to one shard keep their order. Dropping the future ends a call that waits for a key, and leaves
+    /// any other to finish.
+    fn call(&self, target: Target, call: Call) -> impl Future<Output = Result<Response, Lost>> + use<> {
+        let handle = &self.handle;
+        match self.link_to(target) {
+            Some(link) if self.routes().has_old_peers => {
+                return Either::Right(legacy::call(handle.clone(), link, call));
+            }
+            Some(link) => return Either::Left(link.call(&call)),
+            None => {}
+        }
+        let (is_wanted, cancelled) = oneshot::channel();
+        let origin = Origin { sender: None, is_fenced: DirtyFlag::default(), cancelled };
+        let (here, execute) = (handle.clone(), move |handle| serve::execute(handle, call, origin));
+        let started = handle.start(async move { here.run_on(target.shard, execute).await });
+        Either::Right(Box::pin(async move {
+            let response = match started {
+                Either::Left(response) => response.ok(),
+                Either::Right(running) => running.await.ok().and_then(Result::ok),
+            };
+            drop(is_wanted);
+            response.ok_or(Lost { is_uncertain: true })
+        }))
+    }
+
+    /// As [`Self::call`], for a call that may be repeated. It is given up when this slot leaves the shard.
+    async fn call_for(&self, slot: SlotId, target: Target, call: Call) -> Result<Response, Lost> {
+        match select(pin!(self.call(target, call)), pin!(self.until_rerouted(slot, target))).await {
+            Either::Left((response, _)) => response,
+            Either::Right(_) => Err(Lost { is_uncertain: true }),
+        }
+    }
+
+    /// `None` for a shard of this node.
+    fn link_to(&self, target: Target) -> Option<Rc<Link>> {
+        target.node?;
+        let mut links = self.links.borrow_mut();
+        if let Some(link) = links.get(&target).filter(|link| !link.is_closed()) {
+            return Some(link.clone());
+        }
+        let link = Rc::new(Link::default());
+        links.retain(|_, link| !link.is_closed());
+        links.insert(target, link.clone());
+        current::spawn(link::dial(self.handle.clone(), link.clone(), target));
+        Some(link)
+    }
+
+    /// Starts the retries of one request.
+    fn retries(&self) -> Retries<'_> {
+        let handle = &*self.handle;
+        Retries {
+            handle,
+            since: handle.since_now(),
+            timeout_ns: handle.commit_timeout_ns(),
+            pause: Duration::from_millis(1),
+        }
+    }
+}
+
+/// Paces the attempts of a request whose slot is moving or failing over, for at most `write-timeout`.
+struct Retries<'a> {
+    handle: &'a ShardHandle,
+    since: Since,
+    timeout_ns: u64,
+    pause: Duration,
+}
+
+impl Retries<'_> {
+    /// Waits before the next attempt. Returns false if the time is over.
+    async fn pause(&mut self) -> bool {
+        let pause = self.pause;
+        self.pause = (2 * pause).min(PAUSE_MAX);
+        if self.handle.waited_ns(self.since) + pause.as_nanos() as u64 >= self.timeout_ns {
+            return false;
+        }
+        current::sleep(pause).await;
+        true
+    }
+}
+
+/// A call has got no response.
+#[derive(Clone, Copy)]
+struct Lost {
+    /// It may have arrived.
+    is_uncertain: bool,
+}
+
+impl Lost {
+    fn on(self, slot: SlotId) -> Undelivered {
+        Undelivered { reason: not_served(slot, NO_ANSWER), is_uncertain: self.is_uncertain }
+    }
+}
+
+/// The error for a slot that could not be asked in time. `refusal` is the last one of a primary, or empty.
+fn given_up(slot: SlotId, routes: &Routes, refusal: String) -> String {
+    match routes.target(slot) {
+        Ok(_) if !refusal.is_empty() => refusal,
+        target => not_served(slot, target.err().unwrap_or(NO_ANSWER)),
+    }
+}

@@ -1,0 +1,371 @@
+//! Drives a client's [`Sender`]: makes its calls, and runs its requests that are not on one slot.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::{poll_fn, ready};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use carousel_commands::DirtyFlag;
+use carousel_node::clients::Client;
+use carousel_protocol::ShardId;
+use carousel_protocol::command_table::{CommandId, Place};
+use carousel_protocol::resp::Version;
+use carousel_relay::{
+    Action, Answered, CallId, Fate, Options, Reach, RequestId, Requests, Results, Sender, Target, Traits,
+};
+use carousel_runtime::current;
+use carousel_script::Mentions;
+use carousel_shard::Request;
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::distributed::{Blob, Check};
+use futures::future::{Either, LocalBoxFuture};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+
+use super::message::{Call, Relayed, Response};
+use super::receive::{Inbound, are_settled, caller_of, digests_of};
+use super::transaction::{IsGone, RemoteWatch};
+use super::{Lost, Proxy};
+use crate::execute::blocking::has_gone;
+use crate::execute::observe::{Observer, Seen, wanted};
+use crate::execute::script::Program;
+use crate::execute::{error_reply, key_slots, script};
+use crate::plan::{is_publish, is_script, reads_unnamed_keys};
+use crate::worker::{ShardHandle, Since};
+
+/// What a request uses, and how it is ordered. `commands` are data commands and scripts.
+///
+/// # Errors
+/// The text of the error reply to a script that cannot run.
+pub(crate) fn describe<'a>(
+    handle: &ShardHandle,
+    commands: impl Iterator<Item = Seen<'a>>,
+    watched: &[Check],
+) -> Result<(Reach, Traits), Cow<'static, str>> {
+    let (mut slots, mut traits) = (Vec::from_iter(watched.iter().map(Check::slot)), Traits::default());
+    let (mut names_all_keys, mut has_script) = (true, false);
+    for (spec, argv, database) in commands {
+        let before = slots.len();
+        match database.home() {
+            Some(home) => slots.push(home),
+            None => slots.extend(key_slots(spec, argv)),
+        }
+        names_all_keys &= database.home().is_some() || !reads_unnamed_keys(spec, argv);
+        traits.add(spec);
+        if is_script(spec) {
+            let program = Program::find(handle, spec, argv)?;
+            (has_script, names_all_keys) = (true, names_all_keys && slots.len() > before);
+            traits.needs_sources |= matches!(spec.id, CommandId::EvalSha | CommandId::EvalShaRo);
+            if !program.is_read_only {
+                let Mentions { pushes, publishes } = program.mentions(argv);
+                traits = Traits {
+                    writes: true,
+                    stores: true,
+                    pushes: traits.pushes || pushes || publishes,
+                    publishes: traits.publishes || publishes,
+                    ..traits
+                };
+            }
+        }
+    }
+    slots.dedup();
+    Ok(match slots[..] {
+        [slot] if names_all_keys => (Reach::Slot(slot), traits),
+        _ if names_all_keys && !has_script => (Reach::Slots(slots.into()), traits),
+        _ => (Reach::Any, traits),
+    })
+}
+
+/// What stays on this node of an `EXEC`.
+pub(crate) struct Attached {
+    /// It ends when the reply is taken.
+    pub(crate) watch: Option<RemoteWatch>,
+    /// See [`Traits::has_sequel`].
+    pub(crate) sequel: Option<Sequel>,
+}
+
+type Sequel = Box<dyn FnOnce(Vec<u8>) -> LocalBoxFuture<'static, Vec<u8>>>;
+
+enum Event {
+    /// With the count for [`Observer::replay`].
+    Responded(CallId, Result<Response, Lost>, u64),
+    Executed(CallId, ShardId, Results),
+    Finished(RequestId, Vec<u8>),
+    NewMap,
+}
+
+/// The way into a shard of this node, and the batches that wait for their commits there.
+struct Local {
+    inbound: Inbound,
+    committing: VecDeque<(CallId, Results, Option<Since>)>,
+}
+
+/// The requests of one client that may need other nodes. Nothing happens to them outside [`Self::poll`] and [`Self::flush`].
+pub(crate) struct Relay {
+    proxy: Rc<Proxy>,
+    client: Option<Arc<Client>>,
+    pub(crate) observer: Observer,
+    pub(crate) sender: Sender,
+    /// The sender has had news.
+    is_due: bool,
+    actions: Vec<Action>,
+    events: FuturesUnordered<LocalBoxFuture<'static, Event>>,
+    awaits_map: bool,
+    timer: Option<LocalBoxFuture<'static, ()>>,
+    local: BTreeMap<ShardId, Local>,
+    pub(crate) attached: BTreeMap<RequestId, Attached>,
+}
+
+impl Relay {
+    pub(crate) fn new(proxy: &Rc<Proxy>, client: Option<Arc<Client>>, observer: Observer) -> Box<Self> {
+        let (sender, proxy) = (Sender::new(proxy.unique_number()), proxy.clone());
+        let (is_due, actions, events, awaits_map, timer, local, attached) = Default::default();
+        Box::new(Self {
+            proxy,
+            client,
+            observer,
+            sender,
+            is_due,
+            actions,
+            events,
+            awaits_map,
+            timer,
+            local,
+            attached,
+        })
+    }
+
+    #[inline]
+    pub(crate) fn add(
+        &mut self,
+        (reach, traits): (Reach, Traits),
+        request: Request<'_>,
+        options: Option<&Options>,
+    ) -> RequestId {
+        self.is_due = true;
+        self.sender.add(reach, traits, request, options)
+    }
+
+    /// The reply to the last request, if this node has executed it on that shard and all others before. It may not be committed.
+    pub(crate) fn peek(&mut self, shard: ShardId) -> Option<&[u8]> {
+        self.local.get(&shard).filter(|_| self.sender.are_all_executed())?.committing.back()?.1.last_reply()
+    }
+
+    /// Appends the reply to a request, if it has one and is the oldest.
+    #[inline]
+    pub(crate) fn take(&mut self, id: RequestId, out: &mut Vec<u8>) -> Option<Fate> {
+        let Answered { request, reply, fate, .. } =
+            self.sender.first_answer().filter(|answered| answered.id == id)?;
+        out.extend_from_slice(reply);
+        if fate != Fate::Replied
+            && let mut requests = Requests::decode(request.into())
+            && !requests.take_options(0).is_part
+        {
+            self.observer.rejected(
+                &self.proxy.handle,
+                Some(requests.get(0).spec.entry_for(requests.get(0).argv)),
+                reply,
+            );
+        }
+        self.is_due |= self.sender.pop_answer();
+        self.attached.remove(&id).and_then(|attached| attached.watch).into_iter().for_each(RemoteWatch::end);
+        if self.sender.is_idle() {
+            self.local.values_mut().for_each(|local| local.inbound.forget_clients());
+        }
+        Some(fate)
+    }
+
+    /// Whether [`Self::poll`] has something to do.
+    pub(crate) fn is_due(&self) -> bool {
+        self.is_due && !self.sender.is_idle()
+    }
+
+    /// Does all that can be done now. Returns whether anything has happened.
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> bool {
+        let mut has_progressed = false;
+        while !self.sender.is_idle() {
+            has_progressed |= self.is_due;
+            self.flush();
+            while let Poll::Ready(Some(event)) = self.events.poll_next_unpin(context) {
+                self.on_event(event);
+            }
+            let handle = &self.proxy.handle;
+            for (&shard, Local { committing, .. }) in &mut self.local {
+                while let Some((call, results, _)) =
+                    committing.pop_front_if(|(_, results, since)| are_settled(handle, shard, results, since))
+                {
+                    self.sender.on_results(handle.relay_time(), call, results.out);
+                    self.is_due = true;
+                }
+                if !committing.is_empty() {
+                    handle.wake_later(context.waker());
+                }
+            }
+            self.is_due |= self.timer.take_if(|timer| timer.poll_unpin(context).is_ready()).is_some();
+            if !self.is_due {
+                break;
+            }
+        }
+        has_progressed
+    }
+
+    /// Sends or executes the requests that need not wait.
+    pub(crate) fn flush(&mut self) {
+        while std::mem::take(&mut self.is_due) {
+            let (mut actions, time) = (std::mem::take(&mut self.actions), self.proxy.handle.relay_time());
+            let is_client_gone = || self.client.as_ref().is_some_and(|client| !client.is_there());
+            let pause_ns = self.sender.advance(time, &self.proxy.routes(), &is_client_gone, &mut actions);
+            self.timer = pause_ns.map(|ns| current::sleep(Duration::from_nanos(ns)).boxed_local());
+            if !std::mem::replace(&mut self.awaits_map, true) {
+                self.events.push(self.proxy.next_map().map(|_| Event::NewMap).boxed_local());
+            }
+            actions.drain(..).for_each(|action| self.act(action));
+            self.actions = actions;
+        }
+    }
+
+    fn act(&mut self, action: Action) {
+        let (proxy, handle) = (&self.proxy, &self.proxy.handle);
+        let call = |id, target, call| {
+            let reports = handle.node.tracking.reports();
+            proxy
+                .call(target, call)
+                .map(move |response| Event::Responded(id, response, reports))
+                .boxed_local()
+        };
+        let event = match action {
+            Action::Send { call, target: Target { node: None, shard }, batch, .. } => {
+                let new = || Local {
+                    inbound: Inbound::new(shard, DirtyFlag::default()),
+                    committing: VecDeque::new(),
+                };
+                let inbound = &self.local.entry(shard).or_insert_with(new).inbound;
+                match handle.start(inbound.execute(handle, batch, BTreeMap::new(), self.observer.clone())) {
+                    Either::Left(results) => return self.on_event(Event::Executed(call, shard, results)),
+                    Either::Right(running) => running
+                        .map(move |results| Event::Executed(call, shard, results.unwrap_or_default()))
+                        .boxed_local(),
+                }
+            }
+            Action::Send { call: id, target, batch, needs_sources } => {
+                let sources =
+                    if needs_sources { sources_of(handle, &batch.requests) } else { BTreeMap::new() };
+                call(id, target, Call::Batch(Relayed { batch, sources, wanted: wanted(handle) }))
+            }
+            Action::Settle { call: id, target, inquiries } => call(id, target, Call::Settle(inquiries)),
+            Action::Run { id, request } => {
+                self.run(Requests::decode(request)).map(move |reply| Event::Finished(id, reply)).boxed_local()
+            }
+            Action::Continue { id, reply } => {
+                let sequel = self.attached.get_mut(&id).and_then(|attached| attached.sequel.take());
+                sequel.expect("it was attached")(reply)
+                    .map(move |reply| Event::Finished(id, reply))
+                    .boxed_local()
+            }
+            Action::Abandon(Target { node: None, shard }) => {
+                return self.local.remove(&shard).into_iter().for_each(|local| local.inbound.is_fenced.set());
+            }
+            Action::Abandon(target) => {
+                return proxy.links.borrow_mut().remove(&target).into_iter().for_each(|link| link.close());
+            }
+        };
+        self.events.push(event);
+    }
+
+    /// Begins a `PUBLISH`, or a request on several slots.
+    fn run(&self, mut requests: Requests) -> LocalBoxFuture<'static, Vec<u8>> {
+        let (proxy, options, request) = (self.proxy.clone(), requests.take_options(0), requests.get(0));
+        let (command, mut observer, since_ns) =
+            (OwnedCommand::from(request), self.observer.clone(), proxy.handle.now().mono_ns);
+        if is_publish(request.spec) {
+            return proxy.publish(&command, Some(&observer)).boxed_local();
+        }
+        observer.tracker.take_if(|_| !options.tracks_reads);
+        let is_gone =
+            self.client.clone().filter(|_| options.is_part && request.spec.place == Place::Blocking).map(
+                |client| {
+                    let handle = proxy.handle.clone();
+                    Rc::new(move || has_gone(&client, since_ns, handle.now())) as IsGone
+                },
+            );
+        match caller_of(&proxy.handle, request, &options) {
+            Ok(caller) => proxy.execute_across((caller, observer), (command, options), is_gone).boxed_local(),
+            Err(refusal) => ready(error_reply(&refusal.into_text())).boxed_local(),
+        }
+    }
+
+    fn on_event(&mut self, event: Event) {
+        let handle = &self.proxy.handle;
+        self.is_due = true;
+        match event {
+            Event::Responded(call, Ok(Response::Results(results, report)), reports) => {
+                self.observer.replay(handle, report, reports);
+                self.sender.on_results(handle.relay_time(), call, results.0);
+            }
+            Event::Responded(call, Ok(Response::Settled(answers)), _) => {
+                self.sender.on_settled(handle.relay_time(), call, answers)
+            }
+            Event::Responded(call, other, _) => self.sender.on_lost(
+                handle.relay_time(),
+                call,
+                other.err().is_none_or(|lost| lost.is_uncertain),
+            ),
+            Event::Executed(call, shard, results) => {
+                if results.last_reply().is_some() {
+                    self.sender.on_executed(call);
+                }
+                if let Some(Local { committing, .. }) = self.local.get_mut(&shard) {
+                    committing.push_back((
+                        call,
+                        results,
+                        (!committing.is_empty()).then(|| handle.since_now()),
+                    ));
+                }
+            }
+            Event::Finished(id, reply) => self.sender.on_finished(id, reply),
+            Event::NewMap => self.awaits_map = false,
+        }
+    }
+}
+
+/// The cached scripts that encoded requests name.
+fn sources_of(handle: &ShardHandle, requests: &[u8]) -> BTreeMap<Blob, Blob> {
+    let requests = Requests::decode(requests.into());
+    let digests: BTreeSet<_> = (0..requests.count()).flat_map(|index| digests_of(&requests, index)).collect();
+    digests
+        .into_iter()
+        .filter_map(|digest| Some((digest.into(), script::cached(handle, digest)?.source().into())))
+        .collect()
+}
+
+impl Proxy {
+    /// Executes commands on one slot each that no client has sent. Returns their replies.
+    pub(crate) async fn execute_all(
+        self: &Rc<Self>,
+        commands: impl Iterator<Item = OwnedCommand>,
+    ) -> Vec<Vec<u8>> {
+        let (mut relay, options) =
+            (Relay::new(self, None, Observer::default()), Options { is_part: true, ..Options::default() });
+        let add = |command: OwnedCommand| {
+            let (slot, caller) = (command.slots()[0], Caller::internal(command.database, Version::Resp2));
+            relay.add(
+                (Reach::Slot(slot), Traits::of(command.spec)),
+                caller.request(command.spec, slot, command.argv()),
+                Some(&options),
+            )
+        };
+        let ids: Vec<_> = commands.map(add).collect();
+        let mut replies = vec![Vec::new(); ids.len()];
+        for (id, reply) in ids.into_iter().zip(&mut replies) {
+            poll_fn(|context| {
+                relay.poll(context);
+                relay.take(id, reply).map_or(Poll::Pending, Poll::Ready)
+            })
+            .await;
+        }
+        replies
+    }
+}

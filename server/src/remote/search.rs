@@ -1,0 +1,279 @@
+//! The `FT.*` commands. A query asks each slot exactly once, at its primary, or fails.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use carousel_acl::{Context, Denial};
+use carousel_cluster::SlotMask;
+use carousel_cluster::config::IndexChange;
+use carousel_node::control_request::ControlRequest;
+use carousel_protocol::command_table::{CommandId, Flags};
+use carousel_protocol::resp::ReplyWriter;
+use carousel_runtime::random::random_bytes;
+use carousel_search::limits::{QUERY_STEP_NS, TIMEOUT_MS_DEFAULT};
+use carousel_search::{
+    Cursor, CursorRequest, Definition, Error, Pace, Part, Request, Statistics, Table, Task, change_of,
+    write_info,
+};
+use carousel_shard::Refusal;
+use carousel_shard::command::{Caller, OwnedCommand};
+use futures::future::join_all;
+
+use super::message::{Call, Response, Search};
+use super::serve::{are_released, refusal_of_node, wait_for_commits};
+use super::{Proxy, given_up};
+use crate::execute::reply_of;
+use crate::worker::{SearchHost, ShardHandle};
+
+/// The keys that `FT.DROPINDEX ... DD` deletes at once.
+const DELETIONS_AT_ONCE: usize = 128;
+
+impl Proxy {
+    /// Executes a command of the group `search`.
+    pub(crate) async fn execute_search(self: &Rc<Self>, caller: Caller, command: &OwnedCommand) -> Vec<u8> {
+        let mut reply = Vec::new();
+        let mut out = ReplyWriter::new(&mut reply, caller.version).up_to(self.handle.output_bytes_max());
+        match Box::pin(self.answer_search(caller, command, &mut out)).await {
+            Ok(()) => reply,
+            Err(error) => reply_of(caller.version, |out| out.error(&error.into_text())),
+        }
+    }
+
+    /// Whether a flush would drop any index.
+    pub(crate) fn has_indexes(&self) -> bool {
+        !self.handle.node.search.catalog.load().definitions().is_empty()
+    }
+
+    /// Drops the indexes whose keys a `FLUSHDB` or `FLUSHALL` has removed, as Redis does. Returns the final reply.
+    pub(crate) async fn drop_flushed_indexes(&self, flush: &OwnedCommand, reply: Vec<u8>) -> Vec<u8> {
+        let database = (flush.spec.id == CommandId::FlushDb).then(|| flush.database.get());
+        let is_flushed = |one: &Arc<Definition>| database.is_none_or(|number| one.database.get() == number);
+        if !reply.starts_with(b"+")
+            || !self.handle.node.search.catalog.load().definitions().iter().any(is_flushed)
+        {
+            return reply;
+        }
+        let Err(error) = self.change_indexes(IndexChange::Flush(database)).await else { return reply };
+        format!("-ERR the keys are deleted, but not the search indexes: {}\r\n", error.into_text()).into()
+    }
+
+    async fn answer_search(
+        self: &Rc<Self>,
+        caller: Caller,
+        command: &OwnedCommand,
+        out: &mut ReplyWriter<'_>,
+    ) -> Result<(), Error> {
+        let (catalog, id) = (self.handle.node.search.catalog.load(), command.spec.id);
+        let (arguments, database): (Vec<_>, _) =
+            (command.argv().iter().skip(1).collect(), command.database.plain());
+        if id == CommandId::FtCursor
+            && !command.spec.subcommand(arguments[0]).is_some_and(|sub| sub.arity.fits(1 + arguments.len()))
+        {
+            return Err(Error::Refused("ERR syntax error. Use FT.CURSOR READ|DEL index cursor".into()));
+        }
+        if command.spec.flags.contains(Flags::DENYOOM) {
+            let made = self.handle.make_room(self.handle.now(), [self.handle.first_slot()]);
+            made.map_err(|refusal| Error::Refused(refusal.into_text().into()))?;
+        }
+        match id {
+            CommandId::FtList => {
+                let all = catalog.definitions().iter().filter(|one| one.database == database);
+                out.array(all.clone().count());
+                all.for_each(|one| out.bulk(one.name.as_bytes()));
+            }
+            CommandId::FtInfo | CommandId::FtSearch | CommandId::FtAggregate | CommandId::FtCursor => {
+                let definition = catalog.find(database, arguments[usize::from(id == CommandId::FtCursor)])?;
+                self.check_prefixes(caller, command, definition, false)?;
+                return self.read_index(definition, (command, &arguments), out).await;
+            }
+            _ => {
+                let (change, definition) = change_of(&catalog, (id, database), &arguments)?;
+                self.check_prefixes(caller, command, &definition, false)?;
+                if let (CommandId::FtAliasUpdate, Ok(former)) = (id, catalog.find(database, arguments[0])) {
+                    self.check_prefixes(caller, command, former, false)?;
+                }
+                if id == CommandId::FtDropIndex && arguments.get(1).is_some_and(|word| !word.is_empty()) {
+                    self.check_prefixes(caller, command, &definition, true)?;
+                    Box::pin(self.delete_documents(command, &definition)).await?;
+                }
+                self.change_indexes(change).await?;
+                out.ok();
+            }
+        }
+        Ok(())
+    }
+
+    /// An index shows every key with its prefixes, so the user must have them all.
+    fn check_prefixes(
+        &self,
+        caller: Caller,
+        command: &OwnedCommand,
+        index: &Definition,
+        writes: bool,
+    ) -> Result<(), Error> {
+        let node = &self.handle.node;
+        let Some(account) = node.limits_of(caller.user) else { return Ok(()) };
+        if account.user.has_prefixes((command.spec, command.argv()), &index.prefixes, writes) {
+            return Ok(());
+        }
+        let denial = Denial::Key(&index.prefixes[0]);
+        node.log_denial(&account, denial, Context::TopLevel, caller.client, self.handle.now());
+        Err(Error::Refused("NOPERM No permissions to access all keys with the prefixes of the index".into()))
+    }
+
+    async fn change_indexes(&self, change: IndexChange) -> Result<(), Error> {
+        let answer = self.handle.ask_control(ControlRequest::Indexes(Some(change))).await;
+        answer.unwrap_or(Err("ERR the node is shutting down".into())).map(drop).map_err(Error::Refused)
+    }
+
+    async fn read_index(
+        &self,
+        definition: &Arc<Definition>,
+        (command, arguments): (&OwnedCommand, &[&[u8]]),
+        out: &mut ReplyWriter<'_>,
+    ) -> Result<(), Error> {
+        let (handle, id) = (&*self.handle, command.spec.id);
+        let is_query = matches!(id, CommandId::FtSearch | CommandId::FtAggregate);
+        let request = is_query.then(|| Request::parse(definition, id, &arguments[1..])).transpose()?;
+        let until_ns =
+            self.deadline_ns(request.as_ref().map_or(TIMEOUT_MS_DEFAULT, |request| request.timeout_ms));
+        let (host, asked) = (SearchHost::new(handle, until_ns), (&**definition, command, until_ns));
+        let (pace, cursors) = (Pace::new(&host, QUERY_STEP_NS), &handle.node.search.cursors);
+        let cursor = match request {
+            None if id == CommandId::FtInfo => {
+                write_info(definition, &self.ask_indexes(asked, Task::Describe).await?, out);
+                return Ok(());
+            }
+            None => {
+                let cursor = cursors.lock().take(definition, &CursorRequest::parse(&arguments[2..])?)?;
+                if arguments[0].eq_ignore_ascii_case(b"DEL") {
+                    out.ok();
+                    return Ok(());
+                }
+                cursor
+            }
+            Some(request) => {
+                let is_spread =
+                    command.database.home().is_none() && self.routes().slots_by_target().len() > 1;
+                let statistics = match is_spread && request.needs_statistics() {
+                    true => Some(Statistics::of(&self.ask_indexes(asked, Task::Count).await?)),
+                    false => None,
+                };
+                let table =
+                    Table::of(&request, self.ask_indexes(asked, Task::Find(statistics)).await?, &pace)
+                        .await?;
+                if !request.has_cursor() {
+                    return { table }.write(usize::MAX, out, &pace).await;
+                }
+                Cursor::new(&request, table, u64::from_le_bytes(random_bytes()))
+            }
+        };
+        cursor.read(out, &pace).await?.map_or(Ok(()), |open| cursors.lock().put(open, handle.now().unix_ms))
+    }
+
+    fn deadline_ns(&self, timeout_ms: u64) -> u64 {
+        self.handle.now().mono_ns + timeout_ms * 1_000_000
+    }
+
+    /// Deletes the keys that an index has. One that is written meanwhile may stay.
+    async fn delete_documents(
+        self: &Rc<Self>,
+        command: &OwnedCommand,
+        index: &Definition,
+    ) -> Result<(), Error> {
+        loop {
+            let parts = self
+                .ask_indexes((index, command, self.deadline_ns(TIMEOUT_MS_DEFAULT)), Task::ListKeys)
+                .await?;
+            let unlink = |key: &&[u8]| OwnedCommand::command(command.database, &[b"UNLINK", key]);
+            for keys in parts.iter().flat_map(Part::keys).collect::<Vec<_>>().chunks(DELETIONS_AT_ONCE) {
+                if let Some(error) = self
+                    .execute_all(keys.iter().map(unlink))
+                    .await
+                    .iter()
+                    .find_map(|reply| reply.strip_prefix(b"-"))
+                {
+                    return Err(Error::Refused(String::from_utf8_lossy(error.trim_ascii_end()).into()));
+                }
+                carousel_runtime::current::yield_now().await;
+            }
+            if !parts.iter().any(Part::has_more_keys) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// The answers of the primaries, which together cover each slot of the command's database once.
+    async fn ask_indexes(
+        &self,
+        (index, command, until_ns): (&Definition, &OwnedCommand, u64),
+        task: Task,
+    ) -> Result<Vec<Part>, Error> {
+        let mut open = command.database.home().map_or_else(SlotMask::all, |home| SlotMask::from_iter([home]));
+        let (mut parts, mut retries, mut reason) = (Vec::new(), None, String::new());
+        loop {
+            let (routes, timeout_ns) = (self.routes(), until_ns.saturating_sub(self.handle.now().mono_ns));
+            let calls = routes.slots_by_target().iter().filter_map(|(target, slots)| {
+                let (slots, fingerprint) =
+                    (Some(slots.intersection(&open)).filter(|slots| !slots.is_empty())?, index.fingerprint);
+                let search =
+                    Search { command: command.clone(), fingerprint, slots, task: task.clone(), timeout_ns };
+                Some(self.call_for(search.slots.first()?, *target, Call::Search(Box::new(search))))
+            });
+            for response in join_all(calls).await {
+                match response {
+                    Ok(Response::Searched { result: Ok((part, served)), reason: why }) => {
+                        open = open.difference(&served);
+                        reason = if why.is_empty() { reason } else { why };
+                        parts.push(*part);
+                    }
+                    Ok(Response::Searched { result: Err(Error::Retry), reason: why }) => reason = why,
+                    Ok(Response::Searched { result: Err(error), .. }) => return Err(error),
+                    Ok(_) | Err(_) => {}
+                }
+            }
+            let Some(slot) = open.first() else { return Ok(parts) };
+            // The index may have been dropped or altered.
+            let catalog = self.handle.node.search.catalog.load();
+            if catalog.find(index.database, index.name.as_bytes())?.fingerprint != index.fingerprint {
+                return Err(Error::Retry);
+            }
+            if self.handle.now().mono_ns > until_ns
+                || !retries.get_or_insert_with(|| self.retries()).pause().await
+            {
+                return Err(Error::Refused(given_up(slot, &routes, reason)));
+            }
+        }
+    }
+}
+
+/// Does a shard's part.
+pub(super) async fn serve(handle: &Rc<ShardHandle>, search: Search) -> Response {
+    let Search { command, fingerprint, slots, task, timeout_ns } = search;
+    let (now, catalog) = (handle.now(), handle.node.search.catalog.load());
+    let admitted = refusal_of_node(handle, now, (handle.id, handle.first_slot()), false);
+    if let Err(refusal) = admitted.and_then(|()| handle.core.borrow().admit_database(command.database, false))
+    {
+        return Response::Searched { result: Err(Error::Retry), reason: refusal.into_text().into() };
+    }
+    let host = SearchHost::new(handle, now.mono_ns.saturating_add(timeout_ns));
+    let execute = async {
+        let index =
+            catalog.definitions().iter().find(|one| one.fingerprint == fingerprint).ok_or(Error::Retry)?;
+        let arguments: Vec<_> = command.argv().iter().skip(2).collect();
+        let is_query = matches!(task, Task::Count | Task::Find(_));
+        let request = is_query.then(|| Request::parse(index, command.spec.id, &arguments)).transpose()?;
+        let pace = Pace::new(&host, QUERY_STEP_NS);
+        let (part, served) =
+            handle.indexes().execute((fingerprint, &slots), (task, request.as_ref()), &host, &pace).await?;
+        let waits = host.waits.take();
+        wait_for_commits(handle, waits.iter().copied()).await;
+        if are_released(handle, &waits) { Ok((Box::new(part), served)) } else { Err(Error::Retry) }
+    };
+    let result = execute.await;
+    let reason = match host.refusal.take().map(Refusal::into_proxy_text) {
+        None if result.is_err() => Error::Retry.into_text(),
+        text => text.unwrap_or_default().into(),
+    };
+    Response::Searched { result, reason }
+}

@@ -1,0 +1,229 @@
+//! Executes a call on the thread of its shard. Every wait here is bounded, except those for a key.
+
+use std::rc::Rc;
+
+use carousel_commands::{DirtyFlag, Now, is_flush};
+use carousel_node::control_request::{ControlRequest, SaveRequest};
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::{NodeId, ShardId, SlotId};
+use carousel_relay::not_served;
+use carousel_runtime::{clock, current};
+use carousel_shard::distributed::{Answer, Blob, Delivery, Step, StepContext, Undelivered};
+use carousel_shard::receipts::{Inquiry, Settled, Stamp};
+use carousel_shard::slot_list::{Found, Listed};
+use carousel_shard::{CommitWait, CommitWaitState, Refusal};
+use futures::channel::oneshot;
+
+use super::blocking::{await_offer, execute_blocking};
+use super::message::{Call, Command, Response, Stepped};
+use crate::execute::observe::note_flush;
+use crate::execute::{CANNOT_SAVE, error_reply};
+use crate::worker::ShardHandle;
+
+/// How long a request waits for its slot or key before it goes back to its proxy, which sends it again.
+pub(super) const WAIT_NS_MAX: u64 = 500_000_000;
+
+/// What a call knows of its sender.
+pub(super) struct Origin {
+    /// `None` for this node.
+    pub(super) sender: Option<NodeId>,
+    /// Set when its link has ended or has been replaced.
+    pub(super) is_fenced: DirtyFlag,
+    /// Fails when the sender stops waiting.
+    pub(super) cancelled: oneshot::Receiver<()>,
+}
+
+pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, origin: Origin) -> Response {
+    handle.refresh_settings();
+    let (ticket, call) = match call {
+        Call::Ticketed(ticket, call) => (Some(ticket), *call),
+        call => (None, call),
+    };
+    let stamp = || Stamp::new(ticket, origin.is_fenced.clone());
+    let response = match call {
+        Call::Steps { steps, wait_ns } => {
+            Response::Steps(Box::pin(execute_steps(&handle, &steps, wait_ns, origin.is_fenced)).await)
+        }
+        Call::AwaitOffer { waiter, command } => {
+            Response::One(Box::pin(await_offer(&handle, waiter, command, origin)).await)
+        }
+        Call::Withdraw(waiter) => {
+            handle.withdraw(handle.id, waiter);
+            Response::One(Ok(Answer::Done))
+        }
+        Call::Await { command, timeout_ms } if command.0.spec.id.is_coordination() => {
+            Response::One(Box::pin(execute_blocking(&handle, (command, timeout_ms), stamp(), origin)).await)
+        }
+        Call::Changes(cursor) => Box::pin(super::tracking::serve(&handle, cursor)).await,
+        Call::Settle(inquiries) => Box::pin(settle(&handle, &inquiries)).await,
+        Call::List { command, slots } => Box::pin(list(&handle, command, slots, stamp())).await,
+        Call::Search(search) => Box::pin(super::search::serve(&handle, *search)).await,
+        Call::Node(Command(command, version)) => {
+            Response::One(one_reply(super::nodes::serve(&handle, &command, version)))
+        }
+        Call::Listen(node) => {
+            handle.node.pubsub.forward_events_to(node);
+            Response::One(Ok(Answer::Done))
+        }
+        Call::Patterns => {
+            Response::One(Ok(Answer::Replies(super::nodes::patterns(&handle).map(Blob).collect())))
+        }
+        call => Box::pin(super::legacy::serve(&handle, call, stamp(), origin)).await,
+    };
+    handle.end_batch();
+    response
+}
+
+pub(super) fn one_reply(reply: Vec<u8>) -> Delivery {
+    Ok(Answer::Replies(vec![Blob(reply)]))
+}
+
+pub(super) fn unconfirmed(slot: SlotId) -> Delivery {
+    Err(Undelivered { reason: not_served(slot, "too few of its replicas have answered"), is_uncertain: true })
+}
+
+/// What keeps the node's own clients waiting applies to a request from a proxy too.
+#[inline]
+pub(crate) fn refusal_of_node(
+    handle: &ShardHandle,
+    now: Now,
+    (shard, slot): (ShardId, SlotId),
+    writes: bool,
+) -> Result<(), Refusal> {
+    let node = &handle.node;
+    Err(if handle.owner(slot) != shard {
+        Refusal::Unavailable("TRYAGAIN The primary has restarted with another number of shards".into())
+    } else if handle.is_loading() {
+        Refusal::Unavailable("LOADING The slot's primary is loading its data".into())
+    } else if node.scripts.running.is_busy() {
+        Refusal::Unavailable(node.scripts.running.busy_error().into())
+    } else if writes && node.pause.kind(now.unix_ms).is_some() {
+        Refusal::Park("TRYAGAIN The slot's primary has paused writes".into())
+    } else if writes && node.cannot_save() {
+        Refusal::NoStorage(CANNOT_SAVE.into())
+    } else {
+        return Ok(());
+    })
+}
+
+/// Waits until none of `waits` is held, for at most `write-timeout`.
+pub(super) async fn wait_for_commits(handle: &ShardHandle, waits: impl Iterator<Item = CommitWait> + Clone) {
+    let mut since = None;
+    while waits.clone().any(|wait| handle.core.borrow().hold_state(wait) == CommitWaitState::Held) {
+        if handle.is_overdue(*since.get_or_insert_with(|| handle.since_now())) {
+            break;
+        }
+        handle.news().await;
+    }
+    since.into_iter().for_each(|since| handle.note_commit_wait(since));
+}
+
+pub(super) fn are_released(handle: &ShardHandle, waits: &[CommitWait]) -> bool {
+    waits.iter().all(|wait| handle.core.borrow().hold_state(*wait) == CommitWaitState::Released)
+}
+
+pub(super) async fn execute_steps(
+    handle: &ShardHandle,
+    steps: &[Step],
+    wait_ns: u64,
+    is_sender_gone: DirtyFlag,
+) -> Vec<Stepped> {
+    /// Steps that are executed before the thread's other tasks run.
+    const STEPS_AT_ONCE: usize = 256;
+    let mut context = StepContext::new(is_sender_gone);
+    let until_ns = handle.now().mono_ns + wait_ns.min(WAIT_NS_MAX);
+    let mut results: Vec<_> = steps
+        .iter()
+        .map(|_| (Stepped { delivery: Ok(Answer::Done), aborts_exec: false, spent_ns: 0 }, Vec::new()))
+        .collect();
+    let mut open: Vec<_> = (0..steps.len()).collect();
+    while !open.is_empty() {
+        for (count, index) in std::mem::take(&mut open).into_iter().enumerate() {
+            if count % STEPS_AT_ONCE == STEPS_AT_ONCE - 1 {
+                handle.end_batch();
+                current::yield_now().await;
+            }
+            let (now, step) = (handle.now(), &steps[index]);
+            let executed = refusal_of_node(handle, now, (handle.id, step.slot), step.action.begins_write())
+                .and_then(|()| {
+                    handle
+                        .core
+                        .borrow_mut()
+                        .execute_step(now, step, &mut context, &|bytes| handle.reserve_log(bytes))
+                });
+            let (stepped, waits) = &mut results[index];
+            stepped.spent_ns = clock::now_ns() - now.mono_ns;
+            match executed {
+                Ok((answer, own)) => (stepped.delivery, *waits) = (Ok(answer), own),
+                Err(refusal) if refusal.waits() && now.mono_ns < until_ns => open.push(index),
+                Err(refusal) => {
+                    (stepped.aborts_exec, stepped.delivery) = (refusal.aborts_exec(), refusal.into_delivery())
+                }
+            }
+        }
+        handle.end_batch();
+        if !open.is_empty() {
+            handle.news().await;
+        }
+    }
+    wait_for_commits(handle, results.iter().flat_map(|(_, waits)| waits).copied()).await;
+    let checked = |((stepped, waits), step): ((_, Vec<_>), &Step)| {
+        if are_released(handle, &waits) {
+            stepped
+        } else {
+            Stepped { delivery: unconfirmed(step.slot), ..stepped }
+        }
+    };
+    results.into_iter().zip(steps).map(checked).collect()
+}
+
+async fn list(
+    handle: &Rc<ShardHandle>,
+    Command(command, version): Command,
+    slots: Vec<SlotId>,
+    stamp: Stamp,
+) -> Response {
+    let (now, room) = (handle.now(), |bytes| handle.reserve_log(bytes));
+    let refused = |found, missed, refusal: Option<Refusal>| match refusal
+        .map(|it| (it.is_transient(), it.into_proxy_text()))
+    {
+        Some((false, text)) => Response::Listed {
+            found: Some(Found::Reply(Blob(error_reply(&text)))),
+            missed,
+            reason: text.into(),
+        },
+        other => Response::Listed { found, missed, reason: other.unwrap_or_default().1.into() },
+    };
+    if let Err(refusal) =
+        refusal_of_node(handle, now, (handle.id, handle.first_slot()), is_flush(command.spec))
+    {
+        return refused(None, slots, Some(refusal));
+    }
+    let Listed { found, missed, refusal, waits } =
+        handle.core.borrow_mut().execute_on_list(now, (&command, version), (&slots, &stamp), &room);
+    note_flush(handle, command.spec);
+    if command.spec.id == CommandId::FlushAll && handle.node.settings().relies_on_saves() {
+        handle.tell_control(ControlRequest::Save(SaveRequest::BgSaveLater));
+    }
+    handle.end_batch();
+    wait_for_commits(handle, waits.iter().copied()).await;
+    if are_released(handle, &waits) {
+        refused(Some(found), missed, refusal)
+    } else {
+        refused(None, slots, None)
+    }
+}
+
+/// Answers a `Settle` call.
+async fn settle(handle: &ShardHandle, inquiries: &[Inquiry]) -> Response {
+    let answers = handle.core.borrow_mut().settle(handle.now(), inquiries);
+    let (asked_ns, waits) =
+        (handle.now().mono_ns, answers.iter().flatten().map(|(_, wait)| *wait).collect::<Vec<_>>());
+    wait_for_commits(handle, waits.iter().copied()).await;
+    let (core, waited_ns) = (handle.core.borrow(), handle.now().mono_ns - asked_ns);
+    let confirmed = |(settled, wait): (Settled, CommitWait)| {
+        let is_committed = core.hold_state(wait) == CommitWaitState::Released;
+        is_committed.then(|| Settled { covered_ns: settled.covered_ns + waited_ns, ..settled })
+    };
+    Response::Settled(answers.into_iter().map(|answer| answer.and_then(confirmed)).collect())
+}

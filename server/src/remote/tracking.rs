@@ -1,0 +1,114 @@
+//! Client-side caching on the proxy port. A client's keys are tracked on its own node. While that node has such clients, it reads
+//! the names of all changed keys from every other shard. Whenever it may have missed some, it invalidates everything.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use carousel_node::clients::{Changes, FeedCursor, Following};
+use carousel_relay::Target;
+use carousel_runtime::current;
+use carousel_shard::distributed::Blob;
+use futures::future::{join_all, select};
+
+use super::Proxy;
+use super::message::{Call, Response};
+use crate::config::Feature;
+use crate::worker::ShardHandle;
+
+/// How long a call waits for a change.
+const WAIT: Duration = Duration::from_secs(1);
+/// The longest delay of a change that wakes nobody on its shard.
+const LOOK_PAUSE: Duration = Duration::from_millis(20);
+/// How often shards are looked for whose feed is not being read.
+const REVIEW_PAUSE: Duration = Duration::from_millis(100);
+
+impl Proxy {
+    /// Why clients cannot turn tracking on.
+    pub(crate) fn tracking_refusal(&self) -> Option<String> {
+        let map = self.handle.node.map();
+        map.state
+            .require(Feature::ProxyTracking)
+            .err()
+            .filter(|_| map.joined())
+            .map(|error| format!("ERR {error}"))
+    }
+
+    /// A client has turned tracking on. Returns when the node hears of the changes on other nodes.
+    pub(crate) async fn follow_changes(self: &Rc<Self>) {
+        let mut retries = self.retries();
+        loop {
+            match self.handle.node.tracking.want_following() {
+                Following::No => current::spawn(self.clone().follow_all()),
+                Following::Starting => {}
+                Following::Yes => return,
+            }
+            if !retries.pause().await {
+                return self.handle.node.tracking.invalidate_here();
+            }
+        }
+    }
+
+    async fn follow_all(self: Rc<Self>) {
+        let targets: Vec<_> = self.routes().remote_shards().collect();
+        let first = join_all(targets.iter().map(|target| self.call(*target, Call::Changes(None)))).await;
+        let (followed, is_over) = (Rc::new(RefCell::new(BTreeSet::new())), Rc::new(Cell::new(false)));
+        let follow = |target, cursor| {
+            if followed.borrow_mut().insert(target) {
+                let (this, followed, is_over) = (self.clone(), followed.clone(), is_over.clone());
+                current::spawn(async move {
+                    this.follow(target, cursor, &is_over).await;
+                    followed.borrow_mut().remove(&target);
+                });
+            }
+        };
+        for (target, response) in targets.into_iter().zip(first) {
+            if let Ok(Response::Changes { cursor, .. }) = response {
+                follow(target, Some(cursor));
+            }
+        }
+        while self.handle.node.tracking.keep_following() {
+            self.routes().remote_shards().for_each(|target| follow(target, None));
+            current::sleep(REVIEW_PAUSE).await;
+        }
+        is_over.set(true);
+    }
+
+    /// Reads one shard's feed until a call fails.
+    async fn follow(&self, target: Target, mut cursor: Option<FeedCursor>, is_over: &Cell<bool>) {
+        let tracking = &self.handle.node.tracking;
+        loop {
+            match self.call(target, Call::Changes(cursor)).await {
+                _ if is_over.get() => return,
+                Ok(Response::Changes { keys, cursor: next }) => {
+                    cursor = Some(next);
+                    let Some(keys) = keys else {
+                        tracking.invalidate_here();
+                        continue;
+                    };
+                    for (slot, key) in keys {
+                        tracking.note_report();
+                        tracking.table(self.handle.owner(slot)).changed_elsewhere(slot, &key);
+                    }
+                }
+                _ if cursor.is_some() => return tracking.invalidate_here(),
+                _ => return,
+            }
+        }
+    }
+}
+
+/// Answers a `Changes` call.
+pub(super) async fn serve(handle: &ShardHandle, cursor: Option<FeedCursor>) -> Response {
+    let until_ns = handle.now().mono_ns + WAIT.as_nanos() as u64;
+    loop {
+        let Changes { keys, cursor } = handle.node.tracking.table(handle.id).read_feed(cursor);
+        if keys.as_ref().is_none_or(|keys| !keys.is_empty()) || handle.now().mono_ns >= until_ns {
+            let keys = keys.map(|keys| keys.into_iter().map(|(slot, key)| (slot, Blob(key))).collect());
+            return Response::Changes { keys, cursor };
+        }
+        select(pin!(handle.news()), pin!(current::sleep(LOOK_PAUSE))).await;
+    }
+}

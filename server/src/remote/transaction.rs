@@ -1,0 +1,371 @@
+//! Requests on several slots, and `WATCH`: drives the coordinator of [`carousel_shard::distributed`].
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use carousel_commands::{KeyPlace, Now, awaited_keys, batch_reply_in, is_stream_read, reply_nothing};
+use carousel_protocol::SlotId;
+use carousel_protocol::command_table::CommandId;
+use carousel_protocol::resp::{ReplyWriter, Version};
+use carousel_relay::report::Report;
+use carousel_relay::{Options, not_served};
+use carousel_runtime::current;
+use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::distributed::{
+    Action, Answer, Blob, Check, Coordinator, Delivery, Next, Outcome, Protocol, Round, Step, Transaction,
+    TxnId, Undelivered,
+};
+use futures::FutureExt as _;
+use futures::channel::oneshot;
+use futures::future::{Either, select};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+
+use super::Proxy;
+use super::message::{Call, Response, Stepped};
+use crate::execute::copies::{MIXES_DATABASES, Tentative, compute};
+use crate::execute::exec::aborted_because;
+use crate::execute::observe::{Observer, seen};
+use crate::execute::{error_reply, reply_of};
+use crate::worker::timing::is_quick;
+
+/// The time for a step's way back. A shard stops waiting this long before its coordinator does, plus one tick.
+const RETURN_NS: u64 = 70_000_000;
+
+pub(super) const SHUTTING_DOWN: &str = "NOQUORUM The node is shutting down, outcome unknown";
+
+/// Tells whether the client of a blocking command has disconnected. It must then not take an element.
+pub(crate) type IsGone = Rc<dyn Fn() -> bool>;
+
+/// A coordinator, and the client that it works for.
+struct Task {
+    coordinator: Coordinator,
+    is_gone: Option<IsGone>,
+}
+
+impl Protocol for Task {
+    fn next(&mut self, now: Now) -> Next {
+        if self.is_gone.as_ref().is_some_and(|is_gone| is_gone()) {
+            self.coordinator.abandon();
+        }
+        self.coordinator.next(now)
+    }
+
+    fn receive(&mut self, results: Vec<(SlotId, Delivery)>) {
+        self.coordinator.receive(results);
+    }
+
+    fn postpone(&mut self, ns: u64) {
+        self.coordinator.postpone(ns);
+    }
+}
+
+/// How a transaction has ended.
+pub(super) struct Ended {
+    pub(super) outcome: Outcome,
+    /// See [`carousel_shard::Refusal::aborts_exec`].
+    pub(super) aborts_exec: bool,
+    /// For each command that was executed: its nanoseconds, and the report on the commands inside it.
+    pub(super) observed: Vec<(u64, Report)>,
+}
+
+impl From<Outcome> for Ended {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome, aborts_exec: false, observed: Vec::new() }
+    }
+}
+
+/// What the steps of a transaction have told beside their answers.
+#[derive(Default)]
+pub(super) struct Notes {
+    aborts_exec: bool,
+    spent_ns: BTreeMap<SlotId, u64>,
+}
+
+impl Notes {
+    /// See [`Ended::observed`]. A slot times only whole steps, so its commands share that time, and quick ones get little of it.
+    fn divide(
+        &self,
+        commands: &[OwnedCommand],
+        computed: Vec<(OwnedCommand, u64, Report)>,
+    ) -> Vec<(u64, Report)> {
+        let (mut computed, mut weights) = (computed.into_iter().peekable(), BTreeMap::<_, u64>::new());
+        let weight_of = |command: &OwnedCommand| if is_quick(command.spec) { 1 } else { 1000 };
+        for command in commands.iter().filter(|_| commands.len() > 1) {
+            command
+                .slots()
+                .into_iter()
+                .for_each(|slot| *weights.entry(slot).or_default() += weight_of(command));
+        }
+        let observe = |command: &OwnedCommand| {
+            let is_same = |(own, ..): &(OwnedCommand, _, _)| {
+                own.database == command.database && own.argv().iter().eq(command.argv().iter())
+            };
+            let (own_ns, report) =
+                computed.next_if(is_same).map(|(_, ns, report)| (ns, report)).unwrap_or_default();
+            let share = |slot| Some(self.spent_ns.get(&slot)? * weight_of(command) / weights[&slot]);
+            let shared_ns: u64 = if commands.len() == 1 {
+                self.spent_ns.values().sum()
+            } else {
+                command.slots().into_iter().filter_map(share).sum()
+            };
+            (own_ns + shared_ns, report)
+        };
+        commands.iter().map(observe).collect()
+    }
+}
+
+/// The keys that a client watches at their primaries.
+pub(crate) struct RemoteWatch {
+    proxy: Rc<Proxy>,
+    id: TxnId,
+    /// The slots, each with its first receipt.
+    slots: BTreeMap<SlotId, Option<u64>>,
+}
+
+impl RemoteWatch {
+    pub(crate) fn new(proxy: &Rc<Proxy>) -> Self {
+        Self { proxy: proxy.clone(), id: proxy.new_id(), slots: BTreeMap::new() }
+    }
+
+    /// Watches more keys.
+    ///
+    /// # Errors
+    /// The text of the error reply.
+    pub(crate) async fn add(&mut self, places: Vec<KeyPlace>) -> Result<(), String> {
+        let mut by_slot = BTreeMap::<_, Vec<_>>::new();
+        for (slot, database, key) in places {
+            by_slot.entry(slot).or_default().push((database, Blob(key.into())));
+        }
+        by_slot.keys().for_each(|slot| _ = self.slots.entry(*slot).or_default());
+        let steps = by_slot.into_iter().map(|(slot, keys)| (slot, Action::Watch { id: self.id, keys }));
+        for (slot, answer) in self.proxy.ask_slots(steps).await? {
+            if let Answer::Watching(receipt) = answer {
+                self.slots.entry(slot).or_default().get_or_insert(receipt);
+            }
+        }
+        Ok(())
+    }
+
+    /// The conditions of an `EXEC`.
+    pub(crate) fn checks<'a>(&self, places: impl IntoIterator<Item = &'a KeyPlace>) -> Vec<Check> {
+        // Without a receipt, `WATCH` has failed, and so will `EXEC`.
+        let watch = |slot| (self.id, self.slots.get(slot).copied().flatten().unwrap_or_default());
+        places
+            .into_iter()
+            .map(|(slot, database, key)| Check::unchanged(watch(slot), *database, key))
+            .collect()
+    }
+
+    /// Ends the watch, without waiting for that.
+    pub(crate) fn end(self) {
+        let Self { proxy, id, slots } = self;
+        let steps = slots.into_keys().map(|slot| (slot, Action::Unwatch { id })).collect::<Vec<_>>();
+        proxy.handle.clone().start(async move { drop(proxy.ask_slots(steps).await) });
+    }
+}
+
+impl Proxy {
+    fn new_id(&self) -> TxnId {
+        self.handle.core.borrow_mut().new_txn_id(self.handle.now())
+    }
+
+    /// Executes an `EXEC`, a script or a command atomically. It gives up if `is_gone` says so before a retry or the decision.
+    pub(super) async fn execute_across(
+        self: Rc<Self>,
+        client: (Caller, Observer),
+        (command, options): (OwnedCommand, Options),
+        is_gone: Option<IsGone>,
+    ) -> Vec<u8> {
+        let ((caller, observer), handle, is_exec) =
+            (&client, &self.handle, command.spec.id == CommandId::Exec);
+        let Options { queued, watched, is_part, .. } = options;
+        let commands = if is_exec { &queued[..] } else { std::slice::from_ref(&command) };
+        if is_gone.is_some() && !is_stream_read(command.spec) {
+            // Idle workers poll empty queues. A read tells that without holding any key.
+            let keys = awaited_keys(command.spec, command.argv()).map(|index| command.argv().get(index));
+            let exists = OwnedCommand::command(
+                command.database,
+                &Vec::from_iter([&b"EXISTS"[..]].into_iter().chain(keys)),
+            );
+            match self.coordinate_merged(&client, vec![exists]).await.outcome {
+                Outcome::Executed(replies) if replies == [b":0\r\n"] => {
+                    return reply_of(caller.version, |out| reply_nothing(command.spec, out));
+                }
+                Outcome::Refused(text) | Outcome::Unknown(text) => return error_reply(&text),
+                _ => {}
+            }
+        }
+        let Ended { outcome, aborts_exec, observed } = if commands
+            .iter()
+            .any(|one| one.database.home().is_some())
+            || watched.iter().any(Check::is_unsharded)
+        {
+            Outcome::Refused(MIXES_DATABASES.into()).into()
+        } else if watched.is_empty() && is_gone.is_none() {
+            self.coordinate_merged(&client, commands.to_vec()).await
+        } else {
+            self.coordinate(&client, Transaction::new(commands.to_vec(), watched, caller.version), is_gone, 0)
+                .await
+        };
+        let (mut out, spent_ns) = (Vec::new(), observed.iter().map(|(ns, _)| ns).sum());
+        match outcome {
+            Outcome::Executed(replies) => {
+                if is_exec {
+                    ReplyWriter::new(&mut out, caller.version).array(replies.len());
+                }
+                for ((one, reply), (spent_ns, report)) in commands.iter().zip(replies).zip(observed) {
+                    observer.replay(handle, report, 0);
+                    if is_exec {
+                        observer.ran(handle, seen(one), &reply, Some(spent_ns));
+                    }
+                    out.extend(reply);
+                }
+            }
+            Outcome::Refused(text) => {
+                out = error_reply(&if is_exec && aborts_exec { aborted_because(&text) } else { text });
+                if !is_part {
+                    observer.rejected(handle, Some(command.entry()), &out);
+                }
+                return out;
+            }
+            other => out = reply_without_commands(other, caller.version),
+        }
+        if !is_part {
+            observer.ran(handle, seen(&command), &out, Some(spent_ns));
+        }
+        out
+    }
+
+    /// Executes a `CO.EXEC ... ANYSLOT`.
+    pub(crate) async fn execute_batch(self: &Rc<Self>, caller: Caller, request: &OwnedCommand) -> Vec<u8> {
+        let outcome = match Transaction::of_batch(request) {
+            Ok(transaction) => {
+                self.coordinate(&(caller, Observer::default()), transaction, None, 0).await.outcome
+            }
+            Err(text) => Outcome::Refused(text),
+        };
+        reply_without_commands(outcome, caller.version)
+    }
+
+    /// Runs a coordinator as a task of its own, so that it ends properly whatever becomes of its client. The time
+    /// that the transaction has `waited_ns` counts towards its timeout, of which a quarter always remains.
+    pub(super) async fn coordinate(
+        self: &Rc<Self>,
+        client: &(Caller, Observer),
+        transaction: Transaction,
+        is_gone: Option<IsGone>,
+        waited_ns: u64,
+    ) -> Ended {
+        let (handle, routes, timeout_ns) = (&self.handle, self.routes(), self.handle.commit_timeout_ns());
+        let time = (handle.now(), timeout_ns.saturating_sub(waited_ns).max(timeout_ns / 4));
+        let mut task = match Coordinator::new(transaction, self.new_id(), time, |slot| routes.locate(slot)) {
+            Ok(coordinator) => Task { coordinator, is_gone },
+            Err(text) => return Outcome::Refused(text).into(),
+        };
+        let (this, (caller, observer), (reply, outcome)) = (self.clone(), client.clone(), oneshot::channel());
+        handle.start(async move {
+            let (handle, mut tentative, mut notes) = (&this.handle, Tentative::default(), Notes::default());
+            let outcome = loop {
+                match this.drive(&mut task, &mut notes).await {
+                    Next::Compute(computation) => {
+                        let since = handle.since_now();
+                        let computed;
+                        (computed, tentative) = compute(handle, (caller, &observer), computation).await;
+                        task.postpone(handle.excused_ns(since));
+                        task.coordinator.computed(handle.now(), computed);
+                    }
+                    Next::Reply(outcome) => break outcome,
+                    _ => unreachable!("a coordinator replies before it is done"),
+                }
+            };
+            for message in tentative.messages.iter().filter(|_| matches!(outcome, Outcome::Executed(_))) {
+                super::nodes::publish_without_waiting(handle, message);
+            }
+            let observed = notes.divide(task.coordinator.commands(), tentative.commands);
+            let _ = reply.send(Ended { outcome, aborts_exec: notes.aborts_exec, observed });
+            this.drive(&mut task, &mut notes).await;
+        });
+        outcome.await.unwrap_or_else(|_| Outcome::Unknown(SHUTTING_DOWN.into()).into())
+    }
+
+    /// Sends steps that may be repeated, until all are answered or `write-timeout` is over.
+    pub(super) async fn ask_slots(
+        &self,
+        steps: impl IntoIterator<Item = (SlotId, Action)>,
+    ) -> Result<BTreeMap<SlotId, Answer>, String> {
+        let mut round = Round::new(steps, self.handle.now().mono_ns + self.handle.commit_timeout_ns());
+        self.drive(&mut round, &mut Notes::default()).await;
+        match (round.refusal(), round.silence()) {
+            (Some(text), _) => Err(text.into()),
+            (None, Some(why)) => Err(format!("TRYAGAIN The command was not executed, because {why}")),
+            (None, None) => Ok(round.answers),
+        }
+    }
+
+    /// Sends a protocol's steps and makes its pauses. Returns whatever else it asks for.
+    pub(super) async fn drive(&self, protocol: &mut impl Protocol, notes: &mut Notes) -> Next {
+        loop {
+            let since = self.handle.since_now();
+            match protocol.next(self.handle.now()) {
+                Next::Send { steps, until_ns } => {
+                    protocol.receive(self.send_steps(steps, until_ns, notes).await)
+                }
+                Next::Pause(ns) => current::sleep(Duration::from_nanos(ns)).await,
+                other => return other,
+            }
+            protocol.postpone(self.handle.excused_ns(since));
+        }
+    }
+
+    /// Makes one call per shard, and returns the results that arrive in time.
+    async fn send_steps(
+        &self,
+        steps: Vec<Step>,
+        until_ns: u64,
+        notes: &mut Notes,
+    ) -> Vec<(SlotId, Delivery)> {
+        let (routes, mut results) = (self.routes(), Vec::with_capacity(steps.len()));
+        let mut by_target = BTreeMap::<_, Vec<Step>>::new();
+        for step in steps {
+            match routes.target(step.slot) {
+                Ok(target) => by_target.entry(target).or_default().push(step),
+                Err(why) => results.push((
+                    step.slot,
+                    Err(Undelivered { reason: not_served(step.slot, why), is_uncertain: false }),
+                )),
+            }
+        }
+        let left_ns = until_ns.saturating_sub(self.handle.now().mono_ns);
+        let call = |(target, steps): (_, Vec<Step>)| {
+            let slots: Vec<_> = steps.iter().map(|step| step.slot).collect();
+            self.call(target, Call::Steps { steps, wait_ns: left_ns.saturating_sub(RETURN_NS) })
+                .map(|response| (slots, response))
+        };
+        let mut calls: FuturesUnordered<_> = by_target.into_iter().map(&call).collect();
+        let mut timer = pin!(self.handle.time_out_after(left_ns));
+        while let Either::Left((Some((slots, response)), _)) = select(calls.next(), &mut timer).await {
+            match response {
+                Ok(Response::Steps(all)) => {
+                    for (slot, Stepped { delivery, aborts_exec, spent_ns }) in slots.into_iter().zip(all) {
+                        notes.aborts_exec |= aborts_exec;
+                        *notes.spent_ns.entry(slot).or_default() += spent_ns;
+                        results.push((slot, delivery));
+                    }
+                }
+                Ok(_) => {}
+                Err(lost) => results.extend(slots.into_iter().map(|slot| (slot, Err(lost.on(slot))))),
+            }
+        }
+        results
+    }
+}
+
+fn reply_without_commands(outcome: Outcome, version: Version) -> Vec<u8> {
+    match outcome {
+        Outcome::Executed(_) | Outcome::Failed => reply_of(version, |out| out.null_array()),
+        Outcome::Batch(reply) => batch_reply_in(version, &reply),
+        Outcome::Refused(text) | Outcome::Unknown(text) => error_reply(&text),
+    }
+}

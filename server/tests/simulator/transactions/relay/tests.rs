@@ -1,0 +1,52 @@
+//! `CAROUSEL_RELAY_SEEDS` is the number of seeds, and `CAROUSEL_SIM_FIRST` the first.
+
+use carousel_server::planted::Bug;
+
+use super::run;
+use crate::transactions::tests::run_all;
+use crate::{run_each, setting, silence_panics};
+
+const SEEDS: u64 = 24;
+
+/// The least that [`SEEDS`] seeds must exercise: about a third of what is usual.
+const EXERCISED: &[(&str, u64)] = &[("checked replies", 1)];
+
+#[test]
+fn nothing_is_lost_repeated_or_reordered_within_a_slot() {
+    let count = setting("CAROUSEL_RELAY_SEEDS").unwrap_or(SEEDS);
+    let (failed, total) =
+        run_all(setting("CAROUSEL_SIM_FIRST").unwrap_or(1), count, |seed| Ok(run(seed, None)?.1));
+    assert!(failed.is_empty(), "repeat one with CAROUSEL_RELAY_SEEDS=1 and CAROUSEL_SIM_FIRST: {failed:#?}");
+    for (what, least) in EXERCISED.iter().filter(|_| count >= SEEDS) {
+        let times = total.0.get(what).copied().unwrap_or(0);
+        assert!(times >= least * count / SEEDS, "{what}: only {times} in {count} seeds");
+    }
+}
+
+#[test]
+fn a_seed_runs_the_same_way_twice() {
+    assert_eq!(run(2, None).expect("holds").0, run(2, None).expect("holds").0);
+}
+
+fn is_found(bug: Bug, symptom: &str) {
+    silence_panics();
+    let run = |seed| {
+        run(seed, Some(bug)).err().filter(|violation| violation.what.contains(symptom)).map_or(Ok(()), Err)
+    };
+    assert!(!run_each(1, SEEDS, 1, run).is_empty(), "{bug:?} is not found");
+}
+
+#[test]
+fn an_old_link_that_is_not_fenced_is_found() {
+    is_found(Bug::UnfencedLink, "took effect twice");
+}
+
+#[test]
+fn a_write_that_is_sent_again_although_it_had_taken_effect_is_found() {
+    is_found(Bug::ResendExecuted, "took effect twice");
+}
+
+#[test]
+fn a_request_that_overtakes_a_refused_one_is_found() {
+    is_found(Bug::OvertakenRefusal, "out of order");
+}

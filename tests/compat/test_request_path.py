@@ -140,7 +140,7 @@ def test_only_replies_wait_for_commits(nodes, connect, enter, way):
             client.send(
                 ["SET", key, 10],
                 ["GET", key],
-                *multi(["INCR", key], ["PUBLISH", "unheard", part]),
+                *multi(["INCR", key], ["EXISTS", queue]),
                 ["EVAL", "return redis.call('INCR', KEYS[1])", 1, key],
                 ["RPUSH", queue, "job"],
                 ["BLPOP", queue, 0],

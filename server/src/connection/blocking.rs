@@ -64,8 +64,6 @@ impl Connection {
         ) {
             Ok(Began::Served(executed)) => self.reply_with(executed, true),
             Ok(Began::Blocked(wait)) => later(Task::Block(until_ns, Some(wait))),
-            // Locks would let it overtake a client of another node that has an offer.
-            Err(Refusal::Locked) if self.handle.has_other_members() => Err(Refusal::Locked),
             Err(Refusal::NotAlone | Refusal::Locked) => later(Task::Block(until_ns, None)),
             Err(refusal) => Err(refusal),
         }

@@ -71,7 +71,7 @@ impl Connection {
             self.database = map.state.databases.route(self.session.database);
             self.lacks_map = self.session.is_proxy
                 && !map.registered
-                && node.cluster_stats.started_as_member() == Some(true);
+                && node.cluster_stats.started_as_member() != Some(false);
         }
         node.refresh_login(&mut self.session);
         self.observer.tracker = None;
@@ -86,6 +86,7 @@ impl Connection {
     /// Runs after a session command, which may have changed settings or hooks.
     pub(super) fn after_session_command(&mut self, now: Now) {
         self.handle.spread_settings();
+        self.meter.settings = self.handle.timing();
         self.refresh_hooks(now);
         if let Some(duration) = self.session.standstill.take() {
             self.handle.stand_still(duration);
@@ -137,7 +138,7 @@ impl Connection {
         };
         match flow {
             // It will be tried again, or ends later.
-            ControlFlow::Break(Pause::Parked | Pause::Behind) => self.session.replies = wanted,
+            ControlFlow::Break(Pause::Parked | Pause::Behind(_)) => self.session.replies = wanted,
             ControlFlow::Break(Pause::Work(_)) => {}
             _ => self.end_hooks(spec, wanted, mark),
         }

@@ -65,7 +65,14 @@ struct Sealed {
 
 impl Outbox {
     pub(super) fn new(handle: Rc<ShardHandle>, client: Arc<Client>) -> Self {
-        let (relay, queue, is_awaited, has_progressed) = Default::default();
+        let (relay, is_awaited, has_progressed) = Default::default();
+        // Most clients never have more than one batch here.
+        let queue = Queue {
+            batches: VecDeque::with_capacity(1),
+            pieces: VecDeque::with_capacity(1),
+            ..Queue::default()
+        }
+        .into();
         Self {
             handle,
             client,
@@ -128,7 +135,12 @@ impl Outbox {
         self.is_settled() && (!self.is_writing() || self.queue.borrow().is_broken)
     }
 
-    /// Whether all relayed requests have been executed.
+    #[inline]
+    pub(super) fn is_relay_idle(&self) -> bool {
+        self.relay.borrow().as_ref().is_none_or(|relay| relay.sender.is_idle())
+    }
+
+    /// Whether all relayed requests on keys have been executed.
     pub(super) fn is_executed(&self) -> bool {
         self.relay.borrow_mut().as_mut().is_none_or(|relay| {
             relay.flush();

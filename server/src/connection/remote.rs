@@ -11,6 +11,7 @@ use carousel_shard::command::{Caller, OwnedCommand};
 use carousel_shard::databases::needs_proxy_port;
 
 use super::input::Input;
+use super::outbox::Outbox;
 use super::request::{Begun, Flow, later, refused};
 use super::serve::Connection;
 use super::work::Task;
@@ -34,13 +35,14 @@ impl Connection {
             Remote::Publish if !self.is_monitored() => (Reach::Message, Traits::default()),
             Remote::Atomic => match describe(&self.handle, [(spec, argv, self.database)].into_iter(), &[]) {
                 Ok(described) => described,
+                Err(_) if let Some(behind) = self.behind_execution(self.is_monitored()) => return Ok(behind),
                 Err(text) => {
                     self.observer.show(&self.handle, (spec, argv, self.database), false);
                     return self.fail(&text);
                 }
             },
-            Remote::Blocking if self.is_monitored() && !self.outbox.is_executed() => {
-                return Ok(Begun::Behind);
+            Remote::Blocking if let Some(behind) = self.behind_execution(self.is_monitored()) => {
+                return Ok(behind);
             }
             Remote::Blocking => return self.run_blocking(self.handle.now(), spec, Target::Several, argv),
             Remote::Refused(text) => return refused(text),
@@ -81,7 +83,7 @@ impl Connection {
         }
         match spec.id {
             CommandId::Exec => self.discard_transaction(),
-            // It fails by itself, and makes its `EXEC` fail.
+            // Its `EXEC` fails if it gets the mode wrong.
             CommandId::Watch => return Ok(()),
             _ => {}
         }
@@ -93,11 +95,22 @@ impl Connection {
         !self.handle.node.monitors.is_empty()
     }
 
-    /// Whether a command that this node executes by itself could tell that it has overtaken relayed requests.
-    pub(super) fn follows_relayed(&self, spec: &CommandSpec) -> bool {
+    /// What a command without keys, or `WATCH`, must wait for, if it could tell that it has overtaken relayed requests.
+    #[inline]
+    pub(super) fn behind_relayed(&self, spec: &CommandSpec) -> Option<Begun> {
+        if self.outbox.is_relay_idle() {
+            return None;
+        }
         let is_own = matches!(spec.id.group(), Group::Connection | Group::Transactions)
             || matches!(spec.id, CommandId::Time | CommandId::Wait);
-        !is_own || spec.id == CommandId::Watch || self.session.subscriber.is_some() || self.is_monitored()
+        if !is_own || self.session.subscriber.is_some() && spec.id.group() == Group::Connection {
+            return Some(Begun::Behind(Outbox::is_relay_idle));
+        }
+        self.behind_execution(spec.id == CommandId::Watch || self.is_monitored())
+    }
+
+    fn behind_execution(&self, applies: bool) -> Option<Begun> {
+        (applies && !self.outbox.is_executed()).then_some(Begun::Behind(Outbox::is_executed))
     }
 
     #[inline]

@@ -58,8 +58,14 @@ impl Connection {
         (spec, argv): (&'static CommandSpec, Argv<'_>),
         commands: Vec<OwnedCommand>,
     ) -> Flow {
-        if self.multi.dirty_flag().is_set() {
+        let has_other_mode = |database| self.handle.node.map().state.databases.route(database) != database;
+        if self.multi.dirty_flag().is_set()
+            || self.multi.watches().iter().any(|(_, database, _)| has_other_mode(*database))
+        {
             return self.reply(|out| out.null_array());
+        }
+        if commands.is_empty() && self.multi.watches().is_empty() {
+            return self.reply(|out| out.array(0));
         }
         let mut parts = self.sort_out(commands);
         let has_sequel = !parts.iter().all(Part::is_on_keys);

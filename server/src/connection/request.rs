@@ -17,6 +17,7 @@ use carousel_shard::{CommitWait, Consistency, Refusal};
 use futures::FutureExt as _;
 
 use super::multi::is_never_queued;
+use super::outbox::Outbox;
 use super::serve::{Connection, Pause};
 use super::window::{Ahead, Window};
 use super::work::{Task, Work};
@@ -40,7 +41,7 @@ pub(super) enum Begun {
     /// The connection must await this.
     Task(Box<Task>),
     /// See [`Pause::Behind`].
-    Behind,
+    Behind(fn(&Outbox) -> bool),
 }
 
 pub(super) type Flow = Result<Begun, Refusal>;
@@ -76,7 +77,7 @@ impl Connection {
                 };
             }
             Ok(Begun::PassedOn) => None,
-            Ok(Begun::Behind) => Some(Pause::Behind),
+            Ok(Begun::Behind(is_met)) => Some(Pause::Behind(is_met)),
             Ok(Begun::Task(task)) => {
                 let (command, spent_ns) =
                     (self.owned(spec, argv), self.meter.spent_ns(self.handle.now().mono_ns));
@@ -140,9 +141,7 @@ impl Connection {
         }
         match plan {
             Plan::Remote(remote) => self.run_remote(remote, spec, argv),
-            Plan::Session | Plan::Transaction if self.follows_relayed(spec) && !self.outbox.is_executed() => {
-                Ok(Begun::Behind)
-            }
+            Plan::Session | Plan::Transaction if let Some(behind) = self.behind_relayed(spec) => Ok(behind),
             Plan::Data(Target::One(..) | Target::All) if spec.place == Place::AllShards => {
                 self.run_on_all(now, spec, argv)
             }

@@ -44,8 +44,8 @@ pub(super) enum Pause {
     Full,
     /// The next request has to wait for its slot, or for memory.
     Parked,
-    /// The next request has to wait for the execution of the relayed ones.
-    Behind,
+    /// The next request has to wait for the relayed ones, until this holds.
+    Behind(fn(&Outbox) -> bool),
     /// The last request must wait, or takes long.
     Work(Box<Work>),
     /// Nothing more is read from this client.
@@ -90,7 +90,7 @@ async fn serve_requests(connection: &mut Connection, input: &mut Input) {
             current::yield_now().await;
         }
         if !connection.outbox.has_room() {
-            connection.until(input, Outbox::has_room).await;
+            Box::pin(connection.until(input, Outbox::has_room)).await;
         }
         if connection.session.client.is_killed() {
             break;
@@ -103,14 +103,14 @@ async fn serve_requests(connection: &mut Connection, input: &mut Input) {
                 connection.take_input(buffer, bytes);
             }
             Pause::Full => {}
-            Pause::Behind => connection.until(input, Outbox::is_executed).await,
+            Pause::Behind(is_met) => Box::pin(connection.until(input, is_met)).await,
             Pause::Parked => Box::pin(connection.park()).await,
             Pause::Work(work) => Box::pin(connection.do_work(*work, input)).await,
             Pause::Close => connection.session.closing = true,
         }
     }
     // The client may have closed only its sending side. Its relayed requests run to their end in any case.
-    connection.until(input, Outbox::is_sent).await;
+    Box::pin(connection.until(input, Outbox::is_sent)).await;
 }
 
 fn parser_limits(handle: &ShardHandle) -> Limits {
@@ -321,7 +321,7 @@ impl Connection {
                 {
                     match pause {
                         Pause::Parked => self.probe_ahead(now, window, n + 1),
-                        Pause::Behind => {}
+                        Pause::Behind(_) => {}
                         _ => self.done = request.end,
                     }
                     self.time(window, n + 1, parser, input);

@@ -25,7 +25,7 @@ pub(crate) struct Terms<'a> {
     pub(crate) consistency: (Consistency, u64),
     /// That of a relayed write.
     pub(crate) stamp: Option<&'a mut Stamp>,
-    /// See [`carousel_shard::Shard::admit_pop`].
+    /// See [`carousel_shard::Shard::admit_past_offers`].
     pub(crate) waiter: Option<u64>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn execute(
     }
     let reserve_log = |bytes| handle.reserve_log_of(shard, bytes);
     let result = handle.core_of(shard).on_behalf_of(client, |core| {
-        core.admit_pop(request, waiter)?;
+        core.admit_past_offers((request.spec, request.argv, request.database), waiter)?;
         core.with_stamp(request.slot, stamp, |core| {
             core.execute_in(now, (scope, request), consistency, out, reserve_log, wait)
         })

@@ -259,7 +259,14 @@ impl Execution {
             let terms = Terms { stamp: writes.then_some(&mut *stamp), waiter, ..Terms::default() };
             let executed = refusal_of_node(handle, *now, (*shard, slot), writes).and_then(|()| {
                 match spec.id == CommandId::Exec || is_script(spec) {
-                    true => Err(Refusal::NotAlone),
+                    true => {
+                        let mut commands =
+                            options.queued.iter().map(seen).chain([(spec, request.argv, request.database)]);
+                        handle.enter_for(*shard, None)?;
+                        let admitted = commands
+                            .try_for_each(|command| handle.core_of(*shard).admit_past_offers(command, None));
+                        admitted.inspect_err(|_| handle.await_news_of(*shard)).and(Err(Refusal::NotAlone))
+                    }
                     false => command::execute(
                         handle,
                         *now,

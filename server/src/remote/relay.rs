@@ -59,8 +59,9 @@ pub(crate) fn describe<'a>(
             let program = Program::find(handle, spec, argv)?;
             (has_script, names_all_keys) = (true, names_all_keys && slots.len() > before);
             traits.needs_sources |= matches!(spec.id, CommandId::EvalSha | CommandId::EvalShaRo);
+            let Mentions { pushes, publishes, other_keys } = program.mentions(argv);
+            traits.may_widen |= other_keys && database.home().is_none();
             if !program.is_read_only {
-                let Mentions { pushes, publishes } = program.mentions(argv);
                 traits = Traits {
                     writes: true,
                     stores: true,

@@ -33,6 +33,8 @@ pub struct Traits {
     pub pushes: bool,
     /// It is a script that may publish, and must not overtake earlier messages.
     pub publishes: bool,
+    /// It is a script that may turn out to need any slot, so requests on other slots wait for its execution.
+    pub may_widen: bool,
     /// It names a script by its digest.
     pub needs_sources: bool,
     /// It is a blocking command, which is dropped once its client has left.
@@ -80,11 +82,23 @@ pub(crate) enum Progress {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Stores {
+enum SomeSlots {
     #[default]
     None,
-    In(SlotId),
-    InSeveral,
+    One(SlotId),
+    Several,
+}
+
+impl SomeSlots {
+    #[inline]
+    fn add(&mut self, slot: SlotId) {
+        *self = if self.is_within(Self::One(slot)) { Self::One(slot) } else { Self::Several };
+    }
+
+    #[inline]
+    fn is_within(self, other: Self) -> bool {
+        self == Self::None || self == other
+    }
 }
 
 /// A summary of the earlier requests that have no reply yet. One that is outdated allows less, never more.
@@ -95,7 +109,9 @@ pub(crate) struct Earlier {
     /// The slots on which nothing may follow them yet.
     closed: Option<Box<SlotMask>>,
     are_all_closed: bool,
-    stores: Stores,
+    /// The slots of those that [may widen](Traits::may_widen).
+    widening: SomeSlots,
+    stores: SomeSlots,
     has_any: bool,
     has_messages: bool,
     has_unexecuted: bool,
@@ -109,16 +125,18 @@ impl Earlier {
 
     #[inline]
     pub(crate) fn allows(&self, reach: &Reach, traits: Traits) -> bool {
-        let is_stored = |own: Stores| !traits.pushes || self.stores == Stores::None || self.stores == own;
+        let is_stored = |own: SomeSlots| !traits.pushes || self.stores.is_within(own);
         !(self.are_all_closed || traits.publishes && self.has_messages)
             && match reach {
                 Reach::Slot(slot) => {
                     self.closed.as_ref().is_none_or(|closed| !closed.contains(*slot))
-                        && is_stored(Stores::In(*slot))
+                        && is_stored(SomeSlots::One(*slot))
+                        && self.widening.is_within(SomeSlots::One(*slot))
                 }
                 Reach::Slots(slots) => {
                     self.used.as_ref().is_some_and(|used| !slots.iter().any(|slot| used.contains(*slot)))
-                        && is_stored(Stores::None)
+                        && is_stored(SomeSlots::None)
+                        && self.widening == SomeSlots::None
                 }
                 Reach::Any => !self.has_any,
                 Reach::Message => !self.has_unexecuted,
@@ -137,8 +155,11 @@ impl Earlier {
             if closes {
                 self.closed.get_or_insert_default().insert(slot);
             }
-            if traits.stores && self.stores != Stores::In(slot) {
-                self.stores = if self.stores == Stores::None { Stores::In(slot) } else { Stores::InSeveral };
+            if traits.stores {
+                self.stores.add(slot);
+            }
+            if traits.may_widen && progress != Progress::Executed {
+                self.widening.add(slot);
             }
         }
         self.has_any = true;

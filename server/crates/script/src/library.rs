@@ -43,12 +43,7 @@ impl Library {
 
     /// Rebuilds a library from the stored parts of one that [`Self::load`] returned. Nothing runs.
     pub fn from_parts(name: String, source: &[u8], declarations: Vec<Declaration>) -> Self {
-        Self(Arc::new(Parts {
-            name,
-            source: source.into(),
-            mentions: Mentions::default().with(source),
-            declarations,
-        }))
+        Self(Arc::new(Parts { name, source: source.into(), mentions: Mentions::of(source), declarations }))
     }
 
     /// The name in the shebang.

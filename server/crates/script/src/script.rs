@@ -83,7 +83,7 @@ impl Script {
             sha: Sha::of(source),
             flags,
             source: source.into(),
-            mentions: Mentions::default().with(source),
+            mentions: Mentions::of(source),
         })))
     }
 

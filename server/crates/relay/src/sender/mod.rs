@@ -182,6 +182,8 @@ pub struct Sender {
     started: Option<(usize, Earlier)>,
     /// All requests before this id have been executed.
     executed: usize,
+    /// The requests from this id on have been added since the last [`Self::advance`].
+    new_from: usize,
     tasks: usize,
     tasks_max: usize,
 }
@@ -208,6 +210,7 @@ impl Sender {
             paused_until_ns: 0,
             started: None,
             executed: 0,
+            new_from: 0,
             tasks: 0,
             tasks_max: TASKS.start,
         }
@@ -249,10 +252,12 @@ impl Sender {
         self.entries.is_empty()
     }
 
-    /// Whether all requests have been executed, so that anything that begins now comes after them.
+    /// Whether all requests on keys have been executed, so that anything that begins now comes after them.
     pub fn are_all_executed(&mut self) -> bool {
-        let is_executed =
-            |entry: &&Entry| entry.progress().is_none_or(|progress| progress == Progress::Executed);
+        let is_executed = |entry: &&Entry| {
+            entry.reach == Reach::Message
+                || entry.progress().is_none_or(|progress| progress == Progress::Executed)
+        };
         self.executed = self.executed.max(self.first);
         self.executed += self.entries.range(self.executed - self.first..).take_while(is_executed).count();
         self.executed == self.first + self.entries.len()

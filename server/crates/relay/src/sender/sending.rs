@@ -30,6 +30,9 @@ impl Sender {
         is_client_gone: &dyn Fn() -> bool,
         actions: &mut Vec<Action>,
     ) -> Option<u64> {
+        // A request that starts on arrival executes even if its client has closed its sending side.
+        let new_from = std::mem::replace(&mut self.new_from, self.first + self.entries.len());
+        let is_unwanted = &|id: RequestId| id.0 < new_from && is_client_gone();
         if !self.calls.is_empty() && !self.routes.as_ref().is_some_and(|own| Rc::ptr_eq(own, routes)) {
             let left_ns = self.abandon_rerouted(time, routes, actions);
             if !self.calls.is_empty() {
@@ -47,9 +50,9 @@ impl Sender {
             self.inquire(time, routes, actions);
         }
         let (mut batches, is_summary_old) = (Batches::new(), self.started.is_some());
-        self.start_all(time, routes, is_client_gone, (&mut batches, actions));
+        self.start_all(time, routes, is_unwanted, (&mut batches, actions));
         if is_summary_old && self.started.is_none() {
-            self.start_all(time, routes, is_client_gone, (&mut batches, actions));
+            self.start_all(time, routes, is_unwanted, (&mut batches, actions));
         }
         actions
             .extend(batches.into_iter().map(|(target, requests)| self.send(time, routes, target, requests)));
@@ -124,7 +127,7 @@ impl Sender {
         &mut self,
         time: Time,
         routes: &Routes,
-        is_client_gone: &dyn Fn() -> bool,
+        is_unwanted: &dyn Fn(RequestId) -> bool,
         (batches, actions): (&mut Batches, &mut Vec<Action>),
     ) {
         let (from, mut earlier) = self.started.take().filter(|_| !self.is_full()).unwrap_or_else(|| {
@@ -133,10 +136,10 @@ impl Sender {
         let (end, mut are_all_started) = (self.first + self.entries.len(), true);
         for id in (from.max(self.first)..end).map(RequestId) {
             let entry = &mut self.entries[id.0 - self.first];
-            let is_late = *entry.since_ns.get_or_insert(time.counted_ns) != time.counted_ns;
+            entry.since_ns.get_or_insert(time.counted_ns);
             match entry.state {
                 State::Waiting if earlier.allows(&entry.reach, entry.traits) => {
-                    match entry.traits.needs_client && is_late && is_client_gone() {
+                    match entry.traits.needs_client && is_unwanted(id) {
                         true => self.fail(id, Fate::NotExecuted, CLIENT_GONE),
                         false => self.start(id, time, routes, (batches, actions)),
                     }

@@ -1,31 +1,25 @@
 //! Waiters whose clients are on other nodes.
 //!
 //! A shard cannot know whether such a client still waits, and a pop cannot be undone. So it makes an *offer*: it tells the waiter that
-//! a key is ready, and keeps its place in the queue. The client's node then sends the command, or withdraws the waiter. Other pops of
-//! the key wait meanwhile, so clients are served in the order of their arrival.
+//! a key is ready, and keeps its place in the queue. The client's node then sends the command, or withdraws the waiter. In an unsharded
+//! database other commands on the key wait meanwhile, so clients are served in the order of their arrival, and before those commands.
 
-use carousel_commands::{KeyPlace, Now};
+use carousel_commands::{KeyPlace, Now, is_move};
+use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
+use carousel_protocol::resp::Argv;
 use carousel_store::Value;
 
 use super::{Served, Waiter};
-use crate::{Refusal, Request, Shard};
+use crate::{Refusal, Shard};
 
 /// How many ticks an offer stands. A node that answers later may find the element gone.
 const OFFER_TICKS: u8 = 6;
 
-/// Whether a command takes elements from an end of a list or sorted set.
+/// Whether a blocking command takes elements from an end of a list or sorted set.
 pub(super) fn is_pop(spec: &CommandSpec) -> bool {
-    use CommandId::{
-        BLMPop, BLPop, BRPop, BZMPop, BZPopMax, BZPopMin, LMPop, LPop, RPop, ZMPop, ZPopMax, ZPopMin,
-    };
-    matches!(spec.id, LPop | RPop | LMPop | ZPopMin | ZPopMax | ZMPop)
-        || matches!(spec.id, BLPop | BRPop | BLMPop | BZPopMin | BZPopMax | BZMPop)
-        || has_destination(spec)
-}
-
-fn has_destination(spec: &CommandSpec) -> bool {
-    matches!(spec.id, CommandId::LMove | CommandId::RPopLPush | CommandId::BLMove | CommandId::BRPopLPush)
+    use CommandId::{BLMPop, BLPop, BRPop, BZMPop, BZPopMax, BZPopMin};
+    matches!(spec.id, BLPop | BRPop | BLMPop | BZPopMin | BZPopMax | BZMPop) || is_move(spec)
 }
 
 impl Shard {
@@ -75,32 +69,32 @@ impl Shard {
         }
     }
 
-    /// Admits a command outside a transaction. `waiter` is its client's place in the queues, if it has one.
+    /// Admits a command, before its transaction begins. `waiter` is its client's place in the queues, if it has one.
     ///
     /// # Errors
-    /// It pops from a key that is offered to an earlier waiter.
+    /// One of its keys is offered to an earlier waiter. A push need not wait, or each would take a round trip to an idle worker.
     #[inline]
-    pub fn admit_pop(&self, request: Request<'_>, waiter: Option<u64>) -> Result<(), Refusal> {
-        if !self.blocked.offers.is_empty() && self.is_behind_offer(request, waiter) {
-            Err(Refusal::Locked)
-        } else {
-            Ok(())
-        }
-    }
-
-    #[inline(never)]
-    fn is_behind_offer(
+    pub fn admit_past_offers(
         &self,
-        Request { spec, argv, database, .. }: Request<'_>,
+        (spec, argv, database): (&CommandSpec, Argv<'_>, Database),
         waiter: Option<u64>,
-    ) -> bool {
-        let mut sources = spec.key_indices(argv).take(if has_destination(spec) { 1 } else { usize::MAX });
-        is_pop(spec)
-            && sources.any(|index| {
-                let place = (database.slot_of(argv.get(index)), database.plain(), argv.get(index).into());
-                let queue = self.blocked.queues.get(&place).into_iter().flatten();
-                queue.take_while(|(other, _)| Some(*other) != waiter).any(|(other, _)| self.has_offer(*other))
-            })
+    ) -> Result<(), Refusal> {
+        let Some(home) = database.home().filter(|_| !self.blocked.offers.is_empty()) else { return Ok(()) };
+        let is_offered = |index| {
+            let queue = self
+                .blocked
+                .queues
+                .get(&(home, database.plain(), argv.get(index).into()))
+                .into_iter()
+                .flatten();
+            queue
+                .take_while(|(other, _)| Some(*other) != waiter)
+                .any(|(other, _)| self.has_offer(*other) && is_pop(self.blocked.waiters[other].request.spec))
+        };
+        let is_push = matches!(spec.id, CommandId::LPush | CommandId::RPush | CommandId::ZAdd);
+        // The destination of a move is pushed to.
+        let mut keys = spec.key_indices(argv).take(if is_move(spec) { 1 } else { usize::MAX });
+        if !is_push && keys.any(is_offered) { Err(Refusal::Locked) } else { Ok(()) }
     }
 
     /// The length of a list or sorted set.
@@ -119,12 +113,11 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use carousel_protocol::Database;
     use carousel_protocol::resp::Version;
 
     use super::*;
     use crate::blocking::Claim;
-    use crate::command::Caller;
+
     use crate::testing::{NOW, lone_shard, request, room, run};
 
     fn waiter(connection: u64) -> Waiter {
@@ -143,8 +136,10 @@ mod tests {
     }
 
     fn may_pop(shard: &Shard, waiter: Option<u64>) -> bool {
-        let (pop, caller) = (request("LPOP q"), Caller::internal(Database::MAIN, Version::Resp2));
-        shard.admit_pop(caller.request(pop.spec, pop.slots()[0], pop.argv()), waiter).is_ok()
+        let pop = request("LPOP q");
+        shard
+            .admit_past_offers((pop.spec, pop.argv(), Database::MAIN.with_home(Some(pop.slots()[0]))), waiter)
+            .is_ok()
     }
 
     #[test]

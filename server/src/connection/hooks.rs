@@ -70,7 +70,7 @@ impl Connection {
             let map = node.map();
             self.database = map.state.databases.route(self.session.database);
             self.lacks_map = self.session.is_proxy
-                && !map.registered
+                && !(map.joined() && map.registered)
                 && node.cluster_stats.started_as_member() != Some(false);
         }
         node.refresh_login(&mut self.session);

@@ -287,7 +287,8 @@ impl Outbox {
             handle.metrics.net_out_bytes.add(len as u64);
             // A send takes as long as a batch of requests, so release the shard's state first.
             handle.core.let_go();
-            let (result, buffer) = writer.write_all(bytes).await;
+            // Boxed, so that an idle client does not pay for a read and a write.
+            let (result, buffer) = Box::pin(writer.write_all(bytes)).await;
             self.end_write(result.is_ok(), buffer, if is_push { 0 } else { len });
             if is_push {
                 client.note_active(handle.now());

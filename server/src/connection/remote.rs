@@ -3,22 +3,24 @@
 use std::sync::Arc;
 
 use carousel_commands::Now;
+use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
 use carousel_protocol::resp::Argv;
 use carousel_relay::{Fate, Options, Reach, RequestId, Traits};
-use carousel_shard::Refusal;
-use carousel_shard::command::{Caller, OwnedCommand};
+use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::databases::needs_proxy_port;
+use carousel_shard::{CommitWait, Refusal};
 
 use super::input::Input;
 use super::outbox::Outbox;
 use super::request::{Begun, Flow, later, refused};
 use super::serve::Connection;
 use super::work::Task;
+use crate::execute::command::{self, Terms};
 use crate::execute::observe::Observer;
 use crate::execute::session::execute_in_session;
 use crate::execute::{each_shard, error_reply};
-use crate::plan::{Plan, Remote, Target, is_script, route};
+use crate::plan::{Plan, Remote, Target, is_script, is_write, route};
 use crate::remote::{Relay, describe};
 
 /// What a request on several slots counts towards the bound of its connection. Few of those run at a time.
@@ -29,8 +31,17 @@ const NO_MAP: &str = "CLUSTERDOWN This node has restarted, and has not reached i
 
 impl Connection {
     /// Executes a request that is not queued for `EXEC`.
-    pub(super) fn run_remote(&mut self, remote: Remote, spec: &'static CommandSpec, argv: Argv<'_>) -> Flow {
+    pub(super) fn run_remote(
+        &mut self,
+        now: Now,
+        remote: Remote,
+        spec: &'static CommandSpec,
+        argv: Argv<'_>,
+    ) -> Flow {
         let described = match remote {
+            Remote::Slot(slot) if !is_write(spec) && self.read_here(now, slot, spec, argv) => {
+                return Ok(Begun::Replied);
+            }
             Remote::Slot(slot) if !self.flushes_indexes(spec) => (Reach::Slot(slot), Traits::of(spec)),
             Remote::Publish if !self.is_monitored() => (Reach::Message, Traits::default()),
             Remote::Atomic => match describe(&self.handle, [(spec, argv, self.database)].into_iter(), &[]) {
@@ -44,7 +55,7 @@ impl Connection {
             Remote::Blocking if let Some(behind) = self.behind_execution(self.is_monitored()) => {
                 return Ok(behind);
             }
-            Remote::Blocking => return self.run_blocking(self.handle.now(), spec, Target::Several, argv),
+            Remote::Blocking => return self.run_blocking(now, spec, Target::Several, argv),
             Remote::Refused(text) => return refused(text),
             _ => return later(Task::Remote(remote)),
         };
@@ -52,6 +63,39 @@ impl Connection {
             is_script(spec) && (self.session.login.limits.is_some() || self.observer.is_tracking());
         self.pass_on(described, (spec, argv), has_options.then(Options::default));
         Ok(Begun::PassedOn)
+    }
+
+    /// Whether this node is the slot's primary, and no relayed request comes first.
+    #[inline]
+    pub(super) fn is_direct(&self, slot: SlotId) -> bool {
+        self.outbox.is_relay_idle()
+            && self.proxy.routes().target(slot).is_ok_and(|target| target.node.is_none())
+    }
+
+    /// Executes a read of committed data, which is never sent again and so needs no relay. Returns whether it has.
+    #[inline]
+    fn read_here(&mut self, now: Now, slot: SlotId, spec: &'static CommandSpec, argv: Argv<'_>) -> bool {
+        let (handle, shard, start) = (&self.handle, self.handle.owner(slot), self.batch.out.len());
+        if !self.is_direct(slot) || !handle.try_enter(shard) || handle.core_of(shard).is_open(slot) {
+            return false;
+        }
+        let (request, mut waits) = (
+            (
+                shard,
+                Scope::Slot,
+                Caller { database: self.database, ..self.caller() }.request(spec, slot, argv),
+            ),
+            false,
+        );
+        let executed =
+            command::execute(handle, now, request, Terms::default(), &mut self.batch.out, |wait| {
+                waits |= wait != CommitWait::None
+            });
+        let is_done = executed.is_ok() && !waits && self.batch.out.len() <= handle.output_bytes_max();
+        if !is_done {
+            self.batch.out.truncate(start);
+        }
+        is_done
     }
 
     /// Refuses a command on keys of an unsharded database, unless the client has sent `CLIENT FORWARD ON`.
@@ -63,7 +107,7 @@ impl Connection {
     ) -> Flow {
         match route(spec, argv, None, Caller { database: self.database, ..self.caller() }, &self.view) {
             Plan::Data(Target::One(_, _, home)) if self.session.forwards && !self.multi.is_open() => {
-                self.run_remote(Remote::Slot(home), spec, argv)
+                self.run_remote(self.handle.now(), Remote::Slot(home), spec, argv)
             }
             _ => refused(needs_proxy_port(self.database)),
         }

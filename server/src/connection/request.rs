@@ -140,7 +140,7 @@ impl Connection {
             return refused(text);
         }
         match plan {
-            Plan::Remote(remote) => self.run_remote(remote, spec, argv),
+            Plan::Remote(remote) => self.run_remote(now, remote, spec, argv),
             Plan::Session | Plan::Transaction if let Some(behind) = self.behind_relayed(spec) => Ok(behind),
             Plan::Data(Target::One(..) | Target::All) if spec.place == Place::AllShards => {
                 self.run_on_all(now, spec, argv)

@@ -310,8 +310,8 @@ impl Connection {
             if !self.handle.node.renames.is_empty() {
                 window.translate(&self.handle.node.renames, parser, input);
             }
-            if !self.session.is_proxy {
-                window.prefetch(input, &self.handle, self.session.database);
+            if !self.session.is_proxy || self.database.home().is_some_and(|home| self.is_direct(home)) {
+                window.prefetch(input, &self.handle, self.database);
             }
             for n in 0..window.len() {
                 let (request, argv) = window.get(parser, input, n);

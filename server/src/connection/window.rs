@@ -190,7 +190,7 @@ impl Window {
         if let [Ahead { slot: Some(slot), .. }] = self.requests[..] {
             // With one request, deeper prefetching would only move the wait.
             if handle.shard_count == 1 {
-                handle.core.borrow().prefetch_slot(slot, database);
+                handle.core.borrow().prefetch_slot(database.home().unwrap_or(slot), database);
             }
             return;
         }
@@ -200,7 +200,7 @@ impl Window {
             if let Ahead { spec: Some(CommandSpec { place: Place::Key, .. }), slot: Some(slot), .. } =
                 *request
             {
-                shards[n] = handle.owner(slot);
+                shards[n] = handle.owner(database.home().unwrap_or(slot));
                 left |= 1 << n;
             }
         }
@@ -222,7 +222,11 @@ impl Window {
                     && (spec.keys.first as usize) < self.args[n].len()
                 {
                     let argv = Argv::new(&input[start..end], &self.args[n]);
-                    self.keys.push(core.tables.key_at(slot, database, argv.get(spec.keys.first as usize)));
+                    self.keys.push(core.tables.key_at(
+                        database.home().unwrap_or(slot),
+                        database,
+                        argv.get(spec.keys.first as usize),
+                    ));
                 }
             }
             core.prefetch(&self.keys);

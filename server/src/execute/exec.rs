@@ -222,7 +222,10 @@ pub(crate) async fn execute_relayed(
         (request.slot, handle.owner(request.slot), request.spec.id == CommandId::Exec);
     let commands = if is_exec { options.queued } else { vec![request.into()] };
     let mut footprint = Footprint { until_ns: Some(until_ns), ..Footprint::in_slot(handle, &commands, slot) };
-    footprint.writes &= !(is_script(request.spec)
+    // Only a script with a shebang has flags, and finding one by its source takes a digest.
+    let may_have_flags = is_script(request.spec)
+        && (request.spec.id != CommandId::Eval || request.argv.get(1).starts_with(b"#!"));
+    footprint.writes &= !(may_have_flags
         && Program::find(handle, request.spec, request.argv).is_ok_and(|it| it.is_read_only));
     let mut transaction = Transaction::begin(handle, caller, footprint).await?;
     if !is_script(request.spec) {

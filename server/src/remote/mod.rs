@@ -161,8 +161,17 @@ impl Proxy {
         }
         let (is_wanted, cancelled) = oneshot::channel();
         let origin = Origin { sender: None, is_fenced: DirtyFlag::default(), cancelled };
-        let (here, execute) = (handle.clone(), move |handle| serve::execute(handle, call, origin));
-        let started = handle.start(async move { here.run_on(target.shard, execute).await });
+        let here = handle.clone();
+        let started = handle.start(async move {
+            match call {
+                Call::Steps { steps, wait_ns } if steps.iter().all(|step| step.action.is_brief()) => {
+                    Ok(Response::Steps(
+                        serve::execute_steps(&here, target.shard, &steps, wait_ns, origin.is_fenced).await,
+                    ))
+                }
+                call => here.run_on(target.shard, move |handle| serve::execute(handle, call, origin)).await,
+            }
+        });
         Either::Right(Box::pin(async move {
             let response = match started {
                 Either::Left(response) => response.ok(),

@@ -20,10 +20,10 @@ use carousel_shard::command::{Caller, OwnedCommand};
 use futures::future::join_all;
 
 use super::message::{Call, Response, Search};
-use super::serve::{are_released, refusal_of_node, wait_for_commits};
+use super::serve::refusal_of_node;
 use super::{Proxy, given_up};
 use crate::execute::reply_of;
-use crate::worker::{SearchHost, ShardHandle};
+use crate::worker::{SearchHost, ShardHandle, waits_on};
 
 /// The keys that `FT.DROPINDEX ... DD` deletes at once.
 const DELETIONS_AT_ONCE: usize = 128;
@@ -267,8 +267,11 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, search: Search) -> Response 
         let (part, served) =
             handle.indexes().execute((fingerprint, &slots), (task, request.as_ref()), &host, &pace).await?;
         let waits = host.waits.take();
-        wait_for_commits(handle, waits.iter().copied()).await;
-        if are_released(handle, &waits) { Ok((Box::new(part), served)) } else { Err(Error::Retry) }
+        if handle.released(&waits_on(handle.id, waits)).await.is_ok() {
+            Ok((Box::new(part), served))
+        } else {
+            Err(Error::Retry)
+        }
     };
     let result = execute.await;
     let reason = match host.refusal.take().map(Refusal::into_proxy_text) {

@@ -8,17 +8,17 @@ use carousel_protocol::command_table::CommandId;
 use carousel_protocol::{NodeId, ShardId, SlotId};
 use carousel_relay::not_served;
 use carousel_runtime::{clock, current};
+use carousel_shard::Refusal;
 use carousel_shard::distributed::{Answer, Blob, Delivery, Step, StepContext, Undelivered};
-use carousel_shard::receipts::{Inquiry, Settled, Stamp};
+use carousel_shard::receipts::{Inquiry, Stamp};
 use carousel_shard::slot_list::{Found, Listed};
-use carousel_shard::{CommitWait, CommitWaitState, Refusal};
 use futures::channel::oneshot;
 
 use super::blocking::{await_offer, execute_blocking};
 use super::message::{Call, Command, Response, Stepped};
 use crate::execute::observe::note_flush;
 use crate::execute::{CANNOT_SAVE, error_reply};
-use crate::worker::ShardHandle;
+use crate::worker::{ShardHandle, waits_on};
 
 /// How long a request waits for its slot or key before it goes back to its proxy, which sends it again.
 pub(super) const WAIT_NS_MAX: u64 = 500_000_000;
@@ -41,9 +41,9 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, origin: Origin)
     };
     let stamp = || Stamp::new(ticket, origin.is_fenced.clone());
     let response = match call {
-        Call::Steps { steps, wait_ns } => {
-            Response::Steps(Box::pin(execute_steps(&handle, &steps, wait_ns, origin.is_fenced)).await)
-        }
+        Call::Steps { steps, wait_ns } => Response::Steps(
+            Box::pin(execute_steps(&handle, handle.id, &steps, wait_ns, origin.is_fenced)).await,
+        ),
         Call::AwaitOffer { waiter, command } => {
             Response::One(Box::pin(await_offer(&handle, waiter, command, origin)).await)
         }
@@ -106,24 +106,9 @@ pub(crate) fn refusal_of_node(
     })
 }
 
-/// Waits until none of `waits` is held, for at most `write-timeout`.
-pub(super) async fn wait_for_commits(handle: &ShardHandle, waits: impl Iterator<Item = CommitWait> + Clone) {
-    let mut since = None;
-    while waits.clone().any(|wait| handle.core.borrow().hold_state(wait) == CommitWaitState::Held) {
-        if handle.is_overdue(*since.get_or_insert_with(|| handle.since_now())) {
-            break;
-        }
-        handle.news().await;
-    }
-    since.into_iter().for_each(|since| handle.note_commit_wait(since));
-}
-
-pub(super) fn are_released(handle: &ShardHandle, waits: &[CommitWait]) -> bool {
-    waits.iter().all(|wait| handle.core.borrow().hold_state(*wait) == CommitWaitState::Released)
-}
-
 pub(super) async fn execute_steps(
     handle: &ShardHandle,
+    shard: ShardId,
     steps: &[Step],
     wait_ns: u64,
     is_sender_gone: DirtyFlag,
@@ -140,41 +125,40 @@ pub(super) async fn execute_steps(
     while !open.is_empty() {
         for (count, index) in std::mem::take(&mut open).into_iter().enumerate() {
             if count % STEPS_AT_ONCE == STEPS_AT_ONCE - 1 {
-                handle.end_batch();
                 current::yield_now().await;
             }
             let (now, step) = (handle.now(), &steps[index]);
-            let executed = refusal_of_node(handle, now, (handle.id, step.slot), step.action.begins_write())
+            let executed = refusal_of_node(handle, now, (shard, step.slot), step.action.begins_write())
                 .and_then(|()| {
-                    handle
-                        .core
-                        .borrow_mut()
-                        .execute_step(now, step, &mut context, &|bytes| handle.reserve_log(bytes))
+                    handle.enter_for(shard, None)?;
+                    let executed = handle
+                        .core_of(shard)
+                        .execute_step(now, step, &mut context, &|bytes| handle.reserve_log_of(shard, bytes));
+                    handle.leave(shard);
+                    executed.inspect_err(|_| handle.await_news_of(shard))
                 });
             let (stepped, waits) = &mut results[index];
             stepped.spent_ns = clock::now_ns() - now.mono_ns;
             match executed {
-                Ok((answer, own)) => (stepped.delivery, *waits) = (Ok(answer), own),
+                Ok((answer, own)) => (stepped.delivery, *waits) = (Ok(answer), waits_on(shard, own)),
                 Err(refusal) if refusal.waits() && now.mono_ns < until_ns => open.push(index),
                 Err(refusal) => {
                     (stepped.aborts_exec, stepped.delivery) = (refusal.aborts_exec(), refusal.into_delivery())
                 }
             }
         }
-        handle.end_batch();
         if !open.is_empty() {
-            handle.news().await;
+            handle.woken().await;
         }
     }
-    wait_for_commits(handle, results.iter().flat_map(|(_, waits)| waits).copied()).await;
-    let checked = |((stepped, waits), step): ((_, Vec<_>), &Step)| {
-        if are_released(handle, &waits) {
-            stepped
-        } else {
-            Stepped { delivery: unconfirmed(step.slot), ..stepped }
+    let mut since = None;
+    for ((stepped, waits), step) in results.iter_mut().zip(steps) {
+        if handle.released_since(waits, &mut since).await.is_err() {
+            stepped.delivery = unconfirmed(step.slot);
         }
-    };
-    results.into_iter().zip(steps).map(checked).collect()
+    }
+    since.into_iter().for_each(|since| handle.note_commit_wait(since));
+    results.into_iter().map(|(stepped, _)| stepped).collect()
 }
 
 async fn list(
@@ -206,24 +190,27 @@ async fn list(
         handle.tell_control(ControlRequest::Save(SaveRequest::BgSaveLater));
     }
     handle.end_batch();
-    wait_for_commits(handle, waits.iter().copied()).await;
-    if are_released(handle, &waits) {
+    if handle.released(&waits_on(handle.id, waits)).await.is_ok() {
         refused(Some(found), missed, refusal)
     } else {
         refused(None, slots, None)
     }
 }
 
-/// Answers a `Settle` call.
 async fn settle(handle: &ShardHandle, inquiries: &[Inquiry]) -> Response {
-    let answers = handle.core.borrow_mut().settle(handle.now(), inquiries);
-    let (asked_ns, waits) =
-        (handle.now().mono_ns, answers.iter().flatten().map(|(_, wait)| *wait).collect::<Vec<_>>());
-    wait_for_commits(handle, waits.iter().copied()).await;
-    let (core, waited_ns) = (handle.core.borrow(), handle.now().mono_ns - asked_ns);
-    let confirmed = |(settled, wait): (Settled, CommitWait)| {
-        let is_committed = core.hold_state(wait) == CommitWaitState::Released;
-        is_committed.then(|| Settled { covered_ns: settled.covered_ns + waited_ns, ..settled })
-    };
-    Response::Settled(answers.into_iter().map(|answer| answer.and_then(confirmed)).collect())
+    let (asked, mut since, mut confirmed) = (handle.now(), None, Vec::new());
+    let answers = handle.core.borrow_mut().settle(asked, inquiries);
+    for answer in answers {
+        confirmed.push(match answer {
+            Some((settled, wait))
+                if handle.released_since(&[(handle.id, wait)], &mut since).await.is_ok() =>
+            {
+                Some(settled)
+            }
+            _ => None,
+        });
+    }
+    let waited_ns = handle.now().mono_ns - asked.mono_ns;
+    confirmed.iter_mut().flatten().for_each(|settled| settled.covered_ns += waited_ns);
+    Response::Settled(confirmed)
 }

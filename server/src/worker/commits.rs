@@ -3,7 +3,7 @@
 use carousel_protocol::ShardId;
 use carousel_shard::{CommitWait, CommitWaitState, Shard};
 
-use super::ShardHandle;
+use super::{ShardHandle, Since};
 
 /// What a reply waits for, on each of its shards.
 pub(crate) type Waits = Vec<(ShardId, CommitWait)>;
@@ -88,18 +88,31 @@ impl ShardHandle {
 
     /// Waits until a reply may be sent, for at most `write-timeout`.
     pub(crate) async fn released(&self, waits: &[(ShardId, CommitWait)]) -> Released {
-        let (mut since, mut is_overdue) = (None, false);
+        let mut since = None;
+        self.released_since(waits, &mut since).await?;
+        since.into_iter().for_each(|since| self.note_commit_wait(since));
+        Ok(())
+    }
+
+    /// As [`Self::released`], for one of several replies that share a timeout. `since` gets the time at which the first had to wait.
+    pub(crate) async fn released_since(
+        &self,
+        waits: &[(ShardId, CommitWait)],
+        since: &mut Option<Since>,
+    ) -> Released {
         for &(shard, wait) in waits {
             loop {
-                if let Some(outcome) = self.outcome(shard, wait, is_overdue) {
+                let is_overdue = || since.is_some_and(|since| self.is_overdue(since));
+                if let Some(outcome) = self
+                    .outcome(shard, wait, false)
+                    .or_else(|| is_overdue().then(|| self.outcome(shard, wait, true))?)
+                {
                     break outcome?;
                 }
-                let since = *since.get_or_insert_with(|| self.since_now());
+                since.get_or_insert_with(|| self.since_now());
                 self.woken().await;
-                is_overdue = self.is_overdue(since);
             }
         }
-        since.into_iter().for_each(|since| self.note_commit_wait(since));
         Ok(())
     }
 

@@ -375,7 +375,9 @@ impl Shard {
         is_listed(self.serve(slot), self.slot(slot))
     }
 
-    fn is_open(&self, slot: SlotId) -> bool {
+    /// Whether the slot has uncommitted records.
+    #[inline]
+    pub fn is_open(&self, slot: SlotId) -> bool {
         let slot = self.slot(slot);
         slot.last_seq > slot.commit
     }

@@ -31,6 +31,14 @@ impl StepContext {
 }
 
 impl Action {
+    /// Whether it takes less time than a message to the shard's own thread.
+    pub fn is_brief(&self) -> bool {
+        match self {
+            Self::ReadAcross { slots, .. } | Self::ValidateAcross { slots, .. } => slots.len() <= 64,
+            other => matches!(other, Self::Validate(_) | Self::Watch { .. } | Self::Unwatch { .. }),
+        }
+    }
+
     /// Whether it would begin to change the slot. `CLIENT PAUSE` delays only these, so that held keys are released.
     pub fn begins_write(&self) -> bool {
         matches!(self, Self::Prepare(_))

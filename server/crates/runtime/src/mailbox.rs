@@ -2,7 +2,7 @@
 //!
 //! Any thread can send, and one task of the shard's thread receives. A send costs a push. It wakes the event loop only
 //! if the receiver sleeps and no other sender has woken it. A receive takes all messages at once. The senders bound the
-//! queue: a connection has at most one forwarded batch in flight per shard.
+//! queue: a connection has a bounded number of requests in flight.
 
 use std::future::poll_fn;
 use std::mem;
@@ -50,18 +50,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Sender<T> {
     /// Queues `message`, and wakes the receiver if it sleeps. Never waits for the receiver.
     pub fn send(&self, message: T) {
-        self.send_quietly(message);
-        self.wake();
-    }
-
-    /// Queues `message` without waking the receiver. A sender with several messages calls [`Self::wake`] after the
-    /// last.
-    pub fn send_quietly(&self, message: T) {
         self.shared.lock().push(message);
-    }
-
-    /// Wakes the receiver if it sleeps.
-    pub fn wake(&self) {
         // Pairs with the swap in `Mailbox::drain`: either this finds the receiver asleep and wakes it, or the receiver's
         // swap comes later, acquires this release, and so sees the message when it looks again.
         if !self.shared.is_notified.swap(true, Ordering::AcqRel) {
@@ -94,11 +83,6 @@ impl<T> Mailbox<T> {
         into.len() - before
     }
 
-    /// Cancels a wait that has begun, so that senders need not wake the receiver.
-    pub fn stay_awake(&mut self) {
-        self.shared.is_notified.store(true, Ordering::Relaxed);
-    }
-
     /// Waits until there are messages, appends all of them to `into`, in order per sender, and returns how many.
     ///
     /// Dropping the future loses nothing.
@@ -112,7 +96,7 @@ impl<T> Mailbox<T> {
                 if count == 0 {
                     return Poll::Pending;
                 }
-                self.stay_awake();
+                self.shared.is_notified.store(true, Ordering::Relaxed);
             }
             Poll::Ready(count)
         })

@@ -1,4 +1,4 @@
-//! Transactions over several shards, as `dispatch::transaction` runs them: lock, run, commit and unlock. Other steps come between
+//! Transactions over several shards, as `execute::transaction` runs them: lock, run, commit and unlock. Other steps come between
 //! any two shards' parts.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Parses the arguments of `MIGRATE`. The server executes it, in `dispatch::migrate`.
+//! Parses the arguments of `MIGRATE`. The server executes it, in `execute::migrate`.
 
 use carousel_protocol::command_table::CommandId;
 use carousel_protocol::resp::Argv;

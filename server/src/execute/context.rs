@@ -11,6 +11,7 @@ use super::transaction::Transaction;
 use crate::worker::{ShardHandle, Waits};
 
 /// The keys that they run on.
+#[expect(clippy::large_enum_variant, reason = "its context is boxed")]
 pub(super) enum Keyspace {
     Stored(Transaction),
     /// In a transaction across nodes.

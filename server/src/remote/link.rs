@@ -212,8 +212,11 @@ impl Link {
 
 /// Connects a link and runs it. When it ends, its open calls fail.
 pub(super) async fn dial(handle: Rc<ShardHandle>, link: Rc<Link>, target: Target) {
-    either(link.closed.wait(), either(link.carry(&handle, target), link.until_abandoned(&handle, target)))
-        .await;
+    either(
+        link.closed.wait(),
+        either(Box::pin(link.carry(&handle, target)), link.until_abandoned(&handle, target)),
+    )
+    .await;
     link.close();
 }
 

@@ -54,11 +54,14 @@ pub struct Pipelines {
     links: Links,
 }
 
+/// The version of a node's map, and the nodes that it does not reach.
+type View = (u64, BTreeSet<NodeId>);
+
 struct Client {
     node: usize,
     life: Life,
     sender: Sender,
-    routes: Option<((u64, BTreeSet<NodeId>), Rc<Routes>)>,
+    routes: Option<(View, Rc<Routes>)>,
     requests: Vec<(SlotId, Kind)>,
     replies: Vec<(Fate, Reply)>,
     has_left: bool,

@@ -9,7 +9,16 @@ use crate::{run_each, setting, silence_panics};
 const SEEDS: u64 = 24;
 
 /// The least that [`SEEDS`] seeds must exercise: about a third of what is usual.
-const EXERCISED: &[(&str, u64)] = &[("checked replies", 1)];
+const EXERCISED: &[(&str, u64)] = &[
+    ("checked replies", 25_000),
+    ("batches behind others", 8_000),
+    ("batches on fenced links", 200),
+    ("slots settled with receipts", 250),
+    ("slots settled without receipts", 300),
+    ("abandoned shards", 6),
+    ("requests that were given up", 300),
+    ("unknown outcomes", 600),
+];
 
 #[test]
 fn nothing_is_lost_repeated_or_reordered_within_a_slot() {

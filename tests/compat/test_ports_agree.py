@@ -249,7 +249,7 @@ def observe_tracking(way):
                     reader.pipeline(*forms[read](["GET", key], unread))
                     writes += forms[write](["INCR", key], unread)
             reader.call("MGET", f"{prefix} unwritten", end)
-            # Nothing writes `unread`: as the manual says, a declared key is tracked even if its script does not read it.
+            # Nothing writes `unread`, because a declared key is tracked even if its script does not read it.
             writes.append(["INCR", end])
             ends.append(end)
         for request in writes:

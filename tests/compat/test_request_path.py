@@ -259,6 +259,34 @@ def test_workers_at_several_nodes_are_served_in_order_and_before_the_pusher(node
     assert pusher.replies(len(batches) + 1)[-1] == ["queue", "last"]
 
 
+def test_workers_at_other_nodes_drain_a_backlog_while_others_read_the_queue(nodes, connect, enter):
+    workers, jobs_each = [connect(nodes[1 + number % 2].proxy_port, UNSHARDED) for number in range(12)], 50
+    reader, producer, jobs = enter("unsharded elsewhere"), enter("unsharded at the primary"), len(workers) * jobs_each
+
+    def work(worker):
+        return [worker.call("BRPOP", "queue", WAIT_SECONDS) for _ in range(jobs_each)]
+
+    def read_length():
+        assert isinstance(reader.call("LLEN", "queue"), int)
+
+    with repeating(read_length), ThreadPoolExecutor(len(workers)) as pool:
+        results = pool.map(work, workers)
+        await_blocking_keys(nodes[0], 1)
+        assert producer.call("LPUSH", "queue", *range(jobs)) == jobs
+        replies = [reply for result in results for reply in result]
+    assert None not in replies, "a worker timed out although jobs were left"
+    assert sorted(int(job) for _, job in replies) == list(range(jobs))
+
+
+@pytest.mark.parametrize("way", UNSHARDED_WAYS)
+def test_a_blocked_move_is_complete_before_the_pusher_reads_its_destination(nodes, enter, way):
+    worker, producer = enter("unsharded elsewhere"), enter(way)
+    worker.send(["BLMOVE", "queue", "active", "LEFT", "RIGHT", 0])
+    await_blocking_keys(nodes[0], 1)
+    assert producer.pipeline(["RPUSH", "queue", "job"], ["LRANGE", "active", 0, -1]) == [1, ["job"]]
+    assert worker.reply() == "job"
+
+
 # Flushes on a link that breaks
 
 
@@ -329,6 +357,31 @@ def test_a_slow_command_is_logged_and_timed_at_the_node_of_its_client(nodes, ent
         logged = [entry[3] for entry in ask(node.port, "SLOWLOG", "GET", -1)].count(sort)
         assert (logged, calls(node, "sort")) == ((1, 1) if node is own else (0, 0))
     assert command_stats(own)["sort"]["usec"] >= slow_us
+
+
+@pytest.mark.parametrize("way", REMOTE_WAYS)
+def test_a_pipeline_of_slow_scripts_lets_others_run_and_ends_with_its_client(nodes, enter, way):
+    slow, other, key, count = enter(way), enter(way), tags_at(nodes[0])[0], 200
+    slow_id = slow.call("CLIENT", "ID")
+    slow.send(*[["EVAL", "for _ = 1, 5e6 do end return redis.call('INCR', KEYS[1])", 1, key]] * count)
+    soon("the first script has run", lambda: other.call("EXISTS", key))
+    assert other.call("CLIENT", "KILL", "ID", slow_id) == 1
+    soon("the scripts stop", lambda: len({other.call("GET", key) for _ in range(20)}) == 1)
+    assert int(other.call("GET", key)) < count
+
+
+@pytest.mark.parametrize("way", REMOTE_WAYS)
+def test_the_output_limit_of_the_primary_applies_to_each_relayed_reply(nodes, enter, way):
+    client, key, jobs = enter(way), tags_at(nodes[0])[0], [f"{number:02}" * 50_000 for number in range(60)]
+    assert client.call("RPUSH", key, *jobs) == len(jobs)
+    set_limit = (nodes[0].port, "CONFIG", "SET", "client-output-buffer-limit")
+    before = ask(nodes[0].port, "CONFIG", "GET", "client-output-buffer-limit")[1]
+    assert ask(*set_limit, "normal 2mb 0 0") == "OK"
+    try:
+        replies = client.pipeline(*[["LPOP", key]] * len(jobs))
+    finally:
+        assert ask(*set_limit, before) == "OK"
+    assert [number for number, job in enumerate(jobs) if replies[number] != job] == []
 
 
 @pytest.mark.parametrize("way", WAYS)

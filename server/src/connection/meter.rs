@@ -105,6 +105,11 @@ impl Meter {
         now_ns.saturating_sub(self.since_ns)
     }
 
+    /// Whether the previous measurement has ended after this time.
+    pub(super) fn has_passed(&self, ns: u64) -> bool {
+        self.since_ns > ns
+    }
+
     /// Whether there is nothing to time.
     #[inline]
     pub(super) fn is_empty(&self) -> bool {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use carousel_commands::Now;
 use carousel_protocol::SlotId;
-use carousel_protocol::command_table::{CommandId, CommandSpec, Group};
+use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Group};
 use carousel_protocol::resp::Argv;
 use carousel_relay::{Fate, Options, Reach, RequestId, Traits};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
@@ -76,7 +76,11 @@ impl Connection {
     #[inline]
     fn read_here(&mut self, now: Now, slot: SlotId, spec: &'static CommandSpec, argv: Argv<'_>) -> bool {
         let (handle, shard, start) = (&self.handle, self.handle.owner(slot), self.batch.out.len());
-        if !self.is_direct(slot) || !handle.try_enter(shard) || handle.core_of(shard).is_open(slot) {
+        if !self.is_direct(slot)
+            || !handle.try_enter(shard)
+            || handle.core_of(shard).is_open(slot)
+            || handle.core_of(shard).has_offers()
+        {
             return false;
         }
         let (request, mut waits) = (
@@ -141,7 +145,7 @@ impl Connection {
 
     /// What a command without keys, or `WATCH`, must wait for, if it could tell that it has overtaken relayed requests.
     #[inline]
-    pub(super) fn behind_relayed(&self, spec: &CommandSpec) -> Option<Begun> {
+    pub(super) fn behind_relayed(&self, spec: &CommandSpec, argv: Argv<'_>) -> Option<Begun> {
         if self.outbox.is_relay_idle() {
             return None;
         }
@@ -150,7 +154,8 @@ impl Connection {
         if !is_own || self.session.subscriber.is_some() && spec.id.group() == Group::Connection {
             return Some(Begun::Behind(Outbox::is_relay_idle));
         }
-        self.behind_execution(spec.id == CommandId::Watch || self.is_monitored())
+        let stops_clients = spec.id == CommandId::Client && spec.flags_for(argv).contains(Flags::ADMIN);
+        self.behind_execution(spec.id == CommandId::Watch || stops_clients || self.is_monitored())
     }
 
     fn behind_execution(&self, applies: bool) -> Option<Begun> {

@@ -141,7 +141,9 @@ impl Connection {
         }
         match plan {
             Plan::Remote(remote) => self.run_remote(now, remote, spec, argv),
-            Plan::Session | Plan::Transaction if let Some(behind) = self.behind_relayed(spec) => Ok(behind),
+            Plan::Session | Plan::Transaction if let Some(behind) = self.behind_relayed(spec, argv) => {
+                Ok(behind)
+            }
             Plan::Data(Target::One(..) | Target::All) if spec.place == Place::AllShards => {
                 self.run_on_all(now, spec, argv)
             }

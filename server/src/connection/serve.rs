@@ -332,7 +332,10 @@ impl Connection {
                     self.time(window, n + 1, parser, input);
                 }
                 self.batch.request_bytes += request.bytes();
-                if self.batch.bytes() >= limits::BATCH_REPLY_BYTES_MAX {
+                // After a slow command, the next one needs a new `now`.
+                if self.batch.bytes() >= limits::BATCH_REPLY_BYTES_MAX
+                    || is_apart && self.meter.has_passed(now.mono_ns + limits::TURN_LONG.as_nanos() as u64)
+                {
                     self.time(window, n + 1, parser, input);
                     return Pause::Full;
                 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use carousel_commands::{Now, awaited_keys, must_wait, reply_still_waiting};
 use carousel_node::clients::Client;
 use carousel_protocol::resp::Version;
-use carousel_protocol::{ShardId, SlotId};
+use carousel_protocol::{NodeId, ShardId, SlotId};
 use carousel_runtime::current;
 use carousel_shard::Refusal;
 use carousel_shard::blocking::{Claim, Waiter};
@@ -150,10 +150,16 @@ impl Wait {
     }
 
     /// Waits on this thread's shard for an [offer](carousel_shard::Shard::await_ready). `id` is a random number of the client's node.
-    pub(crate) fn for_offer(handle: &Rc<ShardHandle>, id: u64, claim: Claim, request: OwnedCommand) -> Self {
+    pub(crate) fn for_offer(
+        handle: &Rc<ShardHandle>,
+        (node, id): (Option<NodeId>, u64),
+        claim: Claim,
+        request: OwnedCommand,
+    ) -> Self {
         let (wakeup, wakeups) = unbounded();
         handle.await_ready(
             Waiter { connection: id, claim: claim.clone(), request, whole: None, version: Version::Resp2 },
+            node,
             wakeup,
         );
         handle.end_batch();

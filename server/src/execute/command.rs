@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
-use carousel_commands::Now;
+use carousel_commands::{Now, reply_nothing};
 use carousel_protocol::command_table::Place;
+use carousel_protocol::resp::ReplyWriter;
 use carousel_protocol::{ShardId, SlotId};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::receipts::Stamp;
@@ -25,7 +26,7 @@ pub(crate) struct Terms<'a> {
     pub(crate) consistency: (Consistency, u64),
     /// That of a relayed write.
     pub(crate) stamp: Option<&'a mut Stamp>,
-    /// See [`carousel_shard::Shard::admit_past_offers`].
+    /// See [`carousel_shard::Shard::is_all_offered`].
     pub(crate) waiter: Option<u64>,
 }
 
@@ -59,7 +60,12 @@ pub(crate) fn execute(
     }
     let reserve_log = |bytes| handle.reserve_log_of(shard, bytes);
     let result = handle.core_of(shard).on_behalf_of(client, |core| {
-        core.admit_past_offers((request.spec, request.argv, request.database), waiter)?;
+        if core.has_offers()
+            && core.is_all_offered(now, (request.spec, request.argv, request.database), waiter)
+        {
+            reply_nothing(request.spec, &mut ReplyWriter::new(out, request.version));
+            return Ok(());
+        }
         core.with_stamp(request.slot, stamp, |core| {
             core.execute_in(now, (scope, request), consistency, out, reserve_log, wait)
         })

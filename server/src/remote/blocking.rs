@@ -199,7 +199,7 @@ pub(super) async fn await_offer(
     {
         return refusal.into_delivery();
     }
-    let mut wait = Wait::for_offer(handle, waiter, origin.claim(handle), command);
+    let mut wait = Wait::for_offer(handle, (origin.sender, waiter), origin.claim(handle), command);
     match wait.served(origin.cancelled.map(drop)).await {
         Some(Err(refusal)) => refusal.into_delivery(),
         Some(Ok(_)) | None => one_reply(Vec::new()),

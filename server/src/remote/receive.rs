@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use carousel_commands::{DirtyFlag, Now, must_wait};
 use carousel_node::clients::RequestTracker;
+use carousel_node::limits::TURN_LONG;
 use carousel_protocol::ShardId;
 use carousel_protocol::command_table::{CommandId, Place};
 use carousel_relay::{Options, Receiver, Requests, Results, Status, not_served};
-use carousel_runtime::current;
+use carousel_runtime::{current, turns};
 use carousel_shard::command::{Caller, Scope, User};
 use carousel_shard::distributed::Blob;
 use carousel_shard::{CommitWait, Refusal, Request};
@@ -19,18 +20,21 @@ use futures::channel::oneshot;
 
 use super::message::{Relayed, Response};
 use super::serve::{WAIT_NS_MAX, refusal_of_node};
-use crate::execute::blocking::AT_ONCE_NS;
+use crate::execute::blocking::{AT_ONCE_NS, sleep_until};
 use crate::execute::command::{Terms, may_visit};
 use crate::execute::exec::{execute_relayed, refusal_of_exec};
 use crate::execute::observe::{Observer, Seen, seen};
 use crate::execute::{command, error_reply, script};
 use crate::plan::{is_script, may_write};
+use crate::worker::link::either;
 use crate::worker::{ShardHandle, Since};
 
 /// A link forgets a client after one or two such periods without a batch.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 const REPLY_TOO_LONG: &str =
     "ERR the command was executed, but its reply is beyond client-output-buffer-limit";
+/// After this much execution the rest of a batch is deferred. So replies keep coming, and `CLIENT KILL` takes effect.
+const SPENT_MAX: Duration = Duration::from_millis(100);
 /// Requests whose keys are prefetched together.
 const PREFETCHED: usize = 16;
 
@@ -195,7 +199,8 @@ impl Execution {
     async fn proceed(&mut self, handle: &Rc<ShardHandle>) -> bool {
         handle.refresh_settings();
         self.results.out.reserve(64 * self.requests.count());
-        let mut now = handle.now();
+        let (mut now, mut spent) = (handle.now(), Duration::ZERO);
+        let mut resumed_ns = now.mono_ns;
         while self.next < self.requests.count() {
             let (index, shard, slot) = (self.next, self.shard, self.requests.get(self.next).slot);
             let is_here = handle.owner(slot) == shard;
@@ -210,7 +215,14 @@ impl Execution {
             }
             if self.receiver.begin(slot, self.requests.queued(index).len(), &mut self.results) {
                 let start = self.results.out.len();
-                let status = match self.execute_next(handle, &mut now).await {
+                // The output limit applies to the whole buffer, but is meant for one reply.
+                let earlier = handle.has_hard_output_limit().then(|| std::mem::take(&mut self.results.out));
+                let executed = self.execute_next(handle, &mut now).await;
+                if let Some(earlier) = earlier {
+                    let reply = std::mem::replace(&mut self.results.out, earlier);
+                    self.results.out.extend(reply);
+                }
+                let status = match executed {
                     Ok(status) => status,
                     Err(refusal) if refusal.is_transient() => {
                         self.results.out.extend_from_slice(refusal.into_proxy_text().as_bytes());
@@ -232,6 +244,16 @@ impl Execution {
                 self.receiver.end(slot, status, &mut self.results);
             }
             self.next += 1;
+            if now.mono_ns > resumed_ns + TURN_LONG.as_nanos() as u64 && self.next < self.requests.count() {
+                spent += turns::lasted();
+                if spent > SPENT_MAX {
+                    self.receiver.defer_rest();
+                }
+                handle.end_batch();
+                current::yield_now().await;
+                now = handle.now();
+                resumed_ns = now.mono_ns;
+            }
         }
         if self.shard == handle.id {
             handle.end_batch();
@@ -255,18 +277,27 @@ impl Execution {
         // Only the proxy knows whether the client of a blocking command is still there, so that soon goes back.
         let until_ns =
             self.arrived_ns + if is_part && spec.place == Place::Blocking { AT_ONCE_NS } else { WAIT_NS_MAX };
+        if handle.core_of(*shard).has_offers() {
+            let commands = options.queued.iter().map(seen).chain([(spec, request.argv, request.database)]);
+            let mut offers: Vec<_> =
+                commands.flat_map(|command| handle.core_of(*shard).offers_before(command, waiter)).collect();
+            // Later offers do not count, or a busy queue would keep it waiting for ever.
+            while let Some(&last) = offers.last().filter(|_| now.mono_ns < until_ns) {
+                if handle.try_enter(*shard) && !handle.core_of(*shard).has_offer(last) {
+                    offers.pop();
+                } else {
+                    handle.await_news_of(*shard);
+                    handle.end_batch();
+                    either(handle.woken(), sleep_until(handle, Some(until_ns))).await;
+                    *now = handle.now();
+                }
+            }
+        }
         let executed = loop {
             let terms = Terms { stamp: writes.then_some(&mut *stamp), waiter, ..Terms::default() };
             let executed = refusal_of_node(handle, *now, (*shard, slot), writes).and_then(|()| {
                 match spec.id == CommandId::Exec || is_script(spec) {
-                    true => {
-                        let mut commands =
-                            options.queued.iter().map(seen).chain([(spec, request.argv, request.database)]);
-                        handle.enter_for(*shard, None)?;
-                        let admitted = commands
-                            .try_for_each(|command| handle.core_of(*shard).admit_past_offers(command, None));
-                        admitted.inspect_err(|_| handle.await_news_of(*shard)).and(Err(Refusal::NotAlone))
-                    }
+                    true => Err(Refusal::NotAlone),
                     false => command::execute(
                         handle,
                         *now,

@@ -217,6 +217,9 @@ impl Relay {
     pub(crate) fn flush(&mut self) {
         while std::mem::take(&mut self.is_due) {
             let (mut actions, time) = (std::mem::take(&mut self.actions), self.proxy.handle.relay_time());
+            if self.client.as_ref().is_some_and(|client| client.is_killed()) {
+                self.sender.cancel();
+            }
             let is_client_gone = || self.client.as_ref().is_some_and(|client| !client.is_there());
             let pause_ns = self.sender.advance(time, &self.proxy.routes(), &is_client_gone, &mut actions);
             self.timer = pause_ns.map(|ns| current::sleep(Duration::from_nanos(ns)).boxed_local());

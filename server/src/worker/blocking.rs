@@ -1,6 +1,6 @@
 //! The clients that are blocked on a shard's keys, and the delivery of their replies.
 
-use carousel_protocol::ShardId;
+use carousel_protocol::{NodeId, ShardId};
 use carousel_shard::Refusal;
 use carousel_shard::blocking::{Served, Waiter};
 use futures::channel::mpsc::UnboundedSender;
@@ -24,9 +24,9 @@ impl ShardHandle {
     }
 
     /// See [`carousel_shard::Shard::await_ready`].
-    pub(crate) fn await_ready(&self, waiter: Waiter, wakeup: UnboundedSender<Wakeup>) {
+    pub(crate) fn await_ready(&self, waiter: Waiter, node: Option<NodeId>, wakeup: UnboundedSender<Wakeup>) {
         self.core.blocked_of(self.id).insert(waiter.connection, wakeup);
-        self.core.borrow_mut().await_ready(waiter);
+        self.core.borrow_mut().await_ready(waiter, node);
         self.serve_blocked(self.id);
     }
 

@@ -124,6 +124,11 @@ impl Earlier {
     }
 
     #[inline]
+    pub(crate) fn allows_nothing(&self) -> bool {
+        self.are_all_closed || self.widening == SomeSlots::Several
+    }
+
+    #[inline]
     pub(crate) fn allows(&self, reach: &Reach, traits: Traits) -> bool {
         let is_stored = |own: SomeSlots| !traits.pushes || self.stores.is_within(own);
         !(self.are_all_closed || traits.publishes && self.has_messages)

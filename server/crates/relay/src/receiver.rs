@@ -23,8 +23,8 @@ pub struct Receiver {
     /// The ticket of the next request.
     next: Ticket,
     has_receipts: bool,
-    /// It lacks an earlier batch, so it cannot know which requests may execute.
-    is_broken: bool,
+    /// It defers all requests: it has done enough for now, or lacks an earlier batch.
+    defers_all: bool,
     /// The slots of requests that were not executed, with the result of all later ones.
     stopped: BTreeMap<SlotId, (Status, Vec<u8>)>,
     /// The replies that no record has, and that the sender may not get.
@@ -81,7 +81,7 @@ impl Receiver {
             stamp: Stamp::new(None, is_fenced.clone()),
             next: batch.first,
             has_receipts: batch.has_receipts,
-            is_broken: batch.follows(),
+            defers_all: batch.follows(),
             stopped: BTreeMap::new(),
             unrecorded: BTreeMap::new(),
             sent: VecDeque::new(),
@@ -103,10 +103,10 @@ impl Receiver {
     pub fn begin(&mut self, slot: SlotId, queued: usize, results: &mut Results) -> bool {
         (self.stamp.ticket, self.stamp.is_recorded) = (self.has_receipts.then_some(self.next), false);
         self.next.number = self.next.number.wrapping_add(1 + queued as u64);
-        self.is_broken |= self.sent_bytes + results.out.len() > RESULT_BYTES_MAX;
+        self.defers_all |= self.sent_bytes + results.out.len() > RESULT_BYTES_MAX;
         let (status, text) = match self.stopped.get(&slot) {
             Some((status, text)) => (*status, &text[..]),
-            None if self.is_broken => (Status::Deferred, &[][..]),
+            None if self.defers_all => (Status::Deferred, &[][..]),
             None => (Status::Answered, &[][..]),
         };
         results.last = results.out.len();
@@ -137,6 +137,11 @@ impl Receiver {
             self.stamp.receipt.add(ticket, bytes);
             std::mem::swap(&mut self.stamp.receipt, self.unrecorded.entry(slot).or_default());
         }
+    }
+
+    /// Executes nothing more until the sender has had all responses.
+    pub fn defer_rest(&mut self) {
+        self.defers_all = true;
     }
 
     /// Ends the batch.

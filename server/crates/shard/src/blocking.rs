@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use carousel_commands::{
-    Awaited, CoordinationWait, KeyPlace, Now, awaited_keys, is_move, is_stream_read, reply_still_waiting,
+    Awaited, CoordinationWait, KeyPlace, Now, is_move, is_stream_read, reply_still_waiting,
     with_awaited_keys, with_fixed_ids,
 };
 use carousel_protocol::SlotId;
@@ -144,7 +144,7 @@ pub(crate) struct Blocked {
     postponed: Vec<KeyPlace>,
     served: Vec<Served>,
     /// The waiters that are only told when a key is ready: see [`Shard::await_ready`].
-    notices: BTreeSet<u64>,
+    notices: BTreeMap<u64, Option<carousel_protocol::NodeId>>,
     /// Those of them that have been told and keep their places, each for so many more ticks.
     offers: BTreeMap<u64, u8>,
     /// The stamps of the waiters of proxy ports.
@@ -414,10 +414,7 @@ impl Shard {
         if let Some(place) = self.blocked.coordination_places.get(connection) {
             return vec![place.clone()];
         }
-        request.with_argv(|argv| {
-            let keys = awaited_keys(request.spec, argv).map(|index| argv.get(index));
-            keys.map(|key| (request.database.slot_of(key), request.database.plain(), key.into())).collect()
-        })
+        offers::places_of(request.spec, request.argv(), request.database).collect()
     }
 
     /// Whether somebody waits for a key that may have something for him.
@@ -524,7 +521,8 @@ impl Shard {
                     continue;
                 }
             }
-            let (is_remote, pops) = (self.blocked.notices.contains(&connection), is_pop(waiter.request.spec));
+            let (is_remote, pops) =
+                (self.blocked.notices.contains_key(&connection), is_pop(waiter.request.spec));
             if pops && ahead > 0 && ahead >= self.element_count(now, place) {
                 return Next::Nothing;
             }

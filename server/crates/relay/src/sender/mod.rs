@@ -104,7 +104,7 @@ struct Entry {
     state: State,
     /// Its place among all bytes that the sender has encoded.
     bytes: Range<usize>,
-    /// When its timeout began.
+    /// When it was first free to start.
     since_ns: Option<u64>,
     /// A part of a response.
     reply: Option<(Rc<Vec<u8>>, Range<usize>)>,
@@ -184,6 +184,13 @@ pub struct Sender {
     executed: usize,
     /// The requests from this id on have been added since the last [`Self::advance`].
     new_from: usize,
+    /// The id after the last request on several slots.
+    several_end: usize,
+    /// A request has timed out that began then. Those before this id have waited behind it, and get no time of their own.
+    timed_out: (u64, usize),
+    /// A script has needed other slots, so further ones may too. Nothing follows those in their batches.
+    has_widened: bool,
+    is_cancelled: bool,
     tasks: usize,
     tasks_max: usize,
 }
@@ -211,6 +218,10 @@ impl Sender {
             started: None,
             executed: 0,
             new_from: 0,
+            several_end: 0,
+            timed_out: (0, 0),
+            has_widened: false,
+            is_cancelled: false,
             tasks: 0,
             tasks_max: TASKS.start,
         }
@@ -228,6 +239,9 @@ impl Sender {
         let start = self.dropped_bytes + self.encoded.len();
         encode(&mut self.encoded, request, options);
         let bytes = start..self.dropped_bytes + self.encoded.len();
+        if matches!(reach, Reach::Slots(_)) {
+            self.several_end = self.first + self.entries.len() + 1;
+        }
         self.entries.push_back(Entry {
             reach,
             traits,
@@ -244,6 +258,11 @@ impl Sender {
         let epoch = routes.receipts_by.as_ref().map_or(Epoch::default(), |state| state.last_epoch);
         self.next_number += count;
         Ticket { origin: self.origin, number: self.next_number - count, epoch }
+    }
+
+    /// Starts no further request, because the client has been disconnected.
+    pub fn cancel(&mut self) {
+        self.is_cancelled = true;
     }
 
     /// Whether it has no request.
@@ -287,6 +306,7 @@ impl Sender {
         }
         if self.entries.is_empty() {
             (self.started, self.routes, self.is_pause_due, self.paused_until_ns) = (None, None, false, 0);
+            self.has_widened = false;
             self.encoded.shrink_to(BUFFER_BYTES_KEPT);
             self.entries.shrink_to(BUFFER_BYTES_KEPT / size_of::<Entry>());
         }
@@ -333,8 +353,11 @@ impl Sender {
 
     /// A request has not been executed. It gets this error, or is sent again after a pause.
     fn refuse(&mut self, id: RequestId, time: Time, text: impl FnOnce() -> String) {
-        let entry = self.entry(id);
-        if entry.traits.is_sent_once || entry.since_ns.is_some_and(|since_ns| time.is_overdue(since_ns)) {
+        let overdue_since = self.entry(id).since_ns.filter(|since_ns| time.is_overdue(*since_ns));
+        if self.entry(id).traits.is_sent_once || overdue_since.is_some() {
+            overdue_since
+                .into_iter()
+                .for_each(|since_ns| self.timed_out = (since_ns, self.first + self.entries.len()));
             return self.fail(id, Fate::NotExecuted, &text());
         }
         self.set_back(id, State::Waiting);

@@ -139,7 +139,7 @@ impl Sender {
                     self.set_back(id, State::Waiting);
                 }
                 Status::NeedsOtherSlots => {
-                    self.entry(id).reach = Reach::Any;
+                    (self.entry(id).reach, self.has_widened) = (Reach::Any, true);
                     self.set_back(id, State::Waiting);
                 }
             }

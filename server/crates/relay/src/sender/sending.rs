@@ -130,16 +130,26 @@ impl Sender {
         is_unwanted: &dyn Fn(RequestId) -> bool,
         (batches, actions): (&mut Batches, &mut Vec<Action>),
     ) {
-        let (from, mut earlier) = self.started.take().filter(|_| !self.is_full()).unwrap_or_else(|| {
-            (0, Earlier::new(self.entries.iter().any(|entry| matches!(entry.reach, Reach::Slots(_)))))
-        });
+        let (from, mut earlier) = self
+            .started
+            .take()
+            .filter(|_| !self.is_full())
+            .unwrap_or_else(|| (0, Earlier::new(self.several_end > self.first)));
         let (end, mut are_all_started) = (self.first + self.entries.len(), true);
         for id in (from.max(self.first)..end).map(RequestId) {
             let entry = &mut self.entries[id.0 - self.first];
-            entry.since_ns.get_or_insert(time.counted_ns);
             match entry.state {
+                _ if earlier.allows_nothing() => return,
                 State::Waiting if earlier.allows(&entry.reach, entry.traits) => {
-                    match entry.traits.needs_client && is_unwanted(id) {
+                    entry.since_ns.get_or_insert(if id.0 < self.timed_out.1 {
+                        self.timed_out.0
+                    } else {
+                        time.counted_ns
+                    });
+                    // The sequel of a transaction that has run is part of it.
+                    match self.is_cancelled && entry.reply.is_none()
+                        || entry.traits.needs_client && is_unwanted(id)
+                    {
                         true => self.fail(id, Fate::NotExecuted, CLIENT_GONE),
                         false => self.start(id, time, routes, (batches, actions)),
                     }
@@ -153,7 +163,10 @@ impl Sender {
                 }
                 _ => {}
             }
-            let entry = self.entry(id);
+            let entry = &self.entries[id.0 - self.first];
+            if self.has_widened && entry.traits.may_widen && entry.state == State::Started {
+                return;
+            }
             are_all_started &= entry.state != State::Waiting;
             entry
                 .progress()

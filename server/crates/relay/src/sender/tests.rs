@@ -143,3 +143,21 @@ fn a_pop_is_not_sent_again_for_a_client_that_has_left() {
     assert_eq!(client.started().len(), 2);
     assert_eq!(client.respond(Status::Refused), ["SET q 1"]);
 }
+
+#[test]
+fn the_time_behind_earlier_requests_does_not_count() {
+    let mut client = Client::new(&["SET a 1", "RPUSH q a"]);
+    client.started();
+    client.time.counted_ns += 2 * client.time.timeout_ns;
+    assert_eq!(client.respond(Status::Answered), ["RPUSH q a"]);
+    assert_eq!(client.respond(Status::Refused), ["RPUSH q a"]);
+}
+
+#[test]
+fn nothing_starts_for_a_client_that_was_killed() {
+    let mut client = Client::new(&["SET a 1", "RPUSH q a"]);
+    client.started();
+    client.sender.cancel();
+    assert!(client.respond(Status::Deferred).is_empty());
+    assert_eq!(client.sender.first_answer().map(|it| it.fate), Some(Fate::NotExecuted));
+}

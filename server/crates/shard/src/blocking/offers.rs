@@ -4,14 +4,17 @@
 //! a key is ready, and keeps its place in the queue. The client's node then sends the command, or withdraws the waiter. In an unsharded
 //! database other commands on the key wait meanwhile, so clients are served in the order of their arrival, and before those commands.
 
-use carousel_commands::{KeyPlace, Now, is_move};
-use carousel_protocol::Database;
+use std::collections::BTreeSet;
+
+use carousel_commands::{KeyPlace, Now, awaited_keys, is_flush, is_move};
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
+use carousel_protocol::{Database, NodeId};
 use carousel_store::Value;
 
-use super::{Served, Waiter};
-use crate::{Refusal, Shard};
+use super::{Blocked, Served, Waiter};
+use crate::Shard;
+use crate::command::OwnedCommand;
 
 /// How many ticks an offer stands. A node that answers later may find the element gone.
 const OFFER_TICKS: u8 = 6;
@@ -22,13 +25,23 @@ pub(super) fn is_pop(spec: &CommandSpec) -> bool {
     matches!(spec.id, BLPop | BRPop | BLMPop | BZPopMin | BZPopMax | BZMPop) || is_move(spec)
 }
 
+/// The keys that a blocking command waits on.
+pub(super) fn places_of(
+    spec: &'static CommandSpec,
+    argv: Argv<'_>,
+    database: Database,
+) -> impl Iterator<Item = KeyPlace> {
+    awaited_keys(spec, argv)
+        .map(move |index| (database.slot_of(argv.get(index)), database.plain(), argv.get(index).into()))
+}
+
 impl Shard {
     /// As [`Self::block`], but the waiter is served an empty reply once a key is ready, which may be now. If it has had an offer and
-    /// has found nothing, it keeps its place.
-    pub fn await_ready(&mut self, waiter: Waiter) {
+    /// has found nothing, it keeps its place. `node` is its client's, or `None` for this one.
+    pub fn await_ready(&mut self, waiter: Waiter, node: Option<NodeId>) {
         self.end_offer(waiter.connection);
         self.blocked.postponed.extend(self.places_of(&waiter));
-        self.blocked.notices.insert(waiter.connection);
+        self.blocked.notices.insert(waiter.connection, node);
         self.block(waiter);
     }
 
@@ -60,41 +73,87 @@ impl Shard {
         }
     }
 
-    /// Removes the waiters that have not answered their offers. To be called on every tick.
+    /// Removes the waiters that have not answered their offers. Their node has stalled, so its other waiters on those keys lose their
+    /// places too. To be called on every tick.
     pub fn expire_offers(&mut self) {
         self.blocked.offers.values_mut().for_each(|ticks| *ticks -= 1);
-        let expired = self.blocked.offers.iter().filter(|(_, ticks)| **ticks == 0);
-        for connection in expired.map(|(connection, _)| *connection).collect::<Vec<_>>() {
-            self.unblock(connection);
+        while let Some((&expired, _)) = self.blocked.offers.iter().find(|(_, ticks)| **ticks == 0) {
+            let Blocked { waiters, queues, notices, .. } = &self.blocked;
+            let queued =
+                self.places_of(&waiters[&expired]).into_iter().flat_map(|place| queues.get(&place)).flatten();
+            let stalled =
+                queued.map(|(other, _)| *other).filter(|other| notices.get(other) == notices.get(&expired));
+            for connection in stalled.chain([expired]).collect::<BTreeSet<_>>() {
+                self.make_offer(connection);
+                self.unblock(connection);
+            }
         }
     }
 
-    /// Admits a command, before its transaction begins. `waiter` is its client's place in the queues, if it has one.
-    ///
-    /// # Errors
-    /// One of its keys is offered to an earlier waiter. A push need not wait, or each would take a round trip to an idle worker.
+    /// Whether any waiter has an offer.
     #[inline]
-    pub fn admit_past_offers(
+    pub fn has_offers(&self) -> bool {
+        !self.blocked.offers.is_empty()
+    }
+
+    /// The waiters whose offers a command of an unsharded database should wait for. `waiter` is its own client's place, if it has one.
+    /// A push waits for none, or each would take a round trip to an idle worker.
+    pub fn offers_before(
         &self,
-        (spec, argv, database): (&CommandSpec, Argv<'_>, Database),
+        (spec, argv, database): (&'static CommandSpec, Argv<'_>, Database),
         waiter: Option<u64>,
-    ) -> Result<(), Refusal> {
-        let Some(home) = database.home().filter(|_| !self.blocked.offers.is_empty()) else { return Ok(()) };
-        let is_offered = |index| {
-            let queue = self
-                .blocked
-                .queues
-                .get(&(home, database.plain(), argv.get(index).into()))
-                .into_iter()
-                .flatten();
-            queue
-                .take_while(|(other, _)| Some(*other) != waiter)
-                .any(|(other, _)| self.has_offer(*other) && is_pop(self.blocked.waiters[other].request.spec))
+    ) -> Vec<u64> {
+        if database.home().is_none()
+            || matches!(spec.id, CommandId::LPush | CommandId::RPush | CommandId::ZAdd)
+        {
+            return Vec::new();
+        }
+        if is_pop(spec) {
+            return places_of(spec, argv, database)
+                .flat_map(|place| self.offers_in(&place, waiter))
+                .collect();
+        }
+        let is_used =
+            |key: &[u8]| is_flush(spec) || spec.key_indices(argv).any(|index| argv.get(index) == key);
+        let is_affected = |pop: &OwnedCommand| {
+            is_pop(pop.spec)
+                && pop.database == database
+                && pop.spec.key_indices(pop.argv()).any(|index| is_used(pop.argv().get(index)))
         };
-        let is_push = matches!(spec.id, CommandId::LPush | CommandId::RPush | CommandId::ZAdd);
-        // The destination of a move is pushed to.
-        let mut keys = spec.key_indices(argv).take(if is_move(spec) { 1 } else { usize::MAX });
-        if !is_push && keys.any(is_offered) { Err(Refusal::Locked) } else { Ok(()) }
+        self.blocked
+            .offers
+            .keys()
+            .copied()
+            .filter(|other| is_affected(&self.blocked.waiters[other].request))
+            .collect()
+    }
+
+    /// Whether all that a blocking pop of an unsharded database could take is offered to others. It must then block behind them.
+    pub fn is_all_offered(
+        &self,
+        now: Now,
+        (spec, argv, database): (&'static CommandSpec, Argv<'_>, Database),
+        waiter: Option<u64>,
+    ) -> bool {
+        let counts = || {
+            places_of(spec, argv, database)
+                .map(|place| (self.element_count(now, &place), self.offers_in(&place, waiter).count()))
+        };
+        self.has_offers()
+            && database.home().is_some()
+            && is_pop(spec)
+            && !waiter.is_some_and(|own| self.has_offer(own))
+            && counts().any(|(elements, _)| elements > 0)
+            && counts().all(|(elements, offers)| elements <= offers)
+    }
+
+    /// The waiters before this one in a key's queue that have offers.
+    fn offers_in<'a>(&'a self, place: &KeyPlace, waiter: Option<u64>) -> impl Iterator<Item = u64> + use<'a> {
+        let queue = self.blocked.queues.get(place).into_iter().flatten().map(|(other, _)| *other);
+        queue
+            .take_while(move |other| Some(*other) != waiter)
+            .filter(|other| self.has_offer(*other))
+            .take(self.blocked.offers.len())
     }
 
     /// The length of a list or sorted set.
@@ -136,16 +195,16 @@ mod tests {
     }
 
     fn may_pop(shard: &Shard, waiter: Option<u64>) -> bool {
-        let pop = request("LPOP q");
+        let pop = request("BLPOP q 0");
         shard
-            .admit_past_offers((pop.spec, pop.argv(), Database::MAIN.with_home(Some(pop.slots()[0]))), waiter)
-            .is_ok()
+            .offers_before((pop.spec, pop.argv(), Database::MAIN.with_home(Some(pop.slots()[0]))), waiter)
+            .is_empty()
     }
 
     #[test]
     fn each_element_is_offered_to_one_waiter_and_they_pop_in_order() {
         let mut shard = lone_shard();
-        (1..=3).for_each(|connection| shard.await_ready(waiter(connection)));
+        (1..=3).for_each(|connection| shard.await_ready(waiter(connection), None));
         run(&mut shard, "RPUSH q a b");
         assert_eq!(woken(&mut shard), [1, 2]);
         assert_eq!([Some(1), Some(2), None].map(|waiter| may_pop(&shard, waiter)), [true, false, false]);
@@ -157,24 +216,25 @@ mod tests {
     #[test]
     fn a_waiter_that_has_found_nothing_keeps_its_place() {
         let mut shard = lone_shard();
-        (1..=2).for_each(|connection| shard.await_ready(waiter(connection)));
+        (1..=2).for_each(|connection| shard.await_ready(waiter(connection), None));
         for _ in 0..2 {
             run(&mut shard, "RPUSH q a");
             assert_eq!(woken(&mut shard), [1]);
             run(&mut shard, "DEL q");
-            shard.await_ready(waiter(1));
+            shard.await_ready(waiter(1), None);
         }
     }
 
     #[test]
     fn a_local_waiter_is_served_when_the_offer_before_it_expires() {
         let mut shard = lone_shard();
-        shard.await_ready(waiter(1));
+        shard.await_ready(waiter(1), None);
+        shard.await_ready(waiter(3), None);
         shard.block(waiter(2));
         run(&mut shard, "RPUSH q a");
         assert_eq!(woken(&mut shard), [1]);
         (0..OFFER_TICKS).for_each(|_| shard.expire_offers());
-        assert_eq!(woken(&mut shard), [2]);
+        assert_eq!(woken(&mut shard), [3, 2], "one expiry removes all waiters of a node");
         assert!(may_pop(&shard, None));
     }
 }

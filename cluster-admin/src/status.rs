@@ -29,8 +29,18 @@ pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
     } else {
         say(show(&health.report, &target.node));
         failed_logs(&health, &target.node).for_each(say);
+        for problem in &health.problems {
+            say(format!("{} {}", problem.kind.replace('-', " ").to_uppercase(), problem.text));
+        }
+        if health.slots_lacking_copy > 0 {
+            say(format!("slots that lack a copy: {}", human::count(health.slots_lacking_copy.into())));
+        }
     }
-    Ok(if health.failed_logs.is_empty() { verdict(&health.report.status) } else { Verdict::Bad })
+    Ok(if health.failed_logs.is_empty() && health.problems.is_empty() {
+        verdict(&health.report.status)
+    } else {
+        Verdict::Bad
+    })
 }
 
 fn failed_logs(health: &HealthReport, asked: &Address) -> impl Iterator<Item = String> {

@@ -201,11 +201,29 @@ pub struct HealthReport {
     /// Ids of the nodes that acknowledge no more writes, because a log has failed.
     #[serde(default)]
     pub failed_logs: Vec<String>,
+    /// What is wrong with nodes that run.
+    #[serde(default)]
+    pub problems: Vec<NodeProblem>,
+    /// Slots that are down, or have fewer current copies than they should.
+    #[serde(default)]
+    pub slots_lacking_copy: u32,
+}
+
+/// Part of [`HealthReport`].
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeProblem {
+    /// The node's id.
+    pub node: String,
+    /// `disk-full`, `disk-stalled`, `map-outdated`, `link-broken` or `repairing`. Later versions may add kinds.
+    pub kind: String,
+    /// A line for the operator, with the node's address.
+    pub text: String,
 }
 
 impl From<StatusReport> for HealthReport {
     fn from(report: StatusReport) -> Self {
-        Self { report, failed_logs: Vec::new() }
+        Self { report, failed_logs: Vec::new(), problems: Vec::new(), slots_lacking_copy: 0 }
     }
 }
 

@@ -209,8 +209,12 @@ fn stop(
         Some(found) if view.has_failed_log() => _ = found.note_sync_failure(),
         Some(found) if clean => {
             let log_ends = view.shards.iter().map(|shard| LogPosition(shard.log_written.get()));
+            let unsaved = view.persistence.changes_since(view.totals_since_start().changes);
+            if !found.is_logged.load(Ordering::Relaxed) {
+                found.dir().note_synced(unsaved == 0)?;
+            }
             found.dir().end_run(log_ends.collect())?;
-            match view.persistence.changes_since(view.totals_since_start().changes) {
+            match unsaved {
                 changes @ 1.. if !found.is_logged.load(Ordering::Relaxed) => tracing::warn!(
                     "stopped; the last {changes} change(s) are not on disk: there is no log, and no checkpoint was taken since"
                 ),

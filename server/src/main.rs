@@ -1,11 +1,14 @@
 //! `carousel-server`: one node.
 
 mod allocator;
+mod log_output;
 mod manual;
 
+use crate::log_output::LogOutput;
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::anyhow;
 use carousel_server::log_file::LogFile;
@@ -14,7 +17,9 @@ use carousel_server::settings::{Invocation, Loaded, LogLevel, Settings, help, in
 use carousel_server::{boot, log_filter};
 use carousel_wal::storage::read_fault::report_read_faults;
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::writer::BoxMakeWriter;
+
+/// How long the process waits at its end for log lines to be written.
+const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
     allocator::fit_address_limit();
@@ -45,12 +50,13 @@ fn main() -> ExitCode {
     if is_in_dir(&settings.logfile) || is_in_dir(&settings.unixsocket) {
         let _ = std::fs::create_dir_all(&settings.dir);
     }
-    let set_log_level = match start_logging(&settings) {
-        Ok(set_log_level) => set_log_level,
+    let output = match open_log_output(&settings) {
+        Ok(output) => output,
         Err(error) => {
             return fail(&anyhow!("cannot open the log file {}: {error}", settings.logfile));
         }
     };
+    let set_log_level = start_logging(&settings, output.clone());
     for warning in warnings {
         tracing::warn!("{warning}");
     }
@@ -59,15 +65,12 @@ fn main() -> ExitCode {
     if let Err(error) = report_read_faults(has_log_file.then(|| Path::new(&settings.logfile))) {
         tracing::warn!(%error, "cannot handle SIGBUS, so a read error on the disk would end the process without a message");
     }
-    match boot::run(settings, set_log_level) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            if has_log_file {
-                tracing::error!("{error:#}");
-            }
-            fail(&error)
-        }
+    let ran = boot::run(settings, set_log_level);
+    if let Some(error) = ran.as_ref().err().filter(|_| has_log_file) {
+        tracing::error!("{error:#}");
     }
+    output.drain(LAST_LINES_WAIT);
+    ran.map_or_else(|error| fail(&error), |()| ExitCode::SUCCESS)
 }
 
 /// A packaged crate is built without the workspace's `panic = "abort"`, but a node must not keep serving after a panic.
@@ -98,8 +101,15 @@ fn tell(mut out: impl Write, text: &str) {
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
+fn open_log_output(settings: &Settings) -> std::io::Result<LogOutput> {
+    match settings.logfile.as_str() {
+        "" => LogOutput::start(std::io::stdout()),
+        path => LogOutput::start(LogFile::open(path.as_ref())?),
+    }
+}
+
 /// Starts logging; what it returns changes the least level that is logged.
-fn start_logging(settings: &Settings) -> std::io::Result<Box<dyn Fn(LogLevel)>> {
+fn start_logging(settings: &Settings, output: LogOutput) -> Box<dyn Fn(LogLevel)> {
     // Whoever filters by the environment knows better than `loglevel`, now and later.
     let chosen = std::env::var("CAROUSEL_LOG").ok().filter(|text| !text.is_empty());
     let (chosen, wrong) = match chosen.as_deref().map(log_filter::of_text).transpose() {
@@ -107,19 +117,14 @@ fn start_logging(settings: &Settings) -> std::io::Result<Box<dyn Fn(LogLevel)>> 
         Err(wrong) => (None, Some(wrong)),
     };
     let filter = chosen.clone().unwrap_or_else(|| log_filter::of_level(settings.loglevel));
-    let (writer, is_watched) = if settings.logfile.is_empty() {
-        (BoxMakeWriter::new(std::io::stdout), std::io::IsTerminal::is_terminal(&std::io::stdout()))
-    } else {
-        let file = LogFile::open(settings.logfile.as_ref())?;
-        (BoxMakeWriter::new(std::sync::Mutex::new(file)), false)
-    };
+    let is_watched = settings.logfile.is_empty() && std::io::IsTerminal::is_terminal(&std::io::stdout());
     let builder = tracing_subscriber::fmt()
         .with_target(false)
         // Where a line of the log cannot be written, one more about that cannot be either, and would end the process.
         .log_internal_errors(false)
         // Colours are for people who watch, not for files and journals.
         .with_ansi(is_watched)
-        .with_writer(writer)
+        .with_writer(move || output.clone())
         .with_env_filter(filter)
         .with_filter_reloading();
     let handle = builder.reload_handle();
@@ -127,11 +132,11 @@ fn start_logging(settings: &Settings) -> std::io::Result<Box<dyn Fn(LogLevel)>> 
     if let Some(wrong) = wrong {
         tracing::warn!("CAROUSEL_LOG is ignored, so loglevel applies: {wrong}");
     }
-    Ok(Box::new(move |level| {
+    Box::new(move |level| {
         if chosen.is_none()
             && let Err(error) = handle.reload(EnvFilter::new(log_filter::of_level(level)))
         {
             tracing::error!(%error, "loglevel could not be changed");
         }
-    }))
+    })
 }

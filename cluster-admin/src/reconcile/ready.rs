@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use carousel_protocol::admin::{Status, StatusReport};
+use carousel_protocol::admin::{HealthReport, Status};
 use clap::Args;
 
 use crate::ask::Target;
@@ -21,13 +21,20 @@ Examples:
   cluster-admin --node 10.0.0.2:6379 ready && echo 'the next node may be stopped'
 
 Exits with 3 while the node is not a member, is catching up, or is receiving the copies of the node that it
-replaces at its address. It does not check the other nodes; `status` does.")]
+replaces at its address. It also does while its disk or one of its links is faulty.
+It does not check the other nodes; `status` does.")]
 pub struct ReadyArgs {}
 
 /// `cluster-admin ready`.
 pub async fn run(target: &Target, _: &ReadyArgs) -> Result<Verdict> {
-    let report: StatusReport = target.carousel(&["STATUS"], TIMEOUT).await?;
-    let obstacle = obstacle(&report.status);
+    let health: HealthReport = target.carousel(&["STATUS"], TIMEOUT).await?;
+    let status = &health.report.status;
+    if let Some(problem) = health.problems.iter().find(|problem| problem.node == status.answered_by) {
+        say(&problem.text);
+        return Ok(Verdict::Bad);
+    }
+    let obstacle = obstacle(status)
+        .or(health.failed_logs.contains(&status.answered_by).then_some("has a log that has failed"));
     say(format!("{} {}", target.node, obstacle.unwrap_or("is ready")));
     Ok(if obstacle.is_none() { Verdict::Good } else { Verdict::Bad })
 }

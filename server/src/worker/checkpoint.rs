@@ -68,7 +68,7 @@ struct Writing {
 pub(super) async fn take(handle: Rc<ShardHandle>, request: CheckpointRequest) {
     let CheckpointRequest { place, waiting, prepared, mut stages } = request;
     let retention = match &place {
-        CheckpointPlace::Log { retention } => Some(*retention),
+        CheckpointPlace::Log { retention, .. } => Some(*retention),
         CheckpointPlace::Beside { .. } => None,
     };
     let changes = handle.core.borrow().changes();
@@ -221,11 +221,11 @@ async fn walk(
 ) -> Result<(Writing, CheckpointEnd, u64), String> {
     let (header, dir, log, moment) = match place {
         CheckpointPlace::Beside { dir, header, moment } => (header, dir, None, Some(moment)),
-        CheckpointPlace::Log { .. } => {
+        CheckpointPlace::Log { replaces_all, .. } => {
             if !handle.core.borrow().has_begun() {
                 return Err("the node has not begun yet".into());
             }
-            end_full_segment(handle).await;
+            end_segment(handle, replaces_all).await?;
             let started = Some(handle.incarnation.get());
             let mut log = handle.core.log();
             let log = log.as_mut().ok_or("the shard keeps no log")?;
@@ -264,20 +264,27 @@ async fn walk(
     Ok((writing, end, bytes))
 }
 
-/// On a full disk, starts a new segment so that the checkpoint can free the full one. This must happen between two
-/// iterations, because an iteration's records already have their log positions.
-async fn end_full_segment(handle: &ShardHandle) {
+/// Ends the log's segment if the disk is full, or in any case. This must happen between iterations, because an iteration's records
+/// already have their positions.
+async fn end_segment(handle: &ShardHandle, in_any_case: bool) -> Result<(), String> {
     const ITERATIONS_MAX: usize = 100;
+    if !in_any_case && !handle.core.log().as_ref().is_some_and(|log| log.is_full()) {
+        return Ok(());
+    }
     for _ in 0..ITERATIONS_MAX {
         if handle.core.borrow().turn_log_bytes() == 0 {
-            if let Some(log) = handle.core.log().as_mut() {
-                log.end_full_segment();
+            match handle.core.log().as_mut() {
+                Some(log) if in_any_case => log.end_segment()?,
+                Some(log) => log.end_full_segment(),
+                None => {}
             }
-            return handle.note_log_position(handle.id);
+            handle.note_log_position(handle.id);
+            return Ok(());
         }
         handle.touch();
         current::yield_now().await;
     }
+    if in_any_case { Err("the shard is too busy to begin a new segment".into()) } else { Ok(()) }
 }
 
 /// Reserves the estimated disk space of a checkpoint. If that fails, the logs drop segments that a restart does not

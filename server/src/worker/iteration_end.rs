@@ -82,10 +82,10 @@ impl ShardHandle {
             return;
         }
         let reports = self.core.borrow_mut().seal(epoch, &slots);
-        self.iteration_end
-            .seals
-            .borrow_mut()
-            .push((reply, SealReply { incarnation: self.incarnation.get(), reports }));
+        self.iteration_end.seals.borrow_mut().push((
+            reply,
+            SealReply { incarnation: self.incarnation.get(), reports, gap: Default::default() },
+        ));
         self.touch();
     }
 
@@ -154,6 +154,10 @@ impl ShardHandle {
             }
             // A failed write is never acknowledged, to a client or to a primary.
             Err(error) => self.log_failed(&error),
+        }
+        if self.core.log().as_ref().is_some_and(|log| log.is_congested()) {
+            // Its copies catch up when the disk has space again.
+            self.links_in.borrow().values().for_each(|inbound| inbound.out.close());
         }
         self.tell_news();
         // They have not looked at their waits while the iteration was about to end.

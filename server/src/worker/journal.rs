@@ -21,6 +21,9 @@ use futures::channel::oneshot;
 /// Most bytes that may wait for space on a full disk. Beyond that the log fails.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// With so many bytes waiting for space, a shard takes no more records from primaries.
+const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
+
 /// Space kept on a full disk for commands that free memory, and for notes.
 const FOR_REMOVALS_BYTES: usize = LOG_REMOVALS_BYTES + LOG_NOTES_BYTES;
 
@@ -125,6 +128,15 @@ impl<S: Storage> Journal<S> {
         {
             tracing::warn!(%error, "the checkpoint that begins will give back less");
         }
+    }
+
+    /// Starts a new segment, so that the next checkpoint needs none of the present ones.
+    ///
+    /// # Errors
+    /// There is no space for it.
+    pub fn end_segment(&mut self) -> Result<(), String> {
+        self.has_written(self.log.position())?;
+        self.log.end_segment(2 * FOR_REMOVALS_BYTES).map_err(|error| error.to_string())
     }
 
     /// Begins a checkpoint of keys that take `used_bytes` of memory. Returns its header and directory.
@@ -365,6 +377,11 @@ impl<S: Storage> Journal<S> {
     #[cold]
     fn is_known_to_fail(&self, bytes: usize, refused_bytes: usize) -> bool {
         bytes >= refused_bytes && !self.log.has_room(bytes + LOG_NOTES_BYTES)
+    }
+
+    /// Whether too much waits for disk space to follow primaries.
+    pub fn is_congested(&self) -> bool {
+        self.backlog.len() > CONGESTED_BYTES
     }
 
     /// Writes are refused because the disk is full.

@@ -350,6 +350,7 @@ fn may_follow(handle: &ShardHandle, hello: &ShardLinkHello) -> bool {
     is_from_member(handle, hello)
         && !handle.links_in.borrow().values().any(superseded)
         && !handle.core.borrow().has_lost_log()
+        && handle.core.log().as_ref().is_none_or(|log| !log.is_congested())
 }
 
 #[cfg(test)]

@@ -77,6 +77,7 @@ impl Publisher {
                 } else {
                     if publications.lag == handle.publications.get().lag {
                         handle.metrics.set_replica_lag(survey.lag);
+                        handle.metrics.slots_lacking_copy.set(survey.slots_lacking_copy as u64);
                     }
                     if publications.bytes == handle.publications.get().bytes {
                         handle.publish_replication_bytes(survey.bytes);
@@ -106,6 +107,7 @@ impl ShardHandle {
         self.publish_key_counts();
         if self.is_member() {
             self.metrics.set_replica_lag(self.core.borrow().replica_lag(self.now()));
+            self.metrics.slots_lacking_copy.set(self.core.borrow().slots_lacking_copy(self.now()) as u64);
             self.publications.update(|counts| Publications { lag: counts.lag + 1, ..counts });
         }
         self.publish_counters();

@@ -259,7 +259,7 @@ impl World {
     }
 
     /// A slot as everybody sees it.
-    fn describe(&self, slot: SlotId) -> String {
+    pub fn describe(&self, slot: SlotId) -> String {
         let state = self.group.latest();
         let run = state.slots.run_of(slot).expect("every slot is placed");
         let target = state.plan.as_ref().and_then(|plan| plan.targets.run_of(slot)).map(|run| &run.replicas);
@@ -294,7 +294,7 @@ impl World {
         text
     }
 
-    fn core_of(&self, id: NodeId, slot: SlotId) -> &Shard {
+    pub fn core_of(&self, id: NodeId, slot: SlotId) -> &Shard {
         let node = self.node_of(id).expect("simulated slots are on simulated nodes");
         let seat = self.seat_of(node, slot).expect("alive");
         &self.nodes[node].process.as_ref().expect("alive").seats[seat].core

@@ -28,7 +28,7 @@ impl World {
             return;
         }
         let (now_ns, spec, lease_ms) = (self.clock(node).mono_ns, self.spec(node), self.scenario.lease_ms);
-        let repair_delay_ms = self.scenario.repair_delay_ms;
+        let (repair_delay_ms, condition) = (self.scenario.repair_delay_ms, self.condition(node));
         let process = self.process(node, life).expect("alive");
         let failed_shards =
             process.seats.iter().filter(|seat| seat.core.has_lost_log()).map(|seat| seat.id).collect();
@@ -41,6 +41,7 @@ impl World {
             hostname: String::new(),
             repair_delay_ms,
             failed_shards,
+            condition,
         };
         let mut actions = Vec::new();
         process.controller.step(now_ns, &local, event, &mut actions);
@@ -81,6 +82,7 @@ impl World {
             Action::Renew { to, sent_ns, renewal } => {
                 self.call(node, life, to, |call| Event::RenewAsked { call, sent_ns, renewal });
             }
+            Action::Resign { successors } => self.resign(node, &successors),
             Action::Answer { ticket, grant } => self.answer_renewal(ticket, grant),
             Action::Lease { version, until_ns, except } => {
                 for seat in 0..self.process(node, life).expect("alive").seats.len() {

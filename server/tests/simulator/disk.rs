@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use carousel_cluster::successor::Gap;
 use carousel_protocol::{NodeId, ShardId, SlotId};
 use carousel_server::limits::ShardLimits;
 use carousel_server::persist::record::{LogPosition, RecordHeader, RecordKind, append_record, decode_record};
@@ -80,6 +81,8 @@ pub struct Disk {
     pub shards: u16,
     /// All copies of the last process had caught up.
     pub is_whole: bool,
+    /// What its copies may lack otherwise.
+    pub gap: Gap,
     /// The version of the cluster's state that the config group's store would give back.
     pub version: u64,
 }

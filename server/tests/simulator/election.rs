@@ -1,6 +1,7 @@
 //! The config group's leadership. Raft is not simulated, only what it guarantees: one leader per term, and no successful
 //! heartbeat round for a leader once a later one has been elected. An old leader learns of that late.
 
+use super::healing::LATE_MAP;
 use carousel_cluster::controller::{self, Leadership};
 
 use super::events::{Event, Life};
@@ -29,7 +30,25 @@ impl World {
     pub fn reaches_group(&self, node: usize) -> bool {
         let is_linked =
             |other: usize| other != node && !self.blocked[node][other] && !self.blocked[other][node];
-        self.nodes[node].reaches_group && (0..self.nodes.len()).any(is_linked)
+        let needed = if self.needs_leader_links { self.nodes.len() / 2 } else { 1 };
+        self.nodes[node].reaches_group
+            && (0..self.nodes.len()).filter(|other| is_linked(*other)).count() >= needed
+    }
+
+    /// Whether the leader's entries reach a node, and its proposals the leader.
+    pub fn follows_group(&self, node: usize) -> bool {
+        match self.election.leader.filter(|_| self.needs_leader_links) {
+            Some((leader, _)) => self.reaches_group(leader) && self.are_linked(node, leader),
+            None => self.reaches_group(node),
+        }
+    }
+
+    /// A leader makes way for a better one.
+    pub fn resign(&mut self, node: usize, successors: &[carousel_protocol::NodeId]) {
+        if self.election.leader.is_some_and(|leader| leader.0 == node) {
+            let successor = self.rng.pick(successors);
+            self.elect(self.node_of(successor).expect("only simulated nodes renew"));
+        }
     }
 
     /// The process on a node, if it could lead.
@@ -63,7 +82,21 @@ impl World {
         }
         let Some((leader, leader_life)) = self.election.leader else { return };
         for node in 0..self.nodes.len() {
-            let Some((node, life)) = self.candidate(node) else { continue };
+            let is_told = self.needs_leader_links
+                && self.follows_group(node)
+                && self.nodes[node].paused_until <= self.now;
+            let told =
+                self.nodes[node].process.as_ref().filter(|_| is_told).map(|process| (node, process.life));
+            let Some((node, life)) = self.candidate(node).or(told) else { continue };
+            if is_told
+                && self.now > self.nodes[node].late_maps_until + LATE_MAP
+                && self.nodes[node]
+                    .process
+                    .as_ref()
+                    .is_some_and(|process| process.view < self.group.latest_version())
+            {
+                self.learn(node, self.group.latest_version());
+            }
             let (term, is_late) = (self.election.term, !self.healed && self.rng.one_in(3));
             let process = self.process(node, life).expect("a candidate is alive");
             if !is_late && std::mem::replace(&mut process.term, term) != term {

@@ -185,6 +185,19 @@ impl World {
                 let Disk { shards, version, .. } = self.nodes[node].disk;
                 self.replace_disk(node, Disk { shards, version, ..Disk::default() });
             }
+            Fault::DamageDisk => self.damage_disk(node),
+            Fault::BlockDisk => {
+                let lasts = self.outage(20 * MS, 900 * MS);
+                self.block_disk(node, self.now + lasts);
+            }
+            Fault::LateMaps => {
+                self.nodes[node].late_maps_until = self.now + self.rng.between(500 * MS, 4_000 * MS)
+            }
+            Fault::BreakLink => {
+                let (other, lasts) = (self.other_node(node), self.rng.between(500 * MS, 3_000 * MS));
+                self.cut_for(node, other, lasts);
+                self.cut_for(other, node, lasts);
+            }
             Fault::Drain => {
                 if let Some(member) = self.group.latest().members.get(&self.nodes[node].id) {
                     self.operate(ConfigCommand::Drain {
@@ -224,7 +237,7 @@ impl World {
     }
 
     /// A node comes back with other logs than it had. Its memory of the cluster stays.
-    fn replace_disk(&mut self, node: usize, disk: Disk) {
+    pub fn replace_disk(&mut self, node: usize, disk: Disk) {
         self.kill(node, false);
         let machine = &mut self.nodes[node];
         machine.disk = Disk { is_whole: false, version: machine.disk.version, ..disk };

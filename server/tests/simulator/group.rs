@@ -1,5 +1,6 @@
 //! The config group, as one log that everybody hears of late, and what control threads ask of it.
 
+use super::healing::LATE_MAP;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -122,7 +123,7 @@ impl World {
         if let ConfigCommand::ChangeSlots { changes, .. } = &command {
             changes.iter().for_each(|change| self.move_reached(change.first, MoveStep::Proposed));
         }
-        let reaches = self.reaches_group(node);
+        let reaches = self.follows_group(node);
         let lost = !reaches || !calm && self.rng.one_in(self.scenario.proposals_lost);
         if !lost {
             // A suspect may renew its lease before the suspicion is committed.
@@ -166,7 +167,7 @@ impl World {
         self.lose(&lossy);
         self.count_changes(&before, &after, command);
         self.check_map();
-        if self.group.proposals.get(&id).is_some_and(|proposal| self.reaches_group(proposal.node))
+        if self.group.proposals.get(&id).is_some_and(|proposal| self.follows_group(proposal.node))
             && (self.healed || !self.rng.one_in(20))
         {
             let delay = self.delay();
@@ -210,6 +211,7 @@ impl World {
         let version = self.group.latest_version();
         for node in 0..self.nodes.len() {
             let delay = match self.rng.below(20) {
+                _ if self.now < self.nodes[node].late_maps_until => LATE_MAP,
                 0 if !self.healed => self.rng.between(20 * MS, 300 * MS),
                 _ => self.rng.between(100 * US, 4 * MS),
             };
@@ -219,7 +221,7 @@ impl World {
 
     /// A state reaches a node, unless it is cut off.
     pub fn learn(&mut self, node: usize, version: u64) {
-        if self.reaches_group(node) {
+        if self.follows_group(node) && self.disk_fault(node) != Some(controller::Fault::DiskStalled) {
             self.adopt_state(node, version);
         }
     }

@@ -10,7 +10,7 @@
 //! `CAROUSEL_SIM_SEEDS=5000` runs that many seeds, `CAROUSEL_SIM_FIRST` says from which on, and `CAROUSEL_SIM_STEPS`
 //! how many steps each takes. `CAROUSEL_SIM_PLANTED_SEEDS=150` prints how many of 150 seeds find each planted bug.
 //! The `CO.*` commands have their own workload and seeds, in `coordination`, and so do transactions across nodes, in
-//! `transactions`. `one_node` simulates a lone node on a failing disk.
+//! `transactions`. `healing` has nodes that half work, and `one_node` simulates a lone node on a failing disk.
 
 mod checks;
 mod client;
@@ -22,6 +22,7 @@ mod election;
 mod events;
 mod faults;
 mod group;
+mod healing;
 mod indexes;
 mod links;
 mod membership;

@@ -137,6 +137,10 @@ pub struct Node {
     pub clock: Clock,
     /// Its disk as it was at some earlier time.
     pub backup: Option<Disk>,
+    /// Nothing becomes durable until then, for this reason.
+    pub disk_fault: Option<(controller::Fault, u64)>,
+    /// States that are agreed until then reach it late.
+    pub late_maps_until: u64,
 }
 
 impl Node {
@@ -168,6 +172,8 @@ impl World {
             reaches_group: true,
             clock: Clock::new(&mut self.rng),
             backup: None,
+            disk_fault: None,
+            late_maps_until: 0,
             damaged_until: 0,
         });
         index
@@ -320,7 +326,7 @@ impl World {
             return self.kill(at.node, false);
         }
         let bytes = output.log.concat();
-        let always = self.scenario.logging == Logging::Always;
+        let always = self.scenario.logging == Logging::Always || self.disk_fault(at.node).is_some();
         let promise = output.needs_sync && self.scenario.logging != Logging::Off;
         let partly = self.rng.index(bytes.len() + 1);
         let log = &mut self.nodes[at.node].disk.logs[at.seat];
@@ -383,6 +389,9 @@ impl World {
 
     /// An fdatasync has ended.
     pub fn sync_ended(&mut self, at: At) {
+        if self.disk_fault(at.node).is_some() {
+            return self.after(50 * MS, Event::Synced(at));
+        }
         let Some(seat) = self.seat(at.node, at.life, at.seat) else { return };
         let position = seat.syncing.take().expect("one was under way");
         if seat.core.has_lost_log() {
@@ -468,6 +477,9 @@ impl World {
             self.nodes[at.node].damaged_until = self.now;
         }
         self.nodes[at.node].disk.is_whole |= whole;
+        if whole {
+            self.nodes[at.node].disk.gap = Default::default();
+        }
         if has_begun && has_log && self.scenario.logging != Logging::Off {
             self.go_on_with_checkpoint(at);
         }
@@ -543,12 +555,14 @@ impl World {
 
     /// Has a node's shards seal. Returns false if none can.
     pub fn seal(&mut self, call: Call, epoch: Epoch, slots: &[SlotId]) -> bool {
-        let (id, node) = (self.new_id(), call.to);
+        let (id, node, gap) = (self.new_id(), call.to, self.nodes[call.to].disk.gap);
         let Some(process) = self.nodes[node].process.as_mut() else { return false };
         let Some(incarnation) = process.incarnation_of(0) else { return false };
         let seats: Vec<_> =
             (0..process.seats.len()).filter(|seat| !process.seats[*seat].core.has_lost_log()).collect();
-        process.seals.insert(id, (call, epoch, seats.len(), SealReply { incarnation, reports: Vec::new() }));
+        process
+            .seals
+            .insert(id, (call, epoch, seats.len(), SealReply { incarnation, reports: Vec::new(), gap }));
         let life = process.life;
         for &seat in &seats {
             let sealing = self.live_seat(node, seat);

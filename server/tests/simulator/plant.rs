@@ -108,7 +108,9 @@ impl Plant {
                 | Bug::UnfencedLink
                 | Bug::OvertakenRefusal
                 | Bug::CutPastHeldKeys
-                | Bug::CutWithoutPause,
+                | Bug::CutWithoutPause
+                | Bug::UnfitPrimaryStays
+                | Bug::LateMapIsBelieved,
             ) => unreachable!("its workload has its own scenarios"),
             Self::RestartReusesEpoch => &[(Kill, 10)],
             // The lease must outlast the 300 ms for which a recovery waits for a late report anyway.

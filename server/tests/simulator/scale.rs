@@ -128,6 +128,7 @@ impl Cluster {
             hostname: String::new(),
             repair_delay_ms: 0,
             failed_shards: Vec::new(),
+            condition: Default::default(),
         };
         let controller = Controller::new(self.state.clone());
         self.nodes.push(Node {
@@ -198,12 +199,16 @@ impl Cluster {
                     SlotReport { slot, copy: Some(copy), whole: true }
                 };
                 let reports = slots.iter().flat_map(|range| range.slots()).map(report).collect();
-                let reply = self.nodes[number(node)]
-                    .is_up
-                    .then_some(SealReply { incarnation: Incarnation(1), reports });
+                let reply = self.nodes[number(node)].is_up.then_some(SealReply {
+                    incarnation: Incarnation(1),
+                    reports,
+                    gap: Default::default(),
+                });
                 self.tell(n, 2, Event::Sealed { node, epoch, reply });
             }
-            Action::Register { .. } | Action::ChangeRefused { .. } => panic!("unexpected: {action:?}"),
+            Action::Register { .. } | Action::Resign { .. } | Action::ChangeRefused { .. } => {
+                panic!("unexpected: {action:?}")
+            }
         }
     }
 

@@ -77,6 +77,14 @@ pub enum Fault {
     OldDisk,
     /// A node restarts with an empty disk.
     EmptyDisk,
+    /// A node restarts with damaged logs, and moves them aside.
+    DamageDisk,
+    /// A node's disk is full or stalls for a while.
+    BlockDisk,
+    /// For a while, a node gets each state much later than the others.
+    LateMaps,
+    /// One link is broken for long enough that its ends lose their slots.
+    BreakLink,
     /// A node hands over its slots and stops.
     Drain,
     /// An operator changes W.

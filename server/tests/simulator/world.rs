@@ -97,6 +97,8 @@ pub struct World {
     pub ambush: Option<Ambush>,
     /// A node that is not restarted until all faults have ended.
     pub lost_node: Option<usize>,
+    /// States and proposals need a link to the config leader, and that needs links to a majority.
+    pub needs_leader_links: bool,
     queue: BinaryHeap<Reverse<Scheduled>>,
     scheduled: u64,
     last_life: Life,
@@ -138,6 +140,7 @@ impl World {
             indexed_documents: 0,
             ambush: None,
             lost_node: None,
+            needs_leader_links: false,
             queue: BinaryHeap::new(),
             scheduled: 0,
             last_life: 0,

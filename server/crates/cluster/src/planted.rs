@@ -38,6 +38,10 @@ pub enum Bug {
     LeaseWithStaleMap,
     /// A recovery commits before the old primary's lease has expired.
     NoLeaseWait,
+    /// A node with a bad disk or broken links keeps its primary slots.
+    UnfitPrimaryStays,
+    /// A node becomes the primary by a late map, although it follows a later primary.
+    LateMapIsBelieved,
     /// A recovery counts seal reports from earlier recoveries.
     ReusedSealReports,
     /// A recovery takes the first copy that answers.

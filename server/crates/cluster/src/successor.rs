@@ -16,6 +16,20 @@ pub struct Report {
     pub copy: Option<Position>,
     /// The copy has everything that the node ever acknowledged.
     pub whole: bool,
+    /// What it may lack otherwise.
+    pub gap: Gap,
+}
+
+/// What a copy that is not whole may lack.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
+pub enum Gap {
+    /// Its latest writes, as after a power loss.
+    #[default]
+    Recent,
+    /// Nothing, unless its disk is a restored snapshot: it lost power, but had synced every write before acknowledging it.
+    Unlikely,
+    /// Everything: its files were damaged, and it has not been refilled.
+    Damage,
 }
 
 /// What the reports allow.
@@ -45,14 +59,23 @@ pub fn choose(set: &[NodeId], write_quorum: u8, reports: &[Report]) -> Choice {
     let whole = reports.iter().filter(|report| report.whole).count();
     let needed = seal_reports(set.len(), write_quorum);
     let enough = whole >= needed;
-    if !enough && reports.len() < set.len() {
+    let undamaged = reports.iter().filter(|report| report.whole || report.gap != Gap::Damage).count();
+    let are_all_synced = reports.iter().all(|report| report.whole || report.gap == Gap::Unlikely);
+    if !enough && (reports.len() < set.len() || undamaged < needed) {
         return Choice::Wait { whole, needed };
     }
     // A prefix counts for nothing while whole copies suffice; if not even all members do, the highest prefix is all there is.
     let candidates: Vec<Report> =
         reports.into_iter().filter(|report| !enough || report.whole).copied().collect();
     let node = most_advanced(set, &candidates).expect("a set has at least one member");
-    Choice::Successor { node, loss_possible: !enough }
+    Choice::Successor { node, loss_possible: !enough && !are_all_synced }
+}
+
+/// Whether the node's copy certainly has every committed record: it is the most advanced of N - W + 1 whole ones.
+pub(crate) fn has_all_committed(node: NodeId, set: &[NodeId], write_quorum: u8, reports: &[Report]) -> bool {
+    let whole = || reports.iter().filter(|report| report.whole && set.contains(&report.node));
+    let Some(own) = whole().find(|report| report.node == node) else { return false };
+    whole().filter(|report| report.copy <= own.copy).count() >= seal_reports(set.len(), write_quorum)
 }
 
 /// The member of `set` that reports the highest position; among equals, the first.
@@ -71,7 +94,36 @@ mod tests {
     }
 
     fn report(n: u8, epoch: u64, seq: u64, whole: bool) -> Report {
-        Report { node: node(n), copy: Some(Position { epoch: Epoch(epoch), seq: Seq(seq) }), whole }
+        Report {
+            node: node(n),
+            copy: Some(Position { epoch: Epoch(epoch), seq: Seq(seq) }),
+            whole,
+            gap: Gap::Recent,
+        }
+    }
+
+    #[test]
+    fn the_gaps_decide_when_all_members_report_and_none_is_whole() {
+        use Gap::{Damage, Recent, Unlikely};
+        let choice = |gaps: &[Gap]| {
+            let reports: Vec<_> =
+                (1..).zip(gaps).map(|(n, &gap)| Report { gap, ..report(n, 1, n.into(), false) }).collect();
+            choose(&[1, 2, 3].map(node), 2, &reports)
+        };
+        let third = |loss_possible| Choice::Successor { node: node(3), loss_possible };
+        assert_eq!(choice(&[Unlikely; 3]), third(false));
+        assert_eq!(choice(&[Unlikely, Recent, Unlikely]), third(true));
+        assert_eq!(choice(&[Damage, Recent, Recent]), third(true));
+        assert_eq!(choice(&[Unlikely; 2]), Choice::Wait { whole: 0, needed: 2 });
+        assert_eq!(choice(&[Damage, Damage, Recent]), Choice::Wait { whole: 0, needed: 2 });
+    }
+
+    #[test]
+    fn a_copy_has_all_committed_records_if_it_is_ahead_of_a_seal_quorum() {
+        let (set, reports) =
+            ([1, 2, 3].map(node), [report(1, 1, 9, true), report(2, 1, 8, true), report(3, 1, 7, true)]);
+        assert_eq!(set.map(|node| has_all_committed(node, &set, 2, &reports)), [true, true, false]);
+        assert_eq!(set.map(|node| has_all_committed(node, &set, 1, &reports)), [true, false, false]);
     }
 
     fn successor(n: u8, loss_possible: bool) -> Choice {

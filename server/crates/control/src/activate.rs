@@ -4,8 +4,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use carousel_cluster::successor::Gap;
+use carousel_node::NodeView;
 use carousel_node::{ShardSender, ToShard};
 use carousel_protocol::Incarnation;
+use carousel_wal::NotWhole;
 use carousel_wal::{DataDir, DiskStorage, LogMarks, wholeness};
 use futures::channel::oneshot;
 
@@ -29,6 +32,26 @@ impl FoundOnDisk {
         self.dir.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Ends a lone node's sessions if it may have lost a grant or a release. It returns when the logs have that, so that the next start
+    /// need not know of the loss.
+    pub(super) async fn end_sessions_after_loss(&self, shards: &[ShardSender]) {
+        let has_everything = {
+            let dir = self.dir();
+            match wholeness(dir.previous_run(), dir.last_end(), self.marks, Incarnation(0), Incarnation(0)) {
+                Err(NotWhole::Rebooted | NotWhole::NotLogged) => {
+                    dir.previous_run().is_some_and(|run| run.is_synced)
+                }
+                found => found.is_ok(),
+            }
+        };
+        for shard in shards.iter().filter(|_| !has_everything) {
+            shard.send(ToShard::Run(Box::new(|core| core.end_sessions_after_loss(crate::accept::now()))));
+            while shard.ask(|core| core.turn_log_bytes() > 0).await == Ok(true) {
+                tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            }
+        }
+    }
+
     /// Begins as `incarnation`. `was_member`: the process started as a member, so what its logs had matters; else its
     /// copies all begin with this process and lack nothing. Returns whether they are whole.
     ///
@@ -36,6 +59,7 @@ impl FoundOnDisk {
     /// One line for the operator: the disk does not take the marks.
     pub(super) async fn begin(
         &mut self,
+        view: &NodeView,
         shards: &[ShardSender],
         incarnation: Incarnation,
         was_member: bool,
@@ -51,6 +75,15 @@ impl FoundOnDisk {
                 let found = wholeness(dir.previous_run(), dir.last_end(), self.marks, last, registration);
                 if let Err(why) = &found {
                     tracing::warn!(%why, "this node's copies may lack acknowledged writes until they have caught up");
+                    view.health.gap.get_or_init(|| match (why, dir.previous_run()) {
+                        (NotWhole::Rebooted, Some(run)) if run.is_synced => Gap::Unlikely,
+                        (NotWhole::Unknown | NotWhole::WasNotWhole, _)
+                            if view.health.is_repairing.load(Ordering::Relaxed) =>
+                        {
+                            Gap::Damage
+                        }
+                        _ => Gap::Recent,
+                    });
                 }
                 found.is_ok()
             };

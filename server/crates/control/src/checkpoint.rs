@@ -50,6 +50,8 @@ pub(super) struct Checkpoints {
     /// Bytes of memory that the data took when the last one was begun.
     used_bytes: AtomicU64,
     retry: Mutex<Retry>,
+    /// The number of attempts so far.
+    count: AtomicU64,
 }
 
 /// When one is taken by itself after another has failed.
@@ -90,6 +92,7 @@ impl Checkpoints {
             // Nobody noted it; the data took about as much.
             used_bytes: AtomicU64::new(totals.checkpoint_bytes),
             retry: Mutex::default(),
+            count: AtomicU64::new(0),
         })
     }
 
@@ -229,6 +232,30 @@ impl Checkpoints {
         self.note(kind, take).await
     }
 
+    /// The number of attempts so far, or `None` during one. Only an attempt removes files that a start needs.
+    pub(super) fn count_if_idle(&self) -> Option<u64> {
+        self.running.try_lock().is_ok().then(|| self.count.load(Ordering::Relaxed))
+    }
+
+    /// Takes one that replaces all present logs and checkpoints.
+    pub(super) async fn replace_files(&self) -> Result<(), String> {
+        let _waiter = self.waiting.join();
+        let _running = self.running.lock().await;
+        let places = self
+            .shards
+            .iter()
+            .map(|_| CheckpointPlace::Log { retention: 0, replaces_all: true })
+            .collect::<Vec<_>>();
+        let take = async {
+            if self.is_logged() {
+                self.take_on_shards(places.into_iter()).await
+            } else {
+                self.take_anew().await
+            }
+        };
+        self.note(CheckpointKind::Rewrite, take).await
+    }
+
     /// Begins logs on a node that keeps none. From then on, and not before, a restart finds everything.
     ///
     /// # Errors
@@ -266,6 +293,7 @@ impl Checkpoints {
         take: impl Future<Output = Result<Vec<Prepared>, String>>,
     ) -> Result<(), String> {
         self.view.persistence.begin(kind, now().unix_ms);
+        self.count.fetch_add(1, Ordering::Relaxed);
         let began = Instant::now();
         let used_bytes = self.view.totals_since_start().used_bytes;
         let taken = take.await;
@@ -296,7 +324,10 @@ impl Checkpoints {
 
     async fn take_beside_logs(&self) -> Result<Vec<Prepared>, String> {
         let retention = self.view.settings().log_retention_bytes;
-        self.take_on_shards(self.shards.iter().map(|_| CheckpointPlace::Log { retention })).await
+        self.take_on_shards(
+            self.shards.iter().map(|_| CheckpointPlace::Log { retention, replaces_all: false }),
+        )
+        .await
     }
 
     /// Checkpoints beside empty logs, in place of all that is on disk.
@@ -441,7 +472,7 @@ impl Checkpoints {
     }
 
     /// Does something with the data directory on a thread that may block.
-    async fn on_dir<T: Send + 'static>(
+    pub(super) async fn on_dir<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut DataDir<DiskStorage>) -> T + Send + 'static,
     ) -> Result<T, String> {

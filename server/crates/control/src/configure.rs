@@ -45,6 +45,13 @@ impl Control {
             Some(name) => self.load_secret(&after).await.map_err(|why| SettingsChange::failed(name, &why))?,
             None => None,
         };
+        if before.syncs_every_write() && !after.syncs_every_write() {
+            // First, or a start after a power loss would believe that nothing is missing.
+            self.checkpoints
+                .on_dir(|dir| dir.note_unsynced())
+                .await?
+                .map_err(|error| SettingsChange::failed("appendfsync", &error.to_string()))?;
+        }
         let listens_anew = !after.listens_as(&before);
         let done = match (changed, listens_anew) {
             // Each can fail, and then the other would have to be undone.

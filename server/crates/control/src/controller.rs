@@ -3,11 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_cluster::config::ConfigCommand;
+use carousel_cluster::config::Feature;
 use carousel_cluster::controller::{
-    Action, Controller, Event, Grant, Leadership, LocalNode, Purpose, Renewal, Ticket,
+    Action, Condition, Controller, Event, Grant, Leadership, LocalNode, Purpose, RESIGN_PAUSE_NS, Renewal,
+    SealReply, Ticket,
 };
 use carousel_node::ToShard;
 use carousel_protocol::ShardId;
@@ -115,8 +118,14 @@ impl Driver {
             hostname: settings.cluster_announce_hostname.clone(),
             repair_delay_ms: u64::from(settings.replica_repair_delay_s) * 1000,
             failed_shards: self.failed_shards(),
+            condition: self.control.condition(),
         };
         self.controller.step(now.as_nanos() as u64, &local, event, &mut actions);
+        self.control
+            .view
+            .health
+            .is_map_outdated
+            .store(self.controller.is_map_outdated(now.as_nanos() as u64), Ordering::Relaxed);
         actions.into_iter().for_each(|action| self.perform(action));
     }
 
@@ -152,13 +161,21 @@ impl Driver {
             Action::Renew { to, sent_ns, renewal } => {
                 // A later grant would have expired on arrival.
                 let lease = Duration::from_millis(self.control.view.settings().failover_timeout_ms.into());
+                let request = match renewal.condition.clone() {
+                    condition if condition == Condition::default() => NodeRequest::Renew(renewal),
+                    condition => NodeRequest::RenewWith(renewal, condition),
+                };
                 self.spawn(async move {
-                    match ask(&group, to, &NodeRequest::Renew(renewal), lease).await {
+                    match ask(&group, to, &request, lease).await {
                         Ok(NodeReply::Granted(grant)) => Some(Event::Granted { sent_ns, grant: grant? }),
                         _ => None,
                     }
                 });
             }
+            Action::Resign { successors } => self.spawn(async move {
+                group.make_way(&successors, Duration::from_nanos(RESIGN_PAUSE_NS)).await;
+                None
+            }),
             Action::Answer { ticket, grant } => {
                 let _ = self.calls.remove(&ticket).map(|answer| answer.send(grant));
             }
@@ -170,7 +187,12 @@ impl Driver {
             }
             Action::Seal { node, epoch, slots } => self.spawn(async move {
                 let slots = slots.iter().map(|range| (range.first, range.last)).collect();
-                let reply = match ask(&group, node, &NodeRequest::Seal { epoch, slots }, SEAL_TIMEOUT).await {
+                let request = match group.state().borrow().supports(Feature::Healing) {
+                    true => NodeRequest::SealWithGap(epoch, slots),
+                    false => NodeRequest::Seal { epoch, slots },
+                };
+                let reply = match ask(&group, node, &request, SEAL_TIMEOUT).await {
+                    Ok(NodeReply::SealedWithGap(reply, gap)) => reply.map(|reply| SealReply { gap, ..reply }),
                     Ok(NodeReply::Sealed(reply)) => reply,
                     _ => None,
                 };

@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 
 use super::run::Control;
 
-/// It holds the reply of `CAROUSEL INDEXES`.
+/// It holds the reply of `CAROUSEL INDEXES`, and then a line with its checksum. Earlier versions wrote no checksum.
 const FILE: &str = "indexes";
 /// The pause after a merge has failed.
 const MERGE_RETRY: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ impl IndexStore {
         let read = match std::fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(error.to_string()),
-            Ok(json) => serde_json::from_slice(&json).map_err(|error| error.to_string()),
+            Ok(json) => from_file(&json),
         };
         let change = read.map(IndexChange::ReplaceAll);
         change.and_then(|change| check(&change).and_then(|()| own.apply(&change))).map_err(|why| {
@@ -86,7 +86,7 @@ impl IndexStore {
         let (path, json) = (self.view.settings().dir.join(FILE), to_json(indexes.all()));
         let is_empty = indexes.all().is_empty();
         let write = move || {
-            replace_file(&DiskStorage, &path, json.as_bytes())?;
+            replace_file(&DiskStorage, &path, &with_checksum(json.as_bytes()))?;
             // If the file is back after a crash, it is empty.
             if is_empty { std::fs::remove_file(path) } else { Ok(()) }
         };
@@ -102,6 +102,18 @@ impl IndexStore {
 
 fn to_json(indexes: &[StoredIndex]) -> String {
     serde_json::to_string(indexes).expect("texts and numbers always encode")
+}
+
+fn with_checksum(json: &[u8]) -> Vec<u8> {
+    [json, format!("\ncrc32c {:08x}\n", crc_fast::crc32_iscsi(json)).as_bytes()].concat()
+}
+
+fn from_file(content: &[u8]) -> Result<Vec<StoredIndex>, String> {
+    let json = content.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    if content != json && content != with_checksum(json) {
+        return Err("the file is damaged".into());
+    }
+    serde_json::from_slice(json).map_err(|error| error.to_string())
 }
 
 /// Parses the definitions that no search command has parsed.

@@ -37,8 +37,6 @@ pub struct Loaded {
     pub logs: Vec<Option<OpenLog>>,
     /// What all logs agree on.
     pub marks: LogMarks,
-    /// The directory they are in.
-    pub dir: DataDir<DiskStorage>,
 }
 
 /// One thread's part.
@@ -54,7 +52,7 @@ struct Part {
 /// # Errors
 /// One line for the operator. Nothing is lost: the next start finds the same.
 pub fn load(
-    mut dir: DataDir<DiskStorage>,
+    dir: &mut DataDir<DiskStorage>,
     options: Vec<ShardOptions>,
     view: &NodeView,
 ) -> anyhow::Result<Loaded> {
@@ -65,11 +63,11 @@ pub fn load(
     for log in 0..layout.shards {
         view.loading.expect(dir.shard_log(ShardId(log)).bytes()?);
     }
-    let verdict = judge_transactions(&dir)?;
+    let verdict = judge_transactions(dir)?;
     let opens = is_logged && layout.shards == shard_count && !verdict.needs_new_logs;
-    let seed = stored_hash_seed(&dir);
+    let seed = stored_hash_seed(dir);
     view.set_hash_seed(seed);
-    let parts = read_all(&dir, options, seed, &verdict, opens, &view.loading)?;
+    let parts = read_all(dir, options, seed, &verdict, opens, &view.loading)?;
     let has_other_shards = layout.shards != shard_count;
     let (mut shards, mut logs, mut reports) = (Vec::new(), Vec::new(), Vec::new());
     for (at, part) in parts.into_iter().enumerate() {
@@ -118,7 +116,7 @@ pub fn load(
         for log in 0..layout.shards {
             dir.shard_log(ShardId(log)).remove_unneeded()?;
         }
-        logs = rewrite(&mut dir, &mut shards, marks).with_context(|| match layout.shards {
+        logs = rewrite(dir, &mut shards, marks).with_context(|| match layout.shards {
             0 => "cannot begin the logs".to_owned(),
             before if before == shard_count => {
                 "cannot rewrite the logs after a damaged one was cut. The disk must hold both the old and the new logs"
@@ -130,7 +128,7 @@ pub fn load(
             ),
         })?;
     }
-    Ok(Loaded { shards, logs, marks, dir })
+    Ok(Loaded { shards, logs, marks })
 }
 
 /// The seed that the keys are sorted by: that of the last start or of the node's cluster, or else a new one.

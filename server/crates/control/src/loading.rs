@@ -1,7 +1,7 @@
 //! The control thread's part while what is on disk is read: it hands clients to the shards, which tell them so, and
 //! heeds whoever wants the node to stop.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow};
 use carousel_node::control_request::{ControlRequest, ToControl};
 use carousel_node::{LOADING, NodeView, ShardSender, ToShard};
 use carousel_shard::{Shard, ShardOptions};
+use carousel_wal::damaged::unfinished_repairs;
 use carousel_wal::{DataDir, DiskStorage};
 use futures::channel::oneshot;
 use futures::future::join_all;
@@ -22,24 +23,20 @@ use crate::load::{Loaded, load};
 /// Between two words to the service manager.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads what is on disk and gives the shards what there is. `None`: the node is to stop instead.
-///
-/// # Errors
-/// One line for the operator.
-pub(super) async fn load_shards(
-    dir: DataDir<DiskStorage>,
+/// Reads what is on disk. Returns the directory with the outcome, or `None` if the node is to stop instead.
+pub(super) async fn read_disk(
+    mut dir: DataDir<DiskStorage>,
     options: Vec<ShardOptions>,
     view: &Arc<NodeView>,
-    shards: &[ShardSender],
     mailbox: &mut mpsc::UnboundedReceiver<ToControl>,
     signals: &mut StopSignals,
-) -> anyhow::Result<Option<FoundOnDisk>> {
-    let is_logged = Arc::new(AtomicBool::new(view.settings().appendonly));
+) -> anyhow::Result<Option<(DataDir<DiskStorage>, anyhow::Result<Loaded>)>> {
     let (done, loaded) = oneshot::channel();
     let thread_view = view.clone();
     let thread = std::thread::Builder::new().name("load".into()).spawn(move || {
+        let loaded = load(&mut dir, options, &thread_view);
         // Whoever waited may be gone: the process stops.
-        let _ = done.send(load(dir, options, &thread_view));
+        let _ = done.send((dir, loaded));
     })?;
     let loaded = tokio::select! {
         loaded = loaded => Some(loaded),
@@ -51,8 +48,20 @@ pub(super) async fn load_shards(
         view.loading.abandon();
     }
     thread.join().map_err(|_| anyhow!("the thread that read the log panicked, see above"))?;
-    let Some(loaded) = loaded else { return Ok(None) };
-    let Loaded { shards: cores, logs, marks, dir } = loaded.context("the thread that read the log")??;
+    loaded.transpose().context("the thread that read the log")
+}
+
+/// Gives the shards what was read.
+pub(super) async fn fill_shards(
+    mut dir: DataDir<DiskStorage>,
+    loaded: Loaded,
+    view: &NodeView,
+    shards: &[ShardSender],
+) -> anyhow::Result<FoundOnDisk> {
+    let Loaded { shards: cores, logs, marks } = loaded;
+    let is_logged = Arc::new(AtomicBool::new(view.settings().appendonly));
+    dir.note_synced(view.settings().syncs_every_write())?;
+    view.health.is_repairing.store(!unfinished_repairs(dir.path())?.is_empty(), Ordering::Relaxed);
     let holds_copies = cores.iter().any(Shard::holds_cluster_copies);
     let taken = cores.into_iter().zip(logs).zip(shards).map(|((core, log), shard)| {
         let (reply, taken) = oneshot::channel();
@@ -63,7 +72,7 @@ pub(super) async fn load_shards(
         taken.context("a shard has stopped")?.context("the thread that syncs a log cannot be started")?;
     }
     let dir = Arc::new(Mutex::new(dir));
-    Ok(Some(FoundOnDisk { dir, marks, is_logged, holds_copies, was_joining: false }))
+    Ok(FoundOnDisk { dir, marks, is_logged, holds_copies, was_joining: false })
 }
 
 /// Tells the service manager every second how far it has come; never completes.

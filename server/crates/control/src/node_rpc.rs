@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_cluster::config::{PEER_VERSION, SlotRange};
-use carousel_cluster::controller::{Grant, Renewal, SealReply};
+use carousel_cluster::controller::{Condition, Grant, Renewal, SealReply};
+use carousel_cluster::successor::Gap;
+use carousel_node::health::Problem;
 use carousel_node::liveness::ShardLiveness;
 use carousel_node::{NodeView, ShardSender, ToShard, limits};
 use carousel_protocol::{Epoch, NodeId, ShardId, SlotId};
@@ -57,6 +59,14 @@ pub enum NodeRequest {
     Cut(CutAttempt, u8),
     /// Report what is hot or big.
     Usage(Question),
+    /// As [`Self::Renew`], from a node that has something to report.
+    RenewWith(Renewal, Condition),
+    /// As [`Self::Seal`], and say what your copies may lack.
+    SealWithGap(Epoch, Vec<(SlotId, SlotId)>),
+    /// What is wrong with you?
+    Problems,
+    /// Which of your primary slots can do without my copy?
+    SafeWithoutMe,
 }
 
 /// The answer.
@@ -90,6 +100,21 @@ pub enum NodeReply {
     Cut(Result<Vec<u8>, String>),
     /// To [`NodeRequest::Usage`].
     Usage(Answer),
+    /// To [`NodeRequest::SealWithGap`].
+    SealedWithGap(Option<SealReply>, Gap),
+    /// To [`NodeRequest::Problems`], with the number of primary slots that lack a copy.
+    Problems(Vec<Problem>, u32),
+    /// To [`NodeRequest::SafeWithoutMe`]; `None` from a node that is not healthy itself.
+    SafeWithoutYou(Option<SafeSlots>),
+}
+
+/// The sum of [`carousel_shard::Shard::slots_safe_without`] over a node's shards.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SafeSlots {
+    /// The version of the node's state.
+    pub(crate) version: u64,
+    pub(crate) slots: usize,
+    pub(crate) bytes: usize,
 }
 
 /// Sums over a node's shards.
@@ -135,10 +160,20 @@ pub(super) fn node_handler(
                     NodeReply::Sealed(seal_here(view, shards, epoch, &slots).await)
                 }
                 Ok(NodeRequest::Stats) => NodeReply::Stats(stats_here(view, shards).await),
-                Ok(NodeRequest::Renew(renewal)) => {
-                    let (answer, granted) = tokio::sync::oneshot::channel();
-                    let _ = controller.send(Input::Renewal(renewal, answer));
-                    NodeReply::Granted(granted.await.ok().flatten())
+                Ok(NodeRequest::Renew(renewal)) => renew(controller, renewal).await,
+                Ok(NodeRequest::RenewWith(renewal, condition)) => {
+                    renew(controller, Renewal { condition, ..renewal }).await
+                }
+                Ok(NodeRequest::SealWithGap(epoch, slots)) => {
+                    let reply = seal_here(view, shards, epoch, &slots).await;
+                    NodeReply::SealedWithGap(reply, view.health.gap.get().copied().unwrap_or_default())
+                }
+                Ok(NodeRequest::Problems) => {
+                    let lacking = view.shards.iter().map(|shard| shard.slots_lacking_copy.get() as u32).sum();
+                    NodeReply::Problems(view.health.problems.lock().clone(), lacking)
+                }
+                Ok(NodeRequest::SafeWithoutMe) => {
+                    NodeReply::SafeWithoutYou(safe_without(view, shards, from).await)
                 }
                 Ok(NodeRequest::Publish(chunk)) => {
                     NodeReply::Published(messages.receive(view, from, chunk).await)
@@ -167,6 +202,25 @@ pub(super) fn node_handler(
             })
         })
     })
+}
+
+async fn renew(controller: &mpsc::UnboundedSender<Input>, renewal: Renewal) -> NodeReply {
+    let (answer, granted) = tokio::sync::oneshot::channel();
+    let _ = controller.send(Input::Renewal(renewal, answer));
+    NodeReply::Granted(granted.await.ok().flatten())
+}
+
+async fn safe_without(view: &NodeView, shards: &[ShardSender], node: NodeId) -> Option<SafeSlots> {
+    let mut safe = SafeSlots { version: view.map().state.version, slots: 0, bytes: 0 };
+    for shard in shards {
+        let (slots, bytes) =
+            shard.ask(move |core| core.slots_safe_without(node, crate::accept::now())).await.ok()?;
+        (safe.slots, safe.bytes) = (safe.slots + slots, safe.bytes + bytes);
+    }
+    let is_healthy = view.health.problems.lock().is_empty()
+        && !view.has_failed_log()
+        && !view.catches_up.load(Ordering::Relaxed);
+    (is_healthy && view.settings().appendonly && view.map().state.version == safe.version).then_some(safe)
 }
 
 /// Has all shards of this node count what they hold. Of one that does not come to it in time, its last count is taken.

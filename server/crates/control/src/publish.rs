@@ -88,7 +88,7 @@ impl Publisher {
                 let incarnation = incarnation_of(&state, self.me, self.process);
                 if let Some(incarnation) = incarnation.filter(|_| !begun) {
                     self.group.has_caught_up().await.map_err(|error| error.to_string())?;
-                    noted_whole = found.begin(&self.shards, incarnation, self.was_member).await?;
+                    noted_whole = found.begin(&self.view, &self.shards, incarnation, self.was_member).await?;
                     begun = true;
                     if !noted_whole {
                         catch_up = CatchUp::new(true, clock::now());
@@ -131,6 +131,14 @@ impl Publisher {
         if !*noted_whole && shards.iter().all(|shard| shard.copies_not_whole.get() == 0) {
             found.note_whole();
             *noted_whole = true;
+        }
+        if *noted_whole && self.view.health.is_repairing.swap(false, Ordering::Relaxed) {
+            let (dir, state) = (self.view.settings().dir.clone(), self.group.state().borrow().clone());
+            tokio::task::spawn_blocking(move || {
+                if let Err(error) = crate::repair::finish(&dir, &state) {
+                    tracing::warn!(%error, "cannot clear the damaged files away; the next start will");
+                }
+            });
         }
         let is_behind = !*noted_whole || shards.iter().any(|shard| shard.copies_behind.get() > 0);
         let catches_up = catch_up.observe(clock::now(), is_behind);

@@ -19,9 +19,14 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
     if is_final { REFUSED } else { 1 }
 }
 
-/// For a panic hook: the refusal to report instead, if a damaged file has caused this thread's panic.
+/// For a panic hook: the refusal to report instead, if a damaged file has caused this thread's panic. A member moves the
+/// file aside and restarts, so this does not return then.
 pub fn behind_panic(panic: &std::panic::PanicHookInfo<'_>) -> Option<anyhow::Error> {
-    carousel_raft::damage_behind_panic(&panic.payload_as_str().unwrap_or("unreadable")).map(Into::into)
+    let error = carousel_raft::damage_behind_panic(&panic.payload_as_str().unwrap_or("unreadable"))?;
+    if crate::repair::move_config_aside(&error) {
+        crate::repair::restart();
+    }
+    Some(error.into())
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The control thread's life.
 
+use crate::repair;
 use std::net::TcpListener;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -29,7 +30,7 @@ use super::entrances::Entrances;
 use super::functions::FunctionStore;
 use super::identity::Identity;
 use super::indexes::IndexStore;
-use super::loading::load_shards;
+use super::loading::{fill_shards, read_disk};
 use super::node_rpc::node_handler;
 use super::publish::Publisher;
 use super::reservation::Reserved;
@@ -147,19 +148,32 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     outlive_others()?;
     let is_directory_new = dir.previous_run().is_none();
     let host = host_to_register(&view.settings());
-    let loaded = load_shards(dir, options, &view, &shards, &mut mailbox, &mut signals).await?;
-    let Some(mut found) = loaded else { return Ok(None) };
+    let Some((mut dir, mut loaded)) =
+        read_disk(dir, options.clone(), &view, &mut mailbox, &mut signals).await?
+    else {
+        return Ok(None);
+    };
+    if loaded.as_ref().is_err_and(|error| repair::damaged_log(&dir, error).is_none()) {
+        return loaded.map(|_| None);
+    }
     let stop = Arc::new(Notify::new());
     let announce = Some(peer_address_to_offer(&view.settings(), host.as_deref()));
-    let options = GroupOptions {
-        announce,
-        secret,
-        tls: view.tls.clone(),
-        ..GroupOptions::new(found.dir().config_dir(), me)
-    };
+    let group_options =
+        GroupOptions { announce, secret, tls: view.tls.clone(), ..GroupOptions::new(dir.config_dir(), me) };
     let (to_controller, inputs) = mpsc::unbounded_channel();
     let usage = Usage::new(&view, &shards);
-    let group = ConfigGroup::open(options, node_handler(&view, &shards, &usage, &to_controller)).await?;
+    let group =
+        repair::open_group(&dir, group_options, node_handler(&view, &shards, &usage, &to_controller)).await?;
+    if let Some(file) = loaded.as_ref().err().and_then(|error| repair::damaged_log(&dir, error))
+        && repair::can_be_refilled(&dir, &group.state().borrow().clone())
+    {
+        repair::move_logs_aside(&mut dir, file)?;
+        let Some(again) = read_disk(dir, options, &view, &mut mailbox, &mut signals).await? else {
+            return Ok(None);
+        };
+        (dir, loaded) = again;
+    }
+    let mut found = fill_shards(dir, loaded?, &view, &shards).await?;
     give_dialer(&shards, &group.dialer());
     // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
     let has_begun = group.has_begun().await;
@@ -186,7 +200,8 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
             shard.send(ToShard::Map { state: state.clone(), incarnation: None });
         }
     } else {
-        found.begin(&shards, Incarnation(0), false).await.map_err(anyhow::Error::msg)?;
+        found.end_sessions_after_loss(&shards).await;
+        found.begin(&view, &shards, Incarnation(0), false).await.map_err(anyhow::Error::msg)?;
     }
     let links = shards.clone();
     let on_link: carousel_peer::listener::OnShardLink =
@@ -225,6 +240,9 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     control.guard_identity(is_directory_new).await;
     control.use_seeds().await;
     tokio::spawn(control.clone().monitor_shards());
+    tokio::spawn(control.clone().watch_problems());
+    tokio::spawn(control.clone().scrub());
+    tokio::spawn(control.clone().refill_when_stuck());
     tokio::spawn(control.usage.clone().run());
     tokio::spawn(control.clone().merge_indexes_when_member());
     tokio::spawn(control.clone().open_abandoned_databases());

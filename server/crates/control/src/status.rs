@@ -24,9 +24,10 @@ const WAY_OUT: &str =
 
 impl Control {
     pub(super) async fn status(&self) -> HealthReport {
-        let (report, failed_logs) = tokio::join!(self.report(), self.failed_logs());
+        let ((report, answering), failed_logs) = tokio::join!(self.report(), self.failed_logs());
         let mut health = HealthReport::from(report);
         health.failed_logs = failed_logs.iter().map(NodeId::to_string).collect();
+        self.add_problems(&mut health, answering, STATS_TIMEOUT).await;
         health
     }
 
@@ -45,7 +46,8 @@ impl Control {
             .collect()
     }
 
-    async fn report(&self) -> StatusReport {
+    /// Also returns the nodes that have answered.
+    async fn report(&self) -> (StatusReport, Vec<NodeId>) {
         let state = self.group.state().borrow().clone();
         let (stats, upgrade) = tokio::join!(self.stats(&state), self.upgrade_note(&state));
         let unreachable = self.group.unreachable().borrow().clone();
@@ -93,7 +95,8 @@ impl Control {
                 .collect(),
             stopped: state.stopped.clone().map(|plan| Stopped { plan: plan.id, reason: plan.reason }),
         };
-        StatusReport { status, read_quorum, replica_lag: replica_lag(&stats), moves }
+        let answering = stats.keys().copied().filter(|node| *node != self.me).chain([self.me]).collect();
+        (StatusReport { status, read_quorum, replica_lag: replica_lag(&stats), moves }, answering)
     }
 
     /// Notes that do not follow from the agreed state alone.

@@ -10,6 +10,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
 use carousel_node::NodeView;
+use carousel_node::health::Problem;
 use carousel_node::liveness::ShardLiveness;
 
 use super::plain;
@@ -57,6 +58,8 @@ pub(super) fn readiness(view: &NodeView) -> Result<(), &'static str> {
         Err("waiting to join a cluster")
     } else if !map.registered || was_member && !map.joined() {
         Err("not registered with the cluster yet")
+    } else if let Some(problem) = own_problem(view) {
+        Err(problem.summary())
     } else if view.catches_up.load(Ordering::Relaxed) {
         Err("catching up with the other nodes")
     } else if view.has_failed_log() {
@@ -64,4 +67,17 @@ pub(super) fn readiness(view: &NodeView) -> Result<(), &'static str> {
     } else {
         Ok(())
     }
+}
+
+/// A broken link counts only for an end that has lost its slots or its lease to it.
+fn own_problem(view: &NodeView) -> Option<Problem> {
+    let map = view.map();
+    let is_blamed =
+        !map.state.is_active(map.me) || view.shards.iter().any(|shard| shard.has_lease.get() == 0);
+    view.health
+        .problems
+        .lock()
+        .iter()
+        .copied()
+        .find(|problem| is_blamed || !matches!(problem, Problem::LinkBroken(_)))
 }

@@ -15,6 +15,8 @@ pub enum CheckpointPlace {
     Log {
         /// Bytes of the log to keep after the cut.
         retention: u64,
+        /// The log goes on in a new segment, so that none of its present files is needed afterwards.
+        replaces_all: bool,
     },
     /// In the directory of a new log that will replace the data on disk.
     Beside {

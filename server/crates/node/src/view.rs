@@ -16,6 +16,7 @@ use carousel_wal::Progress;
 
 use crate::clients::pubsub::PubSub;
 use crate::clients::{ClientRegistry, ClientTracking, Monitors, Pause};
+use crate::health::Health;
 use crate::liveness::Liveness;
 use crate::metrics::rates::RateMeter;
 use crate::metrics::{
@@ -128,6 +129,8 @@ pub struct NodeView {
     hash_seed: AtomicU64,
     /// Its copies may lack acknowledged writes, which their primaries have yet to send.
     pub catches_up: AtomicBool,
+    /// Its disk, its links and its repairs.
+    pub health: Health,
     /// See [`Self::slot_meter`].
     slot_meter: OnceLock<Arc<SlotMeter>>,
 }
@@ -207,6 +210,7 @@ impl NodeView {
             empty_bytes: AtomicU64::new(0),
             hash_seed: AtomicU64::new(0),
             catches_up: AtomicBool::new(false),
+            health: Health::default(),
             slot_meter: OnceLock::new(),
         }
     }
@@ -222,6 +226,14 @@ impl NodeView {
             log.lock().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|log| log.is_behind())
         };
         self.logs.iter().any(is_late)
+    }
+
+    /// For how long the slowest running sync of a log has waited for the disk.
+    pub fn syncing_for(&self) -> std::time::Duration {
+        let times = self.logs.iter().filter_map(|log| {
+            Some(log.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.syncing_for())
+        });
+        times.max().unwrap_or_default()
     }
 
     /// Whether a shard's log has failed for good.

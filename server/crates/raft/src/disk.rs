@@ -15,6 +15,7 @@
 //! | `meta` | `snapshot-meta`, `snapshot` | postcard of `SnapshotMeta`; bytes of [`super::state_machine::Content`] |
 //! | `log` | index | postcard of the entry |
 
+use crate::safeguards::{Safeguards, commits_reached};
 use std::cell::Cell;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -89,6 +90,15 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// The file, if it is not as it was written.
+    pub fn damaged_file(&self) -> Option<&Path> {
+        match self {
+            Self::Database { path, source } => is_damage(source).then_some(path),
+            Self::Damaged { path, .. } => Some(path),
+            Self::Directory { .. } | Self::Start(_) | Self::Format { .. } => None,
+        }
+    }
+
     /// The next start would end the same.
     pub fn is_final(&self) -> bool {
         match self {
@@ -296,12 +306,16 @@ fn open_and_load(dir: &Path, path: &Path) -> Result<(Database, Loaded), OpenErro
         let _ = std::fs::set_permissions(&unfinished, std::fs::Permissions::from_mode(0o600));
         std::fs::rename(&unfinished, path).map_err(directory)?;
     }
-    let database = Database::create(path).map_err(|error| database_error(path, error))?;
+    let mut database = Database::create(path).map_err(|error| database_error(path, error))?;
+    // By itself, redb verifies checksums only after a crash. If this goes back to an earlier commit, the count shows it.
+    database.check_integrity().map_err(|error| database_error(path, error))?;
     // The file's name must be as durable as the first vote in it.
     std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(directory)?;
     let identity = identity(path).map_err(directory)?;
     let mut loaded = load(&database, path)?;
-    note_identity(&database, &identity, &mut loaded).map_err(|error| database_error(path, error))?;
+    let has_gone_back = commits_reached(path) > Some(loaded.commits);
+    note_identity(&database, &identity, has_gone_back, &mut loaded)
+        .map_err(|error| database_error(path, error))?;
     Ok((database, loaded))
 }
 
@@ -315,11 +329,17 @@ fn identity(path: &Path) -> io::Result<Vec<u8>> {
     ))
 }
 
-/// Stores the file's identity. If it held another one, it is a copy of unknown age, and the same commit notes that.
-fn note_identity(database: &Database, identity: &[u8], loaded: &mut Loaded) -> Result<(), redb::Error> {
+/// Stores the file's identity. If it held another one or has lost commits, it is a copy of unknown age, and the same commit notes that.
+fn note_identity(
+    database: &Database,
+    identity: &[u8],
+    has_gone_back: bool,
+    loaded: &mut Loaded,
+) -> Result<(), redb::Error> {
     let write = database.begin_write()?;
     let mut meta = write.open_table(META)?;
-    let is_same = meta.insert("identity", identity)?.map(|stored| stored.value() == identity);
+    let is_same =
+        meta.insert("identity", identity)?.map(|stored| stored.value() == identity && !has_gone_back);
     let is_member =
         loaded.invited == Invited::Yes || (loaded.invited == Invited::No && loaded.vote.is_some());
     if is_same == Some(false) && is_member {
@@ -405,6 +425,7 @@ fn run(
     let mut lazy: Vec<Op> = Vec::new();
     // A failed commit is final: whether it reached the disk is unknown, so nothing after it may be acknowledged.
     let mut failed: Option<String> = None;
+    let mut safeguards = Safeguards::open(path).ok();
     loop {
         let first = if lazy.is_empty() {
             queue.recv().map_err(|_| RecvTimeoutError::Disconnected)
@@ -434,6 +455,9 @@ fn run(
             {
                 tracing::error!(path = %path.display(), %error, "the config group's file cannot be written: this node's vote and log stop here");
                 failed = Some(error.to_string());
+            }
+            if let Some(safeguards) = &mut safeguards {
+                safeguards.note_commit(commits.count());
             }
             commits.set_begun(None);
             answer(batch, snapshots, failed.as_deref());

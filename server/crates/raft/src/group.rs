@@ -206,6 +206,7 @@ impl ConfigGroup {
             refused: reach.refused.subscribe(),
             votes_pending: AtomicUsize::new(0),
             has_resigned: AtomicBool::new(false),
+            defers_until: watch::Sender::new(std::time::Instant::now()),
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(seat.clone().run());
@@ -439,6 +440,25 @@ impl ConfigGroup {
     /// a second, whether that worked or not. A leader that has no other voter to hand over to stays in office.
     pub async fn resign(&self) {
         self.core.seat.resign().await;
+    }
+
+    /// Steps down if one of these members is a voter, and lets the other voters stand first for some time.
+    pub async fn make_way(&self, successors: &[NodeId], time: Duration) {
+        let voters: Vec<_> = self.voters().into_iter().filter(|voter| successors.contains(voter)).collect();
+        if !voters.is_empty() {
+            self.core.seat.defers_until.send_replace(std::time::Instant::now() + time);
+            self.core.seat.hand_over(&voters, "another voter reaches more members").await;
+        }
+    }
+
+    /// For how long the running commit has waited for the disk.
+    pub fn syncing_for(&self) -> Duration {
+        self.core.seat.commits.busy_for()
+    }
+
+    /// The members that this node does not reach, although others do.
+    pub fn broken_links(&self) -> Vec<NodeId> {
+        self.core.reach.broken_links()
     }
 
     #[cfg(test)]

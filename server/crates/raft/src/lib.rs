@@ -31,6 +31,7 @@ mod network;
 mod propose;
 mod reach;
 mod recovery;
+mod safeguards;
 mod seat;
 mod secrecy;
 mod service;

@@ -28,6 +28,8 @@ const PINGS_PER_PERIOD: usize = 8;
 const PING_PERIOD_MAX: Duration = Duration::from_secs(10);
 /// A member not heard for this long is unreachable.
 const SILENCE: Duration = Duration::from_millis(600);
+/// A member that dies is reached by others for less than this after this node has lost it.
+const REACHED_BY_OTHERS: Duration = Duration::from_millis(1500);
 /// Least pause, where a lost connection asks for haste.
 const HASTE_PAUSE: Duration = Duration::from_millis(10);
 
@@ -41,12 +43,38 @@ pub(super) struct Reach {
     pub(super) unreachable: watch::Sender<BTreeSet<NodeId>>,
     /// Those of them whose port refuses connections: their process is gone.
     pub(super) refused: watch::Sender<BTreeSet<NodeId>>,
+    /// For unreachable members: the first and the last time in a row that another member said it reaches them.
+    sightings: watch::Sender<BTreeMap<NodeId, (Instant, Instant)>>,
 }
 
 impl Reach {
     /// All are taken to be reachable until the opposite shows.
     pub(super) fn new() -> Self {
-        Self { unreachable: watch::Sender::default(), refused: watch::Sender::default() }
+        Self {
+            unreachable: watch::Sender::default(),
+            refused: watch::Sender::default(),
+            sightings: watch::Sender::default(),
+        }
+    }
+
+    fn note_sighting(&self, id: NodeId) {
+        let now = Instant::now();
+        self.sightings.send_modify(|all| {
+            all.retain(|_, (_, last)| now < *last + REACHED_BY_OTHERS);
+            all.entry(id).or_insert((now, now)).1 = now;
+        });
+    }
+
+    pub(super) fn broken_links(&self) -> Vec<NodeId> {
+        let is_alive = |&(first, last): &(Instant, Instant)| {
+            last >= first + REACHED_BY_OTHERS && last.elapsed() < REACHED_BY_OTHERS
+        };
+        self.unreachable
+            .borrow()
+            .iter()
+            .copied()
+            .filter(|id| self.sightings.borrow().get(id).is_some_and(is_alive))
+            .collect()
     }
 
     fn set(&self, id: NodeId, unreachable: bool, refused: bool) {
@@ -122,6 +150,7 @@ async fn ping_member(seat: &Seat, id: NodeId, reach: &Reach, identity: &Identity
                 history.asked(id, Some(*before));
                 for (node, address) in found.iter().take(MISSING_MAX) {
                     addresses.suggest(*node, address.clone());
+                    reach.note_sighting(*node);
                 }
             }
             Ok(_) => history.asked(id, None),

@@ -44,6 +44,8 @@ pub(super) struct Seat {
     /// Votes for other nodes that wait for the disk.
     pub(super) votes_pending: AtomicUsize,
     pub(super) has_resigned: AtomicBool,
+    /// Until then it stands after all other voters, because it has left the office to one with better links.
+    pub(super) defers_until: watch::Sender<Instant>,
 }
 
 impl Seat {
@@ -91,8 +93,13 @@ impl Seat {
             && self.votes_pending.load(Ordering::Relaxed) == 0;
         let is_refusing = sight.last_leader == Some(sight.accepted.node_id)
             && self.refused.borrow().contains(&sight.accepted.node_id);
+        let delay = if Instant::now() < *self.defers_until.borrow() { voters.len() } else { 0 };
         View {
-            rank: voters.iter().position(|id| *id == self.me).filter(|_| may_stand).map(|rank| rank as u32),
+            rank: voters
+                .iter()
+                .position(|id| *id == self.me)
+                .filter(|_| may_stand)
+                .map(|rank| (rank + delay) as u32),
             is_alone: voters.len() == 1,
             contact: sight.contact,
             leader: if is_refusing { LeaderState::Refusing } else { sight.leader_state },

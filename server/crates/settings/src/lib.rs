@@ -443,7 +443,14 @@ impl Settings {
 
     /// Whether it takes more to get here from `before` than to publish the values: sockets are to be opened, or logs.
     pub fn takes_work_after(&self, before: &Self) -> bool {
-        !self.listens_as(before) || self.appendonly != before.appendonly
+        !self.listens_as(before)
+            || self.appendonly != before.appendonly
+            || before.syncs_every_write() && !self.syncs_every_write()
+    }
+
+    /// Whether each write is on disk before it is acknowledged.
+    pub fn syncs_every_write(&self) -> bool {
+        self.appendonly && self.appendfsync == AppendFsync::Always
     }
 
     /// Whether the node listens at the same ports and addresses.

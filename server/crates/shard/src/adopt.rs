@@ -114,8 +114,11 @@ impl Shard {
         let replication = self.slots[index].replication_mut();
         let before = replication.role;
         replication.map = (run.epoch, run.recovering);
+        // Records travel apart from maps. If this copy follows a later primary already, the map that names it is on its way.
+        let is_late = replication.followed > run.epoch || replication.history.last_epoch() >= run.epoch;
+        let is_sealed = replication.promised > run.epoch;
         let role = match run.replicas.iter().position(|node| *node == me) {
-            Some(0) if !run.recovering => Role::Primary,
+            Some(0) if !run.recovering && (!is_late || is_planted(Bug::LateMapIsBelieved)) => Role::Primary,
             Some(_) => Role::Replica,
             None => Role::Outside,
         };
@@ -138,6 +141,9 @@ impl Shard {
                     self.drop_copy(slot);
                 }
             }
+        }
+        if role == Role::Primary && is_sealed {
+            self.depose(index);
         }
     }
 

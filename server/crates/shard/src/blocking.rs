@@ -316,6 +316,11 @@ impl Shard {
         self.blocked.postponed.extend(gone);
     }
 
+    /// The slot of each key that clients wait for.
+    pub(crate) fn awaited_slots(&self) -> impl Iterator<Item = SlotId> {
+        self.blocked.queues.keys().map(|place| place.0)
+    }
+
     /// Number of keys that clients wait for.
     pub fn blocking_keys(&self) -> usize {
         self.blocked.queues.len()

@@ -6,17 +6,23 @@
 //! Without a lease, a primary at W >= 2 goes on: a write is proved by its acknowledgements, and a read waits for a
 //! confirmation round (`replication::confirm`). At W = 1 it stops, because a successor needs nobody's promise.
 
+use std::collections::BTreeSet;
+
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::Now;
 use carousel_protocol::SlotId;
 
+use crate::command::OwnedCommand;
 use crate::slot::{Change, Serve};
 use crate::{Refusal, Shard};
 
 const NO_LEASE: &str =
     "CLUSTERDOWN This node's lease has expired, and it cannot confirm that it is still the slot's primary";
 
-/// See the module.
+/// How long after the end of its lease a shard releases the blocked clients of slots that it cannot serve.
+const RELEASE_AFTER_NS: u64 = 1_000_000_000;
+
+/// The lease in force, and the next one.
 pub(crate) struct Lease {
     /// When it ends, on the monotonic clock. A lone node's never does.
     until_ns: u64,
@@ -67,6 +73,21 @@ impl Shard {
         is_only_copy
             || state.recovery_quorum(slot) > 1
                 && (self.serve(slot) != Serve::LeadingReadOnly || self.is_throttled(slot))
+    }
+
+    /// Ends the waits for slots that have probably failed over. A node that is cut off, or whose disk stalls, gets no map that says so.
+    pub(crate) fn release_stranded_waiters(&mut self, now: Now) {
+        if now.mono_ns < self.lease.until_ns.saturating_add(RELEASE_AFTER_NS) {
+            return;
+        }
+        let is_lost =
+            |slot: &SlotId| self.serve(*slot) == Serve::Deposed || !self.serves_without_lease(*slot);
+        let lost: BTreeSet<_> = self.awaited_slots().filter(is_lost).collect();
+        if !lost.is_empty() {
+            let is_stranded = |request: &OwnedCommand| request.slots().iter().any(|slot| lost.contains(slot));
+            self.fail_waiters(|request| is_stranded(request).then(|| Refusal::Unavailable(NO_LEASE.into())));
+            self.turn.news = true;
+        }
     }
 
     /// Without a lease, starts the rounds that replies about these slots will wait for.

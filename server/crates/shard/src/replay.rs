@@ -130,9 +130,7 @@ impl Shard {
     /// in it is whole.
     pub fn begin(&mut self, whole: bool) {
         self.begun = Some(whole);
-        if !whole {
-            self.note_lossy_start();
-        }
+
         for slot in &mut self.slots {
             if let Some(replication) = slot.replication.as_mut() {
                 replication.whole = whole && replication.complete;

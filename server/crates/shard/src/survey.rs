@@ -19,6 +19,8 @@ pub struct Survey {
     pub lag: BTreeMap<NodeId, Lag>,
     /// See [`Shard::replication_bytes`].
     pub bytes: ReplicationBytes,
+    /// See [`Shard::slots_lacking_copy`].
+    pub slots_lacking_copy: usize,
 }
 
 impl Shard {
@@ -29,6 +31,7 @@ impl Shard {
         survey.next_index = indices.end;
         self.shrink_slot_queues(indices.clone());
         self.add_slot_bytes(indices.clone(), &mut survey.bytes);
+        survey.slots_lacking_copy += self.count_lacking_copy(indices.clone(), now);
         self.add_lag(indices, now, &mut survey.lag);
         if survey.next_index == slots {
             self.add_shared_bytes(&mut survey.bytes);

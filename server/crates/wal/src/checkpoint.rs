@@ -39,7 +39,7 @@ pub const CHECKPOINT_HEADER_BYTES: usize = 64;
 
 const MAGIC: &[u8; 8] = b"CAROUCKP";
 /// The payload of the last record.
-const CHECKPOINT_END_BYTES: usize = 48;
+pub(super) const CHECKPOINT_END_BYTES: usize = 48;
 
 /// The beginning of a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,7 +82,7 @@ impl CheckpointHeader {
     }
 
     /// The header, or, where it is intact and of another version, that version. `None`: it is damaged.
-    fn decode(file: &[u8]) -> Option<Result<Self, u32>> {
+    pub(super) fn decode(file: &[u8]) -> Option<Result<Self, u32>> {
         let bytes = file.get(..CHECKPOINT_HEADER_BYTES)?;
         if bytes[..8] != *MAGIC || u32_at(bytes, 60) != crc_fast::crc32_iscsi(&bytes[..60]) {
             return None;
@@ -115,7 +115,7 @@ impl CheckpointEnd {
         bytes
     }
 
-    fn decode(payload: &[u8]) -> Option<Self> {
+    pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         if payload.len() != CHECKPOINT_END_BYTES {
             return None;
         }
@@ -126,7 +126,7 @@ impl CheckpointEnd {
     }
 }
 
-fn checkpoint_name(number: u64) -> PathBuf {
+pub(super) fn checkpoint_name(number: u64) -> PathBuf {
     format!("{number:010}.checkpoint").into()
 }
 
@@ -136,7 +136,7 @@ fn checkpoint_number(name: &str) -> Option<u64> {
 }
 
 /// The numbers of the checkpoints in a log's directory, ascending.
-fn checkpoints<S: Storage>(storage: &S, dir: &Path) -> io::Result<Vec<u64>> {
+pub(super) fn checkpoints<S: Storage>(storage: &S, dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers: Vec<_> = storage.list(dir)?.iter().filter_map(|name| checkpoint_number(name)).collect();
     numbers.sort_unstable();
     Ok(numbers)

@@ -211,6 +211,8 @@ pub struct DataDir<S: Storage> {
     last_end: LastEnd,
     boot_id: Option<String>,
     run: Option<RunRecord>,
+    /// See [`RunRecord::is_synced`].
+    is_synced: bool,
 }
 
 impl<S: Storage> DataDir<S> {
@@ -283,6 +285,7 @@ impl<S: Storage> DataDir<S> {
             last_end,
             boot_id,
             run: None,
+            is_synced: false,
         };
         dir.remove_generations_but(&[layout.generation]).map_err(|error| dir.io_error(error))?;
         Ok(dir)
@@ -427,13 +430,69 @@ impl<S: Storage> DataDir<S> {
         let leaves_torn = !is_logged && self.last_end == LastEnd::OtherBoot;
         let boot_id = self.boot_id.clone().filter(|_| !leaves_torn);
         let state = RunState::Running;
-        self.write_run(RunRecord { incarnation, boot_id, is_logged, is_whole, state, log_ends: None })
+        self.write_run(RunRecord {
+            incarnation,
+            boot_id,
+            is_logged,
+            is_whole,
+            is_synced: self.is_synced,
+            state,
+            log_ends: None,
+        })
     }
 
     /// Records that all copies have caught up, so that they hold all that the node acknowledged. Until then the
     /// restart of a start that was not whole is not whole either.
     pub fn note_whole(&mut self) -> Result<(), DataDirError> {
         self.change_run(|run| run.is_whole = true)
+    }
+
+    /// Sets [`RunRecord::is_synced`] for this process, durably if its run has begun.
+    pub fn note_synced(&mut self, is_synced: bool) -> Result<(), DataDirError> {
+        if self.run.is_some() && self.is_synced != is_synced {
+            self.change_run(|run| run.is_synced = is_synced)?;
+        }
+        self.is_synced = is_synced;
+        Ok(())
+    }
+
+    /// Withdraws [`RunRecord::is_synced`]. On a full disk it removes the record instead, so that the next start assumes the worst.
+    pub fn note_unsynced(&mut self) -> Result<(), DataDirError> {
+        self.note_synced(false).or_else(|_| {
+            let removed = self
+                .storage
+                .remove_file(&self.path.join(RUN_FILE))
+                .and_then(|()| self.storage.sync_dir(&self.path));
+            removed.map_err(|error| self.io_error(error))?;
+            self.run.iter_mut().for_each(|run| run.is_synced = false);
+            self.is_synced = false;
+            Ok(())
+        })
+    }
+
+    /// The directory of the current logs.
+    pub fn logs_dir(&self) -> PathBuf {
+        self.generation_dir(self.layout.generation)
+    }
+
+    /// Moves a member's logs into the directory `to`, with the files that describe them. The member then has no copies.
+    pub fn move_logs(&mut self, to: &Path) -> Result<(), DataDirError> {
+        // Without `run`, only this says that the directory is a member's.
+        self.registration = self.registration.max(Incarnation(1));
+        self.registration_note().write(self.registration)?;
+        // `run` goes first, so that no start counts what an interruption leaves as whole.
+        for from in [self.path.join(RUN_FILE), self.logs_dir(), self.path.join(LAYOUT_FILE)] {
+            let moved = match self.storage.rename(&from, &to.join(from.file_name().expect("just joined"))) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                moved => moved,
+            };
+            let synced =
+                moved.and_then(|()| [to, &self.path].iter().try_for_each(|dir| self.storage.sync_dir(dir)));
+            synced.map_err(|error| self.io_error(error))?;
+        }
+        (self.previous, self.last_end) = (None, LastEnd::OtherBoot);
+        self.layout = find_layout(&self.storage, &self.path, None)?;
+        Ok(())
     }
 
     /// Records that the process keeps a log from now on, or none. One that has not begun its run leaves the record of the one
@@ -502,10 +561,15 @@ impl<S: Storage> DataDir<S> {
             self.storage.remove_dir(&dir)?;
         }
         self.storage.create_dir(&dir)?;
+        // A member that is refilled may have little space, and the first logs must leave some to the others.
+        let room = (self.was_members() && self.layout == Layout::NONE)
+            .then(|| self.storage.room(&dir).ok())
+            .flatten();
+        let share = room.map_or(u64::MAX, |room| room / 4 / u64::from(layout.shards));
         let logs = (0..layout.shards).map(ShardId).map(|shard| {
             let identity = LogIdentity { node: self.node, shard };
             let shard_dir = self.shard_dir(layout.generation, shard);
-            Log::create_from(self.storage.clone(), &shard_dir, identity, self.options, first_segment)
+            Log::create_from(self.storage.clone(), &shard_dir, identity, self.options, first_segment, share)
         });
         Ok(Rewrite { logs: logs.collect::<io::Result<_>>()?, layout, marks })
     }
@@ -571,7 +635,7 @@ impl<S: Storage> RegistrationNote<S> {
 #[derive(Clone, Debug)]
 pub struct ShardLog<S: Storage> {
     storage: S,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     identity: LogIdentity,
     options: LogOptions,
     last_end: LastEnd,

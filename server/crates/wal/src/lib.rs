@@ -7,6 +7,7 @@
 //! - [`transactions`]: which transactions a restart finds complete (pure)
 //! - [`checkpoint`]: the file that lets a log be cut
 //! - [`data_dir`]: versions, lock, generations of logs; [`run`]: what a restart may claim
+//! - [`scrub`]: verifying files in use; [`damaged`]: where a member keeps damaged ones
 //! - `stream`: a long file, written once
 //! - [`storage`]: the file operations all this is made of, on disk and, for tests, in memory
 //!
@@ -23,6 +24,8 @@
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it starts threads")]
 pub mod background;
 pub mod checkpoint;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
+pub mod damaged;
 pub mod data_dir;
 pub mod extent;
 mod facts;
@@ -36,6 +39,8 @@ pub mod recover;
 mod report;
 pub mod run;
 mod scan;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
+pub mod scrub;
 pub mod segment;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod set_aside;
@@ -44,6 +49,7 @@ pub mod storage;
 mod stream;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it runs the thread that syncs")]
 pub mod sync;
+mod synced_mark;
 pub mod transactions;
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ use crate::segment::{
 use crate::spare::{SpareJob, SpareOrder, allocate, has_plenty};
 use crate::storage::{Storage, StorageFile, is_full};
 use crate::sync::{Progress, SYNC_INTERVAL, SyncError, SyncPolicy, Syncer, Unsynced};
+use crate::synced_mark::SyncedMark;
 
 /// The length of a log that nothing is written to.
 const EMPTY_LOG_BYTES: u64 = 4096;
@@ -138,7 +139,11 @@ impl<S: Storage> Cut<S> {
     /// Removes them, the oldest first, so that what a crash leaves has no gaps; returns how many. Blocks.
     pub fn run(self) -> io::Result<usize> {
         for number in &self.segments {
-            self.storage.remove_file(&self.dir.join(segment_name(*number)))?;
+            match self.storage.remove_file(&self.dir.join(segment_name(*number))) {
+                // Its loss may be the reason for the checkpoint.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed?,
+            }
         }
         Ok(self.segments.len())
     }
@@ -164,23 +169,24 @@ impl<F> Segment<F> {
 impl<S: Storage> Log<S> {
     /// Creates an empty log in `dir`, which is created too. Durable when it returns, but for the name of `dir` itself.
     pub fn create(storage: S, dir: &Path, identity: LogIdentity, options: LogOptions) -> io::Result<Self> {
-        Self::create_from(storage, dir, identity, options, FIRST_SEGMENT)
+        Self::create_from(storage, dir, identity, options, FIRST_SEGMENT, u64::MAX)
     }
 
-    /// As [`Self::create`], from the segment of that number on.
+    /// As [`Self::create`], from the segment of that number on. That segment takes at most `share` bytes, if it can be so short.
     pub(super) fn create_from(
         storage: S,
         dir: &Path,
         identity: LogIdentity,
         options: LogOptions,
         number: u64,
+        share: u64,
     ) -> io::Result<Self> {
         storage.create_dir(dir)?;
         let mut salt = [0; 8];
         storage.random(&mut salt)?;
         let salt = u64::from_le_bytes(salt);
         let file = storage.create_file(&dir.join(segment_name(number)))?;
-        let mut capacity = options.segment_bytes;
+        let mut capacity = share.clamp(options.segment_bytes / TIMES_SHORTER_MAX, options.segment_bytes);
         while let Err(error) = file.preallocate(capacity) {
             capacity /= 2;
             if !is_full(&error) || capacity < options.segment_bytes / TIMES_SHORTER_MAX {
@@ -274,7 +280,13 @@ impl<S: Storage> Log<S> {
         on_sync: impl Fn(Result<LogPosition, SyncError>) + Send + 'static,
     ) -> io::Result<Syncer> {
         let name = format!("sync-{}", self.identity.shard);
-        Syncer::start(self.unsynced.clone(), name, policy, interval, on_sync)
+        let mark = SyncedMark::create(&self.storage, &self.dir, self.salt, self.progress().synced());
+        Syncer::start(self.unsynced.clone(), name, policy, interval, move |synced| {
+            if let (Ok(mark), Ok(position)) = (&mark, &synced) {
+                mark.set(*position);
+            }
+            on_sync(synced);
+        })
     }
 
     /// Syncs everything written so far, on this thread. For starts and stops; a serving shard has a [`Syncer`].

@@ -237,6 +237,18 @@ pub enum RecoverError {
 }
 
 impl RecoverError {
+    /// The file that is missing or is not as it was written, or its directory.
+    pub fn damaged_file(&self) -> Option<&Path> {
+        match self {
+            Self::Damaged { file, .. }
+            | Self::DamagedCheckpoint { file, .. }
+            | Self::ShorterThanCheckpoint { file, .. }
+            | Self::NoBeginning { file, .. } => Some(file),
+            Self::NoCheckpoint { dir } => Some(dir),
+            Self::Foreign { .. } | Self::Unsupported { .. } | Self::Content { .. } | Self::Io { .. } => None,
+        }
+    }
+
     /// Whether another try would find the same.
     pub fn is_final(&self) -> bool {
         match self {

@@ -21,6 +21,8 @@ pub struct RunRecord {
     pub is_logged: bool,
     /// Whether all its copies hold all that the node acknowledged.
     pub is_whole: bool,
+    /// All that it acknowledged is on disk: it has had `appendfsync always` throughout, or kept no log and saved everything at its stop.
+    pub is_synced: bool,
     /// How far it came.
     pub state: RunState,
     /// After a clean stop, the generation of its logs, and by shard where they end.
@@ -52,6 +54,7 @@ impl RunRecord {
             .with("boot", self.boot_id.as_deref().unwrap_or_default())
             .with("logged", self.is_logged)
             .with("whole", self.is_whole)
+            .with("synced", self.is_synced)
             .with("state", state);
         let Some((generation, ends)) = &self.log_ends else { return facts.encode() };
         let ends = ends.iter().map(|end| end.0.to_string()).collect::<Vec<_>>().join(",");
@@ -71,6 +74,7 @@ impl RunRecord {
             boot_id: Some(facts.get("boot")?.to_owned()).filter(|id| !id.is_empty()),
             is_logged: facts.parse("logged")?,
             is_whole: facts.parse("whole")?,
+            is_synced: facts.parse("synced").unwrap_or(false),
             state: RunState::ALL.iter().find(|(_, name)| *name == state)?.0,
         })
     }
@@ -183,6 +187,7 @@ mod tests {
             boot_id: Some("b".into()),
             is_logged: true,
             is_whole: true,
+            is_synced: false,
             state,
             log_ends,
         }

@@ -10,6 +10,7 @@ use carousel_protocol::Incarnation;
 
 use crate::checkpoint::Reach;
 use crate::log::{SealedSegment, Segment};
+use crate::record::decode_record;
 use crate::record::{RecordHeader, RecordKind, record_bytes};
 use crate::report::{LastEnd, LogMarks, LogReport, RecoverError, TornEnd, cut_mark, cut_marks};
 use crate::segment::{
@@ -17,6 +18,7 @@ use crate::segment::{
     SegmentHeaderError, scan_records, segment_name, segment_number,
 };
 use crate::storage::{Storage, StorageFile, is_full, write_all_at};
+use crate::synced_mark;
 
 /// Bytes that a repair writes again at a time.
 const SYNC_ANEW_BYTES: u64 = 1 << 20;
@@ -45,6 +47,10 @@ pub(super) struct Scan {
     later_written: u64,
     /// The highest position that the log itself, or its checkpoint, says was synced.
     synced: LogPosition,
+    /// What the file [`synced`](synced_mark) says.
+    marked: LogPosition,
+    /// The last segment that counts ends within a record. Segments are allocated in full, so no torn write does that.
+    is_truncated: bool,
 }
 
 /// The positions at which a segment begins and ends.
@@ -106,6 +112,8 @@ impl Scan {
             later: Evidence::default(),
             later_begins: false,
             later_written: 0,
+            marked: LogPosition(0),
+            is_truncated: false,
             synced: checkpoint.map_or(LogPosition(0), |checkpoint| checkpoint.end.extent.end),
         };
         scan.report.marks.started = checkpoint.and_then(|checkpoint| checkpoint.header.started);
@@ -143,6 +151,7 @@ impl Scan {
         for number in scan.files.behind_gap.clone() {
             scan.look_past_end(&storage.map(&dir.join(segment_name(number))).map_err(io_error)?);
         }
+        scan.marked = synced_mark::read(storage, dir, scan.salt).unwrap_or_default();
         let decided = scan.decide(dir, last_end);
         let end = TornEnd { file: dir.join(segment_name(scan.last_number())), offset: scan.offset };
         if let Some(checkpoint) = checkpoint
@@ -252,6 +261,7 @@ impl Scan {
         self.spans.push(Span { base: header.base, end });
         // If a next segment begins at this end, then nothing is missing and this is forgotten.
         self.behind = Evidence::collect(segment, stopped_at, self.salt);
+        self.is_truncated = self.behind.written && matches!(decode_record(&segment[stopped_at..]), Ok(None));
         Ok(())
     }
 
@@ -314,9 +324,9 @@ impl Scan {
         let is_one_write = beyond.write_ends == 0
             && !self.later_begins
             && u64::from(self.behind.written) + self.later_written <= 1;
-        let is_short = beyond.synced > self.end()
+        let is_short = beyond.synced.max(self.marked) > self.end()
             || match last_end {
-                LastEnd::SameBoot => has_gap || !is_one_write,
+                LastEnd::SameBoot => has_gap || !is_one_write || self.is_truncated,
                 LastEnd::OtherBoot => false,
                 LastEnd::Stopped(end) => self.end() < end,
             };
@@ -357,6 +367,9 @@ impl Scan {
         dir: &Path,
     ) -> io::Result<(Segment<S::File>, VecDeque<SealedSegment>)> {
         let number = self.last_number();
+        if self.marked > self.end() {
+            synced_mark::remove(storage, dir)?;
+        }
         // Earlier versions wrote an index beside each full segment.
         for name in storage.list(dir)? {
             if name.ends_with(".index") {

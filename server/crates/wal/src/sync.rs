@@ -70,6 +70,8 @@ pub struct Progress {
     /// Since when something is written that is not synced, or [`NOTHING`], and when the last good sync began, in ms on `clock`.
     unsynced_since_ms: AtomicU64,
     synced_at_ms: AtomicU64,
+    /// When the running sync began, or [`NOTHING`].
+    syncing_since_ms: AtomicU64,
     clock: Instant,
     stop: AtomicBool,
     /// The thread waits without a time limit and wants to hear of a write.
@@ -89,6 +91,7 @@ impl Progress {
             policy: AtomicU8::new(SyncPolicy::EverySecond as u8),
             unsynced_since_ms: AtomicU64::new(NOTHING),
             synced_at_ms: AtomicU64::new(0),
+            syncing_since_ms: AtomicU64::new(NOTHING),
             clock: Instant::now(),
             stop: AtomicBool::new(false),
             idle: AtomicBool::new(false),
@@ -112,6 +115,11 @@ impl Progress {
     /// The end of what is known to be on stable storage.
     pub fn synced(&self) -> LogPosition {
         LogPosition(self.synced.load(Ordering::SeqCst))
+    }
+
+    /// For how long the running sync has waited for the disk.
+    pub fn syncing_for(&self) -> Duration {
+        Duration::from_millis(self.now_ms().saturating_sub(self.syncing_since_ms.load(Ordering::Relaxed)))
     }
 
     /// Whether a sync has failed.
@@ -270,7 +278,10 @@ impl<S: Storage> Unsynced<S> {
     pub(super) fn sync(&self) -> Result<LogPosition, SyncError> {
         let synced = {
             let _syncing = self.syncing.lock().expect("nothing panics during a sync");
-            self.sync_alone()
+            self.progress.syncing_since_ms.store(self.progress.now_ms(), Ordering::Relaxed);
+            let synced = self.sync_alone();
+            self.progress.syncing_since_ms.store(NOTHING, Ordering::Relaxed);
+            synced
         };
         self.progress.wake();
         synced

@@ -51,6 +51,8 @@ pub enum Feature {
     Balance,
     /// Batches of any requests on proxy links, several at a time.
     Relay,
+    /// Reports of disks and links in renewals and seals, and the repair of damaged logs.
+    Healing,
 }
 
 impl Feature {
@@ -70,7 +72,7 @@ impl Feature {
             | Self::Extensions
             | Self::Search
             | Self::Balance => 5,
-            Self::Relay => 6,
+            Self::Relay | Self::Healing => 6,
         }
     }
 
@@ -92,6 +94,7 @@ impl Feature {
             Self::Feed => "Feeds, cuts and standbys",
             Self::Search => "Search indexes",
             Self::Relay => "Relayed batches",
+            Self::Healing => "Repairs of damaged files",
             Self::Balance => "Reports of load and size",
             Self::Extensions => "JSON and the probabilistic types",
         }

@@ -1,13 +1,19 @@
 //! Failure detection, on the config leader: a shard is down when it has not renewed its lease for a whole period.
 //!
+//! A node that is [unfit](super::fitness) gets no lease while it is the primary of slots that a fit copy can take. After a whole
+//! period, those slots fail over in the same way.
+//!
 //! Safety never depends on it. A wrong suspicion costs a recovery, which may choose the same primary again.
 
 use std::collections::BTreeMap;
 
 use carousel_protocol::{Incarnation, NodeId, ShardId, SlotId, SlotRun};
 
+use super::fitness::Fitness;
 use super::{MS, Purpose, Renewal, Step};
 use crate::config::{ClusterState, ConfigCommand, MemberStatus, SlotRange};
+use crate::planted::{Bug, is_planted};
+use crate::quorum::{effective, seal_reports};
 
 /// Extra time for a node that has just joined to send its first renewal.
 const JOIN_GRACE_NS: u64 = 2_000 * MS;
@@ -24,6 +30,7 @@ pub(super) struct Detector {
     /// When this process last resumed after a pause of its own.
     resumed_ns: u64,
     nodes: BTreeMap<NodeId, Watched>,
+    pub(super) fitness: Fitness,
 }
 
 #[derive(Default)]
@@ -36,6 +43,8 @@ struct Watched {
     failed_shards: BTreeMap<ShardId, u64>,
     /// Since when all its shards have renewed without a gap, in its present status.
     healthy_since_ns: Option<u64>,
+    /// Since when its lease is withheld because it is unfit.
+    withheld_since_ns: Option<u64>,
     is_proposing: bool,
 }
 
@@ -47,10 +56,26 @@ fn shard_of(state: &ClusterState, node: NodeId, slot: SlotId) -> ShardId {
     ShardId::of_slot(slot, state.members.get(&node).map_or(1, |member| member.spec.shards))
 }
 
+/// The node's primary slots that have replicas and are not recovering.
+fn slots_of(node: NodeId, state: &ClusterState) -> impl Iterator<Item = (&SlotRun, SlotId)> {
+    let runs = state
+        .slots
+        .runs()
+        .iter()
+        .filter(move |run| run.primary() == node && !run.recovering && run.replicas.len() > 1);
+    runs.flat_map(|run| run.slots().map(move |slot| (run, slot)))
+}
+
 impl Detector {
     pub(super) fn new(predecessor_silent_since_ns: u64, step: &Step<'_>) -> Self {
         let nodes = step.state.members.keys().map(|node| (*node, Watched::default())).collect();
-        Self { predecessor_silent_since_ns, listening_since_ns: step.now_ns, resumed_ns: 0, nodes }
+        Self {
+            predecessor_silent_since_ns,
+            listening_since_ns: step.now_ns,
+            resumed_ns: 0,
+            nodes,
+            fitness: Fitness::default(),
+        }
     }
 
     /// This process was paused, so the silence of others says nothing about them.
@@ -87,7 +112,27 @@ impl Detector {
         let since_ns = watched.healthy_since_ns.filter(|_| !was_silent).unwrap_or(now_ns);
         watched.healthy_since_ns = renewal.failed_shards.is_empty().then_some(since_ns);
         (watched.heard_ns, watched.expected_ns) = (Some(now_ns), 0);
+        self.fitness.heard(node, &renewal.condition, step);
         was_silent
+    }
+
+    /// Decides whose leases are withheld.
+    pub(super) fn review_fitness(&mut self, step: &Step<'_>) {
+        let mut fitness = std::mem::take(&mut self.fitness);
+        fitness.review(|node| self.is_heard(node, step), step);
+        self.fitness = fitness;
+        for &node in step.state.members.keys() {
+            let is_unfit = self.fitness.is_unfit(node) && !is_planted(Bug::UnfitPrimaryStays);
+            let must_yield = is_unfit
+                && slots_of(node, step.state).any(|(run, slot)| self.has_fit_successor(run, slot, step));
+            let watched = self.nodes.get_mut(&node).expect("every member is watched");
+            watched.withheld_since_ns = must_yield.then(|| watched.withheld_since_ns.unwrap_or(step.now_ns));
+            watched.healthy_since_ns.take_if(|_| is_unfit);
+        }
+    }
+
+    pub(super) fn withholds_lease(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|watched| watched.withheld_since_ns.is_some())
     }
 
     /// When a shard of the node counts as down unless it renews first; without `shard`, the node as a whole.
@@ -160,26 +205,52 @@ impl Detector {
         step: &Step<'_>,
     ) -> Option<ConfigCommand> {
         let health = step.state.health_of(node);
-        if time_ns >= self.first_deadline_ns(node, step) {
-            let led = step.state.slots.runs().iter().filter(|run| run.primary() == node);
-            let slots = led.filter(|run| !run.recovering && run.replicas.len() > 1).flat_map(|run| {
-                run.slots().filter(move |slot| {
-                    self.is_down(node, *slot, time_ns, step) && self.has_successor(run, *slot, step)
-                })
+        let watched = &self.nodes[&node];
+        let must_yield = watched
+            .withheld_since_ns
+            .is_some_and(|since_ns| time_ns >= since_ns.max(self.resumed_ns) + lease_ns(step.state, node));
+        if must_yield || time_ns >= self.first_deadline_ns(node, step) {
+            let slots = slots_of(node, step.state).filter(|&(run, slot)| {
+                match self.is_down(node, slot, time_ns, step) {
+                    true => self.has_successor(run, slot, step),
+                    false => must_yield && self.has_fit_successor(run, slot, step),
+                }
             });
-            let slots = SlotRange::covering(slots);
+            let slots = SlotRange::covering(slots.map(|(_, slot)| slot));
             let is_news = !slots.is_empty() || health.status == MemberStatus::Active;
             return is_news.then_some(ConfigCommand::Suspect { node, incarnation, slots });
         }
-        let watched = &self.nodes[&node];
         let healthy_ns = watched.heard_ns?.saturating_sub(watched.healthy_since_ns?);
         match health.status {
-            MemberStatus::Standby => (healthy_ns >= STANDBY_NS << health.failures.min(STANDBY_DOUBLINGS_MAX))
-                .then_some(ConfigCommand::Resume { node, incarnation }),
+            MemberStatus::Standby => (healthy_ns >= STANDBY_NS << health.failures.min(STANDBY_DOUBLINGS_MAX)
+                && self.fitness.is_ready(node))
+            .then_some(ConfigCommand::Resume { node, incarnation }),
             MemberStatus::Active => (health.failures > 0 && healthy_ns >= STABLE_NS)
                 .then_some(ConfigCommand::ResetFailures { node, incarnation }),
             MemberStatus::Draining => None,
         }
+    }
+
+    /// Whether a fit replica could be chosen and commit writes. If not, the slot stays with its unfit primary, which serves reads at least.
+    fn has_fit_successor(&self, run: &SlotRun, slot: SlotId, step: &Step<'_>) -> bool {
+        let (state, fitness, copies) = (step.state, &self.fitness, run.replicas.len());
+        let storing = || {
+            run.replicas
+                .iter()
+                .copied()
+                .filter(|node| self.is_up(*node, slot, step) && !fitness.has_fault(*node))
+        };
+        let whole = || storing().filter(|node| !fitness.lacks_writes(*node));
+        let reports = match fitness.has_fault(run.primary()) && state.allows_lossy_failover(slot) {
+            true => 1,
+            false => seal_reports(copies, state.recovery_quorum(slot)),
+        };
+        whole().filter(|node| !fitness.is_unfit(*node)).any(|successor| {
+            let is_linked = |node: &NodeId| fitness.are_linked(successor, *node);
+            // A primary that does not reach the successor is ahead of it, and would be chosen again.
+            whole().filter(|node| *node != run.primary() || is_linked(node)).count() >= reports
+                && storing().filter(is_linked).count() >= effective(state.write_quorum, copies)
+        })
     }
 
     /// Whether enough replicas are up to recover the slot and commit writes. If not, it stays with its primary, which

@@ -91,7 +91,9 @@ impl Leader {
     pub(super) fn round_ended(&mut self, is_confirmed: bool, local: &LocalNode, step: &mut Step<'_>) {
         let Some(renewals) = self.round.take() else { return };
         let may_grant = is_confirmed || is_planted(Bug::GrantWithoutMajority);
+        self.detector.review_fitness(step);
         for (ticket, renewal) in renewals {
+            let may_grant = may_grant && !self.detector.withholds_lease(renewal.node);
             let grant = if may_grant { self.grants.grant(renewal, step) } else { None };
             step.actions.push(Action::Answer { ticket, grant });
         }
@@ -101,6 +103,10 @@ impl Leader {
             self.repair.judge(&self.detector, local.repair_delay_ms, self.confirmed_ns, step);
             self.stand_ins.judge(&self.detector, self.confirmed_ns, step);
         }
+    }
+
+    pub(super) fn better_leaders(&self) -> Vec<NodeId> {
+        self.detector.fitness.better_leaders()
     }
 
     pub(super) fn health_answered(&mut self, node: NodeId) {

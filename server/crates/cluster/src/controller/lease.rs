@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use carousel_protocol::{Incarnation, NodeId, ShardId, SlotId, SlotRun};
 
 use super::{Action, Grant, LocalNode, MS, Renewal, Step, incarnation_of};
+use super::{Condition, Fault, STALL_NS};
 use crate::config::ClusterState;
+use crate::config::Feature;
 
 /// Renewals per lease period.
 const RENEWALS: u64 = 4;
@@ -24,16 +26,19 @@ pub(super) struct Renewer {
     next_ns: u64,
     /// Until a renewal is granted: when it is repeated, and the wait before that.
     retry: Option<(u64, u64)>,
+    /// The version of a grant whose state has not arrived, and the time of that grant.
+    awaited: Option<(u64, u64)>,
 }
 
 impl Renewer {
     pub(super) fn follow(&mut self, leader: Option<NodeId>) {
         if leader != self.leader {
-            *self = Self { leader, ..Self::default() };
+            *self = Self { leader, awaited: self.awaited, ..Self::default() };
         }
     }
 
     pub(super) fn poll(&mut self, local: &LocalNode, step: &mut Step<'_>) {
+        self.awaited.take_if(|(version, _)| *version <= step.state.version);
         let node = local.spec.id;
         let (Some(to), Some(incarnation)) =
             (self.leader, incarnation_of(step.state, node, local.spec.process))
@@ -41,7 +46,8 @@ impl Renewer {
             return;
         };
         if step.has_reached(self.due_ns()) {
-            let renewal = Renewal { node, incarnation, failed_shards: local.failed_shards.clone() };
+            let (failed_shards, condition) = (local.failed_shards.clone(), self.condition(local, step));
+            let renewal = Renewal { node, incarnation, failed_shards, condition };
             step.actions.push(Action::Renew { to, sent_ns: step.now_ns, renewal });
             let lease_ms = step.state.health_of(node).lease_ms.min(local.lease_ms);
             self.next_ns = step.now_ns + u64::from(lease_ms) * MS / RENEWALS;
@@ -52,6 +58,18 @@ impl Renewer {
         }
     }
 
+    fn condition(&self, local: &LocalNode, step: &Step<'_>) -> Condition {
+        if !step.state.supports(Feature::Healing) {
+            return Condition::default();
+        }
+        let fault = local.condition.fault.or(self.is_map_outdated(step.now_ns).then_some(Fault::MapOutdated));
+        Condition { fault, unreachable: step.unreachable.clone(), ..local.condition }
+    }
+
+    pub(super) fn is_map_outdated(&self, now_ns: u64) -> bool {
+        self.awaited.is_some_and(|(_, since_ns)| now_ns >= since_ns + STALL_NS)
+    }
+
     fn due_ns(&self) -> u64 {
         self.retry.map_or(self.next_ns, |(at_ns, _)| at_ns)
     }
@@ -59,6 +77,7 @@ impl Renewer {
     /// Passes a grant on to the shards.
     pub(super) fn granted(&mut self, sent_ns: u64, grant: Grant, step: &mut Step<'_>) {
         self.retry = None;
+        self.awaited.get_or_insert((grant.version, step.now_ns));
         let until_ns = sent_ns + u64::from(grant.lease_ms) * MS;
         step.actions.push(Action::Lease { version: grant.version, until_ns, except: grant.except });
     }
@@ -93,7 +112,7 @@ impl Grants {
 
     /// Grants a lease to a registered process. A majority must have confirmed this leader since the renewal arrived.
     pub(super) fn grant(&mut self, renewal: Renewal, step: &Step<'_>) -> Option<Grant> {
-        let Renewal { node, incarnation, failed_shards } = renewal;
+        let Renewal { node, incarnation, failed_shards, .. } = renewal;
         step.state.members.get(&node).filter(|member| member.incarnation == incarnation)?;
         let lease_ms = step.state.health_of(node).lease_ms;
         let granted = self.nodes.entry(node).or_default();

@@ -7,6 +7,7 @@ use carousel_protocol::{Epoch, Incarnation, NodeId, Position, ShardId, SlotId};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, SlotRange};
+use crate::successor::Gap;
 
 /// Something that the controller must know.
 #[derive(Clone, Debug)]
@@ -107,6 +108,11 @@ pub enum Action {
         /// The request.
         renewal: Renewal,
     },
+    /// Give up the config group's leadership, if one of these members is a voter.
+    Resign {
+        /// Members that reach more nodes than this one.
+        successors: Vec<NodeId>,
+    },
     /// Answer an [`Event::Renewal`].
     Answer {
         /// From the event.
@@ -188,6 +194,33 @@ pub struct Renewal {
     pub incarnation: Incarnation,
     /// Its shards that need no lease because they have failed, in order.
     pub failed_shards: Vec<ShardId>,
+    /// Its disk and its links. Older peer protocols lack this, so it is sent beside the renewal.
+    #[serde(skip)]
+    pub condition: Condition,
+}
+
+/// What a node says of its ability to be a primary. The default is that of a healthy node.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Condition {
+    /// What keeps it from storing writes.
+    pub fault: Option<Fault>,
+    /// Members that it does not reach.
+    pub unreachable: BTreeSet<NodeId>,
+    /// Some of its copies are not whole.
+    pub lacks_writes: bool,
+    /// Some of its copies have not caught up with a primary that is up.
+    pub is_behind: bool,
+}
+
+/// Why a running node cannot serve as a primary, apart from its links.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Fault {
+    /// A log has no space.
+    DiskFull,
+    /// A sync does not return.
+    DiskStalled,
+    /// It has not applied a state that the config leader had long ago.
+    MapOutdated,
 }
 
 /// A lease. It runs from the time at which its holder sent the renewal.
@@ -208,6 +241,9 @@ pub struct SealReply {
     pub incarnation: Incarnation,
     /// The slots that it has sealed.
     pub reports: Vec<SlotReport>,
+    /// What its copies that are not whole may lack. Older peer protocols lack this, so it is sent beside the reply.
+    #[serde(skip)]
+    pub gap: Gap,
 }
 
 /// The position of a node's copy of a slot.

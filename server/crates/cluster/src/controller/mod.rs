@@ -8,6 +8,7 @@
 //! may differ by up to a tenth.
 
 mod detector;
+mod fitness;
 mod leader;
 mod lease;
 mod messages;
@@ -27,7 +28,8 @@ use carousel_protocol::{Incarnation, NodeId, ShardId};
 use self::leader::Leader;
 use self::lease::Renewer;
 pub use self::messages::{
-    Action, Event, Grant, Leadership, Purpose, ReadyChange, Renewal, SealReply, SlotReport, Ticket,
+    Action, Condition, Event, Fault, Grant, Leadership, Purpose, ReadyChange, Renewal, SealReply, SlotReport,
+    Ticket,
 };
 use self::proposals::Proposer;
 use self::registration::Registration;
@@ -35,6 +37,12 @@ use crate::config::{ClusterState, ConfigCommand, MemberSpec};
 
 /// A millisecond in nanoseconds.
 const MS: u64 = 1_000_000;
+
+/// How long a sync, or the arrival of a state, may take before that is a [`Fault`].
+pub const STALL_NS: u64 = 3_000 * MS;
+
+/// Least time between two resignations of a node. If all voters lack some link, the leadership must not keep moving.
+pub const RESIGN_PAUSE_NS: u64 = 10_000 * MS;
 
 /// What the node says of itself now.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,6 +63,8 @@ pub struct LocalNode {
     pub repair_delay_ms: u64,
     /// Shards that have hung or whose log has failed, in order. Their leases are not renewed.
     pub failed_shards: Vec<ShardId>,
+    /// Its disk and its copies. The controller adds the unreachable members and an outdated map.
+    pub condition: Condition,
 }
 
 /// The incarnation of the process `process` of `node`, if `state` has it registered.
@@ -70,6 +80,7 @@ pub struct Controller {
     renewer: Renewer,
     proposer: Proposer,
     leader: Option<Leader>,
+    may_resign_ns: u64,
     wake_ns: u64,
 }
 
@@ -106,6 +117,7 @@ impl Controller {
             renewer: Renewer::default(),
             proposer: Proposer::default(),
             leader: None,
+            may_resign_ns: 0,
             wake_ns: 0,
         }
     }
@@ -113,6 +125,11 @@ impl Controller {
     /// When [`Event::Tick`] is due, unless another event comes first. `u64::MAX` for never.
     pub fn wake_ns(&self) -> u64 {
         self.wake_ns
+    }
+
+    /// Whether this node has [`Fault::MapOutdated`].
+    pub fn is_map_outdated(&self, now_ns: u64) -> bool {
+        self.renewer.is_map_outdated(now_ns)
     }
 
     /// Handles one event, and appends what the driver must do.
@@ -179,6 +196,11 @@ impl Controller {
             }
             (Event::LeaderConfirmed { term, is_confirmed }, Some(leader)) if leader.term() == term => {
                 leader.round_ended(is_confirmed, local, step);
+                let successors = leader.better_leaders();
+                if !successors.is_empty() && now_ns >= self.may_resign_ns {
+                    self.may_resign_ns = now_ns + RESIGN_PAUSE_NS;
+                    step.actions.push(Action::Resign { successors });
+                }
             }
             (Event::Sealed { node, epoch, reply }, Some(leader)) => leader.sealed(node, epoch, reply),
             (Event::LeaderConfirmed { .. } | Event::Sealed { .. }, _) => {}

@@ -18,6 +18,7 @@ use crate::moves::make_primary;
 use crate::planted::{Bug, is_planted};
 use crate::quorum::effective;
 use crate::spread::Spread;
+use crate::successor::has_all_committed;
 use crate::successor::{Choice, Report, choose, most_advanced};
 
 /// How long a member that is up may take to seal when the other reports are enough.
@@ -117,7 +118,7 @@ impl Recovery {
             return;
         };
         for SlotReport { slot, copy, whole } in reply.reports {
-            self.reports.entry(slot).or_default().push(Report { node, copy, whole });
+            self.reports.entry(slot).or_default().push(Report { node, copy, whole, gap: reply.gap });
         }
         seal.has_enough = recovering(state).all(|run| {
             run.slots().all(|slot| {
@@ -224,7 +225,10 @@ impl Seal {
     fn is_over(&self, grants: &Grants, detector: &Detector, step: &mut Step<'_>) -> bool {
         let fence_ns =
             recovering(&self.state).map(|run| grants.fence_ns(&self.state, run)).max().unwrap_or(0);
-        let may_answer = |node: &NodeId| step.now_ns < detector.first_deadline_ns(*node, step);
+        let may_answer = |node: &NodeId| {
+            step.now_ns < detector.first_deadline_ns(*node, step)
+                && !(self.has_enough && detector.fitness.has_fault(*node))
+        };
         let patience_ns = match (self.unanswered.iter().any(may_answer), self.has_enough) {
             (false, true) => 0,
             // A node with one failed shard still answers for its other shards.
@@ -246,17 +250,27 @@ fn decide(
     detector: &Detector,
     step: &Step<'_>,
 ) -> Option<Decision> {
-    // Among equal copies the set's order decides, but a draining node comes last.
+    // Among equal copies the set's order decides, but draining and unfit nodes come last.
     let mut order = run.replicas.clone();
-    order.sort_by_key(|node| state.health_of(*node).status == MemberStatus::Draining);
+    let is_unfit = |node: NodeId| detector.fitness.is_unfit(node);
+    order.sort_by_key(|node| (is_unfit(*node), state.health_of(*node).status == MemberStatus::Draining));
     let has_reported = |node: &NodeId| reports.iter().any(|report| report.node == *node);
-    let others_are_down =
-        || order.iter().all(|node| has_reported(node) || detector.is_down(*node, slot, step.now_ns, step));
+    let is_down =
+        |node: NodeId| detector.is_down(node, slot, step.now_ns, step) || detector.fitness.has_fault(node);
+    let others_are_down = || order.iter().all(|node| has_reported(node) || is_down(*node));
     let is_forced = state.forced.contains(slot);
     if is_forced && !others_are_down() {
         return None;
     }
     let (primary, is_lossy) = match choose(&order, state.recovery_quorum(slot), reports) {
+        // What only an unfit node has beyond a seal quorum was never committed.
+        Choice::Successor { node, loss_possible: false } if is_unfit(node) => {
+            let can_lead = |other: &NodeId| {
+                !is_unfit(*other) && has_all_committed(*other, &order, state.recovery_quorum(slot), reports)
+            };
+            let fit: Vec<_> = order.iter().copied().filter(can_lead).collect();
+            (most_advanced(&fit, reports).unwrap_or(node), false)
+        }
         Choice::Successor { node, loss_possible } => (node, loss_possible),
         Choice::Wait { .. } if is_planted(Bug::RecoveryWithoutQuorum) => {
             (most_advanced(&order, reports)?, false)
@@ -283,7 +297,10 @@ fn decide(
     };
     // A primary that can keep its slot does.
     let best = whole_copy(primary).filter(|_| primary != run.primary() && !is_lossy);
-    let equals =
-        replicas.iter().copied().filter(|node| best.is_some() && whole_copy(*node) == best).collect();
+    let equals = replicas
+        .iter()
+        .copied()
+        .filter(|node| best.is_some() && whole_copy(*node) == best && !is_unfit(*node))
+        .collect();
     Some(Decision { replicas, equals, is_lossy })
 }

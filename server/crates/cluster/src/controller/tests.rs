@@ -15,6 +15,7 @@ struct Rig {
     now_ms: u64,
     /// Nodes that renew and seal, with their failed shards.
     running: Vec<(u8, Vec<ShardId>)>,
+    conditions: [Condition; 3],
     has_majority: bool,
     /// Until when node 1 may use its last lease.
     lease_until_ms: u64,
@@ -30,6 +31,7 @@ fn local_node() -> LocalNode {
         hostname: String::new(),
         repair_delay_ms: 0,
         failed_shards: Vec::new(),
+        condition: Default::default(),
     }
 }
 
@@ -38,7 +40,15 @@ impl Rig {
         let state = cluster_of_three(write_quorum);
         let controller = Controller::new(Arc::new(state.clone()));
         let running = (1..=3).map(|n| (n, Vec::new())).collect();
-        let mut rig = Self { controller, state, now_ms: 0, running, has_majority: true, lease_until_ms: 0 };
+        let mut rig = Self {
+            controller,
+            state,
+            now_ms: 0,
+            running,
+            conditions: Default::default(),
+            has_majority: true,
+            lease_until_ms: 0,
+        };
         rig.send(Event::Leadership(Some(Leadership { term: 1, predecessor_silent_since_ns: 0 })));
         rig.run(3_000);
         rig
@@ -74,7 +84,11 @@ impl Rig {
                 let reports = slots.iter().flat_map(|range| range.slots());
                 let reports = reports.map(|slot| SlotReport { slot, copy, whole: true }).collect();
                 let answers = self.running.iter().any(|(n, failed)| node(*n) == to && failed.is_empty());
-                let reply = answers.then_some(SealReply { incarnation: Incarnation(1), reports });
+                let reply = answers.then_some(SealReply {
+                    incarnation: Incarnation(1),
+                    reports,
+                    gap: Default::default(),
+                });
                 events.push_back(Event::Sealed { node: to, epoch, reply });
             }
             _ => {}
@@ -86,7 +100,12 @@ impl Rig {
             self.now_ms += 1;
             for (n, failed_shards) in self.running.clone() {
                 if self.now_ms.is_multiple_of(150) {
-                    let renewal = Renewal { node: node(n), incarnation: Incarnation(1), failed_shards };
+                    let renewal = Renewal {
+                        node: node(n),
+                        incarnation: Incarnation(1),
+                        failed_shards,
+                        condition: self.conditions[usize::from(n) - 1].clone(),
+                    };
                     self.send(Event::Renewal { ticket: Ticket(n.into()), renewal });
                 }
             }
@@ -196,4 +215,45 @@ fn a_renewal_of_a_long_lease_is_repeated_until_it_is_granted() {
     let grant = Grant { version: 1, lease_ms: LEASE_MS, except: Vec::new() };
     assert!(!renews(2_000, Event::Granted { sent_ns: 1_750 * MS, grant }));
     assert!(!renews(901_749, Event::Tick) && renews(901_750, Event::Tick));
+}
+
+#[test]
+fn a_node_with_a_fault_loses_its_slots_and_resumes_when_it_is_well_and_has_caught_up() {
+    let mut rig = Rig::new(2);
+    rig.conditions[0].fault = Some(Fault::DiskFull);
+    assert!(rig.time_until(|state| primary(state, 0) != node(1)) <= 1_000);
+    assert!(rig.now_ms > rig.lease_until_ms && rig.state.losses.is_empty());
+    rig.run(10_000);
+    assert!(!rig.state.is_active(node(1)));
+    rig.conditions[0] = Condition { is_behind: true, ..Condition::default() };
+    rig.run(10_000);
+    assert!(!rig.state.is_active(node(1)));
+    rig.conditions[0].is_behind = false;
+    assert!(rig.time_until(|state| state.is_active(node(1))) <= 200);
+}
+
+#[test]
+fn an_unfit_node_keeps_its_slots_and_its_lease_if_no_copy_would_do_better() {
+    let full = Condition { fault: Some(Fault::DiskFull), ..Condition::default() };
+    for second in [full.clone(), Condition { lacks_writes: true, ..Condition::default() }] {
+        let mut rig = Rig::new(2);
+        let before = rig.state.clone();
+        rig.conditions = [full.clone(), second, Condition::default()];
+        rig.run(5_000);
+        assert_eq!(rig.state, before);
+        assert!(rig.lease_until_ms > rig.now_ms);
+    }
+}
+
+#[test]
+fn both_ends_of_a_flapping_link_fail_over_once() {
+    let mut rig = Rig::new(2);
+    for _ in 0..20 {
+        rig.conditions[0].unreachable = [node(2)].into();
+        rig.run(1_500);
+        rig.conditions[0].unreachable.clear();
+        rig.run(1_500);
+        assert!(rig.state.slots.runs().iter().all(|run| run.primary() == node(3) || run.replicas.len() < 3));
+    }
+    assert_eq!([1, 3].map(|n| rig.state.health_of(node(n)).failures), [1, 0]);
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use carousel_control::has_write_quorum;
+use carousel_node::health::Problem;
 use carousel_node::metrics::Totals;
 use carousel_node::{CAROUSEL_VERSION, MapView, NodeView};
 use carousel_protocol::{SlotId, SlotRun};
@@ -36,6 +37,7 @@ const COMMIT_BOUNDS: [(u64, &str); 16] = [
 pub(super) fn write(out: &mut Exposition, view: &NodeView, totals: &Totals) {
     let map = view.map();
     node(out, view, &map, totals);
+    health(out, view, totals);
     indexes(out, view);
     if map.joined() {
         slots(out, &map);
@@ -43,6 +45,24 @@ pub(super) fn write(out: &mut Exposition, view: &NodeView, totals: &Totals) {
         leases(out, view, &map);
         moves(out, &map, totals);
     }
+}
+
+fn health(out: &mut Exposition, view: &NodeView, totals: &Totals) {
+    let problems = view.health.problems.lock().clone();
+    let mut family = out.gauges("carousel_problem", "1 while this node has a problem of this kind.");
+    for kind in Problem::KINDS.map(Problem::kind) {
+        family.sample(&[("kind", kind)], u8::from(problems.iter().any(|problem| problem.kind() == kind)));
+    }
+    out.gauge(
+        "carousel_slots_lacking_copy",
+        "Primary slots of this node with fewer current copies than they should have.",
+        totals.slots_lacking_copy,
+    );
+    out.counter(
+        "carousel_damaged_files_total",
+        "Damaged files that a new checkpoint has replaced.",
+        view.health.replaced_files.load(Ordering::Relaxed),
+    );
 }
 
 fn indexes(out: &mut Exposition, view: &NodeView) {

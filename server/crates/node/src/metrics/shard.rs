@@ -155,6 +155,8 @@ metrics! {
         copies_not_whole,
         /// Copies that have not caught up with their primary. All of them, until the shard knows that its process is registered.
         copies_behind,
+        /// Primary slots with fewer current copies than the cluster wants.
+        slots_lacking_copy,
         /// Keys in the slots that it leads: what clients see.
         keys_led,
         /// Bytes of memory of all copies that it holds.

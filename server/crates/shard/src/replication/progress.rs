@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use carousel_cluster::config::{MemberStatus, SlotRange};
+use carousel_cluster::controller::STALL_NS;
 use carousel_commands::Now;
 use carousel_protocol::{NodeId, Seq, SlotId, SlotRun};
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
+use crate::slot::Lead;
 use crate::slot::{Follower, FollowerState, Role, Serve, Slot};
 
 /// A confirmation of a new W is repeated after this time, until the agreed state has it.
@@ -130,6 +132,47 @@ impl Shard {
         }
     }
 
+    /// The number of primary slots with fewer current copies than the cluster wants.
+    pub fn slots_lacking_copy(&self, now: Now) -> usize {
+        self.count_lacking_copy(0..self.slots.len(), now)
+    }
+
+    pub(crate) fn count_lacking_copy(&self, indices: Range<usize>, now: Now) -> usize {
+        let wanted = self.cluster().map_or(0, |state| state.copies_wanted());
+        let led = indices.filter(|index| !matches!(self.serve[*index], Serve::Elsewhere | Serve::Deposed));
+        led.filter_map(|index| self.slots[index].lead())
+            .filter(|lead| 1 + self.current_replicas(lead, now).count() < wanted)
+            .count()
+    }
+
+    /// The replicas that are in sync, reachable and acknowledging.
+    fn current_replicas<'a>(&'a self, lead: &'a Lead, now: Now) -> impl Iterator<Item = NodeId> + use<'a> {
+        let acknowledges = move |follower: &&Follower| {
+            self.peers[follower.peer]
+                .oldest_unacked_ns()
+                .is_none_or(|since_ns| now.mono_ns < since_ns + STALL_NS)
+        };
+        lead.in_step()
+            .filter(acknowledges)
+            .map(|follower| follower.node)
+            .filter(|node| !self.unreachable.contains(node))
+    }
+
+    /// The number and the bytes of the primary slots that can do without their copy on `node`: all other copies are current, and they are
+    /// at least two and a write quorum.
+    pub fn slots_safe_without(&self, node: NodeId, now: Now) -> (usize, usize) {
+        let is_safe = |lead: &Lead| {
+            let others = 1 + self.current_replicas(lead, now).filter(|other| *other != node).count();
+            lead.set[1..].contains(&node)
+                && others + 1 == lead.set.len()
+                && others >= self.write_quorum_of(lead.set.len()).max(2)
+        };
+        let served = self.tables.slots().filter(|slot| self.serve(*slot) == Serve::Leading);
+        served
+            .filter(|slot| self.slot(*slot).lead().is_some_and(is_safe))
+            .fold((0, 0), |(slots, bytes), slot| (slots + 1, bytes + self.tables.used_bytes_of(slot)))
+    }
+
     /// The copies that count for W here and have not caught up with their primary. Slots that are down because of other nodes are
     /// left out: there is nobody to catch up with.
     pub fn copies_behind(&mut self) -> usize {
@@ -165,6 +208,7 @@ impl Shard {
         self.tick_batching();
         let Some(state) = self.cluster().filter(|_| self.active()).cloned() else { return };
         self.check_lease(now);
+        self.release_stranded_waiters(now);
         self.tick_pacing(now);
         self.rounds.tick();
         self.peers.iter_mut().for_each(|peer| peer.note_time(now.mono_ns));

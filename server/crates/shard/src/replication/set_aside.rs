@@ -15,11 +15,22 @@ impl Shard {
         self.cluster().and_then(|state| state.losses.get(slot)).unwrap_or_default()
     }
 
+    /// Whether any copy dates from before a lossy recovery of its slot.
+    pub fn may_hold_lost_writes(&self) -> bool {
+        self.tables.slots().any(|slot| self.is_from_before(slot, self.loss_epoch(slot)))
+    }
+
+    fn is_from_before(&self, slot: SlotId, epoch: Epoch) -> bool {
+        self.slot(slot)
+            .replication
+            .as_ref()
+            .is_some_and(|copy| copy.complete && copy.history.last_epoch() < epoch)
+    }
+
     /// Sets the copy aside if it dates from before the lossy recovery of `loss_epoch`.
     pub(crate) fn set_aside(&mut self, slot: SlotId, loss_epoch: Epoch) {
         let index = self.index(slot);
-        let replication = self.slots[index].replication_mut();
-        if !replication.complete || replication.history.last_epoch() >= loss_epoch {
+        if !self.is_from_before(slot, loss_epoch) {
             return;
         }
         self.apply_up_to(index, Seq(u64::MAX));

@@ -48,8 +48,6 @@ pub(crate) struct Sessions {
     timed_in: Vec<Option<u32>>,
     /// By slot index: since when every step has found the slot locked, on `clock_ns`.
     locked_since_ns: BTreeMap<usize, u64>,
-    /// The slots of a lone node whose log may have lost writes, until they are reset.
-    lossy: BTreeSet<SlotId>,
 }
 
 #[derive(Clone, Copy)]
@@ -237,14 +235,18 @@ impl Shard {
         }
     }
 
-    /// Notes that a lone node's log may have lost acknowledged writes. In a cluster, the recovery says so.
-    pub(crate) fn note_lossy_start(&mut self) {
-        let lone = self
-            .tables
-            .coordinated_slots()
-            .into_iter()
-            .filter(|index| self.slots[*index].replication.is_none());
-        self.sessions.lossy = lone.map(|index| self.slot_at(index)).collect();
+    /// Ends the sessions of a lone node that may have lost acknowledged writes. It precedes the node's first request.
+    pub fn end_sessions_after_loss(&mut self, now: Now) {
+        let slots: Vec<_> =
+            self.tables.coordinated_slots().into_iter().map(|index| self.slot_at(index)).collect();
+        for slot in slots {
+            if !self.tables.is_standby(slot) && loss_epoch_of(&self.tables, slot).is_some() {
+                self.tables.coordination.close_revisions();
+                reset_after_loss(&mut self.tables, &mut self.effects, now, slot, 0);
+                self.record_as_one();
+            }
+        }
+        self.change_timers(now);
     }
 
     /// Must precede a `CO.*` command on the slot, so that it cannot use a session whose grant may have been lost.
@@ -254,11 +256,7 @@ impl Shard {
         }
         let loss_epoch = self.loss_epoch(slot).0;
         self.tables.coordination.loss_epoch = loss_epoch;
-        let is_lossy = self.sessions.lossy.remove(&slot);
-        if (is_lossy || loss_epoch > 0)
-            && let Some(handled) = loss_epoch_of(&self.tables, slot)
-            && (is_lossy || handled < loss_epoch)
-        {
+        if loss_epoch > 0 && loss_epoch_of(&self.tables, slot).is_some_and(|handled| handled < loss_epoch) {
             reset_after_loss(&mut self.tables, &mut self.effects, now, slot, loss_epoch);
         }
     }

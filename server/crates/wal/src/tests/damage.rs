@@ -238,3 +238,29 @@ fn a_record_that_the_sink_refuses_is_named() {
         other => panic!("{other}"),
     }
 }
+
+#[test]
+fn a_log_that_ends_before_its_synced_mark_is_damaged() {
+    let (original, files) = sample();
+    let (log, ..) = open(&original, LastEnd::SameBoot).unwrap();
+    drop(log.start_syncer(crate::SyncPolicy::No, drop).unwrap());
+    let losses: [fn(&mut Vec<u8>); 3] = [Vec::clear, |bytes| bytes.truncate(64), |bytes| bytes[64..].fill(0)];
+    for last_end in [LastEnd::SameBoot, LastEnd::OtherBoot] {
+        assert_eq!(read(&original, last_end).unwrap().1.len() as u64, ALL);
+        for loss in losses {
+            let storage = original.duplicate(1);
+            storage.damage(&files[2], loss);
+            assert!(read(&storage, last_end).unwrap_err().damaged_file().is_some());
+        }
+        let storage = original.duplicate(1);
+        storage.remove_file(&files[2]).unwrap();
+        assert!(read(&storage, last_end).unwrap_err().damaged_file().is_some());
+    }
+}
+
+#[test]
+fn a_segment_that_ends_within_a_record_is_no_torn_write() {
+    let (storage, files) = sample();
+    storage.damage(&files[2], |bytes| bytes.truncate(80));
+    assert!(matches!(read(&storage, LastEnd::SameBoot), Err(RecoverError::Damaged { offset: 64, .. })));
+}

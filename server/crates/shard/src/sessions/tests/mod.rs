@@ -127,7 +127,9 @@ impl Node {
         let mut shard = lone_shard();
         self.shard.dump(&mut |header, payload| shard.replay(header, payload).unwrap());
         shard.replay_done();
-        shard.begin(is_intact);
+        if !is_intact {
+            shard.end_sessions_after_loss(self.now);
+        }
         self.shard = shard;
     }
 

@@ -1,0 +1,105 @@
+//! On the config leader: which running members are fit to be primaries.
+//!
+//! A member is unfit if it reports a [`Fault`](super::Fault), or if it is blamed for a broken link. A link is broken if both ends renew
+//! their leases and one does not reach the other. The end with more broken links is blamed. If they have equally many, both are,
+//! because each one's proxy port needs the other's slots.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carousel_protocol::NodeId;
+
+use super::{Condition, MS, Step};
+use crate::config::Feature;
+
+/// A node that returns has this long to connect to the others before they share the blame for a link.
+const RECONNECT_NS: u64 = 2_000 * MS;
+/// How long a member must reach more nodes than the leader. Members notice a death at different times.
+const BETTER_FOR_NS: u64 = 1_000 * MS;
+
+#[derive(Default)]
+pub(super) struct Fitness {
+    /// Only members that are heard.
+    reports: BTreeMap<NodeId, Reported>,
+    blamed: BTreeSet<NodeId>,
+}
+
+struct Reported {
+    condition: Condition,
+    /// The first and the last renewal since the member was silent.
+    first_ns: u64,
+    last_ns: u64,
+    /// Since when its renewals show that it reaches more nodes than the leader.
+    better_since_ns: Option<u64>,
+}
+
+impl Fitness {
+    pub(super) fn heard(&mut self, node: NodeId, condition: &Condition, step: &Step<'_>) {
+        let is_cut_off = |other: &NodeId| !step.state.is_active(*other) && !self.reports.contains_key(other);
+        let is_better = step.state.supports(Feature::Healing)
+            && condition.fault.is_none()
+            && condition.unreachable.len() < step.unreachable.len()
+            && step.unreachable.difference(&condition.unreachable).any(is_cut_off);
+        let (before, now_ns) = (self.reports.get(&node), step.now_ns);
+        let better_since_ns =
+            is_better.then(|| before.and_then(|before| before.better_since_ns).unwrap_or(now_ns));
+        let first_ns = before.map_or(now_ns, |before| before.first_ns);
+        self.reports.insert(
+            node,
+            Reported { condition: condition.clone(), first_ns, last_ns: now_ns, better_since_ns },
+        );
+    }
+
+    /// Forgets the members that are silent, and assigns the blame for broken links.
+    pub(super) fn review(&mut self, is_heard: impl Fn(NodeId) -> bool, step: &Step<'_>) {
+        self.reports.retain(|node, _| step.state.members.contains_key(node) && is_heard(*node));
+        let mut broken: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+        for (&node, report) in &self.reports {
+            for &other in report.condition.unreachable.iter().filter(|other| self.reports.contains_key(other))
+            {
+                broken.entry(node).or_default().insert(other);
+                broken.entry(other).or_default().insert(node);
+            }
+        }
+        let is_settled =
+            |node: &NodeId| self.reports[node].last_ns >= self.reports[node].first_ns + RECONNECT_NS;
+        let is_blamed = |others: &BTreeSet<NodeId>| {
+            others.iter().any(|other| is_settled(other) && broken[other].len() <= others.len())
+        };
+        self.blamed = broken.iter().filter(|(_, others)| is_blamed(others)).map(|(node, _)| *node).collect();
+    }
+
+    fn reports(&self, node: NodeId, what: impl FnOnce(&Condition) -> bool) -> bool {
+        self.reports.get(&node).is_some_and(|report| what(&report.condition))
+    }
+
+    pub(super) fn is_unfit(&self, node: NodeId) -> bool {
+        self.has_fault(node) || self.blamed.contains(&node)
+    }
+
+    pub(super) fn has_fault(&self, node: NodeId) -> bool {
+        self.reports(node, |condition| condition.fault.is_some())
+    }
+
+    pub(super) fn lacks_writes(&self, node: NodeId) -> bool {
+        self.reports(node, |condition| condition.lacks_writes)
+    }
+
+    pub(super) fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
+        let misses = |from, to| self.reports(from, |condition| condition.unreachable.contains(&to));
+        !misses(one, other) && !misses(other, one)
+    }
+
+    /// Whether the node has caught up, and has links to all members that are fit.
+    pub(super) fn is_ready(&self, node: NodeId) -> bool {
+        !self.reports(node, |condition| condition.is_behind)
+            && self.reports.keys().all(|other| self.are_linked(node, *other) || self.blamed.contains(other))
+    }
+
+    /// Members that could send the map to a node which this leader does not reach.
+    pub(super) fn better_leaders(&self) -> Vec<NodeId> {
+        let is_better = |report: &Reported| {
+            report.better_since_ns.is_some_and(|since_ns| report.last_ns >= since_ns + BETTER_FOR_NS)
+        };
+        self.reports.iter().filter(|(_, report)| is_better(report)).map(|(node, _)| *node).collect()
+    }
+}

@@ -1,0 +1,88 @@
+//! The way out for a member whose outdated copies fill its disk.
+//!
+//! Such a member cannot log the deletions that would let it shrink. Once the current data fits, and the other copies are healthy, it
+//! deletes its logs and is refilled. It restarts for that, because only a new incarnation may forget what it has acknowledged.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use carousel_cluster::controller::Fault;
+use carousel_wal::DiskStorage;
+use carousel_wal::storage::Storage;
+use futures::future::join_all;
+
+use crate::node_rpc::{NodeReply, NodeRequest, ask};
+use crate::repair::restart;
+use crate::run::Control;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// For so many intervals, checkpoints and the operator get the chance to make room.
+const PATIENCE: u32 = 15;
+/// Two checkpoints and a log.
+const SPACE_PER_DATA: u64 = 3;
+const SPACE_PER_SHARD: u64 = 32 << 20;
+
+impl Control {
+    /// Runs as long as the control thread.
+    pub(crate) async fn refill_when_stuck(self: Arc<Self>) {
+        let mut full_for = 0;
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            full_for = if self.condition().fault == Some(Fault::DiskFull) { full_for + 1 } else { 0 };
+            if full_for <= PATIENCE || self.checkpoints.count_if_idle().is_none() {
+                continue;
+            }
+            let Some(data_bytes) = self.bytes_to_refill().await else { continue };
+            let needed = SPACE_PER_DATA * data_bytes + SPACE_PER_SHARD * self.shards.len() as u64;
+            let fitting = self.checkpoints.on_dir(move |dir| {
+                let space = DiskStorage.room(dir.path()).ok()? + bytes_in(&dir.logs_dir()).ok()?;
+                (space >= needed).then(|| dir.logs_dir())
+            });
+            if let Ok(Some(logs)) = fitting.await {
+                tracing::warn!(
+                    "the disk is full of outdated copies, and the current ones fit: deleting the logs and restarting to be refilled"
+                );
+                // The next start repairs whatever is left.
+                let _ = DiskStorage.remove_dir(&logs);
+                restart();
+            }
+        }
+    }
+
+    /// The current size of this node's slots, if all of them are safe without it.
+    async fn bytes_to_refill(&self) -> Option<u64> {
+        let state = self.group.state().borrow().clone();
+        let runs = || state.slots.runs().iter().filter(|run| run.replicas.contains(&self.me));
+        let others: BTreeSet<_> =
+            runs().flat_map(|run| &run.replicas).filter(|node| **node != self.me).collect();
+        let (mut slots, mut bytes) = (0, 0);
+        for reply in join_all(
+            others.into_iter().map(|node| ask(&self.group, *node, &NodeRequest::SafeWithoutMe, INTERVAL)),
+        )
+        .await
+        {
+            let Ok(NodeReply::SafeWithoutYou(Some(safe))) = reply else { return None };
+            (slots, bytes) = (slots + safe.slots, bytes + safe.bytes);
+            // With different maps, a slot could be counted twice.
+            if safe.version != state.version {
+                return None;
+            }
+        }
+        // A copy that has not been set aside yet may have the writes that a lossy recovery gave up.
+        let has_lost_writes =
+            join_all(self.shards.iter().map(|shard| shard.ask(|core| core.may_hold_lost_writes()))).await;
+        let is_safe = slots > 0 && slots == runs().map(|run| run.len()).sum::<usize>();
+        (is_safe && has_lost_writes.iter().all(|has| *has == Ok(false))).then_some(bytes as u64)
+    }
+}
+
+fn bytes_in(dir: &Path) -> io::Result<u64> {
+    let size = |entry: io::Result<std::fs::DirEntry>| {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() { bytes_in(&entry.path()) } else { Ok(entry.metadata()?.len()) }
+    };
+    std::fs::read_dir(dir)?.map(size).sum()
+}

@@ -1,0 +1,11 @@
+//! What a node does by itself about a bad disk. The config leader moves its slots: see `carousel_cluster::controller`.
+//!
+//! | module | job |
+//! |---|---|
+//! | `problems` | finds and reports what is wrong with this node |
+//! | `scrub` | verifies the files in the background |
+//! | `full_disk` | gives up outdated copies that fill the disk |
+
+mod full_disk;
+mod problems;
+mod scrub;

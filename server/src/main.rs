@@ -44,7 +44,10 @@ fn main() -> ExitCode {
         }
         Err(error) => return fail(&error.into()),
     };
-    let Loaded { settings, warnings } = *loaded;
+    let Loaded { mut settings, warnings } = *loaded;
+    if let Err(error) = carousel_control::restart::restore_settings(&mut settings) {
+        return fail(&error);
+    }
     // Relative paths lead there. Whether it can be used is found out, and said, below.
     let is_in_dir = |path: &String| !path.is_empty() && Path::new(path).starts_with(&settings.dir);
     if is_in_dir(&settings.logfile) || is_in_dir(&settings.unixsocket) {

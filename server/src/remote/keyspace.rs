@@ -127,7 +127,9 @@ impl Proxy {
     async fn random_key(&self, command: &OwnedCommand, version: Version) -> Result<Vec<u8>, String> {
         let size = OwnedCommand::command(command.database, &[b"DBSIZE"]);
         let mut sizes = self.replies(&size, version, slots_in(0..SlotId::COUNT)).await?;
-        let count = |reply: &[u8]| parse_i64(reply[1..].trim_ascii_end()).unwrap_or(0) as usize;
+        let count = |reply: &[u8]| {
+            parse_i64(reply.get(1..).unwrap_or_default().trim_ascii_end()).unwrap_or(0) as usize
+        };
         let null = reply_of(version, |out| out.null());
         loop {
             let roll = self.handle.core.borrow_mut().tables.roll();

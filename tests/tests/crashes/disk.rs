@@ -99,13 +99,8 @@ async fn a_member_whose_log_is_damaged_is_filled_again_by_the_others() {
     let (path, mut bytes) = cluster.nodes[1].log_files().into_iter().next().expect("it has a log");
     bytes[10_000] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    let (_, said) = cluster.nodes[1].start_in_vain().await;
-    assert!(
-        said.contains("move everything but VERSION, node-id and config/ away, and they refill this node"),
-        "{said}"
-    );
-    let _away = cluster.nodes[1].move_data_away();
     cluster.nodes[1].start().await;
+    assert!(cluster.nodes[1].log().contains("is refilled from the other nodes"));
     cluster.await_service().await;
     load.assert_nothing_lost(&cluster).await;
     // It has all that it should: another may go.
@@ -159,13 +154,23 @@ async fn a_member_whose_memory_of_the_cluster_is_damaged_is_told_again() {
     let file = node.data_dir().join("config/raft.redb");
     let bytes = std::fs::read(&file).unwrap();
     std::fs::write(&file, &bytes[..bytes.len() / 2]).unwrap();
-    let (ended, said) = node.start_in_vain().await;
-    assert_eq!(ended.code(), Some(78), "{said}");
-    assert!(said.contains("config away: a node in no cluster loses nothing by that"), "{said}");
-    std::fs::remove_dir_all(node.data_dir().join("config")).unwrap();
     node.start().await;
+    assert!(node.log().contains("is refilled from the other nodes"));
     cluster.await_service().await;
     load.assert_nothing_lost(&cluster).await;
+}
+
+#[tokio::test]
+async fn the_only_member_does_not_start_with_a_damaged_config_database() {
+    let mut cluster = Cluster::create(1).await;
+    let node = &mut cluster.nodes[0];
+    node.stop().await;
+    let file = node.data_dir().join("config/raft.redb");
+    let bytes = std::fs::read(&file).unwrap();
+    std::fs::write(&file, &bytes[..bytes.len() / 2]).unwrap();
+    let (ended, said) = node.start_in_vain().await;
+    assert_eq!(ended.code(), Some(78), "{said}");
+    assert!(said.contains("restore the data directory from a backup") && file.exists(), "{said}");
 }
 
 /// Most of its shards have none of the slots that are recovered, and nothing new in their logs.

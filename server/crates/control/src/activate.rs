@@ -77,8 +77,9 @@ impl FoundOnDisk {
                     tracing::warn!(%why, "this node's copies may lack acknowledged writes until they have caught up");
                     view.health.gap.get_or_init(|| match (why, dir.previous_run()) {
                         (NotWhole::Rebooted, Some(run)) if run.is_synced => Gap::Unlikely,
-                        (NotWhole::Unknown | NotWhole::WasNotWhole, _)
-                            if view.health.is_repairing.load(Ordering::Relaxed) =>
+                        (_, run)
+                            if run.is_none_or(|run| !run.is_whole)
+                                && view.health.is_repairing.load(Ordering::Relaxed) =>
                         {
                             Gap::Damage
                         }

@@ -46,6 +46,7 @@ mod recover_config;
 pub mod refusal;
 mod repair;
 mod reservation;
+pub mod restart;
 mod run;
 mod seeds;
 pub mod service_manager;

@@ -117,7 +117,8 @@ pub fn load(
             dir.shard_log(ShardId(log)).remove_unneeded()?;
         }
         logs = rewrite(dir, &mut shards, marks).with_context(|| match layout.shards {
-            0 => "cannot begin the logs".to_owned(),
+            0 if dir.was_members() => "cannot begin the logs beside what the data directory has, such as files in damaged/".to_owned(),
+0 => "cannot begin the logs".to_owned(),
             before if before == shard_count => {
                 "cannot rewrite the logs after a damaged one was cut. The disk must hold both the old and the new logs"
                     .to_owned()

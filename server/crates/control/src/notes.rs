@@ -16,6 +16,8 @@ pub(super) enum Note {
     Removed,
     /// The cluster knows this member by an address of this machine. Holds the address.
     LocalAddress,
+    /// No other node has a copy of the config database. Holds the node's id.
+    OnlyMember,
 }
 
 impl Note {
@@ -24,6 +26,7 @@ impl Note {
             Self::WrongIdentity => "wrong-identity",
             Self::Removed => "removed",
             Self::LocalAddress => "local-address",
+            Self::OnlyMember => "only-member",
         }
     }
 

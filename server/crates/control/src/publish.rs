@@ -1,6 +1,7 @@
 //! Passing the agreed state, and which members are reachable, to the shards and to INFO and CLUSTER; and beginning
 //! this process' part in the cluster when the state names it.
 
+use crate::notes::Note;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -65,7 +66,7 @@ impl Publisher {
         let (mut states, mut reach) = (self.group.state(), self.group.unreachable());
         self.view.catches_up.store(self.was_member, Ordering::Relaxed);
         self.view.cluster_stats.set_started_as_member(self.was_member);
-        let mut begun = false;
+        let (mut begun, mut is_only_member) = (false, None);
         // The state whose events have been logged. A restart does not log again what happened before it.
         let mut logged: Option<Arc<ClusterState>> = (!self.was_member).then(Arc::default);
         let (mut noted_whole, mut catch_up) = (false, CatchUp::new(self.was_member, clock::now()));
@@ -93,6 +94,15 @@ impl Publisher {
                     if !noted_whole {
                         catch_up = CatchUp::new(true, clock::now());
                         self.view.catches_up.store(true, Ordering::Relaxed);
+                    }
+                }
+                let is_alone = state.members.len() == 1;
+                if begun && is_only_member.replace(is_alone) != Some(is_alone) {
+                    let dir = &self.view.settings().dir;
+                    if is_alone {
+                        Note::OnlyMember.write(dir, &self.me.to_string())
+                    } else {
+                        Note::OnlyMember.remove(dir)
                     }
                 }
                 // First the shards: a client that sees the new map must not be sent back by an old one.

@@ -24,7 +24,7 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
 pub fn behind_panic(panic: &std::panic::PanicHookInfo<'_>) -> Option<anyhow::Error> {
     let error = carousel_raft::damage_behind_panic(&panic.payload_as_str().unwrap_or("unreadable"))?;
     if crate::repair::move_config_aside(&error) {
-        crate::repair::restart();
+        crate::restart::restart(None);
     }
     Some(error.into())
 }

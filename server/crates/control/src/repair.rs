@@ -3,7 +3,6 @@
 //! Without its logs, its copies count for no recovery. Without its config database, it does not vote. Both last until it has caught up.
 
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -12,7 +11,9 @@ use carousel_cluster::config::{ClusterState, Feature};
 use carousel_raft::{ConfigGroup, GroupOptions, NodeHandler, OpenError};
 use carousel_wal::{DataDir, DiskStorage, RecoverError, damaged};
 
-/// The data directory, once it is known to be a member's. A panic hook needs it.
+use crate::notes::Note;
+
+/// The data directory, once it is known to be that of one member among others. A panic hook needs it.
 static MEMBER_DIR: OnceLock<PathBuf> = OnceLock::new();
 
 /// Opens the config group. A member whose database is damaged begins with an empty one.
@@ -21,7 +22,7 @@ pub(super) async fn open_group(
     options: GroupOptions,
     handler: NodeHandler,
 ) -> Result<ConfigGroup, OpenError> {
-    if dir.was_members() {
+    if dir.was_members() && Note::OnlyMember.read(dir.path()).is_none() {
         MEMBER_DIR.get_or_init(|| dir.path().to_owned());
     }
     match ConfigGroup::open(options.clone(), handler.clone()).await {
@@ -83,18 +84,4 @@ pub(super) fn finish(dir: &Path, state: &ClusterState) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Executes the program again with the same arguments. If that is impossible, it leaves the restart to the supervisor.
-pub(super) fn restart() -> ! {
-    let args: Vec<_> = std::env::args_os().collect();
-    // Settings from standard input cannot be read twice.
-    if let Some((name, args)) = args.split_first().filter(|(_, args)| args.iter().all(|arg| arg != "-")) {
-        // The second works even if an upgrade has replaced the file, but renames the process.
-        for program in std::env::current_exe().into_iter().chain(["/proc/self/exe".into()]) {
-            let _ = std::process::Command::new(program).arg0(name).args(args).exec();
-        }
-    }
-    tracing::error!("this node cannot restart itself: start it again");
-    std::process::exit(1)
 }

@@ -164,10 +164,14 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     let usage = Usage::new(&view, &shards);
     let group =
         repair::open_group(&dir, group_options, node_handler(&view, &shards, &usage, &to_controller)).await?;
-    if let Some(file) = loaded.as_ref().err().and_then(|error| repair::damaged_log(&dir, error))
+    if let Err(error) = &loaded
+        && let Some(file) = repair::damaged_log(&dir, error)
         && repair::can_be_refilled(&dir, &group.state().borrow().clone())
     {
         repair::move_logs_aside(&mut dir, file)?;
+        tracing::warn!(
+            "only if no other copy is intact, move the files back and follow this advice: {error}"
+        );
         let Some(again) = read_disk(dir, options, &view, &mut mailbox, &mut signals).await? else {
             return Ok(None);
         };
@@ -186,6 +190,9 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     let indexes = IndexStore::open(view.clone(), group.clone())?;
     let functions = FunctionStore::open(me, view.clone(), group.clone(), was_member).await?;
     let users = UserStore::open(found_users, (me, process), view.clone(), group.clone(), was_member).await?;
+    // Before sessions end, which is a change that the next checkpoint must save.
+    let checkpoints =
+        Checkpoints::new(view.clone(), shards.clone(), found.dir.clone(), found.is_logged.clone());
     if was_member {
         if !has_begun {
             group.follow_again().await?;
@@ -214,8 +221,6 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
             }
         });
     entrances.open_to_peers(peers, group.service(), on_link)?;
-    let checkpoints =
-        Checkpoints::new(view.clone(), shards.clone(), found.dir.clone(), found.is_logged.clone());
     let control = Arc::new(Control {
         checkpoints: checkpoints.clone(),
         settings: Arc::default(),

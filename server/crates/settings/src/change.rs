@@ -76,6 +76,15 @@ impl Settings {
         Target::find(name).filter(|target| target.fixed().is_none()).map(Target::name)
     }
 
+    /// The names and values of all such settings.
+    pub fn live_values(&self) -> Vec<(String, String)> {
+        let own = table::TABLE.iter().map(|spec| (spec.name, spec.get(self)));
+        let all = own.chain(self.foreign.iter().map(|(name, value)| (*name, value.clone())));
+        all.filter(|(name, _)| Self::live_name(name).is_some())
+            .map(|(name, value)| (name.into(), value))
+            .collect()
+    }
+
     /// Changes one such setting. Returns its value as `CONFIG GET` shows it.
     ///
     /// # Errors

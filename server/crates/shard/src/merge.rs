@@ -16,24 +16,31 @@ pub fn merge(merge: Merge, version: Version, parts: &[(Vec<u8>, Vec<usize>)]) ->
     {
         return merged;
     }
+    merge_parsed(merge, version, parts).unwrap_or_else(|| {
+        b"-ERR another node sent an unexpected reply; the command may have been executed\r\n".into()
+    })
+}
+
+/// `None` if a part is not a reply of the right type.
+fn merge_parsed(merge: Merge, version: Version, parts: &[(Vec<u8>, Vec<usize>)]) -> Option<Vec<u8>> {
     let mut replies = Vec::with_capacity(parts.len());
     for (bytes, keys) in parts {
-        match parse_reply(bytes).expect("shards answer replies") {
+        match parse_reply(bytes).ok()? {
             Some((reply, _)) => replies.push((reply, keys)),
             // This part was cut off at the output limit, so the merged reply would exceed it too.
-            None => return bytes.clone(),
+            None => return Some(bytes.clone()),
         }
     }
     let replies = replies.into_iter();
     let mut out = Vec::new();
     let mut writer = ReplyWriter::new(&mut out, version);
     match merge {
-        Merge::Sum => writer.integer(replies.map(|(reply, _)| integer(&reply)).sum()),
+        Merge::Sum => writer.integer(replies.map(|(reply, _)| integer(&reply)).sum::<Option<_>>()?),
         Merge::Ok => writer.ok(),
         Merge::PerKey | Merge::Concat => {
             let mut elements: Vec<(usize, Reply)> = Vec::new();
             for (reply, keys) in replies {
-                let Reply::Array(items) = reply else { unreachable!("the command answers an array") };
+                let Reply::Array(items) = reply else { return None };
                 let base = elements.len();
                 let place = |i: usize| keys.get(i).copied().unwrap_or(base + i);
                 elements.extend(items.into_iter().enumerate().map(|(i, item)| (place(i), item)));
@@ -44,7 +51,7 @@ pub fn merge(merge: Merge, version: Version, parts: &[(Vec<u8>, Vec<usize>)]) ->
                 match element {
                     Reply::Bulk(bytes) => writer.bulk(&bytes),
                     Reply::Null => writer.null(),
-                    other => unreachable!("elements are strings or nil, not {other:?}"),
+                    _ => return None,
                 }
             }
         }
@@ -53,12 +60,12 @@ pub fn merge(merge: Merge, version: Version, parts: &[(Vec<u8>, Vec<usize>)]) ->
             match found {
                 Some(Reply::Bulk(bytes)) => writer.bulk(&bytes),
                 None => writer.null(),
-                Some(other) => unreachable!("the command answers a string or nil, not {other:?}"),
+                Some(_) => return None,
             }
         }
         Merge::None => unreachable!("a command without a merge rule is not split"),
     }
-    out
+    Some(out)
 }
 
 /// Moves the encoded elements, which are strings or nil, to their positions. `None` if a part is incomplete.
@@ -80,11 +87,8 @@ fn by_position(version: Version, parts: &[(Vec<u8>, Vec<usize>)]) -> Option<Vec<
     Some(out)
 }
 
-fn integer(reply: &Reply) -> i64 {
-    match reply {
-        Reply::Integer(n) => *n,
-        other => unreachable!("the command answers an integer, not {other:?}"),
-    }
+fn integer(reply: &Reply) -> Option<i64> {
+    if let Reply::Integer(n) = reply { Some(*n) } else { None }
 }
 
 /// The encoded elements of an array that a shard has written. `None` for any other reply, such as nil.
@@ -112,4 +116,21 @@ fn first_line(reply: &[u8]) -> Option<(u8, Option<usize>, &[u8])> {
     let end = reply.iter().position(|byte| *byte == b'\r')?;
     let count = parse_i64(reply.get(1..end)?).and_then(|count| usize::try_from(count).ok());
     Some((reply[0], count, reply.get(end + 2..)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_of_the_wrong_type_gives_an_error() {
+        for rule in [Merge::Sum, Merge::Concat, Merge::Any] {
+            for part in ["?\r\n", "+OK\r\n", "*1\r\n:1\r\n"] {
+                assert!(
+                    merge(rule, Version::Resp2, &[(part.into(), Vec::new())])
+                        .starts_with(b"-ERR another node")
+                );
+            }
+        }
+    }
 }

@@ -240,8 +240,10 @@ impl Detector {
                 .copied()
                 .filter(|node| self.is_up(*node, slot, step) && !fitness.has_fault(*node))
         };
-        let whole = || storing().filter(|node| !fitness.lacks_writes(*node));
-        let reports = match fitness.has_fault(run.primary()) && state.allows_lossy_failover(slot) {
+        // This leader must reach a copy to seal it.
+        let whole =
+            || storing().filter(|node| !fitness.lacks_writes(*node) && !step.unreachable.contains(node));
+        let reports = match fitness.refuses_writes(run.primary()) && state.allows_lossy_failover(slot) {
             true => 1,
             false => seal_reports(copies, state.recovery_quorum(slot)),
         };

@@ -1,6 +1,6 @@
 //! On the config leader: which running members are fit to be primaries.
 //!
-//! A member is unfit if it reports a [`Fault`](super::Fault), or if it is blamed for a broken link. A link is broken if both ends renew
+//! A member is unfit if it reports a [`Fault`], or if it is blamed for a broken link. A link is broken if both ends renew
 //! their leases and one does not reach the other. The end with more broken links is blamed. If they have equally many, both are,
 //! because each one's proxy port needs the other's slots.
 
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_protocol::NodeId;
 
-use super::{Condition, MS, Step};
+use super::{Condition, Fault, MS, Step};
 use crate::config::Feature;
 
 /// A node that returns has this long to connect to the others before they share the blame for a link.
@@ -34,7 +34,8 @@ struct Reported {
 
 impl Fitness {
     pub(super) fn heard(&mut self, node: NodeId, condition: &Condition, step: &Step<'_>) {
-        let is_cut_off = |other: &NodeId| !step.state.is_active(*other) && !self.reports.contains_key(other);
+        // In a large cluster, the others ping a silent member often only once it is on standby.
+        let is_cut_off = |other: &NodeId| !step.state.is_active(*other) || self.reports.contains_key(other);
         let is_better = step.state.supports(Feature::Healing)
             && condition.fault.is_none()
             && condition.unreachable.len() < step.unreachable.len()
@@ -78,6 +79,11 @@ impl Fitness {
 
     pub(super) fn has_fault(&self, node: NodeId) -> bool {
         self.reports(node, |condition| condition.fault.is_some())
+    }
+
+    /// Whether its fault stops writes even at W = 1, where replicas commit for a primary whose disk only stalls.
+    pub(super) fn refuses_writes(&self, node: NodeId) -> bool {
+        self.reports(node, |condition| matches!(condition.fault, Some(Fault::DiskFull | Fault::MapOutdated)))
     }
 
     pub(super) fn lacks_writes(&self, node: NodeId) -> bool {

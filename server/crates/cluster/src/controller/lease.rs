@@ -62,7 +62,7 @@ impl Renewer {
         if !step.state.supports(Feature::Healing) {
             return Condition::default();
         }
-        let fault = local.condition.fault.or(self.is_map_outdated(step.now_ns).then_some(Fault::MapOutdated));
+        let fault = self.is_map_outdated(step.now_ns).then_some(Fault::MapOutdated).or(local.condition.fault);
         Condition { fault, unreachable: step.unreachable.clone(), ..local.condition }
     }
 

@@ -257,3 +257,12 @@ fn both_ends_of_a_flapping_link_fail_over_once() {
     }
     assert_eq!([1, 3].map(|n| rig.state.health_of(node(n)).failures), [1, 0]);
 }
+
+#[test]
+fn a_stalled_disk_causes_no_lossy_failover() {
+    let mut rig = Rig::new(1);
+    let before = rig.state.clone();
+    rig.conditions[0].fault = Some(Fault::DiskStalled);
+    rig.run(5_000);
+    assert_eq!(rig.state, before);
+}

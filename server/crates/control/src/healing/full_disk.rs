@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_cluster::controller::Fault;
-use carousel_wal::DiskStorage;
 use carousel_wal::storage::Storage;
+use carousel_wal::{DiskStorage, damaged};
 use futures::future::join_all;
 
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
-use crate::repair::restart;
+use crate::restart;
 use crate::run::Control;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ impl Control {
     /// Runs as long as the control thread.
     pub(crate) async fn refill_when_stuck(self: Arc<Self>) {
         let mut full_for = 0;
-        loop {
+        while restart::is_possible() {
             tokio::time::sleep(INTERVAL).await;
             full_for = if self.condition().fault == Some(Fault::DiskFull) { full_for + 1 } else { 0 };
             if full_for <= PATIENCE || self.checkpoints.count_if_idle().is_none() {
@@ -45,9 +45,13 @@ impl Control {
                 tracing::warn!(
                     "the disk is full of outdated copies, and the current ones fit: deleting the logs and restarting to be refilled"
                 );
-                // The next start repairs whatever is left.
+                // Whatever fails here, the next start takes for damage and repairs.
                 let _ = DiskStorage.remove_dir(&logs);
-                restart();
+                let _ = self
+                    .checkpoints
+                    .on_dir(|dir| damaged::begin_repair(dir.path()).map(|repair| dir.move_logs(&repair)))
+                    .await;
+                restart::restart(Some(&self.view.settings()));
             }
         }
     }

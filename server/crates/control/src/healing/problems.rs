@@ -103,11 +103,16 @@ fn describe(problem: Problem, state: &ClusterState) -> String {
         Problem::LinkBroken(other) => {
             &format!("Other nodes reach {}: check the network between the two", state.address_of(other))
         }
+        Problem::Repairing if state.cluster_id.is_none() => {
+            "Start the other nodes. If it was the only voter, run 'recover-config --accept-data-loss' on another node"
+        }
         Problem::Repairing if state.slots.runs().iter().any(|run| run.recovering) => {
             "They are in damaged/ in its data directory. If slots stay down, too few intact copies are left: start the missing \
              nodes, or run 'failover --accept-data-loss' and restore what is missing from a backup"
         }
-        Problem::Repairing => "Keep the other nodes running until they have refilled it",
+        Problem::Repairing => {
+            "Keep the other nodes running until they have refilled it. If it lacks the space, move the files out of damaged/"
+        }
     };
     format!("{}. {advice}", problem.summary())
 }

@@ -57,6 +57,22 @@ groups:
           summary: "{{ $value }} slots of {{ $labels.job }} have too few reachable copies."
           description: Restart or replace the missing nodes, or check the network between the nodes.
 
+      - alert: CarouselNodeProblem
+        expr: carousel_problem > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a problem: {{ $labels.kind }}."
+          description: Run 'cluster-admin status' for the details. Do not stop other nodes until the problem is gone.
+
+      - alert: CarouselSlotsLackingCopy
+        expr: sum by (job) (carousel_slots_lacking_copy) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} slots of {{ $labels.job }} lack an up-to-date copy."
+          description: Another failure may take them down. Run 'cluster-admin status' to find the node that is behind.
+
       - alert: CarouselFailover
         expr: max by (job) (increase(carousel_failovers_total[10m])) > 0
         labels: {severity: info}

@@ -26,6 +26,8 @@ TROUBLE = {
     "CarouselLogFailing": {"redis_aof_last_write_status": "0x40"},
     "CarouselCheckpointFailing": {"redis_rdb_last_bgsave_status": "1x40", "redis_aof_last_bgrewrite_status": "0x40"},
     "CarouselSlotsUnderReplicated": {"carousel_slots_under_replicated": "5x40"},
+    "CarouselNodeProblem": {'carousel_problem,kind="disk-full"': "1x40", 'carousel_problem,kind="repairing"': "0x40"},
+    "CarouselSlotsLackingCopy": {"carousel_slots_lacking_copy": "5x40"},
     "CarouselFailover": {"carousel_failovers_total": "0x25 1x15"},
     "CarouselReplicaLagging": {"carousel_replica_lag_seconds": "3x40"},
     "CarouselSlowCommits": {

@@ -7,6 +7,15 @@ export const SLOTS = 16384;
 /** Node colours in console.css. */
 const COLOURS = 10;
 
+/** @type {Record<string, string | undefined>} A node's health, by the kind of its problem. */
+const PROBLEMS = {
+  "disk-full": "Disk full",
+  "disk-stalled": "Disk stalled",
+  "map-outdated": "Map outdated",
+  "link-broken": "Link broken",
+  repairing: "Repairing",
+};
+
 /**
  * @typedef {[endNs: number, count: number][]} Histogram
  * @typedef {{unix_s: number, micros: number, command: string, client_address: string, client_name: string}} Slow
@@ -30,6 +39,8 @@ const COLOURS = 10;
  * @property {{first: number, last: number, reason: string}[]} slots_down
  * @property {{slots_total: number, slots_done: number, keys_sent: number, bytes_sent: number} | null} rebalance
  * @property {{id: string, ms: number, slots_out_of_sync: number}[]} replica_lag
+ * @property {{node: string, kind: string, text: string}[]} problems
+ * @property {number} slots_lacking_copy
  * @property {string[]} leaving
  * @property {string[]} notes
  *
@@ -133,6 +144,8 @@ export function describe(overview) {
 function healthOf({ status, me, not_ready }, id, health) {
   const node = status?.nodes.find((node) => node.id === id);
   if (node && !node.reachable) return { label: "Down", tone: "error" };
+  const problem = status?.problems.find((problem) => problem.node === id);
+  if (problem) return { label: PROBLEMS[problem.kind] ?? problem.kind, tone: "warning" };
   if (node?.catching_up) return { label: "Catching up", tone: "warning" };
   if (id === me && not_ready) return { label: "Not ready", tone: "warning" };
   if (status?.leaving.includes(id)) return { label: "Leaving", tone: "busy" };
@@ -155,8 +168,10 @@ function verdictOf({ status, not_ready }, members, slotsDown) {
   if (!status) return { label: "Stopping", tone: "warning" };
   if (slotsDown > 0) return { label: `${plural(slotsDown, "slot")} down`, tone: "error" };
   if (down > 0) return { label: `${plural(down, "node")} down`, tone: "warning" };
+  if (status.problems.length > 0) return { label: plural(status.problems.length, "problem"), tone: "warning" };
   if (recovering > 0) return { label: `${plural(recovering, "node")} recovering`, tone: "warning" };
   if (status.rebalance) return { label: "Moving slots", tone: "busy" };
+  if (status.slots_lacking_copy > 0) return { label: `${plural(status.slots_lacking_copy, "slot")} lacking a copy`, tone: "warning" };
   return { label: "Healthy", tone: "good" };
 }
 

@@ -68,7 +68,10 @@ function drawNotices({ status }, cluster) {
     return html("li", "error", html("b", "", `${plural(slots, "slot")} down: `), `${reason}.`);
   });
   const tone = cluster.verdict.tone === "good" || cluster.verdict.tone === "busy" ? "busy" : "warning";
-  showNotices([...reasons, ...(status?.notes ?? []).map((note) => html("li", tone, note))]);
+  const problems = (status?.problems ?? []).map(({ text }) => html("li", "warning", text));
+  const lacking = status?.slots_lacking_copy ? [`A copy is missing or behind for ${plural(status.slots_lacking_copy, "slot")}.`] : [];
+  const notes = [...lacking, ...(status?.notes ?? [])].map((note) => html("li", tone, note));
+  showNotices([...reasons, ...problems, ...notes]);
 }
 
 /**

@@ -1,5 +1,7 @@
 """Fixtures: a lone node, a Redis beside it, and a cluster of three."""
 
+import shutil
+
 import harness
 import pytest
 
@@ -101,3 +103,14 @@ def stop_servers(tmp_path):
     for process in list(harness.RUNNING):
         if process.directory.is_relative_to(tmp_path):
             process.kill()
+
+
+@pytest.fixture
+def remove_nodes(tmp_path):
+    """Kills the test's nodes and removes their large data directories. Their log output stays."""
+    yield
+    for process in list(harness.RUNNING):
+        if process.directory.is_relative_to(tmp_path):
+            process.kill()
+    for directory in tmp_path.glob("node-*/"):
+        shutil.rmtree(directory)

@@ -12,10 +12,14 @@ from ports import SHARDS, ask
 from test_failover import await_healthy
 
 #: Variants of `Hello`.
-REPLICATION, PROXY = 1, 2
+CALLS, REPLICATION, PROXY = 0, 1, 2
 PRELUDE_BYTES = 8
 #: The dialler's id in the body of a hello. The variant and the cluster's id come before it.
 DIALLER = slice(21, 41)
+#: The same in a hello for calls, which names no cluster.
+CALLER = slice(1, 21)
+#: A node has its kernel end a link that is silent for this long. The relay's kernel would answer the probes.
+SILENCE_SECONDS = 5
 
 
 def shut(connection, how=socket.SHUT_RDWR):
@@ -63,6 +67,7 @@ class Flow:
 class Link:
     def __init__(self, hello, dialler, listener):
         self.hello = hello
+        self.dialler_id = hello[CALLER if hello[0] == CALLS else DIALLER].hex()
         self.requests, self.responses = Flow(dialler, listener), Flow(listener, dialler)
 
     @property
@@ -81,12 +86,31 @@ class Relay:
 
     def __init__(self, peer_port):
         self.peer_port, self.port, self.links = peer_port, harness.free_proxy_port(), []
+        self.blocked_ids, self.changed = set(), threading.Condition()
         self.socket = socket.create_server((harness.HOST, self.port))
         threading.Thread(target=self.accept, daemon=True).start()
 
     def close(self):
         shut(self.socket)
         self.socket.close()
+
+    @contextmanager
+    def blocking(self, dialler_id):
+        """Holds the open links from one node until they time out, and the hellos of its new ones."""
+        with self.changed:
+            self.blocked_ids.add(dialler_id)
+            blocked = [link for link in self.links.copy() if link.dialler_id == dialler_id]
+        flows = [flow for link in blocked for flow in (link.requests, link.responses)]
+        timeout = threading.Timer(SILENCE_SECONDS, lambda: [shut(flow.source) for flow in flows])
+        timeout.start()
+        try:
+            with held(flows):
+                yield
+        finally:
+            timeout.cancel()
+            with self.changed:
+                self.blocked_ids.remove(dialler_id)
+                self.changed.notify_all()
 
     def accept(self):
         with suppress(OSError):
@@ -101,9 +125,11 @@ class Relay:
             hello = dialler.recv(int.from_bytes(prelude[6:], "little"), socket.MSG_WAITALL)
             if not hello:
                 return
-            listener.sendall(prelude + hello)
             link = Link(hello, dialler, listener)
-            self.links.append(link)
+            with self.changed:
+                self.changed.wait_for(lambda: link.dialler_id not in self.blocked_ids)
+                listener.sendall(prelude + hello)
+                self.links.append(link)
             responding = threading.Thread(target=link.responses.run, daemon=True)
             responding.start()
             link.requests.run()
@@ -128,6 +154,16 @@ def held(flows):
             flow.hold()
             stack.callback(flow.release)
         yield flows
+
+
+@contextmanager
+def cut(node, *others):
+    """Nothing passes between the node and each of the others, as if their packets were dropped."""
+    with ExitStack() as stack:
+        for other in others:
+            for dialler, listener in ((node, other), (other, node)):
+                stack.enter_context(listener.relay.blocking(ask(dialler.port, "CLUSTER", "MYID")))
+        yield
 
 
 @contextmanager

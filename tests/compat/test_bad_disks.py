@@ -1,0 +1,166 @@
+"""A member with a full or stalled disk gives up its primary slots, says why, and takes them back later."""
+
+import signal
+import subprocess
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+import harness
+import healing
+from harness import eventually
+from healing import assert_healed, await_primaries, await_problem, dataset, form, prepare, write
+from ports import ask, primary_port, tags_at
+
+pytestmark = pytest.mark.usefixtures("remove_nodes")
+
+MIB = 1 << 20
+DISK_MIB = 100
+
+
+@pytest.fixture
+def small_disk():
+    """Gives a node a tmpfs that outlives its restarts. Returns a function that enlarges it."""
+    with ExitStack() as stack:
+
+        def mount(node):
+            script = f'mount -t tmpfs -o size={DISK_MIB}m none "$0" && echo mounted && exec cat'
+            argv = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, node.directory]
+            holder = stack.enter_context(subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+            assert holder.stdout.readline() == b"mounted\n"
+            enter = ["nsenter", f"--target={holder.pid}", "--user", "--mount", "--preserve-credentials"]
+            node.argv[:0] = enter
+            remount = ["mount", "--options-mode=ignore", "-o", "remount,size=1g", node.directory]
+            return lambda: harness.run_tool([*enter, *remount])
+
+        yield mount
+
+
+def bulk(name, mib):
+    return dataset(name, count=32 * mib, value_bytes=MIB // 32)
+
+
+def write_until_full(writer, node):
+    """Returns what was acknowledged."""
+    data = {}
+    for step in range(DISK_MIB):
+        batch = bulk(f"filler{step}", 2)
+        acknowledged = healing.try_write(writer, batch)
+        data |= acknowledged
+        if acknowledged != batch or healing.metric(node, 'carousel_problem{kind="disk-full"}'):
+            return data
+    pytest.fail(f"{node.name} took twice the size of its disk")
+
+
+# 64 MiB use up the reserve of the logs. 200 MiB also exceed what the shards then keep in memory.
+@pytest.mark.parametrize("overwritten_mib", [64, pytest.param(200, marks=pytest.mark.long)])
+def test_a_full_member_leads_no_slots_until_it_has_space(tmp_path, small_disk, overwritten_mib):
+    *others, full = nodes = prepare(tmp_path)
+    enlarge, observer = small_disk(full), others[0]
+    form(nodes)
+    data = write_until_full(observer, full)
+    await_primaries(observer, others)
+    for _ in range(overwritten_mib // 2):
+        data |= write(observer, bulk("meanwhile", 2))
+    for node in nodes:
+        data |= write(node, dataset(node.address))
+    await_problem(observer, full, "disk-full")
+    eventually("status counts the missing copies", lambda: healing.status(observer)["slots_lacking_copy"])
+    eventually("the metric counts them", lambda: healing.metric(observer, "carousel_slots_lacking_copy"))
+    assert healing.readyz(observer) == 200
+    healing.assert_served(full, data)
+
+    enlarge()
+    assert_healed(nodes, data)
+    assert healing.metric(full, 'carousel_problem{kind="disk-full"}') == 0
+
+
+def test_a_member_with_more_data_than_fits_recovers_once_keys_are_deleted(tmp_path, small_disk):
+    *others, full = nodes = prepare(tmp_path)
+    small_disk(full)
+    observer = form(nodes)[0]
+    excess = write(observer, bulk("excess", DISK_MIB + 10))
+    await_problem(observer, full, "disk-full")
+    await_primaries(observer, others)
+    data = write(full, dataset("kept"))
+    assert healing.REFILLED not in healing.log(full)
+
+    eventually("the keys are deleted", lambda: ask(observer.proxy_port, "DEL", *excess) == 0)
+    assert_healed(nodes, data)
+    assert ask(full.proxy_port, "DBSIZE") == len(data)
+
+
+@pytest.mark.long
+def test_a_full_cluster_with_a_restarted_member_recovers_after_a_flush(tmp_path, small_disk):
+    first, restarted, _ = nodes = prepare(tmp_path)
+    for node in nodes:
+        small_disk(node)
+    form(nodes)
+    write_until_full(first, restarted)
+    restarted.kill()
+    restarted.start()
+    eventually("the keys are deleted", lambda: ask(first.proxy_port, "FLUSHALL") == "OK")
+    assert_healed(nodes, write(first, bulk("afterwards", 8)))
+
+
+@pytest.fixture
+def stallable(tmp_path):
+    """Three members for `stalled`, the config leader first."""
+    library = tmp_path / "stalled_disk.so"
+    harness.run_tool(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("stalled_disk.c")])
+    nodes = prepare(tmp_path)
+    for node in nodes:
+        node.stall_flag = tmp_path / f"stalled-{node.port}"
+        node.argv[:0] = ["env", f"LD_PRELOAD={library}", f"STALLED_DISK={node.stall_flag}"]
+    return healing.leader_first(form(nodes))
+
+
+@contextmanager
+def stalled(node, prefix=""):
+    """Stalls the syncs of the files whose paths in the data directory begin with `prefix`."""
+    node.stall_flag.symlink_to(node.directory / prefix)
+    yield
+    node.stall_flag.unlink()
+
+
+@pytest.mark.parametrize(
+    ("index", "prefix"),
+    [
+        pytest.param(0, "", id="config leader"),
+        pytest.param(1, "", id="follower", marks=pytest.mark.long),
+        pytest.param(1, "log-", id="only the logs", marks=pytest.mark.long),
+    ],
+)
+def test_a_member_leads_no_slots_while_its_syncs_stall(stallable, index, prefix):
+    victim = stallable[index]
+    observer, _ = others = [node for node in stallable if node is not victim]
+    with healing.blocked_client(victim) as client, stalled(victim, prefix):
+        data = write(observer, dataset("first"))
+        await_primaries(observer, others)
+        data |= write(observer, dataset("second"))
+        await_problem(observer, victim, "disk-stalled")
+        healing.assert_released(client)
+    assert_healed(stallable, data)
+
+
+def hand_over_a_slot(leader, source, target):
+    """Returns a key of the slot."""
+    key = tags_at(source)[0]
+    harness.admin(leader, "migrate", "--slots", ask(leader.port, "CLUSTER", "KEYSLOT", key), "--to", target.address)
+    eventually("the slot has left its primary", lambda: primary_port(leader, key) != source.port)
+    return key
+
+
+@pytest.mark.parametrize("pauses", [False, pytest.param(True, marks=pytest.mark.long)], ids=["runs", "pauses"])
+def test_a_member_that_gets_maps_late_loses_its_slots_and_stays_up(stallable, pauses):
+    leader, source, late = stallable
+    with stalled(late, "config"):
+        key = hand_over_a_slot(leader, source, late)
+        if pauses:
+            late.child.send_signal(signal.SIGSTOP)
+        await_primaries(leader, [leader, source])
+        late.child.send_signal(signal.SIGCONT)
+        data = write(leader, {key: "written"} | dataset("meanwhile"))
+        await_problem(leader, late, "disk-stalled")
+    assert_healed(stallable, data)

@@ -1,0 +1,111 @@
+"""Links between members break while clients still reach every node."""
+
+import time
+from contextlib import ExitStack, closing
+
+import pytest
+
+import harness
+import healing
+import monitoring
+from harness import eventually
+from healing import assert_healed, assert_served, await_primaries, await_problem, dataset, write
+from peer_relay import Relay, cut
+
+FLAPS = 5
+#: How long a flapping link works each time. The wait for a node's slots is longer from its second failure on.
+FLAP_UP_SECONDS = 3
+
+
+@pytest.fixture
+def members(tmp_path, remove_nodes):
+    """Forms a cluster whose links can be cut, and returns its nodes, the config leader first."""
+    with ExitStack() as stack:
+
+        def form(count):
+            nodes = healing.prepare(tmp_path, count=count)
+            for node in nodes:
+                node.relay = stack.enter_context(closing(Relay(node.port + harness.PEER_PORT_OFFSET)))
+                node.argv += ["--cluster-announce-bus-port", str(node.relay.port)]
+            return healing.leader_first(healing.form(nodes))
+
+        yield form
+
+
+def use_proxy_ports(nodes):
+    """Writes through each node, and reads all of it through each node."""
+    data = {}
+    for node in nodes:
+        data |= write(node, dataset(node.address))
+    for node in nodes:
+        assert_served(node, data)
+    return data
+
+
+@pytest.mark.parametrize("index", [0, 2], ids=["between followers", "at the config leader"])
+def test_all_proxy_ports_serve_all_keys_with_one_broken_link(members, index):
+    nodes = members(3)
+    third = nodes[index]
+    ends = [node for node in nodes if node is not third]
+    data = write(third, dataset("before"))
+    with cut(*ends):
+        await_primaries(third, [third])
+        eventually("the third node leads the config group", lambda: healing.status(third)["config_leader"] == third.id)
+        data |= use_proxy_ports(nodes)
+        for node in ends:
+            await_problem(third, node, "link-broken")
+    assert_healed(nodes, data)
+
+
+def test_a_node_with_several_broken_links_is_blamed_alone(members):
+    leader, victim, *unreachable = nodes = members(5)
+    others = [leader, *unreachable]
+    with cut(victim, *unreachable):
+        await_primaries(leader, others)
+        data = use_proxy_ports(others)
+        await_problem(leader, victim, "link-broken")
+        eventually("the others are ready", lambda: all(healing.readyz(node) == 200 for node in others))
+    assert_healed(nodes, data)
+
+
+def test_an_isolated_node_releases_its_blocked_clients(members):
+    *others, victim = nodes = members(3)
+    with healing.blocked_client(victim) as client, cut(victim, *others):
+        healing.assert_released(client)
+        await_primaries(others[0], others)
+        data = use_proxy_ports(others)
+    assert_healed(nodes, data)
+
+
+@pytest.mark.long
+def test_a_flapping_link_causes_only_a_few_failovers(members):
+    leader, *ends = nodes = members(3)
+    data, returns = {}, 0
+    for flap in range(FLAPS):
+        with cut(*ends):
+            await_problem(leader, ends[0], "link-broken")
+            await_primaries(leader, [leader])
+            data |= write(ends[flap % 2], dataset(f"flap{flap}"))
+        eventually("the link works", lambda: not healing.problems(leader))
+        time.sleep(FLAP_UP_SECONDS)
+        returns += any(member["primaries"] for member in healing.status(leader)["nodes"] if member["id"] != leader.id)
+    assert returns <= 2
+    assert_healed(nodes, data)
+
+
+@pytest.mark.long
+def test_the_console_shows_a_broken_link(members, tmp_path):
+    monitoring.install("chromium", "chromedriver")
+    with monitoring.Browser(tmp_path) as browser:
+        leader, *ends = members(3)
+        notices = "#notices li, #more-notices li"
+        browser.open(f"http://{leader.admin_address}/")
+        with cut(*ends):
+            browser.await_text("#verdict", "2 problems")
+            browser.await_text("#nodes .badge", "Link broken")
+            for problem in healing.status(leader)["problems"]:
+                browser.await_text(notices, problem["text"])
+        browser.await_text("#verdict", "Healthy")
+        ends[0].kill()
+        browser.await_text(notices, "A copy is missing or behind for 16,384 slots")
+        assert browser.problems() == []

@@ -59,7 +59,8 @@ def test_a_full_member_leads_no_slots_until_it_has_space(tmp_path, small_disk, o
     *others, full = nodes = prepare(tmp_path)
     enlarge, observer = small_disk(full), others[0]
     form(nodes)
-    data = write_until_full(observer, full)
+    # A checkpoint of so much does not fit beside the log, so the node cannot make room.
+    data = write(observer, bulk("excess", DISK_MIB * 3 // 4))
     await_primaries(observer, others)
     for _ in range(overwritten_mib // 2):
         data |= write(observer, bulk("meanwhile", 2))
@@ -84,14 +85,16 @@ def test_a_member_with_more_data_than_fits_recovers_once_keys_are_deleted(tmp_pa
     await_problem(observer, full, "disk-full")
     await_primaries(observer, others)
     data = write(full, dataset("kept"))
-    assert healing.REFILLED not in healing.log(full)
+    assert "restarting to be refilled" not in healing.log(full)
+    assert ask(full.port, "CONFIG", "SET", "slowlog-max-len", 77) == "OK"
 
     eventually("the keys are deleted", lambda: ask(observer.proxy_port, "DEL", *excess) == 0)
     assert_healed(nodes, data)
     assert ask(full.proxy_port, "DBSIZE") == len(data)
+    assert "restarting to be refilled" in healing.log(full)
+    assert ask(full.port, "CONFIG", "GET", "slowlog-max-len") == ["slowlog-max-len", "77"]
 
 
-@pytest.mark.long
 def test_a_full_cluster_with_a_restarted_member_recovers_after_a_flush(tmp_path, small_disk):
     first, restarted, _ = nodes = prepare(tmp_path)
     for node in nodes:

@@ -8,6 +8,7 @@ import itertools
 import os
 import random
 import re
+import shutil
 
 import pytest
 
@@ -259,6 +260,40 @@ def test_damage_on_too_many_members_waits_for_the_operator(tmp_path, rng, count)
     surviving = data if count < len(nodes) else {}
     assert_healed(nodes, surviving | write(observer, dataset("afterwards")))
     healing.until_passes("the damaged files are kept", lambda: check_files(""))
+
+
+def test_members_without_a_log_remember_their_damage_across_restarts(tmp_path):
+    nodes = form(prepare(tmp_path, "--appendonly", "no"))
+    for node in nodes:
+        assert ask(node.port, "SAVE") == "OK"
+    healing.kill(nodes)
+    for node in nodes:
+        next(node.directory.glob("log-*/*/*.checkpoint")).write_bytes(b"")
+    for start in (2, 3):
+        healing.start(nodes)
+        registered = f"registered with the config group incarnation={start}"
+        eventually("all register", lambda line=registered: all(line in healing.log(node) for node in nodes))
+        version = healing.status(nodes[0])["config_version"]
+        eventually("recoveries are tried", lambda last=version + 3: healing.status(nodes[0])["config_version"] >= last)
+        assert healing.status(nodes[0])["slots_served"] == 0
+        healing.kill(nodes)
+
+
+def test_an_operator_can_cut_damaged_logs_instead_of_giving_them_up(tmp_path, rng):
+    nodes = form(prepare(tmp_path))
+    populate(nodes)
+    healing.kill(nodes)
+    segments = [damage(node, "segment", "flip", rng) for node in nodes]
+    healing.start(nodes)
+    healing.kill(nodes)
+    for node, segment in zip(nodes, segments, strict=True):
+        assert str(segment.with_suffix(".cut")) in healing.log(node)
+        shutil.rmtree(next(node.directory.glob("log-*")))
+        shutil.copytree(node.directory / "damaged/1.repairing", node.directory, dirs_exist_ok=True)
+        segment.with_suffix(".cut").touch()
+    healing.start(nodes)
+    healing.await_healed(nodes)
+    assert ask(nodes[0].proxy_port, "DBSIZE") > 0
 
 
 @pytest.mark.parametrize("ending", ENDINGS)

@@ -104,6 +104,16 @@ def test_ended_sessions_do_not_return_at_the_next_start(tmp_path):
     assert fates_after(lose_power_and_crash, [healing.lone(tmp_path).start()]) == {"ended"}
 
 
+def test_ended_sessions_do_not_return_from_a_checkpoint(tmp_path):
+    def crash_and_stop(nodes):
+        save_and_kill(nodes)
+        healing.start(nodes)
+        stop(nodes)
+
+    node = healing.lone(tmp_path, "--appendonly", "no", "--save", "")
+    assert fates_after(crash_and_stop, [node.start()]) == {"ended"}
+
+
 @pytest.mark.parametrize(
     ("under_always", "expected"), [(3, "kept"), (2, "ended"), pytest.param(0, "ended", marks=pytest.mark.long)]
 )

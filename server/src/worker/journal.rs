@@ -272,7 +272,12 @@ impl<S: Storage> Journal<S> {
     }
 
     fn write(&mut self, records: &[u8]) -> Result<(), AppendError> {
-        let reserved = self.log.reserve(records.len() + LOG_START_BYTES);
+        // A primary's records cannot be refused. They may use the next checkpoint's space, but in steps too small to admit other writes.
+        let bytes = records.len() + LOG_START_BYTES;
+        let reserved = self.log.reserve_beside(bytes, self.leave_free).or_else(|error| match error {
+            AppendError::NoSpace { .. } => self.log.reserve_only(bytes.max(FOR_REMOVALS_BYTES)),
+            error => Err(error),
+        });
         match reserved.and_then(|()| self.log.append(records)) {
             Ok(_) => {
                 self.order_spare();
@@ -357,7 +362,8 @@ impl<S: Storage> Journal<S> {
     /// is no reason to reserve so much of the disk.
     fn check_for_space(&mut self) {
         let Some(bytes) = self.refused_bytes else { return };
-        let bytes = bytes.min(SEGMENT_BYTES as usize / 2) + LOG_NOTES_BYTES;
+        // The reserve for removals does not count as space.
+        let bytes = bytes.clamp(LOG_REMOVALS_BYTES + 1, SEGMENT_BYTES as usize / 2) + LOG_NOTES_BYTES;
         if self.log.reserve_beside(bytes, self.leave_free).is_ok() {
             self.refused_bytes = None;
             tracing::info!(path = %self.log.dir().display(), "there is space for the log again: writes are taken");

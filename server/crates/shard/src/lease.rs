@@ -13,7 +13,7 @@ use carousel_commands::Now;
 use carousel_protocol::SlotId;
 
 use crate::command::OwnedCommand;
-use crate::slot::{Change, Serve};
+use crate::slot::{Change, Lead, Serve};
 use crate::{Refusal, Shard};
 
 const NO_LEASE: &str =
@@ -80,8 +80,15 @@ impl Shard {
         if now.mono_ns < self.lease.until_ns.saturating_add(RELEASE_AFTER_NS) {
             return;
         }
-        let is_lost =
-            |slot: &SlotId| self.serve(*slot) == Serve::Deposed || !self.serves_without_lease(*slot);
+        let is_cut_off = |lead: &Lead| {
+            lead.set.iter().filter(|node| !self.unreachable.contains(node)).count()
+                < self.write_quorum_of(lead.set.len())
+        };
+        let is_lost = |slot: &SlotId| {
+            self.serve(*slot) == Serve::Deposed
+                || !self.serves_without_lease(*slot)
+                || self.slot(*slot).lead().is_some_and(is_cut_off)
+        };
         let lost: BTreeSet<_> = self.awaited_slots().filter(is_lost).collect();
         if !lost.is_empty() {
             let is_stranded = |request: &OwnedCommand| request.slots().iter().any(|slot| lost.contains(slot));

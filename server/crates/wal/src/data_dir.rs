@@ -561,11 +561,8 @@ impl<S: Storage> DataDir<S> {
             self.storage.remove_dir(&dir)?;
         }
         self.storage.create_dir(&dir)?;
-        // A member that is refilled may have little space, and the first logs must leave some to the others.
-        let room = (self.was_members() && self.layout == Layout::NONE)
-            .then(|| self.storage.room(&dir).ok())
-            .flatten();
-        let share = room.map_or(u64::MAX, |room| room / 4 / u64::from(layout.shards));
+        // On a small disk the first segments must leave space for a checkpoint and for the next ones, or they could never be removed.
+        let share = self.storage.room(&dir).map_or(u64::MAX, |room| room / 4 / u64::from(layout.shards));
         let logs = (0..layout.shards).map(ShardId).map(|shard| {
             let identity = LogIdentity { node: self.node, shard };
             let shard_dir = self.shard_dir(layout.generation, shard);

@@ -117,8 +117,9 @@ impl Shard {
     }
 
     pub(crate) fn add_lag(&self, indices: Range<usize>, now: Now, lags: &mut BTreeMap<NodeId, Lag>) {
-        let served =
-            indices.filter(|index| self.serve[*index] != Serve::Elsewhere).map(|index| &self.slots[index]);
+        let served = indices
+            .filter(|index| !matches!(self.serve[*index], Serve::Elsewhere | Serve::Deposed))
+            .map(|index| &self.slots[index]);
         for (slot, lead) in served.filter_map(|slot| Some((slot, slot.lead()?))) {
             for follower in lead.followers.iter().filter(|follower| follower.member) {
                 let records = slot.last_seq.0 - follower.acked.0;

@@ -11,12 +11,6 @@ from clusters import HOST, REPLY_S, Failure
 NO_DIGITS = bytes.maketrans(b"123456789", b"0" * 9)
 
 
-def encode(*words: object) -> bytes:
-    """One command in RESP."""
-    parts = [str(word).encode() for word in words]
-    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts)
-
-
 class Client:
     """A connection that sends one message at a time. A message may have several commands. All get the same replies."""
 

@@ -1,38 +1,60 @@
-"""Clusters of Carousel and of Valkey on the loopback interface, for benches/replicated and benches/proxy."""
+"""Starts and stops the servers of all benchmarks: lone nodes and clusters, on the loopback interface.
 
+CAROUSEL_BENCH_PORTS=FIRST-LAST sets the ports that they may use.
+"""
+
+import ctypes
 import json
 import os
 import random
 import shlex
+import signal
 import socket
 import subprocess
 import tempfile
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from itertools import cycle, islice
 from pathlib import Path
-from typing import TypeVar
+from typing import Self, TypeVar
 
 HOST = "127.0.0.1"
 SLOTS = 16_384
-PEER_PORT_OFFSET = 10_000
 WAIT_S = 600
 REPLY_S = 30
+#: The default is below the ports of outgoing connections.
+PORT_MIN, PORT_MAX = map(int, os.environ.get("CAROUSEL_BENCH_PORTS", "11000-20999").split("-"))
+#: Ports are given out in turn, because a server may not have bound the previous one yet.
+PORTS = islice(cycle(range(PORT_MIN, PORT_MAX + 1)), random.randint(0, PORT_MAX - PORT_MIN), None)
+PRCTL, PR_SET_PDEATHSIG = ctypes.CDLL(None).prctl, 1
 
 
-class Failure(Exception):
+class Failure(SystemExit):
     """Ends the script with a message."""
 
 
 @dataclass(frozen=True)
 class Setup:
-    """Where the programs are, and the settings that both kinds of cluster share."""
+    """Where the programs are, and how a cluster differs from the default."""
 
     carousel_dir: Path
-    valkey_dir: Path
-    has_log: bool
+    valkey_dir: Path = Path()
+    carousel_settings: Sequence[object] = ()
+    #: What relays add to a round trip between nodes.
+    delay_ms: float = 0
+
+
+def encode(*words: object) -> bytes:
+    """One command in RESP."""
+    parts = [str(word).encode() for word in words]
+    return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts)
+
+
+def die_with_parent() -> None:
+    PRCTL(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def run(*words: object) -> str:
@@ -48,11 +70,25 @@ def run(*words: object) -> str:
 
 
 @contextmanager
-def background(*words: object, stdout: int = subprocess.PIPE) -> Iterator["subprocess.Popen[str]"]:
+def background(
+    *words: object, stdout: int = subprocess.PIPE, cores: Sequence[int] = ()
+) -> Iterator["subprocess.Popen[str]"]:
     """Runs a program until the block ends. Its standard error goes to `stdout` if that is a file."""
+
+    def prepare() -> None:
+        die_with_parent()
+        if cores:
+            os.sched_setaffinity(0, cores)
+
     stderr = subprocess.DEVNULL if stdout == subprocess.PIPE else stdout
     argv = [str(word) for word in words]
-    with subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True) as process:
+    try:
+        process = subprocess.Popen(
+            argv, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True, preexec_fn=prepare
+        )
+    except OSError as error:
+        raise Failure(f"cannot start {argv[0]}: {error.strerror}") from None
+    with process:
         try:
             yield process
         finally:
@@ -70,36 +106,84 @@ def result_of(clients: "subprocess.Popen[str]") -> tuple[float, int]:
 
 
 def free_port() -> int:
-    """A port that is free together with its peer port. Both are below the ports of outgoing connections."""
-    for port in random.sample(range(11_000, 21_000), 1_000):
-        with socket.socket() as client, socket.socket() as peer:
-            try:
-                client.bind((HOST, port))
-                peer.bind((HOST, port + PEER_PORT_OFFSET))
-            except OSError:
-                continue
+    for port in islice(PORTS, PORT_MAX - PORT_MIN + 1):
+        with socket.socket() as probe, suppress(OSError):
+            probe.bind((HOST, port))
             return port
-    raise Failure("no free port between 11000 and 21000")
+    raise Failure(f"no free port between {PORT_MIN} and {PORT_MAX}")
 
 
-@dataclass(frozen=True)
+def scratch(stack: ExitStack) -> Path:
+    """A directory that is deleted with the stack."""
+    return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="carousel-bench-")))
+
+
+def compiled(stack: ExitStack, name: str) -> Path:
+    """Builds one of the C programs in this directory."""
+    program = scratch(stack) / name
+    try:
+        run("cc", "-O2", "-o", program, Path(__file__).with_name(f"{name}.c"))
+    except FileNotFoundError:
+        raise Failure(f"cannot build {name}.c: install a C compiler as cc") from None
+    return program
+
+
+def processor_s(pid: int) -> float:
+    """User and system time of a process and of the children that it has waited for."""
+    children = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13:15]
+    # This is the id that clock_getcpuclockid(3) gives. Ticks are too coarse for a short measurement.
+    return time.clock_gettime(~pid << 3 | 2) + sum(map(int, children)) / os.sysconf("SC_CLK_TCK")
+
+
+def wait_for(nodes: Sequence["Node"], what: str, condition: Callable[[], object]) -> None:
+    """Fails if one of the nodes ends first."""
+    deadline = time.monotonic() + WAIT_S
+    while time.monotonic() < deadline:
+        for node in nodes:
+            if node.process.poll() is not None:
+                raise Failure(f"{node.argv[0]} at {node.address} has ended:\n{node.log.read_text()[-2000:]}")
+        with suppress(ConnectionError):
+            if condition():
+                return
+        time.sleep(0.01)
+    raise Failure(f"waited {WAIT_S} s for {what}")
+
+
 class Node:
-    port: int
-    process: "subprocess.Popen[str]"
-    log: Path
-    argv: list[object]
+    """A server process, which is killed with the stack."""
+
+    def __init__(self, stack: ExitStack, port: int, argv: Sequence[object], cores: Sequence[int] = ()) -> None:
+        self.stack, self.port, self.argv, self.cores = stack, port, [str(word) for word in argv], cores
+        self.log = scratch(stack) / "output"
+        self.launch()
+
+    def launch(self) -> None:
+        """Starts the process, also after `kill`. Does not wait for it."""
+        with self.log.open("a") as output:
+            self.process = self.stack.enter_context(background(*self.argv, stdout=output.fileno(), cores=self.cores))
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def await_answer(self, *command: str) -> None:
+        """Waits for a reply that is not an error."""
+        wait_for([self], f"an answer from {self.address}", lambda: self.call(*command)[:1] not in ("", "-"))
+
+    def setting(self, name: str) -> str:
+        return self.argv[self.argv.index(f"--{name}") + 1]
 
     @property
     def address(self) -> str:
         return f"{HOST}:{self.port}"
 
     def call(self, *words: object) -> str:
-        """The content of a bulk reply, or the first line of any other. The words must not contain spaces."""
-        with socket.create_connection((HOST, self.port), timeout=REPLY_S) as connection:
-            connection.sendall(" ".join(map(str, words)).encode() + b"\r\n")
+        """The content of a bulk reply, or the first line of any other."""
+        with socket.create_connection((HOST, self.port), timeout=WAIT_S) as connection:
+            connection.sendall(encode(*words))
             with connection.makefile("rb") as replies:
                 first = replies.readline().decode().rstrip()
-                return replies.read(int(first[1:])).decode() if first.startswith("$") else first
+                return replies.read(int(first[1:])).decode() if first.startswith("$") and first != "$-1" else first
 
     def info(self, *command: str) -> dict[str, str]:
         return dict(line.split(":", 1) for line in self.call(*command).splitlines() if ":" in line)
@@ -111,31 +195,53 @@ class Node:
         return [slot for pair in bounds for slot in range(int(pair[0]), int(pair[-1]) + 1)]
 
     def processor_s(self) -> float:
-        """User and system time of the process and of the children that it has waited for."""
-        after_name = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return sum(int(ticks) for ticks in after_name[11:15]) / os.sysconf("SC_CLK_TCK")
+        return processor_s(self.process.pid)
+
+    def resident_bytes(self, field: str = "VmRSS") -> int:
+        return int(Path(f"/proc/{self.process.pid}/status").read_text().split(f"{field}:")[1].split()[0]) * 1024
 
     def resident_mib(self) -> float:
         """The process' own memory, without mapped files."""
-        lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
-        return next(int(line.split()[1]) for line in lines if line.startswith("RssAnon:")) / 1024
+        return self.resident_bytes("RssAnon") / 2**20
 
 
-def start(stack: ExitStack, program: list[object]) -> Node:
-    """A lone server with a log, which is stopped with the stack."""
-    directory, port = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="carousel-bench-"))), free_port()
-    argv = [*program, "--port", port, "--bind", HOST, "--dir", directory, "--save", "", "--appendonly", "yes"]
-    log = directory / "server.log"
-    process = stack.enter_context(background(*argv, stdout=stack.enter_context(log.open("w")).fileno()))
-    node, deadline = Node(port, process, log, argv), time.monotonic() + 30
-    while time.monotonic() < deadline and process.poll() is None:
-        with suppress(OSError):
-            if node.call("DBSIZE") == ":0":
-                break
-        time.sleep(0.05)
-    else:
-        raise Failure(f"{program[0]} did not start:\n{log.read_text()[-1000:]}")
+def start(stack: ExitStack, program: Sequence[object]) -> Node:
+    """A lone Carousel, Valkey or Redis with a log. Settings after the program's name override these."""
+    port = free_port()
+    common = ["--bind", HOST, "--port", port, "--dir", scratch(stack), "--save", "", "--appendonly", "yes"]
+    if str(program[0]).endswith("carousel-server") and "--peer-port" not in program:
+        common += ["--peer-port", free_port()]
+    node = Node(stack, port, [program[0], *common, *program[1:]])
+    node.await_answer("DBSIZE")
     return node
+
+
+class FromTemplate(Node):
+    """A server that runs during a `with` block. Its command may contain {port}, {peer_port}, {tls_port} and {dir}."""
+
+    def __init__(self, template: str, cores: Sequence[int] = ()) -> None:
+        ports = {name: free_port() for name in ("port", "peer_port", "tls_port")}
+        self.tls_port = ports["tls_port"] if "{tls_port}" in template else None
+        with ExitStack() as stack:
+            try:
+                argv = shlex.split(template.format(dir=shlex.quote(str(scratch(stack))), **ports))
+            except (LookupError, ValueError) as error:
+                raise Failure(f"{template}: {error!r}; the placeholders are dir, {', '.join(ports)}") from None
+            super().__init__(stack, ports["port"], argv, cores)
+            self.await_answer("PING")
+            self.stack = stack.pop_all()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stack.close()
+
+
+def start_relay(stack: ExitStack, port: int, far_port: int, delay_ms: float) -> None:
+    """Makes `port` lead to `far_port`, and adds this delay to a round trip."""
+    relay = Node(stack, port, [compiled(stack, "relay"), port, far_port, round(delay_ms * 1000 / 2)])
+    wait_for([relay], "a relay", lambda: "ready" in relay.log.read_text())
 
 
 class Cluster(ABC):
@@ -143,7 +249,7 @@ class Cluster(ABC):
 
     def __init__(self, setup: Setup, stack: ExitStack) -> None:
         self.setup, self.stack = setup, stack
-        self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="carousel-cluster-")))
+        self.directory = scratch(stack)
         self.nodes: list[Node] = []
 
     @abstractmethod
@@ -159,19 +265,7 @@ class Cluster(ABC):
         """Returns when the new primary has its share of the slots, and they have their copies."""
 
     def start(self, program: Path, *settings: object) -> Node:
-        port = free_port()
-        home, log = self.directory / str(port), self.directory / f"{port}.log"
-        home.mkdir()
-        common = ["--bind", HOST, "--port", port, "--dir", home, "--save", ""]
-        common += ["--appendonly", "yes" if self.setup.has_log else "no", "--appendfsync", "everysec"]
-        node = self.launch(port, log, [program, *common, *settings])
-        self.wait_for(f"an answer from {node.address}", lambda: node.call("PING") == "+PONG")
-        return node
-
-    def launch(self, port: int, log: Path, argv: list[object]) -> Node:
-        with log.open("a") as output:
-            process = self.stack.enter_context(background(*argv, stdout=output.fileno()))
-        self.nodes.append(Node(port, process, log, argv))
+        self.nodes.append(start(self.stack, [program, *settings]))
         return self.nodes[-1]
 
     def kill(self, node: Node) -> None:
@@ -179,18 +273,7 @@ class Cluster(ABC):
         node.process.kill()
 
     def wait_for(self, what: str, condition: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + WAIT_S
-        while time.monotonic() < deadline:
-            for node in self.nodes:
-                if node.process.poll() is not None:
-                    raise Failure(f"the server at {node.address} has ended:\n{node.log.read_text()[-2000:]}")
-            try:
-                if condition():
-                    return
-            except ConnectionError:
-                pass
-            time.sleep(0.02)
-        raise Failure(f"waited {WAIT_S} s for {what}")
+        wait_for(self.nodes, what, condition)
 
     def is_served(self) -> bool:
         wanted = {"cluster_state": "ok", "cluster_slots_ok": str(SLOTS), "cluster_known_nodes": str(len(self.nodes))}
@@ -210,10 +293,16 @@ class Cluster(ABC):
 
 
 class Carousel(Cluster):
-    """Nodes of one shard. Every node is a primary and a replica, and a write needs two copies."""
+    """Every node is a primary and a replica, and a write needs two copies."""
 
     def start_node(self) -> str:
-        return self.start(self.setup.carousel_dir / "carousel-server", "--shards", 1, "--pin", "no").address
+        # Nodes and clients share the cores, so the shards are not pinned to them.
+        settings = ["--pin", "no", *self.setup.carousel_settings]
+        if self.setup.delay_ms:
+            relay_port, peer_port = free_port(), free_port()
+            start_relay(self.stack, relay_port, peer_port, self.setup.delay_ms)
+            settings += ["--peer-port", peer_port, "--cluster-announce-bus-port", relay_port]
+        return self.start(self.setup.carousel_dir / "carousel-server", *settings).address
 
     def create(self, primaries: int) -> None:
         addresses = [self.start_node() for _ in range(primaries)]
@@ -253,8 +342,14 @@ class Valkey(Cluster):
     """Primaries with two replicas each. A write is acknowledged before any replica has it."""
 
     def start_node(self) -> Node:
-        settings = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", 0]
-        return self.start(self.setup.valkey_dir / "valkey-server", *settings)
+        settings = ["--cluster-enabled", "yes", "--cluster-port", free_port(), "--repl-diskless-sync-delay", 0]
+        node = self.start(self.setup.valkey_dir / "valkey-server", *settings)
+        if self.setup.delay_ms:
+            # Replicas connect to the client port that their primary announces.
+            start_relay(self.stack, relay_port := free_port(), node.port, self.setup.delay_ms)
+            if (reply := node.call("CONFIG", "SET", "cluster-announce-port", relay_port)) != "+OK":
+                raise Failure(f"Valkey does not announce its relay: {reply}")
+        return node
 
     def is_replicated(self) -> bool:
         infos = [node.info("INFO", "replication") for node in self.nodes]
@@ -270,7 +365,7 @@ class Valkey(Cluster):
     def add_primary(self) -> None:
         added = [self.start_node() for _ in range(3)]
         for node in added:
-            node.call("CLUSTER", "MEET", HOST, self.nodes[0].port)
+            node.call("CLUSTER", "MEET", HOST, self.nodes[0].port, self.nodes[0].setting("cluster-port"))
         self.wait_for("the new nodes", self.is_served)
         primary, *replicas = added
         follow = ("CLUSTER", "REPLICATE", primary.call("CLUSTER", "MYID"))

@@ -1,4 +1,4 @@
-"""Rounds, tables and options that benches/replicated and benches/proxy share."""
+"""Rounds, tables and options that the benchmarks share."""
 
 import argparse
 import os

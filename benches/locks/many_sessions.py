@@ -3,7 +3,7 @@
 import socket
 import time
 
-from systems import HOST, System, resident_bytes
+from clusters import HOST, Node
 
 BATCH = 1_000
 
@@ -39,11 +39,10 @@ class Sessions:
             raise SystemExit(f"a session was lost: {replies[max(replies.find(b'-'), 0) :][:80]!r}")
 
 
-def measure(node: System, count: int, ttl_s: float) -> None:
-    pid = node.servers[0].pid
+def measure(node: Node, count: int, ttl_s: float) -> None:
     with socket.create_connection((HOST, node.port), timeout=60) as connection:
         sessions = Sessions(connection, round(ttl_s * 1000))
-        empty_bytes, started = resident_bytes(pid), time.monotonic()
+        empty_bytes, started = node.resident_bytes(), time.monotonic()
         for first in range(0, count, BATCH):
             sessions.open(range(first, min(first + BATCH, count)))
         open_s, batches = time.monotonic() - started, len(sessions.batches)
@@ -59,7 +58,7 @@ def measure(node: System, count: int, ttl_s: float) -> None:
             time.sleep(max(0, started + (batch + 1) * ttl_s / 3 / batches - time.monotonic()))
             sessions.ping(batch % batches)
         kept_s, processor_s = time.monotonic() - started, node.processor_s() - processor_s
-        grown_bytes = resident_bytes(pid) - empty_bytes
+        grown_bytes = node.resident_bytes() - empty_bytes
 
     print(f"\n{count:,} sessions with a ttl of {ttl_s:g} s on one node; none was lost in {kept_s:.0f} s\n")
     print("| what | figure |\n|---|---|")

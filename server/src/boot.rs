@@ -67,7 +67,9 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     let hash_seed = u64::from_le_bytes(random_bytes());
     let options: Vec<_> = (0..shard_count)
         .map(|id| {
-            let (id, limits) = (ShardId(id), ShardLimits::default());
+            let (id, mut limits) = (ShardId(id), ShardLimits::default());
+            // A batch has the frames of a whole lane.
+            limits.busy_records /= usize::from(shard_count.min(carousel_lane::LANE_SHARDS));
             let (databases, log) = (settings.databases, settings.appendonly);
             ShardOptions {
                 id,
@@ -118,10 +120,10 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         .map_err(|error| anyhow!("cannot serve admin-port: {error}"))?;
     sentinel.start(&view, for_sentinel).map_err(|error| anyhow!("cannot serve sentinel-port: {error}"))?;
     drop(to_control);
+    let on_link = crate::worker::acceptor(cores.clone(), senders.clone());
     let from_control =
-        |sender: Sender<Message>| ShardSender::new(move |message| sender.send(Message::Control(message)));
-    let senders: Vec<_> = senders.into_iter().map(from_control).collect();
-
+        |(id, mailbox)| crate::worker::control_sender(ShardId(id), mailbox, cores.clone(), view.clone());
+    let senders: Vec<_> = (0..).zip(senders).map(from_control).collect();
     let ready = {
         let (settings, reason) = (settings.clone(), selected.reason.clone());
         move || {
@@ -153,6 +155,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         clients: doors,
         clients_possible: clients_possible as usize,
         peers,
+        on_link,
         secret,
         dir,
         options,

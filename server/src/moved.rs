@@ -54,8 +54,6 @@ pub(crate) mod root {
 
         pub mod link {
             pub use carousel_control::give_dialer;
-
-            pub use crate::worker::link::*;
         }
     }
 

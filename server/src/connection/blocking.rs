@@ -33,7 +33,7 @@ use crate::execute::observe::seen;
 use crate::execute::{Executed, Failure};
 use crate::plan::{Target, is_permitted};
 use crate::remote::{RemoteWait, describe, refusal_of_node};
-use crate::worker::link::either;
+use crate::worker::either;
 use crate::worker::{Stopped, Waits};
 
 /// The pause before a blocking command is tried again after a refusal.

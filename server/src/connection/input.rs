@@ -53,6 +53,16 @@ impl Input {
         (Ok(piece.len()), buf)
     }
 
+    /// As [`ShardReader::stop_reading_ahead`].
+    pub(super) fn stop_reading_ahead(&mut self) -> bool {
+        self.early.is_empty() && self.reader.as_mut().is_some_and(ShardReader::stop_reading_ahead)
+    }
+
+    /// Call this after [`Self::stop_reading_ahead`] has returned true.
+    pub(super) fn into_reader(self) -> ShardReader {
+        self.reader.expect("it is here while nobody reads")
+    }
+
     /// Number of bytes that were read early.
     pub(crate) fn early_bytes(&self) -> usize {
         self.early_bytes

@@ -186,7 +186,7 @@ impl Outbox {
                 Cell::new(false),
             );
             let outcome = |shard, wait| {
-                let outcome = handle.outcome(shard, wait, is_overdue);
+                let outcome = handle.poll_outcome(context.waker(), (shard, wait), is_overdue);
                 is_held.set(outcome.is_none());
                 outcome
             };
@@ -196,11 +196,12 @@ impl Outbox {
                 relay.as_mut().filter(|_| !is_held_back)?.take(id, ready).inspect(|_| has_progressed = true)
             };
             if !batch.settle(&mut queue.ready, outcome, take) {
-                if let Some((since, has_waited)) = since.as_mut().filter(|_| is_held.get()) {
-                    if !std::mem::replace(has_waited, true) && start > 0 && handle.is_overdue(*since) {
-                        continue;
-                    }
-                    handle.wake_later(context.waker());
+                if let Some((since, has_waited)) = since.as_mut().filter(|_| is_held.get())
+                    && !std::mem::replace(has_waited, true)
+                    && start > 0
+                    && handle.is_overdue(*since)
+                {
+                    continue;
                 }
                 break;
             }

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_admin::{replicas_acknowledging, replicas_wanted};
+use carousel_protocol::ShardId;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
-use carousel_protocol::{ShardId, SlotId};
 use carousel_runtime::current;
-use carousel_shard::Shard;
 use carousel_shard::command::OwnedCommand;
-use carousel_shard::replication::progress::{Holders, WriteMark};
+use carousel_shard::replication::progress::Holders;
 use carousel_shard::replication::quorum::effective;
 use futures::future::{join, join_all};
 
@@ -22,45 +21,12 @@ use crate::execute::blocking::deadline_ns;
 use crate::execute::session::syncs_always;
 use crate::execute::{Failure, reply_of};
 use crate::worker::ShardHandle;
+use crate::worker::WrittenSlots;
 
 /// First and longest pause between two checks of the replicas.
 const POLL_FIRST: Duration = Duration::from_micros(200);
 const POLL_MAX: Duration = Duration::from_millis(20);
 const POLLS_PER_SYNC: u64 = 50;
-
-/// The slots that a connection has written to since its last `WAIT`. Without any, all slots led here count.
-#[derive(Clone, Default)]
-pub(super) struct WrittenSlots {
-    slots: Option<Box<[u64; SlotId::COUNT as usize / 64]>>,
-    /// A write may have touched any slot.
-    is_all: bool,
-}
-
-impl WrittenSlots {
-    /// Notes a write to one slot, or with `None` to all.
-    #[inline]
-    pub(super) fn note(&mut self, slot: Option<SlotId>) {
-        match slot {
-            Some(slot) => {
-                self.slots.get_or_insert_with(|| Box::new([0; _]))[slot.index() / 64] |=
-                    1 << (slot.index() % 64)
-            }
-            None => self.is_all = true,
-        }
-    }
-
-    fn marks_on(&self, shard: &Shard) -> Vec<WriteMark> {
-        let has = |words: &[u64], slot: SlotId| words[slot.index() / 64] & 1 << (slot.index() % 64) != 0;
-        let mut marks = self
-            .slots
-            .as_deref()
-            .map_or(Vec::new(), |words| shard.mark_writes(Some(&|slot| has(words, slot))));
-        if self.is_all || self.slots.is_none() {
-            marks.extend(shard.mark_writes(None));
-        }
-        marks
-    }
-}
 
 /// Waits until `wanted` replicas have the slots' current data, on disk if `synced`. Stops early if a slot changes its
 /// primary. Keeps their number in `count`, which stays unchanged if this node is the primary of none of the slots.

@@ -13,11 +13,10 @@ use carousel_node::clients::session::Session;
 use carousel_node::clients::start_wakeups;
 use carousel_node::limits;
 use carousel_protocol::Database;
+use carousel_protocol::ShardId;
 use carousel_protocol::command_table::EntryId;
 use carousel_protocol::resp::{ARG_BYTES_MIN, Limits, ReplyWriter, RequestParser};
-use carousel_runtime::hang_up::HangUp;
 use carousel_runtime::{Stream, Writer as _, current, turns};
-use carousel_tls::ShardStream;
 use carousel_wal::transactions::TransactionId;
 
 use super::batch::Batch;
@@ -27,14 +26,13 @@ use super::input::Input;
 use super::meter::Meter;
 use super::multi::Multi;
 use super::outbox::Outbox;
-use super::replicas::WrittenSlots;
 use super::window::{Window, WindowEnd};
 use super::work::Work;
 use crate::execute::observe::Observer;
 use crate::execute::view;
 use crate::plan::View;
 use crate::remote::Proxy;
-use crate::worker::ShardHandle;
+use crate::worker::{Arrival, Counted, ShardHandle, WrittenSlots};
 
 /// Why a batch ended before its input did.
 pub(super) enum Pause {
@@ -52,34 +50,49 @@ pub(super) enum Pause {
     Close,
 }
 
-/// Serves a client until it disconnects, is killed or violates the protocol.
+/// Serves a client until it disconnects, is killed, violates the protocol or moves to another thread.
+///
+/// # Errors
+/// The event loop cannot take its socket.
 pub fn serve(
     handle: Rc<ShardHandle>,
     proxy: Rc<Proxy>,
-    stream: ShardStream,
-    session: Session,
-) -> impl Future<Output = ()> {
+    arrival: Arrival,
+) -> std::io::Result<impl Future<Output = ()>> {
     // An idle client costs the size of this future. As arguments of an `async fn`, the stream and the session would be in it twice.
-    let (mut connection, socket) = (Connection::new(handle, proxy, session), stream.as_fd().as_raw_fd());
+    let Arrival { stream, session, place, input, written } = arrival;
+    let stream = stream.adopt()?;
+    let (mut connection, socket) = (
+        Connection { input, written, ..Connection::new(handle, proxy, session) },
+        stream.as_fd().as_raw_fd(),
+    );
     let (reader, mut writer) = stream.split();
     let mut input = Input::new(reader);
-    async move {
-        let (line, outbox) = (Arc::new(HangUp::default()), connection.outbox.clone());
+    Ok(async move {
+        let (line, outbox) = (connection.session.client.line_handle(), connection.outbox.clone());
         // SAFETY: the socket is open until both halves are dropped, and they outlive the guard.
-        let _open = unsafe { line.open(socket) };
+        let open = unsafe { line.open(socket) };
         // `CLIENT KILL` shuts the socket down, which wakes this task. So does a push.
         connection.session.client.set_line(line.clone());
         start_wakeups().into_iter().for_each(current::spawn);
         connection.session.client.attach_task(&poll_fn(|context| Poll::Ready(context.waker().clone())).await);
+        connection.handle.metrics.connections.add(1);
         outbox
             .run_beside(pin!(serve_requests(&mut connection, &mut input)), pin!(outbox.write_to(&mut writer)))
             .await;
+        connection.handle.metrics.connections.sub(1);
+        if let Some((thread, socket)) = connection.departure.take() {
+            drop(open);
+            let stream = input.into_reader().into_socket(writer, socket);
+            let Connection { handle, session, input, written, .. } = connection;
+            return handle.pass_on(thread, Arrival { stream, session, place, input, written });
+        }
         connection.multi.unwatch(&connection.handle);
         if connection.session.closing && !connection.session.client.is_killed() {
             // The client may not have read its error yet; a close with unread input would reset it away.
             let _ = Box::pin(writer.shutdown()).await;
         }
-    }
+    })
 }
 
 async fn serve_requests(connection: &mut Connection, input: &mut Input) {
@@ -101,6 +114,9 @@ async fn serve_requests(connection: &mut Connection, input: &mut Input) {
                 connection.session.client.set_input(buffer.len());
                 let (Ok(bytes @ 1..), buffer) = input.read(buffer).await else { break };
                 connection.take_input(buffer, bytes);
+                if connection.handle.shard_count > 1 && connection.departs(input) {
+                    return;
+                }
             }
             Pause::Full => {}
             Pause::Behind(is_met) => Box::pin(connection.until(input, is_met)).await,
@@ -155,6 +171,9 @@ pub(super) struct Connection {
     pub(super) input_since_ns: Option<u64>,
     /// For `WAIT`, in a cluster.
     pub(super) written: WrittenSlots,
+    counted: Counted,
+    /// The thread that it moves to, and a duplicate of its socket.
+    departure: Option<(ShardId, std::net::TcpStream)>,
 }
 
 impl Connection {
@@ -186,6 +205,8 @@ impl Connection {
             lacks_map: false,
             input_since_ns: None,
             written: WrittenSlots::default(),
+            counted: Counted::default(),
+            departure: None,
         }
     }
 
@@ -241,6 +262,39 @@ impl Connection {
         {
             self.grow_list(bytes);
         }
+    }
+
+    /// Decides after a read whether another thread goes on with this connection.
+    #[inline]
+    fn departs(&mut self, input: &mut Input) -> bool {
+        self.handle.stay_awake();
+        let Some(thread) = self.handle.better_thread(self.session.client.shard, &mut self.counted) else {
+            return false;
+        };
+        if self.may_move() && input.stop_reading_ahead() {
+            self.departure = self.session.client.line_handle().duplicate().map(|socket| (thread, socket));
+        }
+        self.departure.is_some()
+    }
+
+    /// Whether its session and its input are all that it has. The next thread parses that input from the start.
+    fn may_move(&self) -> bool {
+        let Self { session, multi, outbox, .. } = self;
+        let gets_pushes = session.client.is_subscriber()
+            || session.client.has_pushes()
+            || session.tracking.is_some()
+            || session.monitor.is_some();
+        let has_transaction = multi.is_open()
+            || !multi.watches().is_empty()
+            || multi.remote.is_some()
+            || multi.dirty_flag().is_set();
+        let is_answered = outbox.is_sent() && outbox.is_relay_idle();
+        is_answered
+            && !gets_pushes
+            && !has_transaction
+            && !session.closing
+            && session.only_shard.is_none()
+            && self.input.len() <= limits::READ_BYTES_MAX
     }
 
     /// Waits until the next request is worth another try.

@@ -12,6 +12,7 @@ use carousel_shard::command::OwnedCommand;
 
 use super::bounds::reuse;
 use crate::plan::first_slot;
+use crate::plan::{is_script, may_write};
 use crate::worker::ShardHandle;
 
 /// Requests parsed ahead.
@@ -187,10 +188,14 @@ impl Window {
 
     /// Prefetches the table memory for the window's keys, on each shard that is free.
     pub(super) fn prefetch(&mut self, input: &[u8], handle: &ShardHandle, database: Database) {
-        if let [Ahead { slot: Some(slot), .. }] = self.requests[..] {
+        if let [Ahead { spec: Some(spec), slot: Some(slot), .. }] = self.requests[..] {
             // With one request, deeper prefetching would only move the wait.
-            if handle.shard_count == 1 {
-                handle.core.borrow().prefetch_slot(database.home().unwrap_or(slot), database);
+            let slot = database.home().unwrap_or(slot);
+            if let Some(core) = handle.core_if_free(handle.owner(slot)) {
+                core.prefetch_slot(slot, database);
+                if handle.is_member() && may_write(spec) {
+                    core.prefetch_write(slot);
+                }
             }
             return;
         }
@@ -214,22 +219,29 @@ impl Window {
                 continue;
             };
             self.keys.clear();
+            let (mut written, mut writes) = ([handle.first_slot(); REQUESTS_MAX], 0);
             while own != 0 {
                 let n = own.trailing_zeros() as usize;
                 own &= own - 1;
                 if let Ahead { spec: Some(spec), slot: Some(slot), start, end, source: Source::Input } =
                     self.requests[n]
-                    && (spec.keys.first as usize) < self.args[n].len()
+                    && let key = if is_script(spec) { 3 } else { spec.keys.first as usize }
+                    && key < self.args[n].len()
                 {
+                    written[writes] = database.home().unwrap_or(slot);
+                    writes += usize::from(may_write(spec));
                     let argv = Argv::new(&input[start..end], &self.args[n]);
                     self.keys.push(core.tables.key_at(
                         database.home().unwrap_or(slot),
                         database,
-                        argv.get(spec.keys.first as usize),
+                        argv.get(key),
                     ));
                 }
             }
             core.prefetch(&self.keys);
+            if handle.is_member() {
+                core.prefetch_led(written[..writes].iter().copied());
+            }
         }
     }
 }

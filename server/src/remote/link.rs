@@ -30,7 +30,8 @@ use super::receive::Inbound;
 use super::serve::{self, Origin};
 use super::{Lost, Proxy};
 use crate::worker::ShardHandle;
-use crate::worker::link::{Protection, connect, either, is_from_member, notice_silence, supervise};
+use crate::worker::either;
+use crate::worker::peer::{Protection, connect, is_from_member, notice_silence, supervise};
 
 const HEADER_BYTES: usize = 12;
 /// How often a link with open calls looks at its node.

@@ -26,7 +26,7 @@ use crate::execute::exec::{execute_relayed, refusal_of_exec};
 use crate::execute::observe::{Observer, Seen, seen};
 use crate::execute::{command, error_reply, script};
 use crate::plan::{is_script, may_write};
-use crate::worker::link::either;
+use crate::worker::either;
 use crate::worker::{ShardHandle, Since};
 
 /// A link forgets a client after one or two such periods without a batch.

@@ -175,7 +175,7 @@ impl ShardHandle {
 }
 
 /// Waits until these transactions have ended.
-async fn await_end(handle: &ShardHandle, mut holders: Vec<TransactionId>) -> Result<(), String> {
+async fn await_end(handle: &Rc<ShardHandle>, mut holders: Vec<TransactionId>) -> Result<(), String> {
     let mut timeout = ProgressTimeout::new(handle);
     while !holders.is_empty() {
         timeout.check(handle, &holders)?;
@@ -192,7 +192,7 @@ struct ProgressTimeout {
 }
 
 impl ProgressTimeout {
-    fn new(handle: &ShardHandle) -> Self {
+    fn new(handle: &Rc<ShardHandle>) -> Self {
         Self { acts: 0, since_ns: handle.now().mono_ns }
     }
 
@@ -200,7 +200,7 @@ impl ProgressTimeout {
     ///
     /// # Errors
     /// They have made no progress for too long, or a transaction is in doubt.
-    fn check(&mut self, handle: &ShardHandle, holders: &[TransactionId]) -> Result<(), String> {
+    fn check(&mut self, handle: &Rc<ShardHandle>, holders: &[TransactionId]) -> Result<(), String> {
         let (core, now_ns) = (handle.core.borrow(), handle.now().mono_ns);
         let acts = holders.iter().map(|holder| core.acts_of(holder)).sum();
         if std::mem::replace(&mut self.acts, acts) != acts {
@@ -266,7 +266,7 @@ async fn walk(
 
 /// Ends the log's segment if the disk is full, or in any case. This must happen between iterations, because an iteration's records
 /// already have their positions.
-async fn end_segment(handle: &ShardHandle, in_any_case: bool) -> Result<(), String> {
+async fn end_segment(handle: &Rc<ShardHandle>, in_any_case: bool) -> Result<(), String> {
     const ITERATIONS_MAX: usize = 100;
     if !in_any_case && !handle.core.log().as_ref().is_some_and(|log| log.is_full()) {
         return Ok(());
@@ -289,7 +289,7 @@ async fn end_segment(handle: &ShardHandle, in_any_case: bool) -> Result<(), Stri
 
 /// Reserves the estimated disk space of a checkpoint. If that fails, the logs drop segments that a restart does not
 /// need. If a full log is refusing writes, the checkpoint is tried anyway, because it may need less.
-async fn reserve_disk_space(handle: &ShardHandle, writing: &Writing) -> Result<(), String> {
+async fn reserve_disk_space(handle: &Rc<ShardHandle>, writing: &Writing) -> Result<(), String> {
     let used_bytes = handle.core.borrow().tables.used_bytes_of_keys() as u64;
     let bytes = handle.core.log().as_ref().map_or(0, |log| log.checkpoint_needed(used_bytes));
     let mut tries = 0;
@@ -317,7 +317,7 @@ async fn reserve_disk_space(handle: &ShardHandle, writing: &Writing) -> Result<(
 
 /// Walks for one time slice. Returns the extent once the last records are written.
 async fn step(
-    handle: &ShardHandle,
+    handle: &Rc<ShardHandle>,
     writing: &Writing,
     written_bytes: &mut u64,
 ) -> Result<Option<CheckpointExtent>, String> {
@@ -353,7 +353,7 @@ async fn step(
 
 /// Keeps writing changes until the moment at which all shards' checkpoints end.
 async fn end_together(
-    handle: &ShardHandle,
+    handle: &Rc<ShardHandle>,
     writing: &Writing,
     moment: Moment,
 ) -> Result<CheckpointExtent, String> {

@@ -1,16 +1,60 @@
-//! Disconnects idle clients and slow readers, and implements `DEBUG SLEEP`.
+//! Registers clients, disconnects idle ones and slow readers, and implements `DEBUG SLEEP`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_node::ToShard;
+use carousel_node::clients::ClientAddr;
+use carousel_node::clients::places::ClientPlace;
 use carousel_node::clients::pubsub::{Forward, Message};
+use carousel_node::clients::session::Session;
 use carousel_protocol::ShardId;
+use carousel_tls::Socket;
 
-use super::ShardHandle;
+use super::{ShardHandle, WrittenSlots};
 use crate::Now;
 
+/// A connection between two requests, on its way to the thread that will serve it.
+pub struct Arrival {
+    pub(crate) stream: Socket,
+    pub(crate) session: Session,
+    pub(crate) place: ClientPlace,
+    /// What has been read and not executed.
+    pub(crate) input: Vec<u8>,
+    pub(crate) written: WrittenSlots,
+}
+
 impl ShardHandle {
+    /// Registers a client that has just connected.
+    pub(super) fn welcome(
+        &self,
+        stream: Socket,
+        (addr, laddr): (ClientAddr, ClientAddr),
+        place: ClientPlace,
+    ) -> Arrival {
+        let (node, settings) = (&self.node, self.node.settings());
+        let mut session = Session::new(node.clients().register(addr, laddr, self.id, self.now()), &settings);
+        session.is_tls = stream.is_encrypted();
+        if place.is_on_shard_port {
+            session.only_shard = Some(self.id);
+            session.client.set_on_shard_port();
+        }
+        node.log_out(&mut session);
+        node.log_in_by_certificate(
+            &mut session,
+            &stream.certified_names(settings.tls.auth_clients_user),
+            self.now(),
+        );
+        self.metrics.connections_accepted.add(1);
+        Arrival { stream, session, place, input: Vec::new(), written: WrittenSlots::default() }
+    }
+
+    /// Passes a connection to another thread.
+    pub(crate) fn pass_on(&self, thread: ShardId, arrival: Arrival) {
+        self.metrics.clients_moved.add(1);
+        self.mailboxes[thread.index()].send(super::Message::Client(Box::new(arrival)));
+    }
+
     /// Publishes the keyspace events whose writes have been committed.
     pub(super) fn publish_key_events(&self, shard: ShardId) {
         let mut core = self.core.of(shard);

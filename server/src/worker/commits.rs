@@ -1,5 +1,8 @@
 //! Waits until replies may be sent: for the logs, and in a cluster for the replicas.
 
+use std::cell::RefCell;
+use std::task::Waker;
+
 use carousel_protocol::ShardId;
 use carousel_shard::{CommitWait, CommitWaitState, Shard};
 
@@ -42,7 +45,70 @@ fn unknown_outcome(shard: &Shard, wait: CommitWait, state: CommitWaitState) -> S
     format!("-NOQUORUM {why}, outcome unknown\r\n")
 }
 
+/// By shard: this thread's connections that wait for replicas. Checking their waits here costs less than waking them for all news.
+pub(super) struct CommitWaiters(Box<[RefCell<Vec<Waiter>>]>);
+
+type Waiter = (CommitWait, Waker);
+
+impl CommitWaiters {
+    pub(super) fn new(shard_count: usize) -> Self {
+        Self((0..shard_count).map(|_| RefCell::default()).collect())
+    }
+
+    /// Lets them check their timeouts.
+    pub(super) fn wake_all(&self) {
+        self.0.iter().flat_map(RefCell::take).for_each(|(_, task)| task.wake());
+    }
+}
+
 impl ShardHandle {
+    /// As [`Self::outcome`], for a task that polls. After `None`, the task is woken when it is worth asking again.
+    #[inline]
+    pub(crate) fn poll_outcome(
+        &self,
+        task: &Waker,
+        (shard, wait): (ShardId, CommitWait),
+        is_overdue: bool,
+    ) -> Option<Released> {
+        if !(matches!(wait, CommitWait::Commit { .. }) && self.is_member() && self.try_enter(shard)) {
+            let outcome = self.outcome(shard, wait, is_overdue);
+            if outcome.is_none() {
+                self.wake_later(task);
+            }
+            return outcome;
+        }
+        let outcome = outcome_on(&self.core.of(shard), wait, is_overdue);
+        if outcome.is_none() {
+            let mut waiters = self.commit_waiters.0[shard.index()].borrow_mut();
+            if waiters.is_empty() {
+                self.await_commits_of(shard);
+            }
+            waiters.push((wait, task.clone()));
+        }
+        outcome
+    }
+
+    /// Wakes this thread's connections whose waits for a shard have ended.
+    pub(super) fn wake_committed(&self, shard: ShardId) {
+        let mut waiters = self.commit_waiters.0[shard.index()].borrow_mut();
+        if waiters.is_empty() || !self.try_enter(shard) {
+            return;
+        }
+        let core = self.core.of(shard);
+        waiters
+            .extract_if(.., |(wait, _)| core.hold_state(*wait) != CommitWaitState::Held)
+            .for_each(|(_, task)| task.wake());
+        if !waiters.is_empty() {
+            self.await_commits_of(shard);
+        }
+    }
+
+    fn await_commits_of(&self, shard: ShardId) {
+        if self.shard_count > 1 {
+            self.subscribe(&self.core.posted(shard).commits);
+        }
+    }
+
     /// As [`outcome_on`], for any shard. After `None`, [`Self::woken`] completes when it is worth asking again.
     #[inline]
     pub(crate) fn outcome(&self, shard: ShardId, wait: CommitWait, is_overdue: bool) -> Option<Released> {
@@ -67,9 +133,7 @@ impl ShardHandle {
 
     fn outcome_under_mutex(&self, shard: ShardId, wait: CommitWait, is_overdue: bool) -> Option<Released> {
         let is_for_logs = matches!(wait, CommitWait::Turn(_) | CommitWait::AllLogs { .. });
-        let is_flushed_next =
-            if shard == self.id { self.is_iteration_ending() } else { self.will_flush(shard) };
-        if is_for_logs && is_flushed_next && !is_overdue {
+        if is_for_logs && self.will_end(shard) && !is_overdue {
             return None;
         }
         if let CommitWait::AllLogs { .. } = wait {
@@ -80,7 +144,7 @@ impl ShardHandle {
                 .then(|| Err(b"-NOQUORUM The slot's shard does not answer, outcome unknown\r\n".into()));
         }
         let outcome = outcome_on(&self.core.of(shard), wait, is_overdue);
-        if outcome.is_none() && (shard != self.id || !self.is_member()) {
+        if outcome.is_none() {
             self.await_news_of(shard);
         }
         outcome

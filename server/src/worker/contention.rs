@@ -46,6 +46,11 @@ impl Backoff<'_> {
         has_paused
     }
 
+    /// As [`Self::pause`], but only while that does not sleep.
+    pub(super) fn spin(&mut self) -> bool {
+        self.pauses < SPINS && self.pause()
+    }
+
     /// Lets go of the mutex and pauses. Returns false instead if the request should be parked.
     pub(crate) fn pause(&mut self) -> bool {
         let handle = self.handle;

@@ -2,12 +2,12 @@
 //! replies are released.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_cluster::controller::{Event, SealReply};
+use carousel_lane::first_of_lane;
 use carousel_node::control_request::ToControl;
 use carousel_node::metrics::event;
 use carousel_protocol::{Epoch, ShardId, SlotId};
@@ -18,25 +18,26 @@ use carousel_shard::slot::{LinkId, PeerIndex};
 use carousel_wal::{AppendError, CloseError, set_aside};
 use futures::channel::oneshot;
 
-use super::ShardHandle;
+use super::link::Remote;
+use super::{Message, ShardHandle};
 use crate::config::ClusterState;
 
-/// While a link has this much queued, replica lag is checked in every iteration instead of every tick.
-const LAG_CHECKED_BYTES: usize = 256 * 1024;
-
-/// The longest that a frame is deferred; see [`carousel_shard::Shard::release_deferred`].
-const DEFERRAL_MAX: Duration = Duration::from_millis(2);
+/// How often a transfer that waits for bandwidth gets more.
+const REFILL_PAUSE: Duration = Duration::from_millis(2);
 
 /// What waits for an iteration to end or to become durable.
 #[derive(Default)]
 pub(super) struct IterationEnd {
     /// Set when the iteration has output.
     asked: LocalNotify,
-    is_asked: Cell<bool>,
-    /// Set when frames for replicas have been deferred, or a transfer waits for bandwidth.
-    has_deferred_frames: LocalNotify,
-    /// Iterations that wait for `fdatasync`, each with the messages to send afterwards.
-    unsynced: RefCell<VecDeque<Unsynced>>,
+    /// The shards whose iterations this thread must end.
+    shards: RefCell<Vec<ShardId>>,
+    /// The first shards of the lanes that have something to send.
+    lanes: RefCell<Vec<ShardId>>,
+    /// The shards that may have committed writes.
+    committed: RefCell<Vec<ShardId>>,
+    /// Set when a transfer waits for bandwidth.
+    needs_bandwidth: LocalNotify,
     /// Replies to this iteration's seals.
     seals: RefCell<Vec<SealAnswer>>,
     /// Seals that arrived before this process could report on its copies.
@@ -64,12 +65,23 @@ type SealAnswer = (oneshot::Sender<SealReply>, SealReply);
 /// A seal that waits for the process to begin: the epoch, the slots and the receiver of the reports.
 type EarlySeal = (Epoch, Arc<Vec<SlotId>>, oneshot::Sender<SealReply>);
 
-struct Unsynced {
+pub(super) struct Unsynced {
     iteration: u64,
     to_primaries: Vec<(LinkId, Vec<u8>)>,
     seals: Vec<SealAnswer>,
     /// When the wait began, if the latency monitor times it.
     since_ns: Option<u64>,
+}
+
+impl IterationEnd {
+    #[inline]
+    fn note(&self, list: &RefCell<Vec<ShardId>>, shard: ShardId) {
+        let mut list = list.borrow_mut();
+        if !list.contains(&shard) {
+            list.push(shard);
+            self.asked.set();
+        }
+    }
 }
 
 impl ShardHandle {
@@ -96,72 +108,100 @@ impl ShardHandle {
         }
     }
 
-    /// Schedules the end of the iteration.
+    /// Schedules the end of the iteration of this thread's shard.
     pub(crate) fn touch(&self) {
-        self.iteration_end.is_asked.set(true);
-        self.iteration_end.asked.set();
+        self.schedule_end(self.id);
     }
 
-    /// Whether the end of the iteration is scheduled.
-    pub(super) fn is_iteration_ending(&self) -> bool {
-        self.iteration_end.is_asked.get()
+    #[inline]
+    pub(super) fn schedule_end(&self, shard: ShardId) {
+        self.iteration_end.note(&self.iteration_end.shards, shard);
+    }
+
+    /// Schedules the sending of what the links of a shard's lane have queued.
+    pub(super) fn schedule_send(&self, shard: ShardId) {
+        self.iteration_end.note(&self.iteration_end.lanes, first_of_lane(shard));
+    }
+
+    /// Makes the replies that wait for a shard's commits check again, after this iteration's sends.
+    pub(super) fn note_commits(&self, shard: ShardId) {
+        self.iteration_end.note(&self.iteration_end.committed, shard);
+    }
+
+    /// Whether this thread is about to end a shard's iteration. It wakes its waiting requests then.
+    #[inline]
+    pub(super) fn will_end(&self, shard: ShardId) -> bool {
+        self.iteration_end.shards.borrow().contains(&shard)
     }
 
     /// Appends an iteration's records to a shard's log. Returns whether they must wait for a sync.
-    pub(super) fn write_log(&self, shard: ShardId, output: &mut TurnOutput) -> Result<bool, AppendError> {
+    fn write_log(&self, shard: ShardId, output: &mut TurnOutput) -> Result<bool, AppendError> {
         let appended = self.core.log_of(shard).as_mut().map_or(Ok(false), |log| {
             self.node.liveness.shard(self.id).note_log_write(output.log.iter().map(|part| part.len()).sum());
-            self.watch_time(event::AOF_WRITE, || log.append(&output.log, output.turn, output.needs_sync))
+            let before = log.records_to_replay();
+            let appended =
+                self.watch_time(event::AOF_WRITE, || log.append(&output.log, output.turn, output.needs_sync));
+            let records = log.records_to_replay() - before;
+            self.metrics.log_writes.add((records > 0).into());
+            self.metrics.log_write_records.add(records);
+            if log.is_congested() {
+                // Its copies catch up when the disk has space again.
+                self.drop_primaries(shard);
+            }
+            appended
         });
         self.note_log_position(shard);
         self.core.of(shard).recycle(std::mem::take(&mut output.log));
         appended
     }
 
-    /// Tells a shard that its log has all iterations up to this one.
-    pub(super) fn note_durable(&self, shard: ShardId, iteration: u64) {
-        self.core.of(shard).durable(iteration);
-        self.core.post_durable(shard);
-        self.core.shared().logged.raise();
-    }
-
-    /// Ends the iteration. Returns whether more work is ready.
-    fn end_iteration(self: &Rc<Self>) -> bool {
-        if !self.is_running.get() {
-            // The log is closed. Later changes are neither logged nor acknowledged.
+    /// Ends a shard's iteration, or leaves that to its own thread. Returns whether this thread's shard has more work ready.
+    fn try_end_iteration(self: &Rc<Self>, shard: ShardId) -> bool {
+        // The shard's thread defers acknowledgements while a log is late, and does the work of transfers.
+        let is_own = shard == self.id;
+        let needs_owner =
+            || self.waits_for_other_logs(shard) || self.core.of(shard).has_transfers_in_flight();
+        if !self.try_work_for(shard) || !is_own && needs_owner() {
+            self.leave_to_owner(shard);
             return false;
         }
-        let mut output = self.core.borrow_mut().end_turn();
-        for (peer, node, shard) in output.dial.drain(..) {
-            self.spawn_freezable(super::link::lead(self.clone(), peer, node, shard));
+        let has_more = self.end_iteration(shard);
+        if has_more && !is_own {
+            self.leave_to_owner(shard);
         }
-        if self.core.borrow().has_transfers_in_flight() {
+        has_more && is_own
+    }
+
+    /// Keeps the shard's mutex until the log is written, so that the iterations reach the links and the log in order.
+    fn end_iteration(self: &Rc<Self>, shard: ShardId) -> bool {
+        let mut output = self.core.of(shard).end_turn();
+        for (peer, node, remote) in output.dial.drain(..) {
+            self.post(shard, move |handle| handle.dial(peer, (node, remote), Duration::ZERO));
+        }
+        if self.core.of(shard).has_transfers_in_flight() {
             let now = self.now();
-            self.core.borrow_mut().time_sends(now);
+            self.core.of(shard).time_sends(now);
         }
-        self.send_to_replicas(std::mem::take(&mut output.to_replicas));
-        self.set_aside(&output.set_aside);
-        let seals = self.iteration_end.seals.take();
-        match self.write_log(self.id, &mut output) {
+        self.queue_for_replicas(shard, std::mem::take(&mut output.to_replicas));
+        self.set_aside(shard, &output.set_aside);
+        if shard != self.id || !output.log.is_empty() {
+            self.keep_awake(shard);
+        }
+        let seals = if shard == self.id { self.iteration_end.seals.take() } else { Vec::new() };
+        match self.write_log(shard, &mut output) {
             Ok(syncs) => {
                 let since_ns = self.watches_sync(syncs).then(|| self.now().mono_ns);
                 let (iteration, to_primaries) = (output.turn, output.to_primaries);
-                let unsynced = Unsynced { iteration, to_primaries, seals, since_ns };
-                self.iteration_end.unsynced.borrow_mut().push_back(unsynced);
+                self.core.unsynced_of(shard).push_back(Unsynced { iteration, to_primaries, seals, since_ns });
+                // Otherwise the sync thread will tell the shard's thread.
                 if !syncs {
-                    self.synced(output.turn);
+                    self.acknowledge(shard, output.turn);
                 }
             }
             // A failed write is never acknowledged, to a client or to a primary.
-            Err(error) => self.log_failed(&error),
+            Err(error) => self.log_failed(shard, &error),
         }
-        if self.core.log().as_ref().is_some_and(|log| log.is_congested()) {
-            // Its copies catch up when the disk has space again.
-            self.links_in.borrow().values().for_each(|inbound| inbound.out.close());
-        }
-        self.tell_news();
-        // They have not looked at their waits while the iteration was about to end.
-        self.wake_tasks();
+        self.tell_news(shard);
         // A slot change depends only on earlier iterations, so it is proposed even if this one failed. Its slot waits
         // for the outcome.
         if !output.changes.is_empty() {
@@ -177,18 +217,18 @@ impl ShardHandle {
     }
 
     /// Saves copies that this iteration has replaced. If that fails, the log must not record their replacement.
-    fn set_aside(self: &Rc<Self>, commands: &[u8]) {
+    fn set_aside(self: &Rc<Self>, shard: ShardId, commands: &[u8]) {
         if commands.is_empty() {
             return;
         }
-        match set_aside::append(&self.node.settings().dir, self.id, commands) {
+        match set_aside::append(&self.node.settings().dir, shard, commands) {
             Ok(path) if !self.iteration_end.has_set_aside.replace(true) => {
                 tracing::warn!("copies that may hold lost writes are being set aside in {}", path.display());
             }
             Ok(_) => {}
             Err(error) => {
                 tracing::error!(%error, "copies that may hold lost writes could not be set aside");
-                self.log_failed(&error);
+                self.log_failed(shard, &error);
             }
         }
     }
@@ -198,84 +238,85 @@ impl ShardHandle {
         waits && self.timing().spike_ms.is_some() && self.node.settings().appendfsync == AppendFsync::Always
     }
 
-    /// Wakes the waiting requests if the shard has news for them.
-    fn tell_news(self: &Rc<Self>) {
-        if self.tell_others(self.id) {
-            self.wake_waiting();
-        }
-        self.end_batch();
-    }
-
-    /// Publishes a shard's committed events. If it has news, wakes its served clients and the other threads that wait for it,
-    /// and returns true.
-    pub(super) fn tell_others(&self, shard: ShardId) -> bool {
+    /// Publishes a shard's committed events. If it has news, wakes the requests that wait for it. This may release its mutex.
+    fn tell_news(&self, shard: ShardId) {
         self.publish_key_events(shard);
+        if self.is_member() && self.core.of(shard).has_slot_news() {
+            self.note_commits(shard);
+        }
         let has_news = self.core.of(shard).take_news();
         if has_news {
             self.core.posted(shard).news.raise_except(Some(self.id));
+            self.serve_blocked(shard);
+        }
+        self.leave(shard);
+        if has_news {
             self.wake_served(shard);
         }
-        has_news
     }
 
     /// Handles a [`Message::News`](super::Message::News).
     pub(super) fn take_news_of_others(self: &Rc<Self>) {
         self.publish_key_events(self.id);
         self.wake_waiting();
+        self.shards().for_each(|shard| self.wake_committed(shard));
     }
 
-    /// This shard's log has all iterations up to this one, as durably as `appendfsync` requires.
-    pub(super) fn synced(self: &Rc<Self>, iteration: u64) {
-        if self.core.borrow().has_lost_log() {
+    /// The log of this thread's shard has been synced up to this iteration.
+    pub(super) fn synced(&self, iteration: u64) {
+        self.acknowledge(self.id, iteration);
+        self.touch();
+    }
+
+    /// A shard's log has all iterations up to this one, as durably as `appendfsync` requires.
+    fn acknowledge(&self, shard: ShardId, iteration: u64) {
+        if self.core.of(shard).has_lost_log() {
             // The failed log may be another shard's.
             return;
         }
-        if self.waits_for_other_logs() {
+        if shard == self.id && self.waits_for_other_logs(shard) {
             let mut deferred = self.iteration_end.deferred.borrow_mut();
             deferred.next = deferred.next.max(Some(iteration));
             return;
         }
-        self.acknowledge(iteration);
+        self.release(shard, iteration);
     }
 
     /// Releases the acks and replies of all iterations up to this one.
-    fn acknowledge(self: &Rc<Self>, iteration: u64) {
-        self.note_durable(self.id, iteration);
-        loop {
-            let mut unsynced = self.iteration_end.unsynced.borrow_mut();
-            let Some(next) = unsynced.pop_front_if(|next| next.iteration <= iteration) else { break };
-            drop(unsynced);
+    fn release(&self, shard: ShardId, iteration: u64) {
+        self.core.of(shard).durable(iteration);
+        self.core.post_durable(shard);
+        self.core.shared().logged.raise();
+        while let Some(next) = self.core.unsynced_of(shard).pop_front_if(|next| next.iteration <= iteration) {
             if let (Some(since_ns), Some(least_ms)) = (next.since_ns, self.timing().spike_ms) {
                 self.node.latency.note_long(event::AOF_FSYNC_ALWAYS, since_ns, self.now(), least_ms);
             }
             for (link, bytes) in next.to_primaries {
-                if let Some(inbound) = self.links_in.borrow().get(&link) {
-                    inbound.out.send(bytes);
-                }
+                self.send(shard, Remote::Primary(link), bytes);
             }
             for (reply, reports) in next.seals {
                 let _ = reply.send(reports);
             }
         }
-        let sends = self.core.borrow_mut().take_sends();
-        self.send_to_replicas(sends);
-        self.tell_news();
+        self.send_to_replicas(shard);
     }
 
-    fn send_to_replicas(&self, sends: Vec<(PeerIndex, Vec<u8>)>) {
-        // Check before queuing these bytes: one large write does not make a replica slow.
-        if self.links_out.borrow().values().any(|out| out.queued_bytes() > LAG_CHECKED_BYTES) {
-            self.drop_slow_replica(self.now());
-        }
-        let links = self.links_out.borrow();
+    /// Queues the frames that a shard has for its replicas.
+    pub(super) fn send_to_replicas(&self, shard: ShardId) {
+        let sends = self.core.of(shard).take_sends();
+        self.queue_for_replicas(shard, sends);
+    }
+
+    fn queue_for_replicas(&self, shard: ShardId, sends: Vec<(PeerIndex, Vec<u8>)>) {
         for (peer, bytes) in sends {
-            if let Some(out) = links.get(&peer) {
-                out.send(bytes);
-            }
+            self.send(shard, Remote::Replica(peer), bytes);
         }
-        let core = self.core.borrow();
-        if core.has_deferred() || core.waits_for_bandwidth() {
-            self.iteration_end.has_deferred_frames.set();
+        let core = self.core.of(shard);
+        if core.has_deferred() {
+            self.note_deferred_frames(shard);
+        }
+        if shard == self.id && core.waits_for_bandwidth() {
+            self.iteration_end.needs_bandwidth.set();
         }
     }
 
@@ -322,22 +363,22 @@ impl ShardHandle {
         }
         let retried = self.core.log().as_mut().map_or(Ok(()), |log| log.retry());
         if let Err(error) = retried {
-            self.log_failed(&error);
+            self.log_failed(self.id, &error);
         }
         self.note_log_position(self.id);
     }
 
     /// A multi-shard write, and everything after it in its slots, survives a crash only if all its shards have logged
     /// it. So while one log's sync is overdue, no shard acknowledges more than all logs have synced.
-    pub(super) fn waits_for_other_logs(&self) -> bool {
-        self.iteration_end.is_any_late.get() && self.counts_with_others()
+    fn waits_for_other_logs(&self, shard: ShardId) -> bool {
+        self.iteration_end.is_any_late.get() && self.counts_with_others(shard)
     }
 
-    /// Whether this shard's log may depend on the other shards' logs, with no copy on another node. This holds even if
+    /// Whether a shard's log may depend on the other shards' logs, with no copy on another node. This holds even if
     /// commands may not cross slots, because `FLUSHALL` writes to every log.
-    fn counts_with_others(&self) -> bool {
+    fn counts_with_others(&self, shard: ShardId) -> bool {
         let has_one_copy = |state: &Arc<ClusterState>| state.members.len() < 2 || state.replicas < 2;
-        self.shard_count > 1 && self.core.borrow().cluster().is_none_or(has_one_copy)
+        self.shard_count > 1 && self.core.of(shard).cluster().is_none_or(has_one_copy)
     }
 
     /// Checks whether any log's sync is overdue, and acknowledges the deferred iterations that need not wait any
@@ -347,7 +388,7 @@ impl ShardHandle {
             self.metrics.log_synced.set(log.progress().synced().0);
         }
         self.iteration_end.is_any_late.set(self.node.has_late_log());
-        let (is_over, logs) = (!self.waits_for_other_logs(), &self.node.shards);
+        let (is_over, logs) = (!self.waits_for_other_logs(self.id), &self.node.shards);
         let are_synced = |ends: &[u64]| logs.iter().zip(ends).all(|(log, end)| log.log_synced.get() >= *end);
         let mut deferred = self.iteration_end.deferred.borrow_mut();
         let first =
@@ -358,61 +399,72 @@ impl ShardHandle {
             deferred.first = deferred.next.take().map(|iteration| (iteration, ends()));
         }
         drop(deferred);
-        if let Some(iteration) = first.max(next) {
-            self.acknowledge(iteration);
+        if let Some(iteration) = first.max(next).filter(|_| !self.core.borrow().has_lost_log()) {
+            self.release(self.id, iteration);
+            self.touch();
         }
     }
 
     /// Stops acknowledging writes and following primaries. Reports the failure once, to the operator and the control
     /// thread. Shards whose logs depend on this one stop too: the next start would discard their shared transactions
     /// and the writes after those.
-    pub(super) fn log_failed(self: &Rc<Self>, error: &dyn std::error::Error) {
-        if !self.lose_log() {
+    pub(super) fn log_failed(self: &Rc<Self>, shard: ShardId, error: &dyn std::error::Error) {
+        if !self.lose_log(shard) {
             return;
         }
         tracing::error!(%error, "this shard acknowledges nothing more");
         let _ = self.control.send(ToControl::LogFailed);
-        if self.counts_with_others() {
-            let others = (0..self.shard_count).map(ShardId).filter(|shard| *shard != self.id);
-            others.for_each(|shard| self.post(shard, |handle| _ = handle.lose_log()));
+        if self.counts_with_others(shard) {
+            // Also to this thread, which must keep the mutex that it has.
+            let lose = |handle: &Rc<Self>| _ = handle.lose_log(handle.id);
+            self.mailboxes.iter().for_each(|mailbox| mailbox.send(Message::Work(Box::new(lose))));
         }
     }
 
-    fn lose_log(&self) -> bool {
-        if let Some(log) = self.core.log().as_mut() {
+    fn lose_log(&self, shard: ShardId) -> bool {
+        if let Some(log) = self.core.log_of(shard).as_mut() {
             log.fail();
         }
-        // While logging is being turned on, this shard may not be using its log yet.
-        if !self.core.borrow().is_logged() || !self.core.borrow_mut().lose_log() {
+        // While logging is being turned on, the shard may not be using its log yet.
+        if !self.core.of(shard).is_logged() || !self.core.of(shard).lose_log() {
             return false;
         }
-        self.metrics.log_lost.set(1);
-        self.links_in.borrow().values().for_each(|inbound| inbound.out.close());
-        self.iteration_end.unsynced.take();
-        self.iteration_end.deferred.take();
-        self.touch();
+        self.node.shards[shard.index()].log_lost.set(1);
+        self.drop_primaries(shard);
+        self.core.unsynced_of(shard).clear();
+        self.schedule_end(shard);
         true
     }
 }
 
-/// Ends each iteration that has output.
+/// Ends the iterations of the shards that this thread has used. It runs after the connections that were ready.
 pub(super) async fn flush_loop(handle: Rc<ShardHandle>) {
-    loop {
-        handle.iteration_end.asked.wait().await;
-        handle.iteration_end.is_asked.set(false);
-        if handle.end_iteration() {
+    let (due, mut shards) = (&handle.iteration_end, Vec::new());
+    while handle.is_running.get() {
+        due.asked.wait().await;
+        let mut has_more = false;
+        std::mem::swap(&mut shards, &mut due.shards.borrow_mut());
+        shards.drain(..).for_each(|shard| has_more |= handle.try_end_iteration(shard));
+        due.lanes.borrow_mut().drain(..).for_each(|lane| handle.flush_lane(lane));
+        for shard in due.committed.borrow_mut().drain(..) {
+            handle.core.let_go();
+            handle.core.posted(shard).commits.raise_except(Some(handle.id));
+            handle.wake_committed(shard);
+        }
+        handle.core.let_go();
+        handle.wake_tasks();
+        if has_more {
             handle.touch();
             current::yield_now().await;
         }
     }
 }
 
-/// Sends deferred frames when they have waited long enough, and resumes transfers that wait for bandwidth.
-pub(super) async fn release_loop(handle: Rc<ShardHandle>) {
+/// Resumes the transfers of this thread's shard that wait for bandwidth.
+pub(super) async fn bandwidth_loop(handle: Rc<ShardHandle>) {
     loop {
-        handle.iteration_end.has_deferred_frames.wait().await;
-        current::sleep(DEFERRAL_MAX).await;
-        handle.core.borrow_mut().release_deferred();
+        handle.iteration_end.needs_bandwidth.wait().await;
+        current::sleep(REFILL_PAUSE).await;
         if handle.core.borrow().waits_for_bandwidth() {
             handle.core.borrow_mut().refill_bandwidth(handle.now());
         }

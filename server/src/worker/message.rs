@@ -11,10 +11,25 @@ pub enum Message {
     Control(ToShard),
     /// A closure to run on the shard's thread.
     Work(Work),
-    /// Another thread has used the shard, and leaves the end of the iteration to its own thread.
+    /// Another thread leaves the input of the shard's links, or the end of its iteration, to this one.
     Flush,
+    /// A remote primary has opened a link to the shard.
+    Link(carousel_lane::Link),
+    /// For the reader of a lane: one of its shards has deferred frames.
+    Deferred,
+    /// It may be this thread's turn to run scripts.
+    ScriptTurn,
+    /// A connection from another thread.
+    Client(Box<super::Arrival>),
     /// Something has happened that this thread has subscribed to.
     News,
+}
+
+impl Message {
+    /// Whether an idle shard gets it too.
+    pub(super) fn is_periodic(&self) -> bool {
+        matches!(self, Self::Control(ToShard::Lease { .. } | ToShard::Run(_) | ToShard::PublishFigures(_)))
+    }
 }
 
 /// What a shard's worker leaves to the proxy of its thread.

@@ -1,14 +1,13 @@
 //! Drives a shard: the tasks of its thread and the state that they share.
 //!
 //! * One task per client.
-//! * The *flush* task ends each event-loop iteration, after all tasks that were ready. It sends to replicas, writes the
-//!   log, and releases acks and replies.
+//! * The *flush* task runs after all tasks that were ready. For each shard that the thread has [used](visits), it writes the
+//!   log and queues records and acks. It then sends them together, and releases replies.
 //! * The *mailbox* task handles messages from other threads.
 //! * The *tick* task runs expiry and eviction, and checks deadlines.
 //! * The *index* task keeps the search indexes up to date.
 //! * The *free* task frees deleted values in steps.
-//! * A second flush task writes the logs of the other shards that this thread has [visited](visits).
-//! * One task per link to a shard of another node ([`self::link`]).
+//! * The [lane](lanes) task reads what other nodes send.
 
 mod blocking;
 mod checkpoint;
@@ -16,14 +15,19 @@ mod clients;
 mod commits;
 mod contention;
 
+mod dozing;
+mod gathering;
 mod indexing;
 mod iteration_end;
 pub mod journal;
-pub mod link;
+mod lanes;
+mod link;
 mod logging;
 mod message;
 mod pace;
+pub(crate) mod peer;
 mod publishing;
+mod script_lock;
 mod signal;
 mod states;
 mod tasks;
@@ -33,15 +37,14 @@ mod tick;
 mod timeouts;
 pub(crate) mod timing;
 mod visits;
+mod written_slots;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use carousel_node::clients::places::ClientPlace;
-use carousel_node::clients::{Client, ClientAddr};
+use carousel_node::clients::Client;
 use carousel_node::control_request::{ControlRequest, ToControl};
 use carousel_node::metrics::ShardMetrics;
 use carousel_node::{NodeView, OpenLog, ToShard, limits};
@@ -50,25 +53,29 @@ use carousel_runtime::mailbox::{Mailbox, Sender};
 use carousel_runtime::{LocalNotify, clock, current, turns};
 use carousel_settings::CrossSlot;
 use carousel_shard::Shard;
-use carousel_shard::slot::{LinkId, PeerIndex};
 use futures::channel::oneshot;
 use journal::Journal;
-use link::{LinkIn, LinkOut};
 
 pub(crate) use self::blocking::Wakeup;
 #[cfg(test)]
 pub(crate) use self::commits::outcome_on;
 pub(crate) use self::commits::{Released, Waits, waits_on};
 
+pub(crate) use self::clients::Arrival;
 pub(crate) use self::indexing::SearchHost;
 use self::iteration_end::IterationEnd;
 pub use self::message::Message;
 pub(crate) use self::message::ToProxy;
 pub use self::states::Cores;
 use self::states::States;
+pub(crate) use self::written_slots::WrittenSlots;
 
+pub(crate) use self::dozing::control_sender;
+pub(crate) use self::gathering::Counted;
+pub(crate) use self::lanes::acceptor;
+pub(crate) use self::script_lock::ScriptLock;
 pub use self::tasks::Stopped;
-pub(crate) use self::tasks::{Frozen, ScriptLock};
+pub(crate) use self::tasks::{Frozen, either};
 pub(crate) use self::timeouts::Since;
 use self::timing::TimingSettings;
 use self::visits::Visits;
@@ -99,13 +106,15 @@ pub struct ShardHandle {
 
     mailboxes: Vec<Sender<Message>>,
     control: tokio::sync::mpsc::UnboundedSender<ToControl>,
-    pub(crate) links_out: RefCell<BTreeMap<PeerIndex, Rc<LinkOut>>>,
-    pub(crate) links_in: RefCell<BTreeMap<LinkId, Rc<LinkIn>>>,
+    lane: lanes::LaneTasks,
+    gatherer: gathering::Gatherer,
+    dozing: dozing::Dozing,
+    scripts: script_lock::ScriptQueue,
+    commit_waiters: commits::CommitWaiters,
     /// Makes the links to other nodes; set once the control thread has one.
     pub(crate) dialer: std::cell::OnceCell<carousel_peer::dial::Dialer>,
     /// Set when the thread has started its proxy.
     pub(crate) to_proxy: std::cell::OnceCell<futures::channel::mpsc::UnboundedSender<ToProxy>>,
-    next_link: Cell<u64>,
     /// Unix time at which the monotonic clock read zero, as of the last tick.
     unix_ns_at_start: Cell<u64>,
     park_ns: Cell<u64>,
@@ -149,14 +158,6 @@ pub struct ShardContext {
     pub node: Arc<NodeView>,
 }
 
-/// A client's socket, on its way to the shard that serves it.
-pub(crate) struct Accepted {
-    pub(crate) stream: carousel_tls::Socket,
-    pub(crate) addr: ClientAddr,
-    pub(crate) laddr: ClientAddr,
-    pub(crate) place: ClientPlace,
-}
-
 /// Starts a shard's background tasks. [`run`] must follow.
 pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>) {
     let ShardContext { id, cores, log, mailbox, mailboxes, control, node } = context;
@@ -168,6 +169,7 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
         shard_count: cores.count() as u16,
         visits: Visits::new(cores.count()),
         impatience: Default::default(),
+        commit_waiters: commits::CommitWaiters::new(cores.count()),
         core: cores.for_thread_of(id),
         metrics,
         node,
@@ -181,11 +183,12 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
 
         mailboxes,
         control,
-        links_out: RefCell::default(),
-        links_in: RefCell::default(),
+        lane: Default::default(),
+        gatherer: gathering::Gatherer::of_this_thread(),
+        dozing: Default::default(),
+        scripts: Default::default(),
         dialer: Default::default(),
         to_proxy: Default::default(),
-        next_link: Cell::new(0),
         unix_ns_at_start: Cell::new(0),
         park_ns: Cell::new(0),
         commit_timeout_ns: Cell::new(0),
@@ -213,17 +216,18 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
         let worker = Rc::downgrade(&handle);
         turns::at_end(move || worker.upgrade().into_iter().for_each(|handle| handle.core.let_go()));
     }
-    handle.spawn_freezable(iteration_end::flush_loop(handle.clone()));
-    handle.spawn_freezable(iteration_end::release_loop(handle.clone()));
+    current::spawn(iteration_end::flush_loop(handle.clone()));
+    handle.spawn_freezable(iteration_end::bandwidth_loop(handle.clone()));
     handle.spawn_freezable(tick::tick_loop(handle.clone()));
     current::spawn(tick::free_loop(handle.clone()));
     current::spawn(indexing::index_loop(handle.clone()));
-    current::spawn(visits::flush_loop(handle.clone()));
+    current::spawn(script_lock::review_loop(handle.clone()));
+    handle.join_lane();
     (handle, mailbox)
 }
 
 /// Handles a shard's messages until it is told to stop. New clients go to `serve`.
-pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, serve: impl Fn(Accepted)) {
+pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, serve: impl Fn(Arrival)) {
     let (mut messages, mut deferred) = (Vec::new(), Vec::new());
     loop {
         mailbox.drain(&mut messages).await;
@@ -233,16 +237,21 @@ pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, 
             messages.splice(..0, std::mem::take(&mut deferred));
         }
         for message in messages.drain(..) {
+            if !message.is_periodic() {
+                handle.stay_awake();
+            }
             match message {
+                Message::ScriptTurn => handle.scripts.needs_review.set(),
+                Message::Client(arrival) => serve(*arrival),
                 Message::Work(work) => work(&handle),
-                Message::Flush => handle.touch(),
+                Message::Deferred => handle.lane.has_deferred_frames.set(),
                 Message::News => handle.take_news_of_others(),
                 Message::Control(ToShard::Stop(done)) => {
                     let _ = done.send(handle.stop());
                     return;
                 }
                 Message::Control(ToShard::Client { stream, addr, laddr, place }) => {
-                    serve(Accepted { stream, addr, laddr, place })
+                    serve(handle.welcome(stream, (addr, laddr), place))
                 }
                 // A frozen shard takes these too.
                 Message::Control(
@@ -253,6 +262,8 @@ pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, 
                 ) => handle.deliver(message),
                 _ if handle.is_frozen() || !deferred.is_empty() => deferred.push(message),
                 Message::Control(message) => handle.deliver(message),
+                Message::Link(link) => handle.accept(link),
+                Message::Flush => handle.take_over_work(),
             }
         }
 
@@ -509,9 +520,7 @@ impl ShardHandle {
     /// Completes at the next tick, or earlier on an event of this shard that a waiting request should check.
     pub(crate) fn news(&self) -> impl Future<Output = ()> {
         // Another thread may end this shard's iteration, or unlock its slots.
-        if !self.is_member() {
-            self.await_news_of(self.id);
-        }
+        self.await_news_of(self.id);
         self.woken()
     }
 
@@ -530,6 +539,7 @@ impl ShardHandle {
 
     /// As [`Self::woken`], for a task that polls.
     pub(crate) fn wake_later(&self, task: &Waker) {
+        self.stay_awake();
         let mut waiting = self.waiting.borrow_mut();
         if !waiting.last().is_some_and(|last| last.will_wake(task)) {
             waiting.push(task.clone());
@@ -605,11 +615,6 @@ impl ShardHandle {
                 self.is_loading.set(false);
                 self.wake_waiting();
             }
-            ToShard::Link { hello, stream } => {
-                let link = LinkId(self.next_link.get());
-                self.next_link.set(link.0 + 1);
-                self.spawn_freezable(link::follow(self.clone(), link, hello, stream));
-            }
             ToShard::ProxyLink { hello, stream } => self.tell_proxy(ToProxy::Link(hello, stream)),
             ToShard::Lease { version, until_ns } => self.core.borrow_mut().grant_lease(version, until_ns),
             ToShard::Map { state, incarnation } => {
@@ -619,6 +624,7 @@ impl ShardHandle {
                 let incarnation = incarnation.filter(|_| !self.core.borrow().is_removed_since(&state));
                 self.core.borrow_mut().apply_map(state, incarnation);
                 self.core.borrow_mut().redirect_blocked();
+                self.note_commits(self.id);
                 self.serve_blocked(self.id);
             }
             ToShard::Unreachable(nodes) => self.core.borrow_mut().set_unreachable(nodes),
@@ -649,7 +655,7 @@ impl ShardHandle {
             ToShard::Synced(Err(error)) => {
                 // Nothing depends on a log that has been turned off meanwhile.
                 if self.core.borrow().is_logged() {
-                    self.log_failed(&error);
+                    self.log_failed(self.id, &error);
                 }
             }
             ToShard::Begin { incarnation, whole, reply } => {

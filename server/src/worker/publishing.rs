@@ -17,7 +17,7 @@ const SURVEY_TICKS: usize = 16;
 /// [`carousel_node::limits::KEYS_COUNTED_EVERY`], in different ticks.
 #[derive(Default)]
 pub(super) struct Publisher {
-    activity: [u64; 6],
+    activity: [u64; 5],
     idle_periods: u64,
     /// The version of the cluster's state at the last count of incomplete copies.
     counted_version: u64,
@@ -135,15 +135,14 @@ impl ShardHandle {
     }
 
     /// Figures that change whenever the key counts or the replicas' lag may have changed.
-    fn activity(&self) -> [u64; 6] {
-        let core = self.core.borrow();
+    pub(super) fn activity(&self) -> [u64; 5] {
+        let (core, links) = (self.core.borrow(), self.core.links_of(self.id));
         [
             core.changes(),
             core.tables.used_bytes() as u64,
             core.cluster().map_or(0, |state| state.version),
-            self.metrics.peer_in_bytes.get(),
-            self.metrics.peer_out_bytes.get(),
-            self.links_out.borrow().len() as u64,
+            links.bytes,
+            links.to_replicas().count() as u64,
         ]
     }
 
@@ -160,7 +159,9 @@ impl ShardHandle {
         self.metrics.plan_keys.set(core.counters.plan_keys_sent);
         self.metrics.plan_bytes.set(core.counters.plan_bytes_sent);
         self.metrics.used_bytes.set(core.tables.used_bytes() as u64);
-        let queued: usize = self.links_out.borrow().values().map(|out| out.memory_bytes()).sum();
+        let queued: usize =
+            self.core.links_of(self.id).to_replicas().map(|(_, link)| link.backlog().memory_bytes).sum();
+        self.metrics.replica_records.set(core.counters.records_sent);
         self.metrics.link_bytes.set((queued + core.in_flight_bytes()) as u64);
         self.metrics.full_replicas.set(core.full_replicas() as u64);
         self.metrics.expired_keys.set(counted.expired);

@@ -4,11 +4,13 @@
 //! until it needs another one, sends replies, polls for I/O or sleeps. See `docs/decisions/0023-any-thread-uses-any-shard.md`.
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use carousel_lane::LANE_SHARDS;
 use carousel_protocol::ShardId;
 use carousel_shard::Shard;
 use futures::channel::mpsc::UnboundedSender;
@@ -18,7 +20,10 @@ use parking_lot::{RawMutex, RwLock};
 
 use super::Wakeup;
 use super::contention::ClaimPace;
+use super::iteration_end::Unsynced;
 use super::journal::Journal;
+use super::lanes::SharedLane;
+use super::link::Links;
 use super::signal::Signal;
 
 /// Attempts to take a mutex before the thread sleeps. They last a few microseconds, as long as a batch of small requests.
@@ -30,6 +35,9 @@ struct Guarded {
     mutex: RawMutex,
     core: RefCell<Shard>,
     log: RefCell<Option<Journal>>,
+    links: RefCell<Links>,
+    /// Iterations that are not durable yet, with the messages to send afterwards.
+    unsynced: RefCell<VecDeque<Unsynced>>,
     /// The reply channel of each connection that is blocked on one of its keys.
     blocked: RefCell<HashMap<u64, UnboundedSender<Wakeup>>>,
     /// The shard has stopped, and its log is closed.
@@ -42,7 +50,7 @@ unsafe impl Sync for Guarded {}
 
 const _: () = {
     const fn is_send<T: Send>() {}
-    is_send::<(Shard, Journal, Wakeup)>();
+    is_send::<(Shard, Journal, Links, Unsynced, Wakeup)>();
 };
 
 /// What other threads may know of a shard without its mutex.
@@ -55,6 +63,10 @@ pub(super) struct Posted {
     pub(super) released: Signal,
     /// Raised when the shard has news for waiting requests.
     pub(super) news: Signal,
+    /// Raised when a member's slots may have committed writes.
+    pub(super) commits: Signal,
+    /// A [`Message::Flush`](super::Message::Flush) is on its way.
+    pub(super) is_flush_asked: AtomicBool,
     /// How many scripts have [frozen](super::Frozen) the shard.
     pub(super) freezes: AtomicUsize,
     /// Its thread is in the middle of work that a freeze must not interrupt.
@@ -65,13 +77,19 @@ pub(super) struct Posted {
 pub(super) struct Shared {
     guarded: Box<[Guarded]>,
     posted: Box<[Posted]>,
+    lanes: Box<[Arc<SharedLane>]>,
     /// Raised when a log may have completed a transaction on several shards.
     pub(super) logged: Signal,
     /// A thread reads this lock while it has borrowed tables. A shard that needs all its tables takes it for writing.
     pub(super) loans: RwLock<()>,
-    /// The right to run a script that locks slots as it goes.
-    pub(super) script_lock: Arc<futures::lock::Mutex<()>>,
+    pub(super) script_turns: parking_lot::Mutex<super::script_lock::Turns>,
     pub(super) claim_pace: ClaimPace,
+}
+
+impl Shared {
+    pub(super) fn lane_of(&self, shard: ShardId) -> &Arc<SharedLane> {
+        &self.lanes[usize::from(shard.0 / LANE_SHARDS)]
+    }
 }
 
 /// The states of a node's shards. Clones are the same states.
@@ -85,13 +103,20 @@ impl Cores {
             mutex: RawMutex::INIT,
             core: RefCell::new(shard),
             log: RefCell::default(),
+            links: RefCell::default(),
+            unsynced: RefCell::default(),
             blocked: RefCell::default(),
             is_closed: Cell::new(false),
         };
         let guarded: Box<[_]> = shards.into_iter().map(guard).collect();
         let posted = guarded.iter().map(|_| Posted::default()).collect();
-        let (logged, loans, script_lock, claim_pace) = Default::default();
-        Self(Arc::new(Shared { guarded, posted, logged, loans, script_lock, claim_pace }))
+        let (logged, loans, script_turns, claim_pace) = Default::default();
+        let lanes = guarded.chunks(LANE_SHARDS.into()).map(|_| Arc::new(SharedLane::new())).collect();
+        Self(Arc::new(Shared { guarded, posted, lanes, logged, loans, script_turns, claim_pace }))
+    }
+
+    pub(super) fn shared(&self) -> &Shared {
+        &self.0
     }
 
     /// The number of shards.
@@ -143,6 +168,14 @@ impl States {
     #[inline]
     pub(super) fn log_of(&self, shard: ShardId) -> RefMut<'_, Option<Journal>> {
         self.enter(shard).log.borrow_mut()
+    }
+
+    pub(super) fn links_of(&self, shard: ShardId) -> RefMut<'_, Links> {
+        self.enter(shard).links.borrow_mut()
+    }
+
+    pub(super) fn unsynced_of(&self, shard: ShardId) -> RefMut<'_, VecDeque<Unsynced>> {
+        self.enter(shard).unsynced.borrow_mut()
     }
 
     pub(super) fn blocked_of(&self, shard: ShardId) -> RefMut<'_, HashMap<u64, UnboundedSender<Wakeup>>> {
@@ -213,10 +246,10 @@ impl States {
     }
 
     fn release(&self, shard: ShardId) {
-        let Guarded { mutex, core, log, blocked, .. } = &self.shared.guarded[shard.index()];
+        let Guarded { mutex, core, log, links, unsynced, blocked, .. } = &self.shared.guarded[shard.index()];
         // Each of these borrows panics if another one is left.
         assert!(!core.borrow_mut().is_collecting(), "a transaction without locks keeps its shard to itself");
-        drop((log.borrow_mut(), blocked.borrow_mut()));
+        drop((log.borrow_mut(), links.borrow_mut(), unsynced.borrow_mut(), blocked.borrow_mut()));
         self.held.set(None);
         // SAFETY: `held` named the shard, so this thread has locked its mutex.
         unsafe { mutex.unlock() };

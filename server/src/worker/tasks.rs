@@ -10,12 +10,8 @@ use carousel_runtime::current;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
 use futures::future::Either;
-use futures::lock::OwnedMutexGuard;
 
 use super::{Message, ShardHandle};
-
-/// The right to run a script that locks slots as it goes. Two such scripts could deadlock, so a node has one.
-pub(crate) type ScriptLock = OwnedMutexGuard<()>;
 
 /// A piece of work for a shard's thread.
 pub type Work = Box<dyn FnOnce(&Rc<ShardHandle>) + Send>;
@@ -179,18 +175,9 @@ impl ShardHandle {
             self.mailboxes[shard.index()].send(Message::Work(Box::new(work)));
         }
     }
+}
 
-    /// Takes the node's script lock.
-    pub(crate) async fn lock_scripts(&self) -> ScriptLock {
-        let mut backoff = self.backoff();
-        loop {
-            if let Some(lock) = self.core.shared().script_lock.try_lock_owned() {
-                return lock;
-            }
-            if !backoff.pause() {
-                break;
-            }
-        }
-        self.core.shared().script_lock.clone().lock_owned().await
-    }
+/// Runs two futures until one of them ends.
+pub(crate) async fn either(a: impl Future<Output = ()>, b: impl Future<Output = ()>) {
+    futures::future::select(std::pin::pin!(a), std::pin::pin!(b)).await;
 }

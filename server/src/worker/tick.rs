@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use carousel_commands::{Evicted, EvictionRules};
 use carousel_node::limits;
+use carousel_node::liveness::LONG_WRITE_BYTES;
 use carousel_node::metrics::{ShardMetrics, event};
 use carousel_protocol::{ShardId, SlotId};
 use carousel_runtime::current;
@@ -13,6 +14,7 @@ use carousel_shard::{Refusal, Shard};
 use carousel_store as store;
 use carousel_wal::Cut;
 
+use super::peer::REVIEW_PAUSE;
 use super::publishing::Publisher;
 use super::{ShardHandle, ToProxy};
 use crate::Now;
@@ -79,30 +81,6 @@ impl ShardHandle {
         self.node.shards[shard.index()].out_of_memory.get() == 1 + self.node.settings.version()
     }
 
-    /// Closes the link of the slowest replica if more waits for slow replicas than `maxmemory` allows. Its copies are brought into
-    /// sync again when the link is back.
-    pub(super) fn drop_slow_replica(&self, now: Now) {
-        let Some(bytes_max) = self.node.lag_bytes_per_shard() else { return };
-        let (core, links) = (self.core.borrow(), self.links_out.borrow());
-        let lags =
-            links.iter().map(|(peer, out)| (core.lag_bytes(now, *peer, out.queued_bytes()), *peer, out));
-        let total: usize = lags.clone().map(|(bytes, ..)| bytes).sum();
-        let Some((bytes, peer, out)) = lags.max_by_key(|(bytes, ..)| *bytes).filter(|_| total > bytes_max)
-        else {
-            return;
-        };
-        let node = core.peer_index.iter().find(|(_, index)| **index == peer).map(|((node, _), _)| *node);
-        let replica =
-            node.zip(core.cluster()).map(|(node, state)| state.address_of(node)).unwrap_or_default();
-        tracing::warn!(
-            replica,
-            bytes,
-            "a replica is too far behind for maxmemory: closing its link to resync it"
-        );
-        self.metrics.replicas_dropped.add(1);
-        out.close();
-    }
-
     /// Whether background expiry and eviction may run. They need log space, and stop while writes are paused.
     fn may_remove(&self, now: Now) -> bool {
         let log_bytes = self.core.borrow().turn_log_bytes() + limits::EXPIRE_LOG_BYTES;
@@ -166,15 +144,20 @@ async fn remove(handle: &ShardHandle, event: &'static str, step: impl Fn(&mut Sh
 
 /// Ticks until the shard stops.
 pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
-    let (mut tidied_ns, mut publisher) = (0, Publisher::default());
+    let (mut tidied_ns, mut reviewed_ns, mut publisher) = (0, 0, Publisher::default());
     let (mut ticked, mut map_version) = (handle.since_now(), 0);
     while handle.is_running.get() {
-        current::sleep(limits::TICK).await;
+        handle.next_tick().await;
+        handle.tick_gathering();
+        handle.tick_script_lock();
         handle.set_wall_clock();
         handle.retry_log();
         let now = handle.now();
         let expires = || handle.node.expires_actively.load(Ordering::Relaxed);
-        let expire = |core: &mut Shard, now| expires() && core.expire(now, limits::EXPIRE_KEYS_PER_STEP);
+        // The first step usually finds nothing, so the shards of a lane share its budget.
+        let keys = std::cell::Cell::new(limits::EXPIRE_KEYS_PER_STEP / handle.lane_shards().len());
+        let expire =
+            |core: &mut Shard, now| expires() && core.expire(now, keys.replace(limits::EXPIRE_KEYS_PER_STEP));
         remove(&handle, event::EXPIRE_CYCLE, expire).await;
         // Sessions are not timed while their heartbeats are refused.
         if !handle.node.cannot_save() && !handle.node.scripts.running.is_busy() {
@@ -202,11 +185,22 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         if std::mem::replace(&mut map_version, handle.node.map.version()) != map_version {
             handle.tell_proxy(ToProxy::NewMap);
         }
-        handle.drop_slow_replica(now);
-        if handle.links_out.borrow().values().any(|out| out.is_sending_long_piece()) {
+        handle.drop_slow_replica(handle.id, now, 0);
+        handle.tick_lane();
+        if handle
+            .core
+            .links_of(handle.id)
+            .to_replicas()
+            .any(|(_, link)| link.backlog().longest_sending >= LONG_WRITE_BYTES)
+        {
             handle.node.liveness.note_long_send();
         }
         handle.metrics.ticks.add(1);
+        if now.mono_ns >= reviewed_ns + REVIEW_PAUSE.as_nanos() as u64 {
+            reviewed_ns = now.mono_ns;
+            handle.review_links();
+            handle.tidy_lane();
+        }
         if now.mono_ns >= tidied_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {
             tidied_ns = now.mono_ns;
             if handle.is_member() {
@@ -221,6 +215,11 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         }
         publisher.tick(&handle);
         handle.wake_waiting();
+        handle.commit_waiters.wake_all();
+        // A thread that has stalled may have left input or output of this shard.
+        if handle.has_other_members() {
+            handle.receive(handle.id, None);
+        }
         handle.end_batch();
     }
 }

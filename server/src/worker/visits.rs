@@ -1,14 +1,14 @@
-//! Using other shards' states from this thread, and writing their logs.
+//! Using other shards' states from this thread.
 //!
-//! On a lone node, the thread that changes a shard also writes that shard's log at the end of its own iteration. So a request
-//! wakes no other thread. A member leaves that to the shard's own thread, which has the links to the replicas.
+//! The thread that changes a shard also ends that shard's iteration, at the end of its own. So a request wakes no other thread.
 
-use std::cell::{Cell, RefCell, RefMut};
+use std::cell::{Cell, RefMut};
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_protocol::{ShardId, SlotId};
-use carousel_runtime::LocalNotify;
+
 use carousel_shard::{Refusal, Shard};
 use parking_lot::RwLockReadGuard;
 
@@ -18,9 +18,6 @@ use super::{Message, ShardHandle};
 
 /// What this thread knows of the shards that it visits.
 pub(super) struct Visits {
-    /// The shards that have output since this thread has used them.
-    unflushed: RefCell<Vec<ShardId>>,
-    has_unflushed: LocalNotify,
     /// By shard: the last attempt to take its mutex has failed, so further requests do not wait for it.
     is_busy: Box<[Cell<bool>]>,
 }
@@ -28,7 +25,7 @@ pub(super) struct Visits {
 impl Visits {
     pub(super) fn new(shard_count: usize) -> Self {
         let is_busy = (0..shard_count).map(|_| Cell::new(false)).collect();
-        Self { unflushed: RefCell::default(), has_unflushed: LocalNotify::default(), is_busy }
+        Self { is_busy }
     }
 }
 
@@ -105,22 +102,32 @@ impl ShardHandle {
     /// Call this after using a shard. If it has something to send or log, this schedules the end of its iteration.
     #[inline]
     pub(crate) fn leave(&self, shard: ShardId) {
-        if !self.core.of(shard).has_output() {
-            return;
-        }
-        if shard == self.id {
-            return self.touch();
-        }
-        if !self.will_flush(shard) {
-            self.visits.unflushed.borrow_mut().push(shard);
-            self.visits.has_unflushed.set();
+        if self.core.of(shard).has_output() {
+            self.schedule_end(shard);
         }
     }
 
-    /// Whether this thread is about to end another shard's iteration. It wakes its waiting requests then.
-    #[inline]
-    pub(super) fn will_flush(&self, shard: ShardId) -> bool {
-        self.visits.unflushed.borrow().contains(&shard)
+    /// Takes a shard's mutex for work that a freeze stops. It fails, also for this thread's shard, if that would take long.
+    pub(super) fn try_work_for(&self, shard: ShardId) -> bool {
+        let (posted, is_busy) = (self.core.posted(shard), &self.visits.is_busy[shard.index()]);
+        is_busy.set(!self.core.try_take(shard, if is_busy.get() { Duration::ZERO } else { PATIENCE }));
+        !is_busy.get()
+            && posted.freezes.load(Ordering::SeqCst) == 0
+            && !posted.is_on_duty.load(Ordering::SeqCst)
+            && !self.core.is_closed(shard)
+    }
+
+    /// Asks a shard's own thread to take the input of its links, and to end its iteration.
+    pub(super) fn leave_to_owner(&self, shard: ShardId) {
+        if !self.core.posted(shard).is_flush_asked.swap(true, Ordering::SeqCst) {
+            self.mailboxes[shard.index()].send(Message::Flush);
+        }
+    }
+
+    /// Does what [`Self::leave_to_owner`] has asked for.
+    pub(super) fn take_over_work(self: &Rc<Self>) {
+        self.core.posted(self.id).is_flush_asked.store(false, Ordering::SeqCst);
+        self.receive(self.id, None);
     }
 
     /// Makes [`Self::news`] complete when a shard has news. The caller has just found that it must wait, and still holds the
@@ -152,39 +159,5 @@ impl ShardHandle {
             let _none_is_lent = self.core.shared().loans.write();
             drop(self.core.borrow());
         }
-    }
-
-    fn flush_other(&self, shard: ShardId) {
-        // The shard's thread defers acknowledgements while a log is late, and times the syncs for the latency monitor.
-        let is_simple = !self.is_member() && !self.waits_for_other_logs() && self.timing().spike_ms.is_none();
-        if !is_simple || !self.try_enter(shard) || !self.core.of(shard).has_only_log() {
-            return self.mailboxes[shard.index()].send(Message::Flush);
-        }
-        if !self.core.of(shard).has_output() || self.core.is_closed(shard) {
-            return;
-        }
-        let mut output = self.core.of(shard).end_turn();
-        match self.write_log(shard, &mut output) {
-            // The sync thread will tell the shard's thread.
-            Ok(true) => {}
-            Ok(false) => self.note_durable(shard, output.turn),
-            Err(error) => {
-                let fail = move |handle: &Rc<Self>| handle.log_failed(&error);
-                self.mailboxes[shard.index()].send(Message::Work(Box::new(fail)));
-            }
-        }
-        self.tell_others(shard);
-    }
-}
-
-/// Ends the iterations of the other shards that this thread has used. It runs after the connections that were ready.
-pub(super) async fn flush_loop(handle: Rc<ShardHandle>) {
-    let mut shards = Vec::new();
-    loop {
-        handle.visits.has_unflushed.wait().await;
-        std::mem::swap(&mut shards, &mut handle.visits.unflushed.borrow_mut());
-        shards.drain(..).for_each(|shard| handle.flush_other(shard));
-        handle.core.let_go();
-        handle.wake_tasks();
     }
 }

@@ -370,6 +370,13 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.line("total_net_output_bytes", totals.net_out_bytes);
     text.line("total_net_repl_input_bytes", totals.peer_in_bytes);
     text.line("total_net_repl_output_bytes", totals.peer_out_bytes);
+    text.line("total_client_moves", totals.clients_moved);
+    text.line("total_log_writes", totals.log_writes);
+    text.line("total_log_records", totals.log_write_records);
+    text.line("records_per_log_write", mean(totals.log_write_records, totals.log_writes));
+    text.line("total_repl_sends", totals.replica_sends);
+    text.line("total_repl_records", totals.replica_records);
+    text.line("records_per_repl_send", mean(totals.replica_records, totals.replica_sends));
     text.line("instantaneous_input_kbps", kib(rates.net_in_bytes));
     text.line("instantaneous_output_kbps", kib(rates.net_out_bytes));
     text.line("instantaneous_input_repl_kbps", kib(rates.peer_in_bytes));
@@ -499,6 +506,10 @@ fn keyspace(text: &mut Text, facts: &Facts<'_>) {
     for DatabaseKeys { database, keys, volatile, mean_ttl_ms } in &facts.totals.databases {
         text.line(&format!("db{database}"), format!("keys={keys},expires={volatile},avg_ttl={mean_ttl_ms}"));
     }
+}
+
+fn mean(sum: u64, count: u64) -> String {
+    format!("{:.2}", sum as f64 / count.max(1) as f64)
 }
 
 #[cfg(test)]

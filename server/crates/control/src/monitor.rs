@@ -28,6 +28,8 @@ struct Sample {
     ticks: u64,
     processor_time: Duration,
     is_writing: bool,
+    /// It is idle, and no tick is due.
+    is_dozing: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,7 +65,7 @@ fn observe(shards: &mut [Watched], samples: impl Iterator<Item = Sample>, gap: D
     let (gap, mut is_any_working) = (gap.min(GAP_MAX), false);
     for (shard, sample) in shards.iter_mut().zip(samples) {
         let last = std::mem::replace(&mut shard.last, sample);
-        if sample.ticks == last.ticks {
+        if sample.ticks == last.ticks && !sample.is_dozing {
             shard.stalled += gap;
             is_any_working |= sample.is_writing || sample.processor_time >= last.processor_time + WORK_MIN;
         } else {
@@ -84,8 +86,9 @@ fn excused(gap: Duration, write_timeout: Duration, busy_timeout: Duration) -> Du
 fn samples(view: &NodeView) -> impl Iterator<Item = Sample> {
     view.shards.iter().zip(view.liveness.shards()).map(|(metrics, shard)| Sample {
         ticks: metrics.ticks.get(),
-        processor_time: shard.processor_time(),
+        processor_time: if shard.is_dozing() { Duration::ZERO } else { shard.processor_time() },
         is_writing: shard.is_writing(),
+        is_dozing: shard.is_dozing(),
     })
 }
 

@@ -10,7 +10,7 @@ use carousel_node::clients::places::ClientPlaces;
 use carousel_node::control_request::ToControl;
 use carousel_node::{NodeView, ShardSender, ToShard};
 use carousel_peer::dial::Dialer;
-use carousel_peer::hello::{LinkKind, ShardLinkHello};
+
 use carousel_peer::secret::Secret;
 use carousel_protocol::{Incarnation, NodeId};
 use carousel_raft::{ConfigGroup, GroupOptions};
@@ -60,6 +60,8 @@ pub struct ControlSeat {
     pub clients_possible: usize,
     /// Sockets for other nodes.
     pub peers: Vec<TcpListener>,
+    /// Takes the connections of the peer port that are for shards.
+    pub on_link: carousel_peer::listener::OnShardLink,
     /// What `cluster-secret-file` holds.
     pub secret: Option<Secret>,
     /// The data directory.
@@ -133,6 +135,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         clients,
         clients_possible,
         peers,
+        on_link,
         secret,
         dir,
         options,
@@ -210,16 +213,6 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
         found.end_sessions_after_loss(&shards).await;
         found.begin(&view, &shards, Incarnation(0), false).await.map_err(anyhow::Error::msg)?;
     }
-    let links = shards.clone();
-    let on_link: carousel_peer::listener::OnShardLink =
-        Arc::new(move |kind, hello: ShardLinkHello, stream| {
-            if let Some(shard) = links.get(hello.to_shard.index()) {
-                shard.send(match kind {
-                    LinkKind::Replication => ToShard::Link { hello, stream },
-                    LinkKind::Proxy => ToShard::ProxyLink { hello, stream },
-                });
-            }
-        });
     entrances.open_to_peers(peers, group.service(), on_link)?;
     let control = Arc::new(Control {
         checkpoints: checkpoints.clone(),

@@ -31,6 +31,7 @@ pub struct Liveness {
 pub struct ShardLiveness {
     clock: OnceLock<ThreadClock>,
     writing_until_ns: AtomicU64,
+    dozing_until_ns: AtomicU64,
     stalled_ns: AtomicU64,
     is_hung: AtomicBool,
 }
@@ -108,6 +109,21 @@ impl ShardLiveness {
     /// Whether the disk may still be busy with a long write.
     pub fn is_writing(&self) -> bool {
         clock::now_ns() < self.writing_until_ns.load(Ordering::Relaxed)
+    }
+
+    /// Notes that the shard is idle, and will not tick for this long.
+    pub fn doze(&self, time: Duration) {
+        self.dozing_until_ns.store(clock::now_ns() + time.as_nanos() as u64, Ordering::Relaxed);
+    }
+
+    pub fn end_doze(&self) {
+        self.dozing_until_ns.store(0, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub fn is_dozing(&self) -> bool {
+        let until_ns = self.dozing_until_ns.load(Ordering::Relaxed);
+        until_ns > 0 && clock::now_ns() < until_ns
     }
 
     /// For how long the shard's event loop has stood still.

@@ -55,13 +55,6 @@ pub enum ToShard {
         /// Its share of `maxclients`.
         place: ClientPlace,
     },
-    /// Another node's shard has dialled this one.
-    Link {
-        /// Its hello.
-        hello: ShardLinkHello,
-        /// Its socket.
-        stream: carousel_tls::Socket,
-    },
     /// Another node's proxy has dialled this shard.
     ProxyLink {
         /// Its hello.

@@ -78,6 +78,7 @@ impl Dialer {
         let hello = ShardLinkHello { has_secret: self.guard().secret().is_some(), ..hello };
         let hello = match kind {
             LinkKind::Replication => Hello::ShardLink(hello),
+            LinkKind::Lane => Hello::Lane(hello),
             LinkKind::Proxy => Hello::ProxyLink(hello),
         };
         let (done, connected) = futures::channel::oneshot::channel();

@@ -34,10 +34,12 @@ pub const PRELUDE_BYTES: usize = 8;
 pub enum Hello {
     /// Calls between control threads.
     Rpc(RpcHello),
-    /// The streams between two shards.
+    /// One replication link, before peer protocol 6.
     ShardLink(ShardLinkHello),
     /// Calls from a proxy to a shard. Since peer protocol 4.
     ProxyLink(ShardLinkHello),
+    /// The replication links between two lanes, each named by its first shard. Since peer protocol 6.
+    Lane(ShardLinkHello),
 }
 
 /// What a connection between two shards carries.
@@ -47,6 +49,8 @@ pub enum LinkKind {
     Replication,
     /// See [`Hello::ProxyLink`].
     Proxy,
+    /// See [`Hello::Lane`].
+    Lane,
 }
 
 /// Opens a connection for calls.
@@ -134,7 +138,7 @@ impl Hello {
     pub fn caller(&self) -> NodeId {
         match self {
             Self::Rpc(hello) => hello.from,
-            Self::ShardLink(hello) | Self::ProxyLink(hello) => hello.from,
+            Self::ShardLink(hello) | Self::ProxyLink(hello) | Self::Lane(hello) => hello.from,
         }
     }
 
@@ -142,7 +146,7 @@ impl Hello {
     pub fn callee(&self) -> Option<NodeId> {
         match self {
             Self::Rpc(hello) => hello.to,
-            Self::ShardLink(hello) | Self::ProxyLink(hello) => Some(hello.to),
+            Self::ShardLink(hello) | Self::ProxyLink(hello) | Self::Lane(hello) => Some(hello.to),
         }
     }
 
@@ -150,7 +154,7 @@ impl Hello {
     pub fn has_secret(&self) -> bool {
         match self {
             Self::Rpc(hello) => hello.has_secret,
-            Self::ShardLink(hello) | Self::ProxyLink(hello) => hello.has_secret,
+            Self::ShardLink(hello) | Self::ProxyLink(hello) | Self::Lane(hello) => hello.has_secret,
         }
     }
 

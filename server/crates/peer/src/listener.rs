@@ -129,6 +129,7 @@ async fn serve(
             ended = serve_calls(stream, hello, service.clone()) => ended?,
         },
         Hello::ShardLink(hello) => on_link(LinkKind::Replication, hello, stream.into_socket()?),
+        Hello::Lane(hello) => on_link(LinkKind::Lane, hello, stream.into_socket()?),
         Hello::ProxyLink(hello) => on_link(LinkKind::Proxy, hello, stream.into_socket()?),
     }
     Ok(())

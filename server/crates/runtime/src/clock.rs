@@ -41,3 +41,9 @@ impl ThreadClock {
         is_read.then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
     }
 }
+
+/// The time for which the calling thread has been ready to run, and has waited for a processor. `None` if the kernel does not say.
+pub fn waited_for_processor() -> Option<Duration> {
+    let figures = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    Some(Duration::from_nanos(figures.split(' ').nth(1)?.parse().ok()?))
+}

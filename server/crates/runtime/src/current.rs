@@ -151,6 +151,28 @@ impl Stream for AnyStream {
     }
 }
 
+impl AnyReader {
+    /// Returns whether all unread input is still in the socket, so that another thread can go on with a duplicate of it. If not, that
+    /// usually holds after the next read. It never does with glommio.
+    pub fn stop_reading_ahead(&mut self) -> bool {
+        match self {
+            Self::Uring(reader) => reader.stop_reading_ahead(),
+            Self::Epoll(_) => true,
+            #[cfg(feature = "glommio")]
+            Self::Glommio(_) => false,
+        }
+    }
+}
+
+impl AnyWriter {
+    /// Drops it without ending the stream for the duplicates of its socket.
+    pub fn leave_open(self) {
+        if let Self::Epoll(writer) = self {
+            writer.leave_open();
+        }
+    }
+}
+
 impl Reader for AnyReader {
     #[inline]
     async fn read(&mut self, buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {

@@ -109,6 +109,12 @@ pub struct EpollWriter {
     half: OwnedWriteHalf,
 }
 
+impl EpollWriter {
+    pub(crate) fn leave_open(self) {
+        self.half.forget();
+    }
+}
+
 impl crate::Writer for EpollWriter {
     async fn write_all(&mut self, buf: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
         let result = self.half.write_all(&buf).await;

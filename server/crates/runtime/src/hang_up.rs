@@ -64,6 +64,11 @@ impl HangUp {
         self.with_socket(ask).unwrap_or_else(is_closed)
     }
 
+    /// Another descriptor of its socket. `None` if it is not open, or the process has no descriptor left.
+    pub fn duplicate(&self) -> Option<std::net::TcpStream> {
+        Some(self.with_socket(|socket| socket.try_clone_to_owned())?.ok()?.into())
+    }
+
     fn with_socket<T>(&self, act: impl FnOnce(BorrowedFd<'_>) -> T) -> Option<T> {
         // Held meanwhile, so that the descriptor is not closed and given to another connection.
         let socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);

@@ -31,6 +31,7 @@ mod kind;
 mod local_notify;
 pub mod mailbox;
 pub mod random;
+mod readiness;
 pub mod turns;
 pub mod uring;
 
@@ -44,6 +45,7 @@ pub use affinity::{CpuId, Pinning, default_shards};
 pub use choice::{RuntimeChoice, SelectError, Selected};
 pub use kind::RuntimeKind;
 pub use local_notify::LocalNotify;
+pub use readiness::Readiness;
 
 /// Tasks run in one turn before the runtime looks for new I/O and due timers.
 ///

@@ -108,6 +108,11 @@ pub fn take_busiest() -> Duration {
     BUSIEST.take()
 }
 
+/// As [`take_busiest`], without resetting it.
+pub fn busiest() -> Duration {
+    BUSIEST.get()
+}
+
 /// Number of turns of this thread so far, and the time that they took.
 pub fn all() -> (u64, Duration) {
     ALL.get()

@@ -150,6 +150,8 @@ pub struct Settings {
     pub write_timeout_ms: u64,
     /// Milliseconds that a shard may work without a pause before it counts as hung.
     pub busy_timeout_ms: u64,
+    /// `gather-clients`.
+    pub gather_clients: bool,
     /// Host name or IP address that the node tells others; empty to find out.
     pub cluster_announce_ip: String,
     /// Client port that the node tells others; 0 for `port`.
@@ -283,6 +285,7 @@ impl Default for Settings {
             handover_timeout_ms: 0,
             write_timeout_ms: 0,
             busy_timeout_ms: 0,
+            gather_clients: false,
             cluster_announce_ip: String::new(),
             cluster_announce_port: 0,
             cluster_announce_bus_port: 0,

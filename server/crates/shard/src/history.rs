@@ -57,6 +57,12 @@ impl EpochHistory {
         self.starts.last().map_or(Epoch(0), |last| last.0)
     }
 
+    /// Where [`Self::last_epoch`] reads, for a prefetch.
+    #[inline]
+    pub fn address(&self) -> *const (Epoch, Seq) {
+        self.starts.as_ptr_range().end.wrapping_sub(1)
+    }
+
     /// Epoch of the record at `seq`; zero where that is not known.
     pub(crate) fn epoch_at(&self, seq: Seq) -> Epoch {
         self.starts.iter().rfind(|start| start.1 <= seq).map_or(Epoch(0), |start| start.0)

@@ -216,6 +216,8 @@ pub struct KeyCounts {
 pub struct Counters {
     /// Keys sent in transfers.
     pub keys_sent: u64,
+    /// Records sent to replicas as they were made, once for each replica.
+    pub records_sent: u64,
     /// Bytes of effects sent in transfers.
     pub bytes_sent: u64,
     /// Of `keys_sent`, those since the current plan began.
@@ -435,17 +437,17 @@ impl Shard {
 
     /// Bytes of a record read from the buffer of a link or of a turn.
     pub(crate) fn keep_tail(&mut self, index: usize, seq: Seq, record: Bytes) {
-        self.tails.push(&mut self.slots, index, seq, record);
+        self.tails.push(&mut self.slots[index].replication_mut().tail, seq, record);
         self.trim_tails();
     }
 
     /// Drops the oldest kept records until they are within their limit.
     pub(crate) fn trim_tails(&mut self) {
-        self.tails.trim(&mut self.slots, self.options.limits.tail_bytes);
+        self.tails.trim(self.options.limits.tail_bytes);
     }
 
     /// Forgets the tail of a slot whose history changed.
     pub(crate) fn clear_tail(&mut self, index: usize) {
-        self.tails.clear(&mut self.slots[index]);
+        self.tails.clear(&mut self.slots[index].replication_mut().tail);
     }
 }

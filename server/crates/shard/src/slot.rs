@@ -61,16 +61,28 @@ pub enum Role {
 }
 
 /// A slot's state in a cluster.
+///
+/// The fields that each write touches come first, so that they share cache lines: a replica's, then a primary's.
 #[derive(Default)]
+#[repr(C)]
 pub struct Replication {
-    /// This node's part, as of the map applied last.
-    pub role: Role,
-    /// Epoch and recovery state of the map's run applied last.
-    pub map: (Epoch, bool),
-    /// No record, offer or seal below this epoch is accepted any more.
-    pub promised: Epoch,
+    /// Logged here but not known to be committed.
+    pub pending: VecDeque<(Seq, Bytes)>,
+    /// The link and attachment whose records are accepted.
+    pub link: Option<Attachment>,
     /// Epochs of this copy.
     pub history: EpochHistory,
+    /// No record, offer or seal below this epoch is accepted any more.
+    pub promised: Epoch,
+    /// The latest epoch in which a primary made this copy follow it.
+    pub followed: Epoch,
+    /// Last records in memory, to bring a follower into step without a transfer.
+    pub(crate) tail: Tail,
+    /// Grows whenever this node stops leading. A reply held in an earlier reign is lost, unless what it waits for was committed before
+    /// that ended.
+    pub reign: u32,
+    /// This node's part, as of the map applied last.
+    pub role: Role,
     /// The copy is complete: not one that is still to be transferred for the first time.
     pub complete: bool,
     /// The copy has everything that this node ever acknowledged; a start that lost some is whole again only
@@ -79,32 +91,23 @@ pub struct Replication {
     /// The copy has reached the commit position of the last primary that made it an offer, or has been the primary's. False
     /// after a start.
     pub(crate) has_caught_up: bool,
-    /// Grows whenever this node stops leading. A reply held in an earlier reign is lost, unless what it waits for was committed before
-    /// that ended.
-    pub reign: u32,
+    /// As replica: a primary has said that everything applied here is committed, so it may be read. That is not known
+    /// after a restart, a transfer or a time as primary.
+    pub(crate) is_committed: bool,
+    /// State that only a primary has.
+    pub lead: Option<Lead>,
+    /// Epoch and recovery state of the map's run applied last.
+    pub map: (Epoch, bool),
     /// Up to where the last reign had committed when it ended.
     pub reign_committed: Seq,
     /// Its last seq.
     pub(crate) reign_last: Seq,
     /// Up to where all copies had acknowledged when it ended.
     pub(crate) reign_on_all: Seq,
-    /// As replica: a primary has said that everything applied here is committed, so it may be read. That is not known
-    /// after a restart, a transfer or a time as primary.
-    pub(crate) is_committed: bool,
     /// As replica: probes for strong reads.
     pub(crate) probing: Vec<Probing>,
-    /// State that only a primary has.
-    pub lead: Option<Lead>,
-    /// Last records in memory, to bring a follower into step without a transfer.
-    pub tail: VecDeque<TailRecord>,
-    /// The link and attachment whose records are accepted.
-    pub link: Option<Attachment>,
     /// What a primary asks, as long as it cannot be answered.
     pub offer: Option<Attachment>,
-    /// The latest epoch in which a primary made this copy follow it.
-    pub followed: Epoch,
-    /// Logged here but not known to be committed.
-    pub pending: VecDeque<(Seq, Bytes)>,
     /// A fresh copy under construction, beside the old one.
     pub incoming: Option<Box<Incoming>>,
 }
@@ -164,6 +167,7 @@ pub struct Attachment {
 
 /// What a primary keeps of a slot.
 #[derive(Debug)]
+#[repr(C)]
 pub struct Lead {
     /// Epoch of this reign.
     pub epoch: Epoch,
@@ -303,6 +307,10 @@ pub enum FollowerState {
     /// Gets every record.
     InStep,
 }
+
+/// The number of a slot's latest kept record among those of its shard, from 1.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Tail(pub(crate) u64);
 
 /// A record kept for catching up.
 #[derive(Clone, Debug)]

@@ -52,6 +52,8 @@ pub struct Turn {
     pub(crate) changes: Vec<ReadyChange>,
     /// Slots that began to be served, or not, or whose commit moved: whoever waits should look again.
     pub(crate) news: bool,
+    /// An iteration has become durable.
+    pub(crate) log_news: bool,
     /// Commit positions to tell followers of.
     pub(crate) commits: Vec<usize>,
     /// Transfers could go on at once.
@@ -116,6 +118,7 @@ impl Shard {
             || turn.quorum_held.is_some()
             || turn.more
             || turn.news
+            || turn.log_news
             || self.effects.has_changes()
             || (0..self.peers.len()).any(|peer| self.is_urgent(peer))
             || self.links.values().any(|link| !link.out.is_empty() || link.acked < link.received)
@@ -131,7 +134,12 @@ impl Shard {
 
     /// Has anything happened, since the last call, that a waiting request should look at?
     pub fn take_news(&mut self) -> bool {
-        std::mem::take(&mut self.turn.news)
+        std::mem::take(&mut self.turn.news) | std::mem::take(&mut self.turn.log_news)
+    }
+
+    /// Whether the news is more than the log's progress, so that a [`crate::CommitWait::Commit`] on a member may have ended.
+    pub fn has_slot_news(&self) -> bool {
+        self.turn.news
     }
 
     /// Makes a record of a slot that is led here, logs it and sends it to the followers in step.
@@ -187,6 +195,10 @@ impl Shard {
                         peer.batching.deferred_bytes += peer.out.len() - before;
                     }
                     peer.sent += 1;
+                    self.counters.records_sent += 1;
+                    if deferrable != 0 && deferrable >> position & 1 == 0 {
+                        peer.batching.last_chosen = peer.sent;
+                    }
                     peer.in_flight.push_back(InFlight {
                         count: peer.sent,
                         slot,
@@ -322,6 +334,7 @@ impl Shard {
                     self.advance_change(index);
                 } else if self.slots[index].replication.is_none() {
                     self.slots[index].commit = self.slots[index].commit.max(seq);
+                    self.turn.news = true;
                 }
             }
             if self.turn.made.capacity() == 0 && made.capacity() * size_of::<(usize, Seq)>() <= KEPT_BYTES {
@@ -330,17 +343,12 @@ impl Shard {
         }
         self.turn.durable = self.turn.durable.max(turn + 1);
         self.other_logs.durable(turn);
-        self.turn.news = true;
+        self.turn.log_news = true;
     }
 
     /// The number of event-loop iterations whose records are durable.
     pub fn durable_iterations(&self) -> u64 {
         self.turn.durable
-    }
-
-    /// Whether [`Self::end_turn`] has nothing but the log's bytes to give.
-    pub fn has_only_log(&self) -> bool {
-        matches!(self.standing, Membership::Lone) && self.links.is_empty()
     }
 
     /// The log has failed for good: nothing is acknowledged any more, and nothing expires. Returns false where that was
@@ -490,7 +498,9 @@ mod tests {
             shard.make_record(slot, RecordKind::Effects, &[0; 1000]);
             shard.freeze_log();
             let buffer = shard.turn.frozen.pop().unwrap();
-            let tail = &shard.slots[7].replication.as_ref().unwrap().tail;
+            let slot = &shard.slots[7];
+            let tail =
+                shard.tails.after(slot.replication.as_ref().unwrap().tail, Seq(slot.last_seq.0 - 1)).unwrap();
             let record = &tail.back().unwrap().record;
             assert_eq!(record[..], buffer[other_bytes..]);
             assert_eq!(buffer.as_ptr_range().contains(&record.as_ptr()), is_slice);

@@ -9,6 +9,7 @@
 //! | handshakes and their errors | `handshake`, `explain`, `names` |
 //! | connections of the control thread | `control_stream` |
 //! | connections of the shards | `shard_stream` |
+//! | connections that several threads use | `polled_socket` |
 
 #![allow(missing_docs, reason = "only the server uses this crate, and obvious items have no comment")]
 
@@ -20,6 +21,7 @@ mod files;
 mod handshake;
 mod names;
 mod options;
+mod polled_socket;
 mod shard_stream;
 
 pub use config::{SharedTls, TlsConfig};
@@ -28,4 +30,5 @@ pub use control_stream::ControlStream;
 pub use explain::explain;
 pub use handshake::{Lane, NEEDS_TLS, accept, accept_here, begins_with_tls, connect, refuse};
 pub use options::{AuthClients, CertificateUser, TlsSettings, Uses};
+pub use polled_socket::{PolledSocket, Received};
 pub use shard_stream::{ShardReader, ShardStream, ShardWriter, Socket};

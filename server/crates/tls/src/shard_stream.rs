@@ -31,6 +31,12 @@ impl From<TcpStream> for Socket {
     }
 }
 
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.tcp.as_fd()
+    }
+}
+
 impl Socket {
     pub fn is_encrypted(&self) -> bool {
         self.session.is_some()
@@ -84,6 +90,21 @@ pub struct ShardReader {
 }
 
 impl ShardReader {
+    /// As [`AnyReader::stop_reading_ahead`].
+    pub fn stop_reading_ahead(&mut self) -> bool {
+        self.reader.stop_reading_ahead()
+    }
+
+    /// Takes the connection out of this thread's event loop. `tcp` is a duplicate of its socket, and nothing is being read or written.
+    pub fn into_socket(self, other_half: ShardWriter, tcp: TcpStream) -> Socket {
+        other_half.writer.leave_open();
+        drop(other_half.tls);
+        let unshare = |session| {
+            Box::new(RefCell::into_inner(Rc::into_inner(session).expect("only the halves have it")))
+        };
+        Socket { tcp, session: self.tls.map(unshare) }
+    }
+
     /// Does the handshake of an outgoing connection, if it has TLS.
     pub async fn handshake(&mut self, other_half: &mut ShardWriter) -> io::Result<()> {
         let Some(session) = &self.tls else { return Ok(()) };
@@ -121,7 +142,7 @@ impl Reader for ShardReader {
 }
 
 /// Fills the spare capacity of `buf` as far as complete records have arrived. `None` if there are none.
-fn decrypt(session: &mut Session, buf: &mut Vec<u8>) -> io::Result<Option<usize>> {
+pub(super) fn decrypt(session: &mut Session, buf: &mut Vec<u8>) -> io::Result<Option<usize>> {
     let before = buf.len();
     while buf.len() < buf.capacity() {
         match session.read(buf.spare_capacity_mut())? {

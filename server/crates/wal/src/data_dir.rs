@@ -136,7 +136,7 @@ fn hint(error: &io::Error) -> String {
     match error.kind() {
         _ if is_full(error) => {
             format!(
-                "; free some space, or give another with --dir (the log of each shard takes {} MiB at a time)",
+                "; free some space, or give another with --dir (the log of each shard takes up to {} MiB at a time)",
                 SEGMENT_BYTES >> 20
             )
         }
@@ -563,6 +563,10 @@ impl<S: Storage> DataDir<S> {
         self.storage.create_dir(&dir)?;
         // On a small disk the first segments must leave space for a checkpoint and for the next ones, or they could never be removed.
         let share = self.storage.room(&dir).map_or(u64::MAX, |room| room / 4 / u64::from(layout.shards));
+        // However many logs there are, they begin with about two segments together.
+        let whole = self.options.segment_bytes;
+        let share =
+            share.max(whole / crate::log::TIMES_SHORTER_MAX).min(2 * whole / u64::from(layout.shards));
         let logs = (0..layout.shards).map(ShardId).map(|shard| {
             let identity = LogIdentity { node: self.node, shard };
             let shard_dir = self.shard_dir(layout.generation, shard);

@@ -30,7 +30,10 @@ use crate::synced_mark::SyncedMark;
 const EMPTY_LOG_BYTES: u64 = 4096;
 
 /// Where the disk has little room, a segment may be so many times shorter than usual.
-const TIMES_SHORTER_MAX: u64 = 8;
+pub(super) const TIMES_SHORTER_MAX: u64 = 8;
+
+/// A first segment is at least this part of a whole one. A server's is then 3.5 MiB, a little more than an idle shard reserves.
+const FIRST_TIMES_SHORTER_MAX: u64 = 18;
 
 /// How a log is laid out on disk. The default is what servers use; tests take smaller segments.
 #[derive(Clone, Copy, Debug)]
@@ -186,7 +189,8 @@ impl<S: Storage> Log<S> {
         storage.random(&mut salt)?;
         let salt = u64::from_le_bytes(salt);
         let file = storage.create_file(&dir.join(segment_name(number)))?;
-        let mut capacity = share.clamp(options.segment_bytes / TIMES_SHORTER_MAX, options.segment_bytes);
+        let mut capacity =
+            share.clamp(options.segment_bytes / FIRST_TIMES_SHORTER_MAX, options.segment_bytes);
         while let Err(error) = file.preallocate(capacity) {
             capacity /= 2;
             if !is_full(&error) || capacity < options.segment_bytes / TIMES_SHORTER_MAX {
@@ -429,8 +433,11 @@ impl<S: Storage> Log<S> {
 
     /// The next segment, to be made on another thread: once, when less than half of a segment is left.
     pub fn spare_job(&mut self) -> Option<SpareJob<S>> {
-        let (number, bytes) = (self.current.number + 1, self.options.segment_bytes);
-        if self.room_bytes() as u64 >= bytes / 2 || self.last_ordered == number || self.spare.is_some() {
+        let (number, bytes) = (self.current.number + 1, self.grown_bytes());
+        if self.room_bytes() as u64 >= self.current.capacity.min(self.options.segment_bytes) / 2
+            || self.last_ordered == number
+            || self.spare.is_some()
+        {
             return None;
         }
         let (job, order) = SpareJob::new(self.storage.clone(), self.dir.clone(), number, bytes);
@@ -441,8 +448,9 @@ impl<S: Storage> Log<S> {
     /// Removes a segment that was made ahead, and in which nothing is reserved yet, if the disk has little room beyond `leave_free` bytes
     /// by now.
     pub fn give_back_spare(&mut self, leave_free: u64) {
+        let bytes = self.grown_bytes();
         // Half of what it takes to make one, or making it could be the reason to remove it.
-        let is_short = || !has_plenty(&self.storage, &self.dir, self.options.segment_bytes / 2, leave_free);
+        let is_short = || !has_plenty(&self.storage, &self.dir, bytes / 2, leave_free);
         if self.order.take_if(|_| is_short()).and_then(SpareOrder::collect).is_some() {
             // If this fails, it is replaced when it is needed.
             let _ = self.storage.remove_file(&self.dir.join(segment_name(self.current.number + 1)));
@@ -523,9 +531,15 @@ impl<S: Storage> Log<S> {
         Ok(())
     }
 
+    /// The length of the next segment. Segments double, so a log takes disk space as it gets records.
+    fn grown_bytes(&self) -> u64 {
+        (2 * self.current.capacity)
+            .clamp(self.options.segment_bytes / TIMES_SHORTER_MAX, self.options.segment_bytes)
+    }
+
     /// What a segment takes of the disk that is made for a write of `bytes` bytes.
     pub fn next_segment_bytes(&self, bytes: usize) -> u64 {
-        self.options.segment_bytes.max((SEGMENT_HEADER_BYTES + bytes + WRITE_END_BYTES) as u64)
+        self.grown_bytes().max((SEGMENT_HEADER_BYTES + bytes + WRITE_END_BYTES) as u64)
     }
 
     /// Makes a next segment with room for `needed` bytes, unless there is one. Where the disk has none for a whole one, it is shorter.
@@ -535,7 +549,7 @@ impl<S: Storage> Log<S> {
         if self.spare.as_ref().is_some_and(|spare| spare.capacity >= least) {
             return Ok(());
         }
-        let mut wanted = self.options.segment_bytes.max(least);
+        let mut wanted = self.grown_bytes().max(least);
         loop {
             let made = self.make_spare(wanted, leave_free);
             wanted /= 2;
@@ -571,7 +585,7 @@ impl<S: Storage> Log<S> {
     /// Takes over the next segment if another thread has made it; if not, that thread will not any more.
     fn collect_spare(&mut self) {
         if let Some(file) = self.order.take().and_then(SpareOrder::collect) {
-            self.set_spare(file, self.options.segment_bytes);
+            self.set_spare(file, self.grown_bytes());
         }
     }
 

@@ -53,6 +53,8 @@ pub enum Feature {
     Relay,
     /// Reports of disks and links in renewals and seals, and the repair of damaged logs.
     Healing,
+    /// Connections that the replication links of several shards share.
+    Lanes,
 }
 
 impl Feature {
@@ -72,7 +74,7 @@ impl Feature {
             | Self::Extensions
             | Self::Search
             | Self::Balance => 5,
-            Self::Relay | Self::Healing => 6,
+            Self::Relay | Self::Healing | Self::Lanes => 6,
         }
     }
 
@@ -93,6 +95,7 @@ impl Feature {
             Self::ReadsAcross => "Reads of several slots in one step",
             Self::Feed => "Feeds, cuts and standbys",
             Self::Search => "Search indexes",
+            Self::Lanes => "Shared connections",
             Self::Relay => "Relayed batches",
             Self::Healing => "Repairs of damaged files",
             Self::Balance => "Reports of load and size",

@@ -77,7 +77,7 @@ pub struct Client {
     pub addr: ClientAddr,
     /// The address that it connected to.
     pub laddr: ClientAddr,
-    /// The shard whose thread serves it.
+    /// The shard whose thread has accepted it. Another thread may serve it for a while.
     pub shard: ShardId,
     /// When it connected.
     pub created_unix_ms: u64,
@@ -257,6 +257,11 @@ impl Client {
         {
             line.hang_up();
         }
+    }
+
+    /// What [`Self::set_line`] was given, or else a new one.
+    pub fn line_handle(&self) -> Arc<HangUp> {
+        self.line.get().cloned().unwrap_or_default()
     }
 
     /// Whether it can still be given something: it may have gone, and its connection not know of it yet.

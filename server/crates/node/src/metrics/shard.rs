@@ -238,6 +238,16 @@ metrics! {
         peer_in_bytes,
         /// Bytes written to other nodes.
         peer_out_bytes,
+        /// Sends to replicas. One may carry the records of several shards.
+        replica_sends,
+        /// Records sent to replicas, once for each replica.
+        replica_records,
+        /// Writes to logs.
+        log_writes,
+        /// The records in those writes.
+        log_write_records,
+        /// Connections passed on to another thread.
+        clients_moved,
         /// Reads of clients' sockets.
         reads,
         /// Writes to clients' sockets.

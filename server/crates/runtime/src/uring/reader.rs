@@ -56,6 +56,12 @@ impl UringReader {
         }
     }
 
+    /// See [`crate::current::AnyReader::stop_reading_ahead`].
+    pub(crate) fn stop_reading_ahead(&mut self) -> bool {
+        self.flow.iter_mut().for_each(Flow::stop);
+        self.flow.is_none() && self.rest.is_none() && !self.is_reading
+    }
+
     async fn read_directly(&mut self, buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         self.is_reading = true;
         let BufResult(result, buf) = self.stream.read(buf.uninit()).await;

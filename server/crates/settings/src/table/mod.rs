@@ -198,6 +198,15 @@ pub const TABLE: &[SettingSpec] = &[
               allows fewer cores than the process may run on. Use `no` if several nodes share a machine.",
     },
     SettingSpec {
+        name: "gather-clients",
+        default: "yes",
+        unit: "",
+        kind: yes_no!(gather_clients),
+        mutable: true,
+        doc: "Serve busy connections on only as many threads as their load needs, which saves processor time. With `no` \
+              they stay spread over all threads, so that a slow command delays fewer of them.",
+    },
+    SettingSpec {
         name: "runtime",
         default: "auto",
         unit: "",

@@ -38,7 +38,6 @@ impl Shard {
     /// Shrinks the oversized queues of some slots.
     pub(crate) fn shrink_slot_queues(&mut self, indices: Range<usize>) {
         for copy in self.slots[indices].iter_mut().filter_map(|slot| slot.replication.as_deref_mut()) {
-            shrink(&mut copy.tail);
             shrink(&mut copy.pending);
         }
     }
@@ -68,7 +67,7 @@ impl Shard {
             sum.incoming += copy.incoming.as_ref().map_or(0, |incoming| incoming.keys.used_bytes());
             let followers = copy.lead.as_ref().map_or(0, |lead| lead.followers.capacity());
             sum.slots += size_of::<Replication>() + SLOT_EXTRA_BYTES + followers * size_of::<Follower>();
-            sum.slots += queue_bytes(&copy.tail) + queue_bytes(&copy.pending);
+            sum.slots += queue_bytes(&copy.pending);
         }
     }
 

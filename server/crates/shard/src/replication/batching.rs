@@ -8,6 +8,8 @@
 //! The quorum's records go to the replicas whose acks have most recently committed a record. After each tick, one iteration
 //! sends to all replicas at once, so that a faster one can take over.
 
+use carousel_protocol::NodeId;
+
 use crate::Shard;
 use crate::slot::{Change, Lead, PeerIndex};
 
@@ -25,6 +27,8 @@ pub(crate) struct Batching {
     is_racing: bool,
     /// The highest rank of any link.
     top_rank: u64,
+    /// See [`Shard::take_faster_node`].
+    faster: Option<PeerIndex>,
 }
 
 /// A link's state.
@@ -34,6 +38,8 @@ pub(crate) struct LinkBatching {
     pub(crate) deferred_bytes: usize,
     /// Higher for a link whose ack has more recently committed a record.
     rank: u64,
+    /// The count of the last record that it was sent ahead of another replica.
+    pub(crate) last_chosen: u64,
 }
 
 impl Batching {
@@ -97,10 +103,27 @@ impl Shard {
         self.batching.is_racing &= self.batching.records == 0;
     }
 
-    /// An ack on this link has committed a record.
-    pub(crate) fn prefer_link(&mut self, peer: PeerIndex) {
+    /// The ack of the record with this count has committed it.
+    pub(crate) fn note_committing_ack(&mut self, peer: PeerIndex, count: u64) {
+        if count > self.peers[peer].batching.last_chosen {
+            self.batching.faster = Some(peer);
+        }
         self.batching.top_rank += 1;
         self.peers[peer].batching.rank = self.batching.top_rank;
+    }
+
+    /// A node that has committed a record without a head start, since the last call.
+    pub fn take_faster_node(&mut self) -> Option<NodeId> {
+        let peer = self.batching.faster.take()?;
+        self.peer_index.iter().find(|(_, index)| **index == peer).map(|((node, _), _)| *node)
+    }
+
+    /// Sends the quorum's records to this node. Shards that share connections save sends if they all choose the same one.
+    pub fn prefer_node(&mut self, node: NodeId) {
+        self.batching.top_rank += 1;
+        for (_, peer) in self.peer_index.iter().filter(|((of, _), _)| *of == node) {
+            self.peers[*peer].batching.rank = self.batching.top_rank;
+        }
     }
 }
 

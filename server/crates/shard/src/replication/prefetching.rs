@@ -2,6 +2,9 @@
 //!
 //! Consecutive frames are about unrelated slots and keys, so each would otherwise wait for memory several times.
 
+use std::mem::offset_of;
+use std::ops::Range;
+
 use carousel_commands::{EffectIter, KeyAt};
 use carousel_protocol::SlotId;
 use carousel_store::prefetch;
@@ -9,27 +12,43 @@ use carousel_wal::record::{RECORD_HEADER_BYTES, peek_slot};
 
 use super::ToReplica;
 use crate::Shard;
-use crate::slot::{PeerIndex, Replication};
+use crate::slot::{Lead, PeerIndex, Replication};
 
 /// Frames are prefetched and handled in groups of this many.
 pub(super) const GROUP_FRAMES: usize = 32;
 const CACHE_LINE_BYTES: usize = 64;
 
+/// The bytes of a [`Replication`] that a write touches.
+const OF_REPLICA: Range<usize> = 0..offset_of!(Replication, lead);
+const OF_PRIMARY: Range<usize> =
+    offset_of!(Replication, history)..offset_of!(Replication, lead) + offset_of!(Lead, had_newcomers);
+
+#[inline]
+fn prefetch_bytes<T>(start: *const T, bytes: Range<usize>) {
+    bytes.step_by(CACHE_LINE_BYTES).for_each(|at| prefetch(start.cast::<u8>().wrapping_add(at)));
+}
+
 impl Shard {
     /// Prefetches for frames from a primary. `keys` is scratch space.
     pub(super) fn prefetch_frames(&self, frames: &[ToReplica], keys: &mut Vec<KeyAt>) {
-        if frames.len() < 2 {
-            return;
-        }
-        self.prefetch_copies(frames.iter().filter_map(|frame| match frame {
+        let slots = frames.iter().filter_map(|frame| match frame {
             ToReplica::Record(record) => peek_slot(record),
             ToReplica::Commit { slot, .. } => Some(*slot),
             _ => None,
-        }));
-        keys.clear();
-        keys.extend(frames.iter().filter_map(|frame| {
+        });
+        for copy in self.prefetch_copies(slots, OF_REPLICA) {
+            prefetch(copy.pending.as_slices().0.as_ptr());
+            prefetch(copy.history.address());
+        }
+        let committed = frames.iter().filter_map(|frame| {
             let ToReplica::Commit { slot, .. } = *frame else { return None };
-            let (_, record) = self.copy_of(slot)?.pending.front()?;
+            Some((slot, &self.copy_of(slot)?.pending.front()?.1))
+        });
+        committed.clone().for_each(|(_, record)| {
+            prefetch_bytes(record.as_ptr(), 0..record.len().min(4 * CACHE_LINE_BYTES))
+        });
+        keys.clear();
+        keys.extend(committed.filter_map(|(slot, record)| {
             let (database, effect) = EffectIter::new(&record[RECORD_HEADER_BYTES..]).next()?.ok()?;
             Some(self.tables.key_at(slot, database, effect.key()?))
         }));
@@ -40,27 +59,33 @@ impl Shard {
     pub(super) fn prefetch_acked(&self, peer: PeerIndex, count: u64) {
         let acked =
             self.peers[peer].in_flight.iter().take(GROUP_FRAMES).take_while(|sent| sent.count <= count);
-        self.prefetch_copies(acked.map(|sent| sent.slot));
+        self.prefetch_led(acked.map(|sent| sent.slot));
     }
 
-    /// Prefetches the slots' replication state, one level of pointers after the other.
-    fn prefetch_copies(&self, slots: impl Iterator<Item = SlotId> + Clone) {
+    /// Prefetches what a write to each of these slots, or its ack, touches on their primary.
+    pub fn prefetch_led(&self, slots: impl Iterator<Item = SlotId> + Clone) {
+        for lead in self.prefetch_copies(slots, OF_PRIMARY).filter_map(|copy| copy.lead.as_ref()) {
+            prefetch(lead.set.as_ptr());
+            prefetch_bytes(lead.followers.as_ptr(), 0..size_of_val(&lead.followers[..]));
+        }
+    }
+
+    /// The first step of [`Self::prefetch_led`], for a write that has yet to find its key.
+    #[inline]
+    pub fn prefetch_write(&self, slot: SlotId) {
+        self.copy_of(slot).into_iter().for_each(|copy| prefetch_bytes(copy, OF_PRIMARY));
+    }
+
+    /// Prefetches these bytes of the slots' replication states, and returns the states.
+    fn prefetch_copies(
+        &self,
+        slots: impl Iterator<Item = SlotId> + Clone,
+        bytes: Range<usize>,
+    ) -> impl Iterator<Item = &Replication> {
         slots.clone().filter_map(|slot| self.own_index(slot)).for_each(|index| prefetch(&self.slots[index]));
-        for copy in slots.clone().filter_map(|slot| self.copy_of(slot)) {
-            let start = std::ptr::from_ref(copy).cast::<u8>();
-            (0..size_of::<Replication>())
-                .step_by(CACHE_LINE_BYTES)
-                .for_each(|at| prefetch(start.wrapping_add(at)));
-        }
-        for copy in slots.filter_map(|slot| self.copy_of(slot)) {
-            match &copy.lead {
-                Some(lead) => {
-                    prefetch(lead.set.as_ptr());
-                    lead.followers.iter().for_each(|follower| prefetch(follower));
-                }
-                None => prefetch(copy.pending.as_slices().0.as_ptr()),
-            }
-        }
+        let copies = slots.filter_map(|slot| self.copy_of(slot));
+        copies.clone().for_each(|copy| prefetch_bytes(copy, bytes.clone()));
+        copies
     }
 
     fn copy_of(&self, slot: SlotId) -> Option<&Replication> {

@@ -122,12 +122,12 @@ impl Shard {
             self.queue_transfer(slot, peer, attach);
             return;
         };
-        let reachable = replication.tail.front().is_some_and(|kept| kept.seq <= position.seq.next());
-        if position.seq == last_seq || reachable {
+        let missed = self.tails.after(replication.tail, position.seq);
+        if position.seq == last_seq || missed.is_some() {
             follower.state = FollowerState::InStep;
             follower.acked = position.seq;
             let link = &mut self.peers[peer];
-            for kept in replication.tail.iter().filter(|kept| kept.seq > position.seq) {
+            for kept in missed.into_iter().flatten() {
                 encode_record(&mut link.out, &kept.record);
                 link.sent += 1;
                 link.in_flight.push_back(InFlight {
@@ -209,7 +209,7 @@ impl Shard {
                     self.recompute_commit(index);
                 }
                 if self.slots[index].commit > commit {
-                    self.prefer_link(peer);
+                    self.note_committing_ack(peer, sent.count);
                 }
                 self.advance_change(index);
             }

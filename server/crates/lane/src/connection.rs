@@ -1,0 +1,270 @@
+//! A socket and the links on it.
+//!
+//! Two mutexes keep system calls out of the shards' way. The one of the queues is held for a copy, often under a shard's mutex. The one
+//! of the socket is held for a system call, never under a shard's mutex, and is taken first.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
+
+use carousel_peer::hello::ShardLinkHello;
+use carousel_protocol::ShardId;
+use carousel_tls::{PolledSocket, Received, Socket};
+use parking_lot::Mutex;
+use rustix::event::epoll::{self, EventData, EventFlags};
+
+use crate::frame::LinkNumber;
+use crate::lane::{Event, Traffic};
+use crate::mux::{Backlog, Framing, Input, Mux, Notice, Side};
+
+/// A thread makes at most this many sends in a row. The rest waits for [`crate::Lane::poll`].
+const SENDS_MAX: usize = 4;
+
+/// A connection's number in its lane.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ConnectionId(pub(crate) u64);
+
+/// What the handshake has established.
+#[derive(Clone, Debug)]
+pub struct Origin {
+    /// The dialler's hello. On a shared connection, it names the first shard of each lane.
+    pub hello: ShardLinkHello,
+    /// This node's end.
+    pub side: Side,
+    /// How the links are carried.
+    pub framing: Framing,
+    /// The other node has proved the secret.
+    pub is_proven: bool,
+    /// The connection has TLS.
+    pub is_encrypted: bool,
+}
+
+/// A connection to a lane of another node.
+pub struct Connection {
+    id: ConnectionId,
+    origin: Origin,
+    tcp: Arc<std::net::TcpStream>,
+    poller: Arc<OwnedFd>,
+    io: Mutex<Io>,
+    mux: Mutex<Mux>,
+    /// Something has happened that [`Self::flush`] must look at.
+    is_due: AtomicBool,
+    /// See [`Mux::unused_since`]: as of the last [`Self::tidy`].
+    was_unused: Mutex<Option<LinkNumber>>,
+}
+
+struct Io {
+    socket: PolledSocket,
+    /// What the poller reports. `None` once the connection has ended.
+    interest: Option<EventFlags>,
+}
+
+impl Connection {
+    pub(crate) fn new(
+        id: ConnectionId,
+        origin: Origin,
+        socket: Socket,
+        poller: Arc<OwnedFd>,
+    ) -> io::Result<Self> {
+        let socket = PolledSocket::new(socket)?;
+        // The socket is writable, so it is read at once. The TLS session may have input already.
+        let interest = EventFlags::OUT;
+        epoll::add(&poller, socket.tcp(), EventData::new_u64(id.0), interest)?;
+        Ok(Self {
+            id,
+            mux: Mutex::new(Mux::new(origin.framing, origin.side)),
+            origin,
+            tcp: socket.tcp().clone(),
+            poller,
+            io: Mutex::new(Io { socket, interest: Some(interest) }),
+            is_due: AtomicBool::new(false),
+            was_unused: Mutex::default(),
+        })
+    }
+
+    /// Its number in its lane.
+    pub fn id(&self) -> ConnectionId {
+        self.id
+    }
+
+    /// What the handshake has established.
+    pub fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    /// Adds a link. `from` is the primary's shard.
+    pub(crate) fn open(self: &Arc<Self>, from: ShardId, to: ShardId) -> Link {
+        let (local, remote) = if self.origin.side == Side::Dialler { (from, to) } else { (to, from) };
+        Link { number: self.change(|mux| mux.open(local, remote)), connection: self.clone(), from, to }
+    }
+
+    /// Ends the connection. The next [`crate::Lane::poll`] closes its links.
+    pub fn close(&self) {
+        // This fails only if it has ended already.
+        let _ = self.tcp.shutdown(std::net::Shutdown::Both);
+    }
+
+    /// Frees idle buffers, and closes the connection if it has had no link since the last call.
+    pub(crate) fn tidy(&self) {
+        self.io.lock().socket.shrink();
+        let unused = self.mux.lock().unused_since();
+        if std::mem::replace(&mut *self.was_unused.lock(), unused) == unused && unused.is_some() {
+            self.close();
+        }
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Mux) -> T) -> T {
+        let mut mux = self.mux.lock();
+        let (was_reading, result) = (mux.wants_input(), change(&mut mux));
+        if mux.has_output() || was_reading != mux.wants_input() {
+            self.is_due.store(true, Ordering::Release);
+        }
+        result
+    }
+
+    /// Sends what all links have queued, unless another thread has the socket. That thread then does so afterwards.
+    pub(crate) fn flush(&self, traffic: &mut Traffic) {
+        for sends in 1..=SENDS_MAX {
+            // Either the thread that has set the flag gets the socket, or the one that had the socket sees the flag.
+            fence(Ordering::SeqCst);
+            let Some(mut io) = self.is_due.load(Ordering::Acquire).then(|| self.io.try_lock()).flatten()
+            else {
+                return;
+            };
+            if self.write(&mut io, sends == SENDS_MAX, traffic).is_err() {
+                return self.close();
+            }
+        }
+    }
+
+    fn write(&self, io: &mut Io, is_last: bool, traffic: &mut Traffic) -> io::Result<()> {
+        let Some(interest) = &mut io.interest else { return Ok(()) };
+        let mut mux = self.mux.lock();
+        self.is_due.store(false, Ordering::Relaxed);
+        if let Some(out) = io.socket.buffer() {
+            mux.transmit(out);
+            traffic.out_bytes += out.len() as u64;
+            traffic.sends_to_replicas += u64::from(!out.is_empty() && self.origin.side == Side::Dialler);
+        }
+        let (has_more, wants_input) = (mux.has_output(), mux.wants_input());
+        drop(mux);
+        let is_sent = io.socket.send()?;
+        if has_more && is_sent {
+            self.is_due.store(true, Ordering::Relaxed);
+        }
+        let mut wanted = EventFlags::RDHUP;
+        wanted.set(EventFlags::IN, wants_input);
+        wanted.set(EventFlags::OUT, !is_sent || is_last);
+        // After the last send, this also wakes a thread that waits for a change of the poller.
+        if std::mem::replace(interest, wanted) != wanted || is_last {
+            epoll::modify(&self.poller, &self.tcp, EventData::new_u64(self.id.0), wanted)?;
+        }
+        Ok(())
+    }
+
+    /// Reads once, after the poller has reported the socket. [`Self::flush`] must follow.
+    pub(crate) fn read(
+        self: &Arc<Self>,
+        flags: EventFlags,
+        buffer: &mut Vec<u8>,
+        events: &mut Vec<Event>,
+    ) -> Received {
+        let mut io = self.io.lock();
+        if io.interest.is_none() {
+            return Received::End;
+        }
+        let mut received = io.socket.receive(buffer).unwrap_or(Received::End);
+        let mut notify = |notice| {
+            events.push(match notice {
+                Notice::Input(shard) => Event::Input(shard, self.id),
+                Notice::Opened { link, from, to } => {
+                    Event::Opened(Link { connection: self.clone(), number: link, from, to })
+                }
+            });
+        };
+        if let Err(error) = self.change(|mux| mux.receive(buffer, &mut notify)) {
+            let ShardLinkHello { from, to, .. } = self.origin.hello;
+            tracing::error!(%from, %to, %error, "closing a peer connection");
+            received = Received::End;
+        }
+        if received == Received::End {
+            io.interest = None;
+            // It is registered, so this cannot fail.
+            let _ = epoll::delete(&self.poller, &self.tcp);
+            self.close();
+            self.mux.lock().end(&mut notify);
+        } else if flags.contains(EventFlags::OUT) {
+            self.is_due.store(true, Ordering::Release);
+        }
+        received
+    }
+}
+
+/// For socket options only.
+impl AsFd for Connection {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.tcp.as_fd()
+    }
+}
+
+/// One end of an ordered byte stream between two shards. Dropping it closes the stream.
+///
+/// Its methods only queue what the other node must hear. [`crate::Lane::flush`] sends it.
+pub struct Link {
+    connection: Arc<Connection>,
+    number: LinkNumber,
+    from: ShardId,
+    to: ShardId,
+}
+
+impl Link {
+    /// The connection that carries it.
+    pub fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    /// Its two shards and their nodes.
+    pub fn hello(&self) -> ShardLinkHello {
+        ShardLinkHello { from_shard: self.from, to_shard: self.to, ..self.connection.origin.hello.clone() }
+    }
+
+    /// Queues bytes, unless it is closed. Returns what was waiting before them: the caller bounds that.
+    pub fn send(&self, bytes: Vec<u8>) -> Backlog {
+        self.connection.change(|mux| {
+            let before = mux.backlog(self.number);
+            mux.send(self.number, bytes);
+            before
+        })
+    }
+
+    /// What it has not sent yet.
+    pub fn backlog(&self) -> Backlog {
+        self.connection.mux.lock().backlog(self.number)
+    }
+
+    /// Takes what has arrived, unless that is more than `bytes_max`.
+    pub fn take_input(&self, bytes_max: usize) -> Option<Input> {
+        self.connection.change(|mux| mux.take_input(self.number, bytes_max))
+    }
+
+    /// Whether either side has closed it.
+    pub fn is_closed(&self) -> bool {
+        self.connection.mux.lock().is_closed(self.number)
+    }
+
+    /// Closes it, and drops its bytes of both directions.
+    pub fn close(&self) {
+        self.connection.change(|mux| mux.close(self.number));
+        if self.connection.origin.framing == Framing::Single {
+            self.connection.close();
+        }
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.close();
+        self.connection.mux.lock().remove(self.number);
+    }
+}

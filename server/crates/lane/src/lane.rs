@@ -1,0 +1,140 @@
+//! The connections of a group of shards, behind one descriptor that any thread can wait for.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use carousel_peer::hello::ShardLinkHello;
+use carousel_protocol::ShardId;
+use carousel_tls::{Received, Socket};
+use parking_lot::RwLock;
+use rustix::event::Timespec;
+use rustix::event::epoll::{self, EventFlags};
+
+use crate::connection::{Connection, ConnectionId, Link, Origin};
+use crate::first_of_lane;
+use crate::mux::{Framing, Side};
+
+/// One poll reads at most this many sockets, and this much of each.
+const SOCKETS_MAX: usize = 32;
+const READ_BYTES: usize = 256 << 10;
+
+/// What [`Lane::poll`] has found.
+pub enum Event {
+    /// Another node has opened a link. Nothing about it has been checked.
+    Opened(Link),
+    /// A link of this shard on this connection has input. More bytes are not reported until those are taken.
+    Input(ShardId, ConnectionId),
+}
+
+/// What a thread has sent and received.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Traffic {
+    /// Bytes after decryption.
+    pub in_bytes: u64,
+    /// Bytes before encryption.
+    pub out_bytes: u64,
+    /// Sends on connections that this node has dialled.
+    pub sends_to_replicas: u64,
+}
+
+/// The connections of up to [`crate::LANE_SHARDS`] shards.
+pub struct Lane {
+    poller: Arc<OwnedFd>,
+    connections: RwLock<BTreeMap<ConnectionId, Arc<Connection>>>,
+    next_id: AtomicU64,
+}
+
+impl Lane {
+    /// A lane without connections.
+    ///
+    /// # Errors
+    /// There is no descriptor for it.
+    pub fn new() -> io::Result<Self> {
+        let poller = Arc::new(epoll::create(epoll::CreateFlags::CLOEXEC)?);
+        Ok(Self { poller, connections: RwLock::default(), next_id: AtomicU64::new(0) })
+    }
+
+    /// Becomes readable when [`Self::poll`] has work.
+    pub fn descriptor(&self) -> Arc<OwnedFd> {
+        self.poller.clone()
+    }
+
+    /// Whether [`Self::poll`] has work.
+    pub fn is_ready(&self) -> bool {
+        let mut ready = [MaybeUninit::uninit()];
+        epoll::wait(&self.poller, &mut ready, Some(&Timespec::default()))
+            .is_ok_and(|(ready, _)| !ready.is_empty())
+    }
+
+    /// Takes over a connection after its handshake. With [`Framing::Single`], it returns the only link.
+    ///
+    /// # Errors
+    /// The socket cannot be watched.
+    pub fn add(&self, origin: Origin, socket: Socket) -> io::Result<Option<Link>> {
+        let id = ConnectionId(self.next_id.fetch_add(1, Ordering::Relaxed));
+        // A poll that finds the socket must find the connection.
+        let mut connections = self.connections.write();
+        let connection = Arc::new(Connection::new(id, origin, socket, self.poller.clone())?);
+        let Origin { hello, framing, .. } = connection.origin();
+        let link = (*framing == Framing::Single).then(|| connection.open(hello.from_shard, hello.to_shard));
+        connections.insert(id, connection);
+        Ok(link)
+    }
+
+    /// Opens a link between the shards of this hello, if their lanes have a connection.
+    pub fn open(&self, hello: &ShardLinkHello) -> Option<Link> {
+        let (wanted, connections) = (Self::shared_hello(hello), self.connections.read());
+        let fits = |origin: &Origin| {
+            (origin.side, origin.framing) == (Side::Dialler, Framing::Shared) && origin.hello == wanted
+        };
+        let connection = connections.values().find(|connection| fits(connection.origin()))?;
+        Some(connection.open(hello.from_shard, hello.to_shard))
+    }
+
+    /// The hello of the shared connection for a link between these shards.
+    pub fn shared_hello(hello: &ShardLinkHello) -> ShardLinkHello {
+        ShardLinkHello {
+            from_shard: first_of_lane(hello.from_shard),
+            to_shard: first_of_lane(hello.to_shard),
+            ..hello.clone()
+        }
+    }
+
+    /// Reads the sockets that are ready, through the thread's `buffer`. Returns whether they may have more. [`Self::flush`] must follow.
+    pub fn poll(&self, buffer: &mut Vec<u8>, events: &mut Vec<Event>, traffic: &mut Traffic) -> bool {
+        let mut ready = [MaybeUninit::uninit(); SOCKETS_MAX];
+        let Ok((ready, unused)) = epoll::wait(&self.poller, &mut ready, Some(&Timespec::default())) else {
+            return true;
+        };
+        let mut has_more = unused.is_empty();
+        for &mut epoll::Event { flags, data, .. } in ready {
+            let id = ConnectionId(data.u64());
+            let Some(connection) = self.connections.read().get(&id).cloned() else { continue };
+            buffer.clear();
+            buffer.reserve(READ_BYTES);
+            match connection.read(flags, buffer, events) {
+                Received::All => {
+                    has_more |= flags.intersects(EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR)
+                }
+                Received::Part => has_more = true,
+                Received::End => drop(self.connections.write().remove(&id)),
+            }
+            traffic.in_bytes += buffer.len() as u64;
+        }
+        has_more
+    }
+
+    /// Sends what the links have queued, as far as the sockets take it.
+    pub fn flush(&self, traffic: &mut Traffic) {
+        self.connections.read().values().for_each(|connection| connection.flush(traffic));
+    }
+
+    /// Frees idle buffers, and closes the connections that have had no link since the last call. [`Self::flush`] must follow.
+    pub fn tidy(&self) {
+        self.connections.read().values().for_each(|connection| connection.tidy());
+    }
+}

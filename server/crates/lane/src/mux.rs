@@ -1,0 +1,367 @@
+//! Several links on one connection, as a pure state machine.
+//!
+//! Each link behaves like a TCP connection of its own. A sender has at most [`WINDOW_BYTES`] on their way that the receiving shard has
+//! not taken. So the connection can always be read, and a shard that takes nothing stops only its own link. Links with much to send
+//! take turns.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use carousel_protocol::ShardId;
+
+use crate::frame::{Frame, HEADER_BYTES, LinkNumber};
+
+/// As much as Linux lets a TCP connection have in flight by default.
+const WINDOW_BYTES: usize = 4 << 20;
+/// A link sends this much before the next one has its turn.
+const TURN_BYTES: usize = 64 << 10;
+/// [`Mux::transmit`] stops once it has this much.
+const TRANSMIT_BYTES: usize = 256 << 10;
+/// Far more than two lanes need, even while their shards are too busy to drop the closed ones.
+const LINKS_MAX: usize = 4096;
+
+/// How a connection carries its links.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Framing {
+    /// Any number of links, in frames.
+    Shared,
+    /// The bytes of one link as they are, for peer protocols before 6.
+    Single,
+}
+
+/// An end of a connection.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Side {
+    /// The primaries' end, which opens the links.
+    Dialler,
+    /// The replicas' end.
+    Listener,
+}
+
+/// How far a link is in its life.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum LinkState {
+    /// The other node has not answered yet.
+    #[default]
+    Opening,
+    /// It carries bytes.
+    Open,
+    /// Either side has closed it, or its connection has ended.
+    Closed,
+}
+
+/// What has arrived on a link.
+#[derive(PartialEq, Eq, Debug)]
+pub struct Input {
+    /// The bytes since the last call.
+    pub bytes: Vec<u8>,
+    /// The state after those bytes.
+    pub state: LinkState,
+}
+
+/// What a link has not sent yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Backlog {
+    /// Bytes behind the buffer that is being sent.
+    pub queued_bytes: usize,
+    /// The longest single addition to those.
+    pub longest_queued: usize,
+    /// The longest single addition to the buffer that is being sent.
+    pub longest_sending: usize,
+    /// The memory of both buffers.
+    pub memory_bytes: usize,
+    /// If the other shard must take some bytes first: how many it has been sent so far.
+    pub blocked_at: Option<u64>,
+}
+
+/// What a local shard must hear of.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Notice {
+    Opened {
+        link: LinkNumber,
+        from: ShardId,
+        to: ShardId,
+    },
+    /// One of its links has bytes, or another state.
+    Input(ShardId),
+}
+
+/// The other side does not keep to the protocol.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Violation {
+    #[error("a frame of an unknown kind")]
+    Kind,
+    #[error("a link that may not be opened")]
+    Open,
+    #[error("more bytes than a link's window")]
+    Window,
+}
+
+#[derive(Default)]
+struct Buffer {
+    bytes: Vec<u8>,
+    longest: usize,
+}
+
+#[derive(Default)]
+struct End {
+    shard: ShardId,
+    state: LinkState,
+    queued: Buffer,
+    sending: Buffer,
+    /// So much of `sending` has been sent.
+    offset: usize,
+    sent: u64,
+    credit: usize,
+    /// It is in [`Mux::turns`].
+    has_turn: bool,
+    input: Vec<u8>,
+    /// Bytes that the shard has taken, and that the sender has not been credited with.
+    taken: usize,
+}
+
+impl End {
+    fn has_unsent(&self) -> bool {
+        !self.sending.bytes.is_empty() || !self.queued.bytes.is_empty()
+    }
+
+    fn ask_for_turn(&mut self, link: LinkNumber, turns: &mut VecDeque<LinkNumber>) {
+        if self.has_unsent() && self.credit > 0 && !std::mem::replace(&mut self.has_turn, true) {
+            turns.push_back(link);
+        }
+    }
+
+    /// What has arrived stays, because a primary that has died may have acknowledged it.
+    fn close(&mut self) {
+        let input = std::mem::take(&mut self.input);
+        *self = Self { shard: self.shard, state: LinkState::Closed, input, ..Self::default() };
+    }
+}
+
+pub(crate) struct Mux {
+    framing: Framing,
+    side: Side,
+    /// A link is here until [`Self::remove`].
+    links: BTreeMap<LinkNumber, End>,
+    last_opened: LinkNumber,
+    /// Encoded frames other than `Data`. They leave first.
+    control: Vec<u8>,
+    turns: VecDeque<LinkNumber>,
+    /// The part of a header that has arrived.
+    header: Vec<u8>,
+    /// The link of the `Data` frame that is arriving, and its missing bytes.
+    arriving: (LinkNumber, usize),
+    has_ended: bool,
+}
+
+impl Mux {
+    pub(crate) fn new(framing: Framing, side: Side) -> Self {
+        let (links, last_opened, control, turns, header, arriving, has_ended) = Default::default();
+        Self { framing, side, links, last_opened, control, turns, header, arriving, has_ended }
+    }
+
+    /// Adds a link from a local shard. With [`Framing::Single`], each side calls this once before anything else.
+    pub(crate) fn open(&mut self, from: ShardId, to: ShardId) -> LinkNumber {
+        // After a wrap, the listener ends the connection.
+        self.last_opened.0 = self.last_opened.0.wrapping_add(1);
+        let (link, mut end) = (self.last_opened, End { shard: from, ..End::default() });
+        match self.framing {
+            _ if self.has_ended => end.close(),
+            Framing::Shared => Frame::Open { from, to }.encode(link, &mut self.control),
+            Framing::Single => {
+                (end.state, end.credit, self.arriving) = (LinkState::Open, usize::MAX, (link, usize::MAX))
+            }
+        }
+        self.links.insert(link, end);
+        link
+    }
+
+    /// Queues bytes, unless the link is closed.
+    pub(crate) fn send(&mut self, link: LinkNumber, bytes: Vec<u8>) {
+        let Some(end) = self.links.get_mut(&link).filter(|end| end.state != LinkState::Closed) else {
+            return;
+        };
+        end.queued.longest = end.queued.longest.max(bytes.len());
+        if end.queued.bytes.is_empty() {
+            end.queued.bytes = bytes;
+        } else {
+            end.queued.bytes.extend_from_slice(&bytes);
+        }
+        end.ask_for_turn(link, &mut self.turns);
+    }
+
+    pub(crate) fn backlog(&self, link: LinkNumber) -> Backlog {
+        let end = &self.links[&link];
+        Backlog {
+            queued_bytes: end.queued.bytes.len(),
+            longest_queued: end.queued.longest,
+            longest_sending: end.sending.longest,
+            memory_bytes: end.queued.bytes.capacity() + end.sending.bytes.capacity(),
+            blocked_at: (end.credit == 0 && end.has_unsent()).then_some(end.sent),
+        }
+    }
+
+    /// Takes what has arrived, unless that is more than `bytes_max`.
+    pub(crate) fn take_input(&mut self, link: LinkNumber, bytes_max: usize) -> Option<Input> {
+        let end = self.links.get_mut(&link).filter(|end| end.input.len() <= bytes_max)?;
+        if self.framing == Framing::Shared && end.state == LinkState::Open {
+            end.taken += end.input.len();
+            if end.taken >= WINDOW_BYTES / 4 {
+                Frame::Credit(std::mem::take(&mut end.taken) as u32).encode(link, &mut self.control);
+            }
+        }
+        Some(Input { bytes: std::mem::take(&mut end.input), state: end.state })
+    }
+
+    /// Closes a link, and drops its bytes of both directions.
+    pub(crate) fn close(&mut self, link: LinkNumber) {
+        let Some(end) = self.links.get_mut(&link) else { return };
+        if self.framing == Framing::Shared && end.state != LinkState::Closed {
+            Frame::Close.encode(link, &mut self.control);
+        }
+        end.input = Vec::new();
+        end.close();
+    }
+
+    pub(crate) fn is_closed(&self, link: LinkNumber) -> bool {
+        self.links[&link].state == LinkState::Closed
+    }
+
+    /// Forgets a closed link.
+    pub(crate) fn remove(&mut self, link: LinkNumber) {
+        self.links.remove(&link);
+    }
+
+    /// If it has no links: the number of the last one that it had.
+    pub(crate) fn unused_since(&self) -> Option<LinkNumber> {
+        self.links.is_empty().then_some(self.last_opened)
+    }
+
+    /// Notes the end of the connection.
+    pub(crate) fn end(&mut self, notify: &mut impl FnMut(Notice)) {
+        self.has_ended = true;
+        for end in self.links.values_mut() {
+            end.close();
+            notify(Notice::Input(end.shard));
+        }
+    }
+
+    /// Whether the socket should be read. Without frames, only TCP can slow the sender down.
+    pub(crate) fn wants_input(&self) -> bool {
+        self.framing == Framing::Shared || self.links.values().all(|end| end.input.len() < WINDOW_BYTES)
+    }
+
+    pub(crate) fn has_output(&self) -> bool {
+        !self.control.is_empty() || !self.turns.is_empty()
+    }
+
+    /// Appends the next bytes for the socket.
+    pub(crate) fn transmit(&mut self, out: &mut Vec<u8>) {
+        out.append(&mut self.control);
+        while out.len() < TRANSMIT_BYTES
+            && let Some(link) = self.turns.pop_front()
+        {
+            let Some(end) = self.links.get_mut(&link).filter(|end| end.has_turn) else { continue };
+            if end.sending.bytes.is_empty() {
+                end.sending = std::mem::take(&mut end.queued);
+            }
+            let bytes = (end.sending.bytes.len() - end.offset).min(end.credit).min(TURN_BYTES);
+            if self.framing == Framing::Shared {
+                Frame::Data(bytes as u32).encode(link, out);
+            }
+            out.extend_from_slice(&end.sending.bytes[end.offset..][..bytes]);
+            end.offset += bytes;
+            end.sent += bytes as u64;
+            end.credit -= bytes;
+            if end.offset == end.sending.bytes.len() {
+                (end.sending, end.offset) = Default::default();
+            }
+            end.has_turn = false;
+            end.ask_for_turn(link, &mut self.turns);
+        }
+    }
+
+    /// Takes bytes from the socket. After an error, the connection must end.
+    pub(crate) fn receive(
+        &mut self,
+        mut bytes: &[u8],
+        notify: &mut impl FnMut(Notice),
+    ) -> Result<(), Violation> {
+        while !bytes.is_empty() {
+            let (link, missing) = self.arriving;
+            let wanted = if missing > 0 { missing } else { HEADER_BYTES - self.header.len() };
+            let part;
+            (part, bytes) = bytes.split_at(wanted.min(bytes.len()));
+            if missing > 0 {
+                self.arriving.1 -= part.len();
+                self.receive_data(link, part, notify)?;
+                continue;
+            }
+            self.header.extend_from_slice(part);
+            if let Ok(header) = self.header[..].try_into() {
+                self.header.clear();
+                let (frame, link) = Frame::decode(header).ok_or(Violation::Kind)?;
+                self.receive_frame(link, frame, notify)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn receive_data(
+        &mut self,
+        link: LinkNumber,
+        data: &[u8],
+        notify: &mut impl FnMut(Notice),
+    ) -> Result<(), Violation> {
+        // The other side may not have heard yet that the link is closed.
+        let Some(end) = self.links.get_mut(&link).filter(|end| end.state == LinkState::Open) else {
+            return Ok(());
+        };
+        if self.framing == Framing::Shared && end.taken + end.input.len() + data.len() > WINDOW_BYTES {
+            return Err(Violation::Window);
+        }
+        if end.input.is_empty() {
+            notify(Notice::Input(end.shard));
+        }
+        end.input.extend_from_slice(data);
+        Ok(())
+    }
+
+    fn receive_frame(
+        &mut self,
+        link: LinkNumber,
+        frame: Frame,
+        notify: &mut impl FnMut(Notice),
+    ) -> Result<(), Violation> {
+        match (frame, self.links.get_mut(&link).filter(|end| end.state != LinkState::Closed)) {
+            (Frame::Open { from, to }, _) => {
+                if self.side == Side::Dialler || link <= self.last_opened || self.links.len() >= LINKS_MAX {
+                    return Err(Violation::Open);
+                }
+                self.last_opened = link;
+                self.links.insert(
+                    link,
+                    End { shard: to, state: LinkState::Open, credit: WINDOW_BYTES, ..End::default() },
+                );
+                Frame::Credit(WINDOW_BYTES as u32).encode(link, &mut self.control);
+                notify(Notice::Opened { link, from, to });
+            }
+            (Frame::Data(bytes), _) => self.arriving = (link, bytes as usize),
+            (Frame::Credit(bytes), Some(end)) => {
+                end.credit = end.credit.saturating_add(bytes as usize);
+                end.ask_for_turn(link, &mut self.turns);
+                if std::mem::replace(&mut end.state, LinkState::Open) == LinkState::Opening {
+                    notify(Notice::Input(end.shard));
+                }
+            }
+            (Frame::Close, Some(end)) => {
+                end.close();
+                notify(Notice::Input(end.shard));
+            }
+            (Frame::Credit(_) | Frame::Close, None) => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,104 @@
+//! A connection that belongs to no event loop, with or without TLS. Its calls never wait.
+
+use std::io;
+use std::net::TcpStream;
+use std::sync::Arc;
+
+use carousel_tls_core::Session;
+use rustix::buffer::spare_capacity;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, SendFlags};
+
+use crate::shard_stream::{Socket, decrypt};
+
+/// Free space for the plain text of the next record.
+const RECORD_BYTES: usize = 16 * 1024;
+
+pub struct PolledSocket {
+    tcp: Arc<TcpStream>,
+    session: Option<Box<Session>>,
+    /// Plain text for the socket, or for the session.
+    out: Vec<u8>,
+    /// So much of `out`, or of the session's records, has been sent.
+    sent: usize,
+}
+
+/// How much a read has taken of the socket's input.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Received {
+    All,
+    Part,
+    /// No more will arrive.
+    End,
+}
+
+impl PolledSocket {
+    pub fn new(Socket { tcp, session }: Socket) -> io::Result<Self> {
+        tcp.set_nonblocking(true)?;
+        Ok(Self { tcp: Arc::new(tcp), session, out: Vec::new(), sent: 0 })
+    }
+
+    pub fn tcp(&self) -> &Arc<TcpStream> {
+        &self.tcp
+    }
+
+    /// Appends what has arrived, about as much as `buffer` has space for. Nothing that can be decrypted stays in the session.
+    pub fn receive(&mut self, buffer: &mut Vec<u8>) -> io::Result<Received> {
+        let Some(session) = &mut self.session else { return receive(&self.tcp, buffer) };
+        let (mut received, enough) = (Received::Part, buffer.capacity() / 2);
+        loop {
+            buffer.reserve(RECORD_BYTES);
+            match decrypt(session, buffer)? {
+                Some(0) => return Ok(Received::End),
+                Some(_) => {}
+                None if received != Received::Part || buffer.len() >= enough => return Ok(received),
+                None => {
+                    let mut records = session.input_buffer();
+                    received = receive(&self.tcp, &mut records)?;
+                    session.receive(records);
+                }
+            }
+        }
+    }
+
+    /// The empty buffer for the next [`Self::send`]. `None` until the earlier bytes are sent.
+    pub fn buffer(&mut self) -> Option<&mut Vec<u8>> {
+        let is_sent =
+            self.out.is_empty() && self.session.as_mut().is_none_or(|session| session.records().is_empty());
+        is_sent.then_some(&mut self.out)
+    }
+
+    /// Returns whether the socket has taken everything.
+    pub fn send(&mut self) -> io::Result<bool> {
+        if let Some(session) = self.session.as_mut().filter(|_| !self.out.is_empty()) {
+            session.write(&self.out)?;
+            self.out.clear();
+        }
+        let bytes = self.session.as_mut().map_or(&mut self.out, |session| session.records());
+        while self.sent < bytes.len() {
+            match rustix::net::send(&self.tcp, &bytes[self.sent..], SendFlags::NOSIGNAL) {
+                Ok(sent) => self.sent += sent,
+                Err(Errno::AGAIN) => return Ok(false),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        bytes.clear();
+        self.sent = 0;
+        Ok(true)
+    }
+
+    /// Frees the memory that a long send has left.
+    pub fn shrink(&mut self) {
+        self.out.shrink_to(RECORD_BYTES);
+        self.session.iter_mut().for_each(|session| session.records().shrink_to(RECORD_BYTES));
+    }
+}
+
+fn receive(tcp: &TcpStream, buffer: &mut Vec<u8>) -> io::Result<Received> {
+    match rustix::net::recv(tcp, spare_capacity(buffer), RecvFlags::empty()) {
+        Ok((0, _)) => Ok(Received::End),
+        Ok(_) if buffer.len() == buffer.capacity() => Ok(Received::Part),
+        Ok(_) | Err(Errno::AGAIN) => Ok(Received::All),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,92 @@
+//! Lets the idle shards of a big node tick less often. Waking a thread costs far more than an idle tick's work.
+//!
+//! A shard *dozes* once nothing has happened to it for a while. Together, the dozing shards of a node tick about as often as eight that are
+//! awake. Any request, record or new map ends that at once.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use carousel_node::limits::TICK;
+use carousel_node::{NodeView, ShardSender, ToShard};
+use carousel_protocol::ShardId;
+use carousel_runtime::mailbox::Sender;
+use carousel_runtime::{LocalNotify, current};
+
+use super::{Cores, Message, ShardHandle, either};
+
+/// Longer than every timeout that a shard counts in ticks.
+const IDLE_TICKS: u32 = 40;
+const SHARDS_PER_TICK: u32 = 8;
+/// The longest pause. Expiry in the background is late by this much.
+const TICKS_MAX: u32 = 10;
+
+#[derive(Default)]
+pub(super) struct Dozing {
+    idle_ticks: Cell<u32>,
+    /// See [`ShardHandle::activity`].
+    activity: Cell<[u64; 5]>,
+    alarm: LocalNotify,
+}
+
+/// How the control thread reaches a shard. A lease is no reason to wake a dozing one.
+pub(crate) fn control_sender(
+    shard: ShardId,
+    mailbox: Sender<Message>,
+    cores: Cores,
+    node: Arc<NodeView>,
+) -> ShardSender {
+    ShardSender::new(move |message| {
+        if let ToShard::Lease { version, until_ns } = message
+            && node.liveness.shard(shard).is_dozing()
+        {
+            let states = cores.clone().for_thread_of(shard);
+            if states.try_take(shard, std::time::Duration::ZERO) {
+                states.borrow_mut().grant_lease(version, until_ns);
+                if !states.borrow().has_output() {
+                    return;
+                }
+            }
+        }
+        mailbox.send(Message::Control(message));
+    })
+}
+
+impl ShardHandle {
+    /// Makes this thread tick at the usual rate.
+    #[inline]
+    pub(crate) fn stay_awake(&self) {
+        if self.is_dozing() {
+            self.node.liveness.shard(self.id).end_doze();
+            self.dozing.alarm.set();
+        }
+        self.dozing.idle_ticks.set(0);
+    }
+
+    /// The same for the thread of a shard that has changed.
+    pub(super) fn keep_awake(&self, shard: ShardId) {
+        if self.node.liveness.shard(shard).is_dozing() {
+            self.leave_to_owner(shard);
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_dozing(&self) -> bool {
+        self.dozing.idle_ticks.get() >= IDLE_TICKS
+    }
+
+    pub(super) async fn next_tick(&self) {
+        let (own, ticks) = (&self.dozing, (u32::from(self.shard_count) / SHARDS_PER_TICK).min(TICKS_MAX));
+        if ticks > 1 {
+            let activity = self.activity();
+            let is_idle =
+                own.activity.replace(activity) == activity && self.core.borrow().session_count() == 0;
+            own.idle_ticks.update(|idle| if is_idle { idle.saturating_add(1) } else { 0 });
+        }
+        if !self.is_dozing() {
+            return current::sleep(TICK).await;
+        }
+        self.node.liveness.shard(self.id).doze(TICK * ticks);
+        either(own.alarm.wait(), current::sleep(TICK * ticks)).await;
+        self.node.liveness.shard(self.id).end_doze();
+    }
+}

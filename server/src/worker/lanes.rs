@@ -1,0 +1,299 @@
+//! Drives the [lanes](carousel_lane): makes their connections, reads them, and sends what their shards have deferred.
+//!
+//! The thread of a lane's first shard is its *reader*. It hands the input to each shard under that shard's mutex, so one wake-up and one
+//! ack serve all of them. While it stands still, the lane's other threads read instead.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use carousel_lane::{Event, Framing, LANE_SHARDS, Lane, Link, Origin, Side, Traffic, first_of_lane};
+use carousel_node::ToShard;
+use carousel_peer::hello::{LinkKind, ShardLinkHello};
+use carousel_peer::listener::OnShardLink;
+use carousel_protocol::{NodeId, ShardId};
+use carousel_runtime::mailbox::Sender;
+use carousel_runtime::{LocalNotify, Readiness, current};
+use carousel_shard::Shard;
+use carousel_tls::Socket;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, WeakShared};
+use parking_lot::Mutex;
+
+use super::peer::{hello_to, notice_silence};
+use super::{Cores, Message, ShardHandle};
+use crate::config::Feature;
+
+/// The longest that a frame is deferred; see [`Shard::release_deferred`].
+const DEFERRAL_MAX: Duration = Duration::from_millis(2);
+/// Input waits this long for the reader before the lane's second thread takes it.
+const READER_LATE: Duration = Duration::from_millis(10);
+
+/// What the threads of a lane share.
+#[repr(align(128))]
+pub(super) struct SharedLane {
+    connections: Lane,
+    /// The latest attempt to connect to each remote lane. Any of the shards that wait for it may complete it.
+    dials: Mutex<BTreeMap<(NodeId, ShardId), WeakShared<BoxFuture<'static, ()>>>>,
+    /// Counts the reader's polls and ticks.
+    heartbeats: AtomicU64,
+    has_deferred_frames: AtomicBool,
+    fastest_replica: Mutex<Option<NodeId>>,
+    pub(super) gathering: super::gathering::Gathering,
+}
+
+/// A thread's part in its lane.
+#[derive(Default)]
+pub(super) struct LaneTasks {
+    /// On the reader: see [`Message::Deferred`].
+    pub(super) has_deferred_frames: LocalNotify,
+    /// On the others: the reader's heartbeats at the last tick, and whether it has had none since the tick before.
+    heartbeats_seen: Cell<u64>,
+    is_reader_silent: LocalNotify,
+}
+
+impl SharedLane {
+    pub(super) fn new() -> Self {
+        let connections = Lane::new().expect("a starting node has a descriptor for each lane");
+        let (dials, heartbeats, has_deferred_frames, fastest_replica, gathering) = Default::default();
+        Self { connections, dials, heartbeats, has_deferred_frames, fastest_replica, gathering }
+    }
+
+    fn heartbeats(&self) -> u64 {
+        self.heartbeats.load(Ordering::Relaxed)
+    }
+
+    /// Makes a shard that has just had acks prefer the same replica as the others.
+    pub(super) fn agree_on_replica(&self, core: &mut Shard) {
+        if core.options.shard_count > 1 {
+            let mut fastest = self.fastest_replica.lock();
+            *fastest = core.take_faster_node().or(*fastest);
+            fastest.iter().for_each(|node| core.prefer_node(*node));
+        }
+    }
+
+    /// As [`Lane::add`]. A socket that cannot be used is closed, and its dialler tries again.
+    fn add(
+        &self,
+        hello: ShardLinkHello,
+        (side, framing): (Side, Framing),
+        socket: Socket,
+        is_proven: bool,
+    ) -> Option<Link> {
+        notice_silence(&socket).ok()?;
+        let origin = Origin { hello, side, framing, is_proven, is_encrypted: socket.is_encrypted() };
+        self.connections.add(origin, socket).ok()?
+    }
+}
+
+/// Takes the connections that other nodes make to this node's shards. A lane gets them without the help of any shard's thread.
+pub(crate) fn acceptor(cores: Cores, mailboxes: Vec<Sender<Message>>) -> OnShardLink {
+    Arc::new(move |kind, hello, stream| {
+        let Some(mailbox) = mailboxes.get(hello.to_shard.index()) else { return };
+        let framing = match kind {
+            LinkKind::Proxy => return mailbox.send(Message::Control(ToShard::ProxyLink { hello, stream })),
+            LinkKind::Replication => Framing::Single,
+            LinkKind::Lane => Framing::Shared,
+        };
+        // If both sides have a secret, the handshake has checked it.
+        let (lane, is_proven) = (cores.shared().lane_of(hello.to_shard), hello.has_secret);
+        if let Some(link) = lane.add(hello, (Side::Listener, framing), stream, is_proven) {
+            mailbox.send(Message::Link(link));
+        }
+    })
+}
+
+impl ShardHandle {
+    pub(super) fn lane_of(&self, shard: ShardId) -> &Arc<SharedLane> {
+        self.core.shared().lane_of(shard)
+    }
+
+    /// The shards of this thread's lane.
+    pub(super) fn lane_shards(&self) -> impl ExactSizeIterator<Item = ShardId> + Clone + use<> {
+        let first = first_of_lane(self.id).0;
+        (first..self.shard_count.min(first + LANE_SHARDS)).map(ShardId)
+    }
+
+    pub(super) fn is_reader(&self) -> bool {
+        self.id == first_of_lane(self.id)
+    }
+
+    /// How new links are carried.
+    pub(super) fn framing(&self) -> Framing {
+        let has_lanes = self.core.borrow().cluster().is_some_and(|state| state.supports(Feature::Lanes));
+        if has_lanes { Framing::Shared } else { Framing::Single }
+    }
+
+    /// Opens a link from this thread's shard, and connects first if necessary.
+    pub(super) async fn open_link(&self, node: NodeId, shard: ShardId) -> Option<Link> {
+        let (hello, dialer, lane) =
+            (hello_to(self, node, shard)?, self.dialer.get()?.clone(), self.lane_of(self.id));
+        let connect = async move |lane: Arc<SharedLane>, hello: ShardLinkHello, kind, framing| {
+            let connection = dialer.for_link(kind, hello.clone()).await?;
+            lane.add(hello, (Side::Dialler, framing), connection.stream, connection.is_proven)
+        };
+        if self.framing() == Framing::Single {
+            return connect(lane.clone(), hello, LinkKind::Replication, Framing::Single).await;
+        }
+        let dial = {
+            let (mut dials, shared) = (lane.dials.lock(), Lane::shared_hello(&hello));
+            let remote = (node, shared.to_shard);
+            let running =
+                dials.get(&remote).and_then(WeakShared::upgrade).filter(|dial| dial.peek().is_none());
+            if let Some(link) = lane.connections.open(&hello) {
+                return Some(link);
+            }
+            let lane = lane.clone();
+            let new = async move { drop(connect(lane, shared, LinkKind::Lane, Framing::Shared).await) };
+            let dial = running.unwrap_or_else(|| new.boxed().shared());
+            dials.extend(dial.downgrade().map(|dial| (remote, dial)));
+            dial
+        };
+        dial.await;
+        lane.connections.open(&hello)
+    }
+
+    /// Sends what the links of a shard's lane have queued.
+    pub(super) fn flush_lane(&self, shard: ShardId) {
+        let mut traffic = Traffic::default();
+        self.core.let_go();
+        self.lane_of(shard).connections.flush(&mut traffic);
+        self.metrics.peer_out_bytes.add(traffic.out_bytes);
+        self.metrics.replica_sends.add(traffic.sends_to_replicas);
+    }
+
+    /// Makes the reader release the deferred frames of a shard's lane soon.
+    pub(super) fn note_deferred_frames(&self, shard: ShardId) {
+        let flag = &self.lane_of(shard).has_deferred_frames;
+        if !flag.load(Ordering::SeqCst) && !flag.swap(true, Ordering::SeqCst) {
+            match first_of_lane(shard) {
+                reader if reader == self.id => self.lane.has_deferred_frames.set(),
+                reader => self.mailboxes[reader.index()].send(Message::Deferred),
+            }
+        }
+    }
+
+    /// Starts this thread's tasks for its lane.
+    pub(super) fn join_lane(self: &Rc<Self>) {
+        let handle = self.clone();
+        if self.is_reader() {
+            current::spawn(release_loop(handle.clone()));
+            current::spawn(async move { read_while(&handle, || true).await });
+        } else {
+            current::spawn(stand_by(handle));
+        }
+    }
+
+    pub(super) fn tick_lane(&self) {
+        let lane = self.lane_of(self.id);
+        if self.is_reader() {
+            lane.heartbeats.fetch_add(1, Ordering::Relaxed);
+        } else if self.lane.heartbeats_seen.replace(lane.heartbeats()) == lane.heartbeats()
+            && self.has_other_members()
+            && lane.connections.is_ready()
+        {
+            self.lane.is_reader_silent.set();
+        }
+    }
+
+    /// See [`Lane::tidy`].
+    pub(super) fn tidy_lane(&self) {
+        if self.is_reader() {
+            self.core.let_go();
+            self.lane_of(self.id).connections.tidy();
+            self.flush_lane(self.id);
+        }
+    }
+
+    /// Reads the lane's connections once. Returns whether they may have more.
+    fn read_lane(self: &Rc<Self>, buffer: &mut Vec<u8>, events: &mut Vec<Event>) -> bool {
+        let (lane, mut traffic) = (self.lane_of(self.id), Traffic::default());
+        self.now();
+        self.core.let_go();
+        if self.is_reader() {
+            lane.heartbeats.fetch_add(1, Ordering::Relaxed);
+        }
+        let has_more = lane.connections.poll(buffer, events, &mut traffic);
+        self.metrics.peer_in_bytes.add(traffic.in_bytes);
+        let is_in_lane =
+            |shard: ShardId| shard.0 < self.shard_count && first_of_lane(shard) == first_of_lane(self.id);
+        for event in events.drain(..) {
+            match event {
+                Event::Input(shard, connection) if is_in_lane(shard) => match self.try_work_for(shard) {
+                    true => self.receive(shard, Some(connection)),
+                    false => self.leave_to_owner(shard),
+                },
+                Event::Opened(link) if is_in_lane(link.hello().to_shard) => {
+                    self.mailboxes[link.hello().to_shard.index()].send(Message::Link(link));
+                }
+                // This node has restarted with fewer shards.
+                Event::Input(..) | Event::Opened(_) => {}
+            }
+        }
+        self.schedule_send(self.id);
+        has_more
+    }
+}
+
+/// Waits for the lane's input. If the event loop cannot watch the lane, it is polled instead.
+async fn input_of(readiness: &std::io::Result<Readiness>) {
+    match readiness {
+        Ok(readiness) if readiness.wait().await.is_ok() => {}
+        _ => current::sleep(Duration::from_millis(1)).await,
+    }
+}
+
+async fn read_while(handle: &Rc<ShardHandle>, is_needed: impl Fn() -> bool) {
+    let readiness = Readiness::new(handle.lane_of(handle.id).connections.descriptor());
+    let (mut buffer, mut events) = (Vec::new(), Vec::new());
+    while is_needed() {
+        while handle.read_lane(&mut buffer, &mut events) {
+            current::yield_now().await;
+        }
+        input_of(&readiness).await;
+    }
+}
+
+/// Reads the lane while its reader does not. The second thread notices that within milliseconds, and the others at their ticks.
+async fn stand_by(handle: Rc<ShardHandle>) {
+    let (lane, is_second) = (handle.lane_of(handle.id), handle.id.0 % LANE_SHARDS == 1);
+    loop {
+        // Watching the descriptor of a lane under load would wake this thread for every input.
+        let mut seen = lane.heartbeats();
+        if is_second {
+            let readiness = Readiness::new(lane.connections.descriptor());
+            input_of(&readiness).await;
+        } else {
+            handle.lane.is_reader_silent.wait().await;
+        }
+        loop {
+            current::sleep(READER_LATE).await;
+            if std::mem::replace(&mut seen, lane.heartbeats()) == seen || !is_second {
+                break;
+            }
+        }
+        if lane.connections.is_ready() {
+            read_while(&handle, || lane.heartbeats() == seen).await;
+        }
+    }
+}
+
+/// Sends the deferred frames of all the lane's shards together. If this thread stands still, each shard does so at its tick.
+async fn release_loop(handle: Rc<ShardHandle>) {
+    loop {
+        handle.lane.has_deferred_frames.wait().await;
+        current::sleep(DEFERRAL_MAX).await;
+        handle.lane_of(handle.id).has_deferred_frames.store(false, Ordering::SeqCst);
+        for shard in handle.lane_shards() {
+            if handle.try_work_for(shard) {
+                handle.core.of(shard).release_deferred();
+                handle.send_to_replicas(shard);
+            } else {
+                handle.note_deferred_frames(shard);
+            }
+        }
+    }
+}

@@ -44,13 +44,18 @@ async def ask(host: str, *command: str | int) -> Any:
         return await connection.call(*command)
 
 
+# Neighbouring hosts differ, so that each shard has links to several shards of another node.
+SHARD_COUNTS = os.environ.get("CAROUSEL_FAULT_SHARDS", "1,2,3").split(",")
+
+
 class Node:
     def __init__(self, setup: Setup, directory: Path, options: Sequence[str]) -> None:
         self.host = setup.network.add_host()
         self.log = directory / f"{self.host}.log"
         self.argv = ["ip", "netns", "exec", self.host, str(setup.binaries / "carousel-server")]
         self.argv += ["--bind", self.host, "--port", str(PORT), "--protected-mode", "no"]
-        self.argv += ["--dir", str(directory / "data" / self.host), "--shards", "1", "--pin", "no", *options]
+        shards = SHARD_COUNTS[int(self.host.rsplit(".", 1)[1]) % len(SHARD_COUNTS)]
+        self.argv += ["--dir", str(directory / "data" / self.host), "--shards", shards, "--pin", "no", *options]
         self.process: subprocess.Popen[bytes] | None = None
         self.slow_disk_flag = directory / f"{self.host}.slow"
         self.environment = {**os.environ, "SLOW_DISK_FLAG": str(self.slow_disk_flag)}

@@ -158,6 +158,8 @@ pub(crate) struct Footprint {
     /// It may give elements to clients that are blocked in a move.
     pub(super) fills: bool,
     pub(super) has_scripts: bool,
+    /// Its script adds no slots, so it needs no script lock.
+    pub(super) is_confined: bool,
     /// Bytes of the arguments of its scripts.
     pub(super) script_bytes: usize,
     /// It takes locks even on one shard, because it will wait or block a client.

@@ -23,9 +23,9 @@ const BUSY: u32 = 80;
 /// Two threads become one after they have had less than this together for so many ticks.
 const FITS: u32 = 65;
 const FITTING_TICKS: u32 = 4;
-/// An iteration of this length has held up all its thread's clients. They then stay at home for a while.
+/// An iteration of this length has held up all its thread's clients. They then stay at home for so many times as long.
 const SLOW_ITERATION: Duration = Duration::from_millis(50);
-const AT_HOME_NS: u64 = 30_000_000_000;
+const AT_HOME_FACTOR: u32 = 20;
 
 /// What the threads of a lane share.
 #[derive(Default)]
@@ -152,8 +152,9 @@ impl ShardHandle {
         own.sample.set(lane.is_crowded().then_some((now_ns, demand)));
         let Some((before_ns, demand_before)) = before else { return 0 };
         let passed = Duration::from_nanos(now_ns - before_ns).max(TICK);
-        if turns::busiest() >= SLOW_ITERATION || passed >= SHARD_HUNG_AFTER {
-            lane.at_home_until_ns.store(now_ns + AT_HOME_NS, Relaxed);
+        let stall = if passed >= SHARD_HUNG_AFTER { passed } else { turns::busiest() };
+        if stall >= SLOW_ITERATION {
+            lane.at_home_until_ns.fetch_max(now_ns + (stall * AT_HOME_FACTOR).as_nanos() as u64, Relaxed);
         }
         (100.0 * demand.saturating_sub(demand_before).div_duration_f64(passed)).min(100.0) as u32
     }

@@ -28,9 +28,9 @@ use super::{Cores, Message, ShardHandle};
 use crate::config::Feature;
 
 /// The longest that a frame is deferred; see [`Shard::release_deferred`].
-const DEFERRAL_MAX: Duration = Duration::from_millis(2);
+const DEFERRAL_MAX: Duration = Duration::from_millis(5);
 /// Input waits this long for the reader before the lane's second thread takes it.
-const READER_LATE: Duration = Duration::from_millis(10);
+const READER_LATE: Duration = Duration::from_millis(20);
 
 /// What the threads of a lane share.
 #[repr(align(128))]
@@ -257,7 +257,7 @@ async fn read_while(handle: &Rc<ShardHandle>, is_needed: impl Fn() -> bool) {
     }
 }
 
-/// Reads the lane while its reader does not. The second thread notices that within milliseconds, and the others at their ticks.
+/// Reads the lane while its reader does not. The second thread watches for that, and the others notice it at their ticks.
 async fn stand_by(handle: Rc<ShardHandle>) {
     let (lane, is_second) = (handle.lane_of(handle.id), handle.id.0 % LANE_SHARDS == 1);
     loop {

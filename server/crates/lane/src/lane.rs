@@ -138,3 +138,105 @@ impl Lane {
         self.connections.read().values().for_each(|connection| connection.tidy());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+    use std::time::{Duration, Instant};
+
+    use carousel_protocol::{Incarnation, NodeId};
+
+    use super::*;
+
+    fn hello(shard: u16) -> ShardLinkHello {
+        let (id, shard) = (NodeId([1; 20]), ShardId(shard));
+        ShardLinkHello {
+            cluster_id: id,
+            from: id,
+            incarnation: Incarnation(1),
+            from_shard: shard,
+            to_shard: shard,
+            to: id,
+            has_secret: false,
+        }
+    }
+
+    /// The dialler's lane and the listener's.
+    fn connected() -> [Lane; 2] {
+        let listener = (20_000..21_000).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
+        let dialled = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        [(Side::Dialler, dialled), (Side::Listener, listener.accept().unwrap().0)].map(|(side, socket)| {
+            let origin = Origin {
+                hello: hello(0),
+                side,
+                framing: Framing::Shared,
+                is_proven: false,
+                is_encrypted: false,
+            };
+            let lane = Lane::new().unwrap();
+            lane.add(origin, socket.into()).unwrap();
+            lane
+        })
+    }
+
+    /// Serves the lanes as their readers do, only when they are ready.
+    fn serve_until(lanes: &[Lane; 2], accepted: &mut Vec<Link>, mut is_done: impl FnMut(&[Link]) -> bool) {
+        let ((mut buffer, mut events, mut traffic), began) =
+            (<(Vec<u8>, Vec<Event>, Traffic)>::default(), Instant::now());
+        while !is_done(accepted) {
+            assert!(began.elapsed() < Duration::from_secs(60), "bytes are stuck");
+            for lane in lanes.iter().filter(|lane| lane.is_ready()) {
+                lane.poll(&mut buffer, &mut events, &mut traffic);
+                lane.flush(&mut traffic);
+            }
+            accepted.extend(
+                events
+                    .drain(..)
+                    .filter_map(|event| if let Event::Opened(link) = event { Some(link) } else { None }),
+            );
+        }
+    }
+
+    #[test]
+    fn one_send_carries_the_bytes_of_all_links() {
+        let (lanes, mut accepted, mut traffic) = (connected(), Vec::new(), Traffic::default());
+        let links: Vec<_> = (0..8).map(|shard| lanes[0].open(&hello(shard)).unwrap()).collect();
+        assert!(lanes[0].open(&hello(8)).is_none(), "it is of another lane");
+        serve_until(&lanes, &mut accepted, |_| {
+            links[7].take_input(0).unwrap().state == crate::LinkState::Open
+        });
+        links.iter().for_each(|link| _ = link.send(vec![0; 100]));
+        lanes[0].flush(&mut traffic);
+        assert_eq!((traffic.sends_to_replicas, traffic.out_bytes), (1, 8 * 109));
+        drop(links);
+        lanes[0].flush(&mut traffic);
+        serve_until(&lanes, &mut accepted, |links| links.iter().all(Link::is_closed));
+    }
+
+    #[test]
+    fn threads_that_send_at_once_leave_nothing_behind() {
+        let (lanes, mut accepted, mut received) = (connected(), Vec::new(), vec![Vec::new(); 4]);
+        let links: Vec<_> = (0..4).map(|shard| lanes[0].open(&hello(shard)).unwrap()).collect();
+        let pieces = || (0..3000).map(|n| vec![n as u8; if n % 1000 == 0 { 3 << 20 } else { 50 }]);
+        let all = pieces().collect::<Vec<_>>().concat();
+        std::thread::scope(|scope| {
+            for link in &links {
+                scope.spawn(|| {
+                    for piece in pieces() {
+                        link.send(piece);
+                        lanes[0].flush(&mut Traffic::default());
+                    }
+                });
+            }
+            serve_until(&lanes, &mut accepted, |links| {
+                links
+                    .iter()
+                    .zip(&mut received)
+                    .for_each(|(link, bytes)| bytes.extend(link.take_input(usize::MAX).unwrap().bytes));
+                lanes[1].flush(&mut Traffic::default());
+                received.iter().all(|bytes| bytes.len() >= all.len())
+            });
+        });
+        assert!(received.iter().all(|bytes| *bytes == all));
+    }
+}

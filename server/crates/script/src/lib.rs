@@ -5,6 +5,7 @@
 //! [`Host`]: this crate has no socket, file, clock or thread.
 
 mod api;
+mod confined;
 mod engine;
 mod flags;
 pub mod fuzz;

@@ -35,16 +35,16 @@ impl Mentions {
 }
 
 /// A longer source is taken to use any key.
-const SOURCE_BYTES_READ: usize = 64 << 10;
+pub(crate) const SOURCE_BYTES_READ: usize = 64 << 10;
 
-type Tokens<'a> = &'a [&'a [u8]];
+pub(crate) type Tokens<'a> = &'a [&'a [u8]];
 
-fn is_in_word(byte: &u8) -> bool {
+pub(crate) fn is_in_word(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || *byte == b'_'
 }
 
 /// Words and single signs. Comments and strings count as code, which can only raise a false alarm.
-fn tokens(source: &[u8]) -> Vec<&[u8]> {
+pub(crate) fn tokens(source: &[u8]) -> Vec<&[u8]> {
     source
         .chunk_by(|one, next| is_in_word(one) && is_in_word(next))
         .filter(|token| !token[0].is_ascii_whitespace())

@@ -23,6 +23,7 @@ pub(crate) struct Parts {
     flags: Option<Flags>,
     source: Box<[u8]>,
     mentions: Mentions,
+    is_confined: bool,
 }
 
 /// Why a script or library was refused. The text is a complete error reply.
@@ -84,7 +85,13 @@ impl Script {
             flags,
             source: source.into(),
             mentions: Mentions::of(source),
+            is_confined: crate::confined::is_confined(source),
         })))
+    }
+
+    /// Whether its text shows that it has no loop, and uses only its declared keys.
+    pub fn is_confined(&self) -> bool {
+        self.0.is_confined
     }
 
     /// What the source names.

@@ -2,7 +2,8 @@
 //!
 //! A script is a [`Transaction`] that begins with the slots of its declared keys. `redis.call` is a plain function call.
 //!
-//! * On a node without other members it may use any key, and has the node's script lock.
+//! * On a node without other members it may use any key, and has the node's script lock unless it is
+//!   [confined](carousel_script::Script::is_confined) to its declared keys.
 //! * In a cluster it may use one slot, and its effects are one record.
 //! * In a transaction across nodes it runs on [copies](super::copies).
 
@@ -21,6 +22,7 @@ use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 
 use self::host::Host;
+use self::program::Code;
 pub(crate) use self::program::{Program, cache, cached};
 use super::context::{Context, Keyspace, Restart};
 use super::coroutine::{Stack, Suspender};
@@ -58,6 +60,11 @@ pub(crate) async fn execute(
         };
         let mut footprint = Footprint::of(&handle, std::iter::once((command.spec, command.argv())), slot);
         footprint.writes = !program.is_read_only;
+        if !handle.has_other_members()
+            && matches!(&program.code, Code::Script(script) if script.is_confined())
+        {
+            (footprint.is_confined, footprint.fills) = (true, footprint.writes);
+        }
         let keyspace = Keyspace::Stored(Transaction::begin(&handle, caller, footprint).await?);
         let (mut context, mut reply) =
             (Context::new(&handle, (caller, &observer), keyspace, restart), Vec::new());

@@ -31,6 +31,8 @@ const STARVED_NS: u64 = 1_000_000_000;
 /// How long a claim first stands while the same transaction holds it up. Each further claim stands four times as long.
 const CLAIM_FIRST_NS: u64 = 20_000_000;
 
+const UNDECLARED: &str = "ERR This script can use only the keys that it declares. Pass all its keys in KEYS";
+
 /// Why an attempt has failed.
 struct NotBegun {
     refusal: Refusal,
@@ -345,7 +347,11 @@ impl Transaction {
         let (mut script_lock, mut claim, mut parking) = (None, None::<Claim>, Parking::default());
         let mut attempt = Attempt { handle, now: handle.now(), since_ns: u64::MAX };
         let begun = loop {
-            if script_lock.is_none() && footprint.has_scripts && !handle.has_other_members() {
+            if script_lock.is_none()
+                && footprint.has_scripts
+                && !footprint.is_confined
+                && !handle.has_other_members()
+            {
                 script_lock = Some(handle.lock_scripts().await);
                 attempt.now = handle.now();
             }
@@ -434,6 +440,15 @@ impl Transaction {
     /// # Errors
     /// A slot cannot be used.
     pub(in crate::execute) async fn extend(&mut self, more: SlotSet) -> Result<(), Refusal> {
+        if self.footprint.is_confined {
+            // Waiting for a slot without the script lock could deadlock.
+            let has = |(shard, request): &(ShardId, LockRequest)| matches!(request, LockRequest::Slots(slots) if slots.iter().all(|slot| self.has_slot(*shard, *slot)));
+            return if more.parts().iter().all(has) {
+                Ok(())
+            } else {
+                Err(Refusal::Answer(UNDECLARED.into()))
+            };
+        }
         for (shard, request) in more.parts() {
             if self.inline_shard() == Some(*shard) {
                 let core = self.handle.core_of(*shard);

@@ -1,54 +1,34 @@
 //! The life of a link: over real sockets, and for the follower's end with a shard behind it.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use carousel_node::ToShard;
 use carousel_node::control_request::ToControl;
+use carousel_peer::hello::LinkKind;
+use carousel_peer::listener::OnShardLink;
 use carousel_protocol::{Epoch, Incarnation, SlotId, SlotRun};
 use carousel_runtime::epoll::Epoll;
 use carousel_runtime::mailbox::{Sender, mailbox};
 use carousel_runtime::{RunOptions, Runtime as _};
 use carousel_shard::testing::shard_of;
 use carousel_wal::SyncError;
+use rustix::net::sockopt;
 
 use super::*;
 use crate::config::{ClusterState, ConfigCommand, ConfigReply, MemberSpec, apply};
 use crate::shard_thread::run_shard;
+use crate::worker::peer::{SILENCE_ASKED, notice_silence};
 use crate::worker::{Cores, Message, ShardContext};
 
 #[test]
-fn nothing_is_sent_after_a_loss() {
-    let out = LinkOut::default();
-    out.send(b"first".to_vec());
-    assert_eq!(*out.queued.borrow(), b"first");
-    out.send(vec![0; PEER_OUT_BYTES_MAX]);
-    assert_eq!(out.queued_bytes(), 5, "one long record is no backlog");
-    out.send(vec![0; PEER_OUT_BYTES_MAX]);
-    assert!(!out.is_dead.get());
-    out.send(b"lost".to_vec());
-    out.send(b"last".to_vec());
-    assert!(out.queued.borrow().is_empty(), "the last does not follow the first");
-}
-
-#[test]
-fn a_link_that_is_given_up_ends_although_its_peer_takes_nothing() {
-    let (ours, theirs) = socket_pair();
-    Epoll::run(&RunOptions::default(), async {
-        let (_reader, mut writer) = Epoll::adopt(ours).unwrap().split();
-        let out = LinkOut::default();
-        out.send(vec![0; 64 << 20]); // more than the sockets take
-        let metrics = ShardMetrics::default();
-        let close = async {
-            Epoll::sleep(Duration::from_millis(20)).await;
-            out.close();
-        };
-        futures::join!(out.write_to(&mut writer, &metrics), close);
-    })
-    .unwrap();
-    drop(theirs);
+fn one_long_record_is_no_backlog() {
+    let behind = |longest_queued| {
+        queued_bytes(Backlog { queued_bytes: longest_queued + 5, longest_queued, ..Backlog::default() })
+    };
+    assert_eq!((behind(100), behind(PEER_OUT_BYTES_MAX)), (105, 5));
 }
 
 #[test]
@@ -121,6 +101,7 @@ fn the_link_of_a_removed_node_ends() {
 /// Node 8 of a cluster of nodes 1 and 8: one shard on a thread.
 struct Follower {
     shard: Sender<Message>,
+    accept: OnShardLink,
     control: tokio::sync::mpsc::UnboundedReceiver<ToControl>,
     thread: JoinHandle<()>,
 }
@@ -133,7 +114,7 @@ impl Follower {
         let (to_control, control) = tokio::sync::mpsc::unbounded_channel();
         let node = Arc::new(carousel_node::testing::node());
         let mailboxes = vec![shard.clone()];
-        let id = ShardId(0);
+        let (id, accept) = (ShardId(0), crate::worker::acceptor(cores.clone(), mailboxes.clone()));
         let context =
             ShardContext { id, cores, log: None, mailbox: inbox, mailboxes, control: to_control, node };
         let thread = std::thread::spawn(|| Epoll::run(&RunOptions::default(), run_shard(context)).unwrap());
@@ -141,12 +122,12 @@ impl Follower {
             state: cluster_of(&[1, 8]),
             incarnation: Some(Incarnation(1)),
         }));
-        Self { shard, control, thread }
+        Self { shard, accept, control, thread }
     }
 
     fn dial(&self, hello: ShardLinkHello) -> TcpStream {
         let (ours, theirs) = socket_pair();
-        self.shard.send(Message::Control(ToShard::Link { hello, stream: theirs.into() }));
+        (self.accept)(LinkKind::Replication, hello, theirs.into());
         ours
     }
 

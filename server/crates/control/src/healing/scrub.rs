@@ -20,9 +20,10 @@ const PAUSE_MIN: Duration = Duration::from_secs(10);
 impl Control {
     /// Runs as long as the control thread.
     pub(crate) async fn scrub(self: Arc<Self>) {
-        let mut took = Duration::ZERO;
+        // Each log has a fixed cost, also when it is empty.
+        let (pause_min, mut took) = (PAUSE_MIN * self.shards.len().div_ceil(8) as u32, Duration::ZERO);
         loop {
-            tokio::time::sleep(PAUSE_MIN.max(took * PAUSE_FACTOR)).await;
+            tokio::time::sleep(pause_min.max(took * PAUSE_FACTOR)).await;
             let (began, Some(count)) = (Instant::now(), self.checkpoints.count_if_idle()) else { continue };
             let damage = self.find_damage().await;
             took = began.elapsed();

@@ -1,1 +1,140 @@
+use fastrand::Rng;
 
+use super::*;
+
+fn pair(links: u16) -> ([Mux; 2], Vec<LinkNumber>) {
+    let mut ends = [Side::Dialler, Side::Listener].map(|side| Mux::new(Framing::Shared, side));
+    let links = (0..links).map(|shard| ends[0].open(ShardId(shard), ShardId(shard))).collect();
+    settle(&mut ends);
+    (ends, links)
+}
+
+/// Carries one transmission.
+fn carry(ends: &mut [Mux; 2], from: usize) {
+    let mut bytes = Vec::new();
+    ends[from].transmit(&mut bytes);
+    ends[1 - from].receive(&bytes, &mut drop).unwrap();
+}
+
+fn settle(ends: &mut [Mux; 2]) {
+    while let Some(from) = ends.iter().position(Mux::has_output) {
+        carry(ends, from);
+    }
+}
+
+fn take(end: &mut Mux, link: LinkNumber) -> Input {
+    end.take_input(link, usize::MAX).unwrap()
+}
+
+#[test]
+fn a_shard_that_takes_nothing_stops_only_its_own_link() {
+    let (mut ends, links) = pair(2);
+    ends[0].send(links[0], vec![1; 3 * WINDOW_BYTES]);
+    ends[0].send(links[1], b"first".into());
+    carry(&mut ends, 0);
+    assert_eq!(take(&mut ends[1], links[1]).bytes, b"first", "it does not wait for the long record");
+    settle(&mut ends);
+    ends[0].send(links[1], b"second".into());
+    settle(&mut ends);
+    assert_eq!(take(&mut ends[1], links[1]).bytes, b"second");
+    assert_eq!(ends[0].backlog(links[0]).blocked_at, Some(WINDOW_BYTES as u64));
+    for _ in 0..3 {
+        assert_eq!(take(&mut ends[1], links[0]).bytes.len(), WINDOW_BYTES);
+        settle(&mut ends);
+    }
+    assert_eq!(ends[0].backlog(links[0]), Backlog::default());
+}
+
+#[test]
+fn what_arrived_before_the_end_of_a_connection_is_delivered() {
+    let (mut ends, links) = pair(1);
+    ends[0].send(links[0], b"last".into());
+    settle(&mut ends);
+    ends[1].end(&mut drop);
+    assert_eq!(take(&mut ends[1], links[0]), Input { bytes: b"last".into(), state: LinkState::Closed });
+}
+
+#[test]
+fn frames_against_the_protocol_are_errors() {
+    let open = Frame::Open { from: ShardId(0), to: ShardId(0) };
+    let too_long = Frame::Data(WINDOW_BYTES as u32 + 1);
+    for (side, link, frame, violation) in [
+        (0, 2, open, Violation::Open),
+        (1, 1, open, Violation::Open),
+        (1, 1, too_long, Violation::Window),
+        (1, 1, Frame::Close, Violation::Kind),
+    ] {
+        let mut bytes = Vec::new();
+        frame.encode(LinkNumber(link), &mut bytes);
+        bytes.extend_from_slice(&vec![0; WINDOW_BYTES + 1]);
+        assert_eq!(pair(1).0[side].receive(&bytes, &mut drop), Err(violation));
+    }
+}
+
+#[test]
+fn a_single_link_has_no_frames_and_stops_reading_when_it_is_full() {
+    let (mut end, mut out) = (Mux::new(Framing::Single, Side::Listener), Vec::new());
+    let link = end.open(ShardId(0), ShardId(1));
+    end.receive(&vec![7; WINDOW_BYTES], &mut drop).unwrap();
+    assert!(!end.wants_input());
+    assert!(take(&mut end, link).bytes.len() == WINDOW_BYTES && end.wants_input());
+    end.send(link, b"ack".into());
+    end.transmit(&mut out);
+    assert_eq!(out, b"ack");
+}
+
+/// The shards' state machines, and the simulator, assume no more of a link than this.
+#[test]
+fn a_link_delivers_everything_in_order_or_a_prefix_and_its_end() {
+    let mut noise = vec![0; 2 * WINDOW_BYTES];
+    Rng::with_seed(0).fill(&mut noise);
+    for seed in 0..40 {
+        let (mut random, (mut ends, links)) = (Rng::with_seed(seed), pair(4));
+        let (mut sent, mut taken, mut is_closed) = ([[0; 4]; 2], [[0; 4]; 2], [false; 4]);
+        let (mut wires, mut noticed) = ([Vec::new(), Vec::new()], [[false; 4]; 2]);
+        for step in 0..6000 {
+            let (side, at) = (random.usize(..2), random.usize(..4));
+            let (end, stream, size) = (&mut ends[side], &noise[at..], 1 << random.usize(..23));
+            // The later steps only drain.
+            match random.u32(if step < 1000 { 0..1000 } else { 200..1000 }) {
+                0 => {
+                    end.close(links[at]);
+                    is_closed[at] = true;
+                }
+                1..200 => {
+                    let bytes = &stream[sent[side][at]..stream.len().min(sent[side][at] + size)];
+                    sent[side][at] += bytes.len();
+                    end.send(links[at], bytes.into());
+                }
+                200..500 => {
+                    let mut bytes = Vec::new();
+                    end.transmit(&mut bytes);
+                    wires[side].extend(bytes);
+                }
+                500..800 => {
+                    let wire = &mut wires[1 - side];
+                    let part = wire.drain(..size.min(wire.len()));
+                    let mut notify = |notice| {
+                        if let Notice::Input(shard) = notice {
+                            noticed[side][shard.index()] = true
+                        }
+                    };
+                    end.receive(part.as_slice(), &mut notify).unwrap();
+                }
+                _ if std::mem::take(&mut noticed[side][at]) => {
+                    let bytes = take(end, links[at]).bytes;
+                    assert!(
+                        bytes.len() <= WINDOW_BYTES && stream[taken[side][at]..].starts_with(&bytes),
+                        "seed {seed}"
+                    );
+                    taken[side][at] += bytes.len();
+                }
+                _ => {}
+            }
+        }
+        for (side, at) in (0..2).flat_map(|side| (0..4).map(move |at| (side, at))) {
+            assert_eq!(ends[side].is_closed(links[at]), is_closed[at], "seed {seed}");
+            assert!(is_closed[at] || taken[side][at] == sent[1 - side][at], "seed {seed}");
+        }
+    }
+}

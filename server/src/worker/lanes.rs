@@ -28,7 +28,7 @@ use super::{Cores, Message, ShardHandle};
 use crate::config::Feature;
 
 /// The longest that a frame is deferred; see [`Shard::release_deferred`].
-const DEFERRAL_MAX: Duration = Duration::from_millis(5);
+const DEFERRAL_MAX: Duration = Duration::from_millis(2);
 /// Input waits this long for the reader before the lane's second thread takes it.
 const READER_LATE: Duration = Duration::from_millis(20);
 

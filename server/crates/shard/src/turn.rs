@@ -501,7 +501,7 @@ mod tests {
             let slot = &shard.slots[7];
             let tail =
                 shard.tails.after(slot.replication.as_ref().unwrap().tail, Seq(slot.last_seq.0 - 1)).unwrap();
-            let record = &tail.back().unwrap().record;
+            let record = &tail.last().unwrap().record;
             assert_eq!(record[..], buffer[other_bytes..]);
             assert_eq!(buffer.as_ptr_range().contains(&record.as_ptr()), is_slice);
         }

@@ -47,12 +47,7 @@ def key_at(cluster, node, shard, shards):
 
 def one_per_thread(node, shards, stack):
     """A new client goes to the first thread that has the fewest."""
-    while True:
-        with ExitStack() as attempt:
-            first = attempt.enter_context(Raw(node.port))
-            # Alone on the node, a client may still have been placed while another was leaving.
-            if first.call("CLIENT", "LIST").count(b" addr=") == 1:
-                break
+    eventually("the earlier clients have left", lambda: info(node)["connected_clients"] == 1)
     time.sleep(0.3)
     clients = [stack.enter_context(Raw(node.port)) for _ in range(shards)]
     assert all(client.call("PING") == b"+PONG\r\n" for client in clients)
@@ -74,6 +69,25 @@ def test_busy_shards_do_not_stop_the_commits_of_their_lane(runtime, busy):
             # Each needs both copies: the busy node is the primary of one, and the replica of the other.
             assert clients[3].call("INCR", keys[2]) == remote.call("INCR", remote_key) == b":%d\r\n" % count
         assert not select.select([client.socket for client in clients[:busy]], [], [], 0)[0], "the scripts still run"
+
+
+def test_a_gathered_client_takes_its_long_script_to_another_thread():
+    with nodes_of([4, 4], "--busy-reply-threshold", 0) as cluster, ExitStack() as stack:
+        node = cluster.nodes[0]
+        busy_key, key = key_at(cluster, node, 3, 4), key_at(cluster, node, 2, 4)
+        clients = one_per_thread(node, 32, stack)
+
+        def gather():
+            for _ in range(20):
+                for client in clients:
+                    client.socket.sendall(harness.encode(["SET", key, 1]))
+                assert all(client.reply() == OK for client in clients)
+            return int(clients[0].call("INFO", "stats").split(b"total_client_moves:")[1].split()[0]) >= 24
+
+        eventually("the clients are gathered", gather)
+        clients[3].socket.sendall(harness.encode(["EVAL", "while true do end", 1, busy_key]))
+        time.sleep(0.1)
+        assert all(client.call("SET", key, 2) == OK for client in clients[::2])
 
 
 def test_a_pipeline_over_eight_shards_needs_few_sends():

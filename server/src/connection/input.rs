@@ -54,8 +54,11 @@ impl Input {
     }
 
     /// As [`ShardReader::stop_reading_ahead`].
-    pub(super) fn stop_reading_ahead(&mut self) -> bool {
-        self.early.is_empty() && self.reader.as_mut().is_some_and(ShardReader::stop_reading_ahead)
+    pub(super) async fn stop_reading_ahead(&mut self) -> bool {
+        match &mut self.reader {
+            Some(reader) if self.early.is_empty() => reader.stop_reading_ahead().await,
+            _ => false,
+        }
     }
 
     /// Call this after [`Self::stop_reading_ahead`] has returned true.

@@ -10,6 +10,7 @@ mod flush;
 mod hooks;
 mod input;
 mod meter;
+mod moving;
 mod multi;
 mod outbox;
 mod remote;

@@ -130,6 +130,9 @@ impl Connection {
         if self.session.only_shard.is_some() {
             self.redirect_to_shard(plan)?;
         }
+        if self.view.shard_count > 1 && self.moves_before(spec, argv) {
+            return Ok(Begun::Behind(Outbox::is_settled));
+        }
         if self.lacks_map {
             self.await_map(now, plan, spec)?;
         }

@@ -32,7 +32,7 @@ use crate::execute::observe::Observer;
 use crate::execute::view;
 use crate::plan::View;
 use crate::remote::Proxy;
-use crate::worker::{Arrival, Counted, ShardHandle, WrittenSlots};
+use crate::worker::{Arrival, Placement, ShardHandle, WrittenSlots};
 
 /// Why a batch ended before its input did.
 pub(super) enum Pause {
@@ -60,10 +60,10 @@ pub fn serve(
     arrival: Arrival,
 ) -> std::io::Result<impl Future<Output = ()>> {
     // An idle client costs the size of this future. As arguments of an `async fn`, the stream and the session would be in it twice.
-    let Arrival { stream, session, place, input, written } = arrival;
+    let Arrival { stream, session, place, input, written, placement } = arrival;
     let stream = stream.adopt()?;
     let (mut connection, socket) = (
-        Connection { input, written, ..Connection::new(handle, proxy, session) },
+        Connection { input, written, placement, ..Connection::new(handle, proxy, session) },
         stream.as_fd().as_raw_fd(),
     );
     let (reader, mut writer) = stream.split();
@@ -84,8 +84,8 @@ pub fn serve(
         if let Some((thread, socket)) = connection.departure.take() {
             drop(open);
             let stream = input.into_reader().into_socket(writer, socket);
-            let Connection { handle, session, input, written, .. } = connection;
-            return handle.pass_on(thread, Arrival { stream, session, place, input, written });
+            let Connection { handle, session, input, written, placement, .. } = connection;
+            return handle.pass_on(thread, Arrival { stream, session, place, input, written, placement });
         }
         connection.multi.unwatch(&connection.handle);
         if connection.session.closing && !connection.session.client.is_killed() {
@@ -114,12 +114,22 @@ async fn serve_requests(connection: &mut Connection, input: &mut Input) {
                 connection.session.client.set_input(buffer.len());
                 let (Ok(bytes @ 1..), buffer) = input.read(buffer).await else { break };
                 connection.take_input(buffer, bytes);
-                if connection.handle.shard_count > 1 && connection.departs(input) {
+                connection.handle.stay_awake();
+                if let Some(thread) = connection.better_thread()
+                    && Box::pin(connection.departs(thread, input)).await
+                {
                     return;
                 }
             }
             Pause::Full => {}
-            Pause::Behind(is_met) => Box::pin(connection.until(input, is_met)).await,
+            Pause::Behind(is_met) => {
+                Box::pin(connection.until(input, is_met)).await;
+                if let Some(thread) = connection.better_thread()
+                    && Box::pin(connection.departs(thread, input)).await
+                {
+                    return;
+                }
+            }
             Pause::Parked => Box::pin(connection.park()).await,
             Pause::Work(work) => Box::pin(connection.do_work(*work, input)).await,
             Pause::Close => connection.session.closing = true,
@@ -171,9 +181,9 @@ pub(super) struct Connection {
     pub(super) input_since_ns: Option<u64>,
     /// For `WAIT`, in a cluster.
     pub(super) written: WrittenSlots,
-    counted: Counted,
+    pub(super) placement: Placement,
     /// The thread that it moves to, and a duplicate of its socket.
-    departure: Option<(ShardId, std::net::TcpStream)>,
+    pub(super) departure: Option<(ShardId, std::net::TcpStream)>,
 }
 
 impl Connection {
@@ -205,7 +215,7 @@ impl Connection {
             lacks_map: false,
             input_since_ns: None,
             written: WrittenSlots::default(),
-            counted: Counted::default(),
+            placement: Placement::default(),
             departure: None,
         }
     }
@@ -262,39 +272,6 @@ impl Connection {
         {
             self.grow_list(bytes);
         }
-    }
-
-    /// Decides after a read whether another thread goes on with this connection.
-    #[inline]
-    fn departs(&mut self, input: &mut Input) -> bool {
-        self.handle.stay_awake();
-        let Some(thread) = self.handle.better_thread(self.session.client.shard, &mut self.counted) else {
-            return false;
-        };
-        if self.may_move() && input.stop_reading_ahead() {
-            self.departure = self.session.client.line_handle().duplicate().map(|socket| (thread, socket));
-        }
-        self.departure.is_some()
-    }
-
-    /// Whether its session and its input are all that it has. The next thread parses that input from the start.
-    fn may_move(&self) -> bool {
-        let Self { session, multi, outbox, .. } = self;
-        let gets_pushes = session.client.is_subscriber()
-            || session.client.has_pushes()
-            || session.tracking.is_some()
-            || session.monitor.is_some();
-        let has_transaction = multi.is_open()
-            || !multi.watches().is_empty()
-            || multi.remote.is_some()
-            || multi.dirty_flag().is_set();
-        let is_answered = outbox.is_sent() && outbox.is_relay_idle();
-        is_answered
-            && !gets_pushes
-            && !has_transaction
-            && !session.closing
-            && session.only_shard.is_none()
-            && self.input.len() <= limits::READ_BYTES_MAX
     }
 
     /// Waits until the next request is worth another try.

@@ -11,7 +11,7 @@ use carousel_node::clients::session::Session;
 use carousel_protocol::ShardId;
 use carousel_tls::Socket;
 
-use super::{ShardHandle, WrittenSlots};
+use super::{Placement, ShardHandle, WrittenSlots};
 use crate::Now;
 
 /// A connection between two requests, on its way to the thread that will serve it.
@@ -22,6 +22,7 @@ pub struct Arrival {
     /// What has been read and not executed.
     pub(crate) input: Vec<u8>,
     pub(crate) written: WrittenSlots,
+    pub(crate) placement: Placement,
 }
 
 impl ShardHandle {
@@ -46,7 +47,14 @@ impl ShardHandle {
             self.now(),
         );
         self.metrics.connections_accepted.add(1);
-        Arrival { stream, session, place, input: Vec::new(), written: WrittenSlots::default() }
+        Arrival {
+            stream,
+            session,
+            place,
+            input: Vec::new(),
+            written: WrittenSlots::default(),
+            placement: Placement::default(),
+        }
     }
 
     /// Passes a connection to another thread.

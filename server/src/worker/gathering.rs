@@ -26,6 +26,7 @@ const FITTING_TICKS: u32 = 4;
 /// An iteration of this length has held up all its thread's clients. They then stay at home for so many times as long.
 const SLOW_ITERATION: Duration = Duration::from_millis(50);
 const AT_HOME_FACTOR: u32 = 20;
+const APART_NS: u64 = 10_000_000_000;
 
 /// What the threads of a lane share.
 #[derive(Default)]
@@ -47,9 +48,30 @@ impl Gathering {
     }
 }
 
-/// The period in which a connection was last counted.
+/// What a connection does that decides where it is served.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Habit {
+    /// It keeps away from the gathered connections for [`APART_NS`].
+    MayTakeLong,
+    /// It cannot move afterwards, so it stays at home.
+    GetsPushes,
+}
+
+/// What is known of a connection. The times are those that name periods.
 #[derive(Default)]
-pub(crate) struct Counted(u64);
+pub(crate) struct Placement {
+    counted_at: Option<u64>,
+    /// It tries to move once per period.
+    tried_at: Option<u64>,
+    apart_until: u64,
+    stays_home: bool,
+}
+
+impl Placement {
+    pub(crate) fn note_attempt(&mut self) {
+        self.tried_at = self.counted_at;
+    }
+}
 
 /// Decides how many threads are in use.
 #[derive(Clone, Copy)]
@@ -63,13 +85,15 @@ impl Width {
     fn next(self, loads: &[u32], cores: usize) -> Self {
         let used = &loads[..self.threads.min(loads.len())];
         let half = self.threads / 2;
-        let fits = half > 0 && (0..half).all(|first| used[first..].iter().step_by(half).sum::<u32>() < FITS);
+        // The other threads have the connections that keep apart, and those need more threads too.
+        let is_busy = loads.iter().any(|load| *load >= BUSY);
+        let fits = half > 0
+            && !is_busy
+            && (0..half).all(|first| used[first..].iter().step_by(half).sum::<u32>() < FITS);
         let (threads, fitting_ticks) = match fits {
             true if self.fitting_ticks + 1 < FITTING_TICKS => (self.threads, self.fitting_ticks + 1),
             true => (half, 0),
-            false if self.threads < loads.len().min(cores) && used.iter().any(|load| *load >= BUSY) => {
-                (2 * self.threads, 0)
-            }
+            false if self.threads < loads.len().min(cores) && is_busy => (2 * self.threads, 0),
             false => (self.threads, 0),
         };
         Self { threads, fitting_ticks }
@@ -103,24 +127,49 @@ impl Gatherer {
 impl ShardHandle {
     /// Counts a connection that has input. Returns the thread that should serve it, if that is another one.
     #[inline]
-    pub(crate) fn better_thread(&self, home: ShardId, counted: &mut Counted) -> Option<ShardId> {
+    pub(crate) fn better_thread(&self, home: ShardId, placement: &mut Placement) -> Option<ShardId> {
         let lane = &self.lane_of(self.id).gathering;
-        let (period, width) = (lane.period.load(Relaxed), lane.width.load(Relaxed));
+        let period = lane.period.load(Relaxed);
         // The first request does not count: a connection that makes only one is not worth a move.
-        let before = std::mem::replace(&mut counted.0, period);
-        if before == 0 {
-            counted.0 = 1;
+        let Some(counted_at) = &mut placement.counted_at else {
+            placement.counted_at = Some(0);
             return None;
-        }
-        if before != period && lane.active[0].load(Relaxed) < CROWD {
+        };
+        if std::mem::replace(counted_at, period) != period && lane.active[0].load(Relaxed) < CROWD {
             lane.active[0].fetch_add(1, Relaxed);
         }
-        let thread = match width {
-            1.. if lane.is_crowded() => ShardId(first_of_lane(home).0 + home.0 % width),
-            _ => home,
+        let own = home.0 % LANE_SHARDS;
+        let index = match self.gathering_width().filter(|_| !placement.stays_home) {
+            Some(width) if period >= placement.apart_until => own % width,
+            Some(width) if own < width => width + own % (self.lane_shards().len() as u16 - width),
+            _ => own,
         };
+        let thread = ShardId(first_of_lane(home).0 + index);
         let is_running = || self.node.liveness.shard(thread).stalled_for().is_zero();
-        (thread != self.id && is_running()).then_some(thread)
+        (thread != self.id && placement.tried_at != Some(period) && is_running()).then_some(thread)
+    }
+
+    /// Returns whether the habit is new.
+    pub(crate) fn note_habit(&self, placement: &mut Placement, habit: Habit) -> bool {
+        let period = self.lane_of(self.id).gathering.period.load(Relaxed);
+        let is_new = match habit {
+            Habit::MayTakeLong => std::mem::replace(&mut placement.apart_until, period + APART_NS) <= period,
+            Habit::GetsPushes => !std::mem::replace(&mut placement.stays_home, true),
+        };
+        placement.tried_at.take_if(|_| is_new);
+        is_new
+    }
+
+    /// Whether the lane's connections are on fewer threads than it has.
+    pub(crate) fn is_gathering(&self) -> bool {
+        self.gathering_width().is_some()
+    }
+
+    #[inline]
+    fn gathering_width(&self) -> Option<u16> {
+        let lane = &self.lane_of(self.id).gathering;
+        Some(lane.width.load(Relaxed))
+            .filter(|width| (1..self.lane_shards().len() as u16).contains(width) && lane.is_crowded())
     }
 
     /// Posts this thread's load. The lane's first thread also sets the width.

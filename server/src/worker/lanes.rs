@@ -16,7 +16,7 @@ use carousel_peer::hello::{LinkKind, ShardLinkHello};
 use carousel_peer::listener::OnShardLink;
 use carousel_protocol::{NodeId, ShardId};
 use carousel_runtime::mailbox::Sender;
-use carousel_runtime::{LocalNotify, Readiness, current};
+use carousel_runtime::{LocalNotify, Readiness, current, turns};
 use carousel_shard::Shard;
 use carousel_tls::Socket;
 use futures::FutureExt as _;
@@ -32,6 +32,10 @@ const DEFERRAL_MAX: Duration = Duration::from_millis(2);
 /// Input waits this long for the reader before the lane's second thread takes it.
 const READER_LATE: Duration = Duration::from_millis(20);
 
+/// After an iteration of the reader with this much work, the second thread reads too, for so many ticks.
+const READER_SLOW: Duration = Duration::from_millis(2);
+const HELPED_TICKS: u64 = 20;
+
 /// What the threads of a lane share.
 #[repr(align(128))]
 pub(super) struct SharedLane {
@@ -40,6 +44,8 @@ pub(super) struct SharedLane {
     dials: Mutex<BTreeMap<(NodeId, ShardId), WeakShared<BoxFuture<'static, ()>>>>,
     /// Counts the reader's polls and ticks.
     heartbeats: AtomicU64,
+    /// See [`HELPED_TICKS`].
+    helped_ticks: AtomicU64,
     has_deferred_frames: AtomicBool,
     fastest_replica: Mutex<Option<NodeId>>,
     pub(super) gathering: super::gathering::Gathering,
@@ -58,8 +64,9 @@ pub(super) struct LaneTasks {
 impl SharedLane {
     pub(super) fn new() -> Self {
         let connections = Lane::new().expect("a starting node has a descriptor for each lane");
-        let (dials, heartbeats, has_deferred_frames, fastest_replica, gathering) = Default::default();
-        Self { connections, dials, heartbeats, has_deferred_frames, fastest_replica, gathering }
+        let (dials, heartbeats, helped_ticks, has_deferred_frames, fastest_replica, gathering) =
+            Default::default();
+        Self { connections, dials, heartbeats, helped_ticks, has_deferred_frames, fastest_replica, gathering }
     }
 
     fn heartbeats(&self) -> u64 {
@@ -191,6 +198,14 @@ impl ShardHandle {
         let lane = self.lane_of(self.id);
         if self.is_reader() {
             lane.heartbeats.fetch_add(1, Ordering::Relaxed);
+            // Gathered connections wait for this thread anyway.
+            let is_slow = turns::busiest() >= READER_SLOW && !self.is_gathering();
+            let left = if self.is_gathering() {
+                0
+            } else {
+                lane.helped_ticks.load(Ordering::Relaxed).saturating_sub(1)
+            };
+            lane.helped_ticks.store(if is_slow { HELPED_TICKS } else { left }, Ordering::Relaxed);
         } else if self.lane.heartbeats_seen.replace(lane.heartbeats()) == lane.heartbeats()
             && self.has_other_members()
             && lane.connections.is_ready()
@@ -218,6 +233,9 @@ impl ShardHandle {
         }
         let has_more = lane.connections.poll(buffer, events, &mut traffic);
         self.metrics.peer_in_bytes.add(traffic.in_bytes);
+        if !events.is_empty() {
+            self.stay_awake();
+        }
         let is_in_lane =
             |shard: ShardId| shard.0 < self.shard_count && first_of_lane(shard) == first_of_lane(self.id);
         for event in events.drain(..) {
@@ -260,6 +278,7 @@ async fn read_while(handle: &Rc<ShardHandle>, is_needed: impl Fn() -> bool) {
 /// Reads the lane while its reader does not. The second thread watches for that, and the others notice it at their ticks.
 async fn stand_by(handle: Rc<ShardHandle>) {
     let (lane, is_second) = (handle.lane_of(handle.id), handle.id.0 % LANE_SHARDS == 1);
+    let helps = || is_second && lane.helped_ticks.load(Ordering::Relaxed) > 0;
     loop {
         // Watching the descriptor of a lane under load would wake this thread for every input.
         let mut seen = lane.heartbeats();
@@ -271,12 +290,12 @@ async fn stand_by(handle: Rc<ShardHandle>) {
         }
         loop {
             current::sleep(READER_LATE).await;
-            if std::mem::replace(&mut seen, lane.heartbeats()) == seen || !is_second {
+            if std::mem::replace(&mut seen, lane.heartbeats()) == seen || !is_second || helps() {
                 break;
             }
         }
-        if lane.connections.is_ready() {
-            read_while(&handle, || lane.heartbeats() == seen).await;
+        if helps() || lane.connections.is_ready() {
+            read_while(&handle, || helps() || lane.heartbeats() == seen).await;
         }
     }
 }

@@ -112,7 +112,7 @@ impl ShardHandle {
         self.spawn_freezable(async move {
             while !is_gone(&handle, node) {
                 current::sleep(pause).await;
-                if let Some(link) = handle.open_link(node, shard).await {
+                if let Some(link) = handle.open_link(node, shard).await.filter(|link| handle.allows(link)) {
                     handle
                         .core
                         .links_of(handle.id)
@@ -128,7 +128,7 @@ impl ShardHandle {
     /// Takes or closes a link that a remote primary has opened to this thread's shard.
     pub(super) fn accept(self: &Rc<Self>, link: Link) {
         let hello = link.hello();
-        if self.may_follow(&hello) {
+        if self.allows(&link) && self.may_follow(&hello) {
             let mut links = self.core.links_of(self.id);
             links.to_primaries().filter(|older| replaces(&hello, &older.hello())).for_each(Link::close);
             let id = LinkId(links.accepted);
@@ -138,6 +138,16 @@ impl ShardHandle {
             }
         }
         self.receive(self.id, None);
+    }
+
+    /// Closes a link's connection if that is forbidden by now. It may be much older than the link.
+    fn allows(&self, link: &Link) -> bool {
+        let origin @ &Origin { is_proven, is_encrypted, .. } = link.connection().origin();
+        let is_forbidden = is_forbidden(self, origin.peer(), Protection { is_proven, is_encrypted });
+        if is_forbidden {
+            link.connection().close();
+        }
+        !is_forbidden
     }
 
     /// This shard's log must work: a replica that cannot acknowledge should be out of sync, so that its primary knows.
@@ -207,7 +217,10 @@ impl ShardHandle {
             Remote::Replica(peer) => {
                 core.link_down(peer);
                 let hello = end.link.hello();
-                self.dial(peer, (hello.to, hello.to_shard), next_pause(end.pause));
+                // The state is borrowed now, and glommio polls a new task at once.
+                let pause = next_pause(end.pause);
+                let dial = move |handle: &Rc<Self>| handle.dial(peer, (hello.to, hello.to_shard), pause);
+                self.mailboxes[self.id.index()].send(super::Message::Work(Box::new(dial)));
             }
         }
     }
@@ -266,12 +279,10 @@ impl ShardHandle {
         let mut may_move_one = self.framing() == Framing::Shared;
         for end in self.core.links_of(self.id).ends.values_mut() {
             let connection = end.link.connection();
-            let Origin { ref hello, side, framing, is_proven, is_encrypted } = *connection.origin();
-            let node = if side == Side::Dialler { hello.to } else { hello.from };
-            end.patience.review(self, node, connection.as_fd());
-            if is_forbidden(self, node, Protection { is_proven, is_encrypted }) {
-                connection.close();
-            } else if end.is_stuck()
+            let origin @ &Origin { side, framing, .. } = connection.origin();
+            end.patience.review(self, origin.peer(), connection.as_fd());
+            if !self.allows(&end.link)
+                || end.is_stuck()
                 || (side, framing) == (Side::Dialler, Framing::Single) && std::mem::take(&mut may_move_one)
             {
                 self.close_link(self.id, &end.link);

@@ -71,7 +71,7 @@ use self::states::States;
 pub(crate) use self::written_slots::WrittenSlots;
 
 pub(crate) use self::dozing::control_sender;
-pub(crate) use self::gathering::Counted;
+pub(crate) use self::gathering::{Habit, Placement};
 pub(crate) use self::lanes::acceptor;
 pub(crate) use self::script_lock::ScriptLock;
 pub use self::tasks::Stopped;

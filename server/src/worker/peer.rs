@@ -84,14 +84,9 @@ pub(super) fn is_forbidden(handle: &ShardHandle, node: NodeId, protection: Prote
         || !protection.is_encrypted && handle.node.tls.load().is_between_nodes()
 }
 
-/// For how long a peer may take no bytes.
+/// For how long a peer may take no bytes. It is zero until the first review, because an earlier link may have changed the socket.
+#[derive(Default)]
 pub(super) struct Patience(pub(super) Duration);
-
-impl Default for Patience {
-    fn default() -> Self {
-        Self(SILENCE_MAX)
-    }
-}
 
 impl Patience {
     /// Gives a busy node more time. It may not read, and the kernel takes a window that stays closed for silence.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
 use carousel_peer::hello::ShardLinkHello;
-use carousel_protocol::ShardId;
+use carousel_protocol::{NodeId, ShardId};
 use carousel_tls::{PolledSocket, Received, Socket};
 use parking_lot::Mutex;
 use rustix::event::epoll::{self, EventData, EventFlags};
@@ -38,6 +38,13 @@ pub struct Origin {
     pub is_proven: bool,
     /// The connection has TLS.
     pub is_encrypted: bool,
+}
+
+impl Origin {
+    /// The other node.
+    pub fn peer(&self) -> NodeId {
+        if self.side == Side::Dialler { self.hello.to } else { self.hello.from }
+    }
 }
 
 /// A connection to a lane of another node.

@@ -152,11 +152,11 @@ impl Stream for AnyStream {
 }
 
 impl AnyReader {
-    /// Returns whether all unread input is still in the socket, so that another thread can go on with a duplicate of it. If not, that
-    /// usually holds after the next read. It never does with glommio.
-    pub fn stop_reading_ahead(&mut self) -> bool {
+    /// Returns whether all unread input is still in the socket, so that another thread can go on with a duplicate of it. That is
+    /// never so with glommio.
+    pub async fn stop_reading_ahead(&mut self) -> bool {
         match self {
-            Self::Uring(reader) => reader.stop_reading_ahead(),
+            Self::Uring(reader) => reader.stop_reading_ahead().await,
             Self::Epoll(_) => true,
             #[cfg(feature = "glommio")]
             Self::Glommio(_) => false,

@@ -91,8 +91,8 @@ pub struct ShardReader {
 
 impl ShardReader {
     /// As [`AnyReader::stop_reading_ahead`].
-    pub fn stop_reading_ahead(&mut self) -> bool {
-        self.reader.stop_reading_ahead()
+    pub async fn stop_reading_ahead(&mut self) -> bool {
+        self.reader.stop_reading_ahead().await
     }
 
     /// Takes the connection out of this thread's event loop. `tcp` is a duplicate of its socket, and nothing is being read or written.

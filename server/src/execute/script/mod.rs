@@ -22,7 +22,6 @@ use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
 
 use self::host::Host;
-use self::program::Code;
 pub(crate) use self::program::{Program, cache, cached};
 use super::context::{Context, Keyspace, Restart};
 use super::coroutine::{Stack, Suspender};
@@ -60,9 +59,7 @@ pub(crate) async fn execute(
         };
         let mut footprint = Footprint::of(&handle, std::iter::once((command.spec, command.argv())), slot);
         footprint.writes = !program.is_read_only;
-        if !handle.has_other_members()
-            && matches!(&program.code, Code::Script(script) if script.is_confined())
-        {
+        if !handle.has_other_members() && program.is_confined() {
             (footprint.is_confined, footprint.fills) = (true, footprint.writes);
         }
         let keyspace = Keyspace::Stored(Transaction::begin(&handle, caller, footprint).await?);

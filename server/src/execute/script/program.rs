@@ -45,6 +45,11 @@ pub(crate) fn cache(handle: &ShardHandle, source: &[u8]) {
 }
 
 impl Program {
+    /// See [`Script::is_confined`].
+    pub(crate) fn is_confined(&self) -> bool {
+        matches!(&self.code, Code::Script(script) if script.is_confined())
+    }
+
     /// The commands that its source names, or that it gets as arguments.
     pub(crate) fn mentions(&self, argv: Argv<'_>) -> Mentions {
         let own = match &self.code {

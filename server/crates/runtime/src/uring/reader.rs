@@ -26,6 +26,9 @@ const DIRECT_READS: u32 = 64;
 /// Bytes that have arrived are given out one read after the other; after so many, others have their turn.
 const BYTES_AT_ONCE_MAX: usize = 64 * 1024;
 
+/// A full submission queue loses the request to stop a flow.
+const STOP_PATIENCE: std::time::Duration = std::time::Duration::from_millis(5);
+
 /// Reads from a `UringStream`.
 #[derive(Debug)]
 pub struct UringReader {
@@ -57,8 +60,14 @@ impl UringReader {
     }
 
     /// See [`crate::current::AnyReader::stop_reading_ahead`].
-    pub(crate) fn stop_reading_ahead(&mut self) -> bool {
-        self.flow.iter_mut().for_each(Flow::stop);
+    pub(crate) async fn stop_reading_ahead(&mut self) -> bool {
+        if let Some(flow) = &mut self.flow {
+            flow.stop();
+            // If the stream has ended instead, the next read finds that again.
+            if let Ok(Err(_)) = compio::time::timeout(STOP_PATIENCE, flow.wait()).await {
+                self.flow = None;
+            }
+        }
         self.flow.is_none() && self.rest.is_none() && !self.is_reading
     }
 

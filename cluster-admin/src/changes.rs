@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use carousel_client::changes::FeedError;
 use carousel_client::changes::{Change, Cursor, Event};
 use clap::Args;
 use serde::Serialize;
@@ -85,14 +86,19 @@ impl<'a> Text<'a> {
 /// The cursor is bad or of another cluster, or the cluster refuses the user.
 pub async fn run(target: &Target, args: &ChangesArgs) -> Result<Verdict> {
     let cursor = args.read_cursor()?;
-    let mut feed = target.cluster_client().await?.changes(args.pattern.as_encoded_bytes(), cursor).await?;
+    let mut feed = target
+        .cluster_client()
+        .await?
+        .changes(args.pattern.as_encoded_bytes(), cursor)
+        .await
+        .map_err(explain)?;
     let (mut is_read, mut is_stored) = (args.store(&feed.cursor())?, true);
     let follow = async {
         let mut stored_at = Instant::now();
         while is_read {
             if let Ok(events) = tokio::time::timeout(CURSOR_INTERVAL, feed.next()).await {
                 (is_read, is_stored) =
-                    (print(events?.iter().filter_map(|event| args.line_of(event)))?, false);
+                    (print(events.map_err(explain)?.iter().filter_map(|event| args.line_of(event)))?, false);
             }
             if is_read && !is_stored && stored_at.elapsed() >= CURSOR_INTERVAL {
                 (is_read, is_stored, stored_at) = (args.store(&feed.cursor())?, true, Instant::now());
@@ -105,6 +111,15 @@ pub async fn run(target: &Target, args: &ChangesArgs) -> Result<Verdict> {
         args.store(&feed.cursor())?;
     }
     Ok(Verdict::Good)
+}
+
+fn explain(error: FeedError) -> anyhow::Error {
+    match error {
+        FeedError::OtherSource(_) => anyhow::anyhow!(
+            "{error}. The cursor is kept. Repeat the command when the old data is back. Or start without the cursor, and read all keys again"
+        ),
+        _ => error.into(),
+    }
 }
 
 impl ChangesArgs {

@@ -14,6 +14,8 @@ pub enum FeedError {
     #[error("{0}")]
     Unsupported(String),
     /// The cursor is of another cluster than the node at this address.
-    #[error("{0} belongs to another cluster than the one that was read before")]
+    #[error(
+        "{0} belongs to another cluster than the one that was read before. It may have come back with an empty data directory"
+    )]
     OtherSource(String),
 }

@@ -30,6 +30,7 @@ pub(super) struct Page {
     pub(super) heads: Positions,
     pub(super) restarts: Positions,
     pub(super) entries: Bytes,
+    pub(super) lost: Positions,
 }
 
 impl Link {
@@ -132,5 +133,6 @@ fn parse_page(reply: Reply) -> Option<Page> {
         heads: positions(5)?,
         restarts: positions(6)?,
         entries: entries.into(),
+        lost: if items.len() > 8 { positions(8)? } else { Positions::default() },
     })
 }

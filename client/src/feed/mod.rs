@@ -3,6 +3,7 @@
 //! Each shard sends the records that it has made as a primary. If a slot's next record does not come, because its primary
 //! has died, all shards are searched for a copy. Only then is there a gap.
 
+mod check;
 mod error;
 mod link;
 
@@ -14,6 +15,7 @@ use carousel_protocol::feed::{Entry, Positions, Sequencer, Sources};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub use self::check::Check;
 pub use self::error::FeedError;
 pub use self::link::Link;
 use self::link::{Page, Place};
@@ -27,6 +29,9 @@ const SOURCES_PAUSE: Duration = Duration::from_secs(1);
 const SEARCH_PATIENCE: Duration = Duration::from_secs(3);
 /// Missing records are searched for before the shards are read to their ends, once this much waits for them.
 const WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// The positions are checked this often, and as often as the members are asked for while some slot has not answered.
+const CHECK_PAUSE: Duration = Duration::from_secs(5);
 
 /// What to read.
 pub struct FeedOptions {
@@ -62,6 +67,7 @@ enum Done {
     Sources(Result<(Sources, Address), FeedError>),
     /// What was searched for, the entries found, and whether all shards have answered.
     Search(Positions, Vec<Bytes>, bool),
+    Check(Positions, Check),
 }
 
 /// See the module. It works only while [`Self::step`] is called.
@@ -82,6 +88,8 @@ pub struct Feed {
     is_asking_sources: bool,
     /// `None` while a search is under way.
     review_due: Option<Instant>,
+    /// Likewise for a check. The records of a source that has gone back in time may look like repeats, so only a check shows that.
+    check_due: Option<Instant>,
     /// What the last review found missing, and since when the first of it has been.
     lacking: (Positions, Instant),
 }
@@ -105,6 +113,7 @@ impl Feed {
             sources_due: None,
             is_asking_sources: false,
             review_due: Some(now),
+            check_due: Some(now + SOURCES_PAUSE),
             lacking: (Positions::default(), now),
         };
         feed.adopt(sources, &asked);
@@ -143,6 +152,13 @@ impl Feed {
         self.start_pages(now);
         if self.review_due.is_some_and(|due| due <= now) {
             self.review(now);
+        }
+        if self.check_due.take_if(|due| *due <= now).is_some() {
+            let positions = self.sequencer.positions();
+            let check = self.check(&positions);
+            self.tasks.spawn(async { Done::Check(positions, check.await) });
+            // An upgraded source can be checked.
+            self.sources_due = self.sources_due.or((!self.sources.has_checks).then_some(now));
         }
         if !self.is_asking_sources && self.sources_due.take_if(|due| *due <= now).is_some() {
             let seeds = self.options.seeds.iter().map(|seed| Link::new(seed.clone(), &self.options.connect));
@@ -219,6 +235,14 @@ impl Feed {
                     Err(error) => return Err(error),
                 }
             }
+            Done::Check(asked, check) => {
+                for (slot, head) in check.restarts.iter() {
+                    if self.sequencer.position(slot) == asked.get(slot) {
+                        self.sequencer.restart(slot, head);
+                    }
+                }
+                self.check_due = Some(now + if check.is_complete { CHECK_PAUSE } else { SOURCES_PAUSE });
+            }
             Done::Search(wanted, pages, is_complete) => {
                 pages.iter().try_for_each(|entries| self.receive(entries))?;
                 for (slot, position) in wanted.iter() {
@@ -245,6 +269,7 @@ impl Feed {
             Ok(Some(page)) if page.source == self.sources.id => page,
             Ok(None) => {
                 (stream.next, stream.is_open, stream.due) = (None, false, Some(now));
+                self.check_due = self.check_due.map(|due| due.min(now + RETRY_PAUSE));
                 return Ok(());
             }
             // A node that has lost its directory, or does not know its cluster yet.
@@ -331,7 +356,7 @@ async fn ask_sources(links: Vec<Link>, id: Option<String>) -> Result<(Sources, A
     let mut errors = Vec::new();
     while let Some(answer) = asked.join_next().await {
         match answer.expect("the tasks do not panic") {
-            Ok(answer) if id.as_ref().is_none_or(|id| *id == answer.0.id) => return Ok(answer),
+            Ok(answer) if id.as_ref().is_none_or(|id| answer.0.continues(id)) => return Ok(answer),
             Ok((_, address)) => errors.push(FeedError::OtherSource(address.to_string())),
             Err(error) => errors.push(error),
         }

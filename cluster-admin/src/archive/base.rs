@@ -42,8 +42,13 @@ impl NewBase {
 /// Writes the base `number` from the earlier base `from` and the segments between.
 pub(super) fn merge(directory: &Directory, from: u64, number: u64) -> Result<()> {
     let mut slots = Collected::new(&directory.path);
-    let moment = directory.replay(from, directory.time_of(number)?, &mut slots)?;
-    let (mut base, mut replayer) = (NewBase::create(directory, number)?, Replayer::new(&slots));
+    let moment = directory.replay(from, (number, directory.time_of(number)?), &mut slots)?.moment;
+    write(NewBase::create(directory, number)?, &slots, &moment)
+}
+
+/// Fills a base with the keys that these changes leave.
+pub(super) fn write(mut base: NewBase, slots: &Collected, moment: &Moment) -> Result<()> {
+    let mut replayer = Replayer::new(slots);
     for slot in SlotId::all() {
         replayer.replay(slot, |tables| {
             let (mut piece, mut written) = (EffectsBuf::default(), Ok(()));
@@ -63,5 +68,5 @@ pub(super) fn merge(directory: &Directory, from: u64, number: u64) -> Result<()>
             written.and_then(|()| base.writer.push(slot, &piece.take()))
         })?;
     }
-    base.publish(&moment)
+    base.publish(moment)
 }

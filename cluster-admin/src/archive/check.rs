@@ -10,7 +10,7 @@ use super::file::Discard;
 use crate::{Format, Verdict, human, time};
 
 /// Moments that are further apart begin a new range.
-const GAP_MS: u64 = 5000;
+pub(super) const GAP_MS: u64 = 5000;
 
 #[derive(Serialize)]
 pub(super) struct Range {

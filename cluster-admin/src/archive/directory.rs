@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::file::{Discard, Fault, Reader, Start};
 use crate::backup::partial::{Partial, SUFFIX};
-use crate::capture::{Moment, Sink};
+use crate::capture::Sink;
 
 const HEAD: &str = "archive.json";
 const FORMAT: &str = "carousel-archive";
@@ -128,7 +128,7 @@ impl Directory {
     pub(super) fn open(&self, number: u64, kind: Kind) -> Result<Reader> {
         let head = self.head.as_ref().filter(|head| (head.segment, Kind::Segment) == (number, kind));
         let (reader, start) = Reader::open(&self.file(number, kind), head.map(|head| head.bytes))?;
-        if start != self.start(number) {
+        if (Start { is_set_back: false, ..start }) != self.start(number) {
             return Err(reader.fault("belongs to another archive, or has been renamed"));
         }
         Ok(reader)
@@ -136,7 +136,18 @@ impl Directory {
 
     /// The first frame of a file.
     pub(super) fn start(&self, number: u64) -> Start {
-        Start { source: self.source.clone().unwrap_or_default(), number }
+        Start { source: self.source.clone().unwrap_or_default(), number, is_set_back: false }
+    }
+
+    /// The runs of segments in which the time only grows, oldest first.
+    pub(super) fn stretches(&self) -> Vec<Vec<u64>> {
+        let is_set_back = |number| {
+            Reader::open(&self.file(number, Kind::Segment), None).is_ok_and(|(_, start)| start.is_set_back)
+        };
+        Vec::from_iter(self.numbers(Kind::Segment))
+            .chunk_by(|_, next| !is_set_back(*next))
+            .map(Vec::from)
+            .collect()
     }
 
     /// The time at which a segment begins, and the base with its number.
@@ -145,22 +156,28 @@ impl Directory {
         reader.next(&mut Discard)?.ok_or_else(|| reader.fault("has no moment"))
     }
 
-    /// Gives `sink` the changes from a base up to the moment `until`, which must be in the base or a later segment.
-    pub(super) fn replay(&self, base: u64, until: u64, sink: &mut dyn Sink) -> Result<Moment> {
+    /// Gives `sink` the changes from a base up to the moment of a segment with the time `until`. Returns the segment, read so far.
+    pub(super) fn replay(
+        &self,
+        base: u64,
+        (segment, until): (u64, u64),
+        sink: &mut dyn Sink,
+    ) -> Result<Reader> {
         let mut reader = self.open(base, Kind::Base)?;
-        for number in base.. {
-            while let Some(unix_ms) = reader.next(sink)? {
-                if unix_ms == until {
-                    return Ok(reader.moment);
-                }
+        for number in base..=segment {
+            let mut next = self.open(number, Kind::Segment)?;
+            let first = next.next(&mut Discard)?;
+            // The time that ends a file is its only one with that value. Damage after that moment does no harm.
+            while Some(reader.moment.unix_ms) != first && reader.next(sink)?.is_some() {}
+            if first != Some(reader.moment.unix_ms) {
+                return Err(next.fault("does not continue the file before it"));
             }
-            let reached = reader.moment.unix_ms;
-            reader = self.open(number, Kind::Segment)?;
-            if reader.next(&mut Discard)? != Some(reached) {
-                break;
-            }
+            reader = next;
         }
-        Err(reader.fault("does not continue the file before it"))
+        while reader.moment.unix_ms != until {
+            reader.next(sink)?.ok_or_else(|| reader.fault("lacks a moment"))?;
+        }
+        Ok(reader)
     }
 
     /// Notes a file that has been written.

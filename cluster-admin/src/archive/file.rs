@@ -40,6 +40,9 @@ pub(super) struct Start {
     pub(super) source: String,
     /// The number in the file's name.
     pub(super) number: u64,
+    /// The clock has gone back just before this segment's first moment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_set_back: bool,
 }
 
 /// Appends frames to a file.
@@ -81,6 +84,11 @@ impl Writer {
 
     pub(super) fn sync(&self) -> Result<()> {
         self.check(self.file.sync_data())
+    }
+
+    /// Drops the changes after the moment that ends at `bytes`.
+    pub(super) fn back_to(self, bytes: u64) -> Result<Self> {
+        Self::after(self.file, &self.path, bytes)
     }
 
     /// Marks the file as complete, after a moment.

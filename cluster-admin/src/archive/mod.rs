@@ -2,19 +2,23 @@
 
 mod base;
 mod check;
+mod clock;
 mod directory;
 mod file;
 mod point;
+mod shorten;
 mod store;
 #[cfg(test)]
 mod tests;
 
 use std::fs::{DirBuilder, File, TryLockError};
+use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
+use carousel_client::feed::FeedError;
 use carousel_client::feed::Link;
 use carousel_protocol::feed::Positions;
 use clap::Args;
@@ -27,7 +31,10 @@ pub use self::point::Point;
 use self::store::Store;
 use crate::ask::Target;
 use crate::backup::signal::until_stopped;
+use crate::capture::Loss;
 use crate::capture::{Capture, INTERVAL, Purpose};
+use crate::loader::unix_ms;
+use crate::note;
 use crate::{Verdict, say, time};
 
 /// `archive`.
@@ -58,7 +65,7 @@ pub async fn run(target: &Target, args: &ArchiveArgs) -> Result<Verdict> {
     let (path, shown) = (&args.directory, args.directory.display());
     // Its errors say what to try.
     target.connect().await?;
-    let id = Link::new(target.node.clone(), &target.connect_options()).sources().await?.id;
+    let sources = Link::new(target.node.clone(), &target.connect_options()).sources().await?;
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -70,11 +77,17 @@ pub async fn run(target: &Target, args: &ArchiveArgs) -> Result<Verdict> {
     }
     Directory::check_usable(path)?;
     let mut directory = Directory::read(path)?;
-    if *directory.source.get_or_insert_with(|| id.clone()) != id {
-        bail!(
-            "{shown} is the archive of another cluster than that of {}. Nothing was written. Name a new directory",
-            target.node
-        );
+    let id = directory.source.get_or_insert_with(|| sources.id.clone()).clone();
+    let other_source = || {
+        anyhow!(
+            "{shown} is the archive of another cluster than that of {node}, which may have come back with an empty data directory. Nothing was \
+     written, and the archive keeps its moments. To bring the data back, run `cluster-admin --node {node} restore {shown}`. To archive \
+     that cluster, run `cluster-admin --node {node} archive NEW_DIRECTORY`",
+            node = target.node
+        )
+    };
+    if !sources.continues(&id) {
+        return Err(other_source());
     }
     let after = directory
         .head
@@ -85,13 +98,27 @@ pub async fn run(target: &Target, args: &ArchiveArgs) -> Result<Verdict> {
     capture.note_stored(directory.head.as_ref().map_or(0, |head| head.unix_ms));
     let record = async {
         let (mut store, mut due, mut restarts) = (Store::open(directory, args.keep)?, Instant::now(), None);
+        let (mut clock, began) = (clock::ClockWatch::default(), Instant::now());
         loop {
             if store.needs_copy()? {
                 capture.start_over();
                 say(format!("copying all keys to {shown}"));
                 restarts = None;
             }
-            let mut moment = capture.next_moment(store.sink(), due, |_, _| {}).await?;
+            let mut moment = match capture.next_moment(store.sink(), due, |_, _| {}).await {
+                Err(error) if error.is::<Loss>() => {
+                    let last = time::show(store.last_ms());
+                    note(format!(
+                        "{error}. The archive starts a new base, and keeps its earlier moments. To get those writes back, run `cluster-admin restore {shown} --to {last}`"
+                    ));
+                    capture.held = None;
+                    store.break_off()?;
+                    continue;
+                }
+                moment => moment?,
+            };
+            clock.observe(moment.unix_ms, unix_ms(), began.elapsed()).into_iter().for_each(note);
+            store.doubts_clock = clock.is_in_doubt(began.elapsed(), args.keep);
             due = (due + INTERVAL).max(Instant::now() + INTERVAL / 2);
             store.commit(&mut moment)?;
             capture.note_stored(moment.unix_ms);
@@ -105,6 +132,13 @@ pub async fn run(target: &Target, args: &ArchiveArgs) -> Result<Verdict> {
             }
         }
     };
-    let stopped = until_stopped(Box::pin(record)).await;
+    let explain = |error: anyhow::Error| match error.root_cause().downcast_ref().map(std::io::Error::kind) {
+        Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+            anyhow!("{error:#}. Free some space, or start it with a lower --keep")
+        }
+        _ if matches!(error.downcast_ref(), Some(FeedError::OtherSource(_))) => other_source(),
+        _ => error,
+    };
+    let stopped = until_stopped(Box::pin(record)).await.map_err(explain);
     stopped.context("the archive has stopped, and keeps the moments that it has").map(|()| Verdict::Good)
 }

@@ -9,8 +9,10 @@ use anyhow::{Context as _, Result};
 
 use super::base::{NewBase, merge};
 use super::directory::{Directory, Head, Kind};
+use super::file::Start;
 use super::file::{Discard, Fault, Writer};
 use crate::capture::{Moment, Sink};
+use crate::loader::unix_ms;
 
 /// A segment ends with the first moment after this size or time.
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -18,6 +20,9 @@ const SEGMENT_MS: u64 = 3_600_000;
 /// A new base is made when the segments after the last one are this many times its size, and at least the given size.
 const MERGE_FACTOR: u64 = 2;
 const MERGE_BYTES_MIN: u64 = 256 << 20;
+
+/// A moment that is at most this much before the last one gets a later time. Nodes' clocks differ a little.
+const SKEW_MS: u64 = 2000;
 
 enum Open {
     Base(NewBase),
@@ -35,6 +40,8 @@ pub(super) struct Store {
     job: Option<JoinHandle<Result<Option<u64>>>>,
     /// Why the files do not lead to the last moment any more.
     fault: Option<anyhow::Error>,
+    /// The clock has jumped lately, so no file counts as old.
+    pub(super) doubts_clock: bool,
 }
 
 impl Store {
@@ -42,11 +49,19 @@ impl Store {
     pub(super) fn open(mut directory: Directory, keep: Duration) -> Result<Self> {
         directory.clean()?;
         let fault = directory.head_fault().filter(|_| directory.last() > 0).map(Into::into);
-        let mut store = Self { directory, keep_ms: keep.as_millis() as u64, open: None, job: None, fault };
-        if let Some(head) = store.directory.head.clone() {
+        let mut store = Self {
+            directory,
+            keep_ms: keep.as_millis() as u64,
+            open: None,
+            job: None,
+            fault,
+            doubts_clock: false,
+        };
+        if store.directory.head.is_some() {
             // First, because the disk may be full.
             store.prune()?;
-            let resumed = store.resume(&head);
+            super::shorten::if_disk_is_full(&mut store.directory, store.keep_ms)?;
+            let resumed = store.resume(&store.directory.head.clone().expect("there is a moment"));
             store.note_fault(resumed)?;
         }
         Ok(store)
@@ -67,7 +82,8 @@ impl Store {
             Writer::after(file, &path, head.bytes)?,
             self.directory.time_of(head.segment)?,
         ));
-        let (directory, base, until) = (self.directory.clone(), self.last_base(), head.unix_ms);
+        let (directory, base, until) =
+            (self.directory.clone(), self.last_base(), (head.segment, head.unix_ms));
         self.job =
             Some(std::thread::spawn(move || directory.replay(base, until, &mut Discard).map(|_| None)));
         Ok(())
@@ -90,6 +106,19 @@ impl Store {
         Ok(true)
     }
 
+    /// The time of the last moment, or 0.
+    pub(super) fn last_ms(&self) -> u64 {
+        self.directory.head.as_ref().map_or(0, |head| head.unix_ms)
+    }
+
+    /// Drops the changes since the last moment, and makes the next one a copy of all slots.
+    pub(super) fn break_off(&mut self) -> Result<()> {
+        match (self.open.take(), &self.directory.head) {
+            (Some(Open::Segment(writer, _)), Some(head)) => writer.back_to(head.bytes)?.finish(),
+            _ => Ok(()),
+        }
+    }
+
     /// Takes the changes. [`Self::needs_copy`] comes first.
     pub(super) fn sink(&mut self) -> &mut dyn Sink {
         match self.open.as_mut().expect("a file is open") {
@@ -98,9 +127,12 @@ impl Store {
         }
     }
 
-    /// Stores the moment that the changes lead to. Its time is raised if a clock has gone back.
+    /// Stores the moment that the changes lead to. If a clock has gone back, the moment begins a segment that says so.
     pub(super) fn commit(&mut self, moment: &mut Moment) -> Result<()> {
-        moment.unix_ms = moment.unix_ms.max(self.directory.head.as_ref().map_or(0, |head| head.unix_ms + 1));
+        let last_ms = self.last_ms();
+        let is_set_back = moment.unix_ms + SKEW_MS < last_ms;
+        moment.unix_ms =
+            if is_set_back { self.unused_time(moment.unix_ms) } else { moment.unix_ms.max(last_ms + 1) };
         match self.open.take().expect("a file is open") {
             Open::Base(base) => {
                 let number = self.directory.last() + 1;
@@ -112,6 +144,7 @@ impl Store {
                 writer.add_moment(moment)?;
                 let (number, wants_base) = (self.directory.last(), self.wants_base(moment.unix_ms));
                 if wants_base
+                    || is_set_back
                     || writer.bytes() >= SEGMENT_BYTES
                     || moment.unix_ms.saturating_sub(began_ms) >= SEGMENT_MS
                 {
@@ -134,14 +167,22 @@ impl Store {
                 done.map(|base| base.into_iter().for_each(|number| self.directory.add(number, Kind::Base)));
             self.note_fault(done)?;
         }
-        if self.job.is_none() { self.prune() } else { Ok(()) }
+        if self.job.is_none() && !self.doubts_clock { self.prune() } else { Ok(()) }
+    }
+
+    /// The first time from this one on that the last segment does not have. A time names a moment within its segment.
+    fn unused_time(&self, unix_ms: u64) -> u64 {
+        let mut reader = self.directory.open(self.directory.last(), Kind::Segment).ok();
+        let times = std::iter::from_fn(|| reader.as_mut()?.next(&mut Discard).ok()?);
+        times.fold(unix_ms, |free, used| free + u64::from(used == free))
     }
 
     fn begin_segment(&mut self, number: u64, moment: &Moment) -> Result<()> {
         let path = self.directory.file(number, Kind::Segment);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         let file = file.with_context(|| format!("cannot create {}", path.display()))?;
-        let mut writer = Writer::new(file, &path, &self.directory.start(number))?;
+        let is_set_back = self.directory.head.as_ref().is_some_and(|head| moment.unix_ms < head.unix_ms);
+        let mut writer = Writer::new(file, &path, &Start { is_set_back, ..self.directory.start(number) })?;
         writer.add_moment(moment)?;
         crate::backup::partial::sync_directory(&self.directory.path)?;
         self.directory.add(number, Kind::Segment);
@@ -152,7 +193,7 @@ impl Store {
         writer.sync()?;
         let first =
             self.directory.head.as_ref().map(|head| head.first).or(self.directory.numbers(Kind::Base).next());
-        let (source, positions) = (moment.source.clone(), moment.positions.to_text());
+        let (source, positions) = (self.directory.start(segment).source, moment.positions.to_text());
         let head = Head {
             source,
             first: first.unwrap_or(segment),
@@ -179,7 +220,7 @@ impl Store {
         let bytes: u64 = (base..=directory.last()).map(|number| directory.bytes(number, Kind::Segment)).sum();
         let is_old = directory
             .time_of(base)
-            .map_or(true, |unix_ms| now_ms.saturating_sub(unix_ms) >= self.keep_ms / 2);
+            .map_or(true, |unix_ms| !self.doubts_clock && now_ms.abs_diff(unix_ms) >= self.keep_ms / 2);
         self.job.is_none()
             && (is_old || bytes >= MERGE_BYTES_MIN.max(MERGE_FACTOR * directory.bytes(base, Kind::Base)))
     }
@@ -187,12 +228,16 @@ impl Store {
     /// Deletes what precedes the last base that is old enough. Age counts from the last moment, so a pause deletes nothing.
     fn prune(&mut self) -> Result<()> {
         let head = self.directory.head.clone().expect("there is a moment");
-        let is_old = |number: &u64| {
-            self.directory.time_of(*number).is_ok_and(|at| at.saturating_add(self.keep_ms) <= head.unix_ms)
-        };
-        let Some(first) =
-            self.directory.numbers(Kind::Base).rev().take_while(|number| *number > head.first).find(is_old)
-        else {
+        let now_ms = head.unix_ms.min(unix_ms());
+        // A wrong clock may have given a base any time. So all bases before it must be old too, except those of the future.
+        let times = self
+            .directory
+            .numbers(Kind::Base)
+            .filter_map(|number| Some((number, self.directory.time_of(number).ok()?)));
+        let old = times
+            .filter(|(_, at)| *at <= head.unix_ms)
+            .take_while(|(_, at)| at.saturating_add(self.keep_ms) <= now_ms);
+        let Some((first, _)) = old.last().filter(|(number, _)| *number > head.first) else {
             return Ok(());
         };
         // Where the disk is too full for a new head, the files go first.

@@ -34,9 +34,17 @@ fn write_step(store: &mut Store, step: u64) {
 }
 
 fn record(store: &mut Store, steps: std::ops::RangeInclusive<u64>) {
+    record_with_error(store, steps, 0);
+}
+
+fn record_with_error(store: &mut Store, steps: std::ops::RangeInclusive<u64>, error_ms: i64) {
     for step in steps {
         write_step(store, step);
-        let mut moment = Moment { source: "source".into(), unix_ms: step * STEP_MS, ..Moment::default() };
+        let mut moment = Moment {
+            source: "source".into(),
+            unix_ms: (step * STEP_MS).strict_add_signed(error_ms),
+            ..Moment::default()
+        };
         moment.definitions.settings = BTreeMap::from([("half".into(), (step / 2).to_string())]);
         store.commit(&mut moment).unwrap();
         store.wait_for_job();
@@ -150,4 +158,40 @@ fn a_damaged_archive_goes_on_with_a_new_base() {
         assert_eq!(restore(path, None), Ok(7), "{name}");
         assert_eq!(restore(path, Some(2 * STEP_MS)).is_ok(), name == "archive.json", "{name}");
     }
+}
+
+#[test]
+fn times_are_right_before_and_after_a_clock_was_wrong() {
+    for error_steps in [-8, -3, 7, 1_000_000] {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, mut store) = (directory.path(), open(directory.path(), FOREVER));
+        record(&mut store, 1..=10);
+        record_with_error(&mut store, 11..=12, error_steps * STEP_MS as i64);
+        record(&mut store, 13..=16);
+        drop(store);
+        record(&mut open(path, FOREVER), 17..=22);
+        for step in (1..=10).chain(13..=22) {
+            assert_eq!(restore(path, Some(step * STEP_MS + 5)), Ok(step), "{error_steps}");
+        }
+        assert_eq!((restore(path, None), report(path).1), (Ok(22), vec![]));
+    }
+}
+
+#[test]
+fn a_jump_of_the_clock_is_reported_once_and_deletes_nothing() {
+    let (mut watch, second, keep) =
+        (super::clock::ClockWatch::default(), Duration::from_secs(1), Duration::from_secs(60));
+    let warnings: Vec<_> = (0..)
+        .zip([0, 1000, 7_202_000, 7_203_000, 4000])
+        .map(|(at, ms)| watch.observe(ms, 0, at * second).is_some())
+        .collect();
+    assert_eq!(warnings, [false, false, true, false, true]);
+    assert!(watch.is_in_doubt(63 * second, keep) && !watch.is_in_doubt(64 * second, keep));
+
+    let directory = tempfile::tempdir().unwrap();
+    let mut store = open(directory.path(), keep);
+    record(&mut store, 1..=15);
+    store.doubts_clock = true;
+    record_with_error(&mut store, 16..=18, 7_200_000);
+    assert_eq!(restore(directory.path(), Some(STEP_MS)), Ok(1));
 }

@@ -52,13 +52,18 @@ impl Collected {
 
     /// The slot's effects, in blocks.
     pub fn blocks(&self, slot: SlotId) -> impl Iterator<Item = Result<Vec<u8>>> {
+        self.blocks_from(slot, 0)
+    }
+
+    /// The same from the block with this index on.
+    pub fn blocks_from(&self, slot: SlotId, first: usize) -> impl Iterator<Item = Result<Vec<u8>>> {
         let Slot { blocks, last, .. } = &self.slots[slot.index()];
         let read = |&(offset, len): &(u64, usize)| {
             let (file, mut block) = (self.file.as_ref().expect("the block was written to it"), vec![0; len]);
             let read = file.read_exact_at(&mut block, offset).map(|()| block);
             read.with_context(|| format!("cannot read a temporary file in {}", self.directory.display()))
         };
-        blocks.iter().map(read).chain((!last.is_empty()).then(|| Ok(last.clone())))
+        blocks[first..].iter().map(read).chain((!last.is_empty()).then(|| Ok(last.clone())))
     }
 
     fn write_out(&mut self, slots: impl Iterator<Item = SlotId>) -> Result<()> {

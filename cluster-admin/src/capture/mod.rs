@@ -51,6 +51,11 @@ pub trait Sink {
     fn push(&mut self, slot: SlotId, effects: &[u8]) -> Result<()>;
 }
 
+/// The source no longer has all that it had at the last moment.
+#[derive(Debug, thiserror::Error)]
+#[error("the source has lost writes in {}: it was put back from a copy, or has restarted or recovered without them", crate::human::plural(*.0, "slot"))]
+pub struct Loss(u64);
+
 /// What a capture is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -93,6 +98,8 @@ pub struct Capture {
     /// By slot, the walks since the last moment.
     attempts: Vec<u8>,
     walks: FuturesUnordered<LocalBoxFuture<'static, (SlotId, Result<Option<Step>>)>>,
+    /// The positions of the last moment, which the next one must continue.
+    pub held: Option<Positions>,
     /// How often a slot had to be walked again.
     pub restarts: u64,
 }
@@ -119,6 +126,7 @@ impl Capture {
         let slots: Vec<_> = SlotId::all().map(slot).collect();
         let stale = spread_order().filter(|slot| matches!(slots[slot.index()], Slot::Stale)).collect();
         let (seeds, connect) = (vec![source.node.clone()], source.connect_options());
+        let held = after.as_ref().map(|(_, positions)| positions.clone());
         let options = FeedOptions { seeds, connect, after, pattern: None, keep, poll: POLL };
         let feed = if has_feed { Some(Box::pin(Feed::open(options, patience)).await?) } else { None };
         let (cutter, attempts) = (Rc::new(Cutter::new(source, purpose)), vec![0; slots.len()]);
@@ -131,6 +139,7 @@ impl Capture {
             stale,
             attempts,
             walks: FuturesUnordered::new(),
+            held,
             restarts: 0,
         })
     }
@@ -140,8 +149,27 @@ impl Capture {
         self.feed.as_ref().map(Feed::sources)
     }
 
+    /// Asks whether the source still has the last moment. Returns false if some slots do not answer.
+    ///
+    /// # Errors
+    /// It does not.
+    pub async fn check(&self) -> Result<bool, Loss> {
+        let Some((feed, held)) = self.feed.as_ref().zip(self.held.as_ref()) else { return Ok(true) };
+        let check = feed.check(held).await;
+        match check.lost.iter().len() {
+            0 => Ok(check.is_complete),
+            slots => Err(Loss(slots as u64)),
+        }
+    }
+
     /// Walks every slot again.
     pub fn start_over(&mut self) {
+        // A walk under way has given its first parts to an earlier sink.
+        self.walks.clear();
+        self.slots
+            .iter_mut()
+            .filter(|slot| matches!(slot, Slot::Walking(_)))
+            .for_each(|slot| *slot = Slot::Following(Position::default()));
         spread_order().for_each(|slot| self.make_stale(slot));
     }
 
@@ -154,7 +182,7 @@ impl Capture {
     /// follow, and the bytes of all walks.
     ///
     /// # Errors
-    /// The sink fails, the source refuses the user, or a backup makes no progress.
+    /// The sink fails, the source refuses the user or has had a [`Loss`], or a backup makes no progress.
     pub async fn next_moment(
         &mut self,
         sink: &mut dyn Sink,
@@ -163,8 +191,13 @@ impl Capture {
     ) -> Result<Moment> {
         let (mut cutting, mut trouble) = (Cutting::Due(earliest), Trouble::new(self.purpose, earliest));
         self.set_limit(None);
+        // Slots that only take records continue the last moment. One that is walked may not.
+        let mut has_walked = false;
         loop {
             self.take_events(sink)?;
+            if !self.stale.is_empty() && !std::mem::replace(&mut has_walked, true) {
+                self.check().await?;
+            }
             self.start_walks(sink)?;
             if !self.walks.is_empty() && !matches!(cutting, Cutting::Due(_)) {
                 cutting = self.give_up_cut();
@@ -174,7 +207,11 @@ impl Capture {
                     cutting = self.ask_for_cut()
                 }
                 Cutting::Reaching(moment, pending, changed) => match self.progress_towards(moment) {
-                    Limit::Reached => break,
+                    Limit::Reached if !has_walked || self.check().await? => break,
+                    Limit::Reached => {
+                        trouble.note("some slots do not say whether they have lost writes".into())?;
+                        cutting = self.give_up_cut();
+                    }
                     Limit::Pending(count) if count != *pending => {
                         (*pending, *changed) = (count, Instant::now())
                     }
@@ -209,6 +246,7 @@ impl Capture {
         let Cutting::Reaching(moment, ..) = cutting else { unreachable!("the loop ends at a cut") };
         trouble.end();
         self.attempts.fill(0);
+        self.held = Some(moment.positions.clone());
         Ok(moment)
     }
 

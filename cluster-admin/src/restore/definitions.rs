@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use carousel_client::{Connection, Reply};
+use carousel_protocol::admin::Databases;
 
 use crate::ask::Target;
 use crate::loader::Destination;
@@ -82,4 +83,24 @@ async fn call(connection: &Connection, what: &str, args: &[&[u8]]) -> Result<()>
         Reply::Error(text) => bail!("the target refuses {what}: {text}"),
         _ => Ok(()),
     }
+}
+
+/// A note for each of these unsharded databases of the backup that is sharded in the target. A lone node has no modes.
+pub(super) async fn lost_modes(destination: &Destination, unsharded: Vec<u16>) -> Result<Vec<String>> {
+    if unsharded.is_empty() {
+        return Ok(Vec::new());
+    }
+    let reply = destination.call(&[b"CAROUSEL", b"DATABASE"]).await?;
+    let all = reply.as_bytes().and_then(|json| serde_json::from_slice::<Databases>(json).ok());
+    let lost = all
+        .into_iter()
+        .flat_map(|all| all.databases)
+        .filter(|one| one.slot.is_none() && unsharded.contains(&one.number));
+    let note = |number| {
+        format!(
+            "database {number} is unsharded in the backup, and was loaded as a sharded one. To keep its mode, empty it, run \
+         `cluster-admin database unshard {number}`, and restore with --database {number}"
+        )
+    };
+    Ok(lost.map(|one| note(one.number)).collect())
 }

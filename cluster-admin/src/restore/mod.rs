@@ -43,6 +43,9 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "TIME", value_parser = time::parse_time)]
     to: Option<u64>,
 
+    /// Restore only the keys and indexes of this database, which must be empty. The others may have keys
+    #[arg(long, value_name = "N", conflicts_with_all = ["replace", "users", "settings", "check"])]
+    database: Option<u16>,
     /// Also restore the ACL users. Other users of the target stay
     #[arg(long)]
     users: bool,
@@ -58,6 +61,24 @@ pub struct RestoreArgs {
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
+}
+
+impl RestoreArgs {
+    fn includes(&self, database: u64) -> bool {
+        self.database.is_none_or(|only| u64::from(only) == database)
+    }
+
+    /// As [`Destination::check_empty`], for what is to be restored.
+    async fn check_empty(&self, destination: &Destination) -> Result<bool> {
+        let Some(only) = self.database else { return destination.check_empty(self.replace).await };
+        match destination.databases().await?.get(&only.into()) {
+            Some(&keys @ 1..) => bail!(
+                "database {only} of the target has {}. Nothing was written. Empty it with FLUSHDB",
+                human::plural(keys, "key")
+            ),
+            _ => Ok(true),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -90,7 +111,7 @@ pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
         return archive::check(directory, format);
     }
     if !args.check {
-        Destination::connect(target).await?.check_empty(args.replace).await?;
+        args.check_empty(&Destination::connect(target).await?).await?;
     }
     let point = archive::Point::find(directory, args.to).map_err(nothing_written)?;
     format.progress(&point.describe(args.to));
@@ -124,7 +145,7 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
     // The quick checks come first, because reading a big backup takes minutes.
     Manifest::read(directory).map_err(nothing_written)?;
     let destination = Destination::connect(target).await?;
-    destination.check_empty(args.replace).await?;
+    args.check_empty(&destination).await?;
     let Backup { manifest, data, coordination, revisions, users, last_database } =
         Backup::verify(directory).map_err(nothing_written)?;
     for (is_wanted, is_there, what) in
@@ -134,8 +155,10 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
             bail!("{shown} has no {what}, so leave out --{what}. Nothing was written");
         }
     }
-    check_databases(&destination, last_database).await.map_err(nothing_written)?;
-    let is_empty = destination.check_empty(args.replace).await?;
+    check_databases(&destination, args.database.map_or(last_database, u64::from))
+        .await
+        .map_err(nothing_written)?;
+    let is_empty = args.check_empty(&destination).await?;
 
     let (evicted_before, run_id) = (destination.evicted_keys().await?, destination.lone_run_id().await?);
     let is_cleared = Cell::new(false);
@@ -158,9 +181,22 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
             notes.extend(restore_settings(target, settings).await?);
             restore_modes(target, &destination, &manifest.unsharded_databases).await?;
         }
-        destination.set_indexes(&manifest.indexes, !args.replace).await?;
-        load_keys(&destination, data, manifest.contents.keys).await?;
-        give_versions(&destination, &coordination).await.context("cannot give the keys their versions")?;
+        let is_loaded =
+            |number: &u16| args.includes((*number).into()) && manifest.contents.databases.contains(number);
+        notes.extend(
+            definitions::lost_modes(
+                &destination,
+                manifest.unsharded_databases.iter().copied().filter(is_loaded).collect(),
+            )
+            .await?,
+        );
+        let indexes: Vec<_> =
+            manifest.indexes.iter().filter(|index| args.includes(index.database.into())).cloned().collect();
+        destination.set_indexes(&indexes, !args.replace).await?;
+        load_keys(&destination, data, manifest.contents.keys, args.database).await?;
+        give_versions(&destination, &coordination, args)
+            .await
+            .context("cannot give the keys their versions")?;
         if destination.lone_run_id().await? != run_id {
             bail!("the target restarted, and may have lost keys");
         }
@@ -169,8 +205,9 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
     let mut notes = unless_stopped(Box::pin(write)).await.map_err(|error| {
         let deleted = if is_cleared.get() { "the target's earlier keys may be deleted, and " } else { "" };
         anyhow!(
-            "{error:#}. The restore is incomplete: {deleted}{}. Run it again with --replace",
-            destination.tally().statement()
+            "{error:#}. The restore is incomplete: {deleted}{}. Run it again {}",
+            destination.tally().statement(),
+            if args.database.is_some() { "after a FLUSHDB" } else { "with --replace" }
         )
     })?;
 
@@ -248,8 +285,8 @@ async fn raise_revisions(destination: &Destination, revisions: &[(SlotId, u64)])
     Ok(())
 }
 
-async fn load_keys(destination: &Destination, data: BackupFile, keys: u64) -> Result<()> {
-    let mut load = pin!(destination.load(move |sink| feed(&data, sink)));
+async fn load_keys(destination: &Destination, data: BackupFile, keys: u64, only: Option<u16>) -> Result<()> {
+    let mut load = pin!(destination.load(move |sink| feed(&data, only, sink)));
     let (mut meter, mut ticks) = (Meter::new(keys), tokio::time::interval(PROGRESS_PAUSE));
     loop {
         tokio::select! {
@@ -262,10 +299,12 @@ async fn load_keys(destination: &Destination, data: BackupFile, keys: u64) -> Re
     }
 }
 
-fn feed(data: &BackupFile, sink: &mut Sink) -> Result<()> {
+fn feed(data: &BackupFile, only: Option<u16>, sink: &mut Sink) -> Result<()> {
     let (mut records, mut payload) = (data.records()?, Vec::new());
     while let Some(record) = records.next_record()? {
         match record {
+            Record::Library(_) if only.is_some() => {}
+            Record::Key(entry) if only.is_some_and(|only| entry.database != u64::from(only)) => {}
             Record::Library(source) => sink.library(source)?,
             Record::Key(entry) => {
                 let value = match entry.string() {
@@ -286,12 +325,18 @@ fn feed(data: &BackupFile, sink: &mut Sink) -> Result<()> {
 }
 
 /// Makes the keys tracked that were. Otherwise prefix reads and watches would miss them.
-async fn give_versions(destination: &Destination, coordination: &BackupFile) -> Result<()> {
+async fn give_versions(
+    destination: &Destination,
+    coordination: &BackupFile,
+    args: &RestoreArgs,
+) -> Result<()> {
     let (mut pipeline, mut records) = (Pipeline::new(destination), coordination.records()?);
     let (mut batch, mut is_at_end) = (Batch::default(), false);
     while !is_at_end {
         match records.next_record()? {
-            Some(Record::Key(entry)) => batch.push(entry.database, entry.key, &[b"CO.PUT", entry.key]),
+            Some(Record::Key(entry)) if args.includes(entry.database) => {
+                batch.push(entry.database, entry.key, &[b"CO.PUT", entry.key])
+            }
             Some(_) => {}
             None => is_at_end = true,
         }

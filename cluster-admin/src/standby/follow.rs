@@ -1,16 +1,21 @@
 //! `standby --from`: keeps the standby at a recent moment.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use carousel_client::feed::FeedError;
 use carousel_protocol::feed::Sources;
 use tokio::time::Instant;
 
+use super::loss;
 use super::slots::{Head, Note, Refusal, Slots};
+use super::writer::Applied;
 use super::writer::{NEEDS_CLUSTER, Writer, has_no_modes};
 use super::{Cluster, StandbyArgs, refused};
 use crate::backup::meter::Meter;
 use crate::backup::signal::until_stopped;
+use crate::capture::Loss;
 use crate::capture::{Capture, Collected, INTERVAL, Purpose};
 use crate::loader::Destination;
 use crate::{human, note, say, time};
@@ -24,6 +29,7 @@ pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyAr
     let destination = Destination::connect(&standby.target).await?;
     check_fit(standby, &source.sources, has_no_modes(&destination).await?).map_err(refused)?;
     let mut slots = Slots::new(&destination);
+    let accepts = |note: &Note| args.accept_loss.as_deref() == Some(&loss::code(note));
     let head = loop {
         let head = slots.head().await?;
         match &head.note {
@@ -32,8 +38,11 @@ pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyAr
                 "{} has been promoted. Nothing was written. Use --replace --force to delete its keys",
                 standby.target.node
             ),
+            Some(note) if accepts(note) => {}
+            // Its own source, perhaps with another id. The writer decides, and notes that for `--status`.
+            Some(note) if is_followed(note, source) => {}
             _ if args.replace => {}
-            Some(note) if note.source != source.sources.id => {
+            Some(note) if !source.sources.continues(&note.source) => {
                 bail!(
                     "{} is the standby of another cluster. Nothing was written. Use --replace to delete its keys",
                     standby.target.node
@@ -46,6 +55,7 @@ pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyAr
             break head;
         }
     };
+    let keeps_keys = head.note.as_ref().is_some_and(|note| is_followed(note, source) && !accepts(note));
     let (fence, mut watcher) = (head.fence, Slots::new(&destination));
     let superseded = async {
         loop {
@@ -57,7 +67,7 @@ pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyAr
     };
     let work = async {
         tokio::select! {
-            result = write(slots, head, standby, source) => result,
+            result = write(slots, head, (standby, source), keeps_keys) => result,
             result = superseded => result,
         }
     };
@@ -68,7 +78,7 @@ pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyAr
                 false => bail!("another process writes to this standby, or it has lost its data"),
             }
         }
-        Err(error) if error.is::<Refusal>() => {
+        Err(error) if error.downcast_ref() == Some(&Refusal::Diverged) => {
             bail!("{error}. Start this command again, and it copies all keys")
         }
         stopped => stopped?,
@@ -89,14 +99,45 @@ async fn is_promoted(slots: &mut Slots, fence: u64) -> Result<bool> {
     }
 }
 
-async fn write(slots: Slots, head: Head, standby: &Cluster, source: &Cluster) -> Result<()> {
+/// Whether the standby has keys of this source, or of what was at its address.
+fn is_followed(note: &Note, source: &Cluster) -> bool {
+    let is_same = source.sources.continues(&note.source)
+        || note.addresses.iter().any(|known| known == source.target.node.as_str());
+    is_same && !note.is_promoted && !note.positions.is_empty()
+}
+
+async fn write(
+    slots: Slots,
+    head: Head,
+    (standby, source): (&Cluster, &Cluster),
+    keeps_keys: bool,
+) -> Result<()> {
     let mut writer = Writer::take_over(slots, head, &standby.sources).await?;
-    let after = writer.after().filter(|(id, _)| *id == source.sources.id && !writer.note.is_promoted);
-    let (is_new, (from, to)) = (after.is_none(), (&source.target.node, &standby.target.node));
-    let mut capture = Capture::open(&source.target, Purpose::Standby, after, 0).await?;
-    if is_new {
-        say(format!("copying all keys from {from} to {to}"));
+    let Err(error) = keep_up(&mut writer, (standby, source), keeps_keys).await;
+    let why = match error.downcast_ref() {
+        Some(FeedError::OtherSource(_)) if !writer.note.positions.is_empty() => loss::OTHER_SOURCE.into(),
+        _ if error.is::<Loss>() => error.to_string(),
+        _ => return Err(error),
+    };
+    let refusal = loss::refusal(&why, &writer.note, standby);
+    writer.note.stopped = Some(why);
+    writer.commit().await.and(Err(refusal))
+}
+
+async fn keep_up(
+    writer: &mut Writer,
+    (standby, source): (&Cluster, &Cluster),
+    keeps_keys: bool,
+) -> Result<Infallible> {
+    let (from, to) = (&source.target.node, &standby.target.node);
+    if !keeps_keys {
         writer.note = Note { source: source.sources.id.clone(), ..Note::default() };
+    } else if !source.sources.continues(&writer.note.source) {
+        bail!(FeedError::OtherSource(from.to_string()));
+    }
+    let mut capture = writer.capture(source, Purpose::Standby).await?;
+    if writer.after().is_none() {
+        say(format!("copying all keys from {from} to {to}"));
         writer.commit().await?;
         writer.slots.close().await?;
     }
@@ -110,7 +151,7 @@ async fn write(slots: Slots, head: Head, standby: &Cluster, source: &Cluster) ->
             .filter(|node| !node.is_empty());
         writer.note.addresses = [from.as_str().to_owned()].into_iter().chain(members.cloned()).collect();
         capture.sources().map(|sources| check_fit(standby, sources, false)).transpose()?;
-        let unix_ms = advance(&mut writer, &mut capture, due).await?;
+        let unix_ms = advance(writer, &mut capture, due).await?;
         due = (due + INTERVAL).max(Instant::now());
         if !std::mem::replace(&mut has_said, true) {
             say(format!("{to} follows {from}, and holds the moment {}", time::show(unix_ms)));
@@ -128,10 +169,10 @@ pub(super) async fn advance(writer: &mut Writer, capture: &mut Capture, earliest
         };
         let moment = capture.next_moment(&mut changes, earliest, show).await?;
         drop(meter);
-        if writer.apply(&changes, &moment).await? {
-            return Ok(moment.unix_ms);
+        match writer.apply(&changes, &moment).await? {
+            Applied::Moment => return Ok(moment.unix_ms),
+            Applied::NeedsCopy(why) => note(format!("{why}, so all keys are copied again")),
         }
-        note("a database of the source has changed its mode, so all keys are copied again");
         capture.start_over();
     }
 }

@@ -1,6 +1,7 @@
 //! `standby`: keeps a second cluster at a recent moment of the first, and promotes it. See `docs/operate/standby.md`.
 
 mod follow;
+mod loss;
 mod promote;
 mod slots;
 mod writer;
@@ -28,7 +29,7 @@ Examples:
   cluster-admin --node 10.1.0.1:6379 standby --promote --stop-source   a planned switch, which loses nothing
 
 --node, --password and the TLS options without `from` are for the standby. Run the command close to it.
-A standby serves reads and refuses writes. --status exits with 3 unless it holds a whole moment.";
+A standby serves reads and refuses writes. --status exits with 3 unless it holds a whole moment and gets new ones.";
 
 /// `standby`.
 #[derive(Debug, Args)]
@@ -42,6 +43,9 @@ pub struct StandbyArgs {
     #[arg(long, conflicts_with_all = ["promote", "status"])]
     replace: bool,
 
+    /// After the source has lost data: delete the standby's keys, and copy the source as it is. The refusal names the code
+    #[arg(long, value_name = "CODE", conflicts_with_all = ["promote", "status"])]
+    accept_loss: Option<String>,
     /// Open the standby for writes, after the last changes that the source can still give
     #[arg(long)]
     promote: bool,
@@ -58,6 +62,9 @@ pub struct StandbyArgs {
     #[arg(long, conflicts_with_all = ["from", "promote"])]
     status: bool,
 
+    /// With --status: a standby whose moment is older than this, and gets no new one, has stalled
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = time::parse_duration)]
+    max_age: Duration,
     /// Print the report of --promote or --status as JSON
     #[arg(long)]
     json: bool,
@@ -90,6 +97,8 @@ struct Report {
     moment: Option<String>,
     /// By this machine's clock.
     age_seconds: Option<f64>,
+    /// Why it gets no new moments.
+    problem: Option<String>,
 }
 
 /// `cluster-admin standby`.
@@ -126,6 +135,12 @@ pub async fn run(target: &Target, args: &StandbyArgs) -> Result<Verdict> {
         ),
     };
     format.text(line);
+    let problem = match &note {
+        Some(note) if !note.is_promoted => problem_of(&standby, note, args.max_age).await?,
+        _ => None,
+    };
+    problem.iter().for_each(|problem| format.text(format!("STALLED: {problem}")));
+    let is_following = state == "standby" && problem.is_none();
     let source = note.and_then(|note| note.addresses.into_iter().next());
     format.json(&Report {
         state,
@@ -133,8 +148,31 @@ pub async fn run(target: &Target, args: &StandbyArgs) -> Result<Verdict> {
         moment_ms,
         moment,
         age_seconds: age.map(|age| age.as_secs_f64()),
+        problem,
     })?;
-    Ok(if args.promote || state == "standby" { Verdict::Good } else { Verdict::Bad })
+    Ok(if args.promote || is_following { Verdict::Good } else { Verdict::Bad })
+}
+
+async fn problem_of(standby: &Cluster, note: &Note, max_age: Duration) -> Result<Option<String>> {
+    if let Some(why) = &note.stopped {
+        return Ok(Some(loss::refusal(why, note, standby).to_string()));
+    }
+    // A source that was stopped for a switch follows nothing.
+    let Some((moment_ms, from)) = note.moment_ms.zip(note.addresses.first()) else { return Ok(None) };
+    if Duration::from_millis(unix_ms().abs_diff(moment_ms)) <= max_age {
+        return Ok(None);
+    }
+    // The clocks may differ.
+    tokio::time::sleep(2 * crate::capture::INTERVAL).await;
+    let later = Slots::new(&Destination::connect(&standby.target).await?)
+        .head()
+        .await?
+        .note
+        .and_then(|note| note.moment_ms);
+    let command = format!("cluster-admin --node {} standby --from {from}", standby.target.node);
+    Ok(later
+        .is_none_or(|later| later == moment_ms)
+        .then(|| format!("it gets no new moments. Check that `{command}` runs, and read its output")))
 }
 
 fn refused(error: anyhow::Error) -> anyhow::Error {

@@ -17,6 +17,8 @@ pub(super) enum Refusal {
     Superseded,
     #[error("the standby has lost changes")]
     Diverged,
+    #[error("the standby is out of memory. Raise its maxmemory to that of the source plus 64 MiB")]
+    Full,
 }
 
 /// What a standby holds once its published batch is settled.
@@ -28,10 +30,16 @@ pub(super) struct Note {
     pub(super) addresses: Vec<String>,
     /// `None` while it holds no whole moment.
     pub(super) moment_ms: Option<u64>,
-    /// Where the source's feed goes on.
+    /// Where the source's feed goes on. Without a whole moment: the latest one that some slots have.
     pub(super) positions: String,
     /// The wrapping sum of the slots' last batches. It shows whether one has been lost.
     pub(super) applied_sum: u64,
+    /// Why it has stopped following, until its next moment.
+    #[serde(default)]
+    pub(super) stopped: Option<String>,
+    /// If it was promoted with all writes of its source: the batch that has stopped the source.
+    #[serde(default)]
+    pub(super) switched_at: Option<u64>,
 }
 
 pub(super) struct Head {
@@ -139,6 +147,7 @@ impl Slots {
             None => Ok(outcomes),
             Some(text) if text.starts_with("SUPERSEDED") => Err(Refusal::Superseded.into()),
             Some(text) if text.starts_with("DIVERGED") => Err(Refusal::Diverged.into()),
+            Some(text) if text.starts_with("OOM") => Err(anyhow!("{text}").context(Refusal::Full)),
             Some(text) => Err(anyhow!("a node refuses CAROUSEL STANDBY: {text}")),
         }
     }

@@ -8,12 +8,16 @@ use carousel_commands::{Effect, EffectsBuf, append_payload};
 use carousel_protocol::feed::{Positions, Sources};
 use carousel_protocol::{Database, SlotId};
 
+use super::Cluster;
 use super::slots::{Head, Note, Refusal, Slots};
-use crate::capture::{Collected, Moment};
+use crate::capture::{Capture, Collected, Moment, Purpose};
 use crate::loader::Destination;
 
 /// The nodes hold a batch in memory besides their keys. More changes take several batches, with no whole moment between.
 const BATCH_BYTES_MAX: usize = 64 << 20;
+/// Batches once the moment is broken anyway, and once such a batch has not fitted.
+const LATER_BATCH_BYTES: usize = 8 << 20;
+const BATCH_BYTES_MIN: usize = 512 << 10;
 const PART_BYTES_MAX: usize = 512 << 10;
 /// Staged parts are sent when they have this many bytes.
 const SENT_BYTES_MAX: usize = 4 << 20;
@@ -24,6 +28,20 @@ pub(super) const NEEDS_CLUSTER: &str = "the source has unsharded databases, so t
 pub(super) async fn has_no_modes(standby: &Destination) -> Result<bool> {
     let is_refused = |reply: Reply| reply.as_error().is_some_and(|text| text.contains("in no cluster"));
     Ok(standby.is_lone() && is_refused(standby.call(&[b"CAROUSEL", b"DATABASE"]).await?))
+}
+
+/// What [`Writer::apply`] has reached.
+pub(super) enum Applied {
+    Moment,
+    /// All keys must be copied again, for this reason.
+    NeedsCopy(&'static str),
+}
+
+/// The first block of the changes that is not applied yet.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    slot: usize,
+    block: usize,
 }
 
 /// The only process that changes a standby, until another one sets the fence.
@@ -72,6 +90,17 @@ impl Writer {
         Some((self.note.source.clone(), positions?))
     }
 
+    /// Reads the source from where the standby stands.
+    ///
+    /// # Errors
+    /// As [`Capture::open`] and [`Capture::check`].
+    pub(super) async fn capture(&self, source: &Cluster, purpose: Purpose) -> Result<Capture> {
+        let mut capture = Capture::open(&source.target, purpose, self.after(), 0).await?;
+        capture.held = Positions::from_text(&self.note.positions).filter(Positions::has_all);
+        capture.check().await?;
+        Ok(capture)
+    }
+
     /// Applies what is staged, and stores [`Self::note`].
     pub(super) async fn commit(&mut self) -> Result<()> {
         self.slots.send().await?;
@@ -87,25 +116,15 @@ impl Writer {
         Ok(())
     }
 
-    /// Applies the changes that lead to a moment. Returns false if all keys must be copied again instead.
-    pub(super) async fn apply(&mut self, changes: &Collected, moment: &Moment) -> Result<bool> {
+    /// Applies the changes that lead to a moment.
+    pub(super) async fn apply(&mut self, changes: &Collected, moment: &Moment) -> Result<Applied> {
         let definitions = &moment.definitions;
-        if definitions.homes != self.homes && !self.change_modes(&definitions.homes).await? {
-            return Ok(false);
+        if definitions.homes != self.homes && !self.change_modes(moment).await? {
+            return Ok(Applied::NeedsCopy("a database of the source has changed its mode"));
         }
-        for slot in SlotId::all() {
-            let mut share = vec![u8::from(changes.is_reset(slot))];
-            for block in changes.blocks(slot) {
-                if self.staged_bytes + share.len() >= BATCH_BYTES_MAX {
-                    self.stage(slot, &std::mem::replace(&mut share, vec![0])).await?;
-                    self.commit_part().await?;
-                }
-                append_payload(&mut share, &block?);
-            }
-            self.stage(slot, &share).await?;
+        if !self.apply_keys(changes, moment).await? {
+            return Ok(Applied::NeedsCopy("the standby has no room for the changes beside its keys"));
         }
-        (self.note.moment_ms, self.note.positions) = (Some(moment.unix_ms), moment.positions.to_text());
-        self.commit().await?;
         if self.slots.destination.call(&[b"FUNCTION", b"DUMP"]).await?.as_bytes()
             != Some(&definitions.libraries)
         {
@@ -113,12 +132,83 @@ impl Writer {
                 .await?;
         }
         self.slots.destination.set_indexes(&definitions.indexes, false).await?;
-        Ok(true)
+        Ok(Applied::Moment)
     }
 
-    /// Commits a batch after which the standby holds no whole moment.
-    async fn commit_part(&mut self) -> Result<()> {
-        (self.note.moment_ms, self.note.positions) = (None, String::new());
+    /// Uses smaller batches while the standby is out of memory. Returns false if only a copy of all slots can fit.
+    async fn apply_keys(&mut self, changes: &Collected, moment: &Moment) -> Result<bool> {
+        let (mut next, mut bytes_max, mut has_emptied) = (Progress::default(), BATCH_BYTES_MAX, false);
+        loop {
+            let error = match self.stage_batch(changes, next, bytes_max).await {
+                Ok(None) => return self.commit_towards(moment, Some(moment.unix_ms)).await.map(|()| true),
+                Ok(Some(rest)) => {
+                    self.commit_towards(moment, None).await?;
+                    (next, bytes_max) = (rest, bytes_max.min(LATER_BATCH_BYTES));
+                    continue;
+                }
+                Err(error) if error.downcast_ref() == Some(&Refusal::Full) => error,
+                Err(error) => return Err(error),
+            };
+            // A standby without any spare memory is too small. It must not give up its moment for an attempt that will fail.
+            let is_too_small = self.note.moment_ms.is_some() && self.staged_bytes < 2 * SENT_BYTES_MAX;
+            self.drop_staged().await?;
+            if is_too_small {
+                return Err(error);
+            } else if bytes_max > BATCH_BYTES_MIN {
+                bytes_max = if bytes_max > LATER_BATCH_BYTES { LATER_BATCH_BYTES } else { BATCH_BYTES_MIN };
+            } else if !std::mem::replace(&mut has_emptied, true) {
+                // The old keys of the later slots and the new keys of the earlier ones may be more than the source ever had.
+                for slot in SlotId::all()
+                    .skip(next.slot + usize::from(next.block > 0))
+                    .filter(|slot| changes.is_reset(*slot))
+                {
+                    self.stage(slot, &[1]).await?;
+                }
+                self.commit_towards(moment, None).await?;
+                bytes_max = LATER_BATCH_BYTES;
+            } else {
+                return if SlotId::all().all(|slot| changes.is_reset(slot)) { Err(error) } else { Ok(false) };
+            }
+        }
+    }
+
+    /// Stages about `bytes_max` of the changes. Returns where the rest begins.
+    async fn stage_batch(
+        &mut self,
+        changes: &Collected,
+        from: Progress,
+        bytes_max: usize,
+    ) -> Result<Option<Progress>> {
+        let mut rest = None;
+        for slot in SlotId::all().skip(from.slot) {
+            let first = if slot.index() == from.slot { from.block } else { 0 };
+            let mut share = vec![0];
+            for (block, bytes) in (first..).zip(changes.blocks_from(slot, first)) {
+                if self.staged_bytes + share.len() >= bytes_max {
+                    rest = Some(Progress { slot: slot.index(), block });
+                    break;
+                }
+                append_payload(&mut share, &bytes?);
+            }
+            share[0] =
+                u8::from(changes.is_reset(slot) && first == 0 && rest.is_none_or(|rest| rest.block > 0));
+            self.stage(slot, &share).await?;
+            if rest.is_some() {
+                break;
+            }
+        }
+        self.slots.send().await.map(|_| rest)
+    }
+
+    async fn drop_staged(&mut self) -> Result<()> {
+        (self.batch, self.staged_bytes) = (self.batch + 1, 0);
+        self.slots.settle(self.staged.drain(..), 0, self.batch).await.map(drop)
+    }
+
+    /// Commits a batch of the changes that lead to a moment. Only the last one has its time.
+    async fn commit_towards(&mut self, moment: &Moment, moment_ms: Option<u64>) -> Result<()> {
+        let (source, positions) = (moment.source.clone(), moment.positions.to_text());
+        self.note = Note { source, positions, moment_ms, stopped: None, ..std::mem::take(&mut self.note) };
         self.commit().await
     }
 
@@ -140,7 +230,8 @@ impl Writer {
     }
 
     /// Gives the databases the source's modes and slots. Returns false if one had to be emptied for that.
-    async fn change_modes(&mut self, homes: &BTreeMap<u16, SlotId>) -> Result<bool> {
+    async fn change_modes(&mut self, moment: &Moment) -> Result<bool> {
+        let homes = &moment.definitions.homes;
         if has_no_modes(&self.slots.destination).await? {
             bail!(NEEDS_CLUSTER);
         }
@@ -167,7 +258,7 @@ impl Writer {
         if share == [0] {
             self.commit().await?
         } else {
-            self.commit_part().await?
+            self.commit_towards(moment, None).await?
         }
         let sharded =
             self.homes.keys().filter(|number| !homes.contains_key(number)).map(u16::to_string).collect();

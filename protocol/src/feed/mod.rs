@@ -92,12 +92,25 @@ pub fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
 pub struct Sources {
     /// The id of the cluster, or of the lone node.
     pub id: String,
+    /// The ids of the lone nodes that have become this cluster.
+    #[serde(default)]
+    pub former_ids: Vec<String>,
+    /// All nodes can say whether a position is part of their history.
+    #[serde(default)]
+    pub has_checks: bool,
     /// The members, with their numbers of shards. A lone node has an empty address.
     pub nodes: BTreeMap<String, u16>,
     /// The setting `databases`.
     pub databases: u16,
     /// The slot of each unsharded database.
     pub homes: BTreeMap<u16, SlotId>,
+}
+
+impl Sources {
+    /// Whether this is the source with that id, or what has become of it.
+    pub fn continues(&self, id: &str) -> bool {
+        self.id == id || self.former_ids.iter().any(|former| former == id)
+    }
 }
 
 /// The reply of `CAROUSEL CUT`: one moment of all slots.

@@ -116,7 +116,7 @@ impl Sequencer {
         state.head = state.head.max(head);
     }
 
-    /// The slot's primary stands at `head`, before the reader: the reader has followed another history.
+    /// The slot's primary stands at `head`, and the reader has followed another history.
     pub fn restart(&mut self, slot: SlotId, head: Position) {
         let state = &mut self.slots[slot.index()];
         (state.position, state.head) = (Some(head), head);

@@ -73,13 +73,21 @@ impl Control {
             None => [(String::new(), self.shards.len() as u16)].into(),
         };
         let (id, homes) = (state.cluster_id.unwrap_or(self.me).to_string(), state.databases.homes.clone());
-        Ok(Sources { id, nodes, databases: self.view.settings().databases, homes })
+        let (former_ids, has_checks) =
+            (state.former_ids.iter().map(NodeId::to_string).collect(), state.supports(Feature::Timelines));
+        Ok(Sources { id, former_ids, has_checks, nodes, databases: self.view.settings().databases, homes })
     }
 
     /// `reached` is the last moment that the caller has stored, for the metrics.
     pub(super) async fn cut(&self, reached: Option<(Follower, u64)>) -> Result<Cut, String> {
         if let Some((follower, unix_ms)) = reached {
-            self.view.followed_unix_ms[follower as usize].fetch_max(unix_ms, Ordering::Relaxed);
+            // A moment in the future is from a clock that has been corrected since.
+            let later = |known: u64| (unix_ms > known || known > now().unix_ms).then_some(unix_ms);
+            let _ = self.view.followed_unix_ms[follower as usize].fetch_update(
+                Ordering::Relaxed,
+                Ordering::Relaxed,
+                later,
+            );
         }
         let mut why = String::new();
         for patience_ms in PATIENCE_MS {

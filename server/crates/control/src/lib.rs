@@ -33,6 +33,7 @@ mod inspect;
 mod join;
 pub mod load;
 mod loading;
+mod lone_history;
 mod meet;
 mod monitor;
 mod moves;

@@ -185,6 +185,7 @@ pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk
     // A member whose memory of the cluster is gone waits as well: its copies are not a lone node's to serve.
     let has_begun = group.has_begun().await;
     let was_member = has_begun || found.holds_copies || found.dir().was_members();
+    crate::lone_history::load(&found, &shards, !was_member).await;
     found.was_joining = group.is_invited();
     if was_member && view.settings().client_port() == 0 {
         let reason = "a member of a cluster needs a TCP port. Set port".into();

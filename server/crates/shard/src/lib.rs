@@ -195,6 +195,7 @@ pub struct Shard {
     pub(crate) slot_reads: backup::SlotReads,
     /// Committed records, while a reader wants them.
     feed: Option<Box<feed::Feed>>,
+    lone_feeds: feed::LoneFeeds,
     pub(crate) cut: feed::cut::Cutting,
     /// Whether reads leave keys whose time has come, apart from a cut.
     keeps_due: bool,
@@ -338,6 +339,7 @@ impl Shard {
             checkpoint: None,
             slot_reads: backup::SlotReads::default(),
             feed: None,
+            lone_feeds: Default::default(),
             cut: Default::default(),
             keeps_due: false,
             counters: Counters::default(),

@@ -159,10 +159,13 @@ impl Shard {
         for slot in self.tables.slots() {
             let state = self.slot(slot);
             let Some(replication) = state.replication.as_ref() else {
-                self.dump_keys(slot, &mut |effects| {
-                    let kind = RecordKind::Effects;
-                    write(RecordHeader { kind, slot, epoch: Epoch(0), seq: state.last_seq }, effects);
-                });
+                let header =
+                    RecordHeader { kind: RecordKind::Effects, slot, epoch: Epoch(0), seq: state.last_seq };
+                self.dump_keys(slot, &mut |effects| write(header, effects));
+                if state.last_seq > Seq(0) && self.tables.is_empty(slot) {
+                    // Readers of the feed would take a lower seq for a loss.
+                    write(header, &[]);
+                }
                 continue;
             };
             let header = |kind, epoch, seq| RecordHeader { kind, slot, epoch, seq };

@@ -821,7 +821,7 @@ fn check_version<S: Storage>(storage: &S, path: &Path) -> Result<(), DataDirErro
 
 /// Earlier versions and copies leave the modes to the umask. The directory itself may hold other files, so its mode stays.
 fn restrict_own_files<S: Storage>(storage: &S, path: &Path) -> io::Result<()> {
-    const FILES: [&str; 9] = [
+    const FILES: [&str; 10] = [
         LOCK_FILE,
         VERSION_FILE,
         NODE_ID_FILE,
@@ -830,6 +830,7 @@ fn restrict_own_files<S: Storage>(storage: &S, path: &Path) -> io::Result<()> {
         REGISTRATION_FILE,
         CONFIG_DIR,
         crate::hash_seed::FILE,
+        crate::starts::FILE,
         crate::set_aside::DIR,
     ];
     let is_generation =

@@ -87,6 +87,9 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
             state.users.founders = state.members.keys().copied().collect();
             state.hash_seed = Some(*hash_seed);
             state.raise_peer_version(*peer_version);
+            if state.supports(super::Feature::Timelines) {
+                state.former_ids = slots.iter().map(SlotRun::primary).collect();
+            }
         }),
         &ConfigCommand::RaisePeerVersion(version) => check_created(state).map(|()| {
             state.raise_peer_version(version);
@@ -233,6 +236,9 @@ fn register(
     member.incarnation = member.incarnation.next();
     member.spec = spec.clone();
     let incarnation = member.incarnation;
+    if state.supports(super::Feature::Timelines) {
+        state.timelines.begin(state.last_epoch.next(), spec.process, &state.slots);
+    }
     state.health.entry(spec.id).and_modify(failover::Health::restart);
     let runs = state.slots.runs().iter().cloned().map(|mut run| {
         run.recovering |= run.primary() == spec.id;

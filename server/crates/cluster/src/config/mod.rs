@@ -19,6 +19,7 @@ mod slot_table;
 mod state;
 #[cfg(test)]
 pub(crate) mod testing;
+mod timelines;
 mod tls_ports;
 mod users;
 mod version;
@@ -38,5 +39,6 @@ pub use slot_table::{SlotRange, SlotTable};
 pub use state::{
     ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, PlanState, SlotChange,
 };
+pub use timelines::Timelines;
 pub use users::{StoredUser, UserChange, UserEdits, Users};
 pub use version::{Feature, NeedsUpgrade, PEER_VERSION, PEER_VERSION_MIN};

@@ -82,6 +82,10 @@ pub struct ClusterState {
     pub indexes: Indexes,
     /// The primaries that even out a failover. They hold until a failed node is active again.
     pub stand_ins: SlotTable<NodeId>,
+    /// How the feed names epochs.
+    pub timelines: super::Timelines,
+    /// The lone nodes whose data the cluster continues: the one that brought its keys, or else all that had slots at first.
+    pub former_ids: BTreeSet<NodeId>,
 }
 
 /// What a node says of itself when it joins and whenever its process starts.

@@ -55,6 +55,8 @@ pub enum Feature {
     Healing,
     /// Connections that the replication links of several shards share.
     Lanes,
+    /// Names of epochs in the feed that a rollback does not use again.
+    Timelines,
 }
 
 impl Feature {
@@ -74,7 +76,7 @@ impl Feature {
             | Self::Extensions
             | Self::Search
             | Self::Balance => 5,
-            Self::Relay | Self::Healing | Self::Lanes => 6,
+            Self::Relay | Self::Healing | Self::Lanes | Self::Timelines => 6,
         }
     }
 
@@ -96,6 +98,7 @@ impl Feature {
             Self::Feed => "Feeds, cuts and standbys",
             Self::Search => "Search indexes",
             Self::Lanes => "Shared connections",
+            Self::Timelines => "Timelines",
             Self::Relay => "Relayed batches",
             Self::Healing => "Repairs of damaged files",
             Self::Balance => "Reports of load and size",

@@ -5,6 +5,7 @@
 
 mod backlog;
 pub mod cut;
+mod history;
 mod request;
 mod standby;
 #[cfg(test)]
@@ -17,6 +18,8 @@ use carousel_protocol::feed::Entry;
 use carousel_protocol::{Epoch, Position, Seq, SlotId};
 
 use self::backlog::Backlog;
+pub(crate) use self::history::LoneFeeds;
+pub use self::history::LoneHistory;
 pub use self::request::{FeedPage, FeedQuery};
 use crate::{CommitWait, CommitWaitState, Shard};
 
@@ -27,9 +30,10 @@ const PENDING_BYTES_KEPT: usize = 1 << 20;
 
 /// The feed of a shard that has readers.
 pub(crate) struct Feed {
-    /// Names this backlog: the Unix time of its start, in microseconds. A lone node's records have it as their epoch,
-    /// because nothing says whether they continue those of an earlier process.
+    /// Names this backlog: the Unix time of its start, in microseconds.
     run: u64,
+    /// The epoch of a lone node's records.
+    lone_epoch: Epoch,
     /// When it ends, unless a reader asks for more.
     until_ns: u64,
     backlog: Backlog,
@@ -48,7 +52,16 @@ impl Shard {
     pub fn keep_feed(&mut self, now: Now, keep_ns: u64) {
         let feed = self.feed.get_or_insert_with(|| {
             let (run, backlog) = (now.unix_us(), Backlog::default());
-            Box::new(Feed { run, until_ns: 0, backlog, pending_bytes: Vec::new(), pending: Vec::new() })
+            self.lone_feeds.count += 1;
+            let lone_epoch = self.lone_feeds.history.epoch(self.lone_feeds.count).unwrap_or(Epoch(run));
+            Box::new(Feed {
+                run,
+                lone_epoch,
+                until_ns: 0,
+                backlog,
+                pending_bytes: Vec::new(),
+                pending: Vec::new(),
+            })
         });
         feed.until_ns = feed.until_ns.max(now.mono_ns.saturating_add(keep_ns));
         self.refresh_recording();
@@ -73,17 +86,34 @@ impl Shard {
 
     /// The position of a slot's record, as the feed names it.
     pub(crate) fn feed_position(&self, index: usize, seq: Seq) -> Position {
+        Position { epoch: self.name_of(self.backlog_position(index, seq).epoch), seq }
+    }
+
+    fn name_of(&self, epoch: Epoch) -> Epoch {
+        self.cluster().map_or(epoch, |state| state.timelines.name(epoch))
+    }
+
+    /// An entry of the backlog as the feed names it. `None` for a copy whose epoch this shard's map does not have yet.
+    #[inline]
+    fn named<'a>(&self, entry: Entry<&'a [u8]>) -> Option<Entry<&'a [u8]>> {
+        let is_early =
+            entry.is_copy && self.cluster().is_some_and(|state| entry.position.epoch > state.last_epoch);
+        let position = Position { epoch: self.name_of(entry.position.epoch), ..entry.position };
+        (!is_early).then(|| Entry { position, previous_epoch: self.name_of(entry.previous_epoch), ..entry })
+    }
+
+    fn backlog_position(&self, index: usize, seq: Seq) -> Position {
         let epoch = match (&self.slots[index].replication, &self.feed) {
             (Some(replication), _) => replication.history.epoch_at(seq),
-            (None, feed) => Epoch(feed.as_ref().map_or(0, |feed| feed.run)),
+            (None, feed) => feed.as_ref().map_or(Epoch(0), |feed| feed.lone_epoch),
         };
         Position { epoch, seq }
     }
 
     fn feed_entry<'a>(&self, slot: SlotId, seq: Seq, is_copy: bool, payload: &'a [u8]) -> Entry<&'a [u8]> {
         let index = self.index(slot);
-        let previous_epoch = self.feed_position(index, Seq(seq.0 - 1)).epoch;
-        Entry { slot, position: self.feed_position(index, seq), previous_epoch, is_copy, payload }
+        let previous_epoch = self.backlog_position(index, Seq(seq.0 - 1)).epoch;
+        Entry { slot, position: self.backlog_position(index, seq), previous_epoch, is_copy, payload }
     }
 
     /// Takes a record of a slot that is led here. It is committed when `commit` is.

@@ -29,6 +29,8 @@ pub struct FeedQuery<'a> {
     pub after: Option<Positions>,
     /// Also the entries that the shard has as a replica.
     pub with_copies: bool,
+    /// Reading begins at the end, so that it only checks `after`.
+    pub is_check: bool,
     /// The changes of the keys that match this pattern, instead of effects.
     pub pattern: Option<&'a [u8]>,
 }
@@ -46,8 +48,10 @@ pub struct FeedPage {
     pub entries: Vec<u8>,
     /// At the end of a read that has `after` or no `from`: how far the slots that are led here have committed.
     pub heads: Positions,
-    /// Likewise, the heads of the slots whose position in `after` is beyond their last record.
+    /// Likewise, the heads of the slots whose records do not lead on from their position in `after`.
     pub restarts: Positions,
+    /// Likewise, the positions in `after` that are not part of this source's history.
+    pub lost: Positions,
 }
 
 impl<'a> FeedQuery<'a> {
@@ -60,6 +64,7 @@ impl<'a> FeedQuery<'a> {
                 b"FROM" => query.from = Some((number(words.next())?, number(words.next())?)),
                 b"AFTER" => query.after = Some(Positions::decode(words.next()?)?),
                 b"COPIES" => query.with_copies = true,
+                b"CHECK" => query.is_check = true,
                 b"CHANGES" => query.pattern = Some(words.next()?),
                 _ => return None,
             }
@@ -85,7 +90,7 @@ impl Shard {
         let members = self.cluster().map_or(0, |state| {
             state.members.values().fold(0_u32, |sum, member| sum.wrapping_add(member.spec.process as u32))
         });
-        reply.array(8);
+        reply.array(9);
         reply.bulk(
             self.cluster()
                 .and_then(|state| state.cluster_id)
@@ -96,7 +101,7 @@ impl Shard {
         for number in [members.into(), page.run, page.offset, page.is_at_end.into()] {
             reply.integer(number as i64);
         }
-        for bytes in [page.heads.encode(), page.restarts.encode(), page.entries] {
+        for bytes in [page.heads.encode(), page.restarts.encode(), page.entries, page.lost.encode()] {
             reply.bulk(&bytes);
         }
         Ok(())
@@ -120,8 +125,8 @@ impl Shard {
         let feed = self.feed.as_deref().expect("it has been started");
         let offset = match (query.from, &query.after) {
             (Some((run, offset)), _) => Some(offset).filter(|_| run == feed.run)?,
-            (None, Some(_)) => feed.backlog.start(),
-            (None, None) => feed.backlog.end(),
+            (None, Some(_)) if !query.is_check => feed.backlog.start(),
+            (None, _) => feed.backlog.end(),
         };
         let (mut page, mut cost, mut changes) =
             (FeedPage { run: feed.run, offset, ..FeedPage::default() }, 0, Vec::new());
@@ -137,13 +142,14 @@ impl Shard {
             let entry = Entry::take(&mut rest)?;
             let encoded = &before[..before.len() - rest.len()];
             (page.offset, cost) = (page.offset + encoded.len() as u64, cost + encoded.len());
+            let Some(entry) = self.named(entry) else { continue };
             let is_new =
                 |after: &Positions| after.get(entry.slot).is_some_and(|after| entry.position > after);
             if entry.is_copy && !query.with_copies || !query.after.as_ref().is_none_or(is_new) {
                 continue;
             }
             let Some(pattern) = query.pattern else {
-                page.entries.extend_from_slice(encoded);
+                entry.encode(&mut page.entries);
                 continue;
             };
             changes.clear();
@@ -154,6 +160,10 @@ impl Shard {
         page.is_at_end = page.offset == feed.backlog.end();
         if page.is_at_end && (query.after.is_some() || query.from.is_none()) {
             self.add_heads(now, query.after.as_ref(), &mut page);
+            if query.is_check && !self.has_lease(now) {
+                // The reader takes a slot with a head as checked.
+                page.heads = Positions::default();
+            }
         }
         Some(page)
     }
@@ -164,16 +174,18 @@ impl Shard {
             .pending
             .iter()
             .rev()
-            .filter_map(|one| Entry::take(&mut &feed.pending_bytes[one.place.clone()]));
+            .filter_map(|one| self.named(Entry::take(&mut &feed.pending_bytes[one.place.clone()])?));
         // The first pending entry of each slot is inserted last.
         let mut committed = BTreeMap::new();
         pending.for_each(|entry| _ = committed.insert(entry.slot, entry.previous()));
+        page.lost = after.map(|after| self.lost_positions(after, self.has_lease(now))).unwrap_or_default();
         let (mut heads, mut restarts) = (Vec::new(), Vec::new());
         for (index, slot) in self.tables.slots().enumerate().filter(|(_, slot)| self.leads(*slot)) {
             let last = self.feed_position(index, self.slots[index].last_seq);
             let head = committed.get(&slot).copied().unwrap_or(last);
             // Without a lease, a successor may have written what the reader has.
-            let is_foreign = after.and_then(|after| after.get(slot)) > Some(last) && self.has_lease(now);
+            let is_foreign = after.and_then(|after| after.get(slot)) > Some(last) && self.has_lease(now)
+                || page.lost.get(slot).is_some();
             if is_foreign { &mut restarts } else { &mut heads }.push((slot, head));
         }
         (page.heads, page.restarts) = (heads.into_iter().collect(), restarts.into_iter().collect());

@@ -25,6 +25,8 @@ use crate::{Refusal, Shard};
 const SUPERSEDED: &str = "SUPERSEDED Another process writes to this standby, or it has been promoted";
 const DIVERGED: &str = "DIVERGED The slot has lost changes that it had applied";
 
+const UNBLOCKED: &str =
+    "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 /// Log space for the items of a request.
 const ITEMS_LOG_BYTES: usize = 4096;
 const WRITER_BITS: u32 = 32;
@@ -103,6 +105,7 @@ impl Shard {
             (b"CLOSE", 0, mark) => {
                 if mark.is_none() {
                     self.write_item(slot, MARK, &Mark::default());
+                    self.release_waiters_of(slot);
                 }
                 reply.ok();
             }
@@ -130,6 +133,14 @@ impl Shard {
         Ok(())
     }
 
+    /// Blocked clients would otherwise never look for the server that takes the writes now.
+    fn release_waiters_of(&mut self, slot: SlotId) {
+        if self.awaited_slots().any(|awaited| awaited == slot) {
+            self.fail_waiters(|request| request.slots().contains(&slot).then(|| refusal(UNBLOCKED)));
+            self.turn.news = true;
+        }
+    }
+
     fn stage_part(
         &mut self,
         now: Now,
@@ -144,7 +155,10 @@ impl Shard {
         if applied != mark.applied || ![0, batch].contains(&mark.staged) {
             return Err(refusal(DIVERGED));
         }
-        self.make_room(now, room)?;
+        // A part without effects empties the slot, which is how a full standby makes room.
+        if part.len() > 1 {
+            self.make_room(now, room)?;
+        }
         let pairs = ItemsBuf::from_iter([&index.to_be_bytes()[..], part]);
         self.follow(slot, Database::RESERVED, &Effect::HashSet { key: STAGED, pairs: pairs.items() });
         self.write_item(slot, MARK, &Mark { staged: batch, ..mark });

@@ -1,0 +1,160 @@
+//! Whether a reader's position is part of this source's history. If not, the source has lost writes that the reader has.
+//!
+//! In a cluster, the [name of the epoch](carousel_cluster::config::Timelines) and the slot's epoch history say so. A lone node has no epochs,
+//! so it keeps a list of its own starts.
+
+use std::sync::Arc;
+
+use carousel_protocol::feed::Positions;
+use carousel_protocol::{Epoch, Position, SlotId};
+use serde::{Deserialize, Serialize};
+
+use crate::Shard;
+
+/// The epochs of lone nodes are Unix times in microseconds, and above those of any cluster.
+const LONE_EPOCH_MIN: Epoch = Epoch(1 << 50);
+/// Each backlog of a process has another epoch, because a node without a log counts no changes between two backlogs.
+const EPOCHS_PER_START: u64 = 1 << 16;
+const STARTS_MAX: usize = 16;
+
+/// The latest starts of a lone node, oldest first.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct LoneHistory(Vec<Start>);
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Start {
+    first_epoch: Epoch,
+    /// The process before it had changes that were neither saved nor counted.
+    has_lost: bool,
+    /// The seq that it found in each slot, as encoded [`Positions`].
+    seqs: Vec<u8>,
+}
+
+impl LoneHistory {
+    /// Whether no start is known.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds a start that has found the slots at these positions.
+    pub fn begin(&mut self, unix_us: u64, found: &Positions, has_lost: bool) {
+        let unused = self.0.last().map_or(LONE_EPOCH_MIN.0, |last| last.first_epoch.0 + EPOCHS_PER_START);
+        self.0.push(Start { first_epoch: Epoch(unix_us.max(unused)), has_lost, seqs: found.encode() });
+        if self.0.len() > STARTS_MAX {
+            let oldest = self.0.remove(0);
+            self.0[0].has_lost |= oldest.has_lost;
+        }
+    }
+
+    /// The epoch of this process' backlog with that number.
+    pub(super) fn epoch(&self, backlog: u64) -> Option<Epoch> {
+        self.0.last().map(|start| Epoch(start.first_epoch.0 + backlog % EPOCHS_PER_START))
+    }
+
+    /// The slots whose positions are of a process that never ran on this data, or beyond what a later start has found.
+    fn lost(
+        &self,
+        positions: impl Iterator<Item = (SlotId, Position)>,
+    ) -> impl Iterator<Item = (SlotId, Position)> {
+        let mut found = vec![None; self.0.len()];
+        positions.filter(move |(slot, position)| {
+            let next = self.0.partition_point(|start| start.first_epoch <= position.epoch);
+            let is_foreign = self.0[..next]
+                .last()
+                .is_some_and(|start| position.epoch.0 >= start.first_epoch.0 + EPOCHS_PER_START);
+            is_foreign
+                || self.0.iter().zip(&mut found).skip(next).any(|(start, found)| {
+                    let found =
+                        found.get_or_insert_with(|| Positions::decode(&start.seqs).unwrap_or_default());
+                    start.has_lost || found.get(*slot).is_none_or(|found| found.seq < position.seq)
+                })
+        })
+    }
+}
+
+/// What a shard knows of its node's time as a lone node.
+#[derive(Default)]
+pub(crate) struct LoneFeeds {
+    pub(super) history: Arc<LoneHistory>,
+    /// How many backlogs this shard has begun.
+    pub(super) count: u64,
+}
+
+impl Shard {
+    /// Must be called before a feed starts.
+    pub fn set_lone_history(&mut self, history: Arc<LoneHistory>) {
+        self.lone_feeds.history = history;
+    }
+
+    /// The last seq of each slot, for [`LoneHistory::begin`].
+    pub fn last_seqs(&self) -> Positions {
+        self.tables
+            .slots()
+            .map(|slot| (slot, Position { epoch: Epoch(0), seq: self.slot(slot).last_seq }))
+            .collect()
+    }
+
+    /// Those of a reader's positions that this shard knows to be lost. For a cluster's records, only a primary with a lease knows.
+    pub(super) fn lost_positions(&self, positions: &Positions, has_lease: bool) -> Positions {
+        let own = positions.iter().filter(|(slot, _)| self.own_index(*slot).is_some());
+        // After a start from several empty nodes, the reader may have followed any of them.
+        let has_lone_past = self.cluster().is_none_or(|state| state.former_ids.iter().eq([&self.options.me]));
+        let of_lone = own.clone().filter(|(_, position)| has_lone_past && position.epoch >= LONE_EPOCH_MIN);
+        let of_cluster = own.filter(|(slot, position)| {
+            has_lease && self.leads(*slot) && !self.is_in_epochs(*slot, *position)
+        });
+        self.lone_feeds.history.lost(of_lone).chain(of_cluster).collect()
+    }
+
+    fn is_in_epochs(&self, slot: SlotId, Position { epoch: name, seq }: Position) -> bool {
+        let Some((state, copy)) = self.cluster().zip(self.slot(slot).replication.as_ref()) else {
+            // A cluster's reader finds the directory of the lone node again.
+            return name >= LONE_EPOCH_MIN || self.lone_feeds.history.is_empty();
+        };
+        if name >= LONE_EPOCH_MIN {
+            return self.loss_epoch(slot) == Epoch(0);
+        }
+        state.timelines.epoch(name).is_some_and(|epoch| match copy.history.epoch_at(seq) {
+            // The slot's history does not go back so far.
+            Epoch(0) => seq.0 == 0 || self.loss_epoch(slot) <= epoch,
+            own => own == epoch && seq <= self.slot(slot).last_seq,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use carousel_protocol::Seq;
+
+    use super::*;
+
+    fn at(epoch: Epoch, seq: u64) -> (SlotId, Position) {
+        (SlotId::new(7).unwrap(), Position { epoch, seq: Seq(seq) })
+    }
+
+    fn start(history: &mut LoneHistory, second: u64, seq: u64, has_lost: bool) -> Epoch {
+        history.begin(
+            LONE_EPOCH_MIN.0 + second * 1_000_000,
+            &[at(Epoch(0), seq)].into_iter().collect(),
+            has_lost,
+        );
+        history.epoch(1).unwrap()
+    }
+
+    #[test]
+    fn a_lone_node_knows_which_positions_it_has_lost() {
+        let is_lost =
+            |history: &LoneHistory, epoch, seq| history.lost([at(epoch, seq)].into_iter()).count() == 1;
+        let mut history = LoneHistory::default();
+        let first = start(&mut history, 1, 0, false);
+        let undone = start(&mut history.clone(), 2, 5, false);
+        let second = start(&mut history, 3, 5, false);
+        assert!(start(&mut history, 0, 90, false) > second, "although the clock has gone back");
+        assert!(!is_lost(&history, first, 5) && !is_lost(&history, second, 90));
+        assert!(is_lost(&history, first, 6), "although the slot has passed that seq again");
+        assert!(is_lost(&history, undone, 5), "it ran on another copy of the directory");
+        start(&mut history, 4, 90, true);
+        (5..40).for_each(|second| _ = start(&mut history, second, 90, false));
+        assert!(is_lost(&history, second, 1) && !is_lost(&history, history.epoch(0).unwrap(), 99));
+    }
+}

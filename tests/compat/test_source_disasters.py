@@ -126,6 +126,11 @@ def growth(source):
     harness.admin(source.node, "create", source.node.address, *(node.address for node in others))
 
 
+def loss_and_growth(source):
+    yield from crash(source)
+    list(growth(source))
+
+
 class Readers(ExitStack):
     def __init__(self, directory, source):
         super().__init__()
@@ -169,6 +174,7 @@ DISASTERS = [
     (crash, [3], "followed"),
     (crash, [1], "followed"),
     (growth, [1], "followed"),
+    (loss_and_growth, [1, "--appendonly", "no"], "lost"),
 ]
 CELLS = [
     pytest.param(*row, are_running, id=f"{row[0].__name__}-{row[1][-1]}-{are_running}", marks=[LONG] * is_long)
@@ -248,6 +254,7 @@ def test_a_code_accepts_one_loss_and_a_promotion_keeps_the_last_copy(tmp_path):
             assert values(readers.standby) == {held}
             code = re.search(r"--accept-loss \w+", follower.output())[0].split()
         assert moments.run(readers.standby, "standby", "--promote")[0] == 0
+        assert readers.follow().child.wait(60) == 1
         assert values(readers.standby) == {b"b"}
         assert moments.run(readers.standby, "standby", "--promote", "--stop-source")[0] == 1
 

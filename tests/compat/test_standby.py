@@ -121,7 +121,7 @@ def test_a_standby_changes_nothing_itself_and_a_failed_catch_up_leaves_a_whole_m
             assert proxy(standby).pfcount("sketch") == count
         assert proxy(standby).fcall("hello", 0) == b"hello"
         program.stop()
-    proxy(standby).config_set("maxmemory", proxy(standby).info()["used_memory"] + 8_000_000)
+    proxy(standby).config_set("maxmemory", proxy(standby).info()["used_memory"] + 14_000_000)
     client.mset(dict.fromkeys(keys, bytes(10_000)))
     assert "missing here" in admin(standby, "standby", "--promote")
     assert set(proxy(standby).mget(keys)) == {b"old"}

@@ -11,15 +11,15 @@ use super::Feed;
 pub struct Check {
     /// The source has lost records up to these positions.
     pub lost: Positions,
-    /// Every slot's primary has answered.
+    /// Every position has been judged.
     pub is_complete: bool,
     /// The heads of the slots that cannot go on from their position.
     pub(super) restarts: Positions,
 }
 
 impl Feed {
-    /// Asks each shard once. A source that is too old to know has lost nothing.
-    pub fn check(&self, positions: &Positions) -> impl Future<Output = Check> + use<> {
+    /// Asks each shard once, about positions of the source with that id. A source that is too old to know has lost nothing.
+    pub fn check(&self, source: &str, positions: &Positions) -> impl Future<Output = Check> + use<> {
         let (mut asked, id, has_checks) = (JoinSet::new(), self.sources.id.clone(), self.sources.has_checks);
         for (node, &count) in self.sources.nodes.iter().filter(|_| has_checks) {
             let mut shares = vec![Vec::new(); count.into()];
@@ -30,21 +30,15 @@ impl Feed {
             for (shard, share) in (0..).zip(shares) {
                 let link = self.streams[&(node.clone(), shard)].link.clone();
                 let mut options = self.request_options(Some(&share.into_iter().collect()));
-                options.push(b"CHECK".into());
-                asked.spawn(async move {
-                    let page = link.page(shard, None, &options).await.ok()??;
-                    // A node that has restarted with another number of shards has not been asked for its slots.
-                    let fits = page.heads.iter().all(|(slot, _)| ShardId::of_slot(slot, count).0 == shard);
-                    fits.then_some(page)
-                });
+                options.extend([b"CHECK".into(), source.into()]);
+                asked.spawn(async move { link.page(shard, None, &options).await.ok()? });
             }
         }
         async move {
             let pages: Vec<_> =
                 asked.join_all().await.into_iter().flatten().filter(|page| page.source == id).collect();
             let restarts: Positions = pages.iter().flat_map(|page| page.restarts.iter()).collect();
-            let answered: Positions =
-                pages.iter().flat_map(|page| page.heads.iter()).chain(restarts.iter()).collect();
+            let answered: Positions = pages.iter().flat_map(|page| page.judged.iter()).collect();
             let lost = pages.iter().flat_map(|page| page.lost.iter()).collect();
             Check { lost, is_complete: !has_checks || answered.has_all(), restarts }
         }

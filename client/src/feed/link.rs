@@ -31,6 +31,7 @@ pub(super) struct Page {
     pub(super) restarts: Positions,
     pub(super) entries: Bytes,
     pub(super) lost: Positions,
+    pub(super) judged: Positions,
 }
 
 impl Link {
@@ -125,6 +126,7 @@ fn parse_page(reply: Reply) -> Option<Page> {
     let Reply::Bulk(entries) = std::mem::replace(items.get_mut(7)?, Reply::Null) else { return None };
     let number = |at: usize| u64::try_from(items[at].as_integer()?).ok();
     let positions = |at: usize| Positions::decode(items[at].as_bytes()?);
+    let if_sent = |at: usize| if at < items.len() { positions(at) } else { Some(Positions::default()) };
     Some(Page {
         source: items[0].as_str()?.into(),
         members: number(1)?,
@@ -133,6 +135,7 @@ fn parse_page(reply: Reply) -> Option<Page> {
         heads: positions(5)?,
         restarts: positions(6)?,
         entries: entries.into(),
-        lost: if items.len() > 8 { positions(8)? } else { Positions::default() },
+        lost: if_sent(8)?,
+        judged: if_sent(9)?,
     })
 }

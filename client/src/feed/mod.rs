@@ -155,7 +155,7 @@ impl Feed {
         }
         if self.check_due.take_if(|due| *due <= now).is_some() {
             let positions = self.sequencer.positions();
-            let check = self.check(&positions);
+            let check = self.check(&self.sources.id, &positions);
             self.tasks.spawn(async { Done::Check(positions, check.await) });
             // An upgraded source can be checked.
             self.sources_due = self.sources_due.or((!self.sources.has_checks).then_some(now));

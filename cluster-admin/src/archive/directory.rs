@@ -37,6 +37,9 @@ pub(super) struct Head {
     /// The time of that moment, and where the feed goes on.
     pub(super) unix_ms: u64,
     pub(super) positions: String,
+    /// The cluster that the lone node has become.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) grown_into: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]

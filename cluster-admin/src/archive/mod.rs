@@ -78,6 +78,7 @@ pub async fn run(target: &Target, args: &ArchiveArgs) -> Result<Verdict> {
     Directory::check_usable(path)?;
     let mut directory = Directory::read(path)?;
     let id = directory.source.get_or_insert_with(|| sources.id.clone()).clone();
+    let id = directory.head.as_ref().and_then(|head| head.grown_into.clone()).unwrap_or(id);
     let other_source = || {
         anyhow!(
             "{shown} is the archive of another cluster than that of {node}, which may have come back with an empty data directory. Nothing was \

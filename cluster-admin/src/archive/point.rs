@@ -15,7 +15,7 @@ use crate::{human, time};
 /// A moment stands for the times up to this much later.
 const SLACK_MS: u64 = 2000;
 
-const AMBIGUOUS: &str = "the source's clock has shown that time more than once. `restore --check` lists all times in their real order";
+const AMBIGUOUS: &str = "the source's clock has been wrong, so this moment may really be earlier or later. `restore --check` lists all times in their real order";
 
 /// A moment of an archive.
 pub struct Point {
@@ -71,12 +71,14 @@ impl Point {
     pub fn find(path: &Path, to: Option<u64>) -> Result<Self> {
         let (directory, wanted) = (Directory::read(path)?, to.unwrap_or(u64::MAX));
         let begins_in_time = |number: &u64| directory.time_of(*number).is_ok_and(|unix_ms| unix_ms <= wanted);
-        let segments =
-            directory.stretches().into_iter().filter_map(|numbers| numbers.into_iter().rfind(begins_in_time));
+        let stretches = directory.stretches();
+        let has_gone_back = stretches.len() > 1;
+        let segments = stretches.into_iter().filter_map(|numbers| numbers.into_iter().rfind(begins_in_time));
         let mut found =
             segments.map(|segment| Found::in_segment(&directory, segment, to)).collect::<Result<Vec<_>>>()?;
         let covers = |one: &Found| wanted - one.unix_ms <= SLACK_MS;
-        let is_ambiguous = found.iter().filter(|one| covers(one)).count() > 1;
+        let is_ambiguous =
+            to.is_some() && has_gone_back && found.iter().filter(|one| covers(one)).count() != 1;
         if to.is_some() {
             found.sort_by_key(|one| (covers(one).then_some(one.even_ms), one.unknown.is_some(), one.unix_ms));
         }
@@ -99,11 +101,6 @@ impl Point {
         Ok(Self { directory, segment, unix_ms, notes })
     }
 
-    /// Its segment and its time.
-    pub(super) fn place(&self) -> (u64, u64) {
-        (self.segment, self.unix_ms)
-    }
-
     /// Says which moment it is.
     pub fn describe(&self, to: Option<u64>) -> String {
         let gap = to.map(|to| to - self.unix_ms).filter(|gap| *gap > SLACK_MS).map(|gap| {
@@ -121,7 +118,11 @@ impl Point {
         let mut faults = Vec::new();
         for base in self.directory.numbers(Kind::Base).rev().filter(|base| *base <= self.segment) {
             let mut slots = Collected::new(temporary);
-            match self.directory.replay(base, self.place(), &mut slots).map(|reader| reader.moment) {
+            match self
+                .directory
+                .replay(base, (self.segment, self.unix_ms), &mut slots)
+                .map(|reader| reader.moment)
+            {
                 Ok(moment) => {
                     self.notes
                         .extend(faults.iter().map(|fault| format!("{fault}, so an earlier base is used")));

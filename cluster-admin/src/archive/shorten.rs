@@ -10,8 +10,7 @@ use anyhow::{Context as _, Result};
 
 use super::base::{self, NewBase};
 use super::directory::{Directory, Head, Kind};
-use super::file::Writer;
-use super::point::Point;
+use super::file::{Discard, Writer};
 use crate::backup::partial::Partial;
 use crate::capture::Collected;
 use crate::{human, say, time};
@@ -31,11 +30,15 @@ pub(super) fn if_disk_is_full(directory: &mut Directory, keep_ms: u64) -> Result
 }
 
 /// Does nothing if no moment is that old, or if it would gain no space.
-pub(super) fn shorten(directory: &mut Directory, keep_ms: u64) -> Result<()> {
+fn shorten(directory: &mut Directory, keep_ms: u64) -> Result<()> {
     let head = directory.head.clone().expect("there is a moment");
     let oldest_ms = head.unix_ms.min(crate::loader::unix_ms()).saturating_sub(keep_ms);
-    let Ok((first, unix_ms)) = Point::find(&directory.path, Some(oldest_ms)).map(|point| point.place())
-    else {
+    let moments = directory.numbers(Kind::Segment).flat_map(|number| {
+        let mut reader = directory.open(number, Kind::Segment).ok();
+        std::iter::from_fn(move || Some((number, reader.as_mut()?.next(&mut Discard).ok()??)))
+    });
+    // In their real order, because a wrong clock may have made a recent moment look old.
+    let Some((first, unix_ms)) = moments.take_while(|(_, unix_ms)| *unix_ms <= oldest_ms).last() else {
         return Ok(());
     };
     let temporary = tempfile::tempdir().context("cannot make a temporary directory: set TMPDIR")?;
@@ -66,12 +69,23 @@ pub(super) fn shorten(directory: &mut Directory, keep_ms: u64) -> Result<()> {
         kept.display()
     ));
     let head = Head { first, bytes: if first == head.segment { bytes } else { head.bytes }, ..head };
-    directory.head = Some(Head { first: first + 1, ..head.clone() });
-    directory.clean()?;
-    for kind in [Kind::Base, Kind::Segment] {
-        copy(&new.file(first, kind), &directory.file(first, kind))?;
+    let copy_both = |to: &Directory| {
+        [Kind::Base, Kind::Segment]
+            .map(|kind| Ok((kind, copy(&new.file(first, kind), &to.file(first, kind))?)))
+            .into_iter()
+            .collect::<Result<Vec<_>>>()
+    };
+    let files = copy_both(directory).or_else(|_| {
+        // Only now does a crash leave these moments in `TMPDIR` alone.
+        directory.head = Some(Head { first: first + 1, ..head.clone() });
+        directory.clean().and_then(|()| copy_both(directory))
+    })?;
+    for (kind, file) in files {
+        file.publish()?;
         directory.add(first, kind);
     }
+    directory.head = Some(head.clone());
+    directory.clean()?;
     directory.write_head(head)?;
     std::fs::remove_dir_all(&kept).with_context(|| format!("cannot delete {}", kept.display()))
 }
@@ -97,10 +111,10 @@ fn build(old: &Directory, place @ (number, _): (u64, u64), new: &Directory) -> R
     file.publish().map(|()| bytes)
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
+fn copy(from: &Path, to: &Path) -> Result<Partial> {
     let file = Partial::create(to)?;
     File::open(from)
         .and_then(|mut from| std::io::copy(&mut from, &mut file.file()))
         .with_context(|| file.cannot_write())?;
-    file.publish()
+    file.file().sync_all().with_context(|| file.cannot_write()).map(|()| file)
 }

@@ -195,6 +195,7 @@ impl Store {
             self.directory.head.as_ref().map(|head| head.first).or(self.directory.numbers(Kind::Base).next());
         let (source, positions) = (self.directory.start(segment).source, moment.positions.to_text());
         let head = Head {
+            grown_into: Some(moment.source.clone()).filter(|id| *id != source),
             source,
             first: first.unwrap_or(segment),
             segment,

@@ -53,7 +53,7 @@ pub trait Sink {
 
 /// The source no longer has all that it had at the last moment.
 #[derive(Debug, thiserror::Error)]
-#[error("the source has lost writes in {}: it was put back from a copy, or has restarted or recovered without them", crate::human::plural(*.0, "slot"))]
+#[error("the source may have lost writes in {}: it was put back from a copy, or has restarted or recovered without its latest state", crate::human::plural(*.0, "slot"))]
 pub struct Loss(u64);
 
 /// What a capture is for.
@@ -98,8 +98,8 @@ pub struct Capture {
     /// By slot, the walks since the last moment.
     attempts: Vec<u8>,
     walks: FuturesUnordered<LocalBoxFuture<'static, (SlotId, Result<Option<Step>>)>>,
-    /// The positions of the last moment, which the next one must continue.
-    pub held: Option<Positions>,
+    /// The source's id and the positions of the last moment, which the next one must continue.
+    pub held: Option<(String, Positions)>,
     /// How often a slot had to be walked again.
     pub restarts: u64,
 }
@@ -126,7 +126,7 @@ impl Capture {
         let slots: Vec<_> = SlotId::all().map(slot).collect();
         let stale = spread_order().filter(|slot| matches!(slots[slot.index()], Slot::Stale)).collect();
         let (seeds, connect) = (vec![source.node.clone()], source.connect_options());
-        let held = after.as_ref().map(|(_, positions)| positions.clone());
+        let held = after.clone();
         let options = FeedOptions { seeds, connect, after, pattern: None, keep, poll: POLL };
         let feed = if has_feed { Some(Box::pin(Feed::open(options, patience)).await?) } else { None };
         let (cutter, attempts) = (Rc::new(Cutter::new(source, purpose)), vec![0; slots.len()]);
@@ -154,8 +154,10 @@ impl Capture {
     /// # Errors
     /// It does not.
     pub async fn check(&self) -> Result<bool, Loss> {
-        let Some((feed, held)) = self.feed.as_ref().zip(self.held.as_ref()) else { return Ok(true) };
-        let check = feed.check(held).await;
+        let Some((feed, (source, held))) = self.feed.as_ref().zip(self.held.as_ref()) else {
+            return Ok(true);
+        };
+        let check = feed.check(source, held).await;
         match check.lost.iter().len() {
             0 => Ok(check.is_complete),
             slots => Err(Loss(slots as u64)),
@@ -246,7 +248,7 @@ impl Capture {
         let Cutting::Reaching(moment, ..) = cutting else { unreachable!("the loop ends at a cut") };
         trouble.end();
         self.attempts.fill(0);
-        self.held = Some(moment.positions.clone());
+        self.held = Some((moment.source.clone(), moment.positions.clone()));
         Ok(moment)
     }
 

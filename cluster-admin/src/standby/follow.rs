@@ -39,6 +39,17 @@ pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyAr
                 standby.target.node
             ),
             Some(note) if accepts(note) => {}
+            Some(note)
+                if note.is_promoted
+                    && is_at_address(note, source)
+                    && (note.stopped.is_some() || !source.sources.continues(&note.source)) =>
+            {
+                bail!(
+                    "{} has been promoted, and its former source has lost data. Nothing was written. Add --accept-loss {} to delete its keys",
+                    standby.target.node,
+                    loss::code(note)
+                )
+            }
             // Its own source, perhaps with another id. The writer decides, and notes that for `--status`.
             Some(note) if is_followed(note, source) => {}
             _ if args.replace => {}
@@ -99,10 +110,13 @@ async fn is_promoted(slots: &mut Slots, fence: u64) -> Result<bool> {
     }
 }
 
+fn is_at_address(note: &Note, source: &Cluster) -> bool {
+    note.addresses.iter().any(|known| known == source.target.node.as_str())
+}
+
 /// Whether the standby has keys of this source, or of what was at its address.
 fn is_followed(note: &Note, source: &Cluster) -> bool {
-    let is_same = source.sources.continues(&note.source)
-        || note.addresses.iter().any(|known| known == source.target.node.as_str());
+    let is_same = source.sources.continues(&note.source) || is_at_address(note, source);
     is_same && !note.is_promoted && !note.positions.is_empty()
 }
 
@@ -151,7 +165,7 @@ async fn keep_up(
             .filter(|node| !node.is_empty());
         writer.note.addresses = [from.as_str().to_owned()].into_iter().chain(members.cloned()).collect();
         capture.sources().map(|sources| check_fit(standby, sources, false)).transpose()?;
-        let unix_ms = advance(writer, &mut capture, due).await?;
+        let unix_ms = advance(writer, &mut capture, (standby, source), due).await?;
         due = (due + INTERVAL).max(Instant::now());
         if !std::mem::replace(&mut has_said, true) {
             say(format!("{to} follows {from}, and holds the moment {}", time::show(unix_ms)));
@@ -160,7 +174,12 @@ async fn keep_up(
 }
 
 /// Brings the standby to a moment after `earliest`, and returns its time.
-pub(super) async fn advance(writer: &mut Writer, capture: &mut Capture, earliest: Instant) -> Result<u64> {
+pub(super) async fn advance(
+    writer: &mut Writer,
+    capture: &mut Capture,
+    (standby, source): (&Cluster, &Cluster),
+    earliest: Instant,
+) -> Result<u64> {
     loop {
         let (mut changes, mut meter) = (Collected::new(&std::env::temp_dir()), None);
         let show = |done, bytes| {
@@ -169,7 +188,7 @@ pub(super) async fn advance(writer: &mut Writer, capture: &mut Capture, earliest
         };
         let moment = capture.next_moment(&mut changes, earliest, show).await?;
         drop(meter);
-        match writer.apply(&changes, &moment).await? {
+        match writer.apply(&changes, &moment, (standby, source)).await? {
             Applied::Moment => return Ok(moment.unix_ms),
             Applied::NeedsCopy(why) => note(format!("{why}, so all keys are copied again")),
         }

@@ -86,6 +86,26 @@ impl Cluster {
         let sources = Link::new(target.node.clone(), &target.connect_options()).sources().await?;
         Ok(Self { target, sources })
     }
+
+    /// The sum of a figure over all nodes, as of now. One that does not give it counts as the mean of the others.
+    async fn total(&self, figure: fn(&Sources) -> Option<u64>) -> Option<u64> {
+        let (seed, options) = (&self.target.node, self.target.connect_options());
+        let ask = async |node: Address| Link::new(node, &options).sources().await.ok();
+        let nodes = ask(seed.clone()).await.unwrap_or_else(|| self.sources.clone()).nodes;
+        let address = |node: &String| {
+            node.parse::<Address>().map_or_else(|_| seed.clone(), |node| node.with_access_of(seed))
+        };
+        let answers = futures::future::join_all(nodes.keys().map(|node| ask(address(node)))).await;
+        let known: Vec<_> = answers.iter().flatten().filter_map(figure).collect();
+        Some(known.iter().sum::<u64>().checked_div(known.len() as u64)? * nodes.len() as u64)
+    }
+
+    /// Whether its memory is known to be enough for the keys of `source`.
+    async fn can_hold(&self, source: &Self) -> bool {
+        let (needed, limit) =
+            (source.total(|node| node.bytes).await, self.total(|node| node.bytes_max).await);
+        needed.zip(limit).is_some_and(|(needed, limit)| needed + writer::LATER_BATCH_BYTES as u64 <= limit)
+    }
 }
 
 #[derive(Serialize)]
@@ -157,8 +177,7 @@ async fn problem_of(standby: &Cluster, note: &Note, max_age: Duration) -> Result
     if let Some(why) = &note.stopped {
         return Ok(Some(loss::refusal(why, note, standby).to_string()));
     }
-    // A source that was stopped for a switch follows nothing.
-    let Some((moment_ms, from)) = note.moment_ms.zip(note.addresses.first()) else { return Ok(None) };
+    let Some(moment_ms) = note.moment_ms else { return Ok(None) };
     if Duration::from_millis(unix_ms().abs_diff(moment_ms)) <= max_age {
         return Ok(None);
     }
@@ -169,6 +188,7 @@ async fn problem_of(standby: &Cluster, note: &Note, max_age: Duration) -> Result
         .await?
         .note
         .and_then(|note| note.moment_ms);
+    let from = note.addresses.first().map_or("HOST:PORT", String::as_str);
     let command = format!("cluster-admin --node {} standby --from {from}", standby.target.node);
     Ok(later
         .is_none_or(|later| later == moment_ms)

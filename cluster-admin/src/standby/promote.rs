@@ -86,7 +86,7 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
             };
             let switch = async {
                 let batch = stop(slots, &source).await?;
-                advance(&mut writer, &mut capture, Instant::now()).await?;
+                advance(&mut writer, &mut capture, (standby, &source), Instant::now()).await?;
                 anyhow::ensure!(
                     slots.head().await?.published == batch && is_closed(slots).await?,
                     "the source takes writes again"
@@ -101,13 +101,17 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
                 "the source {node} refuses writes now, and the standby has all that it took"
             ));
         }
-        Ok(source) => match catch_up(&mut writer, &source).await {
+        Ok(source) => match catch_up(&mut writer, standby, &source).await {
             Ok(()) => format.warnings(&[format!(
                 "the source {} still takes writes, which are not copied any more",
                 source.target.node
             )]),
-            Err(error) if error.is::<Loss>() => format
-                .warnings(&[format!("{error}. Nothing more is copied from it, and it still takes writes")]),
+            Err(error) if error.is::<Loss>() => {
+                format.warnings(&[format!(
+                    "{error}. Nothing more is copied from it, and it still takes writes"
+                )]);
+                writer.note.stopped = Some(error.to_string());
+            }
             Err(error) => {
                 format.warnings(&[format!("later writes to the source are missing here: {error:#}")]);
                 writer = writer.recover(&standby.sources).await?;
@@ -121,7 +125,7 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
     if writer.note.moment_ms.is_none() && !args.force {
         bail!(NO_MOMENT);
     }
-    (writer.note.is_promoted, writer.note.positions, writer.note.stopped) = (true, String::new(), None);
+    (writer.note.is_promoted, writer.note.positions) = (true, String::new());
     writer.commit().await?;
     writer.slots.open().await.context("some slots still refuse writes: run this command again")?;
     Ok(writer.note)
@@ -194,7 +198,7 @@ async fn confirm_switch(standby: &Cluster, note: &Note, args: &StandbyArgs) -> R
     )
 }
 
-async fn catch_up(writer: &mut Writer, source: &Cluster) -> Result<()> {
+async fn catch_up(writer: &mut Writer, standby: &Cluster, source: &Cluster) -> Result<()> {
     let mut capture = writer.capture(source, Purpose::Backup(CATCH_UP_PATIENCE)).await?;
-    advance(writer, &mut capture, Instant::now()).await.map(drop)
+    advance(writer, &mut capture, (standby, source), Instant::now()).await.map(drop)
 }

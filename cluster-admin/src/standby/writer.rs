@@ -16,7 +16,7 @@ use crate::loader::Destination;
 /// The nodes hold a batch in memory besides their keys. More changes take several batches, with no whole moment between.
 const BATCH_BYTES_MAX: usize = 64 << 20;
 /// Batches once the moment is broken anyway, and once such a batch has not fitted.
-const LATER_BATCH_BYTES: usize = 8 << 20;
+pub(super) const LATER_BATCH_BYTES: usize = 8 << 20;
 const BATCH_BYTES_MIN: usize = 512 << 10;
 const PART_BYTES_MAX: usize = 512 << 10;
 /// Staged parts are sent when they have this many bytes.
@@ -96,7 +96,9 @@ impl Writer {
     /// As [`Capture::open`] and [`Capture::check`].
     pub(super) async fn capture(&self, source: &Cluster, purpose: Purpose) -> Result<Capture> {
         let mut capture = Capture::open(&source.target, purpose, self.after(), 0).await?;
-        capture.held = Positions::from_text(&self.note.positions).filter(Positions::has_all);
+        capture.held = Positions::from_text(&self.note.positions)
+            .filter(Positions::has_all)
+            .map(|all| (self.note.source.clone(), all));
         capture.check().await?;
         Ok(capture)
     }
@@ -117,12 +119,17 @@ impl Writer {
     }
 
     /// Applies the changes that lead to a moment.
-    pub(super) async fn apply(&mut self, changes: &Collected, moment: &Moment) -> Result<Applied> {
+    pub(super) async fn apply(
+        &mut self,
+        changes: &Collected,
+        moment: &Moment,
+        (standby, source): (&Cluster, &Cluster),
+    ) -> Result<Applied> {
         let definitions = &moment.definitions;
         if definitions.homes != self.homes && !self.change_modes(moment).await? {
             return Ok(Applied::NeedsCopy("a database of the source has changed its mode"));
         }
-        if !self.apply_keys(changes, moment).await? {
+        if !self.apply_keys(changes, moment, (standby, source)).await? {
             return Ok(Applied::NeedsCopy("the standby has no room for the changes beside its keys"));
         }
         if self.slots.destination.call(&[b"FUNCTION", b"DUMP"]).await?.as_bytes()
@@ -136,7 +143,12 @@ impl Writer {
     }
 
     /// Uses smaller batches while the standby is out of memory. Returns false if only a copy of all slots can fit.
-    async fn apply_keys(&mut self, changes: &Collected, moment: &Moment) -> Result<bool> {
+    async fn apply_keys(
+        &mut self,
+        changes: &Collected,
+        moment: &Moment,
+        (standby, source): (&Cluster, &Cluster),
+    ) -> Result<bool> {
         let (mut next, mut bytes_max, mut has_emptied) = (Progress::default(), BATCH_BYTES_MAX, false);
         loop {
             let error = match self.stage_batch(changes, next, bytes_max).await {
@@ -149,10 +161,9 @@ impl Writer {
                 Err(error) if error.downcast_ref() == Some(&Refusal::Full) => error,
                 Err(error) => return Err(error),
             };
-            // A standby without any spare memory is too small. It must not give up its moment for an attempt that will fail.
-            let is_too_small = self.note.moment_ms.is_some() && self.staged_bytes < 2 * SENT_BYTES_MAX;
             self.drop_staged().await?;
-            if is_too_small {
+            // A standby that is too small must not give up its keys for an attempt that will fail.
+            if !standby.can_hold(source).await {
                 return Err(error);
             } else if bytes_max > BATCH_BYTES_MIN {
                 bytes_max = if bytes_max > LATER_BATCH_BYTES { LATER_BATCH_BYTES } else { BATCH_BYTES_MIN };

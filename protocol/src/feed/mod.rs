@@ -100,6 +100,12 @@ pub struct Sources {
     pub has_checks: bool,
     /// The members, with their numbers of shards. A lone node has an empty address.
     pub nodes: BTreeMap<String, u16>,
+    /// The memory of this node's keys and its limit for them, each divided by the number of copies of a slot.
+    #[serde(default)]
+    pub bytes: Option<u64>,
+    /// See [`Self::bytes`].
+    #[serde(default)]
+    pub bytes_max: Option<u64>,
     /// The setting `databases`.
     pub databases: u16,
     /// The slot of each unsharded database.

@@ -17,6 +17,7 @@ use carousel_runtime::current;
 use carousel_shard::Refusal;
 use carousel_shard::blocking::Claim;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
+use carousel_shard::feed::BECAME_STANDBY;
 use carousel_shard::receipts::Stamp;
 use futures::FutureExt as _;
 use futures::future::{OptionFuture, select};
@@ -29,6 +30,7 @@ use super::work::Task;
 use crate::execute::blocking::{
     Began, Wait, begin, deadline_ns, has_gone, sleep_until, timeout_reply, try_begin,
 };
+use crate::execute::error_reply;
 use crate::execute::observe::seen;
 use crate::execute::{Executed, Failure};
 use crate::plan::{Target, is_permitted};
@@ -191,7 +193,13 @@ impl Connection {
                     let remote = remote.get_or_insert_with(|| RemoteWait::new(&proxy, &later));
                     let offer = OptionFuture::from(is_refused.then(|| current::sleep(RETRY_PAUSE)))
                         .then(|_| remote.offer());
-                    self.block_until(&later, offer.map(|()| None), until_ns, input).await?
+                    self.block_until(
+                        &later,
+                        offer.map(|error| error.map(|text| error_reply(&text))),
+                        until_ns,
+                        input,
+                    )
+                    .await?
                 }
             };
             match waited {
@@ -251,6 +259,9 @@ impl Connection {
                 let end = either(sleep_until(handle, until_ns), self.proxy.until_rerouted(slot, target));
                 match self.block(command, wait.claim.clone(), wait.served(end), input).await? {
                     Some(Some(Ok(executed))) => executed,
+                    Some(Some(Err(Refusal::Answer(text)))) if text == BECAME_STANDBY => {
+                        return Ok(Some(Some(error_reply(&text))));
+                    }
                     Some(_) if until_ns.is_none_or(|until_ns| handle.now().mono_ns < until_ns) => {
                         return Ok(Some(None));
                     }

@@ -15,6 +15,7 @@ use carousel_runtime::current;
 use carousel_shard::blocking::Claim;
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 use carousel_shard::distributed::{Action, Answer, Delivery, Undelivered, check_divisible};
+use carousel_shard::feed::BECAME_STANDBY;
 use carousel_shard::receipts::Stamp;
 use futures::FutureExt as _;
 use futures::future::{Either, select};
@@ -149,19 +150,16 @@ impl RemoteWait {
         self.parts.first().map(|(_, waiter, _)| *waiter)
     }
 
-    /// Completes when a key may be ready. It outlasts moves and failovers.
-    pub(crate) async fn offer(&self) {
-        let wait = async |&(slot, waiter, ref command): &(SlotId, u64, OwnedCommand)| {
-            while self
-                .proxy
-                .call_primary(slot, Call::AwaitOffer { waiter, command: command.clone() })
-                .await
-                .is_err()
-            {
-                current::sleep(PAUSE_MAX).await;
+    /// Completes when a key may be ready, or with the error that ends the wait. It outlasts moves and failovers.
+    pub(crate) async fn offer(&self) -> Option<String> {
+        let wait = async |&(slot, waiter, ref command): &(SlotId, u64, OwnedCommand)| loop {
+            match self.proxy.call_primary(slot, Call::AwaitOffer { waiter, command: command.clone() }).await {
+                Ok(Answer::Refused(text)) if text == BECAME_STANDBY => return Some(text),
+                Ok(_) => return None,
+                Err(_) => current::sleep(PAUSE_MAX).await,
             }
         };
-        self.parts.iter().map(&wait).collect::<FuturesUnordered<_>>().next().await;
+        self.parts.iter().map(&wait).collect::<FuturesUnordered<_>>().next().await?
     }
 
     /// Gives the places up, so that other clients need not wait for an offer to expire.

@@ -36,12 +36,14 @@ const READER_LATE: Duration = Duration::from_millis(20);
 const READER_SLOW: Duration = Duration::from_millis(2);
 const HELPED_TICKS: u64 = 20;
 
+type Dial = WeakShared<BoxFuture<'static, ()>>;
+
 /// What the threads of a lane share.
 #[repr(align(128))]
 pub(super) struct SharedLane {
     connections: Lane,
     /// The latest attempt to connect to each remote lane. Any of the shards that wait for it may complete it.
-    dials: Mutex<BTreeMap<(NodeId, ShardId), WeakShared<BoxFuture<'static, ()>>>>,
+    dials: Mutex<BTreeMap<(NodeId, ShardId), Dial>>,
     /// Counts the reader's polls and ticks.
     heartbeats: AtomicU64,
     /// See [`HELPED_TICKS`].

@@ -75,7 +75,19 @@ impl Control {
         let (id, homes) = (state.cluster_id.unwrap_or(self.me).to_string(), state.databases.homes.clone());
         let (former_ids, has_checks) =
             (state.former_ids.iter().map(NodeId::to_string).collect(), state.supports(Feature::Timelines));
-        Ok(Sources { id, former_ids, has_checks, nodes, databases: self.view.settings().databases, homes })
+        let copies = state.members.len().min(state.replicas.into()).max(1) as u64;
+        let bytes = Some(self.view.shards.iter().map(|shard| shard.used_bytes.get()).sum::<u64>() / copies);
+        let bytes_max = self.view.limit_for_keys(state.cluster_id.is_some()).map(|bytes| bytes / copies);
+        Ok(Sources {
+            id,
+            bytes,
+            bytes_max,
+            former_ids,
+            has_checks,
+            nodes,
+            databases: self.view.settings().databases,
+            homes,
+        })
     }
 
     /// `reached` is the last moment that the caller has stored, for the metrics.

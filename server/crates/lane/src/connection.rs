@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use rustix::event::epoll::{self, EventData, EventFlags};
 
 use crate::frame::LinkNumber;
-use crate::lane::{Event, Traffic};
 use crate::mux::{Backlog, Framing, Input, Mux, Notice, Side};
 
 /// A thread makes at most this many sends in a row. The rest waits for [`crate::Lane::poll`].
@@ -24,6 +23,25 @@ const SENDS_MAX: usize = 4;
 /// A connection's number in its lane.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ConnectionId(pub(crate) u64);
+
+/// What [`crate::Lane::poll`] has found.
+pub enum Event {
+    /// Another node has opened a link. Nothing about it has been checked.
+    Opened(Link),
+    /// A link of this shard on this connection has input. More bytes are not reported until those are taken.
+    Input(ShardId, ConnectionId),
+}
+
+/// What a thread has sent and received.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Traffic {
+    /// Bytes after decryption.
+    pub in_bytes: u64,
+    /// Bytes before encryption.
+    pub out_bytes: u64,
+    /// Sends on connections that this node has dialled.
+    pub sends_to_replicas: u64,
+}
 
 /// What the handshake has established.
 #[derive(Clone, Debug)]

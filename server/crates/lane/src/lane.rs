@@ -8,38 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use carousel_peer::hello::ShardLinkHello;
-use carousel_protocol::ShardId;
 use carousel_tls::{Received, Socket};
 use parking_lot::RwLock;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, EventFlags};
 
-use crate::connection::{Connection, ConnectionId, Link, Origin};
+use crate::connection::{Connection, ConnectionId, Event, Link, Origin, Traffic};
 use crate::first_of_lane;
 use crate::mux::{Framing, Side};
 
 /// One poll reads at most this many sockets, and this much of each.
 const SOCKETS_MAX: usize = 32;
 const READ_BYTES: usize = 256 << 10;
-
-/// What [`Lane::poll`] has found.
-pub enum Event {
-    /// Another node has opened a link. Nothing about it has been checked.
-    Opened(Link),
-    /// A link of this shard on this connection has input. More bytes are not reported until those are taken.
-    Input(ShardId, ConnectionId),
-}
-
-/// What a thread has sent and received.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct Traffic {
-    /// Bytes after decryption.
-    pub in_bytes: u64,
-    /// Bytes before encryption.
-    pub out_bytes: u64,
-    /// Sends on connections that this node has dialled.
-    pub sends_to_replicas: u64,
-}
 
 /// The connections of up to [`crate::LANE_SHARDS`] shards.
 pub struct Lane {
@@ -144,7 +124,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
     use std::time::{Duration, Instant};
 
-    use carousel_protocol::{Incarnation, NodeId};
+    use carousel_protocol::{Incarnation, NodeId, ShardId};
 
     use super::*;
 

@@ -19,8 +19,8 @@ mod lane;
 mod mux;
 
 use carousel_protocol::ShardId;
-pub use connection::{Connection, ConnectionId, Link, Origin};
-pub use lane::{Event, Lane, Traffic};
+pub use connection::{Connection, ConnectionId, Event, Link, Origin, Traffic};
+pub use lane::Lane;
 pub use mux::{Backlog, Framing, Input, LinkState, Side};
 
 /// The most shards of a lane. It is part of the peer protocol.

@@ -25,8 +25,8 @@ impl Readiness {
     pub fn new(descriptor: Arc<OwnedFd>) -> io::Result<Self> {
         Ok(Self(match kind() {
             RuntimeKind::Uring => Source::Uring(PollFd::new(descriptor)?),
-            // SAFETY: the value owns its descriptor, and is never replaced.
             RuntimeKind::Epoll => {
+                // SAFETY: the value owns its descriptor, and is never replaced.
                 Source::Epoll(unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?)
             }
             #[cfg(feature = "glommio")]

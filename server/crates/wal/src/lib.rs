@@ -45,6 +45,7 @@ pub mod segment;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod set_aside;
 pub mod spare;
+#[allow(clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod starts;
 pub mod storage;
 mod stream;

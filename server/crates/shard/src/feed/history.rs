@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use carousel_protocol::feed::Positions;
-use carousel_protocol::{Epoch, Position, SlotId};
+use carousel_protocol::{Epoch, NodeId, Position, SlotId};
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;
@@ -15,7 +15,9 @@ use crate::Shard;
 const LONE_EPOCH_MIN: Epoch = Epoch(1 << 50);
 /// Each backlog of a process has another epoch, because a node without a log counts no changes between two backlogs.
 const EPOCHS_PER_START: u64 = 1 << 16;
-const STARTS_MAX: usize = 16;
+/// The starts that are kept, and those of them that have found other seqs than the next. An older position counts as lost.
+const STARTS_MAX: usize = 4096;
+const STARTS_WITH_SEQS_MAX: usize = 16;
 
 /// The latest starts of a lone node, oldest first.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -24,9 +26,9 @@ pub struct LoneHistory(Vec<Start>);
 #[derive(Clone, Serialize, Deserialize)]
 struct Start {
     first_epoch: Epoch,
-    /// The process before it had changes that were neither saved nor counted.
+    /// The process before it may have had changes that were neither saved nor counted, or is not listed any more.
     has_lost: bool,
-    /// The seq that it found in each slot, as encoded [`Positions`].
+    /// The seq that it found in each slot, as encoded [`Positions`]. Empty if the next start has found the same.
     seqs: Vec<u8>,
 }
 
@@ -39,10 +41,18 @@ impl LoneHistory {
     /// Adds a start that has found the slots at these positions.
     pub fn begin(&mut self, unix_us: u64, found: &Positions, has_lost: bool) {
         let unused = self.0.last().map_or(LONE_EPOCH_MIN.0, |last| last.first_epoch.0 + EPOCHS_PER_START);
-        self.0.push(Start { first_epoch: Epoch(unix_us.max(unused)), has_lost, seqs: found.encode() });
-        if self.0.len() > STARTS_MAX {
-            let oldest = self.0.remove(0);
-            self.0[0].has_lost |= oldest.has_lost;
+        let seqs = found.encode();
+        self.0
+            .last_mut()
+            .filter(|last| last.seqs == seqs)
+            .into_iter()
+            .for_each(|last| last.seqs = Vec::new());
+        self.0.push(Start { first_epoch: Epoch(unix_us.max(unused)), has_lost, seqs });
+        while self.0.len() > STARTS_MAX
+            || self.0.iter().filter(|start| !start.seqs.is_empty()).count() > STARTS_WITH_SEQS_MAX
+        {
+            self.0.remove(0);
+            self.0[0].has_lost = true;
         }
     }
 
@@ -66,7 +76,7 @@ impl LoneHistory {
                 || self.0.iter().zip(&mut found).skip(next).any(|(start, found)| {
                     let found =
                         found.get_or_insert_with(|| Positions::decode(&start.seqs).unwrap_or_default());
-                    start.has_lost || found.get(*slot).is_none_or(|found| found.seq < position.seq)
+                    start.has_lost || found.get(*slot).is_some_and(|found| found.seq < position.seq)
                 })
         })
     }
@@ -94,16 +104,31 @@ impl Shard {
             .collect()
     }
 
-    /// Those of a reader's positions that this shard knows to be lost. For a cluster's records, only a primary with a lease knows.
-    pub(super) fn lost_positions(&self, positions: &Positions, has_lease: bool) -> Positions {
+    /// Those of a reader's positions that this shard can judge, and the lost ones among them. `source` is where the reader has them from.
+    pub(super) fn judge(
+        &self,
+        positions: &Positions,
+        source: Option<NodeId>,
+        has_lease: bool,
+    ) -> (Positions, Positions) {
         let own = positions.iter().filter(|(slot, _)| self.own_index(*slot).is_some());
-        // After a start from several empty nodes, the reader may have followed any of them.
-        let has_lone_past = self.cluster().is_none_or(|state| state.former_ids.iter().eq([&self.options.me]));
-        let of_lone = own.clone().filter(|(_, position)| has_lone_past && position.epoch >= LONE_EPOCH_MIN);
-        let of_cluster = own.filter(|(slot, position)| {
-            has_lease && self.leads(*slot) && !self.is_in_epochs(*slot, *position)
-        });
-        self.lone_feeds.history.lost(of_lone).chain(of_cluster).collect()
+        let former = self
+            .cluster()
+            .and_then(|state| source.filter(|id| state.former_ids.contains(id)).map(|id| (id, state)));
+        let judged: Positions = match former {
+            // Only the former lone node knows its starts. Without it, nobody can rule a loss out.
+            Some((id, state)) if !state.members.contains_key(&id) => {
+                return (own.clone().collect(), own.collect());
+            }
+            Some((id, _)) => own.filter(|_| id == self.options.me).collect(),
+            // Without a lease, a successor may have written what the reader has.
+            None => own.filter(|(slot, _)| has_lease && self.leads(*slot)).collect(),
+        };
+        let knows_starts = former.is_some() || self.cluster().is_none();
+        let of_lone = judged.iter().filter(|(_, position)| knows_starts && position.epoch >= LONE_EPOCH_MIN);
+        let of_cluster = judged.iter().filter(|(slot, position)| !self.is_in_epochs(*slot, *position));
+        let lost = self.lone_feeds.history.lost(of_lone).chain(of_cluster).collect();
+        (judged, lost)
     }
 
     fn is_in_epochs(&self, slot: SlotId, Position { epoch: name, seq }: Position) -> bool {
@@ -153,8 +178,15 @@ mod tests {
         assert!(!is_lost(&history, first, 5) && !is_lost(&history, second, 90));
         assert!(is_lost(&history, first, 6), "although the slot has passed that seq again");
         assert!(is_lost(&history, undone, 5), "it ran on another copy of the directory");
-        start(&mut history, 4, 90, true);
-        (5..40).for_each(|second| _ = start(&mut history, second, 90, false));
+        (4..40).for_each(|second| _ = start(&mut history, second, 90, false));
+        assert!(
+            is_lost(&history, undone, 5) && !is_lost(&history, second, 90),
+            "a crash loop changes nothing"
+        );
+        let mut unsaved = history.clone();
+        start(&mut unsaved, 40, 90, true);
+        assert!(is_lost(&unsaved, second, 1));
+        (91..110).for_each(|second| _ = start(&mut history, second, second, false));
         assert!(is_lost(&history, second, 1) && !is_lost(&history, history.epoch(0).unwrap(), 99));
     }
 }

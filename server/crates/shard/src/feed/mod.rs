@@ -21,6 +21,7 @@ use self::backlog::Backlog;
 pub(crate) use self::history::LoneFeeds;
 pub use self::history::LoneHistory;
 pub use self::request::{FeedPage, FeedQuery};
+pub use self::standby::BECAME_STANDBY;
 use crate::{CommitWait, CommitWaitState, Shard};
 
 /// The longest encoding of an entry without its payload.

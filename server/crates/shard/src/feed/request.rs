@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use carousel_cluster::config::Feature;
 use carousel_commands::{Now, describe_changes};
+use carousel_protocol::NodeId;
 use carousel_protocol::feed::{Entry, Positions};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
@@ -29,8 +30,8 @@ pub struct FeedQuery<'a> {
     pub after: Option<Positions>,
     /// Also the entries that the shard has as a replica.
     pub with_copies: bool,
-    /// Reading begins at the end, so that it only checks `after`.
-    pub is_check: bool,
+    /// The id of the source that `after` is from. Reading then begins at the end, so that it only checks those positions.
+    pub check: Option<NodeId>,
     /// The changes of the keys that match this pattern, instead of effects.
     pub pattern: Option<&'a [u8]>,
 }
@@ -50,7 +51,9 @@ pub struct FeedPage {
     pub heads: Positions,
     /// Likewise, the heads of the slots whose records do not lead on from their position in `after`.
     pub restarts: Positions,
-    /// Likewise, the positions in `after` that are not part of this source's history.
+    /// Likewise, the positions in `after` that this shard can judge.
+    pub judged: Positions,
+    /// Those of them that are not part of this source's history.
     pub lost: Positions,
 }
 
@@ -64,7 +67,7 @@ impl<'a> FeedQuery<'a> {
                 b"FROM" => query.from = Some((number(words.next())?, number(words.next())?)),
                 b"AFTER" => query.after = Some(Positions::decode(words.next()?)?),
                 b"COPIES" => query.with_copies = true,
-                b"CHECK" => query.is_check = true,
+                b"CHECK" => query.check = Some(str::from_utf8(words.next()?).ok()?.parse().ok()?),
                 b"CHANGES" => query.pattern = Some(words.next()?),
                 _ => return None,
             }
@@ -90,7 +93,7 @@ impl Shard {
         let members = self.cluster().map_or(0, |state| {
             state.members.values().fold(0_u32, |sum, member| sum.wrapping_add(member.spec.process as u32))
         });
-        reply.array(9);
+        reply.array(10);
         reply.bulk(
             self.cluster()
                 .and_then(|state| state.cluster_id)
@@ -101,7 +104,13 @@ impl Shard {
         for number in [members.into(), page.run, page.offset, page.is_at_end.into()] {
             reply.integer(number as i64);
         }
-        for bytes in [page.heads.encode(), page.restarts.encode(), page.entries, page.lost.encode()] {
+        for bytes in [
+            page.heads.encode(),
+            page.restarts.encode(),
+            page.entries,
+            page.lost.encode(),
+            page.judged.encode(),
+        ] {
             reply.bulk(&bytes);
         }
         Ok(())
@@ -125,7 +134,7 @@ impl Shard {
         let feed = self.feed.as_deref().expect("it has been started");
         let offset = match (query.from, &query.after) {
             (Some((run, offset)), _) => Some(offset).filter(|_| run == feed.run)?,
-            (None, Some(_)) if !query.is_check => feed.backlog.start(),
+            (None, Some(_)) if query.check.is_none() => feed.backlog.start(),
             (None, _) => feed.backlog.end(),
         };
         let (mut page, mut cost, mut changes) =
@@ -159,11 +168,10 @@ impl Shard {
         }
         page.is_at_end = page.offset == feed.backlog.end();
         if page.is_at_end && (query.after.is_some() || query.from.is_none()) {
-            self.add_heads(now, query.after.as_ref(), &mut page);
-            if query.is_check && !self.has_lease(now) {
-                // The reader takes a slot with a head as checked.
-                page.heads = Positions::default();
+            if let Some(after) = &query.after {
+                (page.judged, page.lost) = self.judge(after, query.check, self.has_lease(now));
             }
+            self.add_heads(now, query.after.as_ref(), &mut page);
         }
         Some(page)
     }
@@ -178,7 +186,6 @@ impl Shard {
         // The first pending entry of each slot is inserted last.
         let mut committed = BTreeMap::new();
         pending.for_each(|entry| _ = committed.insert(entry.slot, entry.previous()));
-        page.lost = after.map(|after| self.lost_positions(after, self.has_lease(now))).unwrap_or_default();
         let (mut heads, mut restarts) = (Vec::new(), Vec::new());
         for (index, slot) in self.tables.slots().enumerate().filter(|(_, slot)| self.leads(*slot)) {
             let last = self.feed_position(index, self.slots[index].last_seq);

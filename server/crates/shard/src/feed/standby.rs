@@ -25,7 +25,8 @@ use crate::{Refusal, Shard};
 const SUPERSEDED: &str = "SUPERSEDED Another process writes to this standby, or it has been promoted";
 const DIVERGED: &str = "DIVERGED The slot has lost changes that it had applied";
 
-const UNBLOCKED: &str =
+/// The error for a client that is blocked on a slot which closes.
+pub const BECAME_STANDBY: &str =
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 /// Log space for the items of a request.
 const ITEMS_LOG_BYTES: usize = 4096;
@@ -136,7 +137,7 @@ impl Shard {
     /// Blocked clients would otherwise never look for the server that takes the writes now.
     fn release_waiters_of(&mut self, slot: SlotId) {
         if self.awaited_slots().any(|awaited| awaited == slot) {
-            self.fail_waiters(|request| request.slots().contains(&slot).then(|| refusal(UNBLOCKED)));
+            self.fail_waiters(|request| request.slots().contains(&slot).then(|| refusal(BECAME_STANDBY)));
             self.turn.news = true;
         }
     }

@@ -364,7 +364,7 @@ fn directories_that_cannot_be_used_are_refused_in_one_line_that_says_what_to_do(
     let error = DataDir::open(DiskStorage, &below, OPTIONS).unwrap_err();
     assert!(matches!(error, DataDirError::NotADirectory { .. }), "{error}");
     for (kind, hint) in [
-        (std::io::ErrorKind::StorageFull, "each shard takes 64 MiB"),
+        (std::io::ErrorKind::StorageFull, "each shard takes up to 64 MiB"),
         (std::io::ErrorKind::PermissionDenied, "write access"),
     ] {
         let text = DataDirError::Io { path: path.clone(), error: kind.into() }.to_string();

@@ -4,7 +4,9 @@ docs/internals/wire.md describes the hello by which a relay tells the links apar
 """
 
 import socket
+import struct
 import threading
+from collections import defaultdict
 from contextlib import ExitStack, closing, contextmanager, suppress
 
 import harness
@@ -12,7 +14,10 @@ from ports import SHARDS, ask
 from test_failover import await_healthy
 
 #: Variants of `Hello`.
-CALLS, REPLICATION, PROXY = 0, 1, 2
+CALLS, PROXY, REPLICATION = 0, 2, 3
+#: The kind, link number and value of a frame on a replication connection, and two of the kinds.
+FRAME = struct.Struct("<BII")
+OPEN, DATA = 1, 2
 PRELUDE_BYTES = 8
 #: The dialler's id in the body of a hello. The variant and the cluster's id come before it.
 DIALLER = slice(21, 41)
@@ -57,24 +62,64 @@ class Flow:
             self.pass_on()
 
     def pass_on(self):
-        with suppress(OSError):
-            self.sink.sendall(self.waiting)
+        self.send(self.waiting)
         self.waiting.clear()
+
+    def send(self, data):
+        with suppress(OSError):
+            self.sink.sendall(data)
         if self.has_ended:
             shut(self.sink, socket.SHUT_WR)
+
+
+class ShardFlow:
+    """The frames of one dialling shard, which can be held while those of the others pass."""
+
+    def __init__(self, lane):
+        self.lane, self.waiting, self.is_held = lane, bytearray(), False
+
+    def hold(self):
+        with self.lane.lock:
+            self.is_held = True
+
+    def release(self):
+        with self.lane.lock:
+            self.is_held = False
+            self.lane.pass_on()
+
+
+class LaneFlow(Flow):
+    """The requests on a replication connection, which the shards of a node share."""
+
+    def __init__(self, source, sink):
+        super().__init__(source, sink)
+        self.shards, self.by_link = defaultdict(lambda: ShardFlow(self)), {}
+
+    def pass_on(self):
+        passed = bytearray()
+        while len(self.waiting) >= FRAME.size:
+            kind, link, value = FRAME.unpack_from(self.waiting)
+            size = FRAME.size + (value if kind == DATA else 0)
+            if len(self.waiting) < size:
+                break
+            if kind == OPEN:
+                self.by_link[link] = self.shards[value & 0xFFFF]
+            # Links must open in the order of their numbers.
+            (passed if kind == OPEN else self.by_link[link].waiting).extend(self.waiting[:size])
+            del self.waiting[:size]
+        for shard in list(self.shards.values()):
+            if not shard.is_held:
+                passed += shard.waiting
+                shard.waiting.clear()
+        self.send(passed)
 
 
 class Link:
     def __init__(self, hello, dialler, listener):
         self.hello = hello
         self.dialler_id = hello[CALLER if hello[0] == CALLS else DIALLER].hex()
-        self.requests, self.responses = Flow(dialler, listener), Flow(listener, dialler)
-
-    @property
-    def dialling_shard(self):
-        """It follows the incarnation, which is a varint."""
-        rest = self.hello[DIALLER.stop :]
-        return next(rest[at + 1] for at, byte in enumerate(rest) if byte < 0x80)
+        self.requests = (LaneFlow if hello[0] == REPLICATION else Flow)(dialler, listener)
+        self.responses = Flow(listener, dialler)
 
     def break_at_dialler(self):
         """The dialler sees the link end, and gets no more responses. Held requests can still reach the listener."""

@@ -242,7 +242,8 @@ def observe_tracking(way):
         for tag in way.tags:
             # Tracking ignores the database, so each way needs names of its own.
             prefix = f"{tag}{way.databases[0]}"
-            unread, end = f"{prefix} unread", f"{prefix} end"
+            # Invalidations that wait together are sent in the order of their keys, so the end must sort last.
+            unread, end = f"{prefix} unread", f"{prefix} ~end"
             for read in forms:
                 for write in forms:
                     key = f"{prefix} read by {read}, written by {write}"

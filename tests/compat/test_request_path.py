@@ -165,9 +165,7 @@ def test_a_push_waits_for_the_commit_of_a_write_to_another_slot(nodes, connect, 
         "script": ([["EVAL", "return redis.call('RPUSH', KEYS[1], 'job')", 1, queue]], [1]),
     }[form]
     assert producer.pipeline(["EXISTS", data], ["EXISTS", queue]) == [0, 0]
-    with held(
-        link.requests for link in links(REPLICATION, nodes[data_at], *nodes) if link.dialling_shard == 0
-    ) as flows:
+    with held(link.requests.shards[0] for link in links(REPLICATION, nodes[data_at], *nodes)) as flows:
         producer.send(["SET", data, "payload"], *push)
         soon("the data is written", lambda: any(b"payload" in flow.waiting for flow in flows))
         # Each round is a commit in the queue's slot, which an early push would share.

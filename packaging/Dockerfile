@@ -30,8 +30,9 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     cp target/dist/carousel-server target/dist/cluster-admin /out/
 
 FROM debian:bookworm-slim
+# The Helm chart's updater needs curl and jq.
 RUN apt-get update && \
-    apt-get install -y --no-install-recommends ca-certificates libssl3 && \
+    apt-get install -y --no-install-recommends ca-certificates curl jq libssl3 && \
     rm -rf /var/lib/apt/lists/*
 COPY --from=build /out/carousel-server /out/cluster-admin /usr/local/bin/
 COPY --chmod=755 packaging/entrypoint /usr/local/bin/carousel-entrypoint

@@ -1,5 +1,5 @@
 # A cluster of three Carousel nodes, without Helm. The chart in helm/carousel also grows, shrinks and repairs a cluster by itself.
-# See docs/start/kubernetes.md.
+# Unlike the chart, a rolling update here can stop a healthy pod while another is not ready. See docs/start/kubernetes.md.
 #
 # Build packaging/Dockerfile, push it to your registry, and put its name in both `image:` lines. Then:
 #

@@ -107,14 +107,22 @@ class Release:
         return run("helm", command, self.name, *options, f"--timeout={PATIENCE}s", check=check)
 
     def upgrade(self, values, check=True):
-        def attempt():
-            result = self.helm("upgrade", CHART, "--reuse-values", "--wait", "--set", values, check=False)
-            # On a busy machine, a pod can miss a probe.
-            return None if check and "would stop" in result.stderr else result
+        return self.helm("upgrade", CHART, "--reuse-values", "--wait", "--set", values, check=check)
 
-        result = eventually("all pods are ready", attempt)
-        assert not check or result.returncode == 0, result.stderr
-        return result
+    def updater_says(self, text: str) -> None:
+        def is_last_line() -> bool:
+            updaters = self.kubelet.running(f"{self.name}-updater")
+            return any(pod.process and pod.log.read_text().endswith(f"{text}\n") for pod in updaters)
+
+        eventually(f"the updater says: {text}", is_last_line)
+
+    def make_unready(self, n: int) -> None:
+        """This pod and its successors fail their readiness probes."""
+        name = self.node(n).name
+        self.kubelet.unready.add(name)
+        eventually(
+            f"{name} is not ready", lambda: self.api.get(f"pods/{name}")["status"]["conditions"][0]["status"] == "False"
+        )
 
     def is_observed(self):
         stateful_set = self.api.get(f"statefulsets/{self.name}", "apis/apps/v1")
@@ -220,6 +228,7 @@ def lifecycle(kubelet):
     release = Release(kubelet, "db")
     with step("install"):
         release.helm("install", CHART, "--wait", "--set", f"image=carousel:1,{SETTINGS}")
+        assert all(release.node(n).ready_at for n in range(3)), "Helm did not wait for the nodes"
         cluster_id, secrets = release.settled(3)["cluster_id"], kubelet.api.get("secrets/db")["data"]
         release.check_services()
         zones = [
@@ -261,6 +270,7 @@ def lifecycle(kubelet):
 
     with change("an upgrade stops no healthy pod while another is not ready", 3):
         repair_one_pod(release)
+        update_by_hand(release)
 
     with change("rolling upgrade", 3):
         old = [release.node(n) for n in range(3)]
@@ -306,27 +316,50 @@ def drained_first(release, *ordinals):
     assert list(was_removed.values()) == [True] * len(ordinals), was_removed
 
 
-def repair_one_pod(release):
-    def is_reported_unready():
-        return release.api.get("pods/db-1")["status"]["conditions"][0]["status"] == "False"
-
-    def is_refused():
-        options = ["--reuse-values", "--dry-run=server", "--set", "maxmemory=1600mb"]
-        return "would stop db-2 while db-1 is not ready" in release.helm("upgrade", CHART, *options, check=False).stderr
-
+def repair_one_pod(release: Release) -> None:
+    """Leaves db-1 updated and not ready."""
     old = [release.node(n) for n in range(3)]
-    release.kubelet.unready.add("db-1")
-    eventually("db-1 is not ready", is_reported_unready)
-    eventually("the upgrade is refused", is_refused)
-    # This one restarts no pod.
+    release.make_unready(1)
     release.helm("upgrade", CHART, "--reuse-values", "--set", "proxy.annotations.team=shop")
-    release.helm("upgrade", CHART, "--reuse-values", "--set", "maxmemory=1600mb,updateStrategy=OnDelete")
+    release.updater_says("db-1 is not ready")
+    assert not any(pod.deleted.is_set() for pod in old)
+    release.helm("upgrade", CHART, "--reuse-values", "--set", "maxmemory=1600mb")
+    eventually("db-1 is replaced", lambda: release.node(1) is not old[1])
+    assert "--maxmemory 1600mb" in release.node(1).container["args"]
+    release.updater_says("db-1 is not ready")
+    assert not old[0].deleted.is_set() and not old[2].deleted.is_set()
+
+
+def update_by_hand(release: Release) -> None:
+    old = [release.node(n) for n in range(3)]
+    release.helm("upgrade", CHART, "--reuse-values", "--set", "maxmemory=1700mb,updateStrategy=OnDelete")
     eventually("the StatefulSet has the new setting", release.is_observed)
+    eventually("the updater is gone", lambda: not release.kubelet.running("db-updater"))
+    assert not old[1].deleted.is_set()
     release.api.call("DELETE", "pods/db-1")
     release.kubelet.unready.clear()
     eventually("a new pod is ready", lambda: release.node(1) is not old[1] and release.node(1).is_ready)
-    assert "--maxmemory 1600mb" in release.node(1).container["args"]
+    assert "--maxmemory 1700mb" in release.node(1).container["args"]
     assert not old[0].deleted.is_set() and not old[2].deleted.is_set()
+
+
+def fail_during_restart(release: Release) -> None:
+    """The first pod fails while the last one restarts. Kubernetes' own update would go on to stop the middle one."""
+    old, unready = [release.node(n) for n in range(3)], release.kubelet.unready
+    # This fixes where the update starts, and holds it there.
+    release.make_unready(2)
+    run("kubectl", "rollout", "restart", f"statefulset/{release.name}")
+    eventually("the last pod is replaced", lambda: release.node(2) is not old[2])
+    release.make_unready(0)
+    release.updater_says(f"{old[2].name} is not ready")
+    unready.remove(old[2].name)
+    eventually("the first pod is replaced", lambda: release.node(0) is not old[0])
+    release.updater_says(f"{old[0].name} is not ready")
+    assert not old[1].deleted.is_set()
+    unready.clear()
+    run("kubectl", "rollout", "status", f"deployment/{release.name}-updater")
+    assert release.node(2).ready_at < old[0].stopped_at, "an update that may be bad has reached a second pod"
+    assert release.node(0).ready_at < old[1].stopped_at < release.node(1).ready_at
 
 
 def lose_a_volume(release):
@@ -362,11 +395,11 @@ def tls(kubelet):
 
     with step("install with TLS and a wrong image, and repair that"):
         release.helm("install", CHART, "--set", f"image={MISSING_IMAGE},{OPTIONS},{SETTINGS}")
-        eventually("the pods are pending", lambda: len(kubelet.running("safe-")) == 5)
+        eventually("the pods are pending", lambda: len(kubelet.running("safe-")) == 6)
         release.helm("upgrade", CHART, "--reuse-values", "--set", "image=carousel")
         eventually("the StatefulSet has the new image", release.is_observed)
         # A rolling update does not get past a pod that is not ready.
-        run("kubectl", "delete", "pod", "safe-0", "safe-1", "--ignore-not-found", "--wait=false")
+        run("kubectl", "delete", "pod", "safe-0", "safe-1", "safe-2", "--ignore-not-found", "--wait=false")
         eventually("the first node runs", lambda: any(pod.process for pod in kubelet.running("safe-0")))
         release.settled(3)
         release.check_services()
@@ -435,9 +468,46 @@ def argo(kubelet):
     with step("sync to 3 nodes"), drained_first(release, 3):
         assert not sync("replicas=3,createCluster=false")
         assert release.settled(3)["cluster_id"] == cluster_id
-    run("kubectl", "delete", "statefulset/store", "deployment/store-reconciler")
+    with step("a restart stops no healthy pod after another has failed"):
+        fail_during_restart(release)
+    run("kubectl", "delete", "statefulset/store", "deployment/store-reconciler", "deployment/store-updater")
     eventually("the pods are gone", lambda: not kubelet.running("store"))
     kubelet.uses_ipv6 = False
+
+
+def old_chart(kubelet: Kubelet) -> None:
+    release = Release(kubelet, "old")
+
+    def stateful_set() -> dict:
+        return kubelet.api.get("statefulsets/old", "apis/apps/v1")
+
+    def assert_runs(image: str, strategy: str) -> None:
+        assert [release.node(n).container["image"] for n in range(3)] == [image] * 3
+        assert stateful_set()["spec"]["updateStrategy"]["type"] == strategy
+        assert release.settled(3)["cluster_id"] == cluster_id
+
+    with step("upgrade from chart 0.1.0"):
+        release.helm("install", os.environ["OLD_CHART"], "--wait", "--set", f"image=carousel:1,{SETTINGS}")
+        cluster_id = release.settled(3)["cluster_id"]
+        release.upgrade("image=carousel:2")
+        assert_runs("carousel:2", "RollingUpdate")
+        release.upgrade("image=carousel:2")
+        assert_runs("carousel:2", "OnDelete")
+    with step("roll back to chart 0.1.0"):
+        release.helm("rollback", "1", "--wait")
+        assert_runs("carousel:1", "RollingUpdate")
+    with step("upgrade from chart 0.1.0 while a pod is not ready"):
+        old = [release.node(n) for n in range(3)]
+        release.make_unready(1)
+        eventually("the StatefulSet knows it", lambda: stateful_set()["status"].get("readyReplicas") == 2)
+        assert_refused(release.upgrade("image=carousel:2", check=False), "could stop a healthy pod")
+        by_hand = "image=carousel:2,updateStrategy=OnDelete"
+        release.helm("upgrade", CHART, "--reuse-values", "--server-side=false", "--set", by_hand)
+        old[1].before_stop = kubelet.unready.clear
+        release.upgrade("updateStrategy=RollingUpdate")
+        assert_runs("carousel:2", "OnDelete")
+        assert release.node(1).ready_at < min(old[0].stopped_at, old[2].stopped_at)
+        release.uninstall()
 
 
 def scrape(release):
@@ -460,6 +530,8 @@ def scrape(release):
 
 def main():
     parts = {part.__name__: part for part in (values, lifecycle, tls, argo)}
+    if "OLD_CHART" in os.environ:
+        parts["old_chart"] = old_chart
     chosen = sys.argv[1:] or list(parts)
     assert set(chosen) <= set(parts), f"choose from {list(parts)}"
     assert os.getpid() == 1, "run this through tests/helm/run, which makes the namespaces"

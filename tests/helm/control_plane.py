@@ -10,7 +10,7 @@ import time
 
 NETWORK = "10.77"
 ADDRESS = f"{NETWORK}.0.1"
-CONTROLLERS = "statefulset,deployment,replicaset,job,disruption,garbagecollector"
+CONTROLLERS = "statefulset,deployment,replicaset,job,disruption,garbagecollector,root-ca-cert-publisher"
 PATIENCE = 150
 
 
@@ -40,7 +40,7 @@ def certificate(directory, name, *options):
 class ControlPlane:
     def __init__(self, directory):
         self.directory, self.token = directory, secrets.token_hex(16)
-        crt, key = certificate(directory, "api", "-addext", f"subjectAltName=IP:{ADDRESS}")
+        crt, key = certificate(directory, "api", "-addext", f"subjectAltName=IP:{ADDRESS},DNS:kubernetes.default.svc")
         self.tls = ssl.create_default_context(cafile=crt)
         (directory / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
         config = {
@@ -64,6 +64,7 @@ class ControlPlane:
             f"--tls-cert-file={crt}",
             f"--tls-private-key-file={key}",
             f"--token-auth-file={directory}/tokens",
+            "--authorization-mode=RBAC",
             f"--service-account-key-file={crt}",
             f"--service-account-signing-key-file={key}",
             "--service-account-issuer=https://test",
@@ -78,6 +79,7 @@ class ControlPlane:
             "kube-controller-manager",
             f"--kubeconfig={kubeconfig}",
             f"--controllers={CONTROLLERS}",
+            f"--root-ca-file={crt}",
             "--leader-elect=false",
             "--secure-port=0",
         )

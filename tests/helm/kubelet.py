@@ -203,6 +203,17 @@ class Pod:
     def secret(self, name):
         return {key: base64.b64decode(value) for key, value in self.api.get(f"secrets/{name}")["data"].items()}
 
+    def project(self, volume: dict) -> dict[str, bytes]:
+        files = {}
+        for source in volume["projected"]["sources"]:
+            if "configMap" in source:
+                files |= self.api.get(f"configmaps/{source['configMap']['name']}")["data"]
+            elif issued := self.api.call(
+                "POST", f"serviceaccounts/{self.spec['serviceAccountName']}/token", {"spec": {}}
+            ):
+                files[source["serviceAccountToken"]["path"]] = issued["status"]["token"]
+        return {name: text.encode() for name, text in files.items()}
+
     def mount(self, volume):
         if claim := volume.get("persistentVolumeClaim"):
             directory = self.kubelet.volume(claim["claimName"])
@@ -213,18 +224,20 @@ class Pod:
         directory.mkdir(parents=True)
         if "emptyDir" in volume:
             return directory
-        for key, value in self.secret(volume["secret"]["secretName"]).items():
+        files = self.project(volume) if "projected" in volume else self.secret(volume["secret"]["secretName"])
+        for key, value in files.items():
             (directory / key).write_bytes(value)
         return directory
 
     def local(self, container, text, variables):
-        text = re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], text).replace(ANY_ADDRESS, self.address)
+        text = re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], text)
+        text = text.replace(ANY_ADDRESS, self.address).replace("0.0.0.0", self.address)
         mounts = {mount["mountPath"]: self.mounts[mount["name"]] for mount in container.get("volumeMounts", [])}
         # A path outside all mounts is an error.
         return re.sub(r"(?:^|(?<= ))(/etc)?/[^/ ]+", lambda match: str(mounts[match[0]]), text)
 
     def environment(self, container):
-        variables = {"PATH": os.environ["PATH"]}
+        variables = {"PATH": os.environ["PATH"], "KUBERNETES_SERVICE_PORT": "6443"}
         for variable in container.get("env", []):
             source = variable.get("valueFrom", {})
             if reference := source.get("secretKeyRef"):

@@ -12,7 +12,8 @@ fullnameOverride: ""
 # Whether an installation creates the cluster. Under Argo CD every sync is an installation, so turn this off after the first.
 createCluster: true
 
-# With OnDelete, an upgrade reaches only the pods that you delete. Use it to repair a pod that is not ready.
+# With RollingUpdate, the chart's updater replaces outdated pods. It has a ServiceAccount and a Role, and calls the Kubernetes API.
+# With OnDelete there is no updater: an upgrade reaches only the pods that you delete, and `--wait` does not wait for the nodes.
 updateStrategy: RollingUpdate
 
 # The number of nodes. Change it with `helm upgrade`, because `kubectl scale` stops nodes without draining them.
@@ -93,6 +94,6 @@ backup:
   # A PersistentVolumeClaim. It is not part of the release, so that the backups outlive it.
   existingClaim: ""
 
-# For the pods that run cluster-admin: the reconciler, its Jobs and the backups.
+# For the pods other than nodes: the reconciler, the updater, the Jobs and the backups.
 adminResources:
   requests: { cpu: 50m, memory: 64Mi }

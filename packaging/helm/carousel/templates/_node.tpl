@@ -110,7 +110,17 @@ spec:
     {{- include "carousel.volumes" . | nindent 4 }}
 {{- end }}
 
-{{/* Changes when the pods must restart. The StatefulSet records it. */}}
+{{/* Changes when the nodes' pods must change. The StatefulSet records it, and only an updater with the same hash acts. */}}
 {{- define "carousel.nodeHash" -}}
-{{ include "carousel.node" . | fromYaml | toJson | sha256sum }}
+{{ list (include "carousel.node" . | fromYaml) (int .Values.replicas) .Values.updateStrategy | toJson | sha256sum }}
+{{- end }}
+
+{{/*
+Not empty if Kubernetes must run this update, because it comes from chart 0.1.0. That chart left `rollingUpdate` at its default.
+OnDelete forbids the field, and a server-side apply can remove it only after an earlier one has set it.
+*/}}
+{{- define "carousel.kubernetesUpdates" -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "carousel.name" .) }}
+{{- $hash := dig "metadata" "annotations" "carousel/pod-hash" "" $running }}
+{{- if and $running (not $hash) (ne (toString .Values.updateStrategy) "OnDelete") }}yes{{ end }}
 {{- end }}

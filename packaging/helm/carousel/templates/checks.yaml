@@ -60,23 +60,6 @@
   {{- end }}
 {{- end }}
 
-{{- /* Kubernetes restarts parallel pods from the last to the first, and does not look at those that it has yet to reach. */}}
-{{- if and $running (ne (toString .Values.updateStrategy) "OnDelete") }}
-  {{- $changes := ne (dig "metadata" "annotations" "carousel/pod-hash" "" $running) (include "carousel.nodeHash" .) }}
-  {{- if or $changes (eq $running.spec.updateStrategy.type "OnDelete") }}
-    {{- $unready := "" }}
-    {{- range until (int (min $running.spec.replicas .Values.replicas)) }}
-      {{- $podName := printf "%s-%d" $name . }}
-      {{- $pod := lookup "v1" "Pod" $.Release.Namespace $podName }}
-      {{- $isReady := false }}
-      {{- range dig "status" "conditions" list $pod }}
-        {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True") (not $pod.metadata.deletionTimestamp)) }}
-      {{- end }}
-      {{- if not $isReady }}
-        {{- $unready = $podName }}
-      {{- else if $unready }}
-        {{- fail (printf "This upgrade would stop %s while %s is not ready. Wait for it. If it needs this upgrade, set updateStrategy=OnDelete and delete that pod." $podName $unready) }}
-      {{- end }}
-    {{- end }}
-  {{- end }}
+{{- if and (include "carousel.kubernetesUpdates" .) (lt (int (dig "status" "readyReplicas" 0 $running)) (int $running.spec.replicas)) }}
+  {{- fail "This upgrade from chart 0.1.0 could stop a healthy pod while another is not ready. Wait, or upgrade twice: with updateStrategy=OnDelete (and --server-side=false in Helm 4), then with updateStrategy=RollingUpdate." }}
 {{- end }}

@@ -1,5 +1,7 @@
 """What containers and service managers impose: locked memory, the cgroup's memory, and NOTIFY_SOCKET."""
 
+import ctypes
+import errno
 import os
 import re
 import socket
@@ -12,7 +14,19 @@ import pytest
 import harness
 
 MIB = 1 << 20
-NO_URING = "CAROUSEL_NO_URING" in os.environ
+IO_URING_SETUP = 425
+
+
+def has_uring() -> bool:
+    """A kernel that allows the call objects to its null pointer."""
+    ctypes.CDLL(None, use_errno=True).syscall(IO_URING_SETUP, 1, None)
+    return ctypes.get_errno() == errno.EFAULT
+
+
+def require(is_available: bool, feature: str) -> None:
+    if not is_available:
+        assert os.environ.get("CAROUSEL_REQUIRE_ALL") != "1", f"CAROUSEL_REQUIRE_ALL=1 requires {feature}"
+        pytest.skip(f"needs {feature}")
 
 
 def info(node, field):
@@ -40,29 +54,34 @@ def few_rings(tmp_path):
 
 
 def test_all_shards_use_epoll_if_one_gets_no_ring(start, few_rings):
+    uring = has_uring()
     node = start(few_rings, shards=2).start()
-    assert info(node, "carousel_runtime") == ("epoll" if NO_URING else "uring"), "the probe and two shards get a ring"
+    assert info(node, "carousel_runtime") == ("uring" if uring else "epoll"), "the probe and two shards get a ring"
 
     node = start(few_rings, shards=12).start()
     with harness.Raw(node.port) as raw:
         assert all(raw.call("SET", n, n) == b"+OK\r\n" for n in range(100))
     assert info(node, "carousel_runtime") == "epoll"
-    reason = "io_uring is unavailable: " + ("" if NO_URING else "not enough memory for a ring per shard")
+    reason = "io_uring is unavailable: " + ("not enough memory for a ring per shard" if uring else "")
     assert f"using epoll ({reason}" in node.log_tail()
 
     status, said = start(few_rings, "--runtime", "uring", shards=12).refuses_to_start()
     assert status == 78 and reason in said, said
+    # Without io_uring, only the fallback has been tested.
+    require(uring, "io_uring")
 
 
 def with_cgroup_limit(limit):
     """Covers the cgroup file systems, in the node's own mount namespace, with plain files."""
     found = subprocess.run(["findmnt", "-nlo", "TARGET", "-t", "cgroup,cgroup2"], capture_output=True, text=True)
-    assert found.stdout, "this machine has no cgroup file system"
+    require(bool(found.stdout), "a cgroup file system")
+    unshare = ["unshare", "--map-root-user", "--mount"]
+    require(subprocess.run([*unshare, "true"]).returncode == 0, "user namespaces")
     script = "".join(
         f"mount -t tmpfs none {point} && echo {limit} | tee {point}/memory.max >{point}/memory.limit_in_bytes && "
         for point in found.stdout.split()
     )
-    return ["unshare", "--map-root-user", "--mount", "sh", "-c", script + 'exec "$@"', "sh"]
+    return [*unshare, "sh", "-c", script + 'exec "$@"', "sh"]
 
 
 @pytest.mark.parametrize(("maxmemory", "warns"), [("0", True), ("500mb", True), ("300mb", False)])

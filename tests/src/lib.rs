@@ -17,6 +17,7 @@ pub mod raw;
 mod screen;
 pub mod server;
 mod size;
+mod skip;
 pub mod wait;
 
 pub use binaries::binary;
@@ -29,4 +30,5 @@ pub use raw::{Raw, bulk, encoded, items, ok};
 pub use screen::Screen;
 pub use server::Server;
 pub use size::size;
+pub use skip::is_available;
 pub use wait::{LIMIT, eventually, same, until, within};

@@ -2,7 +2,7 @@
 
 use carousel_protocol::PEER_PORT_OFFSET;
 use carousel_tests::cluster::{admin, run_admin, status_at, try_admin};
-use carousel_tests::{Cluster, Server, free_port, keys};
+use carousel_tests::{Cluster, Server, free_port, is_available, keys};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::joining::{await_error, await_members, node, started};
@@ -39,8 +39,8 @@ async fn a_cluster_is_made_of_names_and_redirects_by_the_preferred_endpoint() {
 
 #[tokio::test]
 async fn a_cluster_is_made_of_ipv6_addresses() {
-    if std::net::TcpListener::bind("[::1]:0").is_err() {
-        return eprintln!("skipped: this machine has no IPv6");
+    if !is_available("IPv6", std::net::TcpListener::bind("[::1]:0")) {
+        return;
     }
     let [first, second] = started([(); 2].map(|()| node(&[("bind", "127.0.0.1 ::1")]))).await;
     let addresses = [&first, &second].map(|node| format!("[::1]:{}", node.port()));

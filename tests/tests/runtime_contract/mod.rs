@@ -1,7 +1,6 @@
 //! What every runtime behind the seam must do, checked for each of them.
 //!
-//! Where io_uring does not work its tests fail, so that nobody believes in a run that never touched it; set
-//! `CAROUSEL_NO_URING=1` to accept that and run the rest. glommio is there with the cargo feature of its name:
+//! The tests of a runtime that the machine does not allow are skipped. glommio is there with the cargo feature of its name:
 //! `cargo test -p carousel-tests --features glommio runtime_contract::glommio`.
 
 mod mailbox;
@@ -72,16 +71,12 @@ fn start<R: Runtime, T: 'static>(future: impl Future<Output = T> + 'static) -> i
     async move { receiver.await.expect("the task ends with a result") }
 }
 
-fn uring_is_excused() -> bool {
-    std::env::var_os("CAROUSEL_NO_URING").is_some_and(|value| value == "1")
-}
-
 macro_rules! contract {
     ($($group:ident: $($name:ident)+;)+) => {
         mod uring {
             $($(#[test]
             fn $name() {
-                if !super::uring_is_excused() {
+                if carousel_tests::is_available("io_uring", carousel_runtime::uring::probe()) {
                     crate::runtime_contract::$group::$name::<carousel_runtime::uring::Uring>();
                 }
             })+)+
@@ -90,7 +85,7 @@ macro_rules! contract {
         mod glommio {
             $($(#[test]
             fn $name() {
-                if !super::uring_is_excused() {
+                if carousel_tests::is_available("glommio", carousel_runtime::glommio::probe()) {
                     crate::runtime_contract::$group::$name::<carousel_runtime::glommio::Glommio>();
                 }
             })+)+

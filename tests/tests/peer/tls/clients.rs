@@ -1,6 +1,6 @@
 //! Clients on the TLS port of one node.
 
-use carousel_tests::Raw;
+use carousel_tests::{Raw, is_available};
 use futures::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -10,7 +10,7 @@ use super::*;
 #[tokio::test]
 async fn pipelines_long_values_and_pushes_work_on_each_runtime_and_protocol() {
     let ca = Authority::new();
-    let uring = if std::env::var_os("CAROUSEL_NO_URING").is_some() { "epoll" } else { "uring" };
+    let uring = if is_available("io_uring", carousel_runtime::uring::probe()) { "uring" } else { "epoll" };
     for (runtime, protocol) in [(uring, "TLSv1.3"), ("epoll", "TLSv1.3"), (uring, "TLSv1.2")] {
         let node =
             TlsNode::start(&ca, &[("runtime", runtime), ("tls-protocols", protocol), ("shards", "2")]).await;

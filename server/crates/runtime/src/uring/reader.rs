@@ -187,15 +187,23 @@ mod tests {
         all
     }
 
-    /// `CAROUSEL_NO_URING=1` excuses a kernel that does not allow io_uring; one that is not fit for flows says so.
+    /// Reports a skipped test, past the capture of the test harness.
+    fn skip(feature: &str, reason: &str) {
+        let is_required = std::env::var_os("CAROUSEL_REQUIRE_ALL").is_some_and(|value| value == "1");
+        assert!(!is_required, "CAROUSEL_REQUIRE_ALL=1 requires {feature}: {reason}");
+        let thread = std::thread::current();
+        let line = format!("SKIPPED {feature} in {}: {reason}\n", thread.name().unwrap_or("a test"));
+        let _ = std::io::stderr().write_all(line.as_bytes());
+    }
+
     fn run(test: impl Future<Output = ()>) {
-        if std::env::var_os("CAROUSEL_NO_URING").is_some_and(|value| value == "1") {
-            return;
+        if let Err(error) = crate::uring::probe() {
+            return skip("io_uring", &error.to_string());
         }
         let tested = Uring::run(&RunOptions::default(), async {
             match flow::pool() {
                 Some(_) => test.await,
-                None => eprintln!("not run: this kernel is not fit for multishot receives"),
+                None => skip("multishot receives", "the runtime does not use them on this kernel"),
             }
         });
         tested.unwrap();

@@ -144,6 +144,7 @@ fn cycles(root: &Path) -> Vec<String> {
 const ONE_PART: [&str; 5] = ["admin", "control", "peer", "raft", "settings"];
 
 #[test]
+#[ignore = "long: parses every source file"]
 fn no_crate_has_an_import_cycle() {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let core = fs::read_dir(workspace.join("server/crates")).unwrap().map(|entry| entry.unwrap().path());

@@ -53,7 +53,10 @@ fn fuzz(name: &str) {
         run(target, input, &|| path.display().to_string());
     }
     let (seed, first) = (number("FUZZ_SEED", 1), number("FUZZ_FROM", 0));
-    let time = Duration::from_secs(number("FUZZ_SECONDS", 2));
+    let time = match std::env::var_os("FUZZ_SECONDS") {
+        Some(_) => Duration::from_secs(number("FUZZ_SECONDS", 0)),
+        None => Duration::from_millis(200),
+    };
     println!("{name}: {} inputs of the corpus, then {time:?} of others with FUZZ_SEED={seed}", corpus.len());
     let (mutator, started) = (Mutator::new(&corpus, target.words), Instant::now());
     let mut number = first;

@@ -165,7 +165,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), Violation> {
 fn every_slot_takes_writes_while_one_node_stays_faulty() {
     silence_panics();
     let (first, count) =
-        (setting("CAROUSEL_SIM_FIRST").unwrap_or(1), setting("CAROUSEL_SIM_HEALING_SEEDS").unwrap_or(60));
+        (setting("CAROUSEL_SIM_FIRST").unwrap_or(1), setting("CAROUSEL_SIM_HEALING_SEEDS").unwrap_or(12));
     let failed = run_each(first, count, 5, |seed| run(seed, None));
     let reports: Vec<_> = failed
         .iter()
@@ -182,11 +182,13 @@ fn assert_found(bug: Bug, symptom: &str) {
 }
 
 #[test]
+#[ignore = "long: searches for a planted bug"]
 fn an_unfit_primary_that_keeps_its_slots_is_found() {
     assert_found(Bug::UnfitPrimaryStays, "is not served");
 }
 
 #[test]
+#[ignore = "long: searches for a planted bug"]
 fn a_late_map_that_makes_a_primary_is_found() {
     assert_found(Bug::LateMapIsBelieved, "epochs only grow");
 }

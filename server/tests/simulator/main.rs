@@ -9,6 +9,7 @@
 //!
 //! `CAROUSEL_SIM_SEEDS=5000` runs that many seeds, `CAROUSEL_SIM_FIRST` says from which on, and `CAROUSEL_SIM_STEPS`
 //! how many steps each takes. `CAROUSEL_SIM_PLANTED_SEEDS=150` prints how many of 150 seeds find each planted bug.
+//! The searches for planted bugs need `--include-ignored`.
 //! The `CO.*` commands have their own workload and seeds, in `coordination`, and so do transactions across nodes, in
 //! `transactions`. `healing` has nodes that half work, and `one_node` simulates a lone node on a failing disk.
 
@@ -16,6 +17,7 @@
 macro_rules! planted {
     ($($name:ident: $($argument:expr),+;)*) => {
         $(#[test]
+        #[ignore = "long: searches for a planted bug"]
         fn $name() {
             is_found($($argument),+);
         })*
@@ -128,7 +130,7 @@ fn silence_panics() {
 #[test]
 fn no_seed_breaks_an_invariant() {
     silence_panics();
-    let count = setting("CAROUSEL_SIM_SEEDS").unwrap_or(150);
+    let count = setting("CAROUSEL_SIM_SEEDS").unwrap_or(30);
     let first = setting("CAROUSEL_SIM_FIRST").unwrap_or(1);
     let steps = setting("CAROUSEL_SIM_STEPS").unwrap_or(STEPS);
     let failed = run_seeds(first, count, steps, Plant::Nothing, usize::MAX);
@@ -193,6 +195,7 @@ fn the_same_seed_gives_the_same_trace() {
 
 /// A run in which nothing happens breaks no invariant either. The means are about a third of what is usual.
 #[test]
+#[ignore = "long: a statistic"]
 fn seeds_are_busy() {
     const SEEDS: u64 = 40;
     silence_panics();

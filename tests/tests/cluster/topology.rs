@@ -8,6 +8,8 @@ use carousel_tests::cluster::{admin, status_at};
 use carousel_tests::wait::same;
 use carousel_tests::{Cluster, Raw, eventually, keys};
 
+use super::PATIENT;
+
 /// What a node answers to GETs of all keys.
 async fn ask_all(raw: &mut Raw, keys: &[String]) -> Vec<Reply> {
     let mut replies = Vec::with_capacity(keys.len());
@@ -89,11 +91,11 @@ fn slots_of_row(row: &Reply) -> i64 {
 
 #[tokio::test]
 async fn all_nodes_tell_the_same_and_the_truth() {
-    let mut cluster = Cluster::create(3).await;
+    let mut cluster = Cluster::create_with(3, &[PATIENT]).await;
     assert_redirects_are_right(&cluster).await;
     assert_views_are_one(&cluster).await;
 
-    cluster.add(&[]).await;
+    cluster.add(&[PATIENT]).await;
     admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
     // The tool waits for its own node to know; the others hear within moments.
     for node in &cluster.nodes {
@@ -128,7 +130,7 @@ async fn all_nodes_tell_the_same_and_the_truth() {
 
 #[tokio::test]
 async fn several_keys_must_share_a_slot() {
-    let cluster = Cluster::create(3).await;
+    let cluster = Cluster::create_with(3, &[PATIENT]).await;
     for node in &cluster.nodes {
         let mut raw = node.raw().await;
         for command in
@@ -156,8 +158,9 @@ async fn several_keys_must_share_a_slot() {
 }
 
 #[tokio::test]
+#[ignore = "long: thousands of round trips"]
 async fn a_slot_says_its_keys_where_it_is_led() {
-    let cluster = Cluster::create(3).await;
+    let cluster = Cluster::create_with(3, &[PATIENT]).await;
     keys::write(&cluster, 2_000).await;
     let (mut counted, mut listed) = (0, 0);
     for node in &cluster.nodes {

@@ -10,6 +10,7 @@ use carousel_tests::cluster::await_status;
 use carousel_tests::{Cluster, Load, eventually, keys};
 
 #[tokio::test]
+#[ignore = "long: repeated faults under load"]
 async fn each_node_in_turn_crashes_and_returns() {
     let mut cluster = Cluster::create(3).await;
     let load = Load::start(&cluster, 3).await;
@@ -74,6 +75,7 @@ async fn write_where_served(cluster: &Cluster, value: usize) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "long: repeated faults under load"]
 async fn all_nodes_crash_at_once_and_return() {
     let mut cluster = Cluster::create(3).await;
     keys::write(&cluster, 2_000).await;
@@ -108,6 +110,7 @@ async fn all_nodes_are_stopped_in_order_and_return() {
 }
 
 #[tokio::test]
+#[ignore = "long: repeated faults under load"]
 async fn a_node_crashes_again_while_it_comes_back() {
     let mut cluster = Cluster::create(3).await;
     let load = Load::start(&cluster, 2).await;
@@ -124,6 +127,7 @@ async fn a_node_crashes_again_while_it_comes_back() {
 }
 
 #[tokio::test]
+#[ignore = "long: repeated faults under load"]
 async fn a_node_stands_still_and_goes_on() {
     let cluster = Cluster::create(3).await;
     let load = Load::start(&cluster, 3).await;

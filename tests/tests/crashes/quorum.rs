@@ -215,7 +215,7 @@ async fn two_nodes_keep_the_data_when_one_is_lost_and_say_so() {
 #[tokio::test]
 async fn a_transaction_is_acknowledged_by_a_quorum_whichever_shard_has_its_keys() {
     const SHARDS: u16 = 2;
-    let settings = [("shards", "2"), ("write-timeout", "1000")];
+    let settings = [("shards", "2"), ("write-timeout", "1000"), ("failover-timeout", "3600000")];
     let cluster = Cluster::create_with(3, &settings).await;
     // One of them is of another shard than the connection.
     let mut raw = cluster.nodes[0].raw().await;

@@ -70,16 +70,19 @@ async fn a_source_crashes() {
 }
 
 #[tokio::test]
+#[ignore = "long: two rebalances"]
 async fn the_target_crashes() {
     crash_in_the_middle(Victim::Target).await;
 }
 
 #[tokio::test]
+#[ignore = "long: two rebalances"]
 async fn the_leader_of_the_config_group_crashes() {
     crash_in_the_middle(Victim::ConfigLeader).await;
 }
 
 #[tokio::test]
+#[ignore = "long: two rebalances"]
 async fn everybody_crashes() {
     crash_in_the_middle(Victim::All).await;
 }

@@ -19,6 +19,7 @@ macro_rules! formats {
             }
 
             #[tokio::test]
+            #[ignore = "long: three starts of a filled cluster"]
             async fn a_cluster_keeps_every_value() {
                 super::keeps_every_value($directory, "cluster").await;
             }

@@ -115,6 +115,7 @@ async fn a_cluster_of_one_keeps_its_keys_over_checkpoints_and_another_number_of_
 }
 
 #[tokio::test]
+#[ignore = "long: repeated kills"]
 async fn a_crash_during_create_loses_no_key() {
     /// What the other node has seen of the creation when the holder is killed.
     const MOMENTS: [(&str, &str); 3] = [

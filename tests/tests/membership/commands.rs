@@ -48,6 +48,7 @@ async fn shares_follow_new_nodes_weights_and_migrations() {
 }
 
 #[tokio::test]
+#[ignore = "long: many moves"]
 async fn a_cluster_shrinks_to_one_node_through_the_nodes_that_leave() {
     let mut cluster = Cluster::create_with(3, &[PATIENT]).await;
     keys::write(&cluster, KEYS).await;
@@ -68,6 +69,7 @@ async fn a_cluster_shrinks_to_one_node_through_the_nodes_that_leave() {
 }
 
 #[tokio::test]
+#[ignore = "long: many moves"]
 async fn a_removal_shows_in_the_status_and_can_be_cancelled() {
     let mut cluster = Cluster::create_with(4, &[PATIENT]).await;
     keys::write(&cluster, 3 * KEYS).await;

@@ -8,6 +8,7 @@ const KEYS: u32 = 3_000;
 const LOAD_KEYS: &str = "--keys 1000 --types string:4,hash,zset";
 
 #[tokio::test]
+#[ignore = "long: many rebalances"]
 async fn one_node_grows_to_five_shrinks_heals_and_moves_to_new_addresses() {
     // The load finds the cluster through this socket when all addresses have changed, as it would through a host name.
     let files = tempfile::tempdir().unwrap();

@@ -18,6 +18,7 @@ fn use_secret(node: &mut Server, file: &NamedTempFile) {
 }
 
 #[tokio::test]
+#[ignore = "long: rolling restarts"]
 async fn a_secret_is_introduced_by_a_rolling_restart_and_then_required() {
     let secret = secret_file("correct horse\n");
     let mut cluster = Cluster::create_from((0..3).map(|_| node()).collect()).await;

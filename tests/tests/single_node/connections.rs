@@ -234,19 +234,24 @@ async fn who_wants_more_replicas_than_there_are_waits_until_the_time_is_over() {
 
 #[tokio::test]
 async fn a_transaction_sleeps_where_it_is_told_to() {
+    const SLEEP: Duration = Duration::from_millis(200);
     for shards in ["1", "3"] {
         let server = Server::start_new(&[("enable-debug-command", "yes"), ("shards", shards)]).await;
         let mut raw = server.raw().await;
-        for words in ["MULTI", "MSET a 1 b 2 c 3", "DEBUG SLEEP 0.2", "GET a"] {
-            assert!(raw.call(words).await.as_error().is_none(), "{words}");
-        }
-        let began = Instant::now();
-        let replies = raw.array("EXEC").await;
-        assert!(began.elapsed() >= Duration::from_millis(200));
-        assert_eq!(replies.iter().filter_map(Reply::as_str).collect::<Vec<_>>(), ["OK", "OK", "1"]);
-        let began = Instant::now();
-        assert_eq!(raw.call("CONFIG SET timeout 0").await.as_str(), Some("OK"));
-        assert!(began.elapsed() < Duration::from_millis(200), "once");
+        let time_of_next_command = async || {
+            for words in ["MULTI", "MSET a 1 b 2 c 3", "DEBUG SLEEP 0.2", "GET a"] {
+                assert!(raw.call(words).await.as_error().is_none(), "{words}");
+            }
+            let began = Instant::now();
+            let replies = raw.array("EXEC").await;
+            assert!(began.elapsed() >= SLEEP);
+            assert_eq!(replies.iter().filter_map(Reply::as_str).collect::<Vec<_>>(), ["OK", "OK", "1"]);
+            let began = Instant::now();
+            assert_eq!(raw.call("CONFIG SET timeout 0").await.as_str(), Some("OK"));
+            began.elapsed()
+        };
+        // A busy machine delays some attempts. A second sleep would delay all of them.
+        until("the next command does not sleep again", time_of_next_command, |took| *took < SLEEP).await;
         assert!(is_slow(&mut raw, "SLEEP").await);
     }
 }
@@ -287,21 +292,40 @@ async fn monitors_see_exec_as_it_was_sent() {
     }
 }
 
+/// Runs a slow client, which notes the time of each step. The node must not close its connection.
+/// An attempt does not count if the machine held the client up, so that it may really have been idle for `timeout`.
+async fn assert_not_idle(timeout: Duration, client: impl AsyncFn(&mut Vec<Instant>) -> std::io::Result<()>) {
+    const ATTEMPTS: usize = 5;
+    for _ in 0..ATTEMPTS {
+        let mut steps = vec![Instant::now()];
+        let Err(error) = within("the slow client ends", client(&mut steps)).await else { return };
+        steps.push(Instant::now());
+        let was_held_up = steps.windows(2).any(|pair| pair[1] - pair[0] > timeout * 3 / 4);
+        assert!(was_held_up, "closed after {} steps: {error}", steps.len() - 2);
+    }
+    panic!("the client was held up and closed in all {ATTEMPTS} attempts");
+}
+
 /// The first request as well: until then nothing is known of what it does.
 #[tokio::test]
 async fn who_sends_slowly_is_not_idle() {
     const PIECE_PAUSE: Duration = Duration::from_millis(500);
     let server = Server::start_new(&[("timeout", "2")]).await;
-    let mut slow = TcpStream::connect(server.address()).await.expect("it listens");
-    slow.set_nodelay(true).expect("it is a TCP socket");
-    for piece in b"PING slow".chunks(1) {
-        slow.write_all(piece).await.expect("it is not closed");
-        tokio::time::sleep(PIECE_PAUSE).await;
-    }
-    slow.write_all(b"\r\n").await.expect("it is not closed");
-    let mut reply = [0; 10];
-    slow.read_exact(&mut reply).await.expect("it is answered");
-    assert_eq!(&reply, b"$4\r\nslow\r\n");
+    assert_not_idle(Duration::from_secs(2), async |steps| {
+        let mut slow = TcpStream::connect(server.address()).await.expect("it listens");
+        slow.set_nodelay(true).expect("it is a TCP socket");
+        for piece in b"PING slow".chunks(1) {
+            slow.write_all(piece).await?;
+            steps.push(Instant::now());
+            tokio::time::sleep(PIECE_PAUSE).await;
+        }
+        slow.write_all(b"\r\n").await?;
+        let mut reply = [0; 10];
+        slow.read_exact(&mut reply).await?;
+        assert_eq!(&reply, b"$4\r\nslow\r\n");
+        Ok(())
+    })
+    .await;
 }
 
 /// The shards of its other keys hear of an element at once, its own of its end a little later.
@@ -358,17 +382,23 @@ async fn a_client_that_takes_a_long_reply_slowly_is_not_idle() {
     const PIECE_BYTES: usize = 1 << 20;
     const PIECES: usize = 64;
     for server in each_kind().await {
-        let mut client = TcpStream::connect(server.address()).await.expect("it listens");
-        let request =
-            format!("SETRANGE long {} x\r\nCONFIG SET timeout 1\r\nGET long\r\n", PIECES * PIECE_BYTES - 1);
-        client.write_all(request.as_bytes()).await.expect("it reads");
-        let mut piece = vec![0; PIECE_BYTES];
-        for n in 0..PIECES {
-            // It takes three times as long as a client may be silent.
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            let read = within("the reply goes on", client.read_exact(&mut piece)).await;
-            read.unwrap_or_else(|error| panic!("piece {n}: {error}"));
-        }
+        assert_not_idle(Duration::from_secs(1), async |steps| {
+            let mut client = TcpStream::connect(server.address()).await.expect("it listens");
+            let request = format!(
+                "SETRANGE long {} x\r\nCONFIG SET timeout 1\r\nGET long\r\n",
+                PIECES * PIECE_BYTES - 1
+            );
+            client.write_all(request.as_bytes()).await.expect("it reads");
+            let mut piece = vec![0; PIECE_BYTES];
+            for _ in 0..PIECES {
+                // It takes three times as long as a client may be silent.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                client.read_exact(&mut piece).await?;
+                steps.push(Instant::now());
+            }
+            Ok(())
+        })
+        .await;
     }
 }
 

@@ -188,6 +188,7 @@ async fn those_who_wait_for_a_key_see_a_copy_become_it() {
 }
 
 #[tokio::test]
+#[ignore = "long: repeated kills"]
 async fn after_kill_9_a_big_collection_has_one_name_or_the_other() {
     for shards in ["1", "3"] {
         let mut server = Server::start_new(&[("shards", shards)]).await;

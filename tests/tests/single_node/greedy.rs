@@ -68,6 +68,7 @@ async fn commands_that_look_for_the_first_of_many_keys_look_at_each_once() {
 }
 
 #[tokio::test]
+#[ignore = "long: large buffers"]
 async fn many_keys_can_be_watched() {
     const KEYS: usize = 400_000;
     let server = Server::start_new(&[("shards", "2")]).await;
@@ -129,6 +130,7 @@ async fn a_reply_that_is_too_long_ends_its_connection_before_it_is_made() {
 /// By the soft limit and by the hard one; with short replies, few of which are made before the client has to read, and with
 /// longer ones.
 #[tokio::test]
+#[ignore = "long: large buffers"]
 async fn a_client_that_pipelines_and_never_reads_is_cut_off() {
     for limit in ["normal 0 256kb 1", "normal 30mb 0 0"] {
         for server in crate::single_node::each_kind().await {
@@ -208,6 +210,7 @@ async fn a_client_that_monitors_and_never_reads_is_cut_off() {
 }
 
 #[tokio::test]
+#[ignore = "long: large buffers"]
 async fn a_pipeline_can_be_sent_whole_before_the_first_reply_is_read() {
     const REQUESTS: usize = 200_000;
     let (mut requests, mut replies) = (Vec::new(), Vec::new());

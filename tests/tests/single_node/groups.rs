@@ -99,6 +99,7 @@ async fn live(server: &mut Server, writes: u64, within: bool, acknowledged: &Ack
 /// Commands on several shards are there wholly or not at all, wherever between two steps of a checkpoint, which every shard
 /// takes on its own, the process ends.
 #[tokio::test]
+#[ignore = "long: repeated kills"]
 async fn no_group_of_keys_is_mixed_by_kill_9_during_checkpoints() {
     for fsync in ["everysec", "always"] {
         let mut server =

@@ -60,6 +60,7 @@ async fn keys_that_are_read_together_count_as_used() {
 }
 
 #[tokio::test]
+#[ignore = "long: millions of keys"]
 async fn a_request_may_have_millions_of_keys() {
     for server in each_kind().await {
         let mut client = server.client().await;

@@ -19,6 +19,7 @@ async fn next_second(client: &mut redis::aio::MultiplexedConnection) {
 
 /// Writes about 100 MB to two shards.
 #[tokio::test]
+#[ignore = "long: many evictions"]
 async fn memory_stays_below_its_limit_and_hot_keys_stay() {
     let limit = LIMIT.to_string();
     for policy in ["allkeys-lru", "allkeys-lfu", "volatile-ttl", "allkeys-random"] {

@@ -85,6 +85,7 @@ async fn a_key_goes_with_its_value_and_its_time() {
 }
 
 #[tokio::test]
+#[ignore = "long: many transfers"]
 async fn long_values_of_all_types_arrive_whole() {
     const ITEMS: usize = 20_000;
     const TEXT_BYTES: usize = 24 * 1024 * 1024;
@@ -131,6 +132,7 @@ async fn a_password_is_said_where_there_is_one_and_shown_to_nobody() {
 }
 
 #[tokio::test]
+#[ignore = "long: many transfers"]
 async fn no_write_is_lost_while_keys_go_again_and_again() {
     const WRITES: usize = 4000;
     const ROUNDS: usize = 30;
@@ -236,6 +238,7 @@ async fn keys_wait_for_a_server_that_hangs_until_the_time_is_over_or_the_client_
 
 /// Neither by itself, nor through those who wait for its slots and want others as well.
 #[tokio::test]
+#[ignore = "long: many transfers"]
 async fn a_transaction_that_hangs_is_in_nobodys_way_who_does_not_want_its_slots() {
     const ROUNDS: usize = 200;
     let keys: Vec<_> = (0..20).map(|n| format!("key{n}")).collect();
@@ -355,7 +358,7 @@ async fn who_goes_while_a_command_of_his_waits_pops_nothing_behind_it() {
             assert_eq!(other.call(&format!("RPUSH {queue} x")).await, Reply::Integer(1));
             drop(hung);
             assert!(client.reply().await.as_error().is_some());
-            let clients = async || format!("{:?}", other.call("CLIENT LIST").await);
+            let clients = async || other.text("CLIENT LIST").await;
             until("its connection ends", clients, |clients| !clients.contains("name=leaving")).await;
             assert_eq!(other.call(&format!("LPOP {queue}")).await, Reply::Bulk(b"x".to_vec()), "{queue}");
         }

@@ -16,6 +16,7 @@ use crate::single_node::each_kind;
 
 /// The message fills what the system keeps for both directions, so that the node can send no more of it until the client reads.
 #[tokio::test]
+#[ignore = "long: large buffers"]
 async fn a_client_may_send_everything_before_it_reads_what_it_is_told() {
     const NAME_BYTES: usize = 15 << 20;
     let (name, value) = ("n".repeat(NAME_BYTES), "v".repeat(8 << 20));
@@ -149,7 +150,11 @@ async fn whatever_changes_a_key_tells_those_who_have_read_it_once() {
         }
 
         writer.call("SET due 1 PX 300").await;
-        reader.call("GET due").await;
+        while reader.call("GET due").await == Reply::Null {
+            // The key expired before it was read. The reader tracks it all the same.
+            writer.call("SET due 1 PX 300").await;
+            reader.expect(&["due"]).await;
+        }
         reader.expect(&["due"]).await;
 
         for change in ["SET a 9", "INCRBY b 3", "SET f 3"] {

@@ -475,9 +475,11 @@ mod tests {
         let _others: Vec<_> = (1..CLIENTS).map(|_| Tester::of(tester.node.clone())).collect();
         let ids = (0..IDS).map(|n| (CLIENTS + n).to_string()).collect::<Vec<_>>().join(" ");
         let line = format!("CLIENT LIST ID {ids}");
-        let begun = std::time::Instant::now();
+        let processor = carousel_runtime::clock::ThreadClock::of_this_thread();
+        let before = processor.used().unwrap();
         assert!(tester.run(&line).contains(&format!("id={CLIENTS} ")));
-        assert!(begun.elapsed().as_secs() < 10, "{:?}", begun.elapsed());
+        let used = processor.used().unwrap() - before;
+        assert!(used.as_secs() < 10, "{used:?}");
     }
 
     #[test]

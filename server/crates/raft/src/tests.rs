@@ -7,6 +7,7 @@ mod leases;
 mod recovery;
 mod removal;
 mod secret;
+mod stalls;
 mod stored;
 
 use std::collections::BTreeSet;

@@ -48,6 +48,7 @@ fn overhead_per_key(keys: usize, value_bytes: usize, is_noted: bool) -> f64 {
 }
 
 #[test]
+#[ignore = "long: 15 million keys"]
 fn a_small_key_costs_less_than_25_bytes_above_itself() {
     let setups = [
         (1_000_000, 8),

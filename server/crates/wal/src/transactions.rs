@@ -670,10 +670,15 @@ mod tests {
         assert_eq!(verdict.settle[&ShardId(1)], [taken_out(4), taken_out(3), counts(3)]);
     }
 
+    /// Unlike elapsed time, this does not grow while other programs run.
+    fn processor_time() -> std::time::Duration {
+        carousel_runtime::clock::ThreadClock::of_this_thread().used().expect("this thread runs")
+    }
+
     #[test]
     fn a_record_is_looked_up_among_the_voids_of_its_slot() {
         const VOIDS: u64 = 100_000;
-        let begun = std::time::Instant::now();
+        let before = processor_time();
         // Of slot n % 500 from 10 n on, until the fifth record after, and one of all slots.
         let mut voids: Vec<_> =
             (0..VOIDS).rev().map(|n| void(&[(n % 500) as u16], 10 * n, 10 * n + 5)).collect();
@@ -691,14 +696,15 @@ mod tests {
         let found: Vec<_> = (0..70).filter(|position| voids.has(*position, slots(&[1])[0])).collect();
         assert!(found.into_iter().eq((10..40).chain(50..60)));
         // Comparing each with all would take minutes.
-        assert!(begun.elapsed() < std::time::Duration::from_secs(5), "{:?}", begun.elapsed());
+        let used = processor_time() - before;
+        assert!(used.as_secs() < 5, "{used:?}");
     }
 
     #[test]
     fn those_that_are_taken_out_are_not_each_compared_with_all_others() {
         const COMPLETE: u64 = 50_000;
         const INCOMPLETE: u64 = 4_000;
-        let begun = std::time::Instant::now();
+        let before = processor_time();
         let notes = (0..COMPLETE + INCOMPLETE).flat_map(|number| {
             let slot = |shard| [(number % 500) as u16 * 32 + shard * 16];
             let of_both = [0, 1].map(|shard| begin(shard, 2 * number, number, &slot(shard)));
@@ -710,6 +716,7 @@ mod tests {
         let verdict = decide(notes);
         assert_eq!(verdict.voids[&ShardId(0)].len() as u64, INCOMPLETE);
         // It takes some hundredths of a second; comparing them took half a minute.
-        assert!(begun.elapsed() < std::time::Duration::from_secs(5), "{:?}", begun.elapsed());
+        let used = processor_time() - before;
+        assert!(used.as_secs() < 5, "{used:?}");
     }
 }

@@ -1,5 +1,5 @@
 //! Checkpoints of all shards, as `worker::checkpoint` and the thread that it writes with take them, and
-//! `control::checkpoint` asks for them: one operation at a time, each shard when it likes.
+//! `control::persistence::checkpoint` asks for them: one operation at a time, each shard when it likes.
 
 use carousel_protocol::Incarnation;
 use carousel_server::persist::storage::memory::MemoryStorage;

@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    /// As `boot`, `load` and `control::activate`.
+    /// As `boot`, `load` and `control::startup::activate`.
     fn start(&mut self) -> Result<(DataDir<MemoryStorage>, Vec<Seat>), String> {
         let text = |error: &dyn std::fmt::Display| error.to_string();
         let mut dir =

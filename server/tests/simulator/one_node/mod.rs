@@ -1,5 +1,5 @@
 //! One node on a disk that fails: its shards, logs, checkpoints and data directory, driven as `load`, `worker` and
-//! `control::checkpoint` drive them, in one thread, on storage in memory that loses what was not synced, tears writes,
+//! `control::persistence::checkpoint` drive them, in one thread, on storage in memory that loses what was not synced, tears writes,
 //! runs full and fails syncs, and by a wall clock that jumps. Processes die in the middle of any change of the disk,
 //! machines lose power, and the next start, perhaps with another number of shards, must find every slot as some command
 //! left it that is not older than what was promised, and every transaction over several shards wholly or not at all.

@@ -1,4 +1,4 @@
-//! Takes cuts as `control::cut` does, and reads the feeds of all shards.
+//! Takes cuts as `control::persistence::cut` does, and reads the feeds of all shards.
 //!
 //! What a shard holds at its pause is noted. A cut counts if the feed shows its positions to be committed. It must then
 //! be a state of the bank that has existed, and the feed's records must lead to it from the cut before.

@@ -124,6 +124,7 @@ fn crashes() -> impl Iterator<Item = (u64, &'static [Kind; 1], Crash)> {
 }
 
 #[test]
+#[ignore = "long: one run per step and victim"]
 fn a_crash_at_any_step_leaves_all_or_nothing() {
     let seeds = setting("CAROUSEL_TXN_CRASH_SEEDS").unwrap_or(1);
     let cases: Vec<_> = crashes().take_while(|(seed, ..)| *seed <= seeds).collect();

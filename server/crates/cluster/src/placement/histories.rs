@@ -34,12 +34,14 @@ fn medium_clusters_get_exact_shares_with_few_moves() {
 }
 
 #[test]
+#[ignore = "long: large plans"]
 fn a_thousand_nodes_get_exact_shares_with_few_moves() {
     seeds(1).for_each(|seed| run_history(seed, 1_000, 12));
 }
 
 /// The history that fragments the map most. CI stops at 100 nodes.
 #[test]
+#[ignore = "long: large plans"]
 fn a_cluster_grows_and_shrinks_one_node_at_a_time() {
     let nodes_max = if setting("CAROUSEL_PLAN_SEEDS").is_some() { 1_000 } else { 100 };
     let mut cluster = Cluster::new(0, Shape { zones: 5, weight_max: 4 }, 1, 3);

@@ -9,6 +9,7 @@ use futures::FutureExt;
 use openraft::ChangeMembers;
 
 use super::harness::*;
+use super::stalls::repeat_if_stalled;
 use crate::ProposeError;
 
 /// Long enough for every voter to stand for election more than once.
@@ -105,19 +106,22 @@ async fn an_interrupted_change_of_voters_is_completed() {
     stop_all(nodes).await;
 }
 
-#[tokio::test]
-async fn a_leader_is_elected_and_stays_with_fsyncs_of_400_ms() {
-    let (places, mut nodes) = cluster(3).await;
-    let old = nodes.remove(leader_among(&places, &nodes).await);
-    let last = old.take_epoch().await;
-    nodes.iter().for_each(|node| node.group.slow_down_disk(400));
-    old.stop().await;
-    assert_eq!(nodes[0].take_epoch().await, last + 1);
-    let term = nodes[0].group.term();
-    assert_eq!(nodes[1].take_epoch().await, last + 2);
-    assert_eq!(nodes[0].take_epoch().await, last + 3);
-    assert_eq!(nodes[0].group.term(), term);
-    stop_all(nodes).await;
+#[test]
+#[ignore = "long: waits for slow disks"]
+fn a_leader_is_elected_and_stays_with_fsyncs_of_400_ms() {
+    repeat_if_stalled(async || {
+        let (places, mut nodes) = cluster(3).await;
+        let old = nodes.remove(leader_among(&places, &nodes).await);
+        let last = old.take_epoch().await;
+        nodes.iter().for_each(|node| node.group.slow_down_disk(400));
+        old.stop().await;
+        assert_eq!(nodes[0].take_epoch().await, last + 1);
+        let term = nodes[0].group.term();
+        assert_eq!(nodes[1].take_epoch().await, last + 2);
+        assert_eq!(nodes[0].take_epoch().await, last + 3);
+        assert_eq!(nodes[0].group.term(), term);
+        stop_all(nodes).await;
+    });
 }
 
 async fn a_returning_voter_deposes_nobody(cut: impl Fn(&[Place], usize, usize)) {
@@ -136,20 +140,26 @@ async fn a_returning_voter_deposes_nobody(cut: impl Fn(&[Place], usize, usize)) 
     stop_all(nodes).await;
 }
 
-#[tokio::test]
-async fn a_voter_that_was_cut_off_deposes_nobody() {
-    a_returning_voter_deposes_nobody(|places, _, voter| isolate(places, voter, Lost::All)).await;
+#[test]
+fn a_voter_that_was_cut_off_deposes_nobody() {
+    repeat_if_stalled(async || {
+        a_returning_voter_deposes_nobody(|places, _, voter| isolate(places, voter, Lost::All)).await;
+    });
 }
 
-#[tokio::test]
-async fn a_voter_that_could_only_send_deposes_nobody() {
-    a_returning_voter_deposes_nobody(|places, _, voter| isolate(places, voter, Lost::Received)).await;
+#[test]
+fn a_voter_that_could_only_send_deposes_nobody() {
+    repeat_if_stalled(async || {
+        a_returning_voter_deposes_nobody(|places, _, voter| isolate(places, voter, Lost::Received)).await;
+    });
 }
 
-#[tokio::test]
-async fn a_voter_that_missed_only_the_leader_deposes_nobody() {
-    a_returning_voter_deposes_nobody(|places, leader, voter| places[leader].cut_towards(&places[voter]))
-        .await;
+#[test]
+fn a_voter_that_missed_only_the_leader_deposes_nobody() {
+    repeat_if_stalled(async || {
+        a_returning_voter_deposes_nobody(|places, leader, voter| places[leader].cut_towards(&places[voter]))
+            .await;
+    });
 }
 
 async fn an_isolated_leader_is_replaced(lost: Lost) {

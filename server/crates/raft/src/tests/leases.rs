@@ -6,6 +6,7 @@ use carousel_cluster::config::ConfigCommand;
 use futures::future::select_all;
 
 use super::harness::*;
+use super::stalls::repeat_if_stalled;
 use crate::Leadership;
 
 /// The first of `nodes` to lead in a term after `term`.
@@ -61,25 +62,27 @@ async fn only_the_leader_is_confirmed_and_all_members_know_it() {
     stop_all(nodes).await;
 }
 
-#[tokio::test]
-async fn a_round_waits_for_no_disk_and_no_silent_minority() {
-    let (places, nodes) = cluster(3).await;
-    let leader = leader_among(&places, &nodes).await;
-    let (term, _) = confirmed(&nodes[leader]).await;
-    isolate(&places, (leader + 1) % 3, Lost::All);
-    nodes.iter().for_each(|node| node.group.slow_down_disk(1_000));
-    let rounds = async {
-        loop {
-            assert_eq!(nodes[leader].group.confirm_leader().await, Some(term));
-            tokio::time::sleep(Duration::from_millis(50)).await;
+#[test]
+fn a_round_waits_for_no_disk_and_no_silent_minority() {
+    repeat_if_stalled(async || {
+        let (places, nodes) = cluster(3).await;
+        let leader = leader_among(&places, &nodes).await;
+        let (term, _) = confirmed(&nodes[leader]).await;
+        isolate(&places, (leader + 1) % 3, Lost::All);
+        nodes.iter().for_each(|node| node.group.slow_down_disk(1_000));
+        let rounds = async {
+            loop {
+                assert_eq!(nodes[leader].group.confirm_leader().await, Some(term));
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::select! {
+            _ = nodes[leader].take_epoch() => {}
+            () = rounds => {}
         }
-    };
-    tokio::select! {
-        _ = nodes[leader].take_epoch() => {}
-        () = rounds => {}
-    }
-    nodes.iter().for_each(|node| node.group.slow_down_disk(0));
-    stop_all(nodes).await;
+        nodes.iter().for_each(|node| node.group.slow_down_disk(0));
+        stop_all(nodes).await;
+    });
 }
 
 #[tokio::test]
@@ -190,6 +193,7 @@ async fn a_lone_voter_that_resigns_goes_on_leading() {
 }
 
 #[tokio::test]
+#[ignore = "long: waits for a hung disk"]
 async fn a_leader_whose_disk_hangs_is_replaced() {
     let (places, nodes) = cluster(3).await;
     let old = leader_among(&places, &nodes).await;

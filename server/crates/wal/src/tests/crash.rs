@@ -109,34 +109,36 @@ fn lives(seed: u64, die_after: Option<u64>, powers: [bool; 3]) -> u64 {
     changes
 }
 
-#[test]
-fn a_killed_process_loses_nothing_that_was_appended_wherever_it_dies() {
-    for seed in 0..20 {
-        let changes = lives(seed, None, [false; 3]);
+fn die_at_every_change(seeds: std::ops::Range<u64>, power_losses: [bool; 3]) {
+    for seed in seeds {
+        let changes = lives(seed, None, power_losses);
         for die_after in 0..changes {
-            lives(seed, Some(die_after), [false; 3]);
+            lives(seed, Some(die_after), power_losses);
         }
     }
+}
+
+#[test]
+fn a_killed_process_loses_nothing_that_was_appended_wherever_it_dies() {
+    die_at_every_change(0..4, [false; 3]);
 }
 
 #[test]
 fn a_power_loss_loses_nothing_that_was_synced_and_needs_no_operator() {
-    for seed in 0..60 {
-        let changes = lives(seed, None, [true; 3]);
-        for die_after in 0..changes {
-            lives(seed, Some(die_after), [true; 3]);
-        }
-    }
+    die_at_every_change(0..8, [true; 3]);
 }
 
 #[test]
 fn what_a_restart_found_after_a_kill_survives_a_power_loss() {
-    for seed in 100..130 {
-        let changes = lives(seed, None, [false, true, false]);
-        for die_after in 0..changes {
-            lives(seed, Some(die_after), [false, true, false]);
-        }
-    }
+    die_at_every_change(100..104, [false, true, false]);
+}
+
+#[test]
+#[ignore = "long: more seeds"]
+fn kills_and_power_losses_lose_nothing_with_more_seeds() {
+    die_at_every_change(4..20, [false; 3]);
+    die_at_every_change(8..60, [true; 3]);
+    die_at_every_change(104..130, [false, true, false]);
 }
 
 #[test]

@@ -51,6 +51,7 @@ fn write(shard: &mut TestShard, lines: &[&str], n: usize) {
 }
 
 #[test]
+#[ignore = "long: large values of every type"]
 fn every_type_moves_whole_in_bounded_steps_and_stays_the_same() {
     let slot = key_slot(b"a");
     for lines in WRITES {

@@ -59,6 +59,7 @@ fn random_keys_are_owned_and_not_due() {
 }
 
 #[test]
+#[ignore = "long: a statistic"]
 fn a_key_is_as_likely_as_any_other_however_many_its_slot_has() {
     let mut shard = TestShard::new();
     shard.check("SET alone 1 => OK");

@@ -163,11 +163,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         ready: Box::new(ready),
         set_log_level,
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ran = runtime.block_on(run_control(seat));
-    // Dropped here, so that no control task outlives the shards it talks to.
-    drop(runtime);
-    stop(ran, &senders, threads, &view)
+    stop(run_control(seat), &senders, threads, &view)
 }
 
 /// An operator who starts a node in Redis' directory may believe that its data was loaded. The warning comes at every start,

@@ -125,7 +125,13 @@ impl Control {
 /// # Errors
 /// The logs cannot be read, the config group's log cannot be opened, a socket not be used, or the start not be noted on
 /// disk.
-pub async fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk>> {
+pub fn run_control(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk>> {
+    // A future is compiled in the crate that polls it, so this one must not leave the crate: see decision 49.
+    // The runtime is dropped on return, so that no control task outlives the shards it talks to.
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run_until_stopped(seat))
+}
+
+async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDisk>> {
     let ControlSeat {
         me,
         process,

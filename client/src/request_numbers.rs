@@ -65,6 +65,11 @@ impl RequestNumber {
     pub(crate) fn get(&self) -> u64 {
         self.value
     }
+
+    /// No later number has been taken.
+    pub(crate) fn is_latest(&self) -> bool {
+        self.numbers.state().last == self.value
+    }
 }
 
 impl Drop for RequestNumber {

@@ -129,6 +129,12 @@ impl ClusterClient {
                 Err(error) if error.kind() == "LIMIT" && finished + 1 < number.get() => {
                     last = error.to_string();
                 }
+                // Later requests have overtaken this one. Giving up its number lets their replies be acknowledged.
+                Err(ClientError::Refused { text, .. })
+                    if text.starts_with("LIMIT ") && text.contains("send ACK") && !number.is_latest() =>
+                {
+                    last = text;
+                }
                 result => return result,
             }
             drop(number);

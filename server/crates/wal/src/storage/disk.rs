@@ -27,7 +27,14 @@ pub struct DiskMap(Option<memmap2::Mmap>);
 /// An exclusive `flock`, which the kernel gives back when the process ends, however it ends.
 #[derive(Debug)]
 pub struct DiskLock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for DiskLock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process shares the descriptor until its `exec`.
+        let _ = rustix::fs::flock(&self.file, FlockOperation::Unlock);
+    }
 }
 
 impl Deref for DiskMap {
@@ -168,7 +175,7 @@ impl Storage for DiskStorage {
                 let disk_file = DiskFile(file);
                 disk_file.truncate(0)?;
                 write_all_at(&disk_file, format!("{}\n", std::process::id()).as_bytes(), 0)?;
-                Ok(Some(DiskLock { _file: disk_file.0 }))
+                Ok(Some(DiskLock { file: disk_file.0 }))
             }
             Err(Errno::WOULDBLOCK) => Ok(None),
             Err(error) => Err(error.into()),
@@ -228,6 +235,7 @@ mod tests {
         assert!(held.is_some());
         assert!(DiskStorage.lock(&path).unwrap().is_none());
         assert_eq!(fs::read_to_string(&path).unwrap(), format!("{}\n", std::process::id()));
+        let _inherited = held.as_ref().unwrap().file.try_clone().unwrap();
         drop(held);
         assert!(DiskStorage.lock(&path).unwrap().is_some());
     }

@@ -197,17 +197,19 @@ def test_growth_and_draining_spread_unsharded_databases():
         for database in range(4):
             assert not fill(first, "k", 1_600, 4_000, database=database)
 
-        def await_copies(members, counts):
-            def copies():
-                return sorted(number(node, "used_memory_dataset") // (1_600 * 4_096) for node in members)
+        def copies(node):
+            return number(node, "used_memory_dataset") // (1_600 * 4_096)
 
-            eventually(f"the nodes have {counts} databases", lambda: copies() == counts)
+        def await_copies(members, counts):
+            eventually(f"the nodes have {counts} databases", lambda: sorted(map(copies, members)) == counts)
 
         nodes[4].start()
         harness.admin(first, "reconcile", *(node.address for node in nodes))
         await_copies(nodes, [2, 2, 2, 3, 3])
-        harness.admin(first, "remove-node", nodes[1].address, "--wait")
-        await_copies([first, *nodes[2:]], [3, 3, 3, 3])
+        # A node with three copies can always give one to each node with two. One with two copies may have only full takers.
+        *staying, leaving = sorted(nodes[1:], key=copies)
+        harness.admin(first, "remove-node", leaving.address, "--wait")
+        await_copies([first, *staying], [3, 3, 3, 3])
         assert not fill(first, "more", 600, 4_000)
-        refused = harness.try_admin(first, "remove-node", nodes[2].address)
+        refused = harness.try_admin(first, "remove-node", staying[0].address)
         assert "maxmemory" in refused.stderr and not healing.status(first)["rebalance"]

@@ -120,6 +120,12 @@ pub fn spread(state: &ClusterState, targets: &[SlotRun], down: &BTreeSet<NodeId>
     for (&slot, planned) in big.iter().zip(&planned) {
         layout.complete(&mut sets.0[slot], planned, sizes.slots[slot]);
     }
+    let new_copies = big.iter().flat_map(|&slot| {
+        let (set, old) = (&sets.0[slot], &before.0[slot]);
+        let places = (0..set.len()).filter(move |at| !old.contains(&set[*at]));
+        places.map(move |at| NewCopy { slot, at, bytes: sizes.slots[slot] })
+    });
+    layout.even_out(&new_copies.collect::<Vec<_>>(), &mut sets);
     // While a staying node is down, only what is missing is rebuilt.
     let is_whole = down.is_subset(&state.leaving);
     // Each move lowers the sum of the squared levels, so this ends.
@@ -152,6 +158,7 @@ pub fn spread(state: &ClusterState, targets: &[SlotRun], down: &BTreeSet<NodeId>
     sets.plan_from(state)
 }
 
+#[derive(Clone, Copy)]
 struct Load {
     bytes: u64,
     limit: u64,
@@ -165,6 +172,25 @@ impl Load {
     fn level(&self, added: f64) -> u64 {
         ((self.bytes as f64 + added) / self.weight) as u64
     }
+}
+
+/// A copy of a big slot that the plan has to make. Choosing another node for it costs nothing.
+#[derive(Clone, Copy)]
+struct NewCopy {
+    slot: usize,
+    /// Its position in the slot's set.
+    at: usize,
+    bytes: u64,
+}
+
+/// A search for an augmenting path: a new copy goes to a node that passes one of its own on, until a node has room.
+struct Search<'a> {
+    copies: &'a [NewCopy],
+    /// Every node on the path must end below this level.
+    ceiling: u64,
+    visited: BTreeSet<NodeId>,
+    /// The slots on the path. None may occur twice, or its zones would be checked against an outdated set.
+    path: Vec<usize>,
 }
 
 /// The nodes that may get copies.
@@ -213,24 +239,74 @@ impl Layout<'_> {
         self.add(set, bytes as i64);
     }
 
+    /// Whether the copy at position `at` may go to the node `to`.
+    fn may_take(&self, to: NodeId, set: &[NodeId], at: usize) -> bool {
+        let in_zone = || self.in_zone_of(to, set) - usize::from(self.state.share_zone(to, set[at]));
+        self.loads[&to].gains && !set.contains(&to) && in_zone() <= self.in_zone_of(set[at], set)
+    }
+
+    fn reassign(&mut self, holder: &mut NodeId, to: NodeId, bytes: u64) {
+        self.add(&[std::mem::replace(holder, to)], -(bytes as i64));
+        self.add(&[to], bytes as i64);
+    }
+
+    /// Corrects the greedy choices of `complete`. Otherwise a node would take one copy too many and give up an old one, which needs
+    /// room for both.
+    fn even_out(&mut self, copies: &[NewCopy], sets: &mut Sets) {
+        let mut relieve = |copy: &&NewCopy| {
+            let from = sets.0[copy.slot][copy.at];
+            let Some(load) = self.loads.get(&from) else { return false };
+            let ceiling = load.level(-0.5 * copy.bytes as f64);
+            self.redirect(
+                **copy,
+                sets,
+                &mut Search { copies, ceiling, visited: [from].into(), path: Vec::new() },
+            )
+        };
+        // Each path lowers one node, and raises none to that node's former level, so this ends.
+        while copies.iter().filter(&mut relieve).count() > 0 {}
+    }
+
+    /// Gives a new copy to another node. Returns whether it has.
+    fn redirect(&mut self, copy: NewCopy, sets: &mut Sets, search: &mut Search<'_>) -> bool {
+        let takers: Vec<_> = self.loads.keys().copied().filter(|to| !search.visited.contains(to)).collect();
+        search.path.push(copy.slot);
+        let taker = takers.into_iter().find(|&to| {
+            if !self.may_take(to, &sets.0[copy.slot], copy.at) || !search.visited.insert(to) {
+                return false;
+            }
+            let (load, ceiling, copies) = (self.loads[&to], search.ceiling, search.copies);
+            let fits = |freed: u64| {
+                load.bytes + copy.bytes - freed <= load.limit
+                    && load.level(copy.bytes as f64 - freed as f64) < ceiling
+            };
+            fits(0)
+                || copies.iter().any(|own| {
+                    sets.0[own.slot][own.at] == to
+                        && !search.path.contains(&own.slot)
+                        && fits(own.bytes)
+                        && self.redirect(*own, sets, search)
+                })
+        });
+        search.path.pop();
+        let Some(to) = taker else { return false };
+        self.reassign(&mut sets.0[copy.slot][copy.at], to, copy.bytes);
+        true
+    }
+
     /// Moves one copy of a set from a full node to an empty one. Returns whether it has.
     fn improve(&mut self, set: &mut [NodeId], bytes: u64) -> bool {
         // More than half, so that a slot does not move for a small gain.
         let part = 0.75 * bytes as f64;
-        let takers = self
-            .loads
-            .iter()
-            .filter(|(node, load)| load.gains && !set.contains(node) && load.bytes + bytes <= load.limit);
+        let takers = self.loads.iter().filter(|(_, load)| load.bytes + bytes <= load.limit);
         let moves = takers.flat_map(|taker| (0..set.len()).map(move |at| (taker, at))).filter_map(
             |((&to, taker), at)| {
-                let in_zone = self.in_zone_of(to, set) - usize::from(self.state.share_zone(to, set[at]));
                 let gain = self.loads.get(&set[at])?.level(-part).saturating_sub(taker.level(part));
-                (gain > 0 && in_zone <= self.in_zone_of(set[at], set)).then_some((gain, at, to))
+                (gain > 0 && self.may_take(to, set, at)).then_some((gain, at, to))
             },
         );
         let Some((_, at, to)) = moves.max() else { return false };
-        self.add(&[std::mem::replace(&mut set[at], to)], -(bytes as i64));
-        self.add(&[to], bytes as i64);
+        self.reassign(&mut set[at], to, bytes);
         true
     }
 }
@@ -260,6 +336,28 @@ mod tests {
         let moved = sizes.transferred(state, &plan.targets) / BIG;
         apply(state, &move_slots(state, &plan.targets));
         moved
+    }
+
+    #[test]
+    fn a_drain_moves_no_other_big_copy_if_its_own_can_be_spread_evenly() {
+        let mut sizes = Sizes { slots: vec![100; SlotId::COUNT.into()], nodes: BTreeMap::new() };
+        sizes.slots[..4].fill(BIG);
+        // Node 1 leaves. Each of the three nodes with two copies can take one, but only in one way.
+        let shape = [[1, 4, 5], [1, 2, 5], [1, 2, 3], [3, 4, 5]];
+        for (turn, order) in (0..4).flat_map(|turn| (0..4).map(move |order| (turn, order))) {
+            let mut state = balanced_cluster(5);
+            let name = |n: u8| node(if n == 1 { 1 } else { 2 + (n + turn) % 4 });
+            let runs = SlotId::all().take(4).map(|slot| SlotRun {
+                first: slot,
+                last: slot,
+                replicas: shape[slot.index() ^ order].map(name).into(),
+                ..state.slots.runs()[0].clone()
+            });
+            let command = move_slots(&state, &runs.collect::<Vec<_>>());
+            apply(&mut state, &command);
+            assert_eq!(change(&mut state, &MemberChange::Remove(node(1)), &sizes), 3, "{turn} {order}");
+            assert_eq!(big_copies(&state, &sizes).iter().max(), Some(&3));
+        }
     }
 
     #[test]

@@ -23,6 +23,9 @@ const RECORD_BYTES_MAX: usize = 1 << 20;
 pub fn context() -> Result<SslContextBuilder, ErrorStack> {
     let mut context = SslContextBuilder::new(SslMethod::tls())?;
     context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
+    // Some systems default to level 1, which accepts RSA keys of 1,024 bits.
+    let system_level = SslContextBuilder::new(SslMethod::tls())?.build().security_level();
+    context.set_security_level(system_level.max(2));
     context.set_options(SslOptions::NO_RENEGOTIATION | SslOptions::NO_COMPRESSION);
     context.set_mode(SslMode::RELEASE_BUFFERS);
     Ok(context)

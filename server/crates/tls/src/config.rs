@@ -24,6 +24,8 @@ pub struct TlsConfig {
     expires_unix_s: Option<u64>,
     /// The chains as a server and as a client, and the CAs.
     certificates: [Vec<X509>; 3],
+    /// Why a client that trusts only those CAs would refuse the node. That is allowed, because clients may trust others.
+    distrust: Option<String>,
 }
 
 impl TlsConfig {
@@ -44,10 +46,13 @@ impl TlsConfig {
             read => read?,
         };
         let (has_authorities, builder) = (!authorities.is_empty(), Builder { tls, authorities });
-        let for_http = Some(builder.build(&own, AuthClients::No)?);
+        let (for_http, for_peers) =
+            (builder.build(&own, AuthClients::No)?, builder.build(&own, AuthClients::Yes)?);
+        let distrust = try_out((&for_http, &own), (&for_peers, &own)).err();
         if is_only_for_http {
             return Ok(Self {
-                for_http,
+                for_http: Some(for_http),
+                distrust,
                 expires_unix_s: Some(own.expires_unix_s),
                 certificates: [own.chain, Vec::new(), builder.authorities],
                 ..Self::default()
@@ -57,7 +62,6 @@ impl TlsConfig {
             ("", _) => own.clone(),
             (cert, key) => Identity::read("tls-client", cert, key, &tls.client_key_file_pass)?,
         };
-        let for_peers = builder.build(&own, AuthClients::Yes)?;
         let outgoing = builder.build(&as_client, AuthClients::Yes)?;
         // A lone TLS-only node needs no CA, and may have a certificate of another CA than its clients.
         if tls.cluster || tls.replication || uses.is_member && is_between_nodes {
@@ -71,7 +75,8 @@ impl TlsConfig {
         }
         Ok(Self {
             for_clients: Some(builder.for_clients(&own)?),
-            for_http,
+            for_http: Some(for_http),
+            distrust,
             for_peers: has_authorities.then_some(for_peers),
             outgoing: has_authorities.then_some(outgoing),
             is_between_nodes,
@@ -83,6 +88,11 @@ impl TlsConfig {
     /// Whether both were made from the same certificates, and so from the same keys.
     pub fn has_certificates_of(&self, other: &Self) -> bool {
         self.certificates == other.certificates
+    }
+
+    /// Why clients that accept the certificate of `old` would refuse this one, as far as the configured CAs show it.
+    pub fn regression_from(&self, old: &Self) -> Option<&str> {
+        self.distrust.as_deref().filter(|_| old.distrust.is_none())
     }
 
     /// Whether connections to and from other nodes must use TLS.

@@ -79,6 +79,20 @@ async fn the_tls_port_opens_and_closes_at_run_time() {
 }
 
 #[tokio::test]
+async fn a_renewal_that_no_longer_verifies_is_loaded_only_on_request() {
+    let (ca, other) = (Authority::new(), Authority::new());
+    let node = TlsNode::start(&ca, &[("tls-auto-reload-interval", "1")]).await;
+    let renewed = other.issue();
+    std::fs::copy(&renewed.cert, &node.files.cert).unwrap();
+    std::fs::copy(&renewed.key, &node.files.key).unwrap();
+    node.server.await_log("To load it anyway").await;
+    let client = node.connect(&ca.client()).await.unwrap();
+
+    assert_eq!(text(&client, &format!("CONFIG SET tls-cert-file {}", node.files.cert)).await, "OK");
+    node.connect(&other.showing(&ca.issue())).await.unwrap();
+}
+
+#[tokio::test]
 async fn renewed_files_are_loaded_once_they_are_valid() {
     let ca = Authority::new();
     let node = TlsNode::start(&ca, &[("tls-auto-reload-interval", "1")]).await;

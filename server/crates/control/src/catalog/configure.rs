@@ -90,9 +90,13 @@ impl Control {
             waited_s = 0;
             // `CONFIG SET` must not change the files' names meanwhile.
             let _configuring = self.reserved.lock().await;
-            if let Ok(tls) = self.load_tls(&self.view.settings()).await
-                && !tls.has_certificates_of(&self.view.tls.load())
-            {
+            let Ok(tls) = self.load_tls(&self.view.settings()).await else { continue };
+            let old = self.view.tls.load();
+            if let Some(why) = tls.regression_from(&old) {
+                tracing::error!(
+                    "the TLS configuration stays as it was: {why}. To load it anyway, set tls-cert-file again"
+                );
+            } else if !tls.has_certificates_of(&old) {
                 self.view.tls.publish(tls);
                 tracing::info!("reloaded the changed TLS certificates; they apply to new connections");
             }

@@ -90,7 +90,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub connections: u16,
 
-    /// Number of threads; one sends well over 100,000 requests per second
+    /// Number of threads that send requests
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub threads: u16,
 

@@ -135,7 +135,10 @@ impl Report {
 
     /// The verdict as one line.
     pub fn conclusion(&self, allow_errors: bool) -> String {
+        let has_unread_keys =
+            self.phases.iter().any(|phase| phase.phase == "verify" && !phase.errors.is_empty());
         let verdict = match self.verdict(allow_errors) {
+            Verdict::Good if has_unread_keys => "verification INCOMPLETE",
             Verdict::Good => "verification passed",
             _ if self.interrupted && self.violations == 0 => "verification INTERRUPTED",
             _ => "verification FAILED",
@@ -370,6 +373,16 @@ mod tests {
         let (progress, second) = (Progress { keys: 250, of: 1000 }, Duration::from_secs(1));
         let line = live_line("fill", Some(progress), Duration::from_secs(7), second, &sample(), &total, 3);
         assert!(line.starts_with("fill    7 s 25%, 21.0 s left "), "{line}");
+    }
+
+    #[test]
+    fn keys_that_could_not_be_read_are_not_called_verified() {
+        for (name, verdict) in [("load", "verification passed"), ("verify", "verification INCOMPLETE")] {
+            let mut phase = PhaseReport::new(name, Duration::from_secs(1), None, &sample());
+            phase.errors.insert("CLUSTERDOWN".into(), 3);
+            let report = Report::new(parse("").unwrap().workload(), vec![phase], true);
+            assert!(report.conclusion(true).starts_with(verdict), "{name}");
+        }
     }
 
     #[test]

@@ -15,6 +15,9 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The socket addresses of `host:port`; at least one.
 pub(crate) async fn resolve(address: &str) -> Result<Vec<SocketAddr>, CallError> {
+    if let Ok(literal) = address.parse() {
+        return Ok(vec![literal]);
+    }
     // On its own thread: the runtime would wait for a hanging lookup when the node stops.
     let ((reply, answer), name) = (tokio::sync::oneshot::channel(), address.to_owned());
     let lookup = async {

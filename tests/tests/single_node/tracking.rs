@@ -150,7 +150,9 @@ async fn whatever_changes_a_key_tells_those_who_have_read_it_once() {
         }
 
         writer.call("SET due 1 PX 300").await;
+        let mut attempts = 0..20;
         while reader.call("GET due").await == Reply::Null {
+            attempts.next().expect("the key is read before it expires");
             // The key expired before it was read. The reader tracks it all the same.
             writer.call("SET due 1 PX 300").await;
             reader.expect(&["due"]).await;

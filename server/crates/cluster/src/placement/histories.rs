@@ -51,7 +51,7 @@ fn a_cluster_grows_and_shrinks_one_node_at_a_time() {
     }
 }
 
-/// Prints the figures of docs/internals/replication.md.
+/// Prints how long plans take, and how many copies they make beyond the least possible.
 #[test]
 #[ignore = "a measurement"]
 fn time_of_a_plan() {

@@ -405,6 +405,16 @@ def tls(kubelet):
         release.check_services()
         assert "--tls-auto-reload-interval 60" in release.node(0).container["args"]
 
+    with step("the reconciler restarts with a renewed certificate"):
+        [reconciler] = kubelet.running("safe-reconciler")
+        assert reconciler.restarts == 0
+        logged = len(reconciler.log.read_text())
+        certificate(reconciler.mounts["tls"], "tls", "-CA", ca, "-CAkey", ca_key, *extensions)
+        eventually(
+            "the new process reports",
+            lambda: reconciler.log.read_text()[logged:].partition("renewed certificates\n")[2] and reconciler.restarts,
+        )
+
     with step("scrape as the ServiceMonitor says"):
         scrape(release)
 

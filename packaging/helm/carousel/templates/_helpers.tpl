@@ -115,6 +115,15 @@ containers:
       - {{ int $root.Values.replicas | quote }}
       - cluster-admin
       - reconcile
+    {{- else if and $root.Values.tls.enabled (has "--watch" (rest .)) }}
+    command:
+      - sh
+      - -c
+      - |
+        {{- $root.Files.Get "files/until-renewed.sh" | trim | nindent 8 }}
+      - until-renewed
+      - cluster-admin
+      - reconcile
     {{- else }}
     command: [cluster-admin, reconcile]
     {{- end }}

@@ -501,8 +501,15 @@ def old_chart(kubelet: Kubelet) -> None:
         cluster_id = release.settled(3)["cluster_id"]
         release.upgrade("image=carousel:2")
         assert_runs("carousel:2", "RollingUpdate")
-        release.upgrade("image=carousel:2")
+        assert not kubelet.running("old-updater")
+        release.upgrade("updateStrategy=RollingUpdate")
         assert_runs("carousel:2", "OnDelete")
+    with step("return the updates to Kubernetes, and take them back"):
+        release.upgrade("image=carousel:3,updateStrategy=Kubernetes")
+        assert_runs("carousel:3", "RollingUpdate")
+        eventually("the updater is gone", lambda: not kubelet.running("old-updater"))
+        release.upgrade("updateStrategy=RollingUpdate")
+        assert_runs("carousel:3", "OnDelete")
     with step("roll back to chart 0.1.0"):
         release.helm("rollback", "1", "--wait")
         assert_runs("carousel:1", "RollingUpdate")

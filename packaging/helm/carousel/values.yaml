@@ -13,7 +13,8 @@ fullnameOverride: ""
 createCluster: true
 
 # With RollingUpdate, the chart's updater replaces outdated pods. It has a ServiceAccount and a Role, and calls the Kubernetes API.
-# With OnDelete there is no updater: an upgrade reaches only the pods that you delete, and `--wait` does not wait for the nodes.
+# With Kubernetes, the StatefulSet replaces them, and may go on while another pod is unready. This needs no updater and no Role.
+# With OnDelete there is no updater either: an upgrade reaches only the pods that you delete, and `--wait` does not wait for the nodes.
 updateStrategy: RollingUpdate
 
 # The number of nodes. Change it with `helm upgrade`, because `kubectl scale` stops nodes without draining them.

@@ -115,12 +115,18 @@ spec:
 {{ list (include "carousel.node" . | fromYaml) (int .Values.replicas) .Values.updateStrategy | toJson | sha256sum }}
 {{- end }}
 
+{{/* The reused values of chart 0.1.0 have no strategy, and keep that chart's behaviour. */}}
+{{- define "carousel.updateStrategy" -}}
+{{ .Values.updateStrategy | default "Kubernetes" }}
+{{- end }}
+
 {{/*
-Not empty if Kubernetes must run this update, because it comes from chart 0.1.0. That chart left `rollingUpdate` at its default.
+Not empty if Kubernetes runs this update: by choice, or because it comes from chart 0.1.0. That chart left `rollingUpdate` at its default.
 OnDelete forbids the field, and a server-side apply can remove it only after an earlier one has set it.
 */}}
 {{- define "carousel.kubernetesUpdates" -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "carousel.name" .) }}
 {{- $hash := dig "metadata" "annotations" "carousel/pod-hash" "" $running }}
-{{- if and $running (not $hash) (ne (toString .Values.updateStrategy) "OnDelete") }}yes{{ end }}
+{{- $strategy := include "carousel.updateStrategy" . }}
+{{- if or (eq $strategy "Kubernetes") (and $running (not $hash) (eq $strategy "RollingUpdate")) }}yes{{ end }}
 {{- end }}

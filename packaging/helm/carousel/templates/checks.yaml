@@ -60,6 +60,6 @@
   {{- end }}
 {{- end }}
 
-{{- if and (include "carousel.kubernetesUpdates" .) (lt (int (dig "status" "readyReplicas" 0 $running)) (int $running.spec.replicas)) }}
-  {{- fail "This upgrade from chart 0.1.0 could stop a healthy pod while another is not ready. Wait, or upgrade twice: with updateStrategy=OnDelete (and --server-side=false in Helm 4), then with updateStrategy=RollingUpdate." }}
+{{- if and $running (include "carousel.kubernetesUpdates" .) (lt (int (dig "status" "readyReplicas" 0 $running)) (int $running.spec.replicas)) }}
+  {{- fail "Kubernetes would run this update, and could stop a healthy pod while another is not ready. Wait, or upgrade twice: with updateStrategy=OnDelete (and --server-side=false in Helm 4), then with updateStrategy=RollingUpdate." }}
 {{- end }}

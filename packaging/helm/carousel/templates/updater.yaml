@@ -3,7 +3,7 @@ Runs rolling updates. Kubernetes' own update of parallel pods does not look at t
 
 The updater is ready only while all nodes are up to date and ready, so `helm --wait` and Argo CD follow an update through it.
 */ -}}
-{{- if ne (toString .Values.updateStrategy) "OnDelete" }}
+{{- if eq (include "carousel.updateStrategy" .) "RollingUpdate" }}
 {{- $name := include "carousel.name" . }}
 {{- $labels := include "carousel.labels" (list . "updater") }}
 {{- $pods := list }}

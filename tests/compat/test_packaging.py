@@ -30,6 +30,8 @@ def test_systemd_knows_every_directive_of_the_unit(tmp_path):
         (["redis-server", "a file"], f"a file|{DEFAULTS}"),
         (["plain.conf", "--port", "1"], f"plain.conf|{DEFAULTS}|--port|1"),
         (["own.conf"], "own.conf"),
+        (["outer.conf"], "outer.conf"),
+        (["windows.conf"], "windows.conf"),
         (["-"], f"{DEFAULTS}|--include|/dev/stdin"),
         (["--version"], "--version"),
         (["echo", "other"], "other"),
@@ -38,6 +40,8 @@ def test_systemd_knows_every_directive_of_the_unit(tmp_path):
 def test_the_entry_point_takes_arguments_as_that_of_redis_does(tmp_path, given, expected):
     (tmp_path / "plain.conf").write_text("# bind 127.0.0.1\nadmin-bind ::1\n")
     (tmp_path / "own.conf").write_text("  BIND 127.0.0.1\ndir /srv\n")
+    (tmp_path / "outer.conf").write_text('include "own.conf"')
+    (tmp_path / "windows.conf").write_text("bind 127.0.0.1\r\ndir /srv\r\n", encoding="utf-16")
     server = tmp_path / "carousel-server"
     server.write_text('#!/bin/sh\nIFS="|"\necho "$*"\n')
     server.chmod(0o755)

@@ -60,8 +60,14 @@ impl Settings {
 
 impl SettingsChange {
     /// The first `tls-*` setting that it names. Naming one reloads the certificates, even with an unchanged value.
+    ///
+    /// The reload interval does not count: an operator turns it off because the files are bad.
     pub fn tls_setting(&self) -> Option<&str> {
         let is_tls = |name: &&str| name.get(..4).is_some_and(|start| start.eq_ignore_ascii_case("tls-"));
-        self.0.iter().map(|(name, _)| name.as_str()).find(is_tls)
+        self.0
+            .iter()
+            .map(|(name, _)| name.as_str())
+            .filter(is_tls)
+            .find(|name| !name.eq_ignore_ascii_case("tls-auto-reload-interval"))
     }
 }

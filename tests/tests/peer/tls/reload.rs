@@ -87,6 +87,8 @@ async fn a_renewal_that_no_longer_verifies_is_loaded_only_on_request() {
     std::fs::copy(&renewed.key, &node.files.key).unwrap();
     node.server.await_log("To load it anyway").await;
     let client = node.connect(&ca.client()).await.unwrap();
+    assert_eq!(text(&client, "CONFIG SET tls-auto-reload-interval 0").await, "OK");
+    node.connect(&ca.client()).await.unwrap();
 
     assert_eq!(text(&client, &format!("CONFIG SET tls-cert-file {}", node.files.cert)).await, "OK");
     node.connect(&other.showing(&ca.issue())).await.unwrap();

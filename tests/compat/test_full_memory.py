@@ -206,7 +206,7 @@ def test_growth_and_draining_spread_unsharded_databases():
         nodes[4].start()
         harness.admin(first, "reconcile", *(node.address for node in nodes))
         await_copies(nodes, [2, 2, 2, 3, 3])
-        # A node with three copies can always give one to each node with two. One with two copies may have only full takers.
+        # A node with three copies can give one to each node with two. One with two may find only full takers.
         *staying, leaving = sorted(nodes[1:], key=copies)
         harness.admin(first, "remove-node", leaving.address, "--wait")
         await_copies([first, *staying], [3, 3, 3, 3])

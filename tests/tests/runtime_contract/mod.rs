@@ -4,6 +4,7 @@
 //! `cargo test -p carousel-tests --features glommio runtime_contract::glommio`.
 
 mod mailbox;
+mod readiness;
 mod streams;
 mod tasks;
 
@@ -119,6 +120,9 @@ contract! {
         an_adopted_socket_may_be_non_blocking_and_gets_no_delay
         connect_reaches_a_listener
         connect_to_nobody_is_refused;
+    readiness:
+        a_descriptor_is_reported_for_as_long_as_it_has_input
+        a_descriptor_that_stays_ready_starves_no_task;
     tasks:
         run_gives_the_result_and_drops_what_is_left
         no_task_goes_on_behind_the_result

@@ -35,7 +35,7 @@ impl Lane {
         Ok(Self { poller, connections: RwLock::default(), next_id: AtomicU64::new(0) })
     }
 
-    /// Becomes readable when [`Self::poll`] has work.
+    /// Is readable while [`Self::poll`] has work. An edge-triggered wait can miss that.
     pub fn descriptor(&self) -> Arc<OwnedFd> {
         self.poller.descriptor()
     }

@@ -4,9 +4,12 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use rustix::event::{self, PollFlags, Timespec};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+use crate::Runtime as _;
+use crate::epoll::Epoll;
 use crate::kind::{RuntimeKind, kind};
 use crate::uring::PollFd;
 
@@ -34,19 +37,35 @@ impl Readiness {
         }))
     }
 
-    /// Completes when there may be input. Read all of it before the next call, which may notice only new input.
+    /// Completes when there may be input, also if an earlier call has reported it.
     pub async fn wait(&self) -> io::Result<()> {
         match &self.0 {
             Source::Uring(source) => source.read_ready().await,
-            Source::Epoll(source) => source.readable().await.map(|mut ready| ready.clear_ready()),
+            Source::Epoll(source) => level_triggered(source).await,
             // glommio waits only for its own sockets, so its helper thread does this. The timeout lets that thread end.
             #[cfg(feature = "glommio")]
             Source::Glommio(source) => {
-                use rustix::event::{PollFd, PollFlags, Timespec, poll};
                 let (source, timeout) = (source.clone(), Timespec { tv_sec: 0, tv_nsec: 40_000_000 });
-                let wait = move || poll(&mut [PollFd::new(&source, PollFlags::IN)], Some(&timeout));
-                Ok(glommio::executor().spawn_blocking(wait).await.map(drop)?)
+                let wait = move || has_input(&source, timeout);
+                glommio::executor().spawn_blocking(wait).await.map(drop)
             }
         }
     }
+}
+
+/// tokio reports only edges. An epoll descriptor makes none when a socket that it has just reported becomes ready through a change
+/// of its interest, unless the descriptor was polled in between.
+async fn level_triggered(source: &AsyncFd<Arc<OwnedFd>>) -> io::Result<()> {
+    // Forgets the edges so far.
+    let _ = source.try_io(Interest::READABLE, |_| Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+    if has_input(source.get_ref(), Timespec::default())? {
+        // The descriptor may stay ready until another task has run.
+        Epoll::yield_now().await;
+        return Ok(());
+    }
+    source.readable().await.map(|mut ready| ready.clear_ready())
+}
+
+fn has_input(descriptor: &OwnedFd, timeout: Timespec) -> io::Result<bool> {
+    Ok(event::poll(&mut [event::PollFd::new(descriptor, PollFlags::IN)], Some(&timeout))? > 0)
 }

@@ -21,7 +21,7 @@ async fn shares_follow_new_nodes_weights_and_migrations() {
     let done = json(first, &format!("add-node {new} --rebalance --wait --max-bandwidth 1gb")).await;
     assert_eq!(done["moved"]["slots"], 16_384, "{done}");
     assert_eq!(cluster.led().await, [8_192; 2]);
-    assert!(run(first, "status").await.contains("1.0 GiB/s per sending node"), "the limit stays");
+    assert!(healthy_status(first).await.contains("1.0 GiB/s per sending node"), "the limit stays");
 
     assert!(run(first, &format!("set-weight {new} 3 --dry-run")).await.contains("12,288"));
     assert_eq!(member(first, &cluster.nodes[1]).await.weight, 1);
@@ -75,15 +75,15 @@ async fn a_removal_shows_in_the_status_and_can_be_cancelled() {
     keys::write(&cluster, 3 * KEYS).await;
     let (first, leaver) = (&cluster.nodes[0], cluster.nodes[3].address());
     assert!(run(first, "rebalance --cancel").await.contains("nothing to do"));
-    let waiting = spawn(first, &format!("remove-node {leaver} --wait {CRAWL}"));
+    let waiting = spawn_crawl(first, &format!("remove-node {leaver}")).await;
     eventually("it is leaving", async || same(report(first).await.moves.leaving.len(), 1)).await;
-    assert!(run(first, "status").await.contains(&format!("LEAVING {leaver}")));
+    assert!(healthy_status(first).await.contains(&format!("LEAVING {leaver}")));
     run(first, "check --deep").await;
 
     assert!(json(first, "rebalance --cancel").await["plan"].is_u64());
     let waited = waiting.await.unwrap();
     assert!(waited.fault().contains("an operator cancelled it"), "{waited:?}");
-    let status = run(first, "status").await;
+    let status = healthy_status(first).await;
     assert!(
         status.contains("STOPPED") && status.contains(&leaver) && !status.contains("LEAVING"),
         "{status}"
@@ -92,7 +92,7 @@ async fn a_removal_shows_in_the_status_and_can_be_cancelled() {
     let load = Generator::start(&leaver, "--fill --keys 1000 --rate 200 --read-from replica").await;
     run(first, &format!("remove-node {leaver} --wait --max-bandwidth unlimited")).await;
     let load = load.assert_errors(0, "removing the node that the load was given").await;
-    assert!(!run(first, "status").await.contains("STOPPED"));
+    assert!(!healthy_status(first).await.contains("STOPPED"));
     retire(&mut cluster, 3).await;
     load.assert_errors(0, "stopping the removed node").await.stop(0).await;
     keys::assert_right(&cluster, 3 * KEYS).await;
@@ -111,8 +111,7 @@ async fn create_and_quorum_wait_for_their_moves_and_fail_if_these_are_cancelled(
     assert!(created["nodes"].as_array().unwrap().iter().all(|node| node["slots"] == 8_192), "{created}");
     assert_eq!(report(first).await.moves.max_bandwidth, 9 << 20);
 
-    let waiting = spawn(first, &format!("quorum --replicas 2 --wait {CRAWL}"));
-    eventually("the move begins", async || report(first).await.status.rebalance.ok_or("no plan")).await;
+    let waiting = spawn_crawl(first, "quorum --replicas 2").await;
     run(first, "rebalance --cancel").await;
     let waited = waiting.await.unwrap();
     assert!(waited.code == 1 && waited.err.contains("an operator cancelled it"), "{waited:?}");

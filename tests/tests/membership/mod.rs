@@ -16,8 +16,8 @@ use tokio::task::JoinHandle;
 /// Long enough that a busy machine causes no failover.
 const PATIENT: (&str, &str) = ("failover-timeout", "3000");
 
-/// A limit under which a move of a few thousand keys takes minutes.
-const CRAWL: &str = "--max-bandwidth 1k";
+/// Bytes per second at which a move of a few thousand keys takes minutes.
+const CRAWL: u64 = 1_000;
 
 /// Starts a node that is no member yet. Returns its address.
 async fn start_next(cluster: &mut Cluster) -> String {
@@ -51,6 +51,27 @@ async fn refused(node: &Server, line: &str, part: &str) {
 fn spawn(node: &Server, line: &str) -> JoinHandle<Said> {
     let line = format!("--node {} {line}", node.address());
     tokio::spawn(async move { run_admin(&line.split_whitespace().collect::<Vec<_>>()).await })
+}
+
+/// As [`spawn`], for a command that waits for its move, at the limit [`CRAWL`]. Returns when the command only waits: it sets its limit
+/// last, which would undo an earlier change by the test.
+async fn spawn_crawl(node: &Server, line: &str) -> JoinHandle<Said> {
+    let waiting = spawn(node, &format!("{line} --wait --max-bandwidth {CRAWL}"));
+    eventually("the move begins", async || {
+        let report = report(node).await;
+        same((report.status.rebalance.is_some(), report.moves.max_bandwidth), (true, CRAWL))
+    })
+    .await;
+    waiting
+}
+
+/// The output of `status` once it succeeds. After a hand-over, the former primary may be catching up for a moment.
+async fn healthy_status(node: &Server) -> String {
+    eventually("the cluster is healthy", async || {
+        let said = attempt(node, "status").await;
+        if said.code == 0 { Ok(said.out) } else { Err(format!("{said:?}")) }
+    })
+    .await
 }
 
 async fn report(node: &Server) -> StatusReport {

@@ -127,13 +127,14 @@ async fn a_move_that_does_not_fit_is_refused_or_stops_and_evicts_nothing() {
     assert_eq!(member(source, target).await.slots, 0);
 
     limit_target(0).await;
-    let waiting = spawn(source, &format!("rebalance --wait {CRAWL}"));
-    eventually("the move begins", async || report(target).await.status.rebalance.ok_or("no plan")).await;
+    let waiting = spawn_crawl(source, "rebalance").await;
+    eventually("the target knows the plan", async || report(target).await.status.rebalance.ok_or("no plan"))
+        .await;
     limit_target(too_little).await;
-    target.call("CAROUSEL BANDWIDTH 0").await;
+    run(target, "cli CAROUSEL BANDWIDTH 0").await;
     let waited = waiting.await.unwrap();
     assert!(waited.fault().contains("memory") && waited.fault().contains(&target.address()), "{waited:?}");
-    assert!(run(source, "status").await.contains("STOPPED"));
+    assert!(healthy_status(source).await.contains("STOPPED"));
     run(source, &format!("{strings} --verify")).await;
     assert_eq!(target.info_number("evicted_keys").await, 0);
 

@@ -519,6 +519,8 @@ impl<S: Storage> Journal<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+
     use carousel_protocol::{Epoch, NodeId, Seq, ShardId, SlotId};
     use carousel_wal::recover::open_log;
     use carousel_wal::storage::memory::{Faults, MemoryStorage};
@@ -532,6 +534,18 @@ mod tests {
 
     fn journal(log: Log<MemoryStorage>) -> Journal<MemoryStorage> {
         Journal::new(log, &LogReport::default(), SyncPolicy::No, |_| ()).unwrap()
+    }
+
+    /// A journal, and the positions that its sync thread reaches.
+    fn journal_with_syncs(
+        log: Log<MemoryStorage>,
+        policy: SyncPolicy,
+    ) -> (Journal<MemoryStorage>, mpsc::Receiver<LogPosition>) {
+        let (told, synced) = mpsc::channel();
+        let on_sync = move |position: Result<_, _>| {
+            let _ = told.send(position.unwrap());
+        };
+        (Journal::new(log, &LogReport::default(), policy, on_sync).unwrap(), synced)
     }
 
     /// A journal on a disk with `space_left` bytes free after the first segment.
@@ -573,9 +587,7 @@ mod tests {
     fn everysec_waits_for_a_disk_that_takes_longer_than_a_second() {
         let storage = MemoryStorage::new(1);
         let log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, OPTIONS).unwrap();
-        let (told, synced) = std::sync::mpsc::channel();
-        let on_sync = move |position: Result<_, _>| told.send(position.unwrap()).unwrap();
-        let mut journal = Journal::new(log, &LogReport::default(), SyncPolicy::EverySecond, on_sync).unwrap();
+        let (mut journal, synced) = journal_with_syncs(log, SyncPolicy::EverySecond);
         storage.change_faults(|faults| faults.hold_syncs = true);
         let mut turn = 0;
         assert!(!journal.append(&[record(1)], turn, false).unwrap(), "the disk has its second");
@@ -665,7 +677,9 @@ mod tests {
     #[test]
     fn a_checkpoint_of_a_full_log_gives_back_the_segment_that_filled_it() {
         let storage = MemoryStorage::new(1);
-        let mut journal = new_journal(&storage, 6 << 20);
+        let log = Log::create(storage.clone(), Path::new(DIR), IDENTITY, OPTIONS).unwrap();
+        set_space(&storage, Some(6 << 20));
+        let (mut journal, synced) = journal_with_syncs(log, SyncPolicy::No);
         journal.set_leave_free(6 << 20);
         fill_leaving(&mut journal, &record(1000), LOG_REMOVALS_BYTES);
         journal.end_full_segment();
@@ -674,6 +688,9 @@ mod tests {
         let extent = CheckpointExtent { replay_from: from, ..CheckpointExtent::default() };
         let cut = journal.cut(journal.end_checkpoint(extent), 0, 0);
         assert_eq!(cut.run().unwrap(), 1);
+        // The sync thread takes a few bytes of the disk for its mark.
+        journal.log.progress().request(from);
+        while synced.recv().unwrap() < from {}
         // A checkpoint that fails is tried again and again, and takes nothing more each time.
         let left = storage.room(Path::new(DIR)).unwrap();
         for _ in 0..5 {

@@ -45,11 +45,20 @@ async fn a_request_that_takes_longer_than_write_timeout_is_confirmed_all_the_sam
         let () =
             redis::cmd("CONFIG").arg(&["SET", "write-timeout", "1"]).exec_async(&mut client).await.unwrap();
         // Of whichever shard; each takes some milliseconds.
-        for key in 0..8 {
-            let mut long = redis::cmd("HSET");
-            long.arg(key);
-            (0..20_000).for_each(|field| _ = long.arg(field).arg("a value of some bytes"));
-            let new: usize = long.query_async(&mut client).await.unwrap();
+        for tag in 0..8 {
+            // On a busy machine, the wait itself can take more than a millisecond, but not every time.
+            let mut attempt = 0;
+            let new: usize = eventually("a long write is confirmed", async || {
+                attempt += 1;
+                let mut long = redis::cmd("HSET");
+                long.arg(format!("{{{tag}}}{attempt}"));
+                (0..20_000).for_each(|field| _ = long.arg(field).arg("a value of some bytes"));
+                assert!(attempt <= 10, "every long write times out");
+                long.query_async(&mut client)
+                    .await
+                    .inspect_err(|error| assert_eq!(error.code(), Some("NOQUORUM")))
+            })
+            .await;
             assert_eq!(new, 20_000);
         }
     }

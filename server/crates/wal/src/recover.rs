@@ -15,7 +15,7 @@ use crate::log::{Cut, Log, LogOptions};
 use crate::record::{RecordHeader, RecordKind};
 pub use crate::report::*;
 use crate::scan::{LogVisitor, Scan, find_segments};
-use crate::segment::{FIRST_SEGMENT, LogIdentity, LogPosition, segment_name, segment_number};
+use crate::segment::{FIRST_SEGMENT, LogIdentity, LogPosition, is_blank, segment_name, segment_number};
 use crate::storage::Storage;
 use crate::transactions::{Void, VoidsBySlot};
 
@@ -140,7 +140,7 @@ pub fn log_bytes<S: Storage>(storage: &S, dir: &Path, identity: LogIdentity) -> 
         while from < to {
             let middle = (from + to) / 2;
             let page = &segment[middle * PAGE..segment.len().min((middle + 1) * PAGE)];
-            if page.iter().any(|byte| *byte != 0) { from = middle + 1 } else { to = middle }
+            if is_blank(&page[..]) { to = middle } else { from = middle + 1 }
         }
         bytes += (from * PAGE).min(segment.len()) as u64;
     }

@@ -179,15 +179,14 @@ impl Evidence {
     /// Looks at every byte of `segment` from `offset` on, for writes of the log with that salt.
     pub fn collect(segment: &[u8], offset: usize, salt: u64) -> Self {
         let rest = segment.get(offset..).unwrap_or_default();
-        let mut evidence = Self { written: rest.iter().any(|byte| *byte != 0), ..Self::default() };
+        let mut evidence = Self { written: !is_blank(rest), ..Self::default() };
         if !evidence.written {
             return evidence;
         }
+        // Where the salt is in a record's header.
+        let salts = rest.get(12..).unwrap_or_default();
         let pattern = salt.to_le_bytes();
-        for (at, window) in rest.windows(RECORD_HEADER_BYTES).enumerate() {
-            if window[12..20] != pattern {
-                continue;
-            }
+        for at in memchr::memchr_iter(pattern[0], salts).filter(|at| salts[*at..].starts_with(&pattern)) {
             if let Ok(Some((header, ..))) = decode_record(&rest[at..])
                 && header.kind == RecordKind::WriteEnd
             {
@@ -207,6 +206,12 @@ impl Evidence {
             synced: self.synced.max(other.synced),
         }
     }
+}
+
+/// Whether all bytes are zero. Each start checks the unused megabytes of its segments, so this compares a page at a time.
+pub(crate) fn is_blank(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; 4096] = [0; 4096];
+    bytes.chunks(ZEROS.len()).all(|chunk| chunk == &ZEROS[..chunk.len()])
 }
 
 #[cfg(test)]

@@ -85,6 +85,8 @@ pub struct Coordinator {
     discoveries: u32,
     /// This attempt reads without holding keys.
     is_optimistic: bool,
+    /// It reads a standby, which lets nobody hold keys. Its slots do not change together, so validation would promise nothing.
+    reads_standby: bool,
     is_abandoned: bool,
     /// The slot that stopped the previous attempt.
     obstacle: Option<SlotId>,
@@ -129,6 +131,7 @@ impl Coordinator {
             patience_ns: PATIENCE_NS + extra_ns,
             discoveries: 0,
             is_optimistic: false,
+            reads_standby: false,
             is_abandoned: false,
             obstacle: None,
             votes: BTreeMap::new(),
@@ -207,8 +210,8 @@ impl Coordinator {
     }
 
     fn begin(&mut self, now: Now) {
-        self.is_optimistic =
-            self.plan.is_read_only && self.id.attempt < OPTIMISTIC_ATTEMPTS + self.discoveries;
+        self.is_optimistic = self.plan.is_read_only
+            && (self.reads_standby || self.id.attempt < OPTIMISTIC_ATTEMPTS + self.discoveries);
         if self.plan.shares.is_empty() {
             return self.compute(now);
         }
@@ -291,6 +294,11 @@ impl Coordinator {
                 }
                 Answer::Done => {}
                 Answer::Remembered(reply) => refusal = Some(Outcome::Batch(reply.0)),
+                // A refusal arrives as a RESP error, whose code names its kind.
+                Answer::Refused(text) if holds && self.plan.is_read_only && text.starts_with("READONLY ") => {
+                    self.reads_standby = true;
+                    conflict = Some(slot);
+                }
                 Answer::Refused(text) => refusal = Some(Outcome::Refused(text)),
                 _ => conflict = Some(slot),
             }
@@ -310,7 +318,7 @@ impl Coordinator {
                 self.end(now, Outcome::Failed);
             }
             // One step has read at one moment.
-            (Phase::Read, _) if self.votes.len() > 1 => {
+            (Phase::Read, _) if self.votes.len() > 1 && !self.reads_standby => {
                 let validate = |((slot, share), &Vote { token, .. }): ((&SlotId, &mut Share), &Vote)| {
                     match std::mem::take(&mut share.slots) {
                         slots if slots.is_empty() => (*slot, Action::Validate(token)),

@@ -9,6 +9,7 @@ use super::stored::{Intent, IntentState, Record, encode};
 use super::*;
 use crate::command::OwnedCommand;
 use crate::memory::MemoryRules;
+use crate::routing::admit::READ_ONLY;
 use crate::testing::{NOW, lone_shard, request, room, run, try_run};
 use crate::{LockRequest, Refusal, Shard};
 
@@ -81,6 +82,35 @@ fn waits(shard: &mut Shard, line: &str) -> bool {
 fn has(shard: &Shard, key: &str) -> bool {
     let key = key.as_bytes();
     shard.tables.peek(shard.tables.key_at(key_slot(key), Database::MAIN, key), key, 0).is_some()
+}
+
+#[test]
+fn a_standby_whose_slots_keep_changing_serves_a_read_and_refuses_a_write() {
+    let outcome_of = |line| {
+        let mut shard = lone_shard();
+        run(&mut shard, "MSET a 1 b 2");
+        let mut coordinator = coordinator_of(plain(vec![request(line)])).unwrap();
+        for _ in 0..20 {
+            let steps = match coordinator.next(NOW) {
+                Next::Send { steps, .. } => steps,
+                Next::Reply(outcome) => return outcome,
+                _ => continue,
+            };
+            let answer = |step: &Step| match step.action {
+                Action::Validate(_) => Some((step.slot, Ok(Answer::Conflict))),
+                Action::Prepare(_) => Some((step.slot, Ok(Answer::Refused(READ_ONLY.into())))),
+                _ => None,
+            };
+            match steps.iter().map(answer).collect() {
+                Some(answers) => coordinator.receive(answers),
+                None => execute(&mut shard, &mut coordinator, &steps),
+            }
+        }
+        panic!("{line} does not end");
+    };
+    let read = outcome_of("MGET a b");
+    assert!(matches!(&read, Outcome::Executed(all) if all[0] == b"*2\r\n$1\r\n1\r\n$1\r\n2\r\n"), "{read:?}");
+    assert!(matches!(outcome_of("MSET a 3 b 4"), Outcome::Refused(text) if text == READ_ONLY));
 }
 
 #[test]

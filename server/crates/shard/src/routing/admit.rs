@@ -12,7 +12,7 @@ use crate::slot::Serve;
 use crate::{Refusal, Request, Shard};
 
 /// The error for a write to a standby.
-const READ_ONLY: &str =
+pub(crate) const READ_ONLY: &str =
     "READONLY You can't write against a standby. Promote it with 'cluster-admin standby --promote'.";
 /// What requests on the slots of a transaction in doubt are answered.
 pub(crate) const IN_DOUBT: &str = "MISCONF A transaction that holds the slot could not be written to the log of every shard, \

@@ -26,7 +26,7 @@ pub(crate) struct Terms<'a> {
     pub(crate) consistency: (Consistency, u64),
     /// That of a relayed write.
     pub(crate) stamp: Option<&'a mut Stamp>,
-    /// See [`carousel_shard::blocking::Blocked::is_all_offered`].
+    /// See [`carousel_shard::blocking::Blocked::would_overtake`].
     pub(crate) waiter: Option<u64>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn execute(
     let reserve_log = |bytes| handle.reserve_log_of(shard, bytes);
     let result = handle.core_of(shard).on_behalf_of(client, |core| {
         if core.blocked.has_offers()
-            && core.blocked.is_all_offered(
+            && core.blocked.would_overtake(
                 &core.tables,
                 now,
                 (request.spec, request.argv, request.database),

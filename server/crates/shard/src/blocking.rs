@@ -147,6 +147,10 @@ pub struct Blocked {
     notices: BTreeMap<u64, Option<carousel_protocol::NodeId>>,
     /// Those of them that have been told and keep their places, each for so many more ticks.
     offers: BTreeMap<u64, u8>,
+    /// The waiters that blocked although a key had an element for them: see [`Self::would_overtake`].
+    met_backlog: BTreeSet<u64>,
+    /// Keys that have elements for a waiter which an offer holds up.
+    held_back: BTreeSet<KeyPlace>,
     /// The stamps of the waiters of proxy ports.
     stamps: BTreeMap<u64, Stamp>,
     /// How many of the waiters wait on other shards too.
@@ -215,6 +219,7 @@ impl Blocked {
                 queue.push_back((waiter.connection, awaited));
             }
         }
+        self.record_backlog(tables, &waiter);
         self.on_several += usize::from(waiter.whole.is_some());
         self.moves.add(&waiter.request);
         self.waiters.insert(waiter.connection, waiter);
@@ -264,6 +269,7 @@ impl Blocked {
         self.on_several -= usize::from(waiter.whole.is_some());
         self.moves.remove(&waiter.request);
         self.notices.remove(&connection);
+        self.met_backlog.remove(&connection);
         self.stamps.remove(&connection);
         let places = self.places_of(&waiter);
         self.coordination_places.remove(&connection);

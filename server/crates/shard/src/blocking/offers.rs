@@ -67,6 +67,7 @@ impl Blocked {
     pub(super) fn end_offer(&mut self, turn: &mut Turn, connection: u64) {
         if self.offers.remove(&connection).is_some() {
             self.postponed.extend(self.places_of(&self.waiters[&connection]));
+            self.postponed.extend(std::mem::take(&mut self.held_back));
             turn.news = true;
         }
     }
@@ -120,39 +121,72 @@ impl Blocked {
         self.offers.keys().copied().filter(|other| is_affected(&self.waiters[other].request)).collect()
     }
 
-    /// Whether all that a blocking pop of an unsharded database could take is offered to others. It must then block behind them.
-    pub fn is_all_offered(
+    /// Whether a blocking pop of an unsharded database would overtake a waiter that an offer holds up. It must then block, although its
+    /// key has elements. `waiter` is its own client's place, if it has one.
+    ///
+    /// It may overtake waiters that have met a backlog, if enough elements remain for them. Otherwise each pop of a busy queue would
+    /// block, get an offer, and so make the next one block.
+    pub fn would_overtake(
         &self,
         tables: &Tables,
         now: Now,
         (spec, argv, database): (&'static CommandSpec, Argv<'_>, Database),
         waiter: Option<u64>,
     ) -> bool {
-        let counts = || {
-            places_of(spec, argv, database)
-                .map(|place| (element_count(tables, now, &place), self.offers_in(&place, waiter).count()))
-        };
-        self.has_offers()
-            && database.home().is_some()
-            && is_pop(spec)
-            && !waiter.is_some_and(|own| self.has_offer(own))
-            && counts().any(|(elements, _)| elements > 0)
-            && counts().all(|(elements, offers)| elements <= offers)
+        if !self.has_offers() || database.home().is_none() || !is_pop(spec) {
+            return false;
+        }
+        let mut keys =
+            places_of(spec, argv, database).map(|place| (element_count(tables, now.unix_ms, &place), place));
+        let Some((elements, place)) = keys.find(|(elements, _)| *elements > 0) else { return false };
+        (self.offers_in(&place, waiter).next().is_some() || self.held_back.contains(&place))
+            && (self.ahead_in(&place, waiter).any(|other| !self.met_backlog.contains(&other))
+                || !self.has_spare(elements, &place, waiter))
+    }
+
+    /// Records whether a client that blocks, or blocks again, does so although a key has an element for it.
+    pub(super) fn record_backlog(&mut self, tables: &Tables, waiter: &Waiter) {
+        let Waiter { connection, request, .. } = waiter;
+        if request.database.home().is_none() || !is_pop(request.spec) {
+            return;
+        }
+        let mut places = self.places_of(waiter);
+        places.retain(|place| self.has_spare(element_count(tables, 0, place), place, Some(*connection)));
+        if places.is_empty() {
+            self.met_backlog.remove(connection);
+        } else if !self.waiters.contains_key(connection) {
+            self.met_backlog.insert(*connection);
+        }
+        if self.has_offers() {
+            self.held_back.extend(places);
+        }
+    }
+
+    /// Serves a key again when the next offer ends, even if that offer is for another key.
+    pub(crate) fn hold_back(&mut self, place: &KeyPlace) {
+        self.held_back.insert(place.clone());
+    }
+
+    /// Whether a key has more elements than there are waiters before this one.
+    fn has_spare(&self, elements: usize, place: &KeyPlace, waiter: Option<u64>) -> bool {
+        self.ahead_in(place, waiter).take(elements).count() < elements
+    }
+
+    /// The waiters before this one in a key's queue.
+    fn ahead_in<'a>(&'a self, place: &KeyPlace, waiter: Option<u64>) -> impl Iterator<Item = u64> + use<'a> {
+        let queue = self.queues.get(place).into_iter().flatten().map(|(other, _)| *other);
+        queue.take_while(move |other| Some(*other) != waiter)
     }
 
     /// The waiters before this one in a key's queue that have offers.
     fn offers_in<'a>(&'a self, place: &KeyPlace, waiter: Option<u64>) -> impl Iterator<Item = u64> + use<'a> {
-        let queue = self.queues.get(place).into_iter().flatten().map(|(other, _)| *other);
-        queue
-            .take_while(move |other| Some(*other) != waiter)
-            .filter(|other| self.has_offer(*other))
-            .take(self.offers.len())
+        self.ahead_in(place, waiter).filter(|other| self.has_offer(*other)).take(self.offers.len())
     }
 }
 
 /// The length of a list or sorted set.
-pub(crate) fn element_count(tables: &Tables, now: Now, (slot, database, key): &KeyPlace) -> usize {
-    match tables.peek(tables.key_at(*slot, *database, key), key, now.unix_ms).map(|entry| entry.value()) {
+pub(crate) fn element_count(tables: &Tables, now_ms: u64, (slot, database, key): &KeyPlace) -> usize {
+    match tables.peek(tables.key_at(*slot, *database, key), key, now_ms).map(|entry| entry.value()) {
         Some(Value::List(list)) => list.len(),
         Some(Value::SortedSet(set)) => set.len(),
         _ => 0,
@@ -161,6 +195,7 @@ pub(crate) fn element_count(tables: &Tables, now: Now, (slot, database, key): &K
 
 #[cfg(test)]
 mod tests {
+    use carousel_protocol::key_slot;
 
     use super::*;
     use crate::Shard;
@@ -182,6 +217,68 @@ mod tests {
             .blocked
             .offers_before((pop.spec, pop.argv(), Database::MAIN.with_home(Some(pop.slots()[0]))), waiter)
             .is_empty()
+    }
+
+    /// A command in an unsharded database. Its keys must have the tag `{q}`, so that sharded commands reach them too.
+    fn unsharded(line: &str) -> OwnedCommand {
+        let database = Database::MAIN.with_home(Some(key_slot(b"q")));
+        OwnedCommand::command(database, &line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+    }
+
+    fn unsharded_waiter(connection: u64, line: &str) -> Waiter {
+        crate::testing::waiter(connection, &Claim::new(|| true), unsharded(line))
+    }
+
+    fn overtakes(shard: &Shard, line: &str, waiter: Option<u64>) -> bool {
+        let pop = unsharded(line);
+        shard.blocked.would_overtake(&shard.tables, NOW, (pop.spec, pop.argv(), pop.database), waiter)
+    }
+
+    #[test]
+    fn no_pop_overtakes_a_worker_that_waited_for_the_push() {
+        for push in ["RPUSH q a", "RPUSH q a b", "RPUSH q a b c d e"] {
+            let mut shard = lone_shard();
+            shard.blocking().await_ready(unsharded_waiter(1, "BLPOP q 0"), None);
+            shard.blocking().block(unsharded_waiter(2, "BLPOP q 0"));
+            shard.blocking().await_ready(unsharded_waiter(3, "BLPOP q 0"), None);
+            run(&mut shard, push);
+            run(&mut shard, "RPUSH {q}other x");
+            for (pop, waiter, expected) in [
+                ("BLPOP q 0", Some(1), false),
+                ("BLPOP q 0", Some(3), true),
+                ("BLPOP q 0", None, true),
+                ("BLPOP {q}empty q {q}other 0", None, true),
+                ("BLPOP {q}other q 0", None, false),
+                ("BLMPOP 0 1 q LEFT COUNT 9", None, true),
+                ("BLMOVE q {q}other LEFT LEFT 0", None, true),
+            ] {
+                assert_eq!(overtakes(&shard, pop, waiter), expected, "{push}: {pop} of {waiter:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_worker_that_met_a_backlog_holds_up_only_the_pop_of_its_element() {
+        let mut shard = lone_shard();
+        run(&mut shard, "RPUSH q a b");
+        shard.blocking().await_ready(unsharded_waiter(1, "BLPOP q 0"), None);
+        assert_eq!(woken(&mut shard), [1]);
+        assert!(!overtakes(&shard, "BLPOP q 0", None));
+        run(&mut shard, "LPOP q");
+        assert!(overtakes(&shard, "BLPOP q 0", None));
+    }
+
+    #[test]
+    fn a_push_to_its_second_key_lets_no_worker_overtake_on_its_first() {
+        let mut shard = lone_shard();
+        shard.blocking().await_ready(unsharded_waiter(1, "BLPOP q 0"), None);
+        shard.blocking().block(unsharded_waiter(2, "BLPOP q {q}other 0"));
+        run(&mut shard, "RPUSH q a");
+        run(&mut shard, "RPUSH {q}other x");
+        assert_eq!(woken(&mut shard), [1]);
+        assert_eq!(run(&mut shard, "LPOP q"), "$1|a|");
+        shard.blocking().unblock(1);
+        assert_eq!(woken(&mut shard), [2]);
     }
 
     #[test]

@@ -260,7 +260,7 @@ impl Shard {
                 }
             }
             let (is_remote, pops) = (self.blocked.is_remote(connection), is_pop(waiter.request.spec));
-            if pops && ahead > 0 && ahead >= element_count(&self.tables, now, place) {
+            if pops && ahead > 0 && ahead >= element_count(&self.tables, now.unix_ms, place) {
                 return Next::Nothing;
             }
             if is_remote || pops && ahead > 0 {
@@ -273,6 +273,12 @@ impl Shard {
                     (*at, ahead) = (*at + 1, ahead + 1);
                 }
                 continue;
+            }
+            // Its command pops from the first of its keys that has elements, which may be another one.
+            let pop = (waiter.request.spec, waiter.request.argv(), waiter.request.database);
+            if self.blocked.would_overtake(&self.tables, now, pop, Some(connection)) {
+                self.blocked.hold_back(place);
+                return Next::Nothing;
             }
             if waiter.claim.take_to_serve() {
                 return Next::Serve(connection);

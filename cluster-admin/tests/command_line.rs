@@ -4,7 +4,8 @@ use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
 fn run(words: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_cluster-admin"))
+    // Not `env!`: the shell of `.cargo/rustc-wrapper` drops variables whose names have a hyphen.
+    Command::new(std::env::var_os("CARGO_BIN_EXE_cluster-admin").expect("Cargo runs the tests"))
         .args(words)
         .env_remove("CAROUSEL_PASSWORD")
         .env_remove("CAROUSEL_NODE")

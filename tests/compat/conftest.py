@@ -5,6 +5,8 @@ import shutil
 import harness
 import pytest
 
+pytest_plugins = ["budget", "isolation"]
+
 
 @pytest.fixture(scope="module")
 def workspace():
@@ -49,42 +51,33 @@ def pair(node, redis_server):
         yield ours, theirs
 
 
-def three_nodes(lease_ms=None, **options):
-    with harness.Workspace() as path:
-        yield harness.Cluster(path, lease_ms, **options).create(3)
+def three_nodes(**options):
+    with harness.Cluster(**options).create(3) as cluster:
+        yield cluster
 
 
 @pytest.fixture
 def cluster():
     """Three nodes for one test, which may do to them what it likes."""
-    yield from three_nodes()
+    yield from three_nodes(lease_ms=harness.SHORT_LEASE_MS)
 
 
 @pytest.fixture
 def steady_cluster():
     """Three nodes for one test that expects no failover."""
-    yield from three_nodes(harness.LONG_LEASE_MS)
+    yield from three_nodes()
 
 
 @pytest.fixture(scope="module")
 def trio():
     """Three nodes that all tests of a file share."""
-    yield from three_nodes(harness.LONG_LEASE_MS)
+    yield from three_nodes()
 
 
 @pytest.fixture(scope="module")
 def proxy_trio():
-    """As `trio`, with two shards and a proxy port on each node."""
-    yield from three_nodes(harness.LONG_LEASE_MS, shards=2, proxy=True)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item, call):
-    report = yield
-    if report.failed:
-        for process in harness.RUNNING:
-            report.sections.append((f"end of the log of {process.name}", process.log_tail()))
-    return report
+    """As `trio`, with a proxy port on each node."""
+    yield from three_nodes(proxy=True)
 
 
 @pytest.fixture

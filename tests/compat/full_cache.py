@@ -52,7 +52,7 @@ def test_resident_memory_keeps_the_promise():
             victim.kill()
             time.sleep(4)
             victim.start()
-            healing.await_healed(nodes[:3])
+            harness.settled(nodes[:3], balanced=True)
 
         def replace():
             lose_disk(victim)

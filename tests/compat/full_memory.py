@@ -76,5 +76,5 @@ def lose_disk(node):
 
 
 def assert_equal_copies(nodes):
-    healing.await_healed(nodes)
+    harness.settled(nodes, balanced=True)
     harness.eventually("all copies are equal", lambda: harness.admin(nodes[0], "check", "--deep"))

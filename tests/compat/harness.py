@@ -1,76 +1,78 @@
 """Starts real nodes, and a real Redis to compare with, on free ports of this machine."""
 
-import collections
 import ctypes
 import json
 import os
-import random
 import shutil
 import signal
 import socket
 import subprocess
 import tempfile
 import time
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 
-HOST = "127.0.0.1"
+from port_blocks import HOST, PEER_PORT_OFFSET, PortBlocks
+
 BIN_DIR = Path(os.environ["CAROUSEL_BIN_DIR"])
 REFERENCES = Path(__file__).parent / ".references"
 REDIS_8 = os.environ.get("COMPAT_REDIS_8") or REFERENCES / "redis-server/bin/redis-server"
 VALKEY = os.environ.get("COMPAT_VALKEY") or REFERENCES / "valkey-server/bin/valkey-server"
-PEER_PORT_OFFSET = 10_000
 START_SECONDS = 30
 PR_SET_PDEATHSIG = 1
-#: For tests that expect no failover. With the default lease, a stall of 600 ms on a busy machine causes one.
+#: Chooses the inputs of all randomised tests.
+SEED = int(os.environ.get("CAROUSEL_TEST_SEED", "1"))
+SHARDS = 2
+#: The lease of a node by default. A stall of a busy machine causes no failover.
 LONG_LEASE_MS = 5_000
+#: For a test that waits for a failover.
+SHORT_LEASE_MS = 2_000
+#: The server's own default, for a test that is about it or tolerates failovers at any time.
+PRODUCT_LEASE_MS = None
 
-#: Every process started and not yet stopped; a failed test shows the end of their logs.
+#: Every process started and not yet stopped.
 RUNNING = []
-#: The proxy ports handed out last.
-PROXY_PORTS = collections.deque(maxlen=100)
+#: By name, the end of the log of each process that has ended during this test.
+ENDED_LOGS = {}
+PORT_BLOCKS = PortBlocks()
+#: The test or shared fixture that runs now.
+test_name = ""
+
+
+def size(usual, full):
+    """`full` if CAROUSEL_FULL_SIZE=1 is set, as in .ci/long, and otherwise `usual`."""
+    return full if os.environ.get("CAROUSEL_FULL_SIZE") == "1" else usual
+
+
+def runtime():
+    """The one that CAROUSEL_TEST_RUNTIME names. Otherwise the test's name selects epoll, or io_uring where that works."""
+    return os.environ.get("CAROUSEL_TEST_RUNTIME") or ("auto", "epoll")[sum(test_name.encode()) % 2]
 
 
 def eventually(what, condition, seconds=60):
     """Waits until `condition()` is true, and returns what it returned. Errors count as not yet."""
     deadline = time.monotonic() + seconds
     last = None
-    while time.monotonic() < deadline:
+    while (began := time.monotonic()) < deadline:
         try:
             last = condition()
             if last:
                 return last
         except (OSError, AssertionError, RuntimeError, subprocess.SubprocessError) as error:
             last = error
-        time.sleep(0.02)
+        # A costly condition leaves most of the time to what it waits for.
+        time.sleep(min(0.02 + 2 * (time.monotonic() - began), 0.25))
     raise TimeoutError(f"not within {seconds} s: {what}; last seen: {last!r}")
 
 
 def free_ports(count):
-    """Client ports that are free together with their peer ports, all below the range of outgoing connections."""
-    ports = []
-    while len(ports) < count:
-        port = random.randrange(11_000, 21_000)
-        if port not in ports and all(is_free(p) for p in (port, port + PEER_PORT_OFFSET)):
-            ports.append(port)
-    return ports
+    """Ports in a row that belong to this test file, together with their peer ports."""
+    return PORT_BLOCKS.take(count)
 
 
-def free_proxy_port():
-    """A free port outside the range of `free_ports`, which no node that is still to be started has been given."""
-    while True:
-        port = random.randrange(31_000, 32_700)
-        if port not in PROXY_PORTS and is_free(port):
-            PROXY_PORTS.append(port)
-            return port
-
-
-def is_free(port):
-    with socket.socket() as probe:
-        try:
-            probe.bind((HOST, port))
-            return True
-        except OSError:
-            return False
+def free_port():
+    return free_ports(1)[0]
 
 
 def die_with_parent():
@@ -86,7 +88,7 @@ class Process:
         self.directory.mkdir(parents=True, exist_ok=True)
         self.log_path = self.directory.parent / f"{self.directory.name}.log"
         self.child = None
-        self.proxy_port = None
+        self.proxy_port = self.sentinel_port = self.replica_port = self.admin_port = None
 
     def __enter__(self):
         return self
@@ -98,6 +100,10 @@ class Process:
     @property
     def address(self):
         return f"{HOST}:{self.port}"
+
+    @property
+    def admin_address(self):
+        return f"{HOST}:{self.admin_port}"
 
     def spawn(self):
         assert self.child is None, f"{self.name} runs already"
@@ -132,6 +138,7 @@ class Process:
         code = self.child.wait(timeout=30)
         self.child = None
         RUNNING.remove(self)
+        ENDED_LOGS[self.name] = self.log_tail()
         return code
 
     def kill(self):
@@ -152,20 +159,31 @@ class Process:
         return text[-size:].decode(errors="replace")
 
 
-def carousel(directory, port=None, shards=1, appendonly=True, lease_ms=None, proxy=False):
-    """A node that is not started yet. With `proxy`, it also listens on `proxy_port`."""
-    port = port or free_ports(1)[0]
+def carousel(directory, port=None, shards=SHARDS, appendonly=True, lease_ms=LONG_LEASE_MS, settings=(), **listens):
+    """A node that is not started yet. `proxy=True` gives it a `proxy_port`; likewise `sentinel`, `replica` and `admin`."""
+    port = port or free_port()
     home = Path(directory) / f"node-{port}"
     argv = [BIN_DIR / "carousel-server", "--bind", HOST, "--port", port, "--dir", home, "--shards", shards]
     # All nodes of a test share the machine: pinned, they would share its first processors.
-    argv += ["--pin", "no", "--save", "", "--appendonly", "yes" if appendonly else "no"]
+    argv += ["--pin", "no", "--runtime", runtime(), "--save", "", "--appendonly", "yes" if appendonly else "no"]
     if lease_ms:
         argv += ["--failover-timeout", lease_ms]
-    node = Process(f"carousel-server :{port}", port, home, argv)
-    if proxy:
-        node.proxy_port = free_proxy_port()
-        node.argv += ["--proxy-port", str(node.proxy_port)]
+    ports = {kind: free_port() for kind, is_wanted in listens.items() if is_wanted}
+    for kind, number in ports.items():
+        argv += [f"--{kind}-port", number]
+    node = Process(f"carousel-server :{port}", port, home, [*argv, *settings])
+    for kind, number in ports.items():
+        setattr(node, f"{kind}_port", number)
     return node
+
+
+def start_all(nodes):
+    """Starts those that do not run, all at once, because a member may wait for the others."""
+    stopped = [node for node in nodes if not node.child]
+    for node in stopped:
+        node.spawn()
+    for node in stopped:
+        eventually(f"{node.name} answers", node.answers)
 
 
 def reference(directory, program="redis-server"):
@@ -209,37 +227,58 @@ def run_tool(argv, seconds=300, stdin=None):
 
 
 class Cluster:
-    """Nodes that form one cluster."""
+    """Nodes that form one cluster. `options` go to `carousel` for each node.
 
-    def __init__(self, directory, lease_ms=None, shards=1, proxy=False):
-        self.directory = directory
-        self.lease_ms = lease_ms
-        self.shards = shards
-        self.proxy = proxy
-        self.nodes = []
+    Without a directory it makes its own, so use it in `with`. Leaving that kills the nodes.
+    """
 
-    def start_node(self, port=None):
-        return carousel(self.directory, port, self.shards, lease_ms=self.lease_ms, proxy=self.proxy).start()
+    #: What cluster-admin needs to connect, such as a password.
+    admin_flags = ()
 
-    def create(self, count, *options):
-        return self.form([self.start_node(port) for port in free_ports(count)], *options)
+    def __init__(self, directory=None, **options):
+        self.cleanup = ExitStack()
+        self.directory = directory or self.cleanup.enter_context(Workspace())
+        self.cleanup.callback(self.stop)
+        self.options, self.nodes = options, []
 
-    def form(self, nodes, *options):
-        """Makes the cluster of nodes that run already."""
-        self.nodes = nodes
-        admin(nodes[0], "create", *options, *(node.address for node in nodes))
-        self.await_service()
+    def __enter__(self):
         return self
 
-    def add(self):
+    def __exit__(self, *_):
+        self.cleanup.close()
+
+    def new_node(self, **options):
+        """A node that is neither started nor a member. `options` override those of the cluster."""
+        return carousel(self.directory, **(self.options | options))
+
+    def create(self, count, *arguments):
+        """`arguments` go to `cluster-admin create`."""
+        return self.form([self.new_node() for _ in range(count)], *arguments)
+
+    def form(self, nodes, *arguments):
+        """As `create`, of nodes that the test has prepared or started."""
+        self.nodes = nodes
+        try:
+            start_all(nodes)
+            self.admin("create", *arguments, *(node.address for node in nodes))
+            self.settled()
+        except BaseException:
+            self.cleanup.close()
+            raise
+        return self
+
+    def add(self, **options):
         """Starts one more node and makes it a member, without a slot."""
-        node = self.start_node()
-        admin(self.nodes[0], "add-node", node.address)
+        node = self.new_node(**options).start()
+        self.admin("add-node", node.address)
         self.nodes.append(node)
         return node
 
+    def admin(self, *arguments, node=None):
+        return admin(node or self.nodes[0], *self.admin_flags, *arguments)
+
     def status(self, node=None):
-        return json.loads(admin(node or self.nodes[0], "status", "--json"))
+        return json.loads(self.admin("status", "--json", node=node))
 
     def node_of(self, key):
         """The primary of a key, from the first node's answer to a read of it."""
@@ -247,15 +286,52 @@ class Cluster:
         address = reply.split()[-1] if reply.startswith("-MOVED") else self.nodes[0].address
         return next(node for node in self.nodes if node.address == address)
 
-    def await_service(self, seconds=60):
-        """Until every node says that every slot is served."""
-        for node in self.nodes:
-            eventually(f"all slots are served, as {node.name} sees it", lambda: is_whole(node), seconds)
+    def settled(self, **options):
+        settled(self.nodes, self.admin_flags, **options)
 
     def stop(self):
         for node in self.nodes:
             if node.child:
                 node.kill()
+
+
+def settled(nodes, admin_flags=(), balanced=False, seconds=60):
+    """Waits until all members are healthy, have the same map and see no plan.
+
+    A node that has just returned gets its slots back later. `balanced` also waits until all lead equal shares.
+    """
+
+    def version_at(node):
+        assert node.answers(), f"{node.name} does not answer"
+        # A node that needs flags takes no plain connection.
+        assert admin_flags or is_whole(node), f"{node.name} does not serve every slot"
+        # This fails while a node is unreachable, a slot is down or a copy is behind.
+        report = json.loads(admin(node, *admin_flags, "status", "--json"))
+        assert len(report["nodes"]) == len(nodes) and not report["rebalance"], report
+        # Earlier versions lack these two fields. Copies also count as lacking until a new member is given its share.
+        assert not report.get("problems"), report
+        assert not report.get("slots_lacking_copy") or not all(member["slots"] for member in report["nodes"]), report
+        shares = [member["primaries"] for member in report["nodes"]]
+        assert not balanced or min(shares) > 0.99 * max(shares), report
+        if node.sentinel_port:
+            assert b"sentinels=%d" % len(nodes) in call(node.sentinel_port, "INFO"), f"{node.name} misses a Sentinel"
+        if node.admin_port:
+            assert readyz(node) == 200, f"{node.name} is not ready"
+        return report["config_version"]
+
+    def agree():
+        versions = {node.name: version_at(node) for node in nodes}
+        assert len(set(versions.values())) == 1, f"the maps differ: {versions}"
+        return True
+
+    eventually("the cluster settles", agree, seconds)
+
+
+def readyz(node):
+    """The HTTP status of the node's readiness probe."""
+    with closing(HTTPConnection(HOST, node.admin_port, timeout=60)) as connection:
+        connection.request("GET", "/readyz")
+        return connection.getresponse().status
 
 
 def is_whole(node):

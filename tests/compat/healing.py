@@ -2,16 +2,13 @@
 
 import json
 import signal
-import urllib.error
 from contextlib import contextmanager
 
 import harness
 import monitoring
 from harness import eventually, try_admin
-from ports import SHARDS, Client, Error, ask, info, tags_at
+from ports import Client, Error, ask, info, tags_at
 
-#: Outlasts most stalls of a busy machine, and keeps the intended failovers short.
-LEASE_MS = 2_000
 BATCH_KEYS = 100
 #: Exit codes of cluster-admin and of the server.
 FOUND_A_PROBLEM, REFUSED_TO_START = 3, 78
@@ -20,26 +17,12 @@ REFILLED = "is refilled from the other nodes"
 
 def prepare(directory, *settings, count=3):
     """Nodes with proxy and admin ports, not started yet."""
-    nodes = [
-        harness.carousel(directory, port, SHARDS, lease_ms=LEASE_MS, proxy=True) for port in harness.free_ports(count)
-    ]
-    for node in nodes:
-        admin_port = harness.free_proxy_port()
-        node.argv += ["--admin-port", str(admin_port), *settings]
-        node.admin_address = f"{harness.HOST}:{admin_port}"
-    return nodes
+    cluster = harness.Cluster(directory, lease_ms=harness.SHORT_LEASE_MS, settings=settings, proxy=True, admin=True)
+    return [cluster.new_node() for _ in range(count)]
 
 
 def lone(directory, *settings):
     return prepare(directory, *settings, count=1)[0]
-
-
-def start(nodes):
-    """Starts the nodes together, because a member may wait for the others."""
-    for node in nodes:
-        node.spawn()
-    for node in nodes:
-        eventually(f"{node.name} answers", node.answers)
 
 
 def kill(nodes):
@@ -51,11 +34,10 @@ def kill(nodes):
 
 
 def form(nodes, *options):
-    start(nodes)
-    harness.admin(nodes[0], "create", *options, *(node.address for node in nodes))
+    """Makes a cluster of prepared nodes, and records each one's `id`."""
+    harness.Cluster(nodes[0].directory.parent).form(nodes, *options)
     for node in nodes:
         node.id = ask(node.port, "CLUSTER", "MYID")
-    await_healed(nodes)
     return nodes
 
 
@@ -78,14 +60,6 @@ def leader_first(nodes):
 def metric(node, series):
     lines = monitoring.fetch(f"http://{node.admin_address}/metrics").splitlines()
     return float(dict(line.rsplit(" ", 1) for line in lines)[series])
-
-
-def readyz(node):
-    try:
-        monitoring.fetch(f"http://{node.admin_address}/readyz")
-    except urllib.error.HTTPError as error:
-        return error.code
-    return 200
 
 
 def log(node):
@@ -115,25 +89,10 @@ def await_problem(observer, node, kind):
         assert (node.id, kind) in problems(observer), status(observer)
         assert try_admin(observer, "status").returncode == FOUND_A_PROBLEM, "status"
         assert try_admin(node, "ready").returncode == FOUND_A_PROBLEM, "ready"
-        assert readyz(node) == 503, "/readyz"
+        assert harness.readyz(node) == 503, "/readyz"
         assert metric(node, f'carousel_problem{{kind="{kind}"}}') == 1, "/metrics"
 
     until_passes(f"{kind} is reported for {node.name}", check)
-
-
-def await_healed(nodes):
-    """Waits until every node has all its copies, leads its share of the slots, and reports no problem."""
-
-    def check():
-        for node in nodes:
-            assert node.answers()
-            report = json.loads(harness.admin(node, "status", "--json"))
-            shares = [member["primaries"] for member in report["nodes"]]
-            assert min(shares) > 0.99 * max(shares) and not report["rebalance"], report
-            assert not report["problems"] and report["slots_lacking_copy"] == 0, report
-            assert readyz(node) == 200, f"/readyz of {node.name}"
-
-    until_passes("the cluster is healthy", check)
 
 
 def dataset(name, count=200, value_bytes=100):
@@ -185,7 +144,7 @@ def assert_served(node, data):
 
 
 def assert_healed(nodes, data):
-    await_healed(nodes)
+    harness.settled(nodes, balanced=True)
     assert_served(nodes[0], data)
     eventually("all copies are equal", lambda: harness.admin(nodes[0], "check", "--deep"))
 

@@ -23,10 +23,6 @@ def lone(directory, **options):
     return harness.carousel(directory, proxy=True, **options).start()
 
 
-def cluster(directory, count, **options):
-    return harness.Cluster(directory, proxy=True, **options).create(count)
-
-
 class Load:
     """Transfers between accounts, and one client that writes a number to `a` and then to `b`."""
 

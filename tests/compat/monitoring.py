@@ -31,22 +31,6 @@ def fetch(url, data=None, method=None):
         return response.read().decode()
 
 
-def with_admin_port(directory):
-    """A node that is not started yet."""
-    port, admin_port = harness.free_ports(2)
-    node = harness.carousel(directory, port)
-    node.argv += ["--admin-port", str(admin_port)]
-    node.admin_address = f"{HOST}:{admin_port}"
-    return node
-
-
-@contextlib.contextmanager
-def cluster_of(count):
-    """A cluster whose nodes have an admin-port. Everything in its directory is stopped in the end."""
-    with harness.Workspace() as path:
-        yield harness.Cluster(path).form([with_admin_port(path).start() for _ in range(count)])
-
-
 def start_load(cluster, keys):
     """Fills the cluster, and sends it a few requests for the next five minutes."""
     node = cluster.nodes[0]
@@ -59,7 +43,7 @@ class Prometheus(harness.Process):
     """Scrapes the nodes every second, and evaluates the packaged alert rules."""
 
     def __init__(self, directory, nodes, password):
-        port, home = harness.free_ports(1)[0], directory / "prometheus"
+        port, home = harness.free_port(), directory / "prometheus"
         argv = ["prometheus", f"--config.file={home}/config.yml", f"--storage.tsdb.path={home}/data"]
         super().__init__("prometheus", port, home, [*argv, f"--web.listen-address={HOST}:{port}"])
         job = {
@@ -88,7 +72,7 @@ class Browser:
     """Headless Chromium, driven by WebDriver. It can reach nothing but this machine's loopback address."""
 
     def __init__(self, directory):
-        port = harness.free_ports(1)[0]
+        port = harness.free_port()
         self.url = f"http://{HOST}:{port}"
         self.driver = harness.Process("chromedriver", port, directory / "browser", ["chromedriver", f"--port={port}"])
 

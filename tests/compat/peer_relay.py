@@ -10,8 +10,7 @@ from collections import defaultdict
 from contextlib import ExitStack, closing, contextmanager, suppress
 
 import harness
-from ports import SHARDS, ask
-from test_failover import await_healthy
+from ports import ask
 
 #: Variants of `Hello`.
 CALLS, PROXY, REPLICATION = 0, 2, 3
@@ -130,7 +129,7 @@ class Relay:
     """Listens in front of one peer port."""
 
     def __init__(self, peer_port):
-        self.peer_port, self.port, self.links = peer_port, harness.free_proxy_port(), []
+        self.peer_port, self.port, self.links = peer_port, harness.free_port(), []
         self.blocked_ids, self.changed = set(), threading.Condition()
         self.socket = socket.create_server((harness.HOST, self.port))
         threading.Thread(target=self.accept, daemon=True).start()
@@ -211,17 +210,16 @@ def cut(node, *others):
         yield
 
 
+def add_relays(stack, nodes):
+    """Gives each node its `relay`, before its start."""
+    for node in nodes:
+        node.relay = stack.enter_context(closing(Relay(node.port + harness.PEER_PORT_OFFSET)))
+        node.argv += ["--cluster-announce-bus-port", str(node.relay.port)]
+    return nodes
+
+
 @contextmanager
-def relayed(*settings):
-    """Three nodes with proxy ports. Each has its `relay`."""
-    with harness.Workspace() as path, ExitStack() as stack:
-        cluster = harness.Cluster(path)
-        stack.callback(cluster.stop)
-        for port in harness.free_ports(3):
-            node = harness.carousel(path, port, SHARDS, lease_ms=harness.LONG_LEASE_MS, proxy=True)
-            node.relay = stack.enter_context(closing(Relay(port + harness.PEER_PORT_OFFSET)))
-            node.argv += ["--cluster-announce-bus-port", str(node.relay.port), *settings]
-            cluster.nodes.append(node.start())
-        harness.admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
-        await_healthy(cluster)
-        yield cluster
+def relayed(**options):
+    """Three nodes with proxy ports and relays."""
+    with ExitStack() as stack, harness.Cluster(proxy=True, **options) as cluster:
+        yield cluster.form(add_relays(stack, [cluster.new_node() for _ in range(3)]))

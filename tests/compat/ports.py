@@ -5,9 +5,8 @@ from dataclasses import dataclass
 
 from redis.crc import key_slot
 
-from harness import Raw, encode
+from harness import SHARDS, Raw, encode
 
-SHARDS = 2
 #: A node deals its slots to its shards in runs of this length.
 SLOTS_PER_RUN = 16
 

@@ -9,7 +9,7 @@ import pytest
 
 import harness
 
-SEED = int(os.environ.get("ACL_SEED", "1"))
+SEED = int(os.environ.get("ACL_SEED", harness.SEED))
 USERS = int(os.environ.get("ACL_USERS", "100"))
 HASH = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b"
 

@@ -18,10 +18,9 @@ from redis.crc import key_slot
 
 import harness
 import rq_tasks
-from deployment import databases, deployed, failed, primary_of
+from deployment import databases, failed, primary_of
 from test_applications import python_program
-from test_failover import await_healthy
-from test_outages_through_proxy import PATIENT_WRITE_TIMEOUT_MS, VICTIM_LEASE_MS, configure
+from test_outages_through_proxy import PATIENT_WRITE_TIMEOUT_MS, configure
 from test_sentinel import JavaScriptClient, master_of
 
 WAIT_SECONDS = 60
@@ -160,16 +159,13 @@ class Deployment:
     """Four nodes, of which `victim` has no slots yet, and a worker each for Celery and RQ."""
 
     def __init__(self, stack, monkeypatch):
-        self.cluster = harness.Cluster(stack.enter_context(harness.Workspace()), harness.LONG_LEASE_MS, proxy=True)
-        stack.callback(self.cluster.stop)
-        self.cluster.create(3)
+        self.cluster = stack.enter_context(harness.Cluster(proxy=True)).create(3)
         self.of_workers, self.of_producers, _ = self.cluster.nodes
         self.workers = {name: start_worker(stack, monkeypatch, name, self.of_workers) for name in ("celery", "rq")}
         for node in self.cluster.nodes:
             configure(node, "write-timeout", PATIENT_WRITE_TIMEOUT_MS)
-        self.cluster.lease_ms = VICTIM_LEASE_MS
-        self.victim = self.cluster.add()
-        await_healthy(self.cluster)
+        self.victim = self.cluster.add(lease_ms=harness.SHORT_LEASE_MS)
+        self.cluster.settled()
 
     def ended_workers(self):
         return [name for name, process in self.workers.items() if process.poll() is not None]
@@ -178,7 +174,7 @@ class Deployment:
         harness.admin(self.of_workers, "rebalance", "--wait")
         slots = ",".join(str(key_slot(key)) for key in BUSY_KEYS)
         harness.admin(self.of_workers, "migrate", "--slots", slots, "--to", self.victim.address, "--wait")
-        await_healthy(self.cluster)
+        self.cluster.settled()
 
 
 @pytest.fixture
@@ -213,7 +209,10 @@ def test_applications_see_no_error_in_a_rebalance_or_in_a_failover_between_their
     ids=["unsharded-2", "unsharded-10", "sharded-10"],
 )
 def test_workers_finish_every_job_while_their_primary_is_killed(create, kills, monkeypatch):
-    with deployed(*create) as cluster, ExitStack() as stack:
+    with (
+        harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True, sentinel=True).create(3, *create) as cluster,
+        ExitStack() as stack,
+    ):
         own, *others = cluster.nodes
         workers = [start_worker(stack, monkeypatch, name, own) for name in ("celery", "rq")]
         homes = [database["slot"] for database in databases(own)[:3]] if create else map(key_slot, BUSY_KEYS)
@@ -234,7 +233,10 @@ def test_workers_finish_every_job_while_their_primary_is_killed(create, kills, m
 
 
 def test_celery_follows_the_sentinels(monkeypatch):
-    with deployed("--unsharded") as cluster, ExitStack() as stack:
+    with (
+        harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True, sentinel=True).create(3, "--unsharded") as cluster,
+        ExitStack() as stack,
+    ):
         # The worst case: Celery asks the first Sentinel for each new connection, and that one dies.
         old = primary_of(cluster)
         nodes = sorted(cluster.nodes, key=lambda node: node is not old)

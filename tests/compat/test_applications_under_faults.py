@@ -7,7 +7,6 @@ from redis.crc import key_slot
 import harness
 import locks
 from load import connect
-from test_failover import await_healthy
 from test_javascript import start_script
 
 #: Each tag has a queue, a lock that changes hands all the time, and a lock that is held throughout.
@@ -27,11 +26,6 @@ def bullmq(cluster):
             process.kill()
 
 
-def lengthen_lease(node):
-    """Four nodes and all clients share the machine. A move to a node that keeps missing its lease would never end."""
-    assert harness.call(node.port, "CONFIG", "SET", "failover-timeout", 2_000) == b"+OK\r\n"
-
-
 def primaries(cluster):
     """The primary of each tag's slot."""
     with connect(cluster.nodes) as client:
@@ -40,9 +34,6 @@ def primaries(cluster):
 
 
 def test_jobs_and_locks_survive_a_rebalance_and_a_failover(cluster):
-    for node in cluster.nodes:
-        lengthen_lease(node)
-    await_healthy(cluster)
     with ExitStack() as stack:
         owner = stack.enter_context(connect(cluster.nodes))
         held = [owner.lock(name, timeout=3_600) for name in HELD]
@@ -62,14 +53,13 @@ def test_jobs_and_locks_survive_a_rebalance_and_a_failover(cluster):
         await_progress("at the start")
 
         before, newcomer = primaries(cluster), cluster.add()
-        lengthen_lease(newcomer)
         # The limit makes the rebalance last a few seconds.
         harness.admin(cluster.nodes[0], "rebalance", "--max-bandwidth", "150kb", "--wait")
-        await_healthy(cluster)
+        cluster.settled()
         # A rebalance moves a quarter of the primaries. Move the other tags too.
         if slots := [str(key_slot(tag.encode())) for tag, node in primaries(cluster).items() if node is before[tag]]:
             harness.admin(cluster.nodes[0], "migrate", "--slots", ",".join(slots), "--to", newcomer.address, "--wait")
-            await_healthy(cluster)
+            cluster.settled()
         assert all(node is not before[tag] for tag, node in primaries(cluster).items())
         await_progress("after the rebalance")
 

@@ -28,7 +28,10 @@ def await_moment(archive, after=None):
 
 
 def test_a_flush_under_load_is_undone_into_another_size(tmp_path):
-    source, archive = moments.cluster(tmp_path, 3), tmp_path / "archive"
+    source, archive = (
+        harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3),
+        tmp_path / "archive",
+    )
     with Load(source.nodes) as load, Program(tmp_path, source.nodes[0], "archive", archive) as program:
         await_moment(archive)
         source.nodes[0].kill()
@@ -40,7 +43,7 @@ def test_a_flush_under_load_is_undone_into_another_size(tmp_path):
         await_moment(archive)
         program.stop()
     source.stop()
-    target = moments.cluster(tmp_path, 2).nodes[0]
+    target = harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(2).nodes[0]
     assert "chose the moment 20" in admin(target, "restore", archive, "--to", f"{before:.3f}")
     load.check(target, before - 2, before)
     assert "not empty" in refusal(target, "restore", archive)

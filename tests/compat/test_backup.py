@@ -232,7 +232,7 @@ def start_and_suspend(node, *arguments, reading_from, after_bytes):
 
 
 def test_a_backup_under_load_and_during_a_rebalance_restores_into_another_size(tmp_path):
-    source, target = (harness.Cluster(tmp_path, harness.LONG_LEASE_MS) for _ in range(2))
+    source, target = (harness.Cluster(tmp_path) for _ in range(2))
     source.create(3)
     source.add()
     first = source.nodes[0]
@@ -253,7 +253,7 @@ def test_a_backup_under_load_and_during_a_rebalance_restores_into_another_size(t
 @pytest.mark.long
 @pytest.mark.parametrize("event", ["crash", "move"])
 def test_a_slot_that_changes_its_primary_while_it_is_read_is_read_again(tmp_path, event):
-    source = harness.Cluster(tmp_path)
+    source = harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS)
     source.create(3)
     with Ledgers(source.nodes, ["big"], filler_bytes=7_000_000) as ledgers:
         acknowledged, primary = ledgers.await_writes(), owner(source.nodes, "big")

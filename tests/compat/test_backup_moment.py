@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+import harness
 import moments
 from harness import admin, eventually
 from moments import Load, proxy, refusal, report
@@ -28,7 +29,7 @@ def check_all(load, backups, target):
 
 @pytest.mark.parametrize("count", BACKUPS)
 def test_backups_have_the_exact_total_through_a_kill_and_a_rebalance(tmp_path, count):
-    source, backups = moments.cluster(tmp_path, 3), []
+    source, backups = harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3), []
     first = source.nodes[0]
     assert source.node_of("a") is not source.node_of("b")
     source.add()
@@ -57,7 +58,7 @@ def test_backups_of_a_lone_node_with_two_shards_have_the_exact_total(tmp_path, c
 
 
 def test_users_settings_and_modes_are_restored_on_request(tmp_path):
-    source, target = (moments.cluster(tmp_path, 1).nodes[0] for _ in range(2))
+    source, target = (harness.Cluster(tmp_path, proxy=True).create(1).nodes[0] for _ in range(2))
     admin(source, "config", "set", "maxmemory-policy", "volatile-ttl")
     admin(source, "database", "unshard", 3)
     proxy(source, db=3).mset({"x": 1, "y": 2})

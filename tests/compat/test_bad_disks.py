@@ -69,7 +69,7 @@ def test_a_full_member_leads_no_slots_until_it_has_space(tmp_path, small_disk, o
     await_problem(observer, full, "disk-full")
     eventually("status counts the missing copies", lambda: healing.status(observer)["slots_lacking_copy"])
     eventually("the metric counts them", lambda: healing.metric(observer, "carousel_slots_lacking_copy"))
-    assert healing.readyz(observer) == 200
+    assert harness.readyz(observer) == 200
     healing.assert_served(full, data)
 
     enlarge()

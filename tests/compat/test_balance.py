@@ -19,12 +19,6 @@ ODD_KEY = b"<b>\x1b[2J\xff\n\\"
 ODD_TEXT = r"<b>\x1b[2J\xff\x0a\\"
 
 
-@contextlib.contextmanager
-def cluster_of(count, *options, shards=1):
-    with harness.Workspace() as path:
-        yield harness.Cluster(path, shards=shards, proxy=True).create(count, *options)
-
-
 def report(node, *arguments):
     output = harness.admin(node, *arguments, "--json")
     return json.loads(output[output.index("{\n") :])
@@ -73,7 +67,7 @@ def primaries(node):
 
 
 def test_top_names_the_hot_key_and_the_big_ones_from_any_node():
-    with cluster_of(3, shards=2) as cluster:
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3) as cluster:
         client, asked = through_proxy(cluster.nodes[0]), cluster.nodes[2]
         send(client, [("SET", f"key:{n}", "x" * 50) for n in range(3_000)])
         client.hset("big", mapping={f"field:{n}": "x" * 100 for n in range(2_000)})
@@ -124,7 +118,7 @@ def test_top_searches_a_slot_of_many_keys_and_sees_commands_over_several_shards(
 
 
 def test_the_console_gets_history_at_once_and_key_names_only_with_the_permission():
-    with monitoring.cluster_of(3) as cluster:
+    with harness.Cluster(proxy=True).create(3) as cluster:
         node = cluster.nodes[0]
         with redis.RedisCluster(HOST, node.port) as client:
             client.set(ODD_KEY, "x" * 1_000)
@@ -148,9 +142,9 @@ def test_the_console_gets_history_at_once_and_key_names_only_with_the_permission
 
 
 def test_slot_stats_answer_as_valkey_does():
-    with harness.Workspace() as path, cluster_of(1) as cluster:
+    with harness.Workspace() as path, harness.Cluster(proxy=True).create(1) as cluster:
         valkey = harness.reference(path, harness.VALKEY)
-        valkey.argv += ["--cluster-enabled", "yes", "--cluster-port", str(harness.free_ports(1)[0])]
+        valkey.argv += ["--cluster-enabled", "yes", "--cluster-port", str(harness.free_port())]
         with harness.Raw(valkey.start().port) as raw:
             raw.call("CLUSTER", "ADDSLOTSRANGE", 0, 16_383)
         eventually("Valkey serves", lambda: harness.is_whole(valkey))
@@ -199,7 +193,7 @@ def test_slot_stats_answer_as_valkey_does():
 
 @pytest.mark.parametrize("nodes, copies", [(3, 1), (5, 3)])
 def test_rebalance_by_memory_evens_out_skewed_sizes(nodes, copies):
-    with cluster_of(nodes, "--replicas", copies, "--write-quorum", min(copies, 2)) as cluster:
+    with harness.Cluster(proxy=True).create(nodes, "--replicas", copies, "--write-quorum", min(copies, 2)) as cluster:
         first = cluster.nodes[0]
         with redis.Redis(HOST, first.port, protocol=2) as direct:
             direct.response_callbacks.clear()
@@ -230,7 +224,7 @@ def test_rebalance_by_memory_evens_out_skewed_sizes(nodes, copies):
 
 
 def test_rebalance_by_load_moves_hot_slots_and_names_a_key_that_is_too_hot():
-    with cluster_of(3) as cluster:
+    with harness.Cluster(proxy=True).create(3) as cluster:
         first = cluster.nodes[0]
         assert b"almost no requests" in harness.call(first.port, "CAROUSEL", "REBALANCE", "BY", "LOAD")
         owners = primaries(first)
@@ -250,7 +244,7 @@ def test_rebalance_by_load_moves_hot_slots_and_names_a_key_that_is_too_hot():
 
 @pytest.mark.parametrize("created, added", [(4, 0), (3, 1), (6, 0)])
 def test_a_failover_spreads_the_slots_evenly_and_they_all_return(created, added):
-    with cluster_of(created) as cluster:
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(created) as cluster:
         first, lost = cluster.nodes[:2]
         if added:
             cluster.add()

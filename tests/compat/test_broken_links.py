@@ -1,7 +1,7 @@
 """Links between members break while clients still reach every node."""
 
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 
 import pytest
 
@@ -10,7 +10,7 @@ import healing
 import monitoring
 from harness import eventually
 from healing import assert_healed, assert_served, await_primaries, await_problem, dataset, write
-from peer_relay import Relay, cut
+from peer_relay import add_relays, cut
 
 FLAPS = 5
 #: How long a flapping link works each time. The wait for a node's slots is longer from its second failure on.
@@ -23,11 +23,7 @@ def members(tmp_path, remove_nodes):
     with ExitStack() as stack:
 
         def form(count):
-            nodes = healing.prepare(tmp_path, count=count)
-            for node in nodes:
-                node.relay = stack.enter_context(closing(Relay(node.port + harness.PEER_PORT_OFFSET)))
-                node.argv += ["--cluster-announce-bus-port", str(node.relay.port)]
-            return healing.leader_first(healing.form(nodes))
+            return healing.leader_first(healing.form(add_relays(stack, healing.prepare(tmp_path, count=count))))
 
         yield form
 
@@ -64,7 +60,7 @@ def test_a_node_with_several_broken_links_is_blamed_alone(members):
         await_primaries(leader, others)
         data = use_proxy_ports(others)
         await_problem(leader, victim, "link-broken")
-        eventually("the others are ready", lambda: all(healing.readyz(node) == 200 for node in others))
+        eventually("the others are ready", lambda: all(harness.readyz(node) == 200 for node in others))
     assert_healed(nodes, data)
 
 

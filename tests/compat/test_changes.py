@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+import harness
 import moments
 from harness import admin, eventually
 from moments import Program, proxy, refusal
@@ -18,7 +19,11 @@ def lines(program, kind):
 
 
 def test_changes_are_complete_and_in_order_through_a_move_a_failover_and_a_restart(tmp_path):
-    source, keys, seen = moments.cluster(tmp_path, 3), [f"order:{number}" for number in range(30)], {}
+    source, keys, seen = (
+        harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3),
+        [f"order:{number}" for number in range(30)],
+        {},
+    )
     first, cursor = source.nodes[0], tmp_path / "cursor"
     command = (tmp_path, first, "changes", "--match", "order:*", "--cursor-file", cursor)
 

@@ -8,7 +8,7 @@ import pytest
 import redis
 from redis.cluster import ClusterNode, RedisCluster
 
-KEYS = int(os.environ.get("COMPAT_CLUSTER_KEYS", 5_000))
+KEYS = int(os.environ.get("COMPAT_CLUSTER_KEYS", harness.size(1_500, 5_000)))
 
 
 @pytest.fixture(params=[2, 3], ids=["RESP2", "RESP3"])
@@ -120,7 +120,7 @@ def test_members_are_not_taken_twice(trio):
 
 
 def test_strangers_are_refused(trio, redis_server):
-    unreachable = f"{harness.HOST}:{harness.free_ports(1)[0]}"
+    unreachable = f"{harness.HOST}:{harness.free_port()}"
     for address, refusal in ((unreachable, ": connection refused"), (redis_server.address, " is not a Carousel node")):
         with pytest.raises(AssertionError, match=re.escape(address + refusal)):
             harness.admin(trio.nodes[0], "add-node", address)

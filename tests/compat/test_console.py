@@ -36,7 +36,7 @@ def look(browser, moment):
 
 
 def test_the_console_follows_a_rebalance_and_a_failover(browser):
-    with monitoring.cluster_of(3) as cluster:
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, admin=True).create(3) as cluster:
         first = cluster.nodes[0]
         monitoring.start_load(cluster, keys=20_000)
         history = f"http://{first.admin_address}/api/history"
@@ -99,7 +99,7 @@ def test_the_console_follows_a_rebalance_and_a_failover(browser):
 
 def test_names_stay_text_and_passwords_stay_hidden(browser):
     with harness.Workspace() as path:
-        node = monitoring.with_admin_port(path).start()
+        node = harness.carousel(path, admin=True).start()
         with harness.Raw(node.port) as raw:
             raw.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
             raw.call("CONFIG", "SET", "requirepass", "sesame")

@@ -11,7 +11,7 @@ def test_one_node_crashes_and_returns(cluster, which):
         victim = cluster.nodes[which]
         victim.kill()
         victim.start()
-        cluster.await_service()
+        cluster.settled()
         load.await_progress()
     assert load.violations(cluster.nodes) == []
 
@@ -22,7 +22,7 @@ def test_nodes_crash_one_after_the_other(cluster, rounds):
         for victim in cluster.nodes * rounds:
             victim.kill()
             victim.start()
-            cluster.await_service()
+            cluster.settled()
             load.await_progress()
     assert load.violations(cluster.nodes) == []
 
@@ -34,7 +34,7 @@ def test_all_nodes_crash_at_once_and_return(cluster, order):
             node.kill()
         for node in cluster.nodes if order == "as they were" else reversed(cluster.nodes):
             node.start()
-        cluster.await_service()
+        cluster.settled()
         load.await_progress()
     assert load.violations(cluster.nodes) == []
 
@@ -50,7 +50,7 @@ def test_all_nodes_crash_with_nobody_writing(cluster):
             node.kill()
         for node in cluster.nodes:
             node.start()
-        cluster.await_service()
+        cluster.settled()
         assert load.violations(cluster.nodes) == []
 
 
@@ -61,7 +61,7 @@ def test_an_orderly_restart_of_all(cluster):
         node.stop()
     for node in cluster.nodes:
         node.start()
-    cluster.await_service()
+    cluster.settled()
     assert load.violations(cluster.nodes) == []
     status = cluster.status()
     assert all(node["incarnation"] >= 2 for node in status["nodes"]), status

@@ -56,7 +56,7 @@ def test_a_cluster_changes_its_secret_and_its_ca_under_load(workspace, files):
 
     with Nodes(workspace, Shown(files, "old", "both")) as cluster:
         cluster.admin("create", *(cluster.start("--cluster-secret-file", old).address for _ in range(3)))
-        cluster.await_health()
+        cluster.settled()
         for node in cluster.nodes:
             assert cluster.cli(node, "CONFIG", "SET", *files.settings("old", "ca")) == "OK"
         shown = cluster.certificates
@@ -68,14 +68,14 @@ def test_a_cluster_changes_its_secret_and_its_ca_under_load(workspace, files):
             configure("cluster-secret-file", new, "cluster-second-secret-file", old)
             # It has only the old secret, and the others have both.
             cluster.start("--join", cluster.nodes[0].address, "--cluster-secret-file", old)
-            cluster.await_health()
+            cluster.settled()
             assert cluster.cli(cluster.nodes[3], "CONFIG", "SET", *files.settings("new", "both")) == "OK"
             configure("cluster-secret-file", new, "cluster-second-secret-file", "")
             cluster.certificates = Shown(files, "new", "new-ca")
             cluster.flags = cluster.certificates.flags
             configure("tls-ca-cert-file", files.path("new-ca.crt"))
             cluster.start("--join", cluster.nodes[0].address, "--cluster-secret-file", new)
-            cluster.await_health()
+            cluster.settled()
         assert load.errors() == []
         assert [writer.violations for writer in load.writers] == [[], []]
         with pytest.raises(redis.exceptions.RedisClusterException):
@@ -104,7 +104,7 @@ def test_unusual_certificates_work_between_nodes_and_in_cluster_admin(workspace,
             cluster.admin("status")
         cluster.flags += ["--key-password", "word"]
         cluster.admin("create", "--replicas", "2", *(node.address for node in nodes))
-        cluster.await_health()
+        cluster.settled()
         with pytest.raises(AssertionError, match=r"not valid for the name 127\.0\.0\.2"):
             cluster.admin("--sni", "127.0.0.2", "status")
 

@@ -46,7 +46,7 @@ def combinations(*axes, quick):
 
 @pytest.fixture
 def rng(request):
-    return random.Random(request.node.name)
+    return random.Random(f"{harness.SEED} {request.node.name}")
 
 
 def used_bytes(path):
@@ -218,7 +218,7 @@ def test_a_truncated_log_and_an_outdated_copy_do_not_replace_the_intact_copy(tmp
     data = write(intact, dataset("logged"))
     healing.kill([intact, truncated])
     damage(truncated, "segment", "truncate", rng)
-    healing.start([outdated, truncated])
+    harness.start_all([outdated, truncated])
     healing.await_problem(outdated, truncated, "repairing")
 
     def waits_for_the_intact_copy():
@@ -236,7 +236,7 @@ def test_damage_on_too_many_members_waits_for_the_operator(tmp_path, rng, count)
     data = populate(nodes)
     healing.kill(nodes)
     damaged = {node: digest(damage(node, "segment", "flip", rng)) for node in nodes[:count]}
-    healing.start(nodes)
+    harness.start_all(nodes)
     observer = nodes[-1]
 
     def check_advice():
@@ -270,7 +270,7 @@ def test_members_without_a_log_remember_their_damage_across_restarts(tmp_path):
     for node in nodes:
         next(node.directory.glob("log-*/*/*.checkpoint")).write_bytes(b"")
     for start in (2, 3):
-        healing.start(nodes)
+        harness.start_all(nodes)
         registered = f"registered with the config group incarnation={start}"
         eventually("all register", lambda line=registered: all(line in healing.log(node) for node in nodes))
         version = healing.status(nodes[0])["config_version"]
@@ -284,15 +284,15 @@ def test_an_operator_can_cut_damaged_logs_instead_of_giving_them_up(tmp_path, rn
     populate(nodes)
     healing.kill(nodes)
     segments = [damage(node, "segment", "flip", rng) for node in nodes]
-    healing.start(nodes)
+    harness.start_all(nodes)
     healing.kill(nodes)
     for node, segment in zip(nodes, segments, strict=True):
         assert str(segment.with_suffix(".cut")) in healing.log(node)
         shutil.rmtree(next(node.directory.glob("log-*")))
         shutil.copytree(node.directory / "damaged/1.repairing", node.directory, dirs_exist_ok=True)
         segment.with_suffix(".cut").touch()
-    healing.start(nodes)
-    healing.await_healed(nodes)
+    harness.start_all(nodes)
+    harness.settled(nodes, balanced=True)
     assert ask(nodes[0].proxy_port, "DBSIZE") > 0
 
 

@@ -8,8 +8,8 @@ import harness
 import pytest
 import rdb
 
-SEED = int(os.environ.get("DUMP_SEED", "1"))
-ROUNDS = int(os.environ.get("DUMP_ROUNDS", "20"))
+SEED = int(os.environ.get("DUMP_SEED", harness.SEED))
+ROUNDS = int(os.environ.get("DUMP_ROUNDS", harness.size(5, 20)))
 
 
 class Generator:

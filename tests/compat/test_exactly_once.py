@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import harness
-from deployment import OK, call, databases, deployed, failed
+from deployment import OK, call, databases, failed
 from harness import Raw, encode, eventually
 
 KEYS = 8
@@ -42,7 +42,7 @@ def scripts_and_transactions(raw, name, count):
 
 @pytest.mark.parametrize("faults", [3, pytest.param(20, marks=pytest.mark.long)])
 def test_each_write_counts_once_in_both_kinds_of_database(faults):
-    with deployed() as cluster:
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3) as cluster:
         own, *others = cluster.nodes
         harness.admin(own, "database", "unshard", 1)
         slot, rounds, stop = databases(own)[1]["slot"], {}, threading.Event()
@@ -81,7 +81,7 @@ def test_each_write_counts_once_in_both_kinds_of_database(faults):
 
 
 def test_a_blocked_client_outlasts_a_failover():
-    with deployed("--unsharded") as cluster:
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3, "--unsharded") as cluster:
         address = databases(cluster.nodes[0])[0]["primary"]
         victim, own, other = sorted(cluster.nodes, key=lambda node: node.address != address)
         # A node that has started just before the request cannot prove that it has seen every receipt since.

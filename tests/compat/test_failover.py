@@ -70,16 +70,15 @@ class FixedClientWriter(Writer):
                 self.stopping.wait(0.02)
 
 
-def await_healthy(cluster):
-    """`status` fails while a node is unreachable or a copy is behind."""
-    for node in cluster.nodes:
-        harness.eventually(f"{node.name} reports a healthy cluster", lambda node=node: cluster.status(node))
+@pytest.fixture
+def cluster():
+    with harness.Cluster(lease_ms=harness.PRODUCT_LEASE_MS).create(3) as cluster:
+        yield cluster
 
 
 @pytest.mark.parametrize("victim", ["config leader", pytest.param("follower", marks=pytest.mark.long)])
 @pytest.mark.parametrize("library", [redis_py, ioredis])
 def test_a_client_carries_on_after_a_primary_is_killed(cluster, library, victim):
-    await_healthy(cluster)
     status = cluster.status()
     member = next(m for m in status["nodes"] if (m["id"] == status["config_leader"]) == (victim == "config leader"))
     node = next(node for node in cluster.nodes if node.address == member["address"])
@@ -93,23 +92,14 @@ def test_a_client_carries_on_after_a_primary_is_killed(cluster, library, victim)
             seconds = load.await_progress(seconds=60)
             print(f"every key was written again after {seconds:.1f} s and {len(load.errors())} errors")
             node.start()
-            await_healthy(cluster)
+            cluster.settled()
             load.await_progress()
     assert load.violations(cluster.nodes) == []
 
 
 @pytest.fixture
 def cluster_with_replica_ports():
-    with harness.Workspace() as path:
-        cluster = harness.Cluster(path)
-        ports = harness.free_ports(6)
-        for port, replica_port in zip(ports[:3], ports[3:], strict=True):
-            node = harness.carousel(path, port)
-            node.argv += ["--replica-port", str(replica_port)]
-            cluster.nodes.append(node)
-            node.start()
-        harness.admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
-        await_healthy(cluster)
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, replica=True).create(3) as cluster:
         yield cluster
 
 
@@ -153,8 +143,8 @@ def await_reads(cluster):
     harness.eventually("the load goes on", lambda: sum(map(executed_gets, cluster.nodes)) >= goal)
 
 
-def test_a_rolling_restart_gives_no_error(cluster):
-    await_healthy(cluster)
+def test_a_rolling_restart_gives_no_error(steady_cluster):
+    cluster = steady_cluster
     argv = [harness.BIN_DIR / "cluster-admin", "--node", cluster.nodes[0].address, "load", "--json", "--fill"]
     argv += ["--keys", "1000", "--rate", "2000", "--mix", "1:1", "--duration", "10m"]
     with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, preexec_fn=harness.die_with_parent) as load:
@@ -163,7 +153,7 @@ def test_a_rolling_restart_gives_no_error(cluster):
             for node in cluster.nodes:
                 node.stop()
                 node.start()
-                await_healthy(cluster)
+                cluster.settled()
                 await_reads(cluster)
             harness.eventually(
                 "every node has primary slots again",

@@ -9,11 +9,12 @@ import harness
 import pytest
 
 CONNECTIONS = 200
-SECONDS = 10
+SECONDS = harness.size(4, 10)
 #: The busiest may be served so many times as often as the least served.
 RATIO_MAX = 2
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("runtime", ["uring", "epoll"])
 @pytest.mark.parametrize("shards", [pytest.param(1, marks=pytest.mark.long), 2])
 def test_connections_are_served_alike(shards, runtime):

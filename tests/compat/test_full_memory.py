@@ -103,7 +103,7 @@ def test_a_big_slot_catches_up_without_a_second_copy(has_log):
         (primary,) = (node for node in nodes if node.address == databases(nodes[0])[0]["primary"])
         other, replica = (node for node in nodes if node is not primary)
         assert not fill(primary, "k", 6_000, 16_000)
-        healing.await_healed(nodes)
+        harness.settled(nodes, balanced=True)
         replica.stop()
         assert not fill(primary, "k", 500, 15_000)
         if not has_log:
@@ -111,7 +111,7 @@ def test_a_big_slot_catches_up_without_a_second_copy(has_log):
             healing.kill([primary, other])
             for node in (primary, other):
                 node.argv += ["--shards", "3"]
-            healing.start([primary, other])
+            harness.start_all([primary, other])
             healing.write(primary, {"k0": "new"})
         with peaks([replica]) as highest:
             replica.start()
@@ -145,7 +145,7 @@ def test_nothing_is_evicted_for_stale_copies(emptied, filled):
         first, _, away = healing.form(nodes)
         harness.admin(first, "database", "unshard", "1")
         assert not fill(first, "k", 6_000, 16_000, database=emptied)
-        healing.await_healed(nodes)
+        harness.settled(nodes, balanced=True)
         away.stop()
         assert not send(first, [["FLUSHDB"]], 0, database=emptied)
         assert not fill(first, "k", 6_000, 16_000, database=filled)

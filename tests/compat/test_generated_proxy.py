@@ -15,6 +15,7 @@ import accepted
 import accepted_proxy
 import families
 import generator
+import harness
 from families.base import Family, parse
 from test_generated import (
     ANSWERS_MIN,
@@ -130,9 +131,9 @@ def markers(proxy_trio):
     found = {}
     for number in itertools.count():
         key = b"marker%d" % number
-        shard = binascii.crc_hqx(key, 0) % SLOTS // SLOTS_PER_GROUP % proxy_trio.shards
+        shard = binascii.crc_hqx(key, 0) % SLOTS // SLOTS_PER_GROUP % harness.SHARDS
         found.setdefault((proxy_trio.node_of(key).port, shard), key)
-        if len(found) == len(proxy_trio.nodes) * proxy_trio.shards:
+        if len(found) == len(proxy_trio.nodes) * harness.SHARDS:
             return list(found.values())
 
 

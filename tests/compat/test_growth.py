@@ -85,6 +85,6 @@ def test_a_grown_cluster_survives_the_crash_of_all(cluster):
         node.kill()
     for node in cluster.nodes:
         node.start()
-    cluster.await_service()
+    cluster.settled()
     with connect(cluster.nodes) as client:
         assert wrong_keys(client) == []

@@ -37,7 +37,7 @@ class Balancer(harness.Process):
     def __init__(self, directory, nodes):
         program = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin")
         assert program, "haproxy is missing: run tests/compat/install"
-        port, self.stats_port = harness.free_proxy_port(), harness.free_proxy_port()
+        port, self.stats_port = harness.free_port(), harness.free_port()
         servers = "".join(f"    server {node.port} {harness.HOST}:{node.proxy_port}\n" for node in nodes)
         config = directory / "haproxy.cfg"
         config.write_text(CONFIG.format(host=harness.HOST, port=port, stats_port=self.stats_port) + servers)
@@ -61,7 +61,7 @@ class Balancer(harness.Process):
 
 
 def test_haproxy_avoids_a_node_while_it_is_cut_off_or_dead(tmp_path, stop_servers):
-    with relayed("--failover-timeout", "1500") as cluster:
+    with relayed(lease_ms=harness.SHORT_LEASE_MS) as cluster:
         node, *others = cluster.nodes
         balancer = Balancer(tmp_path, cluster.nodes).start()
         eventually("HAProxy uses all nodes", lambda: balancer.serves_through(cluster.nodes))

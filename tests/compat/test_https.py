@@ -8,7 +8,6 @@ import time
 import pytest
 
 import harness
-import monitoring
 from harness import HOST
 
 DAY = 86_400
@@ -40,11 +39,11 @@ def days_left(node, context):
 @pytest.mark.parametrize("has_tls_port", [False, True], ids=["alone", "beside tls-port"])
 def test_https_needs_no_client_certificate_and_follows_a_reload(tmp_path, has_tls_port):
     first, certificate = write_certificate(tmp_path, days=10), tmp_path / "cert.pem"
-    node = monitoring.with_admin_port(tmp_path)
+    node = harness.carousel(tmp_path, admin=True)
     node.argv += ["--admin-tls", "yes", "--tls-cert-file", str(certificate)]
     node.argv += ["--tls-key-file", str(tmp_path / "key.pem")]
     if has_tls_port:
-        node.argv += ["--tls-port", str(harness.free_ports(1)[0]), "--tls-ca-cert-file", str(certificate)]
+        node.argv += ["--tls-port", str(harness.free_port()), "--tls-ca-cert-file", str(certificate)]
     with node.start():
         assert days_left(node, first) == 10
         plain = http.client.HTTPConnection(node.admin_address, timeout=20)
@@ -60,7 +59,7 @@ def test_https_needs_no_client_certificate_and_follows_a_reload(tmp_path, has_tl
 
 
 def test_https_without_a_certificate_stops_the_start(tmp_path):
-    node = monitoring.with_admin_port(tmp_path)
+    node = harness.carousel(tmp_path, admin=True)
     node.argv += ["--admin-tls", "yes"]
     status, log = node.refuses_to_start()
     assert status != 0 and "tls-cert-file" in log, log

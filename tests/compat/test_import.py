@@ -51,11 +51,6 @@ def origin(place):
     return source(place).start()
 
 
-@pytest.fixture(scope="module")
-def trio(workspace):
-    return harness.Cluster(workspace).create(3)
-
-
 def libraries(server):
     return sorted(library[1] for library in call(server, "FUNCTION", "LIST"))
 
@@ -496,7 +491,7 @@ def test_verify_names_each_kind_of_difference(origin, target):
 
 def test_values_above_the_targets_request_limit_arrive_in_pieces(origin, target):
     call(target, "CONFIG", "SET", "proto-max-bulk-len", "1mb")
-    rng = random.Random(1)
+    rng = random.Random(harness.SEED)
     items = [rng.randbytes(4000) for _ in range(300)]
     call(origin, "RPUSH", "list", *items)
     call(origin, "SADD", "set", *items)
@@ -532,7 +527,7 @@ def test_bad_input_leaves_the_targets_data_alone(place, origin, target):
     assert "is not empty: it has 1 key" in fails("--from", origin.address)
     assert "both the source and the target" in fails("--from", target.address, "--replace")
     assert "is not a Carousel node" in fails("--from", target.address, "--replace", node=origin)
-    assert "connection refused" in fails("--from", f"{harness.HOST}:{harness.free_ports(1)[0]}", "--replace")
+    assert "connection refused" in fails("--from", f"{harness.HOST}:{harness.free_port()}", "--replace")
     assert f"cannot read {file}" in fails("--rdb", file, "--replace")
     for data, cause in [
         (good[:5000], "at offset 5000.*truncated"),

@@ -22,7 +22,7 @@ def target(workspace):
 
 def fill(client, has_field_expiry):
     """Writes small and large values of every type."""
-    dice, call = random.Random(1), client.execute_command
+    dice, call = random.Random(harness.SEED), client.execute_command
     texts = [b"", b"0", b"-129", b"70000", b"-9223372036854775808", b"007", b"ab" * 40, b"\xff\x00\r\n"]
     for number, text in enumerate([*texts, dice.randbytes(20_000), b"z" * 70_000]):
         call("SET", f"string:{number}", text)

@@ -96,7 +96,7 @@ def test_events_categories_and_modules(node):
 
 
 def test_floats_keep_their_shortest_form_and_all_of_unicode_survives(node):
-    generator = random.Random(1)
+    generator = random.Random(harness.SEED)
     floats = [struct.unpack("d", generator.randbytes(8))[0] for _ in range(5000)]
     floats += [round(generator.random() * 10**exponent, digits) for exponent in range(-6, 18) for digits in range(18)]
     floats = [number for number in floats if abs(number) < float("inf")]

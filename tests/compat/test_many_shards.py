@@ -20,15 +20,9 @@ OK = b"+OK\r\n"
 
 @contextmanager
 def nodes_of(shard_counts, *settings):
-    with harness.Workspace() as path:
-        cluster = harness.Cluster(path)
-        for port, shards in zip(harness.free_ports(len(shard_counts)), shard_counts, strict=True):
-            node = harness.carousel(path, port, shards, lease_ms=harness.LONG_LEASE_MS, proxy=True)
-            node.argv += map(str, settings)
-            cluster.nodes.append(node.start())
-        if len(shard_counts) > 1:
-            cluster.form(cluster.nodes)
-        yield cluster
+    with harness.Cluster(settings=settings, proxy=True) as cluster:
+        cluster.nodes = [cluster.new_node(shards=shards).start() for shards in shard_counts]
+        yield cluster.form(cluster.nodes) if len(shard_counts) > 1 else cluster
 
 
 def info(node):
@@ -118,7 +112,7 @@ def test_nodes_with_different_numbers_of_lanes_keep_all_writes_through_restarts(
 
 @pytest.mark.parametrize("way", ["plain", "epoll", "tls", "proxy"])
 def test_a_connection_keeps_its_state_when_it_moves_between_threads(way, tmp_path):
-    settings, tls_port = ["--runtime", "epoll" if way == "epoll" else "auto"], harness.free_proxy_port()
+    settings, tls_port = ["--runtime", "epoll" if way == "epoll" else "auto"], harness.free_port()
     if way == "tls":
         certificates = Certificates(tmp_path)
         settings += ["--tls-port", tls_port, "--tls-auth-clients", "no", *certificates.settings]

@@ -72,7 +72,7 @@ def test_a_server_that_is_not_there_or_hangs_is_told_of_as_in_redis(pair):
     replies = []
     for source in pair:
         source.call("SET", "a", "1")
-        replies.append([migrate(source, harness.free_ports(1)[0], "a 0 5000")])
+        replies.append([migrate(source, harness.free_port(), "a 0 5000")])
         with socket.create_server((harness.HOST, 0)) as silent:
             replies[-1].append(migrate(source, silent.getsockname()[1], "a 0 100"))
         with socket.create_server((harness.HOST, 0)) as rude:

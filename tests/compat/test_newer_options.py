@@ -4,19 +4,19 @@ import random
 
 import pytest
 
-from deployment import deployed
+import harness
 from harness import Raw, eventually
 from ports import Client, Error, ask, info, tags_at
 
 
 @pytest.fixture(scope="module")
 def node():
-    with deployed(shards=2, lease_ms=5000) as cluster:
+    with harness.Cluster(proxy=True).create(3) as cluster:
         yield cluster.nodes[0]
 
 
 def test_bit_operations_agree_with_redis_8(node, redis_8):
-    dice = random.Random(1)
+    dice = random.Random(harness.SEED)
     with Raw(node.proxy_port) as ours, Raw(redis_8.port) as theirs:
         for _ in range(200):
             sources = [f"bits{dice.randrange(5)}" for _ in range(dice.randint(1, 4))]
@@ -38,7 +38,7 @@ def in_hours(reply):
 
 
 def test_claiming_reads_agree_with_redis_8(node, redis_8):
-    dice = random.Random(2)
+    dice = random.Random(harness.SEED + 1)
     lines = [f"XGROUP CREATE {key} g 0 MKSTREAM" for key in ("jobs", "mail")]
     for number in range(1, 120):
         key, entry = dice.choice(["jobs", "mail"]), dice.randint(1, number)

@@ -375,7 +375,7 @@ def test_where_a_server_listens_and_whether_it_logs_changes_while_it_runs(tmp_pa
     try:
         for server in servers:
             server.start()
-            port = harness.free_ports(1)[0]
+            port = harness.free_port()
             changes = [
                 ["port", taken.port],
                 ["timeout", 100, "port", taken.port],

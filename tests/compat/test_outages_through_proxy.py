@@ -18,7 +18,6 @@ from redis.crc import key_slot
 
 import harness
 from harness import Raw, call
-from test_failover import await_healthy
 
 OK = b"+OK\r\n"
 HELD = b"-TRYAGAIN A transaction across nodes holds the key"
@@ -28,30 +27,20 @@ WRITE_TIMEOUT_SECONDS = 1.5
 SLACK_SECONDS = 1.5
 #: A coordinator waits 1 s for its votes and then starts again. On a busy machine, a test can miss that second.
 ATTEMPTS = 5
-#: Long enough for a stall of a busy machine, and short enough for a failover within the clients' own timeouts.
-VICTIM_LEASE_MS = 2_000
 #: A failover shows as an error if it takes longer than `write-timeout`, as it may on a busy machine.
 PATIENT_WRITE_TIMEOUT_MS = 30_000
-
-
-@contextmanager
-def running(replicas=3, lease_ms=harness.LONG_LEASE_MS):
-    with harness.Workspace() as path:
-        cluster = harness.Cluster(path, lease_ms, shards=2, proxy=True).create(3, "--replicas", replicas)
-        await_healthy(cluster)
-        yield cluster
 
 
 @pytest.fixture(scope="module")
 def unreplicated():
     """Three nodes with one copy of each slot, so that a slot is down while its node is."""
-    with running(replicas=1) as cluster:
+    with harness.Cluster(proxy=True).create(3, "--replicas", 1) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def replicated():
-    with running(lease_ms=VICTIM_LEASE_MS) as cluster:
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3) as cluster:
         yield cluster
 
 

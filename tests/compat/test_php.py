@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 import harness
-from deployment import await_ready
 from harness import eventually
 from ports import ask, command_stats
 from test_sentinel import master_of
@@ -19,17 +18,9 @@ KEYS = [f"key:{number}" for number in range(20)]
 
 
 @pytest.fixture
-def cluster(tmp_path, stop_servers):
-    """Three nodes with proxy, Sentinel and replica ports."""
-    cluster = harness.Cluster(tmp_path)
-    for port in harness.free_ports(3):
-        node = harness.carousel(tmp_path, port, proxy=True)
-        node.sentinel_port, node.replica_port = harness.free_proxy_port(), harness.free_proxy_port()
-        node.argv += ["--sentinel-port", str(node.sentinel_port), "--replica-port", str(node.replica_port)]
-        cluster.nodes.append(node.start())
-    harness.admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
-    await_ready(cluster)
-    return cluster
+def cluster():
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True, sentinel=True, replica=True).create(3) as cluster:
+        yield cluster
 
 
 @contextmanager

@@ -4,6 +4,7 @@ import uuid
 
 import pytest
 
+import harness
 import healing
 from harness import eventually
 from ports import Error, ask
@@ -73,9 +74,9 @@ def fate(node, lock, session, token):
 def fates_after(outage, nodes):
     holders = {lock: try_lock(nodes[0], lock) for lock in LOCKS}
     outage(nodes)
-    healing.start(nodes)
+    harness.start_all(nodes)
     if len(nodes) > 1:
-        healing.await_healed(nodes)
+        harness.settled(nodes, balanced=True)
     return {fate(nodes[0], lock, *holder) for lock, holder in holders.items()}
 
 
@@ -98,7 +99,7 @@ def test_a_lone_node_keeps_sessions_only_if_it_lost_no_write(tmp_path, settings,
 def test_ended_sessions_do_not_return_at_the_next_start(tmp_path):
     def lose_power_and_crash(nodes):
         lose_power(nodes)
-        healing.start(nodes)
+        harness.start_all(nodes)
         healing.kill(nodes)
 
     assert fates_after(lose_power_and_crash, [healing.lone(tmp_path).start()]) == {"ended"}
@@ -107,7 +108,7 @@ def test_ended_sessions_do_not_return_at_the_next_start(tmp_path):
 def test_ended_sessions_do_not_return_from_a_checkpoint(tmp_path):
     def crash_and_stop(nodes):
         save_and_kill(nodes)
-        healing.start(nodes)
+        harness.start_all(nodes)
         stop(nodes)
 
     node = healing.lone(tmp_path, "--appendonly", "no", "--save", "")

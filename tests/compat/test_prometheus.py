@@ -88,7 +88,7 @@ def dashboard_queries():
 
 
 def test_prometheus_scrapes_a_cluster_and_notices_a_lost_node():
-    with monitoring.cluster_of(3) as cluster:
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, admin=True).create(3) as cluster:
         first, _, last = cluster.nodes
         monitoring.start_load(cluster, keys=1000)
         with harness.Raw(first.port) as raw:

@@ -25,10 +25,10 @@ def client(port, files=None, **options):
 
 
 def test_the_proxy_port_of_tls_only_nodes_requires_tls_and_the_password(workspace, files):
-    ports = [harness.free_proxy_port() for _ in range(3)]
+    ports = [harness.free_port() for _ in range(3)]
     with Nodes(workspace, files) as cluster:
         cluster.admin("create", *(cluster.start("--proxy-port", str(port)).address for port in ports))
-        cluster.await_health()
+        cluster.settled()
         with client(ports[0], files, password=ADMIN_PASSWORD) as writer:
             assert writer.mset(VALUES)
         with client(ports[1], files, password=ADMIN_PASSWORD) as reader:
@@ -40,14 +40,9 @@ def test_the_proxy_port_of_tls_only_nodes_requires_tls_and_the_password(workspac
 
 
 def test_nodes_serve_a_plain_and_a_tls_proxy_port_side_by_side(tmp_path, remove_nodes, files):
-    cluster = harness.Cluster(tmp_path)
-    tls_ports = [harness.free_proxy_port() for _ in range(3)]
-    for port in tls_ports:
-        node = harness.carousel(tmp_path, lease_ms=harness.LONG_LEASE_MS, proxy=True)
-        node.argv += ["--tls-port", str(harness.free_proxy_port()), "--proxy-tls-port", str(port), *files.settings]
-        cluster.nodes.append(node.start())
-    harness.admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
-    cluster.await_service()
+    cluster, tls_ports = harness.Cluster(tmp_path, proxy=True), harness.free_ports(3)
+    settings = [["--tls-port", harness.free_port(), "--proxy-tls-port", port, *files.settings] for port in tls_ports]
+    cluster.form([cluster.new_node(settings=own) for own in settings])
     with client(tls_ports[0], files) as secure, client(cluster.nodes[1].proxy_port) as plain:
         assert secure.info()["redis_mode"] == "standalone"
         assert secure.mset(VALUES)
@@ -88,7 +83,7 @@ def test_a_lone_node_has_the_same_keys_on_both_ports(workspace, appendonly):
 )
 def test_a_node_refuses_to_start_with_a_bad_proxy_port(workspace, settings, message):
     node = harness.carousel(workspace)
-    ports = {"port": node.port, "peer": node.port + harness.PEER_PORT_OFFSET, "other": harness.free_proxy_port()}
+    ports = {"port": node.port, "peer": node.port + harness.PEER_PORT_OFFSET, "other": harness.free_port()}
     node.argv += settings.format(**ports).split()
     status, said = node.refuses_to_start()
     assert status != 0 and message in said

@@ -5,7 +5,7 @@ import redis
 from redis.cache import CacheConfig
 
 import harness
-from deployment import OK, call, databases, deployed
+from deployment import OK, call, databases
 from harness import Raw, encode, eventually
 
 EVERYTHING = b">2\r\n$10\r\ninvalidate\r\n_\r\n"
@@ -17,7 +17,7 @@ def invalidation(key):
 
 @pytest.fixture(scope="module")
 def cluster():
-    with deployed(shards=2) as cluster:
+    with harness.Cluster(proxy=True).create(3) as cluster:
         harness.admin(cluster.nodes[0], "database", "unshard", 1, 2, 3)
         yield cluster
 

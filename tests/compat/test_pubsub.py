@@ -178,7 +178,7 @@ def test_messages_reach_a_node_again_after_its_restart(cluster):
         assert publisher.call("PUBLISH", "news", "lost") == b":0\r\n"
         eventually("the loss is counted", lambda: info(publisher, "pubsub_forwards_dropped") == "1")
         restarted.start()
-        cluster.await_service()
+        cluster.settled()
         with Raw(restarted.port) as subscriber:
             subscribe(subscriber, "news")
             publisher.call("PUBLISH", "news", "back")

@@ -16,10 +16,8 @@ OK = b"+OK\r\n"
 def make_cluster():
     with harness.Workspace() as path:
 
-        def make(count, *options, lease_ms=None):
-            ports = harness.free_ports(count)
-            nodes = [harness.carousel(path, port, shards=2, lease_ms=lease_ms).start() for port in ports]
-            return harness.Cluster(path).form(nodes, *options)
+        def make(count, *options, lease_ms=harness.SHORT_LEASE_MS):
+            return harness.Cluster(path, lease_ms=lease_ms).create(count, *options)
 
         yield make
 
@@ -135,7 +133,7 @@ def test_a_dead_node_is_replaced_although_writes_to_its_slots_cannot_commit(make
         assert raw.call("SET", keys[0], "v").startswith(b"-NOQUORUM")
     dead.end(signal.SIGKILL)
     eventually("it is down", lambda: "is down" in failure_of(primary, "rebalance", "--dry-run"))
-    new = harness.carousel(dead.directory.parent, harness.free_ports(1)[0], shards=2).start()
+    new = harness.carousel(dead.directory.parent, harness.free_port(), shards=2).start()
     cluster.nodes.append(new)
     admin(primary, "add-node", new.address, "--replace", dead.address, "--wait")
     assert read([new], keys[0]) == b"$1\r\nv\r\n"

@@ -121,8 +121,7 @@ def starter():
     """A function that starts lone nodes."""
     with harness.Workspace() as path:
         yield lambda count, **options: [
-            harness.carousel(path, port, lease_ms=harness.LONG_LEASE_MS, **options).start()
-            for port in harness.free_ports(count)
+            harness.carousel(path, port, **options).start() for port in harness.free_ports(count)
         ]
 
 

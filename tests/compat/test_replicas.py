@@ -19,17 +19,8 @@ READ_ONLY = Error("READONLY You can't write against a read only replica.")
 
 
 @contextmanager
-def deployed(count, *settings, lease_ms=2000):
-    with harness.Workspace() as path:
-        cluster = harness.Cluster(path)
-        for port in harness.free_ports(count):
-            node = harness.carousel(path, port, 2, lease_ms=lease_ms, proxy=True)
-            node.sentinel_port, node.replica_port = harness.free_proxy_port(), harness.free_proxy_port()
-            node.argv += ["--sentinel-port", str(node.sentinel_port), "--replica-port", str(node.replica_port)]
-            node.argv += settings
-            cluster.nodes.append(node.start())
-        harness.admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
-        eventually("all are healthy", lambda: all(map(cluster.status, cluster.nodes)))
+def deployed(count, **options):
+    with harness.Cluster(proxy=True, sentinel=True, replica=True, **options).create(count) as cluster:
         await_replicas(cluster.nodes)
         yield cluster.nodes
 
@@ -49,7 +40,7 @@ def lines(port):
 
 @pytest.fixture(scope="module", params=[3, 5])
 def nodes(request):
-    with deployed(request.param, lease_ms=10_000) as nodes:
+    with deployed(request.param) as nodes:
         harness.admin(nodes[0], "database", "unshard", "1")
         for database in (0, 1):
             with Client(nodes[0].proxy_port, database) as client:
@@ -145,7 +136,7 @@ def test_the_proxy_port_counts_the_replicas_of_all_kinds_of_writes(nodes, databa
 
 
 def test_waiting_counts_no_stopped_replica_and_ends_when_it_returns():
-    with deployed(3) as (node, primary, stopped), Client(node.proxy_port) as client:
+    with deployed(3, lease_ms=harness.SHORT_LEASE_MS) as (node, primary, stopped), Client(node.proxy_port) as client:
         write = ["INCR", tags_at(primary)[0]]
         stopped.suspend()
         for wait, reply in ((["WAIT", 2, 200], 1), (["WAITAOF", 1, 2, 200], [1, 1])):
@@ -158,7 +149,7 @@ def test_waiting_counts_no_stopped_replica_and_ends_when_it_returns():
 
 
 def test_waiting_confirms_no_write_that_a_failover_may_have_lost():
-    with deployed(3) as (node, primary, _), Client(node.proxy_port) as client:
+    with deployed(3, lease_ms=harness.SHORT_LEASE_MS) as (node, primary, _), Client(node.proxy_port) as client:
         harness.admin(node, "quorum", "--write-quorum", 1, "--wait")
         key = tags_at(primary)[0]
         assert client.call("INCR", key) == 1
@@ -199,7 +190,7 @@ def assert_unfit(node):
 
 
 def test_a_dead_node_is_flagged_and_no_unfit_node_looks_healthy():
-    with deployed(3) as nodes:
+    with deployed(3, lease_ms=harness.SHORT_LEASE_MS) as nodes:
         master_port = int(ask(nodes[0].sentinel_port, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[1])
         dead, other, master = sorted(nodes, key=lambda node: node.proxy_port == master_port)
         tag = tags_at(dead)[0]
@@ -240,7 +231,7 @@ def watch_start(node):
 def test_ports_are_announced_under_other_numbers():
     names = {"replica": "1001", "proxy": "1002", "sentinel": "1003"}
     settings = [word for name, port in names.items() for word in (f"--cluster-announce-{name}-port", port)]
-    with deployed(3, *settings) as (node, *_):
+    with deployed(3, settings=settings) as (node, *_):
         assert all(":1001@" in line[1] for line in lines(node.port) if line[2] == "slave")
         for request, port in (("REPLICAS mymaster", "1001"), ("PRIMARIES", "1002"), ("SENTINELS mymaster", "1003")):
             assert {fields(one)["port"] for one in ask(node.sentinel_port, "SENTINEL", *request.split())} == {port}

@@ -3,6 +3,7 @@
 import ctypes
 import os
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -10,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import harness
-from deployment import await_ready, deployed, primary_of
+from deployment import primary_of
 from harness import eventually
 from peer_relay import PROXY, REPLICATION, held, links, relayed
 from ports import SHARDS, Client, Error, ask, command_stats, info, multi, primary_port, tags_at
@@ -41,7 +42,7 @@ def unshard(cluster, database):
 
 @pytest.fixture(scope="module")
 def shared_nodes():
-    with relayed(*PATIENT) as cluster:
+    with relayed(settings=PATIENT) as cluster:
         yield unshard(cluster, UNSHARDED)
 
 
@@ -257,6 +258,22 @@ def test_workers_at_several_nodes_are_served_in_order_and_before_the_pusher(node
     assert pusher.replies(len(batches) + 1)[-1] == ["queue", "last"]
 
 
+@pytest.mark.parametrize("jobs", ["abc", "abcdef"], ids=["one for each worker", "more"])
+@pytest.mark.parametrize("late_node", [0, 2])
+def test_no_pop_overtakes_a_worker_whose_node_answers_late(nodes, connect, jobs, late_node):
+    *workers, late = (connect(nodes[index].proxy_port, UNSHARDED) for index in (1, 0, 2, late_node))
+    for count, worker in enumerate(workers, 1):
+        worker.send(["BLPOP", "queue", f"worker:{count}", 0])
+        await_blocking_keys(nodes[0], count + 1)
+    with held(link.requests for link in links(PROXY, nodes[1], nodes[0])):
+        late.send(["RPUSH", "queue", *jobs], ["BLPOP", "queue", 0])
+        # Longer than a pop waits for an offer before it blocks, and much shorter than the offer stands.
+        time.sleep(0.04)
+    assert [worker.reply()[1] for worker in workers] == ["a", "b", "c"]
+    connect(nodes[0].proxy_port, UNSHARDED).call("RPUSH", "queue", "d")
+    assert late.replies(2) == [len(jobs), ["queue", "d"]]
+
+
 def test_workers_at_other_nodes_drain_a_backlog_while_others_read_the_queue(nodes, connect, enter):
     workers, jobs_each = [connect(nodes[1 + number % 2].proxy_port, UNSHARDED) for number in range(12)], 50
     reader, producer, jobs = enter("unsharded elsewhere"), enter("unsharded at the primary"), len(workers) * jobs_each
@@ -431,13 +448,14 @@ def test_a_restarting_node_never_takes_an_unsharded_database_for_a_sharded_one()
                     if replies[-1] == values:
                         return
 
-    with deployed(shards=SHARDS, lease_ms=harness.LONG_LEASE_MS) as cluster:
+    # If the loading outlasts `write-timeout`, a WATCH stops waiting for the map, and its EXEC returns nil.
+    with harness.Cluster(settings=PATIENT, proxy=True).create(3) as cluster:
         primary, *others = unshard(cluster, 0)
         assert ask(primary.proxy_port, "MSET", "x", values[0], "y", values[1]) == "OK"
         status = cluster.status()
         leader = next(member["address"] for member in status["nodes"] if member["id"] == status["config_leader"])
         node = next(node for node in others if node.address != leader)
-        for _ in range(8):
+        for _ in range(harness.size(3, 8)):
             given_up = threading.Event()
             node.kill()
             node.spawn()
@@ -467,7 +485,7 @@ def hung(node, shard):
 
 
 def test_requests_follow_their_slot_away_from_a_hung_shard(connect):
-    with deployed(settings=PATIENT, shards=SHARDS, lease_ms=2000) as cluster:
+    with harness.Cluster(settings=PATIENT, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3) as cluster:
         proxy, other, victim = cluster.nodes
         # A write is sent again only if the new primary's receipts reach back a tenth further than the write.
         created = int(info(victim, "server")["uptime_in_seconds"])
@@ -487,5 +505,5 @@ def test_requests_follow_their_slot_away_from_a_hung_shard(connect):
             soon("all clients are answered", lambda: all(client.has_input() for client in clients))
             assert (reader.reply(), writer.replies(3), worker.reply()) == ("value", [1, 2, 3], [queue, "job"])
         # The shard now finds the requests that were sent to it first.
-        await_ready(cluster)
+        cluster.settled()
         assert reader.pipeline(["GET", counter], ["LLEN", queue]) == ["3", 0]

@@ -127,17 +127,8 @@ def test_a_shutdown_in_the_middle_of_a_script_leaves_nothing_of_it(workspace):
         assert client(node.start()).keys() == ["before"]
 
 
-def test_a_script_in_a_cluster_uses_one_slot_and_fails_over_whole_or_not_at_all():
-    with harness.Workspace() as path:
-        cluster = harness.Cluster(path)
-        cluster.nodes = [harness.carousel(path, port, shards=2).start() for port in harness.free_ports(3)]
-        check_cluster(cluster)
-
-
-def check_cluster(cluster):
+def test_a_script_in_a_cluster_uses_one_slot_and_fails_over_whole_or_not_at_all(cluster):
     node, survivor = cluster.nodes[:2]
-    harness.admin(node, "create", *(member.address for member in cluster.nodes))
-    cluster.await_service()
     r = client(node)
     with Raw(node.port) as raw:
         tags = [f"{{{n}}}" for n in range(60) if not raw.call("GET", f"{{{n}}}").startswith(b"-")][:8]

@@ -180,7 +180,7 @@ def test_a_key_whose_attributes_are_too_large_together_is_not_indexed(tmp_path):
 
 
 def test_the_metrics_and_the_console_have_each_index(tmp_path):
-    node = monitoring.with_admin_port(tmp_path).start()
+    node = harness.carousel(tmp_path, admin=True).start()
     client, url = redis.Redis(harness.HOST, node.port), f"http://{node.admin_address}"
     for line in "FT.CREATE i SCHEMA n NUMERIC", "HSET a n 1", "HSET b n x", "FT.SEARCH i *":
         run(client, line)
@@ -194,7 +194,7 @@ def test_the_metrics_and_the_console_have_each_index(tmp_path):
 
 def test_definitions_reach_a_new_cluster_a_restore_and_a_standby(tmp_path):
     nodes = [moments.lone(tmp_path) for _ in range(3)]
-    model, first = Model(1), moments.proxy(nodes[0])
+    model, first = Model(harness.SEED), moments.proxy(nodes[0])
     model.create(first)
     run(first, "FT.ALIASADD alias JSON")
     admin(nodes[0], "create", *(node.address for node in nodes))
@@ -202,7 +202,7 @@ def test_definitions_reach_a_new_cluster_a_restore_and_a_standby(tmp_path):
     source = moments.proxy(nodes[2])
     model.change(source, 100)
     model.check([source], 3)
-    unsharded, other = moments.proxy(nodes[1], db=3), Model(2)
+    unsharded, other = moments.proxy(nodes[1], db=3), Model(harness.SEED + 1)
     other.create(unsharded)
     other.change(unsharded, 100)
     other.check([unsharded], 3)
@@ -210,7 +210,7 @@ def test_definitions_reach_a_new_cluster_a_restore_and_a_standby(tmp_path):
     assert [one["aliases"] for one in expected] == [[], ["alias"], [], []]
 
     admin(nodes[0], "backup", tmp_path / "backup")
-    restored, standby = moments.lone(tmp_path, shards=2), moments.cluster(tmp_path, 1).nodes[0]
+    restored, standby = moments.lone(tmp_path, shards=2), harness.Cluster(tmp_path, proxy=True).create(1).nodes[0]
     admin(restored, "restore", tmp_path / "backup")
     with moments.Program(tmp_path, standby, "standby", "--from", nodes[0].address):
         eventually("the standby has indexes", lambda: run(moments.proxy(standby), "FT._LIST"))

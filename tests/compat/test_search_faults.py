@@ -25,7 +25,7 @@ def both_ports(nodes):
 
 
 def test_a_lone_node_agrees_with_brute_force(tmp_path):
-    node, model = moments.lone(tmp_path, shards=3), Model(1)
+    node, model = moments.lone(tmp_path, shards=3), Model(harness.SEED)
     clients = both_ports([node])
     model.change(clients[0], 300)
     model.create(clients[0])
@@ -40,7 +40,10 @@ def test_a_lone_node_agrees_with_brute_force(tmp_path):
 
 
 def test_a_cluster_agrees_with_brute_force_through_a_failover_and_a_rebalance(tmp_path):
-    cluster, model = moments.cluster(tmp_path, 3, shards=2), Model(2)
+    cluster, model = (
+        harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3),
+        Model(harness.SEED + 1),
+    )
     first, second, third = cluster.nodes
     writer, clients = moments.proxy(first), both_ports([first, third])
     model.create(writer)
@@ -59,7 +62,7 @@ def test_a_cluster_agrees_with_brute_force_through_a_failover_and_a_rebalance(tm
     model.check(clients, ROUNDS)
     model.change(writer, 100)
     second.start()
-    cluster.await_service()
+    cluster.settled()
     clients += both_ports([second, cluster.add()])
     with moments.Program(tmp_path, first, "rebalance", "--wait", "--max-bandwidth", "20kb") as rebalance:
         during = 0
@@ -72,12 +75,12 @@ def test_a_cluster_agrees_with_brute_force_through_a_failover_and_a_rebalance(tm
         node.kill()
     for node in cluster.nodes:
         node.start()
-    cluster.await_service()
+    cluster.settled()
     model.check(both_ports(cluster.nodes), ROUNDS)
 
 
 def test_a_query_fails_while_a_slot_has_no_primary(tmp_path):
-    cluster = moments.cluster(tmp_path, 3)
+    cluster = harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3)
     client = moments.proxy(cluster.nodes[0])
     client.config_set("write-timeout", 500)
     client.execute_command("FT.CREATE", "i", "SCHEMA", "t", "TAG")
@@ -89,7 +92,10 @@ def test_a_query_fails_while_a_slot_has_no_primary(tmp_path):
 
 @pytest.mark.parametrize(("count", "dimensions"), [(9000, 24), pytest.param(100_000, 384, marks=pytest.mark.long)])
 def test_recall_after_replacements_with_a_filter_and_after_a_failover(tmp_path, count, dimensions):
-    cluster, generator = moments.cluster(tmp_path, 3), np.random.default_rng(1)
+    cluster, generator = (
+        harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3),
+        np.random.default_rng(harness.SEED),
+    )
     client, centres = moments.proxy(cluster.nodes[0]), generator.normal(size=(100, dimensions))
 
     def draw(size):

@@ -21,7 +21,7 @@ CREATE = ["FT.CREATE", "i", "SCHEMA", "body", "TEXT", "id", "TAG"]
 
 
 def documents(numbers, words=50):
-    generator = random.Random(1)
+    generator = random.Random(harness.SEED)
     return (["HSET", f"k{n}", "id", n, "body", generator.randbytes(2 * words).hex(" ", 2)] for n in numbers)
 
 
@@ -44,7 +44,7 @@ def test_num_docs_counts_every_write_also_after_a_restart(tmp_path):
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
 def test_a_burst_neither_empties_a_cache_nor_outgrows_its_limit(policy):
-    generator = random.Random(2)
+    generator = random.Random(harness.SEED + 1)
     with limited(1, 40, policy) as (node,):
         ask(node.start().port, *CREATE)
         send(node, (["HSET", f"k{n}", "body", generator.randbytes(200).hex(" ", 4)] for n in range(15_000)), 500)
@@ -54,7 +54,7 @@ def test_a_burst_neither_empties_a_cache_nor_outgrows_its_limit(policy):
 
 @pytest.mark.long
 def test_writes_that_wait_for_an_index_do_not_time_out(tmp_path):
-    node = moments.cluster(tmp_path, 3, shards=2).nodes[0]
+    node = harness.Cluster(tmp_path, proxy=True).create(3).nodes[0]
     ask(node.port, *CREATE)
     # The limit shortens the lag that is allowed.
     harness.admin(node, "config", "set", "maxmemory", "1gb")
@@ -90,7 +90,7 @@ def test_a_write_and_a_lookup_pass_a_slow_query(tmp_path):
 
 @pytest.mark.parametrize("count", [5_000, pytest.param(100_000, marks=pytest.mark.long)])
 def test_no_query_fails_or_misses_through_a_rolling_restart_and_a_rebalance(tmp_path, count):
-    cluster = moments.cluster(tmp_path, 3, shards=2)
+    cluster = harness.Cluster(tmp_path, proxy=True).create(3)
     nodes = list(cluster.nodes)
     ask(nodes[0].port, *CREATE)
     assert not send(nodes[0], documents(range(count)), 250)

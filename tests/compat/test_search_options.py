@@ -16,7 +16,7 @@ def run(client, line, *more):
 
 
 def test_the_asked_node_decides_the_dialect_and_warns_once(tmp_path):
-    nodes = moments.cluster(tmp_path, 3).nodes
+    nodes = harness.Cluster(tmp_path, proxy=True).create(3).nodes
     clients = [moments.proxy(node) for node in nodes]
     run(clients[0], "FT.CREATE i SCHEMA t TEXT")
     for number in range(30):
@@ -55,7 +55,9 @@ def test_points_filters_tags_and_highlights_of_json(tmp_path):
 
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_skipped_scan_leaves_out_only_older_keys(tmp_path, count):
-    nodes = moments.cluster(tmp_path, count).nodes if count > 1 else [moments.lone(tmp_path, shards=2)]
+    nodes = (
+        harness.Cluster(tmp_path, proxy=True).create(count).nodes if count > 1 else [moments.lone(tmp_path, shards=2)]
+    )
     client = moments.proxy(nodes[0])
     for number in range(100):
         client.hset(f"key:{number}", "t", "old")

@@ -5,6 +5,7 @@ import struct
 
 import pytest
 
+import harness
 import healing
 from full_memory import limited, send
 from ports import Error, ask
@@ -15,7 +16,7 @@ COUNT = 1500
 @pytest.fixture(scope="module", params=[[], ["--unsharded"]], ids=["sharded", "unsharded"])
 def indexed(request):
     """A function that runs a command, and the documents. They take more than one query may."""
-    generator = random.Random(1)
+    generator = random.Random(harness.SEED)
     documents = {
         f"k{n}": {
             "n": generator.randrange(200),

@@ -8,7 +8,7 @@ import pytest
 import redis
 
 import harness
-from deployment import OK, call, deployed, failed, primary_of
+from deployment import OK, call, failed, primary_of
 from harness import Raw, encode, eventually
 from test_javascript import start_script
 from test_tls import Certificates
@@ -26,7 +26,9 @@ def master_of(cluster, asked=None, name="mymaster"):
 
 
 def test_all_sentinels_name_the_primary_of_a_names_database_and_announce_the_next_one():
-    with deployed("--unsharded") as cluster:
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True, sentinel=True).create(
+        3, "--unsharded"
+    ) as cluster:
         harness.admin(cluster.nodes[0], "config", "set", "sentinel-names", "mymaster,cache:1")
         for name, database in (("mymaster", 0), ("cache", 1)):
             assert [master_of(cluster, node, name) for node in cluster.nodes] == [primary_of(cluster, database)] * 3
@@ -49,7 +51,10 @@ def test_all_sentinels_name_the_primary_of_a_names_database_and_announce_the_nex
 
 
 def test_a_node_that_is_cut_off_names_no_master_and_closes_its_proxy_connections():
-    with deployed() as cluster, Raw(cluster.nodes[0].proxy_port) as client:
+    with (
+        harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True, sentinel=True).create(3) as cluster,
+        Raw(cluster.nodes[0].proxy_port) as client,
+    ):
         assert client.call("PING") == b"+PONG\r\n"
         for node in cluster.nodes[1:]:
             node.kill()
@@ -61,7 +66,7 @@ def test_a_node_that_is_cut_off_names_no_master_and_closes_its_proxy_connections
 
 def test_a_lone_node_with_a_password_and_tls_names_itself(tmp_path):
     certificates, node = Certificates(tmp_path), harness.carousel(tmp_path, proxy=True)
-    plain, tls, proxy_tls, tls_port = (harness.free_proxy_port() for _ in range(4))
+    plain, tls, proxy_tls, tls_port = (harness.free_port() for _ in range(4))
     node.argv += ["--sentinel-port", str(plain), "--sentinel-tls-port", str(tls), "--proxy-tls-port", str(proxy_tls)]
     node.argv += ["--sentinel-password", "secret", "--tls-port", str(tls_port), *map(str, certificates.settings)]
     with node:
@@ -121,7 +126,10 @@ class PythonClient:
     "create", [["--unsharded"], pytest.param([], marks=pytest.mark.long)], ids=["unsharded", "sharded"]
 )
 def test_stock_clients_keep_working_when_their_node_is_killed_or_stopped(create):
-    with deployed(*create) as cluster, ExitStack() as stack:
+    with (
+        harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True, sentinel=True).create(3, *create) as cluster,
+        ExitStack() as stack,
+    ):
         clients = [
             PythonClient(cluster),
             *(JavaScriptClient(stack, kind, sentinel_ports(cluster)) for kind in ("ioredis", "node_redis")),
@@ -137,7 +145,7 @@ def test_stock_clients_keep_working_when_their_node_is_killed_or_stopped(create)
 
 
 def test_bullmq_runs_every_job_with_its_default_options():
-    with deployed("--unsharded") as cluster, ExitStack() as stack:
+    with harness.Cluster(proxy=True, sentinel=True).create(3, "--unsharded") as cluster, ExitStack() as stack:
         bullmq = JavaScriptClient(stack, "bullmq", sentinel_ports(cluster))
         bullmq.await_progress()
         bullmq.verify()

@@ -16,17 +16,11 @@ from test_tls import Certificates
 
 KEYS = sorted(f"key:{n}" for n in range(300))
 BLOCK = 5
-reserved = set()
 
 
 def free_block():
     """A port that is free together with those after it."""
-    while True:
-        [port] = harness.free_ports(1)
-        block = set(range(port, port + BLOCK))
-        if not block & reserved and all(map(harness.is_free, block)):
-            reserved.update(block)
-            return port
+    return harness.free_ports(BLOCK)[0]
 
 
 def announcing(directory, shards, *settings):
@@ -36,8 +30,6 @@ def announcing(directory, shards, *settings):
 
 
 def started(stack, node):
-    # A long lease, because nothing here is about fast failover and the machine may be busy.
-    node.argv += ["--failover-timeout", "3000"]
     stack.callback(lambda: node.child and node.kill())
     return node.start()
 

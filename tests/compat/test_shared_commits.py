@@ -6,7 +6,7 @@ import pytest
 import redis
 
 import harness
-from deployment import call, deployed
+from deployment import call
 
 CLIENTS, ROUNDS = 12, 40
 SCRIPT = "redis.call('INCR', KEYS[1]) return {ARGV[1], redis.call('INCR', KEYS[2])}"
@@ -14,7 +14,7 @@ SCRIPT = "redis.call('INCR', KEYS[1]) return {ARGV[1], redis.call('INCR', KEYS[2
 
 @pytest.fixture(scope="module")
 def cluster():
-    with deployed() as cluster:
+    with harness.Cluster(proxy=True).create(3) as cluster:
         yield cluster
 
 

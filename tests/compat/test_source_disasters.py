@@ -31,7 +31,7 @@ class Source:
 
     def __init__(self, directory, count, *settings):
         self.directory = directory
-        self.nodes = healing.prepare(directory, "--shards", "2", "--failover-timeout", "2000", *settings, count=count)
+        self.nodes = healing.prepare(directory, *settings, count=count)
         self.node = self.nodes[0]
         self.form()
         self.append("a")
@@ -54,7 +54,7 @@ class Source:
         for node in self.nodes:
             node.stop()
         self.keep_copies()
-        healing.start(self.nodes)
+        harness.start_all(self.nodes)
 
     def put_back(self, nodes, pattern):
         for node in nodes:
@@ -71,7 +71,7 @@ def rollback(source):
     yield
     healing.kill(source.nodes)
     source.put_back(source.nodes, "*")
-    healing.start(source.nodes)
+    harness.start_all(source.nodes)
 
 
 def power_loss(source):
@@ -80,7 +80,7 @@ def power_loss(source):
     healing.kill(source.nodes)
     source.put_back(source.nodes, "log-*")
     reboot(source.nodes)
-    healing.start(source.nodes)
+    harness.start_all(source.nodes)
 
 
 def forced_recovery(source):
@@ -89,7 +89,7 @@ def forced_recovery(source):
     healing.kill(source.nodes)
     source.put_back(source.nodes[:2], "log-*")
     reboot(source.nodes)
-    healing.start(source.nodes[:2])
+    harness.start_all(source.nodes[:2])
 
     def force():
         harness.try_admin(source.node, "failover", "--accept-data-loss")
@@ -116,13 +116,13 @@ def crash(source):
     healing.kill(source.nodes)
     for node in source.nodes:
         node.argv += ["--shards", "3"]
-    healing.start(source.nodes)
+    harness.start_all(source.nodes)
 
 
 def growth(source):
     yield
     others = healing.prepare(source.directory, count=2)
-    healing.start(others)
+    harness.start_all(others)
     harness.admin(source.node, "create", source.node.address, *(node.address for node in others))
 
 
@@ -180,7 +180,7 @@ CELLS = [
     pytest.param(*row, are_running, id=f"{row[0].__name__}-{row[1][-1]}-{are_running}", marks=[LONG] * is_long)
     for number, row in enumerate(DISASTERS)
     for are_running in (True, False)
-    for is_long in [number % 2 == are_running or number in (3, 7, 9)]
+    for is_long in [number % 2 == are_running or number not in (0, 4, 6, 10)]
 ]
 
 
@@ -260,7 +260,7 @@ def test_a_code_accepts_one_loss_and_a_promotion_keeps_the_last_copy(tmp_path):
 
 
 def test_a_switch_releases_blocked_clients_and_counts_only_while_the_source_is_stopped(tmp_path):
-    source, standby = moments.cluster(tmp_path, 2).nodes[0], moments.lone(tmp_path)
+    source, standby = harness.Cluster(tmp_path, proxy=True).create(2).nodes[0], moments.lone(tmp_path)
     with Program(tmp_path, standby, "standby", "--from", source.address) as follower:
         follower.says("follows").stop()
     time.sleep(1)
@@ -315,7 +315,7 @@ def test_an_archive_on_a_full_disk_makes_room_with_a_lower_keep(tmp_path):
 
 
 def test_one_database_changes_its_mode_while_others_have_keys(tmp_path):
-    node = moments.cluster(tmp_path, 2).nodes[0]
+    node = harness.Cluster(tmp_path, proxy=True).create(2).nodes[0]
     proxy(node, db=1).mset(dict.fromkeys(KEYS, "one"))
     for mode in ("unshard", "shard"):
         proxy(node).set("other", "old")

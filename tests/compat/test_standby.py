@@ -6,6 +6,7 @@ import time
 import pytest
 import redis
 
+import harness
 import moments
 from harness import admin, eventually
 from moments import Load, Program, proxy, refusal, report
@@ -39,7 +40,10 @@ def assert_refuses_writes(node):
 
 
 def test_a_promoted_standby_has_an_exact_total_after_its_source_is_lost(tmp_path):
-    source, standby = moments.cluster(tmp_path, 3), moments.cluster(tmp_path, 2).nodes[0]
+    source, standby = (
+        harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3),
+        harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(2).nodes[0],
+    )
     command = (tmp_path, standby, "standby", "--from", source.nodes[0].address)
     with Load(source.nodes) as load:
         for _ in range(3):
@@ -90,7 +94,7 @@ def test_a_planned_switch_loses_nothing_and_can_be_reversed(tmp_path):
 
 
 def test_a_standby_follows_the_modes_of_databases_and_expires_nothing_itself(tmp_path):
-    source, standby = (moments.cluster(tmp_path, 1).nodes[0] for _ in range(2))
+    source, standby = (harness.Cluster(tmp_path, proxy=True).create(1).nodes[0] for _ in range(2))
     proxy(source, db=3).set("old", 1)
     with Program(tmp_path, standby, "standby", "--from", source.address) as program:
         program.says("follows")

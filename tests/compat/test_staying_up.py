@@ -19,8 +19,8 @@ local start = now() while now() < start + ARGV[1] do end return redis.call('INCR
 
 @pytest.fixture
 def cluster():
-    with harness.Workspace() as path:
-        yield harness.Cluster(path, proxy=True).create(3)
+    with harness.Cluster(lease_ms=harness.PRODUCT_LEASE_MS, proxy=True).create(3) as cluster:
+        yield cluster
 
 
 def call(port, *args):
@@ -104,7 +104,7 @@ def test_a_restarted_node_is_ready_only_with_the_writes_that_it_missed(cluster):
         for batch in range(50):
             raw.socket.sendall(b"".join(harness.encode(["SET", f"{batch}:{n}", "x" * 10_000]) for n in range(100)))
             assert [raw.reply() for _ in range(100)] == [OK] * 100
-    port = harness.free_proxy_port()
+    port = harness.free_port()
     first.argv += ["--admin-port", str(port)]
     first.spawn()
 
@@ -122,7 +122,7 @@ def test_a_node_whose_config_file_cannot_grow_exits_with_the_cause(cluster):
     node.stop()
     node.argv = ["sh", "-c", 'trap "" XFSZ; exec "$@"', "sh", *node.argv]
     node.start()
-    cluster.await_service()
+    cluster.settled()
     # Its standard error must stay writable.
     os.truncate(node.log_path, 0)
     resource.prlimit(node.child.pid, resource.RLIMIT_FSIZE, (4096, 4096))
@@ -137,7 +137,7 @@ def test_stored_settings_reach_restarted_and_new_nodes_until_they_are_unset(clus
     third.kill()
     assert call(first.proxy_port, "CONFIG", "SET", "notify-keyspace-events", "Ex") == OK
     third.start()
-    cluster.await_service()
+    cluster.settled()
     harness.admin(second, "config", "set", "maxmemory-policy", "allkeys-lru", "maxclients", "500")
     new = cluster.add()
     for node in (third, new):

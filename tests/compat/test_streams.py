@@ -117,8 +117,7 @@ def primary_of(nodes, key):
 
 
 def test_a_failover_keeps_everything(tmp_path, remove_nodes):
-    # Only the kill is to cause a failover, also on a busy machine.
-    cluster = harness.Cluster(tmp_path, lease_ms=3000).create(3)
+    cluster = harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS).create(3)
     old = eventually("a node leads the slot", lambda: primary_of(cluster.nodes, "{a}"))
     with Raw(old.port) as raw:
         fill(raw, "a")

@@ -41,48 +41,37 @@ class Certificates:
         return cert, key
 
 
-class Nodes:
+class Nodes(harness.Cluster):
     """A cluster of nodes with a password. They are TLS-only if there are certificates."""
 
     def __init__(self, directory, certificates):
-        self.directory, self.certificates = directory, certificates
-        self.flags = certificates.flags if certificates else []
-        self.nodes = []
+        super().__init__(directory, lease_ms=harness.SHORT_LEASE_MS)
+        self.certificates, self.flags = certificates, certificates.flags if certificates else []
 
-    def start(self, *settings):
-        node = harness.carousel(self.directory)
-        # A long lease, because nothing here is about fast failover and the machine may be busy.
-        node.argv += ["--requirepass", ADMIN_PASSWORD, "--failover-timeout", "2000", *settings]
+    @property
+    def admin_flags(self):
+        return [*self.flags, "--password", ADMIN_PASSWORD]
+
+    def new_node(self, settings=()):
+        node = super().new_node(settings=["--requirepass", ADMIN_PASSWORD, *settings])
         if self.certificates:
             node.argv += ["--port", "0", "--tls-port", str(node.port), *self.certificates.settings]
         node.answers = lambda: self.cli(node, "PING") == "PONG"
-        self.nodes.append(node)
-        return node.start()
+        return node
 
-    def create(self, count):
-        addresses = [self.start().address for _ in range(count)]
-        self.admin("create", *addresses)
-        self.await_health()
+    def start(self, *settings):
+        self.nodes.append(self.new_node(settings))
+        return self.nodes[-1].start()
 
     def grow(self):
         self.start("--join", self.nodes[0].address)
-        self.await_health()
+        self.settled()
         self.admin("rebalance", "--wait")
-
-    def admin(self, *words, node=None):
-        return harness.admin(node or self.nodes[0], *self.flags, "--password", ADMIN_PASSWORD, *words)
 
     def cli(self, node, *words, user="default", password=ADMIN_PASSWORD):
         login = ["--user", user, "--pass", password, "--no-auth-warning"]
         argv = ["redis-cli", "-c", "-h", harness.HOST, "-p", node.port, *self.flags, *login, *words]
         return harness.run_tool(argv, seconds=30).strip()
-
-    def await_health(self):
-        def is_healthy(node):
-            return len(json.loads(self.admin("status", "--json", node=node))["nodes"]) == len(self.nodes)
-
-        for node in self.nodes:
-            harness.eventually(f"{node.name} reports a healthy cluster", lambda node=node: is_healthy(node))
 
     def __enter__(self):
         return self

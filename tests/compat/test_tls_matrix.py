@@ -118,7 +118,7 @@ def make(files, case):
 
 class Server:
     def __init__(self, process, files):
-        self.process, self.files, self.port = process, files, harness.free_ports(1)[0]
+        self.process, self.files, self.port = process, files, harness.free_port()
         settings = [*files.settings("usual", "usual"), "tls-port", str(self.port)]
         process.argv += [word if index % 2 else f"--{word}" for index, word in enumerate(settings)]
 
@@ -168,7 +168,7 @@ def files(tmp_path):
 def test_certificates_work_exactly_where_they_work_with_redis(workspace, files):
     ours = Server(harness.carousel(workspace), files)
     theirs = Server(harness.reference(workspace, harness.REDIS_8), files)
-    differences, admitted, all_cases = [], 0, list(cases())
+    differences, admitted, all_cases = [], 0, list(cases())[:: harness.size(5, 1)]
     try:
         ours.process.start()
         theirs.process.start()

@@ -1,7 +1,6 @@
 """Runs the commands of the README and of the manual's tour, and checks the output that they show."""
 
 import os
-import random
 import re
 import shlex
 import signal
@@ -17,7 +16,7 @@ ROOT = Path(__file__).parents[2]
 #: The pages' loads, scaled down for an unoptimised build on a busy machine.
 SMALLER = {"--keys 1000000": "--keys 2000", "--rate 5000": "--rate 200", "--duration 1m": "--duration 3s"}
 #: A playground's ports above its first: client, proxy, console, Sentinel and peer ports of four nodes.
-OFFSETS = [kind + node for kind in (0, 200, 400, 600, harness.PEER_PORT_OFFSET) for node in range(4)]
+OFFSETS = [0, 200, 400, 600]
 #: What differs between two runs: paths, ids, and numbers with their units. An address does not.
 VARIES = re.compile(r"(127\.0\.0\.1:\d+|\d nodes)|/\S+\.log|\b[0-9a-f]{8,}\b|\d[\d,.]*( (m?s|[KMG]?i?B)\b)?")
 
@@ -58,9 +57,7 @@ class Reader:
 
     def __init__(self, directory):
         self.directory = directory
-        self.port = random.randrange(21_000, 21_390)
-        while not all(harness.is_free(self.port + offset) for offset in OFFSETS):
-            self.port = random.randrange(21_000, 21_390)
+        self.port = harness.PORT_BLOCKS.reserve(OFFSETS)
         # `playground add` finds only this playground, whose data is in the test's directory.
         self.environment = {**os.environ, "XDG_RUNTIME_DIR": str(directory), "TMPDIR": str(directory)}
         self.children = []

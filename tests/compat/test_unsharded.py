@@ -8,7 +8,7 @@ import accepted_proxy
 import families
 import generator
 import harness
-from deployment import OK, call, databases, deployed, failed, primary_of
+from deployment import OK, call, databases, failed, primary_of
 from harness import Raw, encode, eventually
 from importing import fill, run_import, source
 from test_generated import SEED, Side, commands_of, core_forms
@@ -18,7 +18,7 @@ from test_generated_proxy import REQUESTS_SMALL, ThroughProxy, play_and_check, p
 
 @pytest.fixture(scope="module")
 def trio():
-    with deployed("--unsharded", shards=2, lease_ms=harness.LONG_LEASE_MS) as cluster:
+    with harness.Cluster(proxy=True).create(3, "--unsharded") as cluster:
         yield cluster
 
 
@@ -111,7 +111,12 @@ return 1
 
 
 def test_a_script_beyond_the_busy_threshold_is_replicated_and_serves_blocked_clients():
-    with deployed("--unsharded", settings=["--busy-reply-threshold", "10"], shards=2) as cluster, ExitStack() as stack:
+    with (
+        harness.Cluster(settings=["--busy-reply-threshold", "10"], lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(
+            3, "--unsharded"
+        ) as cluster,
+        ExitStack() as stack,
+    ):
         primary = primary_of(cluster)
         waiters = [stack.enter_context(Raw(node.proxy_port)) for node in cluster.nodes[:2]]
         waiters[0].socket.sendall(encode(["BLPOP", "q", "a", 0]))
@@ -131,7 +136,7 @@ def test_a_cluster_client_is_sent_to_the_proxy_port(trio):
 
 
 def test_only_an_empty_database_changes_and_its_clients_follow():
-    with deployed(lease_ms=harness.LONG_LEASE_MS) as cluster, ExitStack() as stack:
+    with harness.Cluster(proxy=True).create(3) as cluster, ExitStack() as stack:
         node = cluster.nodes[0]
         raw, watcher, waiter = (stack.enter_context(Raw(one.proxy_port)) for one in cluster.nodes)
         assert raw.call("SET", "key", 1) == OK
@@ -178,7 +183,7 @@ def test_it_is_imported_into_moved_backed_up_and_restored(trio, connect, tmp_pat
 
 
 def test_status_warns_before_a_database_fills_its_node():
-    with deployed("--unsharded", settings=["--maxmemory", "40mb"], lease_ms=harness.LONG_LEASE_MS) as cluster:
+    with harness.Cluster(settings=["--maxmemory", "40mb"], proxy=True).create(3, "--unsharded") as cluster:
         with Raw(cluster.nodes[0].proxy_port) as raw:
             replies = (raw.call("SET", number, "x" * 20_000) for number in range(4000))
             assert next(reply for reply in replies if reply != OK).startswith(b"-OOM")

@@ -50,7 +50,7 @@ def requests(names, tag):
 
 @pytest.mark.parametrize(("port_name", "tag"), [("port", "{t}"), ("proxy_port", "k")])
 def test_every_command_takes_a_hundred_thousand_arguments(tmp_path, remove_nodes, port_name, tag):
-    cluster = harness.Cluster(tmp_path, shards=2, proxy=True).create(3)
+    cluster = harness.Cluster(tmp_path, lease_ms=harness.PRODUCT_LEASE_MS, proxy=True).create(3)
     port = getattr(cluster.node_of("{t}"), port_name)
     with Raw(port) as raw:
         listed = raw.call("COMMAND", "LIST").decode().split("\r\n")[2::2]

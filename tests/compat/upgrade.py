@@ -28,20 +28,10 @@ def call(node, *words):
     return harness.call(node.port, *words)
 
 
-def await_healthy(cluster):
-    """`status` exits with 0, and every node leads slots again."""
-    for node in cluster.nodes:
-        harness.eventually(
-            f"{node.name} finds the cluster healthy",
-            lambda node=node: all(member["primaries"] for member in cluster.status(node)["nodes"]),
-            120,
-        )
-
-
 def restart(cluster, node, build, writers):
     node.stop()
     start(node, build)
-    await_healthy(cluster)
+    cluster.settled(balanced=True, seconds=120)
     writers.await_progress()
 
 
@@ -59,7 +49,7 @@ def add_tls_port(node, directory):
     key, certificate = directory / "key.pem", directory / "certificate.pem"
     request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=localhost"
     harness.run_tool(["openssl", *request.split(), "-keyout", key, "-out", certificate])
-    port = str(harness.free_ports(1)[0])
+    port = str(harness.free_port())
     node.argv += ["--tls-port", port, "--tls-cert-file", str(certificate), "--tls-key-file", str(key)]
     node.argv += ["--tls-auth-clients", "no"]
     return f"tls-port\r\n:{port}\r\n".encode()
@@ -79,7 +69,7 @@ def old_cluster(tmp_path):
     try:
         cluster.nodes = [start(harness.carousel(tmp_path, port), BEFORE) for port in harness.free_ports(3)]
         harness.run_tool([BEFORE / "cluster-admin", "create", *(node.address for node in cluster.nodes)])
-        cluster.await_service()
+        cluster.settled()
         yield cluster
     finally:
         for process in list(harness.RUNNING):
@@ -111,11 +101,11 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
         writers.await_progress()
         # Settings whose config entries must wait for the last member.
         tls_port = add_tls_port(second, tmp_path)
-        shard_port = harness.free_ports(1)[0]
+        shard_port = harness.free_ports(harness.SHARDS)[0]
         third.argv += ["--announce-shards", "yes", "--shard-port", str(shard_port)]
         second.argv += ["--user", "declared", "on", ">secret", "+get", "~*"]
         start(second, CURRENT)
-        await_healthy(cluster)
+        cluster.settled(balanced=True, seconds=120)
         restart(cluster, third, CURRENT, writers)
 
         # A member that is down may come back with the older build.
@@ -126,7 +116,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
         assert tls_port not in call(first, "CLUSTER", "SHARDS")
         assert b":%d@" % shard_port not in call(first, "CLUSTER", "NODES")
         start(older, CURRENT)
-        await_healthy(cluster)
+        cluster.settled(balanced=True, seconds=120)
         newest = newest_protocol(first)
         for node in cluster.nodes:
             harness.eventually(f"{node.name} uses protocol {newest}", lambda node=node: not upgrade_note(cluster, node))
@@ -158,5 +148,5 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(old_cluster, tmp_path):
     harness.eventually("it logs the reason", lambda: f"speaks peer protocol version {newest}" in older.log_tail())
     older.kill()
     start(older, CURRENT)
-    await_healthy(cluster)
+    cluster.settled(balanced=True, seconds=120)
     harness.admin(first, "check", "--deep")

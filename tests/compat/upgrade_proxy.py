@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import harness
-from upgrade import BEFORE, CURRENT, await_healthy, newest_protocol, start, upgrade_note
+from upgrade import BEFORE, CURRENT, newest_protocol, start, upgrade_note
 
 # At the end of the path, because both directories have a module `load`.
 sys.path.append(str(Path(__file__).parents[1] / "faults"))
@@ -21,8 +21,6 @@ from proxy_clients import Round
 from proxy_load import UNSHARDED, ProxyLoad, unsharded_databases
 
 NODES = 3
-# With the default lease, the load alone causes failovers on a busy machine.
-LEASE_MS = 1_500
 
 
 def old_admin(node, *words):
@@ -33,9 +31,11 @@ def old_admin(node, *words):
 def old_cluster(tmp_path, stop_servers):
     cluster = harness.Cluster(tmp_path)
     for port in harness.free_ports(NODES):
-        cluster.nodes.append(start(harness.carousel(tmp_path, port, shards=2, lease_ms=LEASE_MS, proxy=True), BEFORE))
+        cluster.nodes.append(
+            start(harness.carousel(tmp_path, port, lease_ms=harness.SHORT_LEASE_MS, proxy=True), BEFORE)
+        )
     old_admin(cluster.nodes[0], "create", *(node.address for node in cluster.nodes))
-    cluster.await_service()
+    cluster.settled()
     old_admin(cluster.nodes[0], "database", "unshard", *unsharded_databases(NODES))
     return cluster
 
@@ -77,7 +77,7 @@ async def upgrade(cluster):
                 await asyncio.to_thread(end)
                 await load.await_writes(others)
                 await asyncio.to_thread(start, node, build)
-                await asyncio.to_thread(await_healthy, cluster)
+                await asyncio.to_thread(cluster.settled, balanced=True, seconds=120)
                 if node is third:
                     await asyncio.to_thread(await_newest_protocol, cluster)
         anomalies += [f"step {number}: {anomaly}" for anomaly in await load.audit(cluster.directory)]

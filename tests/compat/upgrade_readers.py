@@ -6,16 +6,11 @@ That build must speak peer protocol 5 or later. pytest collects this file only w
 import pytest
 
 import harness
-import healing
 from harness import eventually
 from test_source_disasters import KEYS, Readers, Source, values
 from upgrade import BEFORE, CURRENT, start
 
 pytestmark = pytest.mark.usefixtures("remove_nodes")
-
-
-def await_service(nodes):
-    eventually("all slots are served", lambda: all(harness.is_whole(node) for node in nodes))
 
 
 def await_and_stop(readers, value):
@@ -32,8 +27,6 @@ def await_and_stop(readers, value):
 @pytest.mark.parametrize("count", [1, 3])
 def test_readers_continue_after_an_upgrade(tmp_path, monkeypatch, count):
     monkeypatch.setattr(harness, "BIN_DIR", BEFORE)
-    # The earlier build's status does not list problems.
-    monkeypatch.setattr(healing, "await_healed", await_service)
     source = Source(tmp_path, count)
     with Readers(tmp_path, source) as readers:
         assert source.node.argv[0] == str(BEFORE / "carousel-server")
@@ -48,7 +41,7 @@ def test_readers_continue_after_an_upgrade(tmp_path, monkeypatch, count):
             node.stop()
             start(node, CURRENT)
             if count > 1:
-                await_service(source.nodes)
+                harness.settled(source.nodes)
         source.append("c")
         readers.start()
         # The nodes keep past changes in memory only.

@@ -46,6 +46,7 @@ async def ask(host: str, *command: str | int) -> Any:
 
 # Neighbouring hosts differ, so that each shard has links to several shards of another node.
 SHARD_COUNTS = os.environ.get("CAROUSEL_FAULT_SHARDS", "1,2,3").split(",")
+RUNTIMES = os.environ.get("CAROUSEL_TEST_RUNTIME", "auto,epoll").split(",")
 
 
 class Node:
@@ -54,7 +55,9 @@ class Node:
         self.log = directory / f"{self.host}.log"
         self.argv = ["ip", "netns", "exec", self.host, str(setup.binaries / "carousel-server")]
         self.argv += ["--bind", self.host, "--port", str(PORT), "--protected-mode", "no"]
-        shards = SHARD_COUNTS[int(self.host.rsplit(".", 1)[1]) % len(SHARD_COUNTS)]
+        number = int(self.host.rsplit(".", 1)[1])
+        self.argv += ["--runtime", RUNTIMES[number % len(RUNTIMES)]]
+        shards = SHARD_COUNTS[number % len(SHARD_COUNTS)]
         self.argv += ["--dir", str(directory / "data" / self.host), "--shards", shards, "--pin", "no", *options]
         self.process: subprocess.Popen[bytes] | None = None
         self.slow_disk_flag = directory / f"{self.host}.slow"

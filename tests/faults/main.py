@@ -61,6 +61,8 @@ def main() -> int:
             asyncio.run(runs[name](directory))
         except Exception:
             traceback.print_exc(file=sys.stdout)
+            for log in sorted(directory.glob("*.log")):
+                print(f"--- end of {log.name}:\n{log.read_text(errors='replace')[-4_000:]}")
             print(f"FAILED: tests/faults/run --only {name} --faults {arguments.faults} --seed {arguments.seed}")
             failed += 1
         else:

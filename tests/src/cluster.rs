@@ -1,8 +1,9 @@
 //! Several nodes, and `cluster-admin` to make a cluster of them.
 
+use std::collections::BTreeSet;
 use std::process::Stdio;
 
-use carousel_protocol::admin::Status;
+use carousel_protocol::admin::{HealthReport, Status};
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
 use tokio::io::AsyncWriteExt;
@@ -123,6 +124,26 @@ fn is_in_trouble(status: &Status) -> bool {
         || status.nodes.iter().any(|node| node.catching_up || !node.reachable)
 }
 
+/// The version of a node's map if it sees a settled cluster with so many running nodes, and otherwise what it sees.
+async fn settled_version(node: &Server, running: usize) -> Result<u64, String> {
+    same(node.info("cluster_state").await.as_str(), "ok")?;
+    same(node.info("cluster_slots_ok").await.as_str(), "16384")?;
+    let reply = node.call("CAROUSEL STATUS").await;
+    let json = reply.as_bytes().ok_or_else(|| format!("{reply:?}"))?;
+    let health: HealthReport = serde_json::from_slice(json).expect("the status is as documented");
+    let mut status = health.report.status.clone();
+    // Copies also count as lacking while a member is down, or has not been given its share.
+    let has_all_copies = health.slots_lacking_copy == 0
+        || status.nodes.iter().any(|member| !member.reachable || member.slots == 0);
+    status.nodes.retain(|member| member.reachable || member.primaries > 0);
+    let is_settled = status.nodes.len() == running
+        && !is_in_trouble(&status)
+        && status.rebalance.is_none()
+        && health.problems.is_empty()
+        && has_all_copies;
+    if is_settled { Ok(status.config_version) } else { Err(format!("{health:?}")) }
+}
+
 /// Nodes that form one cluster.
 pub struct Cluster {
     /// The nodes, in the order in which they came.
@@ -130,7 +151,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A new cluster of `count` nodes with one shard each.
+    /// A new cluster of `count` nodes with the defaults of [`Server::new`].
     pub async fn create(count: usize) -> Self {
         Self::create_with(count, &[]).await
     }
@@ -148,7 +169,7 @@ impl Cluster {
         words.extend(addresses.iter().map(String::as_str));
         admin(&nodes[0], &words).await;
         let cluster = Self { nodes };
-        cluster.await_service().await;
+        cluster.settled().await;
         cluster
     }
 
@@ -168,29 +189,19 @@ impl Cluster {
         status_at(self.nodes.iter().find(|node| node.is_running()).expect("a node runs")).await
     }
 
-    /// Waits until every running node says that every slot is served.
-    pub async fn await_service(&self) {
-        for node in self.nodes.iter().filter(|node| node.is_running()) {
-            eventually(format!("all slots are served, says {}", node.address()), async || {
-                let seen = (node.info("cluster_state").await, node.info("cluster_slots_ok").await);
-                same(seen, ("ok".to_string(), "16384".to_string()))
-            })
-            .await;
-        }
-    }
-
-    /// Waits until no node lacks anything, so that any of them may be lost.
-    pub async fn await_whole(&self) {
-        for node in &self.nodes {
-            await_status(node, "nothing is missing", |status| !is_in_trouble(status)).await;
-        }
-    }
-
-    /// Waits until no rebalance is under way, as every node sees it.
-    pub async fn await_rebalanced(&self) {
-        for node in &self.nodes {
-            await_status(node, "the rebalance ends", |status| status.rebalance.is_none()).await;
-        }
+    /// Waits until all running nodes are healthy, have the same map, serve every slot and see no plan. Slots of the other nodes have then
+    /// failed over. A node that has just returned may get its slots back later.
+    pub async fn settled(&self) {
+        let running: Vec<_> = self.nodes.iter().filter(|node| node.is_running()).collect();
+        eventually("the cluster settles", async || {
+            let mut versions = BTreeSet::new();
+            for node in &running {
+                let version = settled_version(node, running.len()).await;
+                versions.insert(version.map_err(|seen| format!("at {}: {seen}", node.address()))?);
+            }
+            if versions.len() == 1 { Ok(()) } else { Err(format!("maps of the versions {versions:?}")) }
+        })
+        .await;
     }
 
     /// The node with that id.
@@ -233,10 +244,10 @@ impl Cluster {
         self.nodes.iter_mut().filter(|node| node.is_running()).for_each(Server::kill);
     }
 
-    /// Starts the nodes that do not run, and waits until every slot is served.
+    /// Starts the nodes that do not run, and waits until the cluster has settled.
     pub async fn recover(&mut self) {
         self.start_all().await;
-        self.await_service().await;
+        self.settled().await;
     }
 
     /// Starts every node that does not run, all at once.

@@ -1,7 +1,5 @@
 //! Random choices that can be made again.
 
-use std::hash::{BuildHasher, RandomState};
-
 const VARIABLE: &str = "CAROUSEL_TEST_SEED";
 
 /// Numbers that follow from a seed, by SplitMix64.
@@ -9,14 +7,14 @@ const VARIABLE: &str = "CAROUSEL_TEST_SEED";
 pub struct Dice(u64);
 
 impl Dice {
-    /// With the seed that the variable `CAROUSEL_TEST_SEED` gives, else with any; a test that fails shows which it was.
+    /// With the seed that the variable `CAROUSEL_TEST_SEED` gives, else with 1; a test that fails shows which it was.
     ///
     /// # Panics
     /// If that is not a number.
-    #[expect(clippy::new_without_default, reason = "no two are the same")]
+    #[expect(clippy::new_without_default, reason = "it reads the environment")]
     pub fn new() -> Self {
         let given = std::env::var(VARIABLE).ok().map(|text| text.parse().expect("a seed is a number"));
-        let seed = given.unwrap_or_else(|| RandomState::new().hash_one(VARIABLE));
+        let seed = given.unwrap_or(1);
         eprintln!("the same choices again: {VARIABLE}={seed}");
         Self(seed)
     }

@@ -19,6 +19,21 @@ use crate::wait::{eventually, same};
 /// How much of a log is shown when a test fails.
 const LOG_TAIL_BYTES: usize = 8_000;
 
+/// The lease of a node by default. A stall of a busy machine causes no failover.
+const LONG_LEASE: (&str, &str) = ("failover-timeout", "5000");
+/// For a test that waits for a failover.
+pub const SHORT_LEASE: (&str, &str) = ("failover-timeout", "2000");
+/// The server's own default, for a test that tolerates failovers at any time.
+pub const PRODUCT_LEASE: (&str, &str) = ("failover-timeout", "600");
+
+/// The runtime that `CAROUSEL_TEST_RUNTIME` names. Otherwise the test's name selects epoll or `auto`, which is io_uring where that works.
+fn runtime() -> String {
+    std::env::var("CAROUSEL_TEST_RUNTIME").unwrap_or_else(|_| {
+        let sum: usize = std::thread::current().name().unwrap_or_default().bytes().map(usize::from).sum();
+        ["auto", "epoll"][sum % 2].into()
+    })
+}
+
 /// A node on a loopback address, at first 127.0.0.1, with a data directory of its own. It is killed, and its files removed, when dropped.
 pub struct Server {
     host: IpAddr,
@@ -32,11 +47,11 @@ pub struct Server {
 }
 
 impl Server {
-    /// A node that is not started yet. `settings` are directives and their values; unless they say otherwise it has one
-    /// shard, pinned nowhere, because all nodes of a test share the machine.
+    /// A node that is not started yet. `settings` are directives and their values; unless they say otherwise it has a long
+    /// lease, the test's runtime, and two shards. These are pinned nowhere, because all nodes share the machine.
     pub fn new(settings: &[(&str, &str)]) -> Self {
-        let files = tempfile::Builder::new().prefix("carousel-test-").tempdir().expect("files can be made");
         let port = free_port();
+        let files = tempfile::Builder::new().prefix("carousel-test-").tempdir().expect("files can be made");
         let output = files.path().join("log");
         let mut server = Self {
             host: Ipv4Addr::LOCALHOST.into(),
@@ -52,7 +67,9 @@ impl Server {
             ("port", port.to_string().as_str()),
             ("bind", "127.0.0.1"),
             ("dir", dir.as_str()),
-            ("shards", "1"),
+            ("shards", "2"),
+            ("runtime", runtime().as_str()),
+            LONG_LEASE,
             ("pin", "no"),
         ] {
             server.set(name, value);
@@ -160,7 +177,10 @@ impl Server {
         let (host, port) = (self.host, self.port);
         eventually(format!("the node at port {port} answers"), async || {
             if let Some(status) = self.child.as_mut().expect("it was started").try_wait().expect("a child") {
-                panic!("the node at port {port} ended with {status}");
+                panic!(
+                    "the node at port {port} ended with {status}: {}",
+                    self.log().lines().last().unwrap_or_default()
+                );
             }
             let mut raw = Raw::connect_to(host, port).await.map_err(|error| error.to_string())?;
             if let Some(password) = self.settings.get("requirepass") {
@@ -370,18 +390,16 @@ impl Drop for Server {
             let _ = child.kill();
             let _ = child.wait();
         }
-        if std::thread::panicking() {
-            let log = self.log();
-            let start = log.len().saturating_sub(LOG_TAIL_BYTES);
-            let start = (start..=log.len()).find(|at| log.is_char_boundary(*at)).unwrap_or(0);
-            eprintln!("--- the node at port {} printed:\n{}---", self.port, &log[start..]);
-            // Its backtrace may be longer than that.
-            let lines: Vec<_> = log[..start].lines().collect();
-            for at in
-                lines.iter().enumerate().filter(|(_, line)| line.contains("panicked at")).map(|(at, _)| at)
-            {
-                eprintln!("--- it had panicked: {}", lines[at..lines.len().min(at + 3)].join(" | "));
-            }
+        // The test may still fail after this node has gone. The test runner hides the output of one that passes.
+        let log = self.log();
+        let start = log.len().saturating_sub(LOG_TAIL_BYTES);
+        let start = (start..=log.len()).find(|at| log.is_char_boundary(*at)).unwrap_or(0);
+        eprintln!("--- the node at port {} printed:\n{}---", self.port, &log[start..]);
+        // Its backtrace may be longer than that.
+        let lines: Vec<_> = log[..start].lines().collect();
+        for at in lines.iter().enumerate().filter(|(_, line)| line.contains("panicked at")).map(|(at, _)| at)
+        {
+            eprintln!("--- it had panicked: {}", lines[at..lines.len().min(at + 3)].join(" | "));
         }
     }
 }

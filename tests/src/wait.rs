@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 pub const LIMIT: Duration = Duration::from_secs(60);
 /// Between two looks.
 const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Looks until `look` has a result, and returns it.
 ///
@@ -16,12 +17,14 @@ pub async fn eventually<T, E: Display>(what: impl Display, mut look: impl AsyncF
     let deadline = Instant::now() + LIMIT;
     let mut seen = String::from("no answer");
     while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+        let began = Instant::now();
         match tokio::time::timeout(left, look()).await {
             Ok(Ok(value)) => return value,
             Ok(Err(why)) => seen = why.to_string(),
             Err(_) => {}
         }
-        tokio::time::sleep(PAUSE).await;
+        // A costly look leaves most of the time to what it waits for.
+        tokio::time::sleep(PAUSE_MAX.min(PAUSE + 2 * began.elapsed())).await;
     }
     panic!("not within {} s: {what}; seen last: {seen}", LIMIT.as_secs());
 }

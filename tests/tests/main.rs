@@ -6,6 +6,7 @@ mod bad_input;
 mod cluster;
 mod crashes;
 mod formats;
+mod harness;
 mod joining;
 mod keyspace;
 mod layout;

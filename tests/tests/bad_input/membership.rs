@@ -307,8 +307,7 @@ async fn one_rebalance_at_a_time() {
         }
     }
     admin(&cluster.nodes[0], &["rebalance", "--max-bandwidth", "unlimited"]).await;
-    cluster.await_rebalanced().await;
-    cluster.await_service().await;
+    cluster.settled().await;
     keys::assert_right(&cluster, 5_000).await;
     assert!(admin(&cluster.nodes[0], &["rebalance"]).await.contains("nothing to do"));
 }

@@ -303,7 +303,7 @@ async fn a_password_that_the_others_do_not_have_is_found_out_before_anything_is_
 
 #[tokio::test]
 async fn a_member_that_comes_back_at_the_port_of_another_says_so_once_and_what_to_do() {
-    let mut cluster = Cluster::create_with(3, &[("failover-timeout", "5000")]).await;
+    let mut cluster = Cluster::create(3).await;
     let taken = cluster.nodes[2].port();
     cluster.nodes[1].stop().await;
     // Only an active member keeps its address. The config group reaches this one as before, so it is heard and refused.
@@ -318,5 +318,5 @@ async fn a_member_that_comes_back_at_the_port_of_another_says_so_once_and_what_t
     // As it was, it is a member again.
     cluster.nodes[1].set("cluster-announce-port", "0");
     cluster.nodes[1].start().await;
-    cluster.await_service().await;
+    cluster.settled().await;
 }

@@ -4,8 +4,6 @@ use carousel_tests::{Cluster, LIMIT};
 use fred::prelude::*;
 use futures::future::try_join_all;
 
-use super::PATIENT;
-
 const KEYS: i64 = 1_000;
 
 async fn connect(cluster: &Cluster) -> Client {
@@ -21,7 +19,7 @@ async fn connect(cluster: &Cluster) -> Client {
 
 #[tokio::test]
 async fn keys_of_all_slots_are_counted_up_alone_and_in_a_pipeline() {
-    let cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let cluster = Cluster::create(3).await;
     let client = connect(&cluster).await;
     let counts = (0..KEYS).map(|n| client.incr_by::<i64, _>(format!("k:{n}"), n));
     assert_eq!(try_join_all(counts).await.unwrap(), (0..KEYS).collect::<Vec<_>>());

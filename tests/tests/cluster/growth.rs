@@ -5,16 +5,14 @@ use carousel_tests::cluster::{admin, await_status, try_admin};
 use carousel_tests::{Cluster, Load, collections, keys, ok, size};
 use redis::AsyncCommands as _;
 
-use super::PATIENT;
-
 #[tokio::test]
 async fn a_fourth_node_takes_its_part_and_no_client_notices() {
     let key_count: u32 = size(5_000, 20_000);
-    let mut cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let mut cluster = Cluster::create(3).await;
     keys::write(&cluster, key_count).await;
     collections::write(&cluster).await;
     let load = Load::start(&cluster, 4).await;
-    cluster.add(&[PATIENT]).await;
+    cluster.add(&[]).await;
     assert!(admin(&cluster.nodes[3], &["rebalance", "--dry-run"]).await.contains("4,096"));
     assert_eq!(cluster.status().await.rebalance, None, "a dry run begins nothing");
 
@@ -46,9 +44,9 @@ async fn a_fourth_node_takes_its_part_and_no_client_notices() {
 
 #[tokio::test]
 async fn a_rebalance_is_refused_until_a_dead_newcomer_is_back() {
-    let mut cluster = Cluster::create_with(1, &[PATIENT]).await;
+    let mut cluster = Cluster::create(1).await;
     for _ in 0..3 {
-        cluster.add(&[PATIENT]).await;
+        cluster.add(&[]).await;
     }
     cluster.nodes[3].kill();
     await_status(&cluster.nodes[0], "it is missed", |status| {
@@ -61,14 +59,14 @@ async fn a_rebalance_is_refused_until_a_dead_newcomer_is_back() {
     assert_eq!(cluster.led().await, [16_384, 0, 0, 0]);
 
     cluster.nodes[3].start().await;
-    cluster.await_whole().await;
+    cluster.settled().await;
     admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
     assert_eq!(cluster.led().await, [4_096; 4]);
 }
 
 #[tokio::test]
 async fn an_exec_whose_slot_has_moved_redirects_and_changes_nothing() {
-    let mut cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let mut cluster = Cluster::create(3).await;
     let mut open = Vec::new();
     for n in 0..90 {
         let mut raw = cluster.nodes[n % 3].raw().await;
@@ -77,7 +75,7 @@ async fn an_exec_whose_slot_has_moved_redirects_and_changes_nothing() {
             open.push((n, raw));
         }
     }
-    cluster.add(&[PATIENT]).await;
+    cluster.add(&[]).await;
     admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
     let mut client = cluster.client().await;
     let mut moved = 0;
@@ -100,7 +98,7 @@ async fn an_exec_whose_slot_has_moved_redirects_and_changes_nothing() {
 /// As Redis Cluster does: nothing will come to the key where they wait.
 #[tokio::test]
 async fn who_waits_on_a_key_whose_slot_moves_is_told_where() {
-    let mut cluster = Cluster::create_with(1, &[PATIENT]).await;
+    let mut cluster = Cluster::create(1).await;
     let mut waiting = Vec::new();
     for n in 0..40 {
         let mut raw = cluster.nodes[0].raw().await;
@@ -108,7 +106,7 @@ async fn who_waits_on_a_key_whose_slot_moves_is_told_where() {
         waiting.push(raw);
     }
     cluster.nodes[0].await_blocked(40).await;
-    cluster.add(&[PATIENT]).await;
+    cluster.add(&[]).await;
     admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
     let mut client = cluster.client().await;
     let mut moved = 0;

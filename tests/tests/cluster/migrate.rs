@@ -3,8 +3,6 @@
 use carousel_protocol::resp::Reply;
 use carousel_tests::{Cluster, Raw, Server, ok};
 
-use super::PATIENT;
-
 /// Sends keys of one slot from one node to another.
 async fn migrate(from: &mut Raw, to: &Server, keys: &[&str]) -> Reply {
     let port = to.port().to_string();
@@ -14,7 +12,7 @@ async fn migrate(from: &mut Raw, to: &Server, keys: &[&str]) -> Reply {
 
 #[tokio::test]
 async fn keys_leave_a_cluster_and_enter_it_where_their_slot_is() {
-    let mut cluster = Cluster::create_with(3, &[("shards", "2"), PATIENT]).await;
+    let mut cluster = Cluster::create(3).await;
     let lone = Server::start_new(&[]).await;
     let mut outside = lone.raw().await;
     let keys = ["{user:7}:name", "{user:7}:age", "{user:7}:none"];

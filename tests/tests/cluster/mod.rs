@@ -14,9 +14,6 @@ use carousel_tests::{Cluster, Server, eventually, keys, ok};
 use memchr::memmem;
 use redis::AsyncCommands;
 
-/// For tests that expect no failover: a node that waits for the processor keeps its lease.
-const PATIENT: (&str, &str) = ("failover-timeout", "5000");
-
 /// Waits until all copies on the node together hold that many keys.
 async fn await_keys(node: &Server, keys: u64) {
     eventually(format!("{} holds {keys} keys", node.address()), async || {
@@ -29,7 +26,7 @@ async fn await_keys(node: &Server, keys: u64) {
 
 #[tokio::test]
 async fn an_acknowledged_write_is_in_the_logs_of_a_quorum() {
-    let mut cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let mut cluster = Cluster::create(3).await;
     let client = cluster.client().await;
     let mut values = Vec::new();
     for n in 0..50 {
@@ -56,7 +53,7 @@ async fn an_acknowledged_write_is_in_the_logs_of_a_quorum() {
 
 #[tokio::test]
 async fn the_status_counts_every_key_that_was_written_before() {
-    let cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let cluster = Cluster::create(3).await;
     for written in (100..=500).step_by(100) {
         keys::write(&cluster, written).await;
         let status = cluster.status().await;
@@ -66,7 +63,7 @@ async fn the_status_counts_every_key_that_was_written_before() {
 
 #[tokio::test]
 async fn every_node_comes_to_hold_every_key() {
-    let cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let cluster = Cluster::create(3).await;
     keys::write(&cluster, 1_000).await;
     keys::assert_right(&cluster, 1_000).await;
     for node in &cluster.nodes {
@@ -83,7 +80,7 @@ async fn every_node_comes_to_hold_every_key() {
 /// Of several records a replica may have only the first when its primary dies.
 #[tokio::test]
 async fn a_transaction_is_one_record_whichever_shard_its_client_is_on() {
-    let mut cluster = Cluster::create_with(3, &[("shards", "2"), PATIENT]).await;
+    let mut cluster = Cluster::create(3).await;
     let mut raw = cluster.nodes[0].raw().await;
     let mut tags = Vec::new();
     for tag in 100..300 {
@@ -147,7 +144,7 @@ fn records_of(segment: &[u8]) -> Vec<String> {
 
 #[tokio::test]
 async fn nodes_may_have_different_numbers_of_shards() {
-    let nodes = ["1", "2", "3"].map(|shards| Server::new(&[("shards", shards), PATIENT]));
+    let nodes = ["1", "2", "3"].map(|shards| Server::new(&[("shards", shards)]));
     let mut cluster = Cluster::create_from(nodes.into()).await;
     keys::write(&cluster, 3_000).await;
     keys::assert_right(&cluster, 3_000).await;
@@ -160,20 +157,20 @@ async fn nodes_may_have_different_numbers_of_shards() {
     // Records find the shard of their slot after any restart.
     for victim in 0..3 {
         cluster.nodes[victim].crash_and_restart().await;
-        cluster.await_service().await;
+        cluster.settled().await;
         keys::assert_right(&cluster, 3_000).await;
     }
     // Also when that node has another number of shards than when it wrote them.
     cluster.nodes[2].kill();
     cluster.nodes[2].set("shards", "2");
     cluster.nodes[2].start().await;
-    cluster.await_service().await;
+    cluster.settled().await;
     keys::assert_right(&cluster, 3_000).await;
 }
 
 #[tokio::test]
 async fn a_key_that_expires_is_gone_on_all_copies() {
-    let mut cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let mut cluster = Cluster::create(3).await;
     let mut client = cluster.client().await;
     for n in 0..100 {
         let () = client.pset_ex(format!("short:{n}"), "x", 100).await.unwrap();
@@ -191,10 +188,10 @@ async fn a_key_that_expires_is_gone_on_all_copies() {
 
 #[tokio::test]
 async fn a_single_node_cluster_grows_to_three() {
-    let mut cluster = Cluster::create_with(1, &[PATIENT]).await;
+    let mut cluster = Cluster::create(1).await;
     keys::write(&cluster, 2_000).await;
     for _ in 0..2 {
-        cluster.add(&[PATIENT]).await;
+        cluster.add(&[]).await;
         carousel_tests::cluster::admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
         keys::assert_right(&cluster, 2_000).await;
     }

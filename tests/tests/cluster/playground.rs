@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use carousel_tests::cluster::{Said, run_admin};
-use carousel_tests::{Raw, binary, bulk, eventually, free_ports, within};
+use carousel_tests::{Raw, binary, bulk, eventually, playground_port, within};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -16,8 +16,7 @@ struct Playground {
 
 impl Playground {
     async fn start() -> Self {
-        // One more for the node that is added.
-        Self::start_with(free_ports(4), &["--nodes", "3"], 3).await
+        Self::start_with(playground_port(), &["--nodes", "3"], 3).await
     }
 
     /// Starts one with these arguments and waits until it serves with `nodes` nodes.
@@ -102,9 +101,8 @@ async fn the_tour_through_a_playground_works() {
 
 #[tokio::test]
 async fn every_node_has_a_proxy_port_even_if_its_usual_one_is_taken() {
-    let port = free_ports(3);
-    // If this fails, another process has the port, which serves as well.
-    let _taken = TcpListener::bind(("127.0.0.1", port + 200)).await;
+    let port = playground_port();
+    let _taken = TcpListener::bind(("127.0.0.1", port + 200)).await.expect("the test owns the port");
     let mut playground = Playground::start_with(port, &["--nodes", "2"], 2).await;
     let mut said = BufReader::new(playground.child.stdout.take().expect("it is piped")).lines();
     let mut text_after = async |words: &str| {
@@ -148,7 +146,7 @@ async fn every_node_has_a_proxy_port_even_if_its_usual_one_is_taken() {
 async fn a_playground_that_is_kept_starts_again_with_all_that_it_had() {
     let files = tempfile::tempdir().expect("files can be made");
     let directory = files.path().to_str().expect("a path of text");
-    let port = free_ports(3);
+    let port = playground_port();
     let args = ["--nodes", "2", "--keep", directory];
     let playground = Playground::start_with(port, &args, 2).await;
     // It takes requests a moment after its nodes serve.
@@ -169,7 +167,7 @@ async fn a_playground_that_is_kept_starts_again_with_all_that_it_had() {
 
 #[tokio::test]
 async fn a_playground_outlives_its_nodes_and_says_how_to_start_them_again() {
-    let port = free_ports(2);
+    let port = playground_port();
     let mut playground = Playground::start_with(port, &["--nodes", "2"], 2).await;
     // Until it has said what to do, a node that ends is a start that failed.
     let mut said = BufReader::new(playground.child.stdout.take().expect("it is piped")).lines();

@@ -5,11 +5,9 @@ use std::process::Command;
 use carousel_tests::cluster::{run_admin_with, try_admin};
 use carousel_tests::{Cluster, Screen, Server, binary};
 
-use super::PATIENT;
-
 #[tokio::test]
 async fn redirections_are_followed_unless_told_otherwise() {
-    let cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let cluster = Cluster::create(3).await;
     let node = &cluster.nodes[0];
     // Of ten keys each node leads some.
     let commands: String = (0..10).map(|n| format!("SET key:{n} {n}\nGET key:{n}\n")).collect();

@@ -2,7 +2,7 @@
 
 use carousel_protocol::resp::Reply;
 use carousel_tests::wait::same;
-use carousel_tests::{Cluster, LIMIT, Load, Server, eventually, free_port};
+use carousel_tests::{Cluster, LIMIT, Load, PRODUCT_LEASE, SHORT_LEASE, Server, eventually, free_port};
 use redis::AsyncCommands;
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
@@ -19,8 +19,7 @@ async fn redis_rs_carries_on_after_a_follower_is_killed() {
 }
 
 async fn carries_on(choose_victim: fn(usize) -> usize) {
-    let mut cluster = Cluster::create(3).await;
-    cluster.await_whole().await;
+    let mut cluster = Cluster::create_with(3, &[PRODUCT_LEASE]).await;
     let victim = choose_victim(cluster.config_leader().await);
     assert!(cluster.led().await[victim] > 0, "the victim is a primary");
 
@@ -29,16 +28,15 @@ async fn carries_on(choose_victim: fn(usize) -> usize) {
     cluster.nodes[victim].kill();
     load.await_progress().await;
     cluster.nodes[victim].start().await;
-    cluster.await_whole().await;
+    cluster.settled().await;
     load.await_progress().await;
     load.stop().await.assert_nothing_lost(&cluster).await;
 }
 
 #[tokio::test]
 async fn replica_reads_of_redis_rs_avoid_the_primary_and_survive_its_death() {
-    let nodes = (0..3).map(|_| Server::new(&[("replica-port", &free_port().to_string())]));
+    let nodes = (0..3).map(|_| Server::new(&[SHORT_LEASE, ("replica-port", &free_port().to_string())]));
     let mut cluster = Cluster::create_from(nodes.collect()).await;
-    cluster.await_whole().await;
     let mut client =
         ClusterClient::builder(cluster.nodes.iter().map(|node| format!("redis://{}/", node.address())))
             .read_routing_strategy(RandomReplicaStrategy)

@@ -8,8 +8,6 @@ use carousel_tests::cluster::{admin, status_at};
 use carousel_tests::wait::same;
 use carousel_tests::{Cluster, Raw, eventually, keys};
 
-use super::PATIENT;
-
 /// What a node answers to GETs of all keys.
 async fn ask_all(raw: &mut Raw, keys: &[String]) -> Vec<Reply> {
     let mut replies = Vec::with_capacity(keys.len());
@@ -91,11 +89,11 @@ fn slots_of_row(row: &Reply) -> i64 {
 
 #[tokio::test]
 async fn all_nodes_tell_the_same_and_the_truth() {
-    let mut cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let mut cluster = Cluster::create(3).await;
     assert_redirects_are_right(&cluster).await;
     assert_views_are_one(&cluster).await;
 
-    cluster.add(&[PATIENT]).await;
+    cluster.add(&[]).await;
     admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
     // The tool waits for its own node to know; the others hear within moments.
     for node in &cluster.nodes {
@@ -116,7 +114,7 @@ async fn all_nodes_tell_the_same_and_the_truth() {
     for victim in 0..cluster.nodes.len() {
         cluster.nodes[victim].crash_and_restart().await;
     }
-    cluster.await_service().await;
+    cluster.settled().await;
     for node in &cluster.nodes {
         eventually("every node is active and has its slots back", async || {
             let status = status_at(node).await;
@@ -130,7 +128,7 @@ async fn all_nodes_tell_the_same_and_the_truth() {
 
 #[tokio::test]
 async fn several_keys_must_share_a_slot() {
-    let cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let cluster = Cluster::create(3).await;
     for node in &cluster.nodes {
         let mut raw = node.raw().await;
         for command in
@@ -160,7 +158,7 @@ async fn several_keys_must_share_a_slot() {
 #[tokio::test]
 #[ignore = "long: thousands of round trips"]
 async fn a_slot_says_its_keys_where_it_is_led() {
-    let cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let cluster = Cluster::create(3).await;
     keys::write(&cluster, 2_000).await;
     let (mut counted, mut listed) = (0, 0);
     for node in &cluster.nodes {

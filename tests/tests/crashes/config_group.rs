@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use carousel_tests::cluster::{admin, await_status, status_at};
-use carousel_tests::{Cluster, eventually, until};
+use carousel_tests::{Cluster, SHORT_LEASE, eventually, until};
 
 const KEYS: usize = 100;
 
@@ -17,7 +17,7 @@ async fn set_keys(cluster: &Cluster, value: &str) {
 /// The restored node must not resume its term: it would reuse log positions, and the maps would differ for good.
 #[tokio::test]
 async fn a_config_leader_restored_from_a_snapshot_rejoins_with_the_present_map() {
-    let mut cluster = Cluster::create(3).await;
+    let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     set_keys(&cluster, "old").await;
     let leader = cluster.config_leader().await;
     let directory = cluster.nodes[leader].data_dir();
@@ -26,7 +26,7 @@ async fn a_config_leader_restored_from_a_snapshot_rejoins_with_the_present_map()
     assert!(Command::new("cp").arg("-a").args([&directory, &snapshot]).status().unwrap().success());
     cluster.nodes[leader].resume();
     std::fs::remove_file(snapshot.join("run")).unwrap();
-    cluster.await_whole().await;
+    cluster.settled().await;
 
     cluster.add(&[]).await;
     admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
@@ -40,7 +40,7 @@ async fn a_config_leader_restored_from_a_snapshot_rejoins_with_the_present_map()
     for node in &cluster.nodes {
         await_status(node, "there are four members", |status| status.nodes.len() == 4).await;
     }
-    cluster.await_whole().await;
+    cluster.settled().await;
     let mut client = cluster.client().await;
     for n in 0..KEYS {
         let value: String = redis::cmd("GET").arg(format!("k{n}")).query_async(&mut client).await.unwrap();
@@ -68,7 +68,7 @@ async fn assert_registers_again(cluster: &mut Cluster, node: usize) {
 
 #[tokio::test]
 async fn each_survivor_logs_the_election_and_may_crash_while_the_old_leader_is_dead() {
-    let mut cluster = Cluster::create(3).await;
+    let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     let old = cluster.config_leader().await;
     let old_id = cluster.status().await.config_leader;
     cluster.nodes[old].kill();

@@ -50,7 +50,7 @@ async fn a_directory_restored_from_a_copy_loses_nothing() {
         if led.iter().all(|slots| *slots >= 16_384 / 3) { Ok(()) } else { Err(format!("{led:?}")) }
     })
     .await;
-    cluster.await_whole().await;
+    cluster.settled().await;
 
     // What is acknowledged now is on the first node and the third.
     cluster.nodes[1].kill();
@@ -75,7 +75,7 @@ async fn a_directory_restored_from_a_copy_loses_nothing() {
     cluster.nodes[2].await_log("an older state was restored").await;
 
     cluster.nodes[0].start().await;
-    cluster.await_service().await;
+    cluster.settled().await;
     let mut client = cluster.client().await;
     for key in &keys {
         let value: Option<String> = redis::cmd("GET").arg(key).query_async(&mut client).await.unwrap();
@@ -93,11 +93,11 @@ async fn a_member_whose_log_is_damaged_is_filled_again_by_the_others() {
     std::fs::write(&path, bytes).unwrap();
     cluster.nodes[1].start().await;
     assert!(cluster.nodes[1].log().contains("is refilled from the other nodes"));
-    cluster.await_service().await;
+    cluster.settled().await;
     load.assert_nothing_lost(&cluster).await;
     // It has all that it should: another may go.
     cluster.nodes[0].crash_and_restart().await;
-    cluster.await_service().await;
+    cluster.settled().await;
     load.assert_nothing_lost(&cluster).await;
 }
 
@@ -126,13 +126,13 @@ async fn a_member_whose_directory_is_lost_is_filled_again_where_its_identity_was
     for node in &mut cluster.nodes {
         node.start().await;
     }
-    cluster.await_whole().await;
+    cluster.settled().await;
     load.assert_nothing_lost(&cluster).await;
     // Now that it has all that it should another may go; the others stay.
     cluster.nodes[0].kill();
     let _lost = cluster.nodes[0].move_away_but(&["VERSION", "node-id"]);
     cluster.nodes[0].start().await;
-    cluster.await_whole().await;
+    cluster.settled().await;
     load.assert_nothing_lost(&cluster).await;
 }
 
@@ -147,7 +147,7 @@ async fn a_member_whose_memory_of_the_cluster_is_damaged_is_told_again() {
     std::fs::write(&file, &bytes[..bytes.len() / 2]).unwrap();
     node.start().await;
     assert!(node.log().contains("is refilled from the other nodes"));
-    cluster.await_service().await;
+    cluster.settled().await;
     load.assert_nothing_lost(&cluster).await;
 }
 
@@ -177,7 +177,7 @@ async fn a_node_that_leads_few_slots_crashes_and_returns() {
     assert!((1..=200).contains(&led[2]), "it leads few slots: {led:?}");
     for victim in [2, 0, 2] {
         cluster.nodes[victim].crash_and_restart().await;
-        cluster.await_service().await;
+        cluster.settled().await;
     }
 }
 

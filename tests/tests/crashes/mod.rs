@@ -7,16 +7,16 @@ mod quorum;
 mod rebalance;
 
 use carousel_tests::cluster::await_status;
-use carousel_tests::{Cluster, Load, eventually, keys};
+use carousel_tests::{Cluster, Load, PRODUCT_LEASE, eventually, keys};
 
 #[tokio::test]
 #[ignore = "long: repeated faults under load"]
 async fn each_node_in_turn_crashes_and_returns() {
-    let mut cluster = Cluster::create(3).await;
+    let mut cluster = Cluster::create_with(3, &[PRODUCT_LEASE]).await;
     let load = Load::start(&cluster, 3).await;
     for victim in [0, 1, 2, 0, 1, 2] {
         cluster.nodes[victim].crash_and_restart().await;
-        cluster.await_service().await;
+        cluster.settled().await;
         load.await_progress().await;
     }
     load.stop().await.assert_nothing_lost(&cluster).await;
@@ -26,7 +26,7 @@ async fn each_node_in_turn_crashes_and_returns() {
 
 #[tokio::test]
 async fn a_node_stays_away_while_the_others_write() {
-    let mut cluster = Cluster::create(3).await;
+    let mut cluster = Cluster::create_with(3, &[PRODUCT_LEASE]).await;
     let mut before = Load::start(&cluster, 2).await.stop().await;
     for victim in 0..3 {
         let led_by_others = 16_384 - cluster.led().await[victim];
@@ -39,7 +39,7 @@ async fn a_node_stays_away_while_the_others_write() {
         })
         .await;
         cluster.nodes[victim].start().await;
-        cluster.await_service().await;
+        cluster.settled().await;
         let mut client = cluster.client().await;
         for key in &written {
             let held: Option<usize> = redis::cmd("GET").arg(key).query_async(&mut client).await.unwrap();
@@ -77,7 +77,7 @@ async fn write_where_served(cluster: &Cluster, value: usize) -> Vec<String> {
 #[tokio::test]
 #[ignore = "long: repeated faults under load"]
 async fn all_nodes_crash_at_once_and_return() {
-    let mut cluster = Cluster::create(3).await;
+    let mut cluster = Cluster::create_with(3, &[PRODUCT_LEASE]).await;
     keys::write(&cluster, 2_000).await;
     let load = Load::start(&cluster, 3).await;
     for backwards in [false, true] {
@@ -90,7 +90,7 @@ async fn all_nodes_crash_at_once_and_return() {
         } else {
             cluster.start_all().await;
         }
-        cluster.await_service().await;
+        cluster.settled().await;
         load.await_progress().await;
     }
     load.stop().await.assert_nothing_lost(&cluster).await;
@@ -112,7 +112,7 @@ async fn all_nodes_are_stopped_in_order_and_return() {
 #[tokio::test]
 #[ignore = "long: repeated faults under load"]
 async fn a_node_crashes_again_while_it_comes_back() {
-    let mut cluster = Cluster::create(3).await;
+    let mut cluster = Cluster::create_with(3, &[PRODUCT_LEASE]).await;
     let load = Load::start(&cluster, 2).await;
     for pause_ms in [0, 20, 50, 100, 200, 400] {
         cluster.nodes[1].kill();
@@ -121,7 +121,7 @@ async fn a_node_crashes_again_while_it_comes_back() {
         tokio::time::sleep(std::time::Duration::from_millis(pause_ms)).await;
         cluster.nodes[1].crash_and_restart().await;
     }
-    cluster.await_service().await;
+    cluster.settled().await;
     load.await_progress().await;
     load.stop().await.assert_nothing_lost(&cluster).await;
 }
@@ -129,7 +129,7 @@ async fn a_node_crashes_again_while_it_comes_back() {
 #[tokio::test]
 #[ignore = "long: repeated faults under load"]
 async fn a_node_stands_still_and_goes_on() {
-    let cluster = Cluster::create(3).await;
+    let cluster = Cluster::create_with(3, &[PRODUCT_LEASE]).await;
     let load = Load::start(&cluster, 3).await;
     for (which, victim) in cluster.nodes.iter().enumerate() {
         victim.suspend();
@@ -145,7 +145,7 @@ async fn a_node_stands_still_and_goes_on() {
             status.nodes.iter().all(|node| node.reachable)
         })
         .await;
-        cluster.await_service().await;
+        cluster.settled().await;
         load.await_progress().await;
     }
     load.stop().await.assert_nothing_lost(&cluster).await;

@@ -200,7 +200,7 @@ async fn two_nodes_keep_the_data_when_one_is_lost_and_say_so() {
         }
     }
     cluster.nodes[1].start().await;
-    cluster.await_service().await;
+    cluster.settled().await;
     let mut client = cluster.client().await;
     for key in &keys {
         let held: String = redis::cmd("GET").arg(key).query_async(&mut client).await.unwrap();

@@ -1,7 +1,7 @@
 //! Crashes in the middle of a rebalance: it ends all the same, no key is lost and no slot stays behind.
 
 use carousel_tests::cluster::{admin, run_admin, status_at};
-use carousel_tests::{Cluster, Load, eventually, keys};
+use carousel_tests::{Cluster, Load, PRODUCT_LEASE, eventually, keys};
 
 const KEYS: u32 = 10_000;
 
@@ -19,9 +19,9 @@ enum Victim {
 }
 
 async fn crash_in_the_middle(victim: Victim) {
-    let mut cluster = Cluster::create(3).await;
+    let mut cluster = Cluster::create_with(3, &[PRODUCT_LEASE]).await;
     keys::write(&cluster, KEYS).await;
-    cluster.add(&[]).await;
+    cluster.add(&[PRODUCT_LEASE]).await;
     let load = Load::start(&cluster, 2).await;
     let leader = cluster.config_leader().await;
     let victims = match victim {
@@ -49,7 +49,6 @@ async fn crash_in_the_middle(victim: Victim) {
         cluster.nodes[*victim].kill();
     }
     cluster.recover().await;
-    cluster.await_rebalanced().await;
     let watched = watching.await.expect("no panic");
     assert_eq!(watched.code, 0, "{watched:?}");
     load.await_progress().await;

@@ -41,7 +41,8 @@ impl Fixture {
 }
 
 fn lock(name: &str) -> File {
-    let path = std::env::temp_dir().join(format!("carousel-formats-{name}.lock"));
+    // Not in `TMPDIR`, which may differ between two runs.
+    let path = Path::new("/tmp").join(format!("carousel-formats-{name}.lock"));
     // Another user may have created the file. Reading is enough to lock it.
     let file = File::open(&path).or_else(|_| File::create(&path)).expect("a lock file");
     file.lock().expect("the file can be locked");

@@ -5,7 +5,7 @@ use carousel_tests::cluster::{admin, run_admin, status_at, try_admin};
 use carousel_tests::{Cluster, Server, free_port, is_available, keys};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::joining::{await_error, await_members, node, started};
+use crate::joining::{await_error, await_members, started};
 
 /// The node that redirects for the key `k`, and the one that serves it.
 async fn by_key_owner(nodes: [&Server; 2]) -> [&Server; 2] {
@@ -21,7 +21,8 @@ async fn by_key_owner(nodes: [&Server; 2]) -> [&Server; 2] {
 
 #[tokio::test]
 async fn a_cluster_is_made_of_names_and_redirects_by_the_preferred_endpoint() {
-    let [named, announcing] = started([node(&[]), node(&[("cluster-announce-ip", "localhost")])]).await;
+    let [named, announcing] =
+        started([Server::new(&[]), Server::new(&[("cluster-announce-ip", "localhost")])]).await;
     let name = |node: &Server| format!("localhost:{}", node.port());
     admin(&named, &["create", &name(&named), &announcing.address()]).await;
     await_members(&named, vec![name(&named), name(&announcing)]).await;
@@ -42,7 +43,7 @@ async fn a_cluster_is_made_of_ipv6_addresses() {
     if !is_available("IPv6", std::net::TcpListener::bind("[::1]:0")) {
         return;
     }
-    let [first, second] = started([(); 2].map(|()| node(&[("bind", "127.0.0.1 ::1")]))).await;
+    let [first, second] = started([(); 2].map(|()| Server::new(&[("bind", "127.0.0.1 ::1")]))).await;
     let addresses = [&first, &second].map(|node| format!("[::1]:{}", node.port()));
     admin(&first, &["create", &addresses[0], &addresses[1]]).await;
     await_members(&second, addresses.to_vec()).await;
@@ -54,7 +55,7 @@ async fn a_cluster_is_made_of_ipv6_addresses() {
 
 #[tokio::test]
 async fn members_that_all_restart_at_new_addresses_find_each_other_by_meet_and_by_their_seeds() {
-    let mut cluster = Cluster::create_from((0..3).map(|_| node(&[])).collect()).await;
+    let mut cluster = Cluster::create(3).await;
     keys::write(&cluster, 60).await;
     for (network, has_seeds) in [("127.0.71", false), ("127.0.72", true)] {
         cluster.kill_all();
@@ -71,7 +72,7 @@ async fn members_that_all_restart_at_new_addresses_find_each_other_by_meet_and_b
             assert_eq!(met.as_str(), Some("OK"), "{met:?}");
         }
         await_members(&cluster.nodes[2], addresses).await;
-        cluster.await_service().await;
+        cluster.settled().await;
         keys::assert_right(&cluster, 60).await;
     }
 }
@@ -94,8 +95,8 @@ async fn announced_ports_are_used_from_the_start_and_after_a_restart() {
     let (port, bus_port) = (free_port(), free_port());
     let (port_text, bus_port_text) = (port.to_string(), bus_port.to_string());
     let mapped =
-        node(&[("cluster-announce-port", &port_text), ("cluster-announce-bus-port", &bus_port_text)]);
-    let [plain, mut mapped] = started([node(&[]), mapped]).await;
+        Server::new(&[("cluster-announce-port", &port_text), ("cluster-announce-bus-port", &bus_port_text)]);
+    let [plain, mut mapped] = started([Server::new(&[]), mapped]).await;
     admin(&plain, &["create", &plain.address()]).await;
     let said = try_admin(&plain, &["add-node", &mapped.address()]).await;
     assert!(said.fault().contains(&format!("its peer port {bus_port} cannot be reached")), "{said:?}");
@@ -114,7 +115,8 @@ async fn announced_ports_are_used_from_the_start_and_after_a_restart() {
 async fn a_name_that_does_not_resolve_gets_one_line_and_changes_nothing() {
     // A label of this length is refused by the resolver itself, so no name server is asked.
     let name = format!("{}.invalid", "x".repeat(64));
-    let [plain, announcing] = started([node(&[]), node(&[("cluster-announce-ip", &name)])]).await;
+    let [plain, announcing] =
+        started([Server::new(&[]), Server::new(&[("cluster-announce-ip", &name)])]).await;
     let reply = plain.call(&format!("CAROUSEL CREATE {} {name}:7000", plain.address())).await;
     let expected = format!("ERR the name in {name}:7000 does not resolve: ");
     assert!(reply.as_error().is_some_and(|text| text.starts_with(&expected)), "{reply:?}");

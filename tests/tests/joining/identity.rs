@@ -1,15 +1,16 @@
 //! Nodes at a member's address with another data directory, and removed nodes.
 
+use carousel_protocol::{ShardId, key_slot};
 use carousel_tests::cluster::{admin, try_admin};
 use carousel_tests::{Cluster, Server, await_admin, keys, until};
 
-use crate::joining::{assert_serves_no_data, await_error, node, started};
+use crate::joining::{assert_serves_no_data, await_error, started};
 
 const KEYS: u32 = 100;
 const CALLED: &str = "A cluster expects its member";
 
 async fn cluster_of_three() -> Cluster {
-    let cluster = Cluster::create_from((0..3).map(|_| node(&[])).collect()).await;
+    let cluster = Cluster::create(3).await;
     keys::write(&cluster, KEYS).await;
     cluster
 }
@@ -42,14 +43,14 @@ async fn a_member_on_an_empty_directory_serves_nothing_until_it_replaces_itself_
     assert!(said.fault().contains(&format!("--replace {old}")), "{said:?}");
     let said = await_admin(&cluster.nodes[0], &["add-node", &address, "--replace", &old]).await;
     assert!(said.contains("accepted 1 key(s) before the cluster reached it"), "{said}");
-    cluster.await_rebalanced().await;
-    cluster.await_service().await;
+    cluster.settled().await;
     keys::assert_right(&cluster, KEYS).await;
     assert!(!admin(&cluster.nodes[1], &["cli", "GET", "stray"]).await.contains("accepted"));
     let dir = cluster.nodes[1].data_dir();
     assert!(!dir.join("wrong-identity").exists());
 
-    let saved = std::fs::read(dir.join("set-aside/shard-000.resp")).unwrap();
+    let ShardId(shard) = ShardId::of_slot(key_slot(b"stray"), 2);
+    let saved = std::fs::read(dir.join(format!("set-aside/shard-{shard:03}.resp"))).unwrap();
     let other = Server::start_new(&[]).await;
     let mut raw = other.raw().await;
     raw.send(&saved).await;
@@ -59,7 +60,7 @@ async fn a_member_on_an_empty_directory_serves_nothing_until_it_replaces_itself_
 
 #[tokio::test]
 async fn a_node_with_keys_believes_a_call_only_if_it_expects_a_cluster_and_gets_its_keys_back_elsewhere() {
-    let mut cluster = Cluster::create_from(vec![node(&[]), node(&[])]).await;
+    let mut cluster = Cluster::create_from(vec![Server::new(&[]), Server::new(&[])]).await;
     let mut stranger = Server::start_new(&[]).await;
     stranger.call("SET own 1").await;
     stranger.stop().await;
@@ -87,7 +88,7 @@ async fn a_node_with_keys_believes_a_call_only_if_it_expects_a_cluster_and_gets_
 
 #[tokio::test]
 async fn a_member_on_its_directory_from_before_it_joined_serves_nothing_until_it_is_added_again() {
-    let [member, mut restored] = started([node(&[]), node(&[])]).await;
+    let [member, mut restored] = started([Server::new(&[]), Server::new(&[])]).await;
     admin(&member, &["create", &member.address()]).await;
     restored.stop().await;
     let backup = tempfile::tempdir().unwrap();
@@ -126,7 +127,7 @@ async fn with_join_an_empty_node_at_a_members_address_never_serves_and_waits_to_
 
 #[tokio::test]
 async fn a_removed_node_redirects_or_refuses_also_after_a_restart() {
-    let [member, mut live, mut dead] = started([(); 3].map(|()| node(&[]))).await;
+    let [member, mut live, mut dead] = started([(); 3].map(|()| Server::new(&[]))).await;
     admin(&member, &["create", &member.address()]).await;
     admin(&member, &["add-node", &live.address()]).await;
 

@@ -10,11 +10,6 @@ use carousel_tests::cluster::status_at;
 use carousel_tests::wait::same;
 use carousel_tests::{Server, eventually};
 
-/// A node that is not started yet, and keeps its lease on a busy machine.
-fn node(settings: &[(&str, &str)]) -> Server {
-    Server::new(&[&[("failover-timeout", "5000")], settings].concat())
-}
-
 async fn started<const N: usize>(mut nodes: [Server; N]) -> [Server; N] {
     Server::start_all(&mut nodes).await;
     nodes

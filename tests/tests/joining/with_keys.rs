@@ -7,13 +7,13 @@ use carousel_protocol::resp::Reply;
 use carousel_tests::cluster::{admin, status_at, try_admin};
 use carousel_tests::{Cluster, Server, eventually, keys};
 
-use crate::joining::{node, started};
+use crate::joining::started;
 
 const KEYS: u32 = 300;
 
 /// A lone node with [`KEYS`] keys, and one more in database 3.
 async fn holder(settings: &[(&str, &str)]) -> Server {
-    let mut alone = Cluster { nodes: started([node(settings)]).await.into() };
+    let mut alone = Cluster { nodes: started([Server::new(settings)]).await.into() };
     keys::write(&alone, KEYS).await;
     let mut raw = alone.nodes[0].raw().await;
     raw.call("SELECT 3").await;
@@ -38,7 +38,7 @@ async fn assert_has_all_keys(cluster: &Cluster) {
 #[tokio::test]
 async fn the_keys_are_spread_while_their_clients_see_no_error_and_outlive_their_first_node() {
     let holder = holder(&[("shards", "2"), ("appendonly", "no"), ("handover-timeout", "30000")]).await;
-    let [first, third] = started([node(&[]), node(&[])]).await;
+    let [first, third] = started([Server::new(&[]), Server::new(&[])]).await;
     let addresses = [&first, &holder, &third].map(Server::address);
     let (is_created, mut raw) = (Cell::new(false), holder.raw().await);
     let create = async {
@@ -64,11 +64,11 @@ async fn the_keys_are_spread_while_their_clients_see_no_error_and_outlive_their_
     let ((), count) = tokio::join!(create, write);
 
     let mut cluster = Cluster { nodes: vec![first, holder, third] };
-    cluster.await_rebalanced().await;
+    cluster.settled().await;
     let copies: Vec<_> = cluster.status().await.nodes.iter().map(|node| node.slots).collect();
     assert_eq!(copies, [16_384; 3]);
     cluster.nodes[1].stop().await;
-    cluster.await_service().await;
+    cluster.settled().await;
     assert_has_all_keys(&cluster).await;
     let counter: i64 =
         redis::cmd("GET").arg("counter").query_async(&mut cluster.client().await).await.unwrap();
@@ -78,13 +78,13 @@ async fn the_keys_are_spread_while_their_clients_see_no_error_and_outlive_their_
 #[tokio::test]
 async fn a_client_that_locks_all_slots_without_pause_does_not_starve_their_move() {
     const IN_A_ROW: usize = 10;
-    let holder = holder(&[("shards", "4"), ("weight", "1"), ("handover-timeout", "30000")]).await;
-    let [other] = started([node(&[])]).await;
+    let holder = holder(&[("shards", "4"), ("weight", "2"), ("handover-timeout", "30000")]).await;
+    let [other] = started([Server::new(&[])]).await;
     let (is_moved, mut raw) = (Cell::new(false), holder.raw().await);
     let cluster = Cluster { nodes: vec![holder, other] };
     let grow = async {
         admin(&cluster.nodes[0], &["create", &cluster.nodes[0].address(), &cluster.nodes[1].address()]).await;
-        cluster.await_rebalanced().await;
+        cluster.settled().await;
         is_moved.set(true);
     };
     let lock = async {
@@ -108,9 +108,9 @@ async fn a_cluster_of_one_keeps_its_keys_over_checkpoints_and_another_number_of_
     let mut cluster = Cluster { nodes: vec![holder(&[]).await] };
     admin(&cluster.nodes[0], &["create", &cluster.nodes[0].address()]).await;
     assert_eq!(cluster.nodes[0].call("SAVE").await.as_str(), Some("OK"));
-    cluster.nodes[0].set("shards", "2");
+    cluster.nodes[0].set("shards", "3");
     cluster.nodes[0].crash_and_restart().await;
-    cluster.await_service().await;
+    cluster.settled().await;
     assert_has_all_keys(&cluster).await;
 }
 
@@ -124,7 +124,7 @@ async fn a_crash_during_create_loses_no_key() {
         ("CAROUSEL PROBE", r#""joined":true"#),
     ];
     for (words, seen) in MOMENTS {
-        let (mut holder, [other]) = tokio::join!(holder(&[]), started([node(&[])]));
+        let (mut holder, [other]) = tokio::join!(holder(&[]), started([Server::new(&[])]));
         let create = format!("CAROUSEL CREATE {} {}", holder.address(), other.address());
         holder.raw().await.send(format!("{create}\r\n").as_bytes()).await;
         let mut raw = other.raw().await;
@@ -144,10 +144,10 @@ async fn a_crash_during_create_loses_no_key() {
         .await;
         holder.crash_and_restart().await;
         let mut cluster = Cluster { nodes: vec![holder] };
-        cluster.await_service().await;
+        cluster.nodes[0].await_info("cluster_state", "ok").await;
         if status_at(&cluster.nodes[0]).await.cluster_id.is_some() {
             cluster.nodes.push(other);
-            cluster.await_service().await;
+            cluster.settled().await;
         }
         assert_has_all_keys(&cluster).await;
         assert!(!cluster.nodes[0].log().contains("may be lost"), "{}", cluster.nodes[0].log());
@@ -156,7 +156,7 @@ async fn a_crash_during_create_loses_no_key() {
 
 #[tokio::test]
 async fn keys_that_do_not_fit_the_other_nodes_are_refused_before_anything_changes() {
-    let [holder, small] = started([node(&[]), node(&[("maxmemory", "2mb")])]).await;
+    let [holder, small] = started([Server::new(&[]), Server::new(&[("maxmemory", "2mb")])]).await;
     assert_eq!(holder.call("SETRANGE big 20000000 x").await, Reply::Integer(20_000_001));
     let said = try_admin(&holder, &["create", &holder.address(), &small.address()]).await;
     assert!(said.fault().contains(&format!("{} would need about", small.address())), "{said:?}");

@@ -2,10 +2,10 @@
 
 use carousel_tests::cluster::{admin, run_admin};
 use carousel_tests::wait::same;
-use carousel_tests::{Cluster, Server, eventually, until};
+use carousel_tests::{Cluster, SHORT_LEASE, Server, eventually, until};
 
 use crate::keyspace::router::fill;
-use crate::keyspace::{PATIENT, PROMPT, sizes};
+use crate::keyspace::sizes;
 
 /// Few enough to leave most slots empty. Those move at once, which shows that a move is under way.
 const KEYS: usize = 3000;
@@ -30,22 +30,22 @@ async fn await_led(cluster: &Cluster, node: usize, is_enough: impl Fn(u32) -> bo
 
 #[tokio::test]
 async fn a_rebalance_that_begins_between_two_flushes_brings_no_old_key() {
-    let mut cluster = Cluster::create_with(3, &[("shards", "2"), PATIENT]).await;
+    let mut cluster = Cluster::create(3).await;
     fill(&cluster, "k", KEYS, 10).await;
-    cluster.add(&[PATIENT]).await;
+    cluster.add(&[]).await;
     flush(&cluster.nodes[3], "FLUSHALL").await;
     admin(&cluster.nodes[0], &["rebalance"]).await;
     await_led(&cluster, 3, |slots| slots > 200).await;
     for node in &cluster.nodes[..3] {
         flush(node, "FLUSHALL").await;
     }
-    cluster.await_rebalanced().await;
+    cluster.settled().await;
     assert_eq!(sizes(&cluster).await, [0; 4]);
 }
 
 #[tokio::test]
 async fn a_drain_that_begins_between_two_flushes_brings_no_old_key() {
-    let cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let cluster = Cluster::create(3).await;
     fill(&cluster, "k", KEYS, 10).await;
     flush(&cluster.nodes[0], "FLUSHDB").await;
     flush(&cluster.nodes[1], "FLUSHDB").await;
@@ -59,7 +59,7 @@ async fn a_drain_that_begins_between_two_flushes_brings_no_old_key() {
 
 #[tokio::test]
 async fn a_node_that_fails_between_two_flushes_flushes_when_its_slots_are_back() {
-    let mut cluster = Cluster::create_with(3, &[PROMPT]).await;
+    let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     fill(&cluster, "k", KEYS, 10).await;
     flush(&cluster.nodes[0], "FLUSHALL").await;
     cluster.nodes[2].kill();
@@ -73,7 +73,7 @@ async fn a_node_that_fails_between_two_flushes_flushes_when_its_slots_are_back()
 
 #[tokio::test]
 async fn a_flush_of_one_node_removes_only_its_keys_and_only_delays_a_move() {
-    let cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let cluster = Cluster::create(3).await;
     fill(&cluster, "k", KEYS, 10).await;
     let before = sizes(&cluster).await;
     flush(&cluster.nodes[0], "FLUSHALL").await;

@@ -2,10 +2,10 @@
 
 use carousel_tests::cluster::admin;
 use carousel_tests::wait::same;
-use carousel_tests::{Cluster, Server, await_admin, eventually};
+use carousel_tests::{Cluster, SHORT_LEASE, Server, await_admin, eventually};
 
 use crate::keyspace::router::{fill, run, run_all, sets};
-use crate::keyspace::{PATIENT, PROMPT, sizes};
+use crate::keyspace::sizes;
 
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 8000;
@@ -45,14 +45,14 @@ async fn assert_fair_shares(cluster: &Cluster) {
 
 #[tokio::test]
 async fn a_cache_takes_every_write_and_keeps_fair_shares_also_after_a_failover() {
-    let mut cluster = Cluster::create_with(3, &[SMALL, LRU, PROMPT]).await;
+    let mut cluster = Cluster::create_with(3, &[SMALL, LRU, SHORT_LEASE]).await;
     fill(&cluster, "a", TOO_MANY, VALUE_BYTES).await;
     assert_full_within_limits(&cluster, 0).await;
     assert_fair_shares(&cluster).await;
 
     cluster.nodes[2].kill();
     eventually("its slots have failed over", async || same(cluster.led().await[2], 0)).await;
-    cluster.await_service().await;
+    cluster.settled().await;
     fill(&cluster, "b", TOO_MANY / 2, VALUE_BYTES).await;
     assert_full_within_limits(&cluster, 0).await;
     assert_fair_shares(&cluster).await;
@@ -61,7 +61,7 @@ async fn a_cache_takes_every_write_and_keeps_fair_shares_also_after_a_failover()
 #[tokio::test]
 async fn the_smallest_copy_decides_whatever_the_weights_and_shards() {
     let nodes = [("0", "2", "1"), ("64mb", "1", "3"), ("16mb", "1", "2")].map(|(limit, weight, shards)| {
-        Server::new(&[("maxmemory", limit), ("weight", weight), ("shards", shards), LRU, PATIENT])
+        Server::new(&[("maxmemory", limit), ("weight", weight), ("shards", shards), LRU])
     });
     let cluster = Cluster::create_from(nodes.into()).await;
     fill(&cluster, "a", TOO_MANY, VALUE_BYTES).await;
@@ -78,7 +78,7 @@ async fn the_smallest_copy_decides_whatever_the_weights_and_shards() {
 
 #[tokio::test]
 async fn without_eviction_writes_are_refused_when_a_replica_is_full() {
-    let nodes = ["0", "0", "16mb"].map(|limit| Server::new(&[("maxmemory", limit), PATIENT]));
+    let nodes = ["0", "0", "16mb"].map(|limit| Server::new(&[("maxmemory", limit)]));
     let cluster = Cluster::create_from(nodes.into()).await;
     let replies = run_all(&cluster, &sets("a", TOO_MANY, VALUE_BYTES)).await;
     let errors: Vec<_> = replies.iter().filter_map(|reply| reply.as_error()).collect();
@@ -87,7 +87,7 @@ async fn without_eviction_writes_are_refused_when_a_replica_is_full() {
     assert_eq!(sizes(&cluster).await.iter().sum::<i64>() as usize, TOO_MANY - errors.len());
     let bytes = data_bytes(&cluster.nodes[2]).await;
     assert!((8 * MIB..18 * MIB).contains(&bytes), "{bytes} bytes");
-    assert_eq!(cluster.nodes[0].info_number("replica_links_at_maxmemory").await, 1);
+    assert_eq!(cluster.nodes[0].info_number("replica_links_at_maxmemory").await, 2, "one for each shard");
 
     let deletes: Vec<_> = (0..TOO_MANY / 4).map(|n| format!("DEL a{n}")).collect();
     assert!(run_all(&cluster, &deletes).await.iter().all(|reply| reply.as_integer() == Some(1)));
@@ -119,19 +119,19 @@ async fn a_stalled_replica_is_dropped_and_resynced_and_takes_no_room_from_keys()
     assert!((1..=8 * MIB).contains(&most), "{most} bytes of buffers");
     assert!((1..=MIB).contains(&primary.info_number("mem_replication_backlog").await));
     assert!(primary.info_number("slow_replica_disconnections").await > 0);
-    cluster.await_whole().await;
+    cluster.settled().await;
     await_admin(primary, &["check", "--deep"]).await;
 }
 
 #[tokio::test]
 async fn a_rebalance_whose_data_fits_evicts_nothing() {
     const KEYS: usize = 1100;
-    let settings = [SMALL, LRU, PATIENT];
+    let settings = [SMALL, LRU];
     let mut cluster = Cluster::create_with(3, &settings).await;
     fill(&cluster, "a", KEYS, VALUE_BYTES).await;
     cluster.add(&settings).await;
     admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
-    cluster.await_rebalanced().await;
+    cluster.settled().await;
     for node in &cluster.nodes {
         assert_eq!(node.info_number("evicted_keys").await, 0);
     }

@@ -7,11 +7,6 @@ mod scan;
 
 use carousel_tests::Cluster;
 
-/// For nodes that must not fail over by accident on a busy machine.
-const PATIENT: (&str, &str) = ("failover-timeout", "5000");
-/// For nodes that are to fail over.
-const PROMPT: (&str, &str) = ("failover-timeout", "1500");
-
 /// The DBSIZE of each running node.
 async fn sizes(cluster: &Cluster) -> Vec<i64> {
     let mut sizes = Vec::new();

@@ -4,9 +4,8 @@ use carousel_protocol::key_slot;
 use carousel_protocol::resp::Reply;
 use carousel_tests::cluster::admin;
 use carousel_tests::wait::same;
-use carousel_tests::{Cluster, Server, eventually};
+use carousel_tests::{Cluster, SHORT_LEASE, Server, eventually};
 
-use crate::keyspace::PROMPT;
 use crate::keyspace::router::{fill, run};
 
 const ITEMS: usize = 2000;
@@ -82,7 +81,7 @@ async fn step_all(scans: &mut [Scan], cluster: &Cluster) {
 
 #[tokio::test]
 async fn a_collection_is_scanned_once_across_copies_a_move_a_failover_and_a_restart() {
-    let mut cluster = Cluster::create_with(3, &[PROMPT]).await;
+    let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     make_collections(&cluster).await;
     let mut scans = Scan::of_collections();
     for node in &cluster.nodes {
@@ -98,7 +97,7 @@ async fn a_collection_is_scanned_once_across_copies_a_move_a_failover_and_a_rest
         }
     }
 
-    cluster.nodes.push(Server::start_new(&[PROMPT, ("shards", "2")]).await);
+    cluster.nodes.push(Server::start_new(&[SHORT_LEASE, ("shards", "3")]).await);
     let (newcomer, slot) = (cluster.nodes[3].address(), key_slot(b"x").to_string());
     admin(&cluster.nodes[0], &["add-node", &newcomer]).await;
     admin(&cluster.nodes[0], &["migrate", "--slots", &slot, "--to", &newcomer, "--wait"]).await;
@@ -138,7 +137,7 @@ async fn a_node_keeps_its_order_over_a_restart_and_begins_a_scan_again_if_it_has
 #[tokio::test]
 async fn clusterscan_returns_every_key_once_across_a_rebalance_and_a_failover() {
     const KEYS: usize = 6000;
-    let mut cluster = Cluster::create_with(3, &[PROMPT]).await;
+    let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     // Half of the keys are in the first slot, so that cursors stand within it.
     fill(&cluster, "k", KEYS / 2, 1).await;
     fill(&cluster, "{06S}", KEYS / 2, 1).await;
@@ -154,9 +153,9 @@ async fn clusterscan_returns_every_key_once_across_a_rebalance_and_a_failover() 
     cluster.nodes[primary].kill();
     scan.step(&cluster).await;
     cluster.nodes[primary].start().await;
-    cluster.await_whole().await;
+    cluster.settled().await;
 
-    cluster.add(&[PROMPT]).await;
+    cluster.add(&[SHORT_LEASE]).await;
     admin(&cluster.nodes[0], &["rebalance"]).await;
     scan.finish(&cluster).await;
     assert_eq!(scan.counts(), (KEYS, KEYS));

@@ -1,6 +1,6 @@
 //! Requests that are refused: one line, a non-zero exit code, and nothing changed.
 
-use carousel_tests::{free_port, keys};
+use carousel_tests::{Server, free_port, keys};
 
 use super::*;
 
@@ -14,7 +14,7 @@ async fn configuration(node: &Server) -> String {
 
 #[tokio::test]
 async fn refused_commands_change_nothing() {
-    let cluster = Cluster::create_with(2, &[PATIENT]).await;
+    let cluster = Cluster::create(2).await;
     let (first, second) = (&cluster.nodes[0], cluster.nodes[1].address());
     run(first, "rebalance --max-bandwidth 9mb").await;
     let before = configuration(first).await;
@@ -69,7 +69,7 @@ async fn a_node_with_a_wrong_secret_is_not_added() {
     let node = |name: &str| {
         let path = files.path().join(name);
         std::fs::write(&path, name.repeat(16)).unwrap();
-        Server::new(&[PATIENT, ("cluster-secret-file", path.to_str().unwrap())])
+        Server::new(&[("cluster-secret-file", path.to_str().unwrap())])
     };
     let cluster = Cluster::create_from(vec![node("right")]).await;
     let (first, mut stranger) = (&cluster.nodes[0], node("wrong"));
@@ -82,7 +82,7 @@ async fn a_node_with_a_wrong_secret_is_not_added() {
 
 #[tokio::test]
 async fn of_two_operators_at_once_one_is_refused() {
-    let cluster = Cluster::create_with(4, &[PATIENT]).await;
+    let cluster = Cluster::create(4).await;
     keys::write(&cluster, 6_000).await;
     let nodes = &cluster.nodes;
     let remove = |asked: usize| {
@@ -104,5 +104,5 @@ async fn of_two_operators_at_once_one_is_refused() {
         refused(asked, &format!("{line} --max-bandwidth unlimited"), "in progress").await;
     }
     assert_eq!(report(asked).await.moves, moves);
-    assert_eq!(member(asked, &nodes[0]).await.weight, 1);
+    assert_eq!(member(asked, &nodes[0]).await.weight, 2);
 }

@@ -1,6 +1,6 @@
 //! Each command on a healthy cluster.
 
-use carousel_tests::{Generator, keys};
+use carousel_tests::{Generator, await_admin, keys};
 
 use super::*;
 
@@ -8,7 +8,7 @@ const KEYS: u32 = 2_000;
 
 #[tokio::test]
 async fn shares_follow_new_nodes_weights_and_migrations() {
-    let mut cluster = Cluster::create_with(1, &[PATIENT]).await;
+    let mut cluster = Cluster::create(1).await;
     keys::write(&cluster, KEYS).await;
     let new = start_next(&mut cluster).await;
     let first = &cluster.nodes[0];
@@ -21,11 +21,11 @@ async fn shares_follow_new_nodes_weights_and_migrations() {
     let done = json(first, &format!("add-node {new} --rebalance --wait --max-bandwidth 1gb")).await;
     assert_eq!(done["moved"]["slots"], 16_384, "{done}");
     assert_eq!(cluster.led().await, [8_192; 2]);
-    assert!(healthy_status(first).await.contains("1.0 GiB/s per sending node"), "the limit stays");
+    assert!(await_admin(first, &["status"]).await.contains("1.0 GiB/s per sending node"), "the limit stays");
 
-    assert!(run(first, &format!("set-weight {new} 3 --dry-run")).await.contains("12,288"));
-    assert_eq!(member(first, &cluster.nodes[1]).await.weight, 1);
-    run(first, &format!("set-weight {new} 3 --wait --max-bandwidth unlimited")).await;
+    assert!(run(first, &format!("set-weight {new} 6 --dry-run")).await.contains("12,288"));
+    assert_eq!(member(first, &cluster.nodes[1]).await.weight, 2);
+    run(first, &format!("set-weight {new} 6 --wait --max-bandwidth unlimited")).await;
     assert_eq!(cluster.led().await, [4_096, 12_288]);
     assert_eq!(report(first).await.moves.max_bandwidth, 0);
     let drawn = run(first, "ring").await;
@@ -50,7 +50,7 @@ async fn shares_follow_new_nodes_weights_and_migrations() {
 #[tokio::test]
 #[ignore = "long: many moves"]
 async fn a_cluster_shrinks_to_one_node_through_the_nodes_that_leave() {
-    let mut cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let mut cluster = Cluster::create(3).await;
     keys::write(&cluster, KEYS).await;
     for (left, insist) in [(2, ""), (1, "--allow-fewer-copies")] {
         let leader = cluster.config_leader().await;
@@ -58,7 +58,7 @@ async fn a_cluster_shrinks_to_one_node_through_the_nodes_that_leave() {
         let out = run(leaver, &format!("remove-node {address} {insist} --wait")).await;
         assert!(out.ends_with(&format!("{address} has been removed and can be stopped\n")), "{out}");
         cluster.nodes.remove(leader).kill();
-        cluster.await_whole().await;
+        cluster.settled().await;
         assert_eq!(cluster.status().await.nodes.len(), left);
         keys::assert_right(&cluster, KEYS).await;
         assert_clean(&cluster.nodes[0]).await;
@@ -71,19 +71,19 @@ async fn a_cluster_shrinks_to_one_node_through_the_nodes_that_leave() {
 #[tokio::test]
 #[ignore = "long: many moves"]
 async fn a_removal_shows_in_the_status_and_can_be_cancelled() {
-    let mut cluster = Cluster::create_with(4, &[PATIENT]).await;
+    let mut cluster = Cluster::create(4).await;
     keys::write(&cluster, 3 * KEYS).await;
     let (first, leaver) = (&cluster.nodes[0], cluster.nodes[3].address());
     assert!(run(first, "rebalance --cancel").await.contains("nothing to do"));
     let waiting = spawn_crawl(first, &format!("remove-node {leaver}")).await;
     eventually("it is leaving", async || same(report(first).await.moves.leaving.len(), 1)).await;
-    assert!(healthy_status(first).await.contains(&format!("LEAVING {leaver}")));
+    assert!(await_admin(first, &["status"]).await.contains(&format!("LEAVING {leaver}")));
     run(first, "check --deep").await;
 
     assert!(json(first, "rebalance --cancel").await["plan"].is_u64());
     let waited = waiting.await.unwrap();
     assert!(waited.fault().contains("an operator cancelled it"), "{waited:?}");
-    let status = healthy_status(first).await;
+    let status = await_admin(first, &["status"]).await;
     assert!(
         status.contains("STOPPED") && status.contains(&leaver) && !status.contains("LEAVING"),
         "{status}"
@@ -92,7 +92,7 @@ async fn a_removal_shows_in_the_status_and_can_be_cancelled() {
     let load = Generator::start(&leaver, "--fill --keys 1000 --rate 200 --read-from replica").await;
     run(first, &format!("remove-node {leaver} --wait --max-bandwidth unlimited")).await;
     let load = load.assert_errors(0, "removing the node that the load was given").await;
-    assert!(!healthy_status(first).await.contains("STOPPED"));
+    assert!(!await_admin(first, &["status"]).await.contains("STOPPED"));
     retire(&mut cluster, 3).await;
     load.assert_errors(0, "stopping the removed node").await.stop(0).await;
     keys::assert_right(&cluster, 3 * KEYS).await;

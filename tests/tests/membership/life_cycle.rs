@@ -13,7 +13,7 @@ async fn one_node_grows_to_five_shrinks_heals_and_moves_to_new_addresses() {
     // The load finds the cluster through this socket when all addresses have changed, as it would through a host name.
     let files = tempfile::tempdir().unwrap();
     let socket = files.path().join("first.sock").display().to_string();
-    let mut cluster = Cluster { nodes: vec![Server::start_new(&[PATIENT, ("unixsocket", &socket)]).await] };
+    let mut cluster = Cluster { nodes: vec![Server::start_new(&[("unixsocket", &socket)]).await] };
     keys::write(&cluster, KEYS).await;
     collections::write(&cluster).await;
     let mut load = Generator::start(&socket, &format!("{LOAD_KEYS} --fill --rate 300 --mix 2:1")).await;
@@ -37,7 +37,7 @@ async fn one_node_grows_to_five_shrinks_heals_and_moves_to_new_addresses() {
     let mut dead = cluster.nodes.remove(1);
     dead.kill();
     await_down(&cluster.nodes[0], &dead).await;
-    cluster.await_service().await;
+    cluster.settled().await;
     let errors = load.errors().await;
     let new = start_next(&mut cluster).await;
     run(&cluster.nodes[0], &format!("add-node {new} --replace {} --wait", dead.address())).await;
@@ -51,8 +51,7 @@ async fn one_node_grows_to_five_shrinks_heals_and_moves_to_new_addresses() {
     let seed = cluster.nodes[0].address();
     cluster.nodes.iter_mut().for_each(|node| node.set("join", &seed));
     cluster.start_all().await;
-    cluster.await_whole().await;
-    cluster.await_service().await;
+    cluster.settled().await;
     let addresses: Vec<_> = cluster.status().await.nodes.into_iter().map(|node| node.address).collect();
     assert_eq!(addresses, cluster.nodes.iter().map(Server::address).collect::<Vec<_>>());
     let errors = load.errors().await;

@@ -1,6 +1,6 @@
 //! Nodes that are gone for good: forced removal, replacement, automatic repair, and the loss of most voters.
 
-use carousel_tests::{keys, until};
+use carousel_tests::{SHORT_LEASE, keys, until};
 
 use super::*;
 
@@ -8,7 +8,7 @@ const KEYS: u32 = 2_000;
 
 #[tokio::test]
 async fn a_dead_node_is_removed_only_by_force_and_its_copies_are_rebuilt() {
-    let mut cluster = Cluster::create_with(4, &[PATIENT]).await;
+    let mut cluster = Cluster::create_with(4, &[SHORT_LEASE]).await;
     keys::write(&cluster, KEYS).await;
     let mut dead = cluster.nodes.remove(3);
     dead.kill();
@@ -24,7 +24,7 @@ async fn a_dead_node_is_removed_only_by_force_and_its_copies_are_rebuilt() {
 
 #[tokio::test]
 async fn a_node_that_lost_its_disk_replaces_its_former_self() {
-    let mut cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     keys::write(&cluster, KEYS).await;
     let old = member(&cluster.nodes[0], &cluster.nodes[2]).await;
     cluster.nodes[2].kill();
@@ -44,7 +44,7 @@ async fn a_node_that_lost_its_disk_replaces_its_former_self() {
 
 #[tokio::test]
 async fn copies_of_a_node_that_stays_dead_are_rebuilt_without_an_operator() {
-    let mut cluster = Cluster::create_with(4, &[PATIENT, ("replica-repair-delay", "2")]).await;
+    let mut cluster = Cluster::create_with(4, &[SHORT_LEASE, ("replica-repair-delay", "2")]).await;
     keys::write(&cluster, KEYS).await;
     cluster.nodes[3].kill();
     eventually("the others hold three copies of every slot", async || {
@@ -59,8 +59,7 @@ async fn copies_of_a_node_that_stays_dead_are_rebuilt_without_an_operator() {
 
     // It is still a member, and gets its share back when it returns.
     cluster.nodes[3].start().await;
-    cluster.await_whole().await;
-    cluster.await_rebalanced().await;
+    cluster.settled().await;
     run(&cluster.nodes[0], "rebalance --wait").await;
     assert_eq!(cluster.led().await, [4_096; 4]);
     keys::assert_right(&cluster, KEYS).await;
@@ -69,7 +68,7 @@ async fn copies_of_a_node_that_stays_dead_are_rebuilt_without_an_operator() {
 
 #[tokio::test]
 async fn the_last_of_three_nodes_recovers_the_cluster() {
-    let mut cluster = Cluster::create_with(3, &[PATIENT]).await;
+    let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     run(&cluster.nodes[0], "quorum --write-quorum 3 --wait").await;
     keys::write(&cluster, KEYS).await;
     let mut lost = cluster.nodes.split_off(1);
@@ -87,7 +86,7 @@ async fn the_last_of_three_nodes_recovers_the_cluster() {
     for node in &lost {
         run(last, &format!("remove-node {} --force --allow-fewer-copies --wait", node.address())).await;
     }
-    cluster.await_whole().await;
+    cluster.settled().await;
     keys::assert_right(&cluster, KEYS).await;
     keys::write(&cluster, KEYS).await;
 }

@@ -13,15 +13,12 @@ use carousel_tests::{Cluster, Server, bulk, eventually};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
-/// Long enough that a busy machine causes no failover.
-const PATIENT: (&str, &str) = ("failover-timeout", "3000");
-
 /// Bytes per second at which a move of a few thousand keys takes minutes.
 const CRAWL: u64 = 1_000;
 
 /// Starts a node that is no member yet. Returns its address.
 async fn start_next(cluster: &mut Cluster) -> String {
-    cluster.nodes.push(Server::start_new(&[PATIENT]).await);
+    cluster.nodes.push(Server::start_new(&[]).await);
     cluster.nodes[cluster.nodes.len() - 1].address()
 }
 
@@ -63,15 +60,6 @@ async fn spawn_crawl(node: &Server, line: &str) -> JoinHandle<Said> {
     })
     .await;
     waiting
-}
-
-/// The output of `status` once it succeeds. After a hand-over, the former primary may be catching up for a moment.
-async fn healthy_status(node: &Server) -> String {
-    eventually("the cluster is healthy", async || {
-        let said = attempt(node, "status").await;
-        if said.code == 0 { Ok(said.out) } else { Err(format!("{said:?}")) }
-    })
-    .await
 }
 
 async fn report(node: &Server) -> StatusReport {

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Instant;
 
 use carousel_protocol::key_slot;
-use carousel_tests::Generator;
+use carousel_tests::{Generator, await_admin};
 use redis::AsyncCommands as _;
 
 use super::*;
@@ -15,8 +15,8 @@ const HASH: &str = "big";
 
 /// A node with all slots, and a member without any.
 async fn source_and_target() -> Cluster {
-    let mut cluster = Cluster::create_with(1, &[PATIENT]).await;
-    cluster.add(&[PATIENT]).await;
+    let mut cluster = Cluster::create(1).await;
+    cluster.add(&[]).await;
     cluster
 }
 
@@ -98,7 +98,7 @@ async fn a_cancelled_move_leaves_no_copy_on_the_target() {
     assert!(waiting.await.unwrap().fault().contains("cancelled"));
     eventually("the part is dropped", async || same(holds(target).await / (2 * MB), 0)).await;
     cluster.nodes[1].crash_and_restart().await;
-    cluster.await_whole().await;
+    cluster.settled().await;
     let (source, target) = (&cluster.nodes[0], &cluster.nodes[1]);
     assert!(
         target.info_number("used_memory_dataset").await < no_data + MB,
@@ -134,7 +134,7 @@ async fn a_move_that_does_not_fit_is_refused_or_stops_and_evicts_nothing() {
     run(target, "cli CAROUSEL BANDWIDTH 0").await;
     let waited = waiting.await.unwrap();
     assert!(waited.fault().contains("memory") && waited.fault().contains(&target.address()), "{waited:?}");
-    assert!(healthy_status(source).await.contains("STOPPED"));
+    assert!(await_admin(source, &["status"]).await.contains("STOPPED"));
     run(source, &format!("{strings} --verify")).await;
     assert_eq!(target.info_number("evicted_keys").await, 0);
 

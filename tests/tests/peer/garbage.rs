@@ -1,12 +1,12 @@
 //! Bytes on the peer port that are not those of a node.
 
-use carousel_tests::Raw;
+use carousel_tests::{Raw, Server};
 
-use super::{lines_with, node};
+use super::lines_with;
 
 #[tokio::test]
 async fn garbage_is_refused_and_logged_once() {
-    let mut node = node();
+    let mut node = Server::new(&[]);
     node.start().await;
     let port = node.info("carousel_peer_port").await.parse().unwrap();
     drop(Raw::connect(port).await.unwrap());

@@ -7,11 +7,6 @@ mod tls;
 
 use carousel_tests::Server;
 
-/// A node that is not started yet. Its lease is long, because no test here is about fast failover.
-fn node() -> Server {
-    Server::new(&[("failover-timeout", "2000")])
-}
-
 /// How many lines of the node's log contain `text`.
 fn lines_with(node: &Server, text: &str) -> usize {
     node.log().lines().filter(|line| line.contains(text)).count()

@@ -4,9 +4,7 @@ use carousel_protocol::admin::ConfigRecovered;
 use carousel_protocol::resp::Reply;
 use carousel_tests::cluster::status_at;
 use carousel_tests::wait::same;
-use carousel_tests::{Cluster, Server, await_admin, bulk, eventually, keys};
-
-use super::node;
+use carousel_tests::{Cluster, SHORT_LEASE, Server, await_admin, bulk, eventually, keys};
 
 const RECOVER: &str = "CAROUSEL RECOVERCONFIG ACCEPT-DATA-LOSS";
 const KEYS: u32 = 300;
@@ -25,7 +23,7 @@ async fn recover(node: &Server, command: &str) -> ConfigRecovered {
 
 /// Three nodes, each of which has all keys.
 async fn filled_cluster() -> Cluster {
-    let cluster = Cluster::create_from((0..3).map(|_| node()).collect()).await;
+    let cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     keys::write(&cluster, KEYS).await;
     await_admin(&cluster.nodes[0], &["check", "--deep"]).await;
     cluster
@@ -56,7 +54,7 @@ async fn one_survivor_of_three_serves_again_and_removes_the_others() {
         call(survivor, &remove).await.unwrap();
     }
     eventually("one member is left", async || same(status_at(survivor).await.nodes.len(), 1)).await;
-    cluster.await_service().await;
+    cluster.settled().await;
     keys::assert_right(&cluster, KEYS).await;
 
     for node in &mut lost {
@@ -69,7 +67,7 @@ async fn one_survivor_of_three_serves_again_and_removes_the_others() {
     assert!(refused.contains("removed"), "{refused}");
     keys::write(&cluster, 2 * KEYS).await;
     cluster.nodes[0].crash_and_restart().await;
-    cluster.await_whole().await;
+    cluster.settled().await;
     keys::assert_right(&cluster, 2 * KEYS).await;
 }
 
@@ -81,7 +79,7 @@ async fn voters_that_return_after_a_recovery_join_the_new_group() {
     for node in &mut cluster.nodes[..2] {
         node.start().await;
     }
-    cluster.await_whole().await;
+    cluster.settled().await;
     eventually("all vote again", async || {
         same(cluster.status().await.nodes.iter().filter(|node| node.voter).count(), 3)
     })
@@ -95,6 +93,6 @@ async fn voters_that_return_after_a_recovery_join_the_new_group() {
         })
         .await;
     }
-    cluster.await_service().await;
+    cluster.settled().await;
     keys::assert_right(&cluster, KEYS).await;
 }

@@ -5,7 +5,7 @@ use carousel_tests::wait::same;
 use carousel_tests::{Cluster, Load, Server, eventually, keys};
 use tempfile::NamedTempFile;
 
-use super::{lines_with, node};
+use super::lines_with;
 
 fn secret_file(content: &str) -> NamedTempFile {
     let file = NamedTempFile::new().unwrap();
@@ -21,12 +21,12 @@ fn use_secret(node: &mut Server, file: &NamedTempFile) {
 #[ignore = "long: rolling restarts"]
 async fn a_secret_is_introduced_by_a_rolling_restart_and_then_required() {
     let secret = secret_file("correct horse\n");
-    let mut cluster = Cluster::create_from((0..3).map(|_| node()).collect()).await;
+    let mut cluster = Cluster::create(3).await;
     let load = Load::start(&cluster, 2).await;
     for index in 0..3 {
         use_secret(&mut cluster.nodes[index], &secret);
         cluster.nodes[index].restart().await;
-        cluster.await_whole().await;
+        cluster.settled().await;
         load.await_progress().await;
     }
     for node in &cluster.nodes {
@@ -48,19 +48,19 @@ async fn a_secret_is_introduced_by_a_rolling_restart_and_then_required() {
     .await;
     use_secret(&mut cluster.nodes[2], &secret);
     cluster.nodes[2].crash_and_restart().await;
-    cluster.await_whole().await;
+    cluster.settled().await;
 }
 
 #[tokio::test]
 async fn a_node_with_another_secret_or_none_cannot_be_added() {
     let (right, wrong, without_newline) =
         (secret_file("right\n"), secret_file("wrong\n"), secret_file("right"));
-    let mut first = node();
+    let mut first = Server::new(&[]);
     use_secret(&mut first, &right);
     let mut cluster = Cluster::create_from(vec![first]).await;
     keys::write(&cluster, 100).await;
 
-    let mut new = node();
+    let mut new = Server::new(&[]);
     new.start().await;
     let said = try_admin(&cluster.nodes[0], &["add-node", &new.address()]).await;
     assert!(said.fault().contains("has no cluster secret"), "{said:?}");

@@ -3,7 +3,7 @@
 use std::fs::DirEntry;
 
 use carousel_tests::wait::same;
-use carousel_tests::{Cluster, Server, eventually, free_port, within};
+use carousel_tests::{Cluster, SHORT_LEASE, Server, eventually, free_port, within};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -274,9 +274,8 @@ async fn a_node_that_waits_to_join_is_healthy_but_not_ready() {
 
 #[tokio::test]
 async fn a_failover_shows_in_the_metrics_and_the_overview() {
-    let (nodes, ports): (Vec<_>, Vec<_>) = (0..3).map(|_| node(&[])).unzip();
+    let (nodes, ports): (Vec<_>, Vec<_>) = (0..3).map(|_| node(&[SHORT_LEASE])).unzip();
     let mut cluster = Cluster::create_from(nodes).await;
-    cluster.await_whole().await;
     let (http, lost) = (ports[0], ports[2]);
     http.await_metric("carousel_slots_down", 0.0).await;
     // The node refuses writes while a stall has cost it its lease.

@@ -26,7 +26,7 @@ async fn one_command_prints_its_reply_and_fails_where_that_is_an_error() {
         (&["GET", "k"], 0, "-1\n"),
         (&["--no-raw", "GET", "k"], 0, "\"-1\"\n"),
         (&["--no-raw", "GET", "nosuch"], 0, "(nil)\n"),
-        (&["--resp3", "--no-raw", "CONFIG", "GET", "shards"], 0, "1# \"shards\" => \"1\"\n"),
+        (&["--resp3", "--no-raw", "CONFIG", "GET", "shards"], 0, "1# \"shards\" => \"2\"\n"),
         (&["--no-raw", "INCR", "k", "2"], 1, "(error) ERR wrong number of arguments for 'incr' command\n"),
         (&["INCR", "k", "2"], 1, "ERR wrong number of arguments for 'incr' command\n\n"),
     ] {

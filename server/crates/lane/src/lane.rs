@@ -134,7 +134,7 @@ mod tests {
 
     /// The dialler's lane and the listener's.
     fn connected() -> [Lane; 2] {
-        let listener = (20_000..21_000).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
+        let listener = (10_000..11_000).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
         let dialled = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         [(Side::Dialler, dialled), (Side::Listener, listener.accept().unwrap().0)].map(|(side, socket)| {
             let origin = Origin {

@@ -71,7 +71,8 @@ fn report(seed: u64, violation: &str) -> String {
 #[test]
 fn no_fault_of_the_disk_loses_what_was_promised() {
     let count = setting("CAROUSEL_NODE_SEEDS").unwrap_or(60);
-    let failed: Vec<_> = (1..=count)
+    let first = setting("CAROUSEL_SIM_FIRST").unwrap_or(1);
+    let failed: Vec<_> = (first..first + count)
         .filter_map(|seed| run(seed, Plant::Nothing, false).err().map(|why| report(seed, &why)))
         .collect();
     assert!(failed.is_empty(), "{} of {count} seeds failed\n{}", failed.len(), failed.join("\n"));

@@ -7,7 +7,7 @@ use carousel_client::coordination::{
     Group, Mutex, Put, RwLock, Scope, Session, SessionOptions, SessionState, Update, Watcher,
 };
 use carousel_protocol::key_slot;
-use carousel_tests::{Cluster, await_admin, eventually, within};
+use carousel_tests::{Cluster, SHORT_LEASE, await_admin, eventually, within};
 use futures::future::join_all;
 
 use super::{await_queued_writer, connect, holders, lone_node, seconds};
@@ -27,8 +27,7 @@ async fn primary_of(cluster: &Cluster, key: &str) -> usize {
 
 #[tokio::test]
 async fn a_session_with_its_lock_waiter_and_watch_survives_a_move_a_rebalance_and_a_failover() {
-    let cluster = &mut Cluster::create(3).await;
-    cluster.await_whole().await;
+    let cluster = &mut Cluster::create_with(3, &[SHORT_LEASE]).await;
     let client = connect(&cluster.nodes[0]).await;
     let (session, waiter_session) = (Session::new(&client), Session::new(&client));
     let reader = RwLock::new(&session, "{s}lock").read().await.unwrap();
@@ -60,7 +59,7 @@ async fn a_session_with_its_lock_waiter_and_watch_survives_a_move_a_rebalance_an
     check("after the move").await;
     await_admin(&cluster.nodes[0], &["rebalance", "--wait"]).await;
     check("after the rebalance").await;
-    cluster.await_whole().await;
+    cluster.settled().await;
     let victim = primary_of(cluster, "{s}").await;
     cluster.nodes[victim].kill();
     check("after the failover").await;
@@ -84,8 +83,7 @@ async fn outlast_ttl(client: &ClusterClient, key: &str) {
 
 #[tokio::test]
 async fn an_exactly_once_counter_is_exact_through_a_kill_of_its_primary() {
-    let mut cluster = Cluster::create(3).await;
-    cluster.await_whole().await;
+    let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     let client = connect(&cluster.nodes[0]).await.with_exactly_once();
     let victim = primary_of(&cluster, "counter").await;
     let (done, is_stopped) = (Cell::new(0), Cell::new(false));

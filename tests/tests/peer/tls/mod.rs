@@ -22,7 +22,7 @@ struct TlsNode {
 impl TlsNode {
     /// Not started yet. It has a plain port too.
     fn new(ca: &Authority, settings: &[(&str, &str)]) -> Self {
-        let (mut server, tls_port, files) = (super::node(), free_port(), ca.issue());
+        let (mut server, tls_port, files) = (Server::new(&[]), free_port(), ca.issue());
         server.set("tls-port", &tls_port.to_string());
         server.set("tls-cert-file", &files.cert);
         server.set("tls-key-file", &files.key);

@@ -43,7 +43,7 @@ impl Place {
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let place = PLACES.fetch_add(1, Ordering::Relaxed);
         let host = Ipv4Addr::new(127, high | 1, low, (place % 250 + 1) as u8);
-        let address = SocketAddr::from((host, 16_379 + place / 250));
+        let address = SocketAddr::from((host, 10_379 + place / 250));
         let dir = tempfile::tempdir().unwrap();
         Self {
             id: NodeId([n; 20]),

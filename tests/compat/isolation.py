@@ -1,0 +1,59 @@
+"""A pytest plugin that gives each test its seed and runtime, shows its nodes' logs, and cleans up after each file."""
+
+import random
+import resource
+
+import pytest
+
+import harness
+
+OPEN_FILES_NEEDED, OPEN_FILES_WANTED = 4_096, 65_536
+
+
+def pytest_configure():
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard < OPEN_FILES_NEEDED:
+        raise pytest.UsageError(
+            f"the limit on open files is {hard}, and these tests need {OPEN_FILES_NEEDED}: raise it with `ulimit -n`"
+        )
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, OPEN_FILES_WANTED)), hard))
+
+
+def pytest_report_header():
+    return f"CAROUSEL_TEST_SEED={harness.SEED}"
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    harness.test_name = item.nodeid
+    harness.ENDED_LOGS.clear()
+    random.seed(f"{harness.SEED} {item.nodeid}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(fixturedef, request):
+    """The runtime of shared nodes must not depend on which test asks for them first."""
+    test_name = harness.test_name
+    if fixturedef.scope != "function":
+        harness.test_name = f"{request.node.nodeid} {fixturedef.argname} {request.param_index}"
+    try:
+        return (yield)
+    finally:
+        harness.test_name = test_name
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    report = yield
+    if report.failed:
+        logs = harness.ENDED_LOGS | {process.name: process.log_tail() for process in harness.RUNNING}
+        report.sections += [(f"end of the log of {name}", log) for name, log in logs.items()]
+    return report
+
+
+@pytest.fixture(scope="module", autouse=True)
+def release_ports():
+    yield
+    for process in list(harness.RUNNING):
+        process.kill()
+    harness.PORT_BLOCKS.release()

@@ -1,51 +1,6 @@
 # Shared by the scripts in this directory. Source it from the repository root.
 
 target_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-timings=()
-
-# part NAME COMMAND...: runs the command under a heading and records its time.
-part() {
-    local name=$1 started=$SECONDS
-    shift
-    printf '\n== %s\n' "$name"
-    "$@"
-    timings+=("$name: $((SECONDS - started)) s")
-    printf '== %s\n' "${timings[-1]}"
-}
-
-# together FIRST SECOND: runs two functions at the same time, and fails if either does. The output of the second comes last.
-together() {
-    local logs statuses
-    logs=$(mktemp -d)
-    # Unlike a background job, both sides of a pipeline get an interrupt from the terminal. Nothing flows through this one.
-    set +e
-    lane "$2" "$logs/second" >"$logs/output" 2>&1 | lane "$1" "$logs/first"
-    statuses=${PIPESTATUS[*]}
-    set -e
-    cat "$logs/output"
-    [ "$statuses" != "0 0" ] || mapfile -t -O "${#timings[@]}" timings < <(cat "$logs/first" "$logs/second")
-    rm -rf "$logs"
-    case $statuses in
-        "0 0") return 0 ;;
-        "0 "*) echo "failed: a part of $1; its output is above that of $2" >&2 ;;
-        *) echo "failed: a part of $2" >&2 ;;
-    esac
-    return 1
-}
-
-# lane FUNCTION FILE: runs the function, and writes the times of its parts to the file.
-lane() {
-    set -e
-    timings=()
-    "$1"
-    printf '%s\n' "${timings[@]}" >"$2"
-}
-
-summary() {
-    printf '\n'
-    printf '%s\n' "${timings[@]}"
-    printf 'all passed in %d min %d s\n' $((SECONDS / 60)) $((SECONDS % 60))
-}
 
 apt_install() {
     local root=()

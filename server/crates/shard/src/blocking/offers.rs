@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use carousel_commands::{EffectSink, KeyPlace, Now, Tables, awaited_keys, is_flush, is_move};
+use carousel_commands::{Awaited, EffectSink, KeyPlace, Now, Tables, awaited_keys, is_flush, is_move};
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, NodeId};
-use carousel_store::Value;
+use carousel_store::{Type, Value};
 
-use super::{Blocked, Served, Waiter};
+use super::{Blocked, Served, Waiter, Wanted};
 use crate::command::OwnedCommand;
 use crate::turn::Turn;
 
@@ -108,7 +108,10 @@ impl Blocked {
         }
         if is_pop(spec) {
             return places_of(spec, argv, database)
-                .flat_map(|place| self.offers_in(&place, waiter))
+                .flat_map(|place| {
+                    let ahead = self.ahead_in(&place, popped_type(spec), waiter);
+                    ahead.filter(|other| self.has_offer(*other)).take(self.offers.len())
+                })
                 .collect();
         }
         let is_used =
@@ -136,12 +139,14 @@ impl Blocked {
         if !self.has_offers() || database.home().is_none() || !is_pop(spec) {
             return false;
         }
-        let mut keys =
-            places_of(spec, argv, database).map(|place| (element_count(tables, now.unix_ms, &place), place));
-        let Some((elements, place)) = keys.find(|(elements, _)| *elements > 0) else { return false };
-        (self.offers_in(&place, waiter).next().is_some() || self.held_back.contains(&place))
-            && (self.ahead_in(&place, waiter).any(|other| !self.met_backlog.contains(&other))
-                || !self.has_spare(elements, &place, waiter))
+        let kind = popped_type(spec);
+        let first = places_of(spec, argv, database)
+            .find_map(|place| Some((contents(tables, now.unix_ms, &place)?, place)));
+        let Some(((found, elements), place)) = first else { return false };
+        let ahead = || self.ahead_in(&place, kind, waiter);
+        found == kind
+            && (self.held_back.contains(&place) || ahead().any(|other| self.has_offer(other)))
+            && (ahead().any(|other| !self.met_backlog.contains(&other)) || !has_spare(elements, ahead()))
     }
 
     /// Records whether a client that blocks, or blocks again, does so although a key has an element for it.
@@ -151,7 +156,10 @@ impl Blocked {
             return;
         }
         let mut places = self.places_of(waiter);
-        places.retain(|place| self.has_spare(element_count(tables, 0, place), place, Some(*connection)));
+        places.retain(|place| {
+            let ahead = self.ahead_in(place, popped_type(request.spec), Some(*connection));
+            has_spare(element_count(tables, 0, place), ahead)
+        });
         if places.is_empty() {
             self.met_backlog.remove(connection);
         } else if !self.waiters.contains_key(connection) {
@@ -167,30 +175,46 @@ impl Blocked {
         self.held_back.insert(place.clone());
     }
 
-    /// Whether a key has more elements than there are waiters before this one.
-    fn has_spare(&self, elements: usize, place: &KeyPlace, waiter: Option<u64>) -> bool {
-        self.ahead_in(place, waiter).take(elements).count() < elements
-    }
-
-    /// The waiters before this one in a key's queue.
-    fn ahead_in<'a>(&'a self, place: &KeyPlace, waiter: Option<u64>) -> impl Iterator<Item = u64> + use<'a> {
-        let queue = self.queues.get(place).into_iter().flatten().map(|(other, _)| *other);
-        queue.take_while(move |other| Some(*other) != waiter)
-    }
-
-    /// The waiters before this one in a key's queue that have offers.
-    fn offers_in<'a>(&'a self, place: &KeyPlace, waiter: Option<u64>) -> impl Iterator<Item = u64> + use<'a> {
-        self.ahead_in(place, waiter).filter(|other| self.has_offer(*other)).take(self.offers.len())
+    /// The waiters before this one in a key's queue that pop from this type. The others do not compete with it.
+    fn ahead_in<'a>(
+        &'a self,
+        place: &KeyPlace,
+        kind: Type,
+        waiter: Option<u64>,
+    ) -> impl Iterator<Item = u64> + use<'a> {
+        let queue = self.queues.get(place).into_iter().flatten();
+        queue
+            .take_while(move |(other, _)| Some(*other) != waiter)
+            .filter(move |(_, wanted)| matches!(wanted, Wanted::Elements(Awaited::Value(of)) if *of == kind))
+            .map(|(other, _)| *other)
     }
 }
 
-/// The length of a list or sorted set.
-pub(crate) fn element_count(tables: &Tables, now_ms: u64, (slot, database, key): &KeyPlace) -> usize {
-    match tables.peek(tables.key_at(*slot, *database, key), key, now_ms).map(|entry| entry.value()) {
-        Some(Value::List(list)) => list.len(),
-        Some(Value::SortedSet(set)) => set.len(),
-        _ => 0,
+/// The type that a [pop](is_pop) takes from.
+fn popped_type(spec: &CommandSpec) -> Type {
+    match spec.id {
+        CommandId::BZPopMin | CommandId::BZPopMax | CommandId::BZMPop => Type::SortedSet,
+        _ => Type::List,
     }
+}
+
+/// Whether there are more elements than waiters.
+fn has_spare(elements: usize, waiters: impl Iterator<Item = u64>) -> bool {
+    waiters.take(elements).count() < elements
+}
+
+/// A key's type, and its length if it is a list or sorted set.
+fn contents(tables: &Tables, now_ms: u64, (slot, database, key): &KeyPlace) -> Option<(Type, usize)> {
+    Some(match tables.peek(tables.key_at(*slot, *database, key), key, now_ms)?.value() {
+        Value::List(list) => (Type::List, list.len()),
+        Value::SortedSet(set) => (Type::SortedSet, set.len()),
+        other => (other.type_of(), 0),
+    })
+}
+
+/// The length of a list or sorted set.
+pub(crate) fn element_count(tables: &Tables, now_ms: u64, place: &KeyPlace) -> usize {
+    contents(tables, now_ms, place).map_or(0, |(_, elements)| elements)
 }
 
 #[cfg(test)]
@@ -266,6 +290,18 @@ mod tests {
         assert!(!overtakes(&shard, "BLPOP q 0", None));
         run(&mut shard, "LPOP q");
         assert!(overtakes(&shard, "BLPOP q 0", None));
+    }
+
+    #[test]
+    fn a_pop_of_another_type_neither_waits_nor_holds_anyone_up() {
+        let mut shard = lone_shard();
+        shard.blocking().block(unsharded_waiter(1, "BZPOPMIN q 0"));
+        shard.blocking().await_ready(unsharded_waiter(2, "BLPOP q 0"), None);
+        run(&mut shard, "RPUSH q a b c");
+        shard.blocking().await_ready(unsharded_waiter(3, "BLPOP q 0"), None);
+        assert_eq!(woken(&mut shard), [2, 3]);
+        assert!(!overtakes(&shard, "BLPOP q 0", Some(2)));
+        assert!(!overtakes(&shard, "BZPOPMIN q 0", None), "it gets WRONGTYPE");
     }
 
     #[test]

@@ -286,6 +286,8 @@ impl Coordinator {
         let holds = matches!(self.phase, Phase::Begin | Phase::Prepare);
         let (silence, mut refusal, mut conflict) = (round.silence(), None, None);
         self.touched.extend(round.uncertain.iter().filter(|_| holds));
+        // It counts for one attempt, because the standby may be promoted.
+        let has_read_standby = std::mem::take(&mut self.reads_standby);
         for (slot, answer) in round.answers {
             match answer {
                 Answer::Vote(vote) => {
@@ -318,7 +320,7 @@ impl Coordinator {
                 self.end(now, Outcome::Failed);
             }
             // One step has read at one moment.
-            (Phase::Read, _) if self.votes.len() > 1 && !self.reads_standby => {
+            (Phase::Read, _) if self.votes.len() > 1 && !has_read_standby => {
                 let validate = |((slot, share), &Vote { token, .. }): ((&SlotId, &mut Share), &Vote)| {
                     match std::mem::take(&mut share.slots) {
                         slots if slots.is_empty() => (*slot, Action::Validate(token)),

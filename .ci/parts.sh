@@ -1,9 +1,8 @@
 # Runs checks as named parts, goes on after a failure, and sums them up. Source it from the repository root.
 . .ci/common.sh
 
-reports=$target_dir/reports/$(basename "$0")
-rm -rf "$reports"
-mkdir -p "$reports"
+mkdir -p "$target_dir/reports"
+reports=$(mktemp -d "$target_dir/reports/$(basename "$0")-XXXX")
 # A test waits for much of its time, so one per core would leave cores idle.
 tests_at_once=${CAROUSEL_TEST_JOBS:-$(($(nproc) < 10 ? $(nproc) + 2 : 12))}
 
@@ -32,8 +31,12 @@ require() {
 # together FIRST SECOND: runs two functions of parts at the same time. The output of the second comes last.
 together() {
     # Unlike a background job, both sides of a pipeline get an interrupt from the terminal. Nothing flows through this one.
-    "$2" >"$reports/output" 2>&1 | "$1"
+    set +e
+    (set -e; "$2") >"$reports/output" 2>&1 | (set -e; "$1")
+    local status=$?
+    set -e
     cat "$reports/output"
+    return "$status"
 }
 
 # Fails if a part has failed.

@@ -1,4 +1,4 @@
-"""A pytest plugin that records each test's processor time, with that of its nodes, as the JUnit property `cpu`."""
+"""A pytest plugin that starts the slowest files first, and records each test's processor time in the JUnit report."""
 
 import os
 from contextlib import suppress
@@ -7,6 +7,26 @@ from pathlib import Path
 import pytest
 
 import harness
+
+#: If one of these began last, the other workers would idle until it ends.
+SLOWEST_FILES = {
+    f"test_{name}.py"
+    for name in (
+        "damaged_files",
+        "full_memory",
+        "generated",
+        "request_path",
+        "source_disasters",
+        "standby",
+        "tls",
+        "unsharded",
+    )
+}
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items):
+    items.sort(key=lambda item: item.path.name not in SLOWEST_FILES)
 
 
 def processor_seconds():

@@ -126,10 +126,13 @@ class Process:
         finally:
             self.kill()
 
-    def answers(self):
+    def check_running(self):
         code = self.child.poll()
         if code is not None:
             raise SystemExit(f"{self.name} ended with {code}\n{self.log_tail()}")
+
+    def answers(self):
+        self.check_running()
         return call(self.port, "PING", timeout=2) == b"+PONG\r\n"
 
     def end(self, how):
@@ -302,7 +305,7 @@ def settled(nodes, admin_flags=(), balanced=False, seconds=60):
     """
 
     def version_at(node):
-        assert node.answers(), f"{node.name} does not answer"
+        node.check_running()
         # A node that needs flags takes no plain connection.
         assert admin_flags or is_whole(node), f"{node.name} does not serve every slot"
         # This fails while a node is unreachable, a slot is down or a copy is behind.

@@ -9,6 +9,9 @@ import harness
 import redis
 from redis.cluster import ClusterNode, RedisCluster
 
+#: Before each key. Without it, the writers take all processor time while the test waits for something else.
+PAUSE_SECONDS = harness.size(0.005, 0)
+
 
 def connect(nodes, **options):
     """A stock cluster client that starts from any of the nodes."""
@@ -41,7 +44,7 @@ class Writer(threading.Thread):
             try:
                 client = client or connect(self.nodes, **self.options)
                 for key in self.keys:
-                    if self.stopping.is_set():
+                    if self.stopping.wait(PAUSE_SECONDS):
                         return
                     self.use(client, key)
                 self.rounds += 1

@@ -54,7 +54,7 @@ class Load:
         while not self.stopping.wait(0.05):
             try:
                 with proxy(random.choice(self.nodes)) as client:
-                    while not self.stopping.wait(0.002):
+                    while not self.stopping.wait(harness.size(0.02, 0.002)):
                         step(client)
             except redis.RedisError:
                 pass

@@ -166,7 +166,7 @@ def test_a_flood_of_messages_waits_for_the_other_nodes(small_cluster, name):
         assert dropped(raw) == 0
 
 
-@pytest.mark.parametrize("port", ["port", "proxy_port"])
+@pytest.mark.parametrize("port", [pytest.param("port", marks=pytest.mark.long), "proxy_port"])
 def test_a_stopped_node_neither_blocks_publishers_nor_fills_memory(small_cluster, port):
     source, _, stopped = small_cluster.nodes
     before = peak_mib(source)

@@ -271,7 +271,7 @@ def test_a_slot_that_changes_its_primary_while_it_is_read_is_read_again(tmp_path
 
 
 def test_a_slot_that_goes_through_the_disk_is_consistent_on_a_node_without_a_log(tmp_path):
-    source, target = lone(tmp_path, shards=2, appendonly=False), lone(tmp_path)
+    source, target = lone(tmp_path, shards=2, appendonly=False), lone(tmp_path, shards=1)
     with Ledgers([source], ["big"], filler_bytes=20_000_000) as ledgers:
         session = call(source, "CO.OPEN", "{big}", 600_000)
         for n in range(10):
@@ -284,7 +284,7 @@ def test_a_slot_that_goes_through_the_disk_is_consistent_on_a_node_without_a_log
 
 
 def test_locks_and_sessions_are_not_restored_and_tokens_and_versions_still_grow(tmp_path):
-    source, target = lone(tmp_path), lone(tmp_path, shards=2)
+    source, target = lone(tmp_path, shards=1), lone(tmp_path, shards=2)
     # As if the source's clock were decades ahead of the target's.
     call(source, "CAROUSEL", "REVISION", key_slot(b"app"), 4_000_000_000_000_000)
     session = call(source, "CO.OPEN", "{app}", 600_000, db=2)
@@ -358,7 +358,7 @@ def test_a_restore_that_fails_says_what_it_has_written(tmp_path):
     source = lone(tmp_path)
     call(source, "DEBUG", "POPULATE", 20_000, "key", 1000)
     admin(source, "backup", tmp_path / "b")
-    target = lone(tmp_path)
+    target = lone(tmp_path, shards=1)
     used = int(re.search(rb"used_memory:(\d+)", call(target, "INFO", "memory"))[1])
     call(target, "CONFIG", "SET", "maxmemory", used + 10_000_000)
     fault = fault_of(start_admin(target, "restore", tmp_path / "b"))

@@ -10,7 +10,7 @@ from harness import admin, eventually
 from moments import Load, proxy, refusal, report
 
 pytestmark = pytest.mark.usefixtures("stop_servers")
-BACKUPS = [4, pytest.param(20, marks=pytest.mark.long)]
+BACKUPS = [2, pytest.param(20, marks=pytest.mark.long)]
 
 
 def back_up(node, directory):

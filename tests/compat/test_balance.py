@@ -118,7 +118,7 @@ def test_top_searches_a_slot_of_many_keys_and_sees_commands_over_several_shards(
 
 
 def test_the_console_gets_history_at_once_and_key_names_only_with_the_permission():
-    with harness.Cluster(proxy=True).create(3) as cluster:
+    with harness.Cluster(admin=True).create(3) as cluster:
         node = cluster.nodes[0]
         with redis.RedisCluster(HOST, node.port) as client:
             client.set(ODD_KEY, "x" * 1_000)
@@ -242,7 +242,9 @@ def test_rebalance_by_load_moves_hot_slots_and_names_a_key_that_is_too_hot():
             eventually("the key is named", lambda: "Most of that is the key hot" in harness.admin(first, *arguments))
 
 
-@pytest.mark.parametrize("created, added", [(4, 0), (3, 1), (6, 0)])
+@pytest.mark.parametrize(
+    "created, added", [pytest.param(4, 0, marks=pytest.mark.long), (3, 1), pytest.param(6, 0, marks=pytest.mark.long)]
+)
 def test_a_failover_spreads_the_slots_evenly_and_they_all_return(created, added):
     with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(created) as cluster:
         first, lost = cluster.nodes[:2]

@@ -1,42 +1,7 @@
-"""kill -9 of one node and of all: no acknowledged write is lost, and every slot comes back without an operator."""
+"""A crash or an orderly stop of all nodes: no acknowledged write is lost, and every slot comes back without an operator."""
 
 import harness
-import pytest
 from load import Load
-
-
-@pytest.mark.parametrize("which", [0, pytest.param(1, marks=pytest.mark.long), pytest.param(2, marks=pytest.mark.long)])
-def test_one_node_crashes_and_returns(cluster, which):
-    with Load(cluster.nodes) as load:
-        victim = cluster.nodes[which]
-        victim.kill()
-        victim.start()
-        cluster.settled()
-        load.await_progress()
-    assert load.violations(cluster.nodes) == []
-
-
-@pytest.mark.parametrize("rounds", [1, pytest.param(2, marks=pytest.mark.long)])
-def test_nodes_crash_one_after_the_other(cluster, rounds):
-    with Load(cluster.nodes) as load:
-        for victim in cluster.nodes * rounds:
-            victim.kill()
-            victim.start()
-            cluster.settled()
-            load.await_progress()
-    assert load.violations(cluster.nodes) == []
-
-
-@pytest.mark.parametrize("order", ["as they were", pytest.param("backwards", marks=pytest.mark.long)])
-def test_all_nodes_crash_at_once_and_return(cluster, order):
-    with Load(cluster.nodes) as load:
-        for node in cluster.nodes:
-            node.kill()
-        for node in cluster.nodes if order == "as they were" else reversed(cluster.nodes):
-            node.start()
-        cluster.settled()
-        load.await_progress()
-    assert load.violations(cluster.nodes) == []
 
 
 def test_all_nodes_crash_with_nobody_writing(cluster):

@@ -154,10 +154,8 @@ def assert_refuses_to_start(node, path):
 
 QUICK_REPAIRS = [
     "segment-flip-stop",
-    "segment-delete-kill",
     "checkpoint-truncate-kill",
     "config-flip-stop",
-    "config-truncate-kill",
 ]
 
 

@@ -96,7 +96,9 @@ def test_one_database_takes_the_memory_of_an_idle_one(policy):
             assert (keys_in(nodes[0]), keys_in(nodes[0], 1)) == (8_500 - len(errors), 0)
 
 
-@pytest.mark.parametrize("has_log", [True, False], ids=["from the log", "by a transfer"])
+@pytest.mark.parametrize(
+    "has_log", [pytest.param(True, marks=pytest.mark.long), False], ids=["from the log", "by a transfer"]
+)
 def test_a_big_slot_catches_up_without_a_second_copy(has_log):
     with limited(3, 128, "noeviction") as nodes:
         healing.form(nodes, "--unsharded")
@@ -124,6 +126,7 @@ def test_a_big_slot_catches_up_without_a_second_copy(has_log):
         assert highest[replica] < 160 * MIB and keys_in(replica) == 6_000
 
 
+@pytest.mark.long
 def test_a_database_that_has_shrunk_catches_up_before_one_that_has_grown():
     with limited(3, 128, "noeviction") as nodes:
         first, _, away = healing.form(nodes, "--unsharded")
@@ -139,7 +142,7 @@ def test_a_database_that_has_shrunk_catches_up_before_one_that_has_grown():
         assert highest[away] < 175 * MIB and keys_in(away) == 5_500
 
 
-@pytest.mark.parametrize(("emptied", "filled"), [(1, 0), (0, 1)])
+@pytest.mark.parametrize(("emptied", "filled"), [(1, 0), pytest.param(0, 1, marks=pytest.mark.long)])
 def test_nothing_is_evicted_for_stale_copies(emptied, filled):
     with limited(3, 128, "allkeys-lru") as nodes:
         first, _, away = healing.form(nodes)
@@ -170,7 +173,12 @@ def test_a_node_that_returns_with_a_lower_limit_costs_only_the_difference():
 
 
 @pytest.mark.parametrize(
-    ("policy", "options"), [("allkeys-lru", []), ("noeviction", []), ("allkeys-lru", ["--unsharded"])]
+    ("policy", "options"),
+    [
+        pytest.param("allkeys-lru", [], marks=pytest.mark.long),
+        pytest.param("noeviction", [], marks=pytest.mark.long),
+        ("allkeys-lru", ["--unsharded"]),
+    ],
 )
 def test_a_full_cluster_replaces_a_node_by_an_equal_one_but_not_by_a_smaller(policy, options):
     with limited(3, 32, policy) as nodes:

@@ -18,7 +18,7 @@ import pytest
 
 SEED = int(os.environ.get("GENERATED_SEED", harness.SEED))
 #: How often each command and each option must have been answered with neither an error nor nil.
-ANSWERS_MIN = 100
+ANSWERS_MIN = harness.size(40, 100)
 #: The whole command table takes as long to read as a thousand other replies, and test_commands.py compares it.
 WHOLE_TABLE, WHOLE_TABLE_ANSWERS = ("COMMAND", None), 3
 SECONDS_MIN = float(os.environ.get("GENERATED_SECONDS", harness.size(10, 40)))

@@ -229,5 +229,5 @@ def test_subscribers_on_three_nodes_receive_what_they_do_from_redis(proxy_trio, 
             assert side.call(0, "FLUSHALL") == ("+", b"OK")
         for connection in range(len(ports)):
             assert marking.call(connection, "HELLO", "3")[0] == "%"
-        answers_min = ANSWERS_MIN if is_full else ANSWERS_MIN // 10
+        answers_min = ANSWERS_MIN if is_full else 10
         play_until_covered(ours, theirs, answers_min, comparable, partial(wait_for_forwarded_messages, marking))

@@ -14,7 +14,7 @@ from test_generated import ANSWERS_MIN, CONNECTIONS, SEED, Plan, Request, Side
 MARKER = b"end of the replies"
 PUBLISHERS = ("PUBLISH", "SPUBLISH", "EVAL")
 EPISODE_REQUESTS = 60
-REQUESTS_MAX = 300 * ANSWERS_MIN
+REQUESTS_MAX = 30_000
 
 
 def received(side, connection, expected=0):

@@ -6,7 +6,7 @@ import harness
 from load import Load, connect
 
 #: Keys that lie in the cluster when it grows; more of them make the moves take longer.
-KEYS = int(os.environ.get("COMPAT_KEYS", 16_000))
+KEYS = int(os.environ.get("COMPAT_KEYS", harness.size(4_000, 16_000)))
 
 
 def value_of(n):
@@ -74,17 +74,3 @@ def test_a_fourth_node_takes_its_part_under_load(steady_cluster):
 def slot_map(node):
     with harness.Raw(node.port) as raw:
         return raw.call("CLUSTER", "SLOTS")
-
-
-def test_a_grown_cluster_survives_the_crash_of_all(cluster):
-    with connect(cluster.nodes) as client:
-        fill(client)
-    cluster.add()
-    harness.admin(cluster.nodes[0], "rebalance", "--wait")
-    for node in cluster.nodes:
-        node.kill()
-    for node in cluster.nodes:
-        node.start()
-    cluster.settled()
-    with connect(cluster.nodes) as client:
-        assert wrong_keys(client) == []

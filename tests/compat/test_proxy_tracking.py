@@ -17,7 +17,7 @@ def invalidation(key):
 
 @pytest.fixture(scope="module")
 def cluster():
-    with harness.Cluster(proxy=True).create(3) as cluster:
+    with harness.Cluster(lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3) as cluster:
         harness.admin(cluster.nodes[0], "database", "unshard", 1, 2, 3)
         yield cluster
 

@@ -145,8 +145,8 @@ def test_a_script_in_a_cluster_uses_one_slot_and_fails_over_whole_or_not_at_all(
 
     # Longer than a failover takes, but below the threshold.
     slots, began = r.cluster("SLOTS"), time.monotonic()
-    assert r.eval(SLOW, 1, f"{tags[0]}slow", 2500) == 2
-    assert time.monotonic() - began >= 2.5 and r.cluster("SLOTS") == slots
+    assert r.eval(SLOW, 1, f"{tags[0]}slow", 3500) == 2
+    assert time.monotonic() - began >= 3.5 and r.cluster("SLOTS") == slots
 
     r.config_set("busy-reply-threshold", 20)
     assert r.eval(SLOW, 1, f"{tags[0]}busy", 100) == 2

@@ -210,7 +210,7 @@ def test_definitions_reach_a_new_cluster_a_restore_and_a_standby(tmp_path):
     assert [one["aliases"] for one in expected] == [[], ["alias"], [], []]
 
     admin(nodes[0], "backup", tmp_path / "backup")
-    restored, standby = moments.lone(tmp_path, shards=2), harness.Cluster(tmp_path, proxy=True).create(1).nodes[0]
+    restored, standby = moments.lone(tmp_path, shards=1), harness.Cluster(tmp_path, proxy=True).create(1).nodes[0]
     admin(restored, "restore", tmp_path / "backup")
     with moments.Program(tmp_path, standby, "standby", "--from", nodes[0].address):
         eventually("the standby has indexes", lambda: run(moments.proxy(standby), "FT._LIST"))

@@ -48,8 +48,9 @@ def test_each_gets_its_own_replies_and_a_refused_one_fails_alone(cluster):
 def test_copied_bytes_are_counted_and_the_log_has_a_hint(cluster):
     node = cluster.nodes[1]
     call(node.proxy_port, "SET", "a", "x" * (8 << 20))
-    for _ in range(8):
+    # Each shard logs the hint after 64 MiB of its own.
+    for _ in range(8 * harness.SHARDS):
         assert call(node.proxy_port, "EVAL", "return redis.call('EXISTS', KEYS[1], KEYS[2])", 2, "a", "b") == b":1\r\n"
     with redis.Redis(harness.HOST, node.proxy_port) as client:
-        assert 64 << 20 <= client.info("stats")["transaction_copied_bytes"] < 65 << 20
+        assert client.info("stats")["transaction_copied_bytes"] >> 20 == 64 * harness.SHARDS
     harness.eventually("the hint is logged", lambda: "use an unsharded database" in node.log_path.read_text())

@@ -176,11 +176,13 @@ DISASTERS = [
     (growth, [1], "followed"),
     (loss_and_growth, [1, "--appendonly", "no"], "lost"),
 ]
+#: One for each outcome.
+QUICK = [(power_loss, [1], False), (empty_disk, [1], True), (crash, [3], True)]
 CELLS = [
     pytest.param(*row, are_running, id=f"{row[0].__name__}-{row[1][-1]}-{are_running}", marks=[LONG] * is_long)
-    for number, row in enumerate(DISASTERS)
+    for row in DISASTERS
     for are_running in (True, False)
-    for is_long in [number % 2 == are_running or number not in (0, 4, 6, 10)]
+    for is_long in [(row[0], row[1], are_running) not in QUICK]
 ]
 
 
@@ -277,7 +279,7 @@ def test_a_switch_releases_blocked_clients_and_counts_only_while_the_source_is_s
     assert moments.run(standby, "standby", "--promote", "--stop-source")[0] == 1
 
 
-@pytest.mark.parametrize(("old", "new"), [("old", "new"), ("{a}", "{b}")])
+@pytest.mark.parametrize(("old", "new"), [pytest.param("old", "new", marks=pytest.mark.long), ("{a}", "{b}")])
 def test_a_standby_of_the_documented_size_catches_up(tmp_path, old, new):
     # The slot of {b} is applied before that of {a}, so all new keys arrive before the old ones leave.
     source = healing.lone(tmp_path, "--shards", "1", "--maxmemory", "128mb").start()

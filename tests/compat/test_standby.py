@@ -39,14 +39,15 @@ def assert_refuses_writes(node):
             client.execute_command(*write)
 
 
+@pytest.mark.alone
 def test_a_promoted_standby_has_an_exact_total_after_its_source_is_lost(tmp_path):
     source, standby = (
         harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3),
-        harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(2).nodes[0],
+        harness.Cluster(tmp_path, proxy=True).create(2).nodes[0],
     )
     command = (tmp_path, standby, "standby", "--from", source.nodes[0].address)
     with Load(source.nodes) as load:
-        for _ in range(3):
+        for _ in range(harness.size(2, 3)):
             with Program(*command) as program:
                 program.says("follows")
                 time.sleep(random.random())
@@ -67,7 +68,7 @@ def test_a_promoted_standby_has_an_exact_total_after_its_source_is_lost(tmp_path
 
 
 def test_a_planned_switch_loses_nothing_and_can_be_reversed(tmp_path):
-    first, second = moments.lone(tmp_path, shards=2), moments.lone(tmp_path)
+    first, second = moments.lone(tmp_path, shards=2), moments.lone(tmp_path, shards=1)
     proxy(second).set("precious", 1)
     assert "not empty" in refusal(second, "standby", "--from", first.address)
     assert "same cluster" in refusal(second, "standby", "--from", second.address, "--replace")

@@ -35,6 +35,7 @@ def setting(node, name):
     return call(node.port, "CONFIG", "GET", name).split(b"\r\n")[-2].decode()
 
 
+@pytest.mark.alone
 def test_a_slow_write_succeeds_without_a_failover(cluster):
     port = cluster.node_of("{s}").port
     fill = "for i = ARGV[1], ARGV[1] + 49999 do redis.call('SADD', KEYS[1], 'member' .. i) end"
@@ -62,8 +63,8 @@ def test_a_value_of_the_largest_size_is_written_without_a_failover(cluster):
     assert failovers(cluster) == []
 
 
-def test_a_script_that_rewrites_a_key_gets_an_error_before_memory_runs_out(cluster):
-    node = cluster.node_of("key")
+def test_a_script_that_rewrites_a_key_gets_an_error_before_memory_runs_out(steady_cluster):
+    node = steady_cluster.node_of("key")
     resource.prlimit(node.child.pid, resource.RLIMIT_AS, (3 << 30, 3 << 30))
     script = "for i = 1, 4000 do redis.call('SET', KEYS[1], ARGV[1]) end"
     reply = call(node.port, "EVAL", script, 1, "key", b"x" * (1 << 20))
@@ -86,8 +87,8 @@ def test_large_requests_do_not_use_up_a_limited_address_space(tmp_path):
         eventually("the addresses are free again", lambda: mapped_bytes(node) < before + 200_000_000)
 
 
-def test_results_that_repeat_a_value_are_refused(cluster):
-    with Raw(cluster.node_of("k").port, timeout=60) as raw:
+def test_results_that_repeat_a_value_are_refused(steady_cluster):
+    with Raw(steady_cluster.node_of("k").port, timeout=60) as raw:
         raw.call("SET", "{k}1", b"x" * (1 << 20))
         raw.call("RPUSH", "{k}list", *[1] * 4000)
         assert raw.call("MGET", *["{k}1"] * 4000).startswith(b"-LIMIT")

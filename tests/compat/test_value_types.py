@@ -50,7 +50,7 @@ def change(nodes, numbers):
 
 def test_each_type_survives_a_crash_a_failover_a_move_and_a_restore(tmp_path):
     model, cluster = (
-        moments.lone(tmp_path, shards=2),
+        moments.lone(tmp_path, shards=1),
         harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3),
     )
     first, second, _ = cluster.nodes

@@ -67,7 +67,10 @@ def newest_protocol(node):
 def old_cluster(tmp_path):
     cluster = harness.Cluster(tmp_path)
     try:
-        cluster.nodes = [start(harness.carousel(tmp_path, port), BEFORE) for port in harness.free_ports(3)]
+        cluster.nodes = [
+            start(harness.carousel(tmp_path, port, lease_ms=harness.SHORT_LEASE_MS), BEFORE)
+            for port in harness.free_ports(3)
+        ]
         harness.run_tool([BEFORE / "cluster-admin", "create", *(node.address for node in cluster.nodes)])
         cluster.settled()
         yield cluster

@@ -243,6 +243,7 @@ async fn a_node_that_dies_while_it_is_being_joined_keeps_clients_out_until_that_
 }
 
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn a_newcomer_that_is_killed_at_any_moment_of_its_joining_loses_nothing_and_joins_later() {
     const NEWCOMERS: u64 = 8;
     let cluster = Cluster::create(1).await;

@@ -7,7 +7,7 @@ use redis::AsyncCommands as _;
 
 #[tokio::test]
 async fn a_fourth_node_takes_its_part_and_no_client_notices() {
-    let key_count: u32 = size(5_000, 20_000);
+    let key_count: u32 = size(2_000, 20_000);
     let mut cluster = Cluster::create(3).await;
     keys::write(&cluster, key_count).await;
     collections::write(&cluster).await;

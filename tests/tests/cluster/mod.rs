@@ -10,7 +10,7 @@ mod stock_failover;
 mod topology;
 
 use carousel_protocol::resp::Reply;
-use carousel_tests::{Cluster, Server, eventually, keys, ok};
+use carousel_tests::{Cluster, Server, eventually, keys, ok, size};
 use memchr::memmem;
 use redis::AsyncCommands;
 
@@ -29,7 +29,7 @@ async fn an_acknowledged_write_is_in_the_logs_of_a_quorum() {
     let mut cluster = Cluster::create(3).await;
     let client = cluster.client().await;
     let mut values = Vec::new();
-    for n in 0..50 {
+    for n in 0..size(10, 50) {
         // Found in a log by its bytes, wherever they lie.
         let value = format!("<unmistakable value {n}>");
         let () = client.clone().set(format!("key:{n}"), &value).await.unwrap();
@@ -143,6 +143,7 @@ fn records_of(segment: &[u8]) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn nodes_may_have_different_numbers_of_shards() {
     let nodes = ["1", "2", "3"].map(|shards| Server::new(&[("shards", shards)]));
     let mut cluster = Cluster::create_from(nodes.into()).await;

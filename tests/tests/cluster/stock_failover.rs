@@ -14,6 +14,7 @@ async fn redis_rs_carries_on_after_the_config_leader_is_killed() {
 }
 
 #[tokio::test]
+#[ignore = "long: a second failover under load"]
 async fn redis_rs_carries_on_after_a_follower_is_killed() {
     carries_on(|leader| (leader + 1) % 3).await;
 }

@@ -88,6 +88,7 @@ fn slots_of_row(row: &Reply) -> i64 {
 }
 
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn all_nodes_tell_the_same_and_the_truth() {
     let mut cluster = Cluster::create(3).await;
     assert_redirects_are_right(&cluster).await;

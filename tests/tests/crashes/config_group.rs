@@ -16,6 +16,7 @@ async fn set_keys(cluster: &Cluster, value: &str) {
 
 /// The restored node must not resume its term: it would reuse log positions, and the maps would differ for good.
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn a_config_leader_restored_from_a_snapshot_rejoins_with_the_present_map() {
     let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     set_keys(&cluster, "old").await;

@@ -37,6 +37,7 @@ async fn keys_of(node: &Server, count: usize) -> Vec<String> {
 /// waits for the one that has it. (The config group's part of the directory stays: a voter that forgets what it voted
 /// for is beyond what Raft can bear while another voter is away too.)
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn a_directory_restored_from_a_copy_loses_nothing() {
     let mut cluster = Cluster::create(3).await;
     let saved = tempfile::tempdir().unwrap();
@@ -102,6 +103,7 @@ async fn a_member_whose_log_is_damaged_is_filled_again_by_the_others() {
 }
 
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn a_member_whose_directory_is_lost_is_filled_again_where_its_identity_was_kept() {
     let mut cluster = Cluster::create(3).await;
     let mut load = Load::start(&cluster, 2).await.stop().await;
@@ -166,6 +168,7 @@ async fn the_only_member_does_not_start_with_a_damaged_config_database() {
 
 /// Most of its shards have none of the slots that are recovered, and nothing new in their logs.
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn a_node_that_leads_few_slots_crashes_and_returns() {
     let settings: [&[(&str, &str)]; 3] = [
         &[("shards", "4"), ("weight", "100")],
@@ -182,6 +185,7 @@ async fn a_node_that_leads_few_slots_crashes_and_returns() {
 }
 
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn a_member_that_is_stopped_before_the_others_are_there_stops_cleanly() {
     let mut cluster = Cluster::create(3).await;
     let keys = keys_of(&cluster.nodes[0], 5).await;

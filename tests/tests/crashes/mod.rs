@@ -7,21 +7,27 @@ mod quorum;
 mod rebalance;
 
 use carousel_tests::cluster::await_status;
-use carousel_tests::{Cluster, Load, PRODUCT_LEASE, eventually, keys};
+use carousel_tests::{Cluster, Load, PRODUCT_LEASE, eventually, keys, size};
 
 #[tokio::test]
 #[ignore = "long: repeated faults under load"]
 async fn each_node_in_turn_crashes_and_returns() {
     let mut cluster = Cluster::create_with(3, &[PRODUCT_LEASE]).await;
     let load = Load::start(&cluster, 3).await;
-    for victim in [0, 1, 2, 0, 1, 2] {
+    let rounds = size(1, 2);
+    for victim in (0..rounds).flat_map(|_| 0..3) {
         cluster.nodes[victim].crash_and_restart().await;
-        cluster.settled().await;
+        // Not `settled`: the next node may crash while this one catches up.
+        cluster.nodes[victim].await_info("cluster_state", "ok").await;
         load.await_progress().await;
     }
+    cluster.settled().await;
     load.stop().await.assert_nothing_lost(&cluster).await;
     let status = cluster.status().await;
-    assert!(status.nodes.iter().all(|node| node.incarnation == 3), "each start is counted: {status:?}");
+    assert!(
+        status.nodes.iter().all(|node| node.incarnation == 1 + rounds),
+        "each start is counted: {status:?}"
+    );
 }
 
 #[tokio::test]
@@ -98,6 +104,7 @@ async fn all_nodes_crash_at_once_and_return() {
 }
 
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn all_nodes_are_stopped_in_order_and_return() {
     let mut cluster = Cluster::create(3).await;
     let mut met = Load::start(&cluster, 3).await.stop().await;

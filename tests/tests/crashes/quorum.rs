@@ -91,6 +91,7 @@ async fn one_node_alone_acknowledges_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "long: waits for a timeout"]
 async fn a_write_that_is_refused_beforehand_does_not_happen() {
     let mut cluster = Cluster::create(3).await;
     let keys = some_keys();

@@ -54,6 +54,7 @@ async fn a_cluster_is_made_of_ipv6_addresses() {
 }
 
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn members_that_all_restart_at_new_addresses_find_each_other_by_meet_and_by_their_seeds() {
     let mut cluster = Cluster::create(3).await;
     keys::write(&cluster, 60).await;

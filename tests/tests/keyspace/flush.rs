@@ -58,6 +58,7 @@ async fn a_drain_that_begins_between_two_flushes_brings_no_old_key() {
 }
 
 #[tokio::test]
+#[ignore = "long: waits for a timeout"]
 async fn a_node_that_fails_between_two_flushes_flushes_when_its_slots_are_back() {
     let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     fill(&cluster, "k", KEYS, 10).await;

@@ -135,6 +135,7 @@ async fn a_node_keeps_its_order_over_a_restart_and_begins_a_scan_again_if_it_has
 }
 
 #[tokio::test]
+#[ignore = "long: many moves"]
 async fn clusterscan_returns_every_key_once_across_a_rebalance_and_a_failover() {
     const KEYS: usize = 6000;
     let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;

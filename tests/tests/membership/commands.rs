@@ -7,6 +7,7 @@ use super::*;
 const KEYS: u32 = 2_000;
 
 #[tokio::test]
+#[ignore = "long: many moves"]
 async fn shares_follow_new_nodes_weights_and_migrations() {
     let mut cluster = Cluster::create(1).await;
     keys::write(&cluster, KEYS).await;

@@ -23,6 +23,7 @@ async fn a_dead_node_is_removed_only_by_force_and_its_copies_are_rebuilt() {
 }
 
 #[tokio::test]
+#[ignore = "long: many moves"]
 async fn a_node_that_lost_its_disk_replaces_its_former_self() {
     let mut cluster = Cluster::create_with(3, &[SHORT_LEASE]).await;
     keys::write(&cluster, KEYS).await;
@@ -43,6 +44,7 @@ async fn a_node_that_lost_its_disk_replaces_its_former_self() {
 }
 
 #[tokio::test]
+#[ignore = "long: waits for a timeout"]
 async fn copies_of_a_node_that_stays_dead_are_rebuilt_without_an_operator() {
     let mut cluster = Cluster::create_with(4, &[SHORT_LEASE, ("replica-repair-delay", "2")]).await;
     keys::write(&cluster, KEYS).await;

@@ -49,6 +49,7 @@ async fn write_hash(node: &Server, bytes: u64) -> u64 {
 const STRINGS: &str = "load --keys 1000 --value-size 10000";
 
 #[tokio::test]
+#[ignore = "long: many moves"]
 async fn the_bandwidth_limit_holds_and_changes_while_the_move_runs() {
     let cluster = source_and_target().await;
     let source = &cluster.nodes[0];
@@ -109,6 +110,7 @@ async fn a_cancelled_move_leaves_no_copy_on_the_target() {
 }
 
 #[tokio::test]
+#[ignore = "long: many moves"]
 async fn a_move_that_does_not_fit_is_refused_or_stops_and_evicts_nothing() {
     let cluster = source_and_target().await;
     let (source, target) = (&cluster.nodes[0], &cluster.nodes[1]);
@@ -146,6 +148,7 @@ async fn a_move_that_does_not_fit_is_refused_or_stops_and_evicts_nothing() {
 
 /// `CAROUSEL_BIG_HASH_MB` sets the size.
 #[tokio::test]
+#[ignore = "long: large values"]
 async fn a_big_hash_moves_in_bounded_chunks_while_it_is_written() {
     let size = MB * std::env::var("CAROUSEL_BIG_HASH_MB").map_or(32, |mb| mb.parse().expect("a number"));
     let cluster = source_and_target().await;
@@ -184,6 +187,7 @@ async fn a_big_hash_moves_in_bounded_chunks_while_it_is_written() {
 }
 
 #[tokio::test]
+#[ignore = "long: many moves"]
 async fn a_move_under_a_limit_ends_while_its_slot_is_written_at_full_speed() {
     let cluster = source_and_target().await;
     let source = &cluster.nodes[0];

@@ -72,6 +72,7 @@ async fn one_survivor_of_three_serves_again_and_removes_the_others() {
 }
 
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn voters_that_return_after_a_recovery_join_the_new_group() {
     let mut cluster = filled_cluster().await;
     cluster.nodes[..2].iter_mut().for_each(Server::kill);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use carousel_protocol::resp::Reply;
-use carousel_tests::{Server, bulk, eventually, same, until, within};
+use carousel_tests::{Server, bulk, eventually, same, size, until, within};
 use redis::AsyncCommands;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -333,7 +333,7 @@ async fn who_sends_slowly_is_not_idle() {
 async fn a_client_that_has_gone_takes_nothing_whatever_shard_it_waited_on() {
     for server in each_kind().await {
         let mut pusher = server.raw().await;
-        for time in 0..50 {
+        for time in 0..size(6, 50) {
             let mut waiting = TcpStream::connect(server.address()).await.expect("it listens");
             waiting.write_all(b"BLPOP foo bar 0\r\n").await.expect("it reads");
             server.await_blocked(1).await;
@@ -378,6 +378,7 @@ async fn what_a_client_wanted_during_a_pause_is_not_done_once_it_has_gone() {
 }
 
 #[tokio::test]
+#[ignore = "long: waits for a timeout"]
 async fn a_client_that_takes_a_long_reply_slowly_is_not_idle() {
     const PIECE_BYTES: usize = 1 << 20;
     const PIECES: usize = 64;

@@ -52,6 +52,7 @@ pub async fn content(client: &mut Raw, key: &str) -> Vec<Reply> {
 }
 
 #[tokio::test]
+#[ignore = "long: large values"]
 async fn a_copy_of_a_big_collection_is_the_same_wherever_it_goes() {
     for mut server in each_with_a_log().await {
         let mut client = server.raw().await;
@@ -107,6 +108,7 @@ async fn a_copy_of_a_big_collection_is_the_same_wherever_it_goes() {
 }
 
 #[tokio::test]
+#[ignore = "long: large values"]
 async fn others_are_served_while_a_big_collection_is_copied() {
     /// So many that the copy takes longer than what else runs on the machine keeps the clients waiting.
     const LONG: usize = 150_000;

@@ -104,6 +104,7 @@ async fn no_acknowledged_write_is_lost_by_kill_9() {
 
 /// What is acknowledged while the node stops is on disk as well.
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn no_acknowledged_write_is_lost_by_an_orderly_stop() {
     let rounds: usize = size(3, 8);
     let mut dice = Dice::new();
@@ -325,6 +326,7 @@ async fn shutdown_closes_the_connection_without_a_reply_and_keeps_everything() {
 }
 
 #[tokio::test]
+#[ignore = "long: several restarts"]
 async fn a_node_stops_when_it_is_told_to_as_soon_as_it_answers() {
     let mut server = Server::start_new(&[]).await;
     for round in 0..20 {

@@ -59,7 +59,7 @@ async fn a_node_is_ready_when_it_serves_and_says_when_it_stops() {
     assert!(told[0].starts_with("STATUS=") && told[0] != "STATUS=", "{told:?}");
     // Nothing is waited for here: whoever is told may connect at once.
     assert_eq!(node.call("SET k v").await.as_str(), Some("OK"));
-    let ready = format!("STATUS=ready at port {} with 1 shard(s)", node.port());
+    let ready = format!("STATUS=ready at port {} with 2 shard(s)", node.port());
     assert!(told.last().is_some_and(|line| line.starts_with(&ready)), "{told:?}");
     node.stop().await;
     let told = manager.until("STOPPING=1");

@@ -91,6 +91,7 @@ async fn lock_passes_on_the_token_and_the_exit_code_and_respects_other_holders()
 }
 
 #[tokio::test]
+#[ignore = "long: waits for a timeout"]
 async fn lock_forwards_signals_and_stops_the_whole_group_when_the_lock_is_lost_or_in_doubt() {
     let (node, client) = lone_node().await;
     let start = async |ttl: &str, script: &str| {

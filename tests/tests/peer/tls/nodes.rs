@@ -65,6 +65,7 @@ async fn verify(client: &ClusterClient, round: u8) {
 }
 
 #[tokio::test]
+#[ignore = "long: many moves"]
 async fn a_tls_only_cluster_replicates_grows_and_fails_over() {
     let ca = Authority::new();
     let mut nodes = cluster_of(&ca, &[&[("port", "0")], &[("port", "0"), ("runtime", "epoll")]]).await;

@@ -184,9 +184,9 @@ def test_the_metrics_and_the_console_have_each_index(tmp_path):
     client, url = redis.Redis(harness.HOST, node.port), f"http://{node.admin_address}"
     for line in "FT.CREATE i SCHEMA n NUMERIC", "HSET a n 1", "HSET b n x", "FT.SEARCH i *":
         run(client, line)
-    samples = [
-        f'carousel_index_{name}{{index="i",db="db0"}} 1' for name in ("documents", "failed_documents", "queries_total")
-    ]
+    # Each shard counts its part of the query.
+    counts = {"documents": 1, "failed_documents": 1, "queries_total": harness.SHARDS}
+    samples = [f'carousel_index_{name}{{index="i",db="db0"}} {count}' for name, count in counts.items()]
     eventually("the metrics are there", lambda: set(samples) <= set(monitoring.fetch(f"{url}/metrics").splitlines()))
     [index] = json.loads(monitoring.fetch(f"{url}/api/overview"))["indexes"]
     assert (index["name"], index["documents"], index["failures"]) == ("i", 1, 1)

@@ -136,8 +136,8 @@ planted! {
     a_checkpoint_whose_name_is_not_synced_is_found: 1, Plant::Core(Bug::CheckpointNameUnsynced);
     a_checkpoint_that_counts_before_the_log_is_synced_is_found: 1, Plant::Order(Order::LogUnsynced);
     a_checkpoint_that_misses_what_writers_do_meanwhile_is_found: 1, Plant::Core(Bug::CheckpointMissesTail);
-    checkpoints_that_say_nothing_of_their_transactions_are_found: 56, Plant::Order(Order::NotSettled);
-    transactions_that_count_before_every_log_is_synced_are_found: 266, Plant::Order(Order::SettleUnsynced);
+    checkpoints_that_say_nothing_of_their_transactions_are_found: 77, Plant::Order(Order::NotSettled);
+    transactions_that_count_before_every_log_is_synced_are_found: 494, Plant::Order(Order::SettleUnsynced);
     transactions_that_count_as_soon_as_they_end_are_found: 1, Plant::Order(Order::SettleAtUnlock);
     a_reply_before_the_other_shards_log_is_written_is_found: 1, Plant::Core(Bug::ReplyBeforeOtherLog);
     slots_that_are_given_back_early_are_found: 1, Plant::Order(Order::UnlockEarly);

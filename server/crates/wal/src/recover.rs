@@ -140,7 +140,7 @@ pub fn log_bytes<S: Storage>(storage: &S, dir: &Path, identity: LogIdentity) -> 
         while from < to {
             let middle = (from + to) / 2;
             let page = &segment[middle * PAGE..segment.len().min((middle + 1) * PAGE)];
-            if is_blank(&page[..]) { to = middle } else { from = middle + 1 }
+            if is_blank(page) { to = middle } else { from = middle + 1 }
         }
         bytes += (from * PAGE).min(segment.len()) as u64;
     }

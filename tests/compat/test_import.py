@@ -155,6 +155,8 @@ def test_a_cluster_that_fails_over_and_migrates_slots_ends_identical(place, targ
             eventually(
                 "all know of the failover", lambda n=node: f"slave {ids[3]}".encode() in call(n, "CLUSTER", "NODES")
             )
+        # Valkey refuses SETSLOT unless the node's replica confirms it.
+        eventually("the old primary follows", lambda: b"state=online" in call(nodes[3], "INFO", "replication"))
         # The slots of the tag {1} and of the tag {0}.
         for slot, giver, taker in [(9842, 1, 2), (13907, 2, 3)]:
             call(nodes[taker], "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[giver])

@@ -238,8 +238,8 @@ def test_scan_and_dbsize_are_exact_during_a_rebalance(replicated):
         for key in keys:
             filling.set(key, "x" * 200)
         filling.execute()
-        # The limit makes the rebalance last a few seconds.
-        words = ["rebalance", "--max-bandwidth", "100kb", "--wait"]
+        # The limit makes the rebalance last for many checks.
+        words = ["rebalance", "--max-bandwidth", "10kb", "--wait"]
         rebalance, moved = threads.submit(harness.admin, replicated.nodes[0], *words), set()
         for client in itertools.takewhile(lambda _: not rebalance.done(), itertools.cycle([old, new])):
             found = []

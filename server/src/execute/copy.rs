@@ -8,7 +8,7 @@
 
 use carousel_commands::{
     CommandError, Effect, EffectIter, EffectSink, EffectsBuf, Exec, ItemPosition, KeyEvent, KeyPlace,
-    LogRoom, SaidUse, Tables, execute_with_events, next_items,
+    LogRoom, SaidUse, Tables, execute_with_events, next_items, partial_copy_name,
 };
 use carousel_node::limits;
 use carousel_protocol::command_table::CommandId;
@@ -183,7 +183,7 @@ async fn grow(transaction: &mut Transaction, source: &KeyPlace, place: &KeyPlace
 /// An unused key name in that slot and database. It need not hash to that slot, because it is gone before the unlock.
 fn unused_place(transaction: &Transaction, (slot, database, near): KeyPlace) -> KeyPlace {
     let core = transaction.handle.core_of(transaction.handle.owner(slot));
-    let names = (0u32..).map(|number| [&near[..], b"\0copy", &number.to_le_bytes()].concat());
+    let names = (0u32..).map(|number| partial_copy_name(&near, number));
     let mut unused = names.filter(|name| entry_of(&core, slot, database, name).is_none());
     (slot, database, unused.next().expect("a table has fewer keys than there are names").into())
 }

@@ -15,8 +15,9 @@ mod now;
 pub mod subcommand;
 
 pub use data::blocking::{
-    Awaited, awaited_keys, block_timeout_ms, filled_keys, filled_slots, is_move, is_stream_read, may_block,
-    must_wait, repeat_interval_ms, reply_nothing, with_awaited_keys, with_fixed_ids, with_keys_at,
+    Awaited, awaited_keys, awaited_type, block_timeout_ms, filled_keys, filled_slots, is_move,
+    is_stream_read, may_block, must_wait, repeat_interval_ms, reply_nothing, with_awaited_keys,
+    with_fixed_ids, with_keys_at,
 };
 pub use data::cluster_scan::{cluster_scan_has_slot, cluster_scan_without_slot};
 pub use data::coordination::any_slot::{
@@ -44,7 +45,7 @@ pub use effect::{
     Audience, DirtyFlag, Effect, EffectError, EffectIter, EffectSink, EffectsBuf, Interest, Items, ItemsBuf,
     ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, append_payload, join_payloads, without_deleted_keys,
 };
-pub use effect::{NewEntry, Row, Rows, RowsBuf, StreamChange, describe_changes};
+pub use effect::{NewEntry, Row, Rows, RowsBuf, StreamChange, describe_changes, partial_copy_name};
 pub use error::{CommandError, OUT_OF_MEMORY};
 pub use event_classes::EventClasses;
 pub use events::{KeyEvent, execute_with_events, take_removal_events};

@@ -91,6 +91,11 @@ fn awaited(spec: &CommandSpec) -> (Type, usize) {
     }
 }
 
+/// The type of the values that a blocking command waits for.
+pub fn awaited_type(spec: &CommandSpec) -> Type {
+    awaited(spec).0
+}
+
 /// Whether a blocking command has a destination for what it waits for.
 pub fn is_move(spec: &CommandSpec) -> bool {
     awaited(spec).1 == 1

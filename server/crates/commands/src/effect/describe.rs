@@ -8,12 +8,15 @@ use carousel_protocol::feed::put_bytes;
 use carousel_protocol::resp::double_text;
 use carousel_store::{KeyHasher, StreamId, Table, Value};
 
+use super::partial_copy::destination_of;
 use super::{Effect, EffectIter, Items, StreamChange};
 use crate::{Case, glob_match};
 
 /// Appends the changes that a record's effects make to the keys that match `pattern`, or to whole databases.
 pub fn describe_changes(effects: &[u8], pattern: &[u8], hasher: &KeyHasher, out: &mut Vec<u8>) {
-    let matches = |key| pattern == b"*" || glob_match(pattern, key, Case::Sensitive);
+    let matches_name = |name| glob_match(pattern, name, Case::Sensitive);
+    // The reader of a key needs the items that it gets under a temporary name.
+    let matches = |key| pattern == b"*" || matches_name(key) || destination_of(key).is_some_and(matches_name);
     for (database, effect) in EffectIter::new(effects).map_while(Result::ok) {
         let is_wanted = effect.key().is_none() || effect.written_keys(database).any(|(_, key)| matches(key));
         if is_wanted && database != Database::RESERVED {
@@ -42,6 +45,12 @@ impl Changes<'_> {
         self.add(operation, [b""; 0]);
     }
 
+    fn add_expiry(&mut self, expire_at_ms: Option<u64>) {
+        if let Some(at) = expire_at_ms {
+            self.add("pexpireat", [at.to_string()]);
+        }
+    }
+
     /// Texts, and then items.
     fn add_after(&mut self, operation: &str, first: &[String], items: Items<'_>) {
         self.add(
@@ -68,17 +77,20 @@ impl Changes<'_> {
             Effect::Edit { kind, .. } => {
                 self.add("edit", type_of_kind(kind).map(|of_type| of_type.names().name))
             }
-            Effect::Store { packed, .. } if let Value::Extension(value) = Value::packed(packed) => {
+            Effect::Store { packed, expire_at_ms, .. }
+                if let Value::Extension(value) = Value::packed(packed) =>
+            {
                 let of_type = value.value_type();
                 let text = of_type.is_portable().then(|| of_type.save(value.bytes));
                 self.add("store", [of_type.names().name.as_bytes()].into_iter().chain(text.as_deref()));
+                self.add_expiry(expire_at_ms);
             }
             Effect::Store { expire_at_ms, .. } => {
                 let mut table = Table::new();
                 effect.apply(&mut table, hasher);
                 self.add_plain("del");
                 table.iter().for_each(|entry| self.add_collection(entry.value()));
-                expire_at_ms.into_iter().for_each(|at| self.add("pexpireat", [at.to_string()]));
+                self.add_expiry(expire_at_ms);
             }
             Effect::HashSet { pairs, .. } => self.add("hset", pairs.iter()),
             Effect::HashRemove { fields, .. } => self.add("hdel", fields.iter()),

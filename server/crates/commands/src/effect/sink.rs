@@ -307,13 +307,25 @@ impl EffectSink {
     /// Keeps an effect on keys of `slot` and `database`, if recording, and tells those who wait for it.
     #[inline]
     pub fn push(&mut self, slot: SlotId, database: Database, effect: Effect<'_>) {
+        self.push_as(slot, database, &effect, &effect);
+    }
+
+    /// As [`Self::push`], for an effect that has removed a collection's last item. It is kept as a deletion, because a reader of
+    /// the change feed cannot know that no item is left.
+    pub(crate) fn push_last_removal(&mut self, slot: SlotId, database: Database, effect: &Effect<'_>) {
+        let deletion = effect.key().map_or(*effect, |key| Effect::Delete { key });
+        self.push_as(slot, database, effect, &deletion);
+    }
+
+    #[inline]
+    fn push_as(&mut self, slot: SlotId, database: Database, told: &Effect<'_>, kept: &Effect<'_>) {
         self.pushed += 1;
         let audience = self.audience.get();
         if audience == 0 {
             return;
         }
         if audience != Audience::RECORDS {
-            self.tell(audience, slot, database, &effect);
+            self.tell(audience, slot, database, told);
         }
         if !self.is_recording {
             return;
@@ -324,7 +336,7 @@ impl EffectSink {
         }
         let group = groups.last_mut().expect("there is one");
         put_database(bytes, group.database, database);
-        effect.encode(bytes);
+        kept.encode(bytes);
         (group.end, group.database) = (bytes.len(), Some(database));
     }
 

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 
 use carousel_protocol::Database;
 use carousel_store::{Defrag, KeyHasher, ScanPosition, Table};
+use serde::{Deserialize, Serialize};
 
 use super::local_slots::GROUP;
 
@@ -234,7 +235,7 @@ impl WalkPosition {
 }
 
 /// How many keys of a database there are, in the slots that somebody asks for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DatabaseKeys {
     /// The database.
     pub database: Database,

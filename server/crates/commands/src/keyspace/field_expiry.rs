@@ -44,8 +44,11 @@ pub(super) fn remove_due(
         return 0;
     }
     budget.bytes = budget.bytes.saturating_sub(key.len());
-    effects.by_nobody(|effects| {
-        effects.push(at.slot, at.database, Effect::HashRemove { key, fields: due.items() })
+    let removed = table.hash_remove(hasher, at.hash, key, due.items().iter());
+    let effect = Effect::HashRemove { key, fields: due.items() };
+    effects.by_nobody(|effects| match table.get(at.hash, key) {
+        Some(_) => effects.push(at.slot, at.database, effect),
+        None => effects.push_last_removal(at.slot, at.database, &effect),
     });
-    table.hash_remove(hasher, at.hash, key, due.items().iter())
+    removed
 }

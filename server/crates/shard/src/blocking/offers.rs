@@ -6,7 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use carousel_commands::{Awaited, EffectSink, KeyPlace, Now, Tables, awaited_keys, is_flush, is_move};
+use carousel_commands::{
+    Awaited, EffectSink, KeyPlace, Now, Tables, awaited_keys, awaited_type, is_flush, is_move,
+};
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::{Database, NodeId};
@@ -109,7 +111,7 @@ impl Blocked {
         if is_pop(spec) {
             return places_of(spec, argv, database)
                 .flat_map(|place| {
-                    let ahead = self.ahead_in(&place, popped_type(spec), waiter);
+                    let ahead = self.ahead_in(&place, awaited_type(spec), waiter);
                     ahead.filter(|other| self.has_offer(*other)).take(self.offers.len())
                 })
                 .collect();
@@ -139,7 +141,7 @@ impl Blocked {
         if !self.has_offers() || database.home().is_none() || !is_pop(spec) {
             return false;
         }
-        let kind = popped_type(spec);
+        let kind = awaited_type(spec);
         let first = places_of(spec, argv, database)
             .find_map(|place| Some((contents(tables, now.unix_ms, &place)?, place)));
         let Some(((found, elements), place)) = first else { return false };
@@ -157,7 +159,7 @@ impl Blocked {
         }
         let mut places = self.places_of(waiter);
         places.retain(|place| {
-            let ahead = self.ahead_in(place, popped_type(request.spec), Some(*connection));
+            let ahead = self.ahead_in(place, awaited_type(request.spec), Some(*connection));
             has_spare(element_count(tables, 0, place), ahead)
         });
         if places.is_empty() {
@@ -187,14 +189,6 @@ impl Blocked {
             .take_while(move |(other, _)| Some(*other) != waiter)
             .filter(move |(_, wanted)| matches!(wanted, Wanted::Elements(Awaited::Value(of)) if *of == kind))
             .map(|(other, _)| *other)
-    }
-}
-
-/// The type that a [pop](is_pop) takes from.
-fn popped_type(spec: &CommandSpec) -> Type {
-    match spec.id {
-        CommandId::BZPopMin | CommandId::BZPopMax | CommandId::BZMPop => Type::SortedSet,
-        _ => Type::List,
     }
 }
 

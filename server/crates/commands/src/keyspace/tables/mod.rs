@@ -688,13 +688,19 @@ impl Tables {
         if let Effect::Rename { key, database, to } = *effect {
             return self.rename(at, key, (database, to), effects).into();
         }
-        effects.push(at.slot, at.database, *effect);
         if let Some(key) = effect.key() {
             self.note_write(at, key, false);
         }
-        let changed = self.change_table((at.slot, at.database, effect.key()), |table, hasher| {
-            effect.apply_at(table, hasher, at.hash)
+        let (changed, is_gone) = self.change_table((at.slot, at.database, effect.key()), |table, hasher| {
+            let keys_before = table.len();
+            let changed = effect.apply_at(table, hasher, at.hash);
+            (changed, table.len() < keys_before)
         });
+        if is_gone {
+            effects.push_last_removal(at.slot, at.database, effect);
+        } else {
+            effects.push(at.slot, at.database, *effect);
+        }
         if self.access.tracking() != Tracking::Off
             && let Some(key) = effect.key()
         {

@@ -67,8 +67,19 @@ def test_each_primary_has_one_replica_in_every_list(nodes):
             )
         assert role == ["slave", HOST, primary["port"], "connected", 0]
         assert "role:slave" in text and "master_link_status:up" in text and "master_repl_offset:0" not in text
-        assert sorted(keys) == sorted(scan[1]) == sorted(ask(primary["port"], "KEYS", "*"))
+        assert sorted(keys) == sorted(ask(primary["port"], "KEYS", "*"))
+        assert set(keys) <= set(scan[1])
     assert ask(nodes[0].port, "CLUSTER", "REPLICAS", "x") == Error("ERR Unknown node x")
+
+
+def test_a_scan_at_any_listed_replica_finds_all_keys_of_its_primary(nodes):
+    ranges = ask(nodes[0].port, "CLUSTER", "SLOTS")
+    listed = {(primary[1], replica[1]) for _, _, primary, *replicas in ranges for replica in replicas}
+    assert len(listed) >= 2 * len(nodes)
+    for primary, replica in listed:
+        with Client(replica) as client:
+            cursor, keys = client.pipeline(["READONLY"], ["SCAN", 0, "COUNT", 1000])[1]
+        assert cursor == "0" and set(keys) >= set(ask(primary, "KEYS", "*"))
 
 
 def test_a_cluster_client_reads_every_key_and_is_redirected_for_writes(nodes):

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use carousel_admin::counts_cluster_keys;
 use carousel_commands::Now;
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Group};
@@ -253,7 +254,9 @@ impl Connection {
             }
             Plan::Remote(Remote::Batch) => return proxy.execute_batch(caller, command).await,
             Plan::Remote(Remote::AllKeys) => {
-                return proxy.execute_on_all(command, caller.version, &self.listed_slots()).await;
+                return proxy
+                    .execute_on_all(command, caller.version, &self.listed_slots(command.spec.id))
+                    .await;
             }
             Plan::Remote(Remote::Search) => return proxy.execute_search(caller, command).await,
             Plan::Remote(Remote::Nodes) => return proxy.execute_on_nodes(command, &mut self.session).await,
@@ -263,7 +266,12 @@ impl Connection {
                 return error_reply(&text);
             }
             Plan::Remote(Remote::Subscribe) if !proxy.is_listening() => proxy.listen().await,
-            Plan::Report => each_shard::publish_metrics(&self.handle).await,
+            Plan::Report => {
+                if command.spec.id == CommandId::Info && counts_cluster_keys(command.argv(), &self.session) {
+                    Box::pin(proxy.refresh_key_counts()).await;
+                }
+                each_shard::publish_metrics(&self.handle).await;
+            }
             _ => {}
         }
         execute_in_session(command, &mut self.session, &self.handle, &mut reply, self.handle.now());

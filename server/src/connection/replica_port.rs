@@ -1,5 +1,7 @@
 //! Requests on `replica-port`. It relays like the proxy port, but refuses writes and reads this node's copies. See decision 65.
 
+use std::collections::BTreeSet;
+
 use carousel_cluster::SlotMask;
 use carousel_commands::Now;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Place};
@@ -112,12 +114,18 @@ impl Connection {
     }
 
     /// The slots of a relayed command on all keys. A cluster client asks one replica per primary, and expects that primary's keys.
-    pub(super) fn listed_slots(&self) -> SlotMask {
+    pub(super) fn listed_slots(&self, command: CommandId) -> SlotMask {
         if !self.session.follows_redirections() || !self.handle.has_other_members() {
             return SlotMask::all();
         }
         let map = self.handle.node.map();
         let primary = map.primary_of_replica(map.me).unwrap_or(map.me);
+        if command == CommandId::Scan {
+            // `CLUSTER SLOTS` lists this port with further primaries. Unlike `KEYS` and `DBSIZE`, a scan may repeat keys.
+            let copied = map.state.slots.runs().iter().filter(|run| run.replicas[1..].contains(&map.me));
+            let primaries: BTreeSet<_> = copied.map(|run| run.primary()).chain([primary]).collect();
+            return primaries.into_iter().flat_map(|primary| map.state.slots_led_by(primary)).collect();
+        }
         let shards = map.state.shard_ports_of(primary).map_or(1, |ports| ports.count);
         map.state.slots_led_by(primary).filter(|slot| ShardId::of_slot(*slot, shards) == ShardId(0)).collect()
     }

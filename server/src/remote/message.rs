@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use carousel_cluster::SlotMask;
+use carousel_commands::keyspace::databases::DatabaseKeys;
 use carousel_node::clients::FeedCursor;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{NodeId, SlotId};
@@ -73,6 +74,8 @@ pub(super) enum Call {
         copies: Copies,
         wanted: usize,
     },
+    /// Asks for the keys of each database in the slots that the node leads. The response is `KeyCounts`.
+    KeyCounts(super::key_counts::Freshness),
 }
 
 /// Which copies of a slot are counted.
@@ -159,4 +162,6 @@ pub(super) enum Response {
     Steps(Vec<Stepped>),
     /// The least count of any slot. `None` if one is not served there.
     Copies(Option<usize>),
+    /// `None` from a node that has not loaded its keys, or does not know its slots yet.
+    KeyCounts(Option<Vec<DatabaseKeys>>),
 }

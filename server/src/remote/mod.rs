@@ -10,6 +10,7 @@
 //! | `transaction`, `merged` | two-phase commit, for requests on several slots, and `WATCH` |
 //! | `blocking` | waits for keys of other nodes |
 //! | `keyspace` | commands on all keys |
+//! | `key_counts` | the other nodes' part of `INFO keyspace` |
 //! | `search` | the `FT.*` commands, on the client port too |
 //! | `search_dialect` | the default dialect of queries, and `FT.CONFIG` |
 //! | `nodes` | commands that every node executes, such as `PUBLISH` |
@@ -19,6 +20,7 @@
 //! | `legacy` | the calls of peer protocols 4 and 5 |
 
 mod blocking;
+mod key_counts;
 mod keyspace;
 mod legacy;
 mod link;
@@ -117,6 +119,7 @@ impl Proxy {
         let settings = proxy.handle.node.settings();
         if proxy.handle.id.index() == 0 && (settings.has_proxy_port() || settings.replica_port != 0) {
             current::spawn(proxy.clone().keep_listening());
+            current::spawn(proxy.clone().poll_key_counts());
         }
         proxy
     }

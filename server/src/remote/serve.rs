@@ -64,6 +64,9 @@ pub(super) async fn execute(handle: Rc<ShardHandle>, call: Call, origin: Origin)
         Call::Node(Command(command, version)) => {
             Response::One(one_reply(super::nodes::serve(&handle, &command, version)))
         }
+        Call::KeyCounts(freshness) => {
+            Response::KeyCounts(Box::pin(super::key_counts::serve(&handle, freshness)).await)
+        }
         Call::Listen(node) => {
             handle.node.pubsub.forward_events_to(node);
             Response::One(Ok(Answer::Done))

@@ -121,7 +121,7 @@ impl ShardHandle {
         self.metrics.keys_led.set(keys.led);
     }
 
-    fn publish_databases(&self) {
+    pub(crate) fn publish_databases(&self) {
         self.metrics.set_databases(self.core.borrow().stats().keys_by_database());
     }
 

@@ -27,6 +27,18 @@ struct Section {
     write: fn(&mut Text, &Facts<'_>),
 }
 
+impl Section {
+    fn is_asked(&self, argv: Argv<'_>) -> bool {
+        let has = |name: &str| argv.skip(1).iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+        has(self.name)
+            || has("all")
+            || has("everything")
+            || self.default && (argv.len() == 1 || has("default"))
+    }
+}
+
+const KEYSPACE: Section = Section { name: "Keyspace", default: true, write: keyspace };
+
 const SECTIONS: &[Section] = &[
     Section { name: "Server", default: true, write: server },
     Section { name: "Clients", default: true, write: clients },
@@ -44,7 +56,7 @@ const SECTIONS: &[Section] = &[
     Section { name: "Errorstats", default: true, write: error_stats },
     Section { name: "Latencystats", default: false, write: latency_stats },
     Section { name: "Cluster", default: true, write: cluster },
-    Section { name: "Keyspace", default: true, write: keyspace },
+    KEYSPACE,
     Section { name: "Search", default: false, write: search },
 ];
 
@@ -70,6 +82,11 @@ impl Facts<'_> {
     }
 }
 
+/// Whether this `INFO` lists the databases of the whole cluster, because its client sees the cluster as one server.
+pub fn counts_cluster_keys(argv: Argv<'_>, session: &Session) -> bool {
+    !session.follows_redirections() && KEYSPACE.is_asked(argv)
+}
+
 /// `INFO [section...]`: the sections asked for, in the order of [`SECTIONS`]; unknown ones are left out.
 pub(super) fn info(
     argv: Argv<'_>,
@@ -78,21 +95,12 @@ pub(super) fn info(
     reply: &mut ReplyWriter<'_>,
     now: Now,
 ) {
-    let asked: Vec<String> =
-        argv.skip(1).iter().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).collect();
-    let is_asked = |section: &Section| {
-        let name = section.name.to_ascii_lowercase();
-        asked.is_empty() && section.default
-            || asked.iter().any(|word| match word.as_str() {
-                "all" | "everything" => true,
-                "default" => section.default,
-                word => word == name,
-            })
-    };
     let (usage, peak_bytes) = node.usage();
     let (only_shard, mut totals) = (session.only_shard, node.totals());
     if let Some(shard) = only_shard {
         totals.databases = Totals::of(&node.shards[shard.index()..=shard.index()]).databases;
+    } else if counts_cluster_keys(argv, session) {
+        totals.databases = node.peer_keys.added_to(totals.databases, &node.map().state);
     }
     let facts = Facts {
         is_cluster: node.is_cluster_for(session),
@@ -106,7 +114,7 @@ pub(super) fn info(
         buffers: OnceCell::new(),
     };
     let mut text = Text(String::with_capacity(4096));
-    for section in SECTIONS.iter().filter(|section| is_asked(section)) {
+    for section in SECTIONS.iter().filter(|section| section.is_asked(argv)) {
         if !text.0.is_empty() {
             text.0.push_str("\r\n");
         }
@@ -166,6 +174,9 @@ fn server(text: &mut Text, facts: &Facts<'_>) {
     text.line("process_id", process.pid);
     text.constants(&[("process_supervised", "no")]);
     text.line("run_id", &process.run_id);
+    if let Some(id) = facts.node.map().state.cluster_id {
+        text.line("carousel_cluster_id", id);
+    }
     let shard_port = settings.ports_of_shards().find(|found| Some(found.3) == facts.only_shard);
     text.line("tcp_port", shard_port.map_or(settings.client_port(), |found| found.1));
     text.line("server_time_usec", facts.now.unix_us());

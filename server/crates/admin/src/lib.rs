@@ -27,5 +27,6 @@ mod tracking;
 
 pub use commands::run_connection_command;
 pub use debug::debug_refusal;
+pub use info::counts_cluster_keys;
 pub use monitor::monitor_line;
 pub use standalone::{replicas_acknowledging, replicas_wanted, wait_aof_reply};

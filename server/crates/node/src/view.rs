@@ -74,6 +74,8 @@ pub struct NodeView {
     pub slot_moves: crate::slot_moves::SharedSlotMoves,
     /// One per shard, each written by its shard's thread alone.
     pub shards: Box<[Arc<ShardMetrics>]>,
+    /// How many keys the other members have.
+    pub peer_keys: crate::metrics::PeerKeys,
     /// Which shards are busy or hung.
     pub liveness: Liveness,
     /// The connected clients.
@@ -183,6 +185,7 @@ impl NodeView {
             refusal: Published::new(None),
             slot_moves: crate::slot_moves::SharedSlotMoves::default(),
             shards: (0..shard_count).map(|_| Arc::default()).collect(),
+            peer_keys: Default::default(),
             liveness: Liveness::new(shard_count),
             clients: Arc::default(),
             process,

@@ -8,7 +8,7 @@ use std::fmt;
 use super::{ClusterState, ConfigCommand};
 
 /// The newest peer protocol that this build speaks.
-pub const PEER_VERSION: u16 = 6;
+pub const PEER_VERSION: u16 = 7;
 /// The oldest one. A cluster that has stored no version uses it.
 pub const PEER_VERSION_MIN: u16 = 2;
 
@@ -61,6 +61,8 @@ pub enum Feature {
     Memory,
     /// Search with dialects 1 and 4, points, patterns, proximity, highlighting, filtered indexes and `FT.TAGVALS`.
     SearchOptions,
+    /// Reports of the keys in each database, for `INFO` on the proxy port.
+    KeyCounts,
 }
 
 impl Feature {
@@ -86,6 +88,7 @@ impl Feature {
             | Self::Timelines
             | Self::Memory
             | Self::SearchOptions => 6,
+            Self::KeyCounts => 7,
         }
     }
 
@@ -107,6 +110,7 @@ impl Feature {
             Self::Feed => "Feeds, cuts and standbys",
             Self::Search => "Search indexes",
             Self::SearchOptions => "Some search features of this command",
+            Self::KeyCounts => "Key counts of other nodes",
             Self::Lanes => "Shared connections",
             Self::Timelines => "Timelines",
             Self::Memory => "Eviction budgets",

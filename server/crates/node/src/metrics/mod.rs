@@ -2,6 +2,7 @@
 
 mod cluster;
 mod histogram;
+mod key_counts;
 mod latency;
 mod loading;
 mod persistence;
@@ -12,9 +13,10 @@ mod slowlog;
 
 pub use cluster::ClusterStats;
 pub use histogram::{Histogram, Times};
+pub use key_counts::PeerKeys;
 pub use latency::{LatencyMonitor, Series, Spike, event};
 pub use loading::Loading;
 pub use persistence::{CheckpointKind, Persistence};
 pub use rates::Rates;
-pub use shard::{CommandTotals, Counter, Greatest, ShardMetrics, Totals};
+pub use shard::{CommandTotals, Counter, Greatest, ShardMetrics, Totals, databases_of};
 pub use slowlog::{SlowEntry, SlowLog, revealed, shown_args};

@@ -405,18 +405,11 @@ fn replica_lag_of(shards: &[Arc<ShardMetrics>]) -> BTreeMap<NodeId, Lag> {
     sums
 }
 
-fn databases_of(shards: &[Arc<ShardMetrics>]) -> Vec<DatabaseKeys> {
-    let mut sums = BTreeMap::new();
-    for shard in shards {
-        for one in shard.databases.lock().unwrap_or_else(PoisonError::into_inner).iter() {
-            let sum = sums.entry(one.database).or_insert(DatabaseKeys { keys: 0, volatile: 0, ..*one });
-            (sum.keys, sum.volatile) = (sum.keys + one.keys, sum.volatile + one.volatile);
-            let share = one.volatile as f64 / sum.volatile.max(1) as f64;
-            sum.mean_ttl_ms =
-                (sum.mean_ttl_ms as f64 * (1.0 - share) + one.mean_ttl_ms as f64 * share) as u64;
-        }
-    }
-    sums.into_values().collect()
+/// The keys of each database in the slots that these shards lead, as they have last published them.
+pub fn databases_of(shards: &[Arc<ShardMetrics>]) -> Vec<DatabaseKeys> {
+    let published =
+        |shard: &Arc<ShardMetrics>| shard.databases.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    super::key_counts::sum_by_database(shards.iter().flat_map(published))
 }
 
 /// What is counted per command.

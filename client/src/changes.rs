@@ -143,6 +143,12 @@ impl ChangeFeed {
         Ok(events)
     }
 
+    /// Why the changes of some slots do not arrive. It tells an outage from a source without writes, and is updated every few
+    /// seconds while [`Self::next`] runs.
+    pub fn outage(&self) -> Option<&str> {
+        self.0.outage()
+    }
+
     /// The place after the events that [`Self::next`] has returned.
     pub fn cursor(&self) -> Cursor {
         Cursor { source: self.0.sources().id.clone(), positions: self.0.sequencer.delivered() }

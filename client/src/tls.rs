@@ -1,8 +1,10 @@
 //! TLS for the client's connections, with OpenSSL.
 
+mod renewal;
+
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::{fmt, io};
 
 use carousel_tls_core::pem::{self, Unusable};
@@ -13,6 +15,8 @@ use openssl::ssl::{Ssl, SslContext, SslVerifyMode};
 use openssl::x509::verify::{X509CheckFlags, X509VerifyFlags};
 use openssl::x509::{X509, X509Ref};
 use tokio::net::TcpStream;
+
+use self::renewal::Renewable;
 
 /// How to connect over TLS: give it to [`crate::Address::with_tls`]. Cheap to clone.
 ///
@@ -31,7 +35,7 @@ use tokio::net::TcpStream;
 #[derive(Clone, Default)]
 pub struct Tls {
     /// `None` for the default, whose CAs are read at the first connection.
-    config: Option<SslContext>,
+    config: Option<Arc<Renewable>>,
     server_name: Option<String>,
 }
 
@@ -45,6 +49,7 @@ pub struct TlsBuilder {
     key_password: Password,
     server_name: Option<String>,
     is_insecure: bool,
+    reloads: bool,
 }
 
 #[derive(Clone, Default)]
@@ -70,7 +75,10 @@ impl Tls {
     /// Does the handshake with the server at `host`.
     pub(crate) async fn connect(&self, host: &str, stream: TcpStream) -> Result<TlsStream, String> {
         static DEFAULT: LazyLock<Result<SslContext, TlsError>> = LazyLock::new(|| Tls::builder().config());
-        let config = self.config.clone().map_or_else(|| DEFAULT.clone(), Ok).map_err(|error| error.0)?;
+        let config = match &self.config {
+            Some(config) => config.current(),
+            None => DEFAULT.clone().map_err(|error| error.0)?,
+        };
         let name = self.server_name.clone().map_or_else(|| server_name(host), Ok).map_err(|error| error.0)?;
         let connected = async {
             let mut stream = TlsStream::new(stream, Session::client(expecting(&config, &name)?)?);
@@ -109,7 +117,7 @@ fn has_only_common_name(certificate: &X509Ref, ip: IpAddr) -> bool {
         && names.any(|name| name.data().to_string().is_ok_and(|name| name.parse() == Ok(ip)))
 }
 
-// It never changes after it is built, and an `Address` that holds it must stay unwind safe.
+// Its context is only ever replaced whole, and an `Address` that holds it must stay unwind safe.
 impl std::panic::UnwindSafe for Tls {}
 impl std::panic::RefUnwindSafe for Tls {}
 
@@ -156,13 +164,20 @@ impl TlsBuilder {
         self
     }
 
+    /// Reads the files again before a new connection if they have changed, so that a renewal needs no restart. While they cannot
+    /// be used, such as a new certificate beside its old key, connections use the last good ones.
+    pub fn reload_files(mut self) -> Self {
+        self.reloads = true;
+        self
+    }
+
     /// Reads the files.
     ///
     /// # Errors
     /// A file is unreadable or has the wrong content, the key does not match its certificate, or the name is invalid.
     pub fn build(self) -> Result<Tls, TlsError> {
         let server_name = self.server_name.as_deref().map(server_name).transpose()?;
-        Ok(Tls { config: Some(self.config()?), server_name })
+        Ok(Tls { config: Some(Arc::new(Renewable::new(self)?)), server_name })
     }
 
     fn config(&self) -> Result<SslContext, TlsError> {

@@ -90,6 +90,8 @@ pub struct Feed {
     review_due: Option<Instant>,
     /// Likewise for a check. The records of a source that has gone back in time may look like repeats, so only a check shows that.
     check_due: Option<Instant>,
+    /// Some slot has not answered the last check.
+    has_silent_slots: bool,
     /// What the last review found missing, and since when the first of it has been.
     lacking: (Positions, Instant),
 }
@@ -114,6 +116,7 @@ impl Feed {
             is_asking_sources: false,
             review_due: Some(now),
             check_due: Some(now + SOURCES_PAUSE),
+            has_silent_slots: false,
             lacking: (Positions::default(), now),
         };
         feed.adopt(sources, &asked);
@@ -131,6 +134,11 @@ impl Feed {
     /// The source, as of the last time that it was asked.
     pub fn sources(&self) -> &Sources {
         &self.sources
+    }
+
+    /// Why some slots cannot be read. A member that is down does not count once its slots have failed over.
+    pub fn outage(&self) -> Option<&str> {
+        self.has_silent_slots.then(|| self.fault.as_deref().unwrap_or("some slots are not served"))
     }
 
     /// The members.
@@ -241,6 +249,7 @@ impl Feed {
                         self.sequencer.restart(slot, head);
                     }
                 }
+                self.has_silent_slots = !check.is_complete;
                 self.check_due = Some(now + if check.is_complete { CHECK_PAUSE } else { SOURCES_PAUSE });
             }
             Done::Search(wanted, pages, is_complete) => {

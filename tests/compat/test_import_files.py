@@ -122,14 +122,8 @@ def test_types_that_carousel_lacks_are_named_with_their_keys(redis_8, target):
     call("VADD", "vectors", "VALUES", 2, 1, 2, "element")
     call("ARSET", "sparse", 1000, "short", 1, 3.5, "a string that is not short")
     call("ARINSERT", "cursor", "x")
-    call("XADD", "producers", "IDMP", "producer", "message", "*", "a", 1)
-    call("XADD", "released", "1-1", "a", 1)
-    call("XGROUP", "CREATE", "released", "group", 0)
-    call("XREADGROUP", "GROUP", "group", "reader", "STREAMS", "released", ">")
-    call("XNACK", "released", "group", "FAIL", "IDS", 1, "1-1")
     call("MSET", *(part for number in range(50) for part in (f"plain:{number}", number)))
     lacking = {"vectors": "vectorset", "sparse": "array", "cursor": "array"}
-    lacking |= {"producers": "idempotent producers", "released": "XNACK"}
 
     done = import_dump(redis_8, target)
     assert done.returncode != 0, done.stdout

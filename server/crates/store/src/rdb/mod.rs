@@ -30,8 +30,8 @@ use crc_fast::CrcAlgorithm;
 pub use load::{LoadError, Part, load, load_within};
 pub use module::{is_binary_json, json_payload};
 pub use save::{Seal, save, save_expiring_field, save_head, save_part, save_value};
-pub use skip::unsupported_type;
-pub use stream::{StreamPart, StreamSavePosition, save_stream_piece};
+pub use skip::{stream_extras, unsupported_type};
+pub use stream::{RELEASED_CONSUMER, StreamExtras, StreamPart, StreamSavePosition, save_stream_piece};
 
 /// The latest version of Redis' format whose kinds are all known.
 pub const VERSION_MAX: u16 = 15;
@@ -101,7 +101,7 @@ mod kind {
 
     /// Whether Carousel can hold every value of this kind.
     pub(super) fn is_always_supported(kind: u8, version: u16) -> bool {
-        has_meaning(kind, version) && matches!(kind, STRING..=SORTED_SET | HASH_ZIPMAP..STREAM_4)
+        has_meaning(kind, version) && matches!(kind, STRING..=SORTED_SET | HASH_ZIPMAP..=STREAM_5)
     }
 }
 

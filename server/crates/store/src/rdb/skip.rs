@@ -4,7 +4,7 @@ use std::io::BufRead;
 
 use super::input::{Fault, Input};
 use super::load::checked;
-use super::{VALKEY_VERSION, VERSION_MAX, kind, module, template};
+use super::{StreamExtras, VALKEY_VERSION, VERSION_MAX, kind, module, template};
 
 /// The name of the type in a DUMP payload, if the payload is intact and Carousel lacks that type.
 pub fn unsupported_type(payload: &[u8]) -> Option<String> {
@@ -21,6 +21,22 @@ pub fn unsupported_type(payload: &[u8]) -> Option<String> {
             Some(format!("number {kind} of RDB version {version}"))
         }
         Err(_) => None,
+    }
+}
+
+/// What [`load`](super::load()) drops or changes of the stream in a payload. Nothing for a value of another type.
+pub fn stream_extras(payload: &[u8]) -> StreamExtras {
+    let find = || {
+        let (version, bytes) = checked(payload).ok()?;
+        let [kind @ (kind::STREAM_4 | kind::STREAM_5), value @ ..] = without_key_metadata(version, bytes)?
+        else {
+            return None;
+        };
+        skip_stream(*kind, &mut Input::new(value)).ok()
+    };
+    match payload {
+        [kind::STREAM_4 | kind::STREAM_5 | kind::KEY_METADATA, ..] => find().unwrap_or_default(),
+        _ => StreamExtras::default(),
     }
 }
 
@@ -80,7 +96,7 @@ pub(super) fn skip_value(
         kind::HASH_EXPIRING_LISTPACK => _ = input.take(8).and_then(|_| input.string())?,
         kind::HASH_TEMPLATE_LISTPACK | kind::HASH_TEMPLATE => template::skip(kind, input)?,
         kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
-            return Ok(skip_stream(kind, input)?.map(String::from));
+            skip_stream(kind, input)?;
         }
         kind::MODULE => return skip_module(input),
         kind::ARRAY => return skip_array(input).map(|()| Some("array".into())),
@@ -89,8 +105,24 @@ pub(super) fn skip_value(
     Ok(None)
 }
 
-/// Passes a module's value or auxiliary data. Returns the name of its type if Carousel cannot read it.
-pub(super) fn skip_module(input: &mut Input<impl BufRead>) -> Result<Option<String>, Fault> {
+/// Passes the data that a module stores apart from any key. Returns how many search indexes it defines at least.
+pub(super) fn skip_module_data(input: &mut Input<impl BufRead>) -> Result<u64, Fault> {
+    let (name, _) = module::split_id(input.count()?);
+    // The first item says when the module wants the others.
+    if module_item(input)?.is_none() {
+        return Ok(0);
+    }
+    let Some(first) = module_item(input)? else { return Ok(0) };
+    skip_module_items(input)?;
+    Ok(match (&name, first) {
+        (b"ft_index0", ModuleItem::Number(count)) => count,
+        (b"ft_index0" | b"Vk-Search", _) => 1,
+        _ => 0,
+    })
+}
+
+/// Passes a module's value. Returns the name of its type if Carousel cannot read it.
+fn skip_module(input: &mut Input<impl BufRead>) -> Result<Option<String>, Fault> {
     let id = input.count()?;
     skip_module_items(input)?;
     let (name, version) = module::split_id(id);
@@ -100,16 +132,26 @@ pub(super) fn skip_module(input: &mut Input<impl BufRead>) -> Result<Option<Stri
 }
 
 fn skip_module_items(input: &mut Input<impl BufRead>) -> Result<(), Fault> {
-    loop {
-        match input.count()? {
-            0 => return Ok(()),
-            1 | 2 => _ = input.count()?,
-            3 => _ = input.take(4)?,
-            4 => _ = input.take(8)?,
-            5 => _ = input.string()?,
-            _ => return Err(Fault::Invalid("a module's data has an item of an unknown kind")),
-        }
-    }
+    while module_item(input)?.is_some() {}
+    Ok(())
+}
+
+enum ModuleItem {
+    Number(u64),
+    Other,
+}
+
+/// `None` at the end of the module's data.
+fn module_item(input: &mut Input<impl BufRead>) -> Result<Option<ModuleItem>, Fault> {
+    match input.count()? {
+        0 => return Ok(None),
+        1 | 2 => return Ok(Some(ModuleItem::Number(input.count()?))),
+        3 => input.take(4)?,
+        4 => input.take(8)?,
+        5 => input.string()?,
+        _ => return Err(Fault::Invalid("a module's data has an item of an unknown kind")),
+    };
+    Ok(Some(ModuleItem::Other))
 }
 
 /// `count | has cursor | [cursor] | (index | tag | value)...`
@@ -130,8 +172,8 @@ fn skip_array(input: &mut Input<impl BufRead>) -> Result<(), Fault> {
 }
 
 /// The layout is in [`super::stream`].
-fn skip_stream(kind: u8, input: &mut Input<impl BufRead>) -> Result<Option<&'static str>, Fault> {
-    let mut lacking = None;
+fn skip_stream(kind: u8, input: &mut Input<impl BufRead>) -> Result<StreamExtras, Fault> {
+    let mut extras = StreamExtras::default();
     input.each(|input| input.string().and_then(|_| input.string()))?;
     input.counts(if kind >= kind::STREAM_2 { 8 } else { 3 })?;
     input.each(|input| {
@@ -144,7 +186,7 @@ fn skip_stream(kind: u8, input: &mut Input<impl BufRead>) -> Result<Option<&'sta
             input.each(|input| input.take(16))
         })?;
         if kind >= kind::STREAM_5 && input.each(|input| input.take(16))? > 0 {
-            lacking = Some("stream with entries released by XNACK");
+            extras.has_released = true;
         }
         Ok(())
     })?;
@@ -154,10 +196,8 @@ fn skip_stream(kind: u8, input: &mut Input<impl BufRead>) -> Result<Option<&'sta
             input.string()?;
             input.each(|input| input.string().and_then(|_| input.counts(2)))
         })?;
-        if producers > 0 {
-            lacking = Some("stream with idempotent producers");
-        }
+        extras.has_producers = producers > 0;
         input.counts(2)?;
     }
-    Ok(lacking)
+    Ok(extras)
 }

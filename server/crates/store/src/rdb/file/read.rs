@@ -8,7 +8,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 
 use super::super::input::{Fault, Input};
 use super::super::read::{Reader, Text};
-use super::super::skip::{skip_key_metadata, skip_module, skip_value};
+use super::super::skip::{skip_key_metadata, skip_module_data, skip_value};
 use super::super::{VALKEY_VERSION, checksum, kind, template};
 use super::{HEADER_BYTES, opcode};
 
@@ -163,6 +163,7 @@ pub struct FileReader<R> {
     templates: BTreeMap<u64, Template>,
     /// For the two strings of a record, if they are compressed or are integers.
     decoded: [Vec<u8>; 2],
+    search_indexes: u64,
     is_finished: bool,
 }
 
@@ -182,6 +183,7 @@ impl<R: BufRead> FileReader<R> {
             key: None,
             templates: BTreeMap::new(),
             decoded: Default::default(),
+            search_indexes: 0,
             is_finished: false,
         };
         if let Err(fault @ Fault::Io(_)) = reader.input.take(HEADER_BYTES) {
@@ -203,6 +205,11 @@ impl<R: BufRead> FileReader<R> {
     /// How many bytes have been read.
     pub fn offset(&self) -> u64 {
         self.summed + self.input.bytes.len() as u64
+    }
+
+    /// How many search indexes have been skipped at least. Only the module that wrote their definitions can read them.
+    pub fn search_indexes(&self) -> u64 {
+        self.search_indexes
     }
 
     /// The input, at the first byte that has not been read.
@@ -293,7 +300,7 @@ impl<R: BufRead> FileReader<R> {
             opcode::FREQUENCY => _ = input.take(1)?,
             opcode::DATABASE_SIZES => input.counts(2)?,
             opcode::SLOT_SIZES => input.counts(3)?,
-            opcode::MODULE_DATA => _ = skip_module(input)?,
+            opcode::MODULE_DATA => self.search_indexes = self.search_indexes.max(skip_module_data(input)?),
             kind::KEY_METADATA => skip_key_metadata(input)?,
             opcode::HASH_TEMPLATE if self.version < VALKEY_VERSION => {
                 let (id, start) = (input.count()?, input.bytes.len());

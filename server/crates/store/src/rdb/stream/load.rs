@@ -8,7 +8,7 @@ use super::super::kind;
 use super::super::listpack::Listpack;
 use super::super::load::LoadError;
 use super::super::read::Reader;
-use super::{DELETED, SAME_NAMES, UNKNOWN};
+use super::{DELETED, RELEASED_CONSUMER, SAME_NAMES, UNKNOWN};
 use crate::structures::stream::{ConsumerTimes, Delivery, GroupCursor, StreamHeader, StreamId};
 
 /// Unless it is configured otherwise, Redis puts a second entry only into a node that stays below this size.
@@ -63,11 +63,21 @@ pub(in crate::rdb) fn load(kind: u8, from: &mut Reader<'_>, put: &mut Put<'_>) -
         group(kind, name.as_bytes(), from, put)?;
     }
     if kind >= kind::STREAM_4 {
-        // Idempotent producers are not supported: their two settings and two counters are dropped, and there must be none.
-        let [_, _, producers, _, _] =
-            [from.count()?, from.count()?, from.count()?, from.count()?, from.count()?];
-        require(producers == 0)?;
+        skip_producers(from)?;
     }
+    Ok(())
+}
+
+fn skip_producers(from: &mut Reader<'_>) -> Result<(), LoadError> {
+    let _settings = [from.count()?, from.count()?];
+    for _ in 0..from.count()? {
+        from.string()?;
+        for _ in 0..from.count()? {
+            from.string()?;
+            id(from)?;
+        }
+    }
+    let _counters = [from.count()?, from.count()?];
     Ok(())
 }
 
@@ -126,30 +136,73 @@ fn group(kind: u8, name: &[u8], from: &mut Reader<'_>, put: &mut Put<'_>) -> Res
     let entries_read = (entries_read != UNKNOWN).then_some(entries_read);
     require(entries_read.is_none_or(|read| i64::try_from(read).is_ok()))?;
     put(StreamPart::Group(name, GroupCursor { last_id, entries_read }))?;
-    // Each with whether a consumer has named it.
-    let mut pending: Vec<(Delivery, bool)> = Vec::new();
-    for _ in 0..from.count()? {
-        let id = StreamId::from_bytes(from.array()?);
-        require(pending.last().is_none_or(|(last, _)| last.id < id))?;
-        pending.push((Delivery { id, at_ms: time(from)?.unwrap_or(0), count: from.count()? }, false));
-    }
+    let mut pending = PendingEntries::read(from)?;
     let mut names = BTreeSet::new();
+    // A stream that has been in Carousel before may have the reserved consumer already.
+    let mut reserved_times = None;
+    let mut released = Vec::new();
     for _ in 0..from.count()? {
         let name = from.string()?;
         require(names.insert(name.as_bytes().to_vec()))?;
         let seen_ms = time(from)?.unwrap_or(0);
         let active_ms = if kind >= kind::STREAM_3 { time(from)? } else { Some(seen_ms) };
-        put(StreamPart::Consumer(name.as_bytes(), ConsumerTimes { seen_ms, active_ms }))?;
-        for _ in 0..from.count()? {
-            let id = StreamId::from_bytes(from.array()?);
-            let at = pending.binary_search_by_key(&id, |(held, _)| held.id).map_err(|_| LoadError::Format)?;
-            require(!std::mem::replace(&mut pending[at].1, true))?;
-            put(StreamPart::Pending(pending[at].0))?;
+        let times = ConsumerTimes { seen_ms, active_ms };
+        let deliveries = pending.assign(from)?;
+        if name.as_bytes() == RELEASED_CONSUMER.as_bytes() {
+            reserved_times = Some(times);
+            released = deliveries;
+        } else {
+            put_consumer(name.as_bytes(), times, &deliveries, put)?;
         }
     }
-    // Entries that were given back with XNACK have no consumer, and are not supported.
-    require(kind < kind::STREAM_5 || from.count()? == 0)?;
-    require(pending.iter().all(|(_, has_consumer)| *has_consumer))
+    if kind >= kind::STREAM_5 {
+        // With a delivery time of 0, any minimum idle time lets another consumer claim them.
+        released.extend(pending.assign(from)?.into_iter().map(|delivery| Delivery { at_ms: 0, ..delivery }));
+        released.sort_unstable_by_key(|delivery| delivery.id);
+    }
+    if reserved_times.is_some() || !released.is_empty() {
+        let times = reserved_times.unwrap_or(ConsumerTimes { seen_ms: 0, active_ms: None });
+        put_consumer(RELEASED_CONSUMER.as_bytes(), times, &released, put)?;
+    }
+    require(pending.0.iter().all(|(_, is_assigned)| *is_assigned))
+}
+
+fn put_consumer(
+    name: &[u8],
+    times: ConsumerTimes,
+    deliveries: &[Delivery],
+    put: &mut Put<'_>,
+) -> Result<(), LoadError> {
+    put(StreamPart::Consumer(name, times))?;
+    deliveries.iter().try_for_each(|delivery| put(StreamPart::Pending(*delivery)))
+}
+
+/// A group's pending entries by ascending id, each with whether it has been assigned to a consumer.
+struct PendingEntries(Vec<(Delivery, bool)>);
+
+impl PendingEntries {
+    fn read(from: &mut Reader<'_>) -> Result<Self, LoadError> {
+        let mut pending: Vec<(Delivery, bool)> = Vec::new();
+        for _ in 0..from.count()? {
+            let id = StreamId::from_bytes(from.array()?);
+            require(pending.last().is_none_or(|(last, _)| last.id < id))?;
+            pending.push((Delivery { id, at_ms: time(from)?.unwrap_or(0), count: from.count()? }, false));
+        }
+        Ok(Self(pending))
+    }
+
+    /// Reads a list of ids, and returns their entries. Each entry may be in only one such list.
+    fn assign(&mut self, from: &mut Reader<'_>) -> Result<Vec<Delivery>, LoadError> {
+        let mut deliveries = Vec::new();
+        for _ in 0..from.count()? {
+            let id = StreamId::from_bytes(from.array()?);
+            let at = self.0.binary_search_by_key(&id, |(held, _)| held.id).map_err(|_| LoadError::Format)?;
+            let (delivery, is_assigned) = &mut self.0[at];
+            require(!std::mem::replace(is_assigned, true))?;
+            deliveries.push(*delivery);
+        }
+        Ok(deliveries)
+    }
 }
 
 fn require(holds: bool) -> Result<(), LoadError> {

@@ -160,7 +160,8 @@ pub async fn create_cluster(target: &Target, args: &CreateArgs) -> Result<Create
                 .is_empty()
         {
             bail!(
-                "{node} has keys, and --unsharded needs empty nodes. Back it up, empty it, and restore into the new cluster"
+                "{node} has keys, and --unsharded needs empty nodes. Nothing was changed. To keep them: stop its \
+                 writes, run `backup DIR`, empty it with FLUSHALL and FUNCTION FLUSH, create the cluster, and run `restore DIR`"
             );
         }
     }

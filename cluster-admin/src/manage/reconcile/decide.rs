@@ -299,7 +299,7 @@ impl View<'_> {
             match self.member(&probe.id) {
                 _ if probe.is_removed => Some(Decision::Refuse(was_removed(address))),
                 None if is_new(probe) && probe.keys > 0 => Some(Decision::Refuse(format!(
-                    "{address} is not a member and holds keys. Check its data directory, or empty it"
+                    "{address} is not a member and holds keys. Check its data directory, or empty it if they are not needed"
                 ))),
                 None => wait("is not a member"),
                 Some(member) if !member.reachable => wait("is not reached by the other members"),

@@ -208,7 +208,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
             group.follow_again().await?;
             tracing::warn!(
                 "this member has lost its cluster configuration, and waits for the other nodes to restore it. To start a new \
-                 node instead, stop this one and empty its data directory"
+                 node instead, stop this one and give it a new data directory. Keep the old one, which may have the only copy of some keys"
             );
         }
         // Nobody is served, and nothing dropped, until the state names this process.

@@ -17,8 +17,9 @@ pub(crate) enum DatabaseError {
     #[error("{node} does not answer, and all nodes must confirm that a database is empty")]
     Silent { node: String },
     #[error(
-        "database {number} has keys, and only an empty one can change its mode. To keep them: stop the writes, run 'backup', \
-         empty the database, change its mode, and run 'restore --replace'"
+        "database {number} has keys, and only an empty one can change its mode. Nothing was changed. To keep them: stop \
+         the writes to this database, run 'backup DIR', empty this database with FLUSHDB, change its mode, and run \
+         'restore DIR --database {number}'"
     )]
     HasKeys { number: u16 },
     #[error("some slots are not served; see 'status'")]

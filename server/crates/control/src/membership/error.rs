@@ -98,7 +98,8 @@ pub(crate) enum JoinError {
     )]
     IsMemberHere { address: String, cluster: String },
     #[error(
-        "{address} is a member of cluster {cluster} already. To add it here, restart it with an empty data directory"
+        "{address} is a member of cluster {cluster} already. To add it here, first run 'remove-node' in that cluster, which \
+         moves its keys away. Then restart it with an empty data directory"
     )]
     IsMemberElsewhere { address: String, cluster: String },
     #[error(

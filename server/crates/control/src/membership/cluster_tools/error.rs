@@ -24,7 +24,9 @@ pub(crate) enum ToolError {
     SlotBusy { slot: SlotId },
     #[error("{USE_MIGRATE}")]
     SlotsStayAssigned,
-    #[error("{address} holds keys. Use 'cluster-admin create' to keep them, or FLUSHALL it first")]
+    #[error(
+        "{address} holds keys. Use 'cluster-admin create' to keep them, or FLUSHALL it first if they are not needed"
+    )]
     HoldsKeys { address: String },
     #[error(
         "{node} has got slots from CLUSTER ADDSLOTS, but the node that it meets belongs to a cluster whose slots are \

@@ -545,9 +545,10 @@ def test_bad_input_leaves_the_targets_data_alone(place, origin, target):
     for arguments in [("--rdb", wide.directory / "dump.rdb"), ("--from", wide.address)]:
         assert "Set `databases` to at least 21" in fails(*arguments, "--replace")
 
+    call(target, "FLUSHALL")
     code, _, error = run_import(target, "--rdb", "-", "--replace", stdin=good[:5000])
     assert code == 1
-    assert f"truncated; {call(target, 'DBSIZE')} keys were already written to the target. Its earlier data was" in error
+    assert f"truncated; {call(target, 'DBSIZE')} keys were already written to the target" in error
 
 
 @long

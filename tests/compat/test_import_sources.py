@@ -52,10 +52,10 @@ def test_a_base_file_is_never_taken_for_the_whole(place, target):
     assert run_import(target, "--rdb", base)[0] == 0 and call(target, "GET", "key") == b"new"
 
     alone = shutil.copy(base, place / "dump.rdb")
-    for code, output, _ in (
-        run_import(target, "--rdb", alone, "--replace"),
-        run_import(target, "--rdb", "-", "--replace", stdin=base.read_bytes()),
-    ):
+    for name, stdin in ((alone, None), ("-", base.read_bytes())):
+        code, _, error = run_import(target, "--rdb", name, "--replace", stdin=stdin)
+        assert code == 1 and "only one part of an append-only file" in error and call(target, "DEL", "key") == 1
+        code, output, _ = run_import(target, "--rdb", name, stdin=stdin)
         assert code == 3 and "only one part of an append-only file" in output
 
     [increment] = base.parent.glob("*.incr.aof")

@@ -73,7 +73,7 @@ impl AccessArgs {
         {
             return Ok(node);
         }
-        let mut builder = Tls::builder();
+        let mut builder = Tls::builder().reload_files();
         if let Some(path) = cacert {
             builder = builder.ca_file(path);
         }

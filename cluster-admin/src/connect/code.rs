@@ -15,6 +15,8 @@ pub enum Code {
     BadLogin,
     NoPerm,
     Loading,
+    /// A script is running.
+    Busy,
     MaxClients,
     UnknownCommand,
     UnknownSubcommand,
@@ -42,6 +44,7 @@ impl Code {
             "NOAUTH" => Self::NoAuth,
             "WRONGPASS" => Self::WrongPass,
             "NOPERM" => Self::NoPerm,
+            "BUSY" => Self::Busy,
             "LOADING" => Self::Loading,
             // Only the start counts for these: a node may quote the reply of another server.
             _ if reply.to_lowercase().starts_with("err unknown command") => Self::UnknownCommand,
@@ -53,6 +56,15 @@ impl Code {
             _ if reply.contains("is unsharded") => Self::Unsharded,
             _ if reply.contains("AUTH") => Self::BadLogin,
             _ => Self::Other,
+        }
+    }
+
+    /// Whether an error reply refuses a command as such, and not its keys or arguments.
+    pub fn forbids_command(reply: &str) -> bool {
+        match Self::of(reply) {
+            Self::UnknownCommand => true,
+            Self::NoPerm => reply.contains("to run the"),
+            _ => false,
         }
     }
 

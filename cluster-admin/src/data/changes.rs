@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use crate::connect::ask::Target;
 use crate::data::backup::partial::Partial;
+use crate::data::stall::Stall;
 use crate::signal::until_stopped;
 use crate::{Verdict, show};
 
@@ -95,7 +96,15 @@ pub async fn run(target: &Target, args: &ChangesArgs) -> Result<Verdict> {
     let (mut is_read, mut is_stored) = (args.store(&feed.cursor())?, true);
     let follow = async {
         let mut stored_at = Instant::now();
+        let mut reached_at = Instant::now();
+        let mut stall = Stall::default();
         while is_read {
+            if let Some(why) = feed.outage() {
+                stall.report("no progress in some slots", reached_at.elapsed(), why);
+            } else {
+                stall.end("all slots are read again");
+                reached_at = Instant::now();
+            }
             if let Ok(events) = tokio::time::timeout(CURSOR_INTERVAL, feed.next()).await {
                 (is_read, is_stored) =
                     (print(events.map_err(explain)?.iter().filter_map(|event| args.line_of(event)))?, false);

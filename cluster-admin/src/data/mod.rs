@@ -8,4 +8,5 @@ pub mod import;
 pub mod loader;
 pub mod restore;
 pub mod source_access;
+mod stall;
 pub mod standby;

@@ -110,7 +110,7 @@ pub async fn run(target: &Target, args: &ArchiveArgs) -> Result<Verdict> {
                 Err(error) if error.is::<Loss>() => {
                     let last = time::show(store.last_ms());
                     note(format!(
-                        "{error}. The archive starts a new base, and keeps its earlier moments. To get those writes back, run `cluster-admin restore {shown} --to {last}`"
+                        "{error}. The archive starts a new base, and keeps its earlier moments. To get those writes back, run `cluster-admin restore {shown} --to {last}` on an empty node, and copy them from there"
                     ));
                     capture.held = None;
                     store.break_off()?;

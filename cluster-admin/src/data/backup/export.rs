@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
+use carousel_protocol::admin::StoredIndex;
 use clap::Args;
 use serde::Serialize;
 
@@ -38,6 +39,7 @@ struct Report {
     seconds: f64,
     keys_left_out: u64,
     left_out: Vec<Refusal>,
+    indexes_left_out: Vec<StoredIndex>,
 }
 
 /// Writes the file. The verdict is bad if it lacks keys that Redis could not load.
@@ -69,6 +71,12 @@ pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
     taken.moment_line().into_iter().for_each(|line| format.text(line));
     format.notes(contents.left_out().as_slice());
     format.warnings(&taken.notes);
+    let indexes = &taken.moment.definitions.indexes;
+    for StoredIndex { database, name, .. } in indexes {
+        format.warnings(&[format!(
+            "the search index \"{name}\" in database {database} is not exported: create it again with FT.CREATE"
+        )]);
+    }
     if left_out.refused > 0 {
         format.text(format!("NOT exported: {}", human::plural(left_out.refused, "key")));
         left_out.refusals.iter().for_each(|refusal| format.text(format!("  {refusal}")));
@@ -83,6 +91,7 @@ pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
         seconds: started.elapsed().as_secs_f64(),
         keys_left_out: left_out.refused,
         left_out: left_out.refusals,
+        indexes_left_out: indexes.clone(),
     })?;
     Ok(if left_out.refused == 0 { Verdict::Good } else { Verdict::Bad })
 }

@@ -27,6 +27,7 @@ use self::moment::Cutter;
 pub use self::moment::{Definitions, Moment};
 use self::walk::{Step, Walker, spread_order};
 use crate::connect::ask::Target;
+use crate::data::stall::{REPORT_AFTER, Stall};
 
 /// The time between two moments of an archive or standby.
 pub const INTERVAL: Duration = Duration::from_secs(1);
@@ -39,8 +40,6 @@ const ATTEMPTS_MAX: u8 = 10;
 /// A cut is given up when no slot has reached it for this long.
 const CUT_PATIENCE: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// An archive or standby reports its trouble after this long without progress, and then less often.
-const REPORT_AFTER: Duration = Duration::from_secs(10);
 
 /// Takes the changes that lead from one moment to the next.
 pub trait Sink {
@@ -161,6 +160,21 @@ impl Capture {
         match check.lost.iter().len() {
             0 => Ok(check.is_complete),
             slots => Err(Loss(slots as u64)),
+        }
+    }
+
+    /// Tries each kind of request that a moment needs.
+    ///
+    /// # Errors
+    /// The source refuses one. A failure that may pass is no error.
+    pub async fn check_access(&self) -> Result<()> {
+        let slot = SlotId::new(0).expect("the first slot");
+        if let Some(refusal) = self.walker.step(slot, 0).await.err().filter(walk::is_refusal) {
+            return Err(refusal);
+        }
+        match self.cutter.take(self.feed.as_ref().map(Feed::addresses)).await {
+            Ok(_) | Err(FeedError::Unavailable(_)) => Ok(()),
+            Err(refusal) => Err(refusal.into()),
         }
     }
 
@@ -404,12 +418,12 @@ impl Capture {
 struct Trouble {
     purpose: Purpose,
     since: Instant,
-    reports: u32,
+    stall: Stall,
 }
 
 impl Trouble {
     fn new(purpose: Purpose, since: Instant) -> Self {
-        Self { purpose, since, reports: 0 }
+        Self { purpose, since, stall: Stall::default() }
     }
 
     fn note_progress(&mut self) {
@@ -422,18 +436,13 @@ impl Trouble {
             Purpose::Backup(patience) | Purpose::EachSlot(patience) if waited >= patience => {
                 bail!("no common moment of all slots was reached in {} s: {why}", patience.as_secs())
             }
-            Purpose::Archive | Purpose::Standby if waited >= REPORT_AFTER * (1 << self.reports.min(16)) => {
-                self.reports += 1;
-                crate::note(format!("no new moment for {} s, still trying: {why}", waited.as_secs()));
-            }
-            _ => {}
+            Purpose::Backup(_) | Purpose::EachSlot(_) => {}
+            Purpose::Archive | Purpose::Standby => self.stall.report("no new moment", waited, &why),
         }
         Ok(())
     }
 
-    fn end(self) {
-        if self.reports > 0 {
-            crate::note("the source is read again");
-        }
+    fn end(mut self) {
+        self.stall.end("the source is read again");
     }
 }

@@ -18,6 +18,7 @@ use super::shared::{Fault, Import};
 use super::slots::Slots;
 use super::source::{Client, FETCH_KEYS_MAX};
 use super::stale::{Key, StaleKeys, State};
+use super::streams::Newer;
 use crate::data::loader::{Batch, KeyScan, Outcome, Pipeline, Value};
 
 pub(super) struct Applier {
@@ -42,6 +43,7 @@ enum Sent {
         written: Range<usize>,
         reports_fields: bool,
         is_removal: bool,
+        is_release: bool,
     },
 }
 
@@ -98,6 +100,11 @@ impl Applier {
                 self.import.functions_changed.set(true);
                 self.count_write();
             }
+            Step::Indexes => {
+                self.import.indexes_changed.set(true);
+                self.count_write();
+            }
+            Step::Stream(command) => Box::pin(self.translate(args[1], command, offset)).await?,
             Step::FlushAll => Box::pin(self.flush(None, offset)).await?,
             Step::FlushDatabase => Box::pin(self.flush(Some(database), offset)).await?,
             Step::Swap(one, other) => Box::pin(self.swap(one, other, args, offset)).await?,
@@ -153,6 +160,7 @@ impl Applier {
                 written: written.clone(),
                 reports_fields: write.fields == FieldUse::Reported,
                 is_removal: write.is_removal,
+                is_release: write.is_release,
             });
         } else {
             self.recopy_later(&keys[written.clone()], offset);
@@ -163,6 +171,41 @@ impl Applier {
             .find(|what| keys.len() > 1 && self.expiring.may_contain(*what, first));
         for what in write.expiry.into_iter().chain(carried) {
             keys[written.clone()].iter().for_each(|(_, key)| self.expiring.insert(what, key));
+        }
+    }
+
+    async fn translate(&mut self, key: &[u8], command: Newer<'_>, offset: u64) -> Result<()> {
+        self.import.streams.add_command(self.database, key, &command);
+        let write = Write::of_key(self.database, key, How::Replay);
+        match command {
+            Newer::Producers => self.count_write(),
+            Newer::Add(args) => self.write(&write, &args, offset),
+            Newer::Release(release) => {
+                let write = Write { is_release: true, ..write };
+                for id in &release.ids {
+                    let pending = match release.inquiry(id) {
+                        Some(request) => Some(self.read(key, &request).await?),
+                        None => None,
+                    };
+                    let claim = release.claim(id, pending.as_ref());
+                    self.write(&write, &claim.iter().map(Vec::as_slice).collect::<Vec<_>>(), offset);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads from the target after all commands that were taken. If that fails, the key is copied again.
+    async fn read(&mut self, key: &[u8], request: &[&[u8]]) -> Result<Reply> {
+        self.send().await?;
+        let mut batch = Batch::default();
+        batch.push(self.database, key, request);
+        match self.pipeline.send(&batch).await?.pop() {
+            Some(Outcome::Reply(reply)) if reply.as_error().is_none() => Ok(reply),
+            _ => {
+                self.stale.mark_dirty(self.database, key);
+                Ok(Reply::Null)
+            }
         }
     }
 
@@ -198,10 +241,11 @@ impl Applier {
                         self.stale.mark_dirty(database, &key);
                     }
                 }
-                Sent::Command { keys, written, reports_fields, is_removal } => {
+                Sent::Command { keys, written, reports_fields, is_removal, is_release } => {
                     let is_in_doubt = outcome == Outcome::Lost
                         || outcome.error().is_some()
                         || (reports_fields && integers(&outcome).any(|code| code == -2))
+                        || (is_release && outcome == Outcome::Reply(Reply::Array(Vec::new())))
                         || keys.iter().any(|(database, key)| self.stale.is_dirty(*database, key));
                     if is_in_doubt {
                         keys[written]
@@ -240,6 +284,7 @@ impl Applier {
                 match &item.payload {
                     Some(payload) => {
                         self.expiring.insert_copied(key, item.expires_at_ms, payload);
+                        self.import.streams.add_value(database, key, payload);
                         batch.put(database, key, item.expires_at_ms, Value::Payload(payload));
                     }
                     None => batch.push(database, key, &[b"DEL", key]),
@@ -261,7 +306,9 @@ impl Applier {
         // Keys that were copied with a later value are deleted too.
         self.resume(offset - 1)?;
         self.count_write();
-        Ok(self.delete(database).await?)
+        self.delete(database).await?;
+        self.import.indexes_changed.set(true);
+        Ok(())
     }
 
     /// Deletes the keys of this follower's slots from the target, in one database or in all.

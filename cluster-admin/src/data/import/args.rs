@@ -21,8 +21,8 @@ Examples:
 With --follow, wait for `in sync`, stop the writes to the source, wait for `safe to switch`, press Ctrl-C, and
 then point the clients at Carousel.
 
-Exits with 3 if the copy is incomplete: a key or a command was left out, --verify found a difference, or
---follow was not possible.";
+Exits with 3 if the copy is incomplete: a key, a command, a function library or a search index was left out,
+--verify found a difference, or --follow was not possible.";
 
 /// `import`.
 #[derive(Debug, Args)]
@@ -36,7 +36,7 @@ pub struct ImportArgs {
     #[arg(long, value_name = "PATH")]
     pub aof: Option<PathBuf>,
 
-    /// A running Redis or Valkey, or any node of a cluster: its address, or a redis:// or rediss:// URL
+    /// A running Redis, Valkey or Carousel, or any node of a cluster: its address, or a redis:// or rediss:// URL
     #[arg(long, value_name = "HOST:PORT")]
     pub from: Option<Address>,
 

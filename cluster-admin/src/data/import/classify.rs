@@ -6,6 +6,7 @@ use carousel_protocol::command_table::{CommandId as Id, CommandSpec, Flags, Grou
 use carousel_protocol::resp::number::parse_i64;
 
 use super::filter::Expiry;
+use super::streams::Newer;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Step<'a> {
@@ -14,6 +15,10 @@ pub(super) enum Step<'a> {
     Select(u64),
     /// It changes the function libraries.
     Functions,
+    /// It creates, changes or drops a search index.
+    Indexes,
+    /// A command on the stream in its first argument, which must be translated.
+    Stream(Newer<'a>),
     FlushAll,
     FlushDatabase,
     Swap(u64, u64),
@@ -42,6 +47,8 @@ pub(super) struct Write<'a> {
     pub(super) fields: FieldUse<'a>,
     /// Whether it removes something, and replies 0 if that was gone already.
     pub(super) is_removal: bool,
+    /// Whether it stands in for an `XNACK`. If it claims no entry, its effect may differ.
+    pub(super) is_release: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +80,7 @@ impl<'a> Write<'a> {
             expiry: None,
             fields: FieldUse::None,
             is_removal: false,
+            is_release: false,
         }
     }
 }
@@ -80,6 +88,12 @@ impl<'a> Write<'a> {
 /// `args` is not empty.
 pub(super) fn classify<'a>(database: u64, args: &[&'a [u8]]) -> Step<'a> {
     let number = |index: usize| args.get(index).and_then(|text| u64::try_from(parse_i64(text)?).ok());
+    if let Some(command) = Newer::parse(args) {
+        return Step::Stream(command);
+    }
+    if changes_index(args) {
+        return Step::Indexes;
+    }
     let Some(spec) = lookup(args[0]).filter(|spec| spec.arity_ok(args.len())) else {
         return match &args[0].to_ascii_uppercase()[..] {
             b"REPLCONF" => Step::Nothing,
@@ -106,6 +120,23 @@ pub(super) fn classify<'a>(database: u64, args: &[&'a [u8]]) -> Step<'a> {
         // MSETNX is sent only if it has written.
         Id::MSet | Id::MSetNx => Step::SetEach,
         _ => write(spec, database, args).map_or(Step::Unknown, Step::Write),
+    }
+}
+
+/// Redis replicates these commands under internal names, such as `_FT.CREATE` or `FT._DROPINDEXIFX`.
+fn changes_index(args: &[&[u8]]) -> bool {
+    let name = args[0].strip_prefix(b"_").unwrap_or(args[0]);
+    let Some((_, verb)) = name.split_at_checked(3).filter(|(group, _)| group.eq_ignore_ascii_case(b"FT."))
+    else {
+        return false;
+    };
+    let options = args.get(2..).unwrap_or_default();
+    match &verb.strip_prefix(b"_").unwrap_or(verb).to_ascii_uppercase()[..] {
+        b"CREATE" | b"CREATEIFNX" | b"ALTER" | b"ALTERIFNX" => true,
+        // The other forms leave it to the replica to delete the indexed keys.
+        b"DROPINDEX" | b"DROPINDEXIFX" => !has(options, &["DD"]),
+        b"DROP" | b"DROPIFX" => has(options, &["KEEPDOCS", "_FORCEKEEPDOCS"]),
+        _ => false,
     }
 }
 
@@ -171,7 +202,7 @@ fn write<'a>(spec: &CommandSpec, database: u64, args: &[&'a [u8]]) -> Option<Wri
         Id::HSetEx => (is_timed.then_some(Expiry::Fields), FieldUse::None),
         _ => (is_timed.then_some(Expiry::Key), FieldUse::None),
     };
-    Some(Write { keys, written, how, expiry, fields, is_removal: spec.id == Id::HDel })
+    Some(Write { keys, written, how, expiry, fields, is_removal: spec.id == Id::HDel, is_release: false })
 }
 
 /// Whether a JSON command has only a path of names and indices, which all implementations read alike.
@@ -231,7 +262,22 @@ mod tests {
         assert_eq!(step("REPLCONF GETACK *"), Step::Nothing);
         assert_eq!(step("TRIMSLOTS RANGES 1 0 5"), Step::DropsSlots);
         assert_eq!(step("EVAL x 1 k"), Step::Script);
-        for line in ["BF.ADD k 1", "TS.ADD k 1 1", "SHUTDOWN", "SET k", "MOVE k x"] {
+        for line in [
+            "FT._CREATEIFNX i SCHEMA a TAG",
+            "_FT.ALTER i SCHEMA ADD b TAG",
+            "FT._DROPINDEXIFX i _FORCEKEEPDOCS",
+        ] {
+            assert_eq!(step(line), Step::Indexes, "{line}");
+        }
+        for line in [
+            "FT.DROPINDEX i DD",
+            "FT._ALIASADDIFNX a i",
+            "BF.ADD k 1",
+            "TS.ADD k 1 1",
+            "SHUTDOWN",
+            "SET k",
+            "MOVE k x",
+        ] {
             assert_eq!(step(line), Step::Unknown, "{line}");
         }
     }

@@ -50,6 +50,10 @@ pub(super) fn digest(payload: &[u8], horizon_ms: u64) -> Result<Digest, LoadErro
                     }
                     StreamPart::Consumer(name, _) => {
                         consumer = hash((group, name));
+                        // It stays in the target when its last entry is claimed, and the source never had it.
+                        if name == rdb::RELEASED_CONSUMER.as_bytes() {
+                            return Ok(());
+                        }
                         consumer
                     }
                     StreamPart::Pending(delivery) => hash((consumer, delivery.id.to_bytes())),

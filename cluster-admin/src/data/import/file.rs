@@ -25,8 +25,8 @@ pub(super) type Reader = FileReader<BufReader<File>>;
 #[derive(Clone)]
 pub(super) struct DumpFile {
     path: PathBuf,
-    /// Stands in for an append-only file. Its readers share one position.
-    replayed: Option<Arc<File>>,
+    /// A temporary file that stands in for an append-only file or a pipe. Its readers share one position.
+    stand_in: Option<Arc<File>>,
     /// `None` for a pipe, which can be read only once.
     pub(super) bytes: Option<u64>,
 }
@@ -38,12 +38,21 @@ impl DumpFile {
         let metadata = std::fs::metadata(&path).with_context(|| format!("cannot read {}", path.display()))?;
         if !metadata.is_file() && !metadata.is_dir() {
             ensure!(!must_verify, "verifying needs a regular file, and {} is not one", path.display());
-            return Ok(Self { path, replayed: None, bytes: None });
+            if import.was_empty {
+                return Ok(Self { path, stand_in: None, bytes: None });
+            }
+            let pipe = path.clone();
+            let copy = import
+                .view
+                .during(on_thread(move || spool(&pipe)), || (None, format!("reading {}", path.display())))
+                .await?;
+            return Ok(Self { path, bytes: Some(copy.metadata()?.len()), stand_in: Some(Arc::new(copy)) });
         }
         let files = match Layout::of(&path)? {
-            Layout::Dump => return Ok(Self { path, replayed: None, bytes: Some(metadata.len()) }),
+            Layout::Dump => return Ok(Self { path, stand_in: None, bytes: Some(metadata.len()) }),
             Layout::AppendOnly(files) => files,
             Layout::Part => {
+                ensure!(import.was_empty, "{}: {PART_ALONE}", path.display());
                 import.problem(PART_ALONE);
                 vec![path.clone()]
             }
@@ -55,17 +64,18 @@ impl DumpFile {
         let replay = on_thread(move || aof::replay(&files));
         let replayed = import.view.during(replay, || (None, format!("replaying {}", path.display()))).await?;
         replayed.notes.into_iter().for_each(|note| import.note(note));
+        import.indexes.found_in_dump(replayed.search_indexes);
         replayed.problems.iter().for_each(|problem| import.problem(problem));
         Ok(Self {
             path,
             bytes: Some(replayed.dump.metadata()?.len()),
-            replayed: Some(Arc::new(replayed.dump)),
+            stand_in: Some(Arc::new(replayed.dump)),
         })
     }
 
     fn file(&self) -> std::io::Result<File> {
-        let Some(replayed) = &self.replayed else { return File::open(&self.path) };
-        let mut file = replayed.try_clone()?;
+        let Some(stand_in) = &self.stand_in else { return File::open(&self.path) };
+        let mut file = stand_in.try_clone()?;
         file.rewind().map(|()| file)
     }
 
@@ -88,7 +98,9 @@ impl DumpFile {
 
         let progress = Arc::new(Progress::default());
         progress.restart(self.bytes.unwrap_or(0));
-        let (snapshot, name) = (Snapshot { progress: progress.clone(), ..Snapshot::default() }, self.name());
+        let snapshot =
+            Snapshot { progress: progress.clone(), streams: import.streams.clone(), ..Snapshot::default() };
+        let name = self.name();
         let load = destination.load(move |sink| {
             let copied = snapshot.copy(&mut reader, sink);
             copied.and_then(|copied| check_end(reader).map(|()| copied)).context(name)
@@ -96,7 +108,9 @@ impl DumpFile {
         let state = || {
             (progress.fraction(), format!("{} written", human::plural(destination.tally().written, "key")))
         };
-        if view.during(load, state).await?.is_aof_base {
+        let copied = view.during(load, state).await?;
+        import.indexes.found_in_dump(copied.search_indexes);
+        if copied.is_aof_base {
             import.problem(PART_ALONE);
         }
         Ok(())
@@ -110,8 +124,10 @@ impl DumpFile {
         }
         let (mut reader, mut database_max) = (self.open()?, 0);
         while let Some(record) = reader.next_record()? {
-            if let Record::Key(entry) = record {
-                database_max = database_max.max(entry.database);
+            match record {
+                Record::Key(entry) => database_max = database_max.max(entry.database),
+                Record::Aux { name: b"aof-base", value: b"1" } if is_thorough => bail!(PART_ALONE),
+                _ => {}
             }
         }
         check_end(reader).map(|()| database_max)
@@ -133,6 +149,21 @@ impl DumpFile {
         }
         Ok(sum.finalize() == u64::from_le_bytes(stored))
     }
+}
+
+/// Copies a pipe to a temporary file, so that it can be checked before the target is emptied.
+fn spool(pipe: &Path) -> Result<File> {
+    let mut input = File::open(pipe).with_context(|| format!("cannot read {}", pipe.display()))?;
+    let directory = std::env::temp_dir();
+    let failed =
+        || format!("cannot copy {} to a temporary file in {} (TMPDIR)", pipe.display(), directory.display());
+    // An endless device would fill the disk, so the header is checked first.
+    let mut start = Vec::new();
+    input.by_ref().take(READ_BYTES as u64).read_to_end(&mut start).with_context(failed)?;
+    FileReader::new(&start[..]).with_context(|| pipe.display().to_string())?;
+    let mut copy = tempfile::tempfile_in(&directory).with_context(failed)?;
+    std::io::copy(&mut start.as_slice().chain(input), &mut copy).with_context(failed)?;
+    Ok(copy)
 }
 
 /// Fails if anything follows the dump.

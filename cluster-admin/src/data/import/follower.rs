@@ -16,10 +16,11 @@ use tokio::sync::Semaphore;
 use super::apply::Applier;
 use super::filter::Expiring;
 use super::replica::{self, Answer, Feed, Framing, Link, Position};
+use super::scan::Scan;
 use super::shared::{Fault, Import};
 use super::slots::Role;
 use super::snapshot::{Progress, Snapshot};
-use super::source::{Client, Primary, Scan, Source};
+use super::source::{Client, Primary, Source};
 use super::witness::Witnesses;
 use crate::connect::wire::info_field;
 use crate::data::loader::{Batch, Pipeline, Value};
@@ -269,7 +270,7 @@ impl Follower {
         if has_restarted && self.status.synced_at.get().is_some() {
             return Err(Fault::Fatal(anyhow!(
                 "the source {node} has restarted, and may have lost writes that the target has. Nothing was deleted. \
-                 Compare both with --verify-only, or import again with --replace"
+                 Compare both with --verify-only. To give up those writes, import again with --replace"
             )));
         }
         (self.run_id, self.copied_from) = (run_id, Some(node.clone()));
@@ -310,6 +311,7 @@ impl Follower {
             expiring: team.import.options.follow.then(|| team.expiring.clone()),
             progress: self.status.progress.clone(),
             counts_keys: matches!(framing, Framing::Mark(_)),
+            streams: team.import.streams.clone(),
             is_live: true,
         };
         let name = format!("the snapshot of {}", self.primary.node);
@@ -338,6 +340,8 @@ impl Follower {
             Some(FileError { fault: FileFault::SlotImport, .. }) => Fault::SlotsChanged,
             _ => Fault::Fatal(error),
         })?;
+        team.import.indexes.found_in_dump(copied.search_indexes);
+        team.import.indexes_changed.set(true);
         self.applier.restart(copied.stream_database, &copied.to_fetch);
         if !copied.to_fetch.is_empty() && !team.import.options.follow {
             client = team.source.client(&self.primary.node).await.map_err(Fault::Source)?;
@@ -354,10 +358,11 @@ impl Follower {
         // The first key shows that SCAN and DUMP are allowed, before anything is deleted.
         let mut next = scan.next().await.with_context(|| format!("the source {}", self.primary.node))?;
         self.begin_copy(client).await?;
-        self.status.progress.restart(scan.total);
+        self.status.progress.restart(scan.total());
         let (mut pipeline, mut batch) = (Pipeline::new(&team.import.destination), Batch::default());
         while let Some(item) = next {
             let payload = item.payload.as_deref().unwrap_or_default();
+            team.import.streams.add_value(item.database, &item.key, payload);
             batch.put(item.database, &item.key, item.expires_at_ms, Value::Payload(payload));
             if batch.is_full() {
                 pipeline.load(std::mem::take(&mut batch)).await?;
@@ -368,6 +373,7 @@ impl Follower {
         pipeline.load(batch).await?;
         self.check_slots(&mut team.source.client(&self.primary.node).await.map_err(Fault::Source)?).await?;
         team.import.functions_changed.set(true);
+        team.import.indexes_changed.set(true);
         Ok(End::Scanned)
     }
 

@@ -5,20 +5,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
-use carousel_client::Reply;
+use anyhow::{Result, bail};
 use carousel_protocol::SlotId;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::filter::{Expiring, LARGE_BITS};
 use super::follower::{End, Follower, Phase, Status, Team};
+use super::indexes::{self, Listing};
+use super::preflight;
 use super::report::Method;
 use super::shared::{Import, Signal};
 use super::slots::Role;
 use super::source::{Primary, Source, library_name};
-use crate::connect::wire::info_field;
-use crate::data::loader::unix_ms;
 use crate::human;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -32,8 +31,6 @@ const IDLE: Duration = Duration::from_secs(2);
 
 /// After slots have moved in the source, its slot map must stay the same for this long before they are copied again.
 const SETTLE: Duration = Duration::from_secs(2);
-
-const CLOCK_DIFFERENCE_MS_MAX: u64 = 2000;
 
 const SCAN_LOSES: &str = "SCAN and DUMP give no snapshot. Writes, deletions and renames during and after the copy may be \
                           missing, and keys are from different moments. Copy while nothing writes to the source";
@@ -62,7 +59,7 @@ struct Supervisor {
 
 pub(super) async fn run(import: &Rc<Import>, source: &Rc<Source>) -> Result<Method> {
     let primaries = source.primaries().await?;
-    check(import, source, &primaries).await?;
+    Box::pin(preflight::check(import, source, &primaries)).await?;
     let shards = if source.is_cluster {
         format!(", a cluster of {}", human::plural(primaries.len() as u64, "shard"))
     } else {
@@ -91,40 +88,6 @@ pub(super) async fn run(import: &Rc<Import>, source: &Rc<Source>) -> Result<Meth
     result.map(|()| supervisor.method)
 }
 
-/// Refuses to copy the target onto itself, and warns of clocks that differ.
-async fn check(import: &Import, source: &Source, primaries: &[Primary]) -> Result<()> {
-    let began_ms = unix_ms();
-    let check_clock = |whose: &str, info: &Reply| {
-        // The server read its clock at some time since the check began.
-        let expected = began_ms.saturating_sub(CLOCK_DIFFERENCE_MS_MAX)..=unix_ms() + CLOCK_DIFFERENCE_MS_MAX;
-        let time_us = info_field(info, "server_time_usec").and_then(|text| text.parse::<u64>().ok());
-        if time_us.is_some_and(|time_us| !expected.contains(&(time_us / 1000))) {
-            import.note(format!(
-                "the clock of the {whose} differs from this machine's, so keys may expire early or late"
-            ));
-        }
-    };
-    let targets = import.destination.on_each_primary(&[b"INFO", b"server"]).await?;
-    targets.iter().for_each(|info| check_clock("target", info));
-    for Primary { node, .. } in primaries {
-        let asked = async { source.client(node).await?.ask(&[b"INFO", b"server"]).await };
-        let info = asked.await.with_context(|| format!("the source's primary {node}"))?;
-        check_clock("source", &info);
-        if import.options.follow && !source.is_cluster {
-            let role = source.client(node).await?.ask(&[b"INFO", b"replication"]).await?;
-            if let (Some(host), Some(port)) =
-                (info_field(&role, "master_host"), info_field(&role, "master_port"))
-            {
-                bail!("the source {node} is a replica, and --follow needs its primary, {host}:{port}");
-            }
-        }
-        let is_target =
-            targets.iter().any(|target| info_field(target, "run_id") == info_field(&info, "run_id"));
-        ensure!(!is_target, "{node} is both the source and the target");
-    }
-    Ok(())
-}
-
 impl Supervisor {
     fn start(&mut self, primary: Primary, has_keys: bool) {
         let status = Rc::new(Status::default());
@@ -145,7 +108,8 @@ impl Supervisor {
             }
             let is_done = self.tasks.is_empty() && self.is_covered();
             let asked = if self.is_covered() {
-                Box::pin(self.copy_functions()).await?
+                let functions = Box::pin(self.copy_functions()).await?;
+                functions.and(Box::pin(self.copy_indexes()).await?)
             } else {
                 Box::pin(self.cover()).await
             };
@@ -159,7 +123,7 @@ impl Supervisor {
                 }
                 Err(_) => {}
             }
-            if is_done && !import.functions_changed.get() {
+            if is_done && import.has_definitions() {
                 self.finish();
                 return Ok(());
             }
@@ -170,7 +134,7 @@ impl Supervisor {
     fn ended(&mut self, status: &Rc<Status>, end: End) -> Result<()> {
         let import = &self.team.import;
         match end {
-            End::Replicated => {}
+            End::Replicated => import.indexes_changed.set(true),
             End::Scanned => {
                 self.method = Method::Scan;
                 import.finish_at.set(Some(Instant::now()));
@@ -266,6 +230,21 @@ impl Supervisor {
         Ok(Ok(()))
     }
 
+    /// Gives the target the indexes that the source has now. The inner error is the source's.
+    async fn copy_indexes(&self) -> Result<Result<()>> {
+        let Team { import, source, .. } = &*self.team;
+        if import.indexes_changed.replace(false) {
+            match Listing::read(source).await {
+                Ok(listing) => indexes::copy(import, listing).await?,
+                Err(error) => {
+                    import.indexes_changed.set(true);
+                    return Ok(Err(error.context("cannot read the source's search indexes")));
+                }
+            }
+        }
+        import.indexes.poll(&import.destination).await.map(Ok)
+    }
+
     /// The time up to which the target has the writes of every primary.
     fn synced_at(&self) -> Option<Instant> {
         // `None` is the least.
@@ -292,8 +271,8 @@ impl Supervisor {
         if !import.options.follow || import.finish_at.get().is_some() {
             return Ok(());
         }
-        let in_sync = synced_at
-            .filter(|at| is_connected && at.elapsed() < IN_SYNC_LAG && !import.functions_changed.get());
+        let in_sync =
+            synced_at.filter(|at| is_connected && at.elapsed() < IN_SYNC_LAG && import.has_definitions());
         let idle = in_sync.map_or(Duration::ZERO, |at| at.saturating_duration_since(import.last_write.get()));
         let is_written = synced_at.is_none_or(|at| at < import.last_write.get() + IDLE);
         let has_lost_replicas = !import.lost_replicas.borrow().is_empty();
@@ -305,6 +284,7 @@ impl Supervisor {
                 self.announced = Announced::InSync;
             }
             Announced::InSync if idle >= IDLE => {
+                import.streams.notes().for_each(|note| import.view.event(&format!("note: {note}")));
                 let gaps = import.gaps().await?;
                 import.mark_safe().await?;
                 import.view.event(&match gaps.is_empty() {
@@ -352,6 +332,9 @@ impl Supervisor {
         }
         if statuses().all(|status| status.phase.get() == Phase::Waiting) {
             return (None, "waiting for the source's snapshot".to_owned());
+        }
+        if !is_copying && import.indexes.are_building() {
+            return (None, "waiting for the target to build its search indexes".to_owned());
         }
         if is_copying || !import.options.follow {
             let done = statuses().map(|status| match status.phase.get() {

@@ -11,14 +11,18 @@ mod digest;
 mod file;
 mod filter;
 mod follower;
+mod indexes;
 mod live;
+mod preflight;
 mod replica;
 mod report;
+mod scan;
 mod shared;
 mod slots;
 mod snapshot;
 mod source;
 mod stale;
+mod streams;
 mod verify;
 mod witness;
 
@@ -26,6 +30,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
+use carousel_store::rdb::file::{FileError, FileFault};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;
 
@@ -51,6 +56,7 @@ pub async fn run(target: &Target, args: &ImportArgs) -> Result<Verdict> {
     let options = Options {
         follow: args.follow,
         scan: args.scan,
+        replace: args.replace,
         until_idle: args.until_idle.map(|seconds| Duration::from_secs(seconds.into())),
         patience,
     };
@@ -64,13 +70,23 @@ pub async fn run(target: &Target, args: &ImportArgs) -> Result<Verdict> {
     import.view.close();
     let mut report = match result {
         Err(error) if args.verify_only => return Err(error),
-        Err(error) => return Err(anyhow!("{error:#}; {}", import.statement())),
+        Err(error) => return Err(anyhow!("{error:#}{}; {}", advice(&error), import.statement())),
         Ok(report) => report,
     };
     report.seconds = started.elapsed().as_secs_f64();
     report.lines().iter().for_each(|line| format.text(line));
     format.json(&report)?;
     Ok(if report.is_complete { Verdict::Good } else { Verdict::Bad })
+}
+
+/// A dump has no lengths of values, so one unknown type hides all that follows it.
+fn advice(error: &anyhow::Error) -> &'static str {
+    match error.downcast_ref() {
+        Some(FileError { fault: FileFault::UnknownType { .. }, .. }) => {
+            ". An import with --from and --scan leaves out only the keys of that type"
+        }
+        _ => "",
+    }
 }
 
 async fn copy_and_verify(import: &Rc<Import>, args: &ImportArgs) -> Result<Report> {
@@ -91,6 +107,7 @@ async fn copy_and_verify(import: &Rc<Import>, args: &ImportArgs) -> Result<Repor
         let node = args.from.as_ref().expect("clap requires a source");
         let source = Rc::new(Box::pin(Source::connect(args.access.at(node)?)).await?);
         name = source.name.clone();
+        Box::pin(preflight::check_distinct(&import.destination, &source)).await?;
         if !args.verify_only {
             method = Box::pin(live::run(import, &source)).await?;
         }

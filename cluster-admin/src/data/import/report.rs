@@ -32,6 +32,7 @@ pub(super) struct Report {
     tally: Tally,
     #[serde(flatten)]
     counts: Counts,
+    indexes: u64,
     target_keys: u64,
     problems: Vec<String>,
     notes: Vec<String>,
@@ -55,6 +56,8 @@ impl Report {
             // Every primary of a cluster sends the same libraries.
             tally.libraries = destination.library_names().await?.len() as u64;
             problems = import.gaps().await?;
+        } else {
+            problems.extend(import.indexes.gaps(destination).await?);
         }
         Ok(Self {
             source,
@@ -64,9 +67,10 @@ impl Report {
             seconds: 0.0,
             tally,
             counts: import.counts.borrow().clone(),
+            indexes: import.indexes.copied_count(),
             target_keys,
             problems,
-            notes: import.notes.borrow().clone(),
+            notes: import.notes.borrow().iter().cloned().chain(import.streams.notes()).collect(),
             verification,
             has_followed: import.options.follow && method == Method::Replication,
         })
@@ -85,6 +89,9 @@ impl Report {
             ));
             let mut rows =
                 vec![("function libraries", tally.libraries), ("keys already expired", tally.expired)];
+            if self.indexes > 0 {
+                rows.push(("search indexes", self.indexes));
+            }
             if self.has_followed {
                 rows.extend([
                     ("commands applied", counts.commands_applied),
@@ -101,11 +108,12 @@ impl Report {
         lines.extend(self.notes.iter().map(|note| format!("note: {note}")));
         if let Some(found) = &self.verification {
             list(&mut lines, "different", &found.differences, found.different);
-            let result = match found.different {
-                0 => "no differences".to_owned(),
-                count => human::plural(count, "difference"),
-            };
-            lines.push(format!("verified {}: {result}", human::plural(found.compared, "key")));
+            let keys = human::plural(found.compared, "key");
+            lines.push(match found.different {
+                0 if found.compared == 0 => "no key was compared: the source has none".to_owned(),
+                0 => format!("verified {keys}: no differences"),
+                count => format!("verified {keys}: {}", human::plural(count, "difference")),
+            });
         }
         lines.extend(self.problems.iter().map(|problem| format!("INCOMPLETE: {problem}")));
         lines

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -10,6 +11,8 @@ use carousel_protocol::command_table::{CommandId, Flags, lookup};
 use serde::Serialize;
 use tokio::sync::OnceCell;
 
+use super::indexes::Indexes;
+use super::streams::AdaptedStreams;
 use crate::data::loader::{Batch, Destination, Pipeline};
 use crate::human;
 use crate::progress_bar::ProgressBar;
@@ -17,6 +20,7 @@ use crate::progress_bar::ProgressBar;
 pub(super) struct Options {
     pub(super) follow: bool,
     pub(super) scan: bool,
+    pub(super) replace: bool,
     pub(super) until_idle: Option<Duration>,
     /// How long the source may be unreachable.
     pub(super) patience: Duration,
@@ -70,6 +74,10 @@ pub(super) struct Import {
     pub(super) synced_at: Cell<Option<Instant>>,
     /// Whether the function libraries must be copied again.
     pub(super) functions_changed: Cell<bool>,
+    /// Whether the search indexes must be copied again.
+    pub(super) indexes_changed: Cell<bool>,
+    pub(super) indexes: Indexes,
+    pub(super) streams: Arc<AdaptedStreams>,
     /// When switching was declared safe, and how many writes the target had executed by then.
     safe_mark: Cell<Option<(Instant, u64)>>,
     target_use: Cell<TargetUse>,
@@ -122,6 +130,9 @@ impl Import {
             last_write: Cell::new(Instant::now()),
             synced_at: Cell::new(None),
             functions_changed: Cell::new(false),
+            indexes_changed: Cell::new(false),
+            indexes: Indexes::default(),
+            streams: Arc::default(),
             safe_mark: Cell::new(None),
             target_use: Cell::new(TargetUse::Unseen),
             ended_by: Cell::new(None),
@@ -131,17 +142,25 @@ impl Import {
         })
     }
 
+    /// Fails if the target lacks a database.
+    pub(super) async fn check_database(&self, database: u64) -> Result<()> {
+        let mut probe = Batch::default();
+        probe.push(database, b"", &[b"EXISTS", b""]);
+        Pipeline::new(&self.destination).send(&probe).await.map(drop)
+    }
+
+    /// Whether the target has the source's function libraries, and has built its search indexes.
+    pub(super) fn has_definitions(&self) -> bool {
+        !self.functions_changed.get() && !self.indexes_changed.get() && !self.indexes.are_building()
+    }
+
     /// Carries out `--replace`, once. Called only when the source has shown that it delivers.
     pub(super) async fn prepare(&self, database_max: u64) -> Result<()> {
-        // Fails if the target lacks that database.
-        let mut probe = Batch::default();
-        probe.push(database_max, b"", &[b"EXISTS", b""]);
-        Pipeline::new(&self.destination).send(&probe).await?;
+        self.check_database(database_max).await?;
         let clear = || async {
             if !self.was_empty {
-                self.view.event("deleting the target's keys and function libraries (--replace)");
                 self.is_cleared.set(true);
-                self.destination.clear().await?;
+                self.destination.clear(|line| self.view.event(line)).await?;
             }
             anyhow::Ok(())
         };
@@ -173,6 +192,8 @@ impl Import {
         }
         if self.is_cleared.get() {
             text += ". Its earlier data was deleted";
+        } else if !self.prepared.initialized() {
+            text += ". Nothing was changed";
         }
         if let Some(at) = self.synced_at.get() {
             text += &format!(". It has all writes of the source up to {} ago", human::duration(at.elapsed()));
@@ -185,6 +206,7 @@ impl Import {
         let evicted = self.destination.evicted_keys().await?.saturating_sub(self.evicted_before);
         let run_id = self.destination.lone_run_id().await?;
         let mut gaps = self.problems.borrow().clone();
+        gaps.extend(self.indexes.gaps(&self.destination).await?);
         if self.run_id.is_some() && run_id.is_some() && self.run_id != run_id {
             gaps.push("the target restarted, and may have lost keys: check it with --verify-only".to_owned());
         }

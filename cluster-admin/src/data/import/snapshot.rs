@@ -9,6 +9,7 @@ use carousel_store::rdb::file::{FileReader, Record};
 
 use super::filter::Expiring;
 use super::slots::Slots;
+use super::streams::AdaptedStreams;
 use crate::data::loader::{Sink, Value};
 
 /// The scratch buffer shrinks to this after a large value.
@@ -39,6 +40,7 @@ pub(super) struct Snapshot {
     pub(super) slots: Option<Slots>,
     /// Learns which keys expire.
     pub(super) expiring: Option<Arc<Expiring>>,
+    pub(super) streams: Arc<AdaptedStreams>,
     pub(super) progress: Arc<Progress>,
     /// Whether progress is counted in keys instead of bytes.
     pub(super) counts_keys: bool,
@@ -52,6 +54,8 @@ pub(super) struct Copied {
     /// The database in which a replication stream after it starts.
     pub(super) stream_database: u64,
     pub(super) is_aof_base: bool,
+    /// How many search indexes it defines at least.
+    pub(super) search_indexes: u64,
     /// The JSON documents of a running source that the dump has in a binary form.
     pub(super) to_fetch: Vec<super::stale::Key>,
 }
@@ -67,6 +71,7 @@ impl Snapshot {
                     payload.shrink_to(PAYLOAD_KEPT_BYTES);
                     if entry.string().is_none() {
                         entry.payload(&mut payload);
+                        self.streams.add_value(entry.database, entry.key, &payload);
                     }
                     if let Some(expiring) = &self.expiring {
                         expiring.insert_copied(entry.key, entry.expires_at_ms, &payload);
@@ -96,6 +101,7 @@ impl Snapshot {
                 Record::Key(_) | Record::Unsupported { .. } | Record::Aux { .. } => {}
             }
         }
+        copied.search_indexes = reader.search_indexes();
         Ok(copied)
     }
 }

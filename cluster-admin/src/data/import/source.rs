@@ -1,19 +1,18 @@
 //! The Redis or Valkey that is copied: its primaries, and ordinary requests to one of them.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use carousel_client::{Address, Reply, parse_cluster_slots};
-use carousel_protocol::SlotId;
 use carousel_protocol::resp::encode_request;
+use carousel_protocol::{Database, SlotId};
 use carousel_store::rdb;
 
 use super::slots::{CUT_OFF, Role, Slots, is_cut_off, own_role};
 use crate::connect::ask::Target;
 use crate::connect::code::Code;
-use crate::connect::wire::{Wire, info_field, keys_by_database, scan_page};
+use crate::connect::wire::{Wire, info_field, keys_by_database};
 use crate::data::loader::unix_ms;
 
 /// Keys whose values are asked for at once. The source holds their replies until they are read.
@@ -21,8 +20,17 @@ pub(super) const FETCH_KEYS_MAX: usize = 100;
 
 const LAYOUT_TIMEOUT: Duration = Duration::from_secs(5);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Product {
+    Carousel,
+    Valkey,
+    /// Also any other server that speaks its protocol.
+    Redis,
+}
+
 pub(super) struct Source {
-    seed: Target,
+    pub(super) seed: Target,
+    pub(super) product: Product,
     /// Product, version and address.
     pub(super) name: String,
     pub(super) is_cluster: bool,
@@ -70,14 +78,22 @@ impl Source {
             "{} is a Sentinel. Name the primary that it watches",
             seed.node
         );
-        let product =
-            [("Carousel", "carousel_version"), ("Valkey", "valkey_version"), ("Redis", "redis_version")]
-                .iter()
-                .find_map(|(product, field)| Some(format!("{product} {}", info_field(&info, field)?)));
+        let products = [
+            (Product::Carousel, "Carousel", "carousel_version"),
+            (Product::Valkey, "Valkey", "valkey_version"),
+            (Product::Redis, "Redis", "redis_version"),
+        ];
+        let (product, title) = products
+            .iter()
+            .find_map(|(product, name, field)| {
+                Some((*product, format!("{name} {}", info_field(&info, field)?)))
+            })
+            .unwrap_or((Product::Redis, "the server".into()));
         let is_cluster = info_field(&info, "cluster_enabled") == Some("1");
         let probe = wire.call(&[b"PEXPIRETIME", b"key"]).await?;
         Ok(Self {
-            name: format!("{} at {}", product.as_deref().unwrap_or("the server"), seed.node),
+            name: format!("{title} at {}", seed.node),
+            product,
             is_cluster,
             has_expire_time: !probe
                 .as_error()
@@ -144,7 +160,12 @@ impl Source {
     }
 
     pub(super) async fn client(&self, node: &Address) -> Result<Client> {
-        let (wire, target) = (Wire::connect(&self.at(node)).await?, self.at(node));
+        let target = self.at(node);
+        let mut wire = Wire::connect(&target).await?;
+        if self.product == Product::Carousel {
+            // For unsharded databases. If this is refused, so is any request in one.
+            wire.call(&[b"CLIENT", b"FORWARD", b"ON"]).await?;
+        }
         Ok(Client {
             wire,
             target,
@@ -224,7 +245,26 @@ impl Client {
         })
     }
 
-    async fn select(&mut self, database: u64) -> Result<()> {
+    /// The databases that `SELECT` accepts, whether or not they have keys.
+    pub(super) async fn selectable_databases(&mut self) -> Result<Vec<u64>> {
+        let mut found = vec![0];
+        for database in 1..u64::from(Database::COUNT_MAX) {
+            match self.wire.call(&[b"SELECT", database.to_string().as_bytes()]).await? {
+                Reply::Error(text) => match Code::of(&text) {
+                    Code::Unsharded => {}
+                    Code::Loading | Code::Busy => bail!(text),
+                    _ => break,
+                },
+                _ => {
+                    self.database = database;
+                    found.push(database);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    pub(super) async fn select(&mut self, database: u64) -> Result<()> {
         if database != self.database {
             self.ask(&[b"SELECT", database.to_string().as_bytes()]).await?;
             self.database = database;
@@ -232,10 +272,19 @@ impl Client {
         Ok(())
     }
 
-    fn encode_fetch(&self, out: &mut Vec<u8>, key: &[u8]) {
+    /// Appends the requests for a key, whose replies [`Self::take`] reads.
+    pub(super) fn encode_fetch(&self, out: &mut Vec<u8>, key: &[u8]) {
         let expiry: &[u8] = if self.has_expire_time { b"PEXPIRETIME" } else { b"PTTL" };
         encode_request(out, &[b"DUMP", key]);
         encode_request(out, &[expiry, key]);
+    }
+
+    pub(super) async fn take(&mut self, key: Vec<u8>) -> Result<Item> {
+        let dump = self.wire.reply().await?;
+        let expiry = self.wire.reply().await?;
+        let mut item = self.item(key, dump, expiry)?;
+        self.convert_json(&mut item).await?;
+        Ok(item)
     }
 
     /// Asks for keys, and for the replication offset before and after each. Returns the first offset. Call
@@ -311,66 +360,6 @@ fn offset_in(info: &Reply) -> Result<u64> {
     info_field(info, "master_repl_offset")
         .and_then(|text| text.parse().ok())
         .context("INFO has no master_repl_offset")
-}
-
-/// Reads all keys of one node with `SCAN` and `DUMP`. A key may come twice.
-pub(super) struct Scan {
-    client: Client,
-    slots: Slots,
-    /// How many keys the node had at the start.
-    pub(super) total: u64,
-    databases: VecDeque<u64>,
-    /// `None` between databases.
-    cursor: Option<Vec<u8>>,
-    listed: VecDeque<Vec<u8>>,
-    /// Keys whose replies are outstanding.
-    asked: VecDeque<Vec<u8>>,
-}
-
-impl Scan {
-    pub(super) async fn new(source: &Source, primary: &Primary) -> Result<Self> {
-        let mut client = source.client(&primary.node).await?;
-        let databases = client.databases().await?;
-        Ok(Self {
-            client,
-            slots: primary.slots.clone(),
-            total: databases.iter().map(|(_, keys)| keys).sum(),
-            databases: databases.iter().map(|(database, _)| *database).collect(),
-            cursor: None,
-            listed: VecDeque::new(),
-            asked: VecDeque::new(),
-        })
-    }
-
-    /// The next key that still exists. `None` after the last.
-    pub(super) async fn next(&mut self) -> Result<Option<Item>> {
-        let client = &mut self.client;
-        loop {
-            if let Some(key) = self.asked.pop_front() {
-                let (dump, expiry) = (client.wire.reply().await?, client.wire.reply().await?);
-                let mut item = client.item(key, dump, expiry)?;
-                client.convert_json(&mut item).await?;
-                if item.payload.is_some() {
-                    return Ok(Some(item));
-                }
-            } else if !self.listed.is_empty() {
-                self.asked.extend(self.listed.drain(..self.listed.len().min(FETCH_KEYS_MAX)));
-                let mut out = Vec::new();
-                self.asked.iter().for_each(|key| client.encode_fetch(&mut out, key));
-                client.wire.send(&out).await?;
-            } else if let Some(cursor) = self.cursor.take() {
-                let (cursor, keys) =
-                    scan_page(client.wire.call(&[b"SCAN", &cursor, b"COUNT", b"1000"]).await?)?;
-                self.listed.extend(keys.into_iter().filter(|key| self.slots.has_key(key)));
-                self.cursor = (cursor != b"0").then_some(cursor);
-            } else if let Some(database) = self.databases.pop_front() {
-                client.select(database).await?;
-                self.cursor = Some(b"0".to_vec());
-            } else {
-                return Ok(None);
-            }
-        }
-    }
 }
 
 /// The name in a function library's first line.

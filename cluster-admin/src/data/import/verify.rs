@@ -1,4 +1,6 @@
 //! `--verify`: compares every key of the source with the target, and then looks for keys that only the target has.
+//!
+//! It does not trust the lists that the copy has used. It looks into every database, and checks `SCAN` against the source's counts.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -13,9 +15,11 @@ use tokio::sync::mpsc;
 use super::digest::digest;
 use super::file::{DumpFile, check_end};
 use super::filter::{KeyFilter, LARGE_BITS};
+use super::indexes::{self, Listing};
+use super::scan::{Scan, Shortfall};
 use super::shared::Import;
 use super::snapshot::Progress;
-use super::source::{Item, Scan, Source, library_name};
+use super::source::{Item, Source, library_name};
 use crate::data::loader::{Batch, KeyScan, Outcome, Pipeline, Refusal, unix_ms};
 use crate::human;
 
@@ -52,6 +56,7 @@ enum FromFile {
     Keys(Vec<Item>, u64),
     Unsupported(u64, Vec<u8>, String),
     Library(Vec<u8>),
+    SearchIndexes(u64),
 }
 
 pub(super) async fn against_file(import: &Import, file: &DumpFile) -> Result<Verification> {
@@ -78,6 +83,7 @@ pub(super) async fn against_file(import: &Import, file: &DumpFile) -> Result<Ver
                     verifier.result.add(database, &key, &format!("Carousel does not have the type {name}"));
                 }
                 FromFile::Library(source) => drop(libraries.insert(source)),
+                FromFile::SearchIndexes(count) => import.indexes.found_in_dump(count),
             }
         }
         verifier.finish(Some(libraries)).await
@@ -110,6 +116,7 @@ fn read_file(file: &DumpFile, records: &mpsc::Sender<Result<Option<FromFile>>>) 
         }
     }
     send(FromFile::Keys(items, reader.offset()))?;
+    send(FromFile::SearchIndexes(reader.search_indexes()))?;
     check_end(reader)
 }
 
@@ -140,6 +147,7 @@ pub(super) async fn against_server(import: &Import, source: &Source) -> Result<V
         for primary in &primaries {
             let context = || format!("the source {}", primary.node);
             let mut scan = Scan::new(source, primary).await.with_context(context)?;
+            scan.add_unlisted_databases().await.with_context(context)?;
             while let Some(item) = scan.next().await.with_context(context)? {
                 verifier.chunk_bytes += item.key.len() + item.payload.as_ref().map_or(0, Vec::len);
                 verifier.chunk.push(item);
@@ -148,6 +156,21 @@ pub(super) async fn against_server(import: &Import, source: &Source) -> Result<V
                 }
                 progress.done.fetch_add(1, Ordering::Relaxed);
             }
+            for Shortfall { database, keys } in scan.shortfalls().await.with_context(context)? {
+                verifier.result.different += keys;
+                import.problem(&format!(
+                    "{} counts {} in database {database} that its SCAN does not return",
+                    primary.node,
+                    human::plural(keys, "key")
+                ));
+            }
+        }
+        for index in indexes::missing(import, Listing::read(source).await?).await? {
+            verifier.result.add(
+                index.database.into(),
+                index.name.as_bytes(),
+                "the target lacks this search index",
+            );
         }
         verifier.finish(libraries).await
     };

@@ -1,12 +1,13 @@
 //! The lone node or cluster that is loaded: its slot map, its limits, and requests that need no key.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
+use carousel_client::feed::Link;
 use carousel_client::{Address, Reply};
-use carousel_protocol::admin::StoredIndex;
+use carousel_protocol::feed::Sources;
 use futures::future::join_all;
 
 use super::routes::Routes;
@@ -14,7 +15,7 @@ use super::tally::Tally;
 use crate::connect::ask::Target;
 use crate::connect::code::Code;
 use crate::connect::wire::{Wire, info_field, keys_by_database};
-use crate::human;
+use crate::data::stall::Stall;
 
 /// How long the target may make no progress before a load fails.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -36,6 +37,8 @@ struct Shared {
     seed: Target,
     routes: Mutex<Arc<Routes>>,
     tally: Mutex<Tally>,
+    /// The operations that are being retried share their reports.
+    stall: Mutex<Weak<Mutex<Stall>>>,
     request_bytes_max: usize,
 }
 
@@ -63,7 +66,13 @@ impl Destination {
         }
         let routes = Mutex::new(Arc::new(Routes::ask(target).await?));
         let seed = target.clone();
-        let shared = Arc::new(Shared { seed, routes, tally: Mutex::default(), request_bytes_max });
+        let shared = Arc::new(Shared {
+            seed,
+            routes,
+            tally: Mutex::default(),
+            stall: Mutex::default(),
+            request_bytes_max,
+        });
         Ok(Self { shared, patience: PATIENCE })
     }
 
@@ -71,35 +80,6 @@ impl Destination {
     #[must_use]
     pub fn with_patience(self, patience: Duration) -> Self {
         Self { patience, ..self }
-    }
-
-    /// Whether the target has neither keys nor function libraries. Deletes nothing.
-    ///
-    /// # Errors
-    /// It has some, and `may_replace` is false or the target has no `FLUSHALL`.
-    pub async fn check_empty(&self, may_replace: bool) -> Result<bool> {
-        let keys: u64 = self.databases().await?.values().sum();
-        let libraries = self.library_names().await?.len();
-        if keys == 0 && libraries == 0 {
-            return Ok(true);
-        }
-        if !may_replace {
-            let held = if keys > 0 { human::plural(keys, "key") } else { "function libraries".to_owned() };
-            bail!(
-                "the target {} is not empty: it has {held}. Nothing was written. Use --replace to delete its \
-                 keys and function libraries first",
-                self.shared.seed.node
-            );
-        }
-        // Helm charts disable it by default.
-        let flush = self.call(&[b"COMMAND", b"INFO", b"FLUSHALL"]).await?;
-        if matches!(flush.as_array(), Some([Reply::Null])) {
-            bail!(
-                "--replace needs FLUSHALL, which rename-command has renamed or disabled on the target. Nothing was \
-                 written or deleted. Remove that line, or use an empty target"
-            );
-        }
-        Ok(false)
     }
 
     /// How many keys the primaries have evicted since they started.
@@ -120,22 +100,10 @@ impl Destination {
         Ok(info_field(&info, "run_id").filter(|_| self.is_lone()).map(String::from))
     }
 
-    /// Deletes all keys and function libraries.
-    ///
-    /// # Errors
-    /// A node refuses, or stays unreachable.
-    pub async fn clear(&self) -> Result<()> {
-        self.flush().await?;
-        match self.call(&[b"FUNCTION", b"FLUSH"]).await? {
-            Reply::Error(text) => bail!("the target refuses FUNCTION FLUSH: {text}"),
-            _ => Ok(()),
-        }
-    }
-
     /// Deletes all keys.
     ///
     /// # Errors
-    /// As [`Self::clear`].
+    /// A node refuses, or stays unreachable.
     pub async fn flush(&self) -> Result<()> {
         self.on_each_primary(&[b"FLUSHALL"]).await.map(drop)
     }
@@ -143,7 +111,7 @@ impl Destination {
     /// The databases that have keys, and how many.
     ///
     /// # Errors
-    /// As [`Self::clear`].
+    /// A node refuses, or stays unreachable.
     pub async fn databases(&self) -> Result<BTreeMap<u64, u64>> {
         let mut databases = BTreeMap::new();
         for info in self.on_each_primary(&[b"INFO", b"keyspace"]).await? {
@@ -152,30 +120,6 @@ impl Destination {
             }
         }
         Ok(databases)
-    }
-
-    /// Gives the target these search indexes. With `keeps_others`, those of other names stay.
-    ///
-    /// # Errors
-    /// The target refuses, or stays unreachable.
-    pub async fn set_indexes(&self, wanted: &[StoredIndex], keeps_others: bool) -> Result<()> {
-        // An older version has no indexes.
-        let held = self.call(&[b"CAROUSEL", b"INDEXES"]).await?;
-        let held: Vec<StoredIndex> =
-            held.as_bytes().and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
-        let is_replaced = |old: &StoredIndex| {
-            wanted.iter().any(|new| {
-                new.database == old.database && new.names().any(|name| old.names().any(|other| other == name))
-            })
-        };
-        let all: Vec<_> = held.iter().filter(|old| keeps_others && !is_replaced(old)).chain(wanted).collect();
-        if !all.iter().copied().eq(&held)
-            && let Reply::Error(text) =
-                self.call(&[b"CAROUSEL", b"SETINDEXES", &serde_json::to_vec(&all)?]).await?
-        {
-            bail!("the target refuses the search indexes: {text}");
-        }
-        Ok(())
     }
 
     /// The names of the function libraries.
@@ -252,6 +196,23 @@ impl Destination {
         }
     }
 
+    /// The node that the user has named.
+    pub fn seed(&self) -> &Target {
+        &self.shared.seed
+    }
+
+    /// What the target says of its members and databases. `None` if its version or the user's permissions do not allow that.
+    pub async fn sources(&self) -> Option<Sources> {
+        Link::new(self.seed().node.clone(), &self.seed().connect_options()).sources().await.ok()
+    }
+
+    /// Each member's reply to `INFO server`, also of those that lead no slot. Empty on a lone node, and without [`Self::sources`].
+    pub async fn member_infos(&self) -> Vec<Result<Reply>> {
+        let members = self.sources().await.unwrap_or_default().nodes;
+        let nodes: Vec<Address> = members.keys().filter_map(|node| node.parse().ok()).collect();
+        join_all(nodes.iter().map(|node| self.call_once(node, &[b"INFO", b"server"]))).await
+    }
+
     /// Whether the target has only one node.
     pub fn is_lone(&self) -> bool {
         self.routes().is_lone
@@ -287,6 +248,13 @@ impl Destination {
         self.shared.tally.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn join_stall(&self) -> Arc<Mutex<Stall>> {
+        let mut current = self.shared.stall.lock().unwrap_or_else(PoisonError::into_inner);
+        let stall = current.upgrade().unwrap_or_default();
+        *current = Arc::downgrade(&stall);
+        stall
+    }
+
     pub(super) fn routes(&self) -> Arc<Routes> {
         self.shared.routes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -311,20 +279,28 @@ pub(super) fn is_temporary(error: &str) -> bool {
 pub(super) struct Retry<'a> {
     destination: &'a Destination,
     failing_since: Option<Instant>,
+    stall: Option<Arc<Mutex<Stall>>>,
     pause: Duration,
 }
 
 impl<'a> Retry<'a> {
     pub(super) fn new(destination: &'a Destination) -> Self {
-        Self { destination, failing_since: None, pause: PAUSE_MIN }
+        Self { destination, failing_since: None, stall: None, pause: PAUSE_MIN }
     }
 
     /// Waits and reads the slot map again. Fails with `fault` if the operation has been failing for too long.
     pub(super) async fn pause(&mut self, fault: &str) -> Result<()> {
         let patience = self.destination.patience;
-        if self.failing_since.get_or_insert_with(Instant::now).elapsed() >= patience {
+        let waited = self.failing_since.get_or_insert_with(Instant::now).elapsed();
+        if waited >= patience {
             bail!("the target has been unavailable for {} s: {fault}", patience.as_secs());
         }
+        let stall = self.stall.get_or_insert_with(|| self.destination.join_stall());
+        stall.lock().unwrap_or_else(PoisonError::into_inner).report(
+            "no progress at the target",
+            waited,
+            fault,
+        );
         tokio::time::sleep(self.pause).await;
         self.pause = (self.pause * 2).min(PAUSE_MAX);
         Box::pin(self.destination.refresh()).await;

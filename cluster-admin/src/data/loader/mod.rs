@@ -5,9 +5,11 @@
 
 mod batch;
 mod destination;
+mod indexes;
 mod keys;
 mod pieces;
 mod pipeline;
+mod replace;
 mod routes;
 mod sink;
 mod tally;
@@ -17,14 +19,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use batch::{Batch, Value};
 pub use destination::Destination;
+pub use indexes::IndexesRefused;
 pub use keys::KeyScan;
 pub use pipeline::{Outcome, Pipeline};
 pub use sink::Sink;
 pub use tally::{Refusal, Tally};
 
 /// The help text of `--replace`.
-pub const REPLACE_HELP: &str = "First delete ALL keys in all databases of the target, and all its function libraries. \
-                                Without this, a target that has any is refused";
+pub const REPLACE_HELP: &str = "Delete ALL keys in all databases of the target, and all its function libraries, once the \
+                                source is checked. Without this, a target that has any is refused";
 
 /// This machine's clock, in Unix milliseconds.
 pub fn unix_ms() -> u64 {

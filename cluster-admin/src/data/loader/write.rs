@@ -15,8 +15,8 @@ use crate::connect::code::Code;
 /// A larger value is sent in pieces, so that one request does not hold up a shard for long.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
 
-/// The first bytes of the payloads of streams. In pieces, a stream loses the idle times of its consumers.
 const MODULE_KIND: u8 = 7;
+/// The first bytes of the payloads of streams. In pieces, a stream loses the idle times of its consumers.
 const STREAM_KINDS: [u8; 5] = [15, 19, 21, 26, 27];
 
 impl Pipeline {

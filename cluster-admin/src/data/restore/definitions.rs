@@ -98,8 +98,8 @@ pub(super) async fn lost_modes(destination: &Destination, unsharded: Vec<u16>) -
         .filter(|one| one.slot.is_none() && unsharded.contains(&one.number));
     let note = |number| {
         format!(
-            "database {number} is unsharded in the backup, and was loaded as a sharded one. To keep its mode, empty it, run \
-         `cluster-admin database unshard {number}`, and restore with --database {number}"
+            "database {number} is unsharded in the backup, and was loaded as a sharded one. To keep its mode, do this before \
+         clients write to it: empty it with FLUSHDB, run `cluster-admin database unshard {number}`, and restore with --database {number}"
         )
     };
     Ok(lost.map(|one| note(one.number)).collect())

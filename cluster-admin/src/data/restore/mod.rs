@@ -75,7 +75,8 @@ impl RestoreArgs {
         let Some(only) = self.database else { return destination.check_empty(self.replace).await };
         match destination.databases().await?.get(&only.into()) {
             Some(&keys @ 1..) => bail!(
-                "database {only} of the target has {}. Nothing was written. Empty it with FLUSHDB",
+                "database {only} of the target has {}. Nothing was written. To replace them, first restore into an \
+                 empty node and check the result. Then empty this database with FLUSHDB",
                 human::plural(keys, "key")
             ),
             _ => Ok(true),
@@ -103,7 +104,7 @@ pub async fn run(target: &Target, args: &RestoreArgs) -> Result<Verdict> {
         if args.to.is_some() {
             Manifest::read(directory).map_err(nothing_written)?;
             bail!(
-                "{} is a backup, which has one moment. --to needs the directory of an archive",
+                "{} is a backup, which has one moment. --to needs the directory of an archive. Nothing was written",
                 directory.display()
             );
         }
@@ -161,6 +162,9 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
         .await
         .map_err(nothing_written)?;
     let is_empty = args.check_empty(&destination).await?;
+    if !is_empty {
+        check_restorable(&destination, &manifest, args).await?;
+    }
 
     let (evicted_before, run_id) = (destination.evicted_keys().await?, destination.lone_run_id().await?);
     let is_cleared = Cell::new(false);
@@ -169,9 +173,14 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
         let mut notes = Vec::new();
         // First, because it needs the most rights. A flush keeps the revisions.
         raise_revisions(&destination, &revisions).await.context("cannot raise the slots' revisions")?;
+        // Before the deletion, because the target may refuse a setting.
+        let settings = manifest.settings.as_ref().filter(|_| args.settings);
+        if let Some(settings) = settings {
+            notes.extend(restore_settings(target, settings).await?);
+        }
         if !is_empty {
             is_cleared.set(true);
-            destination.clear().await.context("cannot empty the target")?;
+            destination.clear(|line| format.progress(line)).await.context("cannot empty the target")?;
         } else if args.replace
             // A target without keys may still have sessions. It may also have FLUSHALL disabled.
             && let Err(error) = destination.flush().await
@@ -179,8 +188,7 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
         {
             return Err(error.context("cannot end the target's sessions"));
         }
-        if let Some(settings) = manifest.settings.as_ref().filter(|_| args.settings) {
-            notes.extend(restore_settings(target, settings).await?);
+        if settings.is_some() {
             restore_modes(target, &destination, &manifest.unsharded_databases).await?;
         }
         let is_loaded =
@@ -241,6 +249,9 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
         notes
             .extend(restore_users(target, &users).await.context("the keys are restored, but not all users")?);
     }
+    if let Some(only) = args.database.filter(|only| !manifest.contents.databases.contains(only)) {
+        notes.push(format!("{shown} has no keys in database {only}"));
+    }
     format.warnings(&notes);
     format.json(&report(&manifest, Some(&tally)))?;
     Ok(if tally.refused == 0 && evicted == 0 { Verdict::Good } else { Verdict::Bad })
@@ -248,6 +259,31 @@ async fn restore(target: &Target, args: &RestoreArgs, directory: &Path, started:
 
 fn nothing_written(error: anyhow::Error) -> anyhow::Error {
     anyhow!("{error:#}. Nothing was written")
+}
+
+/// Fails if the target would refuse a part of this backup after its own keys are deleted.
+async fn check_restorable(destination: &Destination, manifest: &Manifest, args: &RestoreArgs) -> Result<()> {
+    let sets_modes = args.settings && !manifest.unsharded_databases.is_empty();
+    let requests = [
+        (manifest.contents.libraries > 0, "FUNCTION LOAD code"),
+        (manifest.contents.versioned_keys > 0, "CO.PUT key"),
+        (!manifest.indexes.is_empty(), "CAROUSEL SETINDEXES definitions"),
+        (sets_modes, "CAROUSEL DATABASE"),
+        (args.users, "ACL SETUSER name"),
+    ];
+    let needed: Vec<_> =
+        requests.iter().filter(|(is_needed, _)| *is_needed).map(|(_, request)| *request).collect();
+    destination.check_allowed(&needed).await?;
+    if sets_modes
+        && let Some(sources) = destination.sources().await
+        && manifest.unsharded_databases.iter().any(|number| !sources.homes.contains_key(number))
+        && let Some(error) = destination.member_infos().await.into_iter().find_map(Result::err)
+    {
+        return Err(nothing_written(
+            error.context("--settings makes databases unsharded, which needs all nodes"),
+        ));
+    }
+    Ok(())
 }
 
 /// Fails if a node lacks a database that the backup uses.

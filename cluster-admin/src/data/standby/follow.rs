@@ -30,6 +30,9 @@ pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyAr
     check_fit(standby, &source.sources, has_no_modes(&destination).await?).map_err(refused)?;
     let mut slots = Slots::new(&destination);
     let accepts = |note: &Note| args.accept_loss.as_deref() == Some(&loss::code(note));
+    let keeps_keys =
+        |head: &Head| head.note.as_ref().is_some_and(|note| is_followed(note, source) && !accepts(note));
+    let mut is_prepared = false;
     let head = loop {
         let head = slots.head().await?;
         match &head.note {
@@ -62,11 +65,15 @@ pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyAr
             Some(_) => {}
             None => _ = destination.check_empty(false).await?,
         }
+        if !is_prepared && !keeps_keys(&head) {
+            Box::pin(prepare_replacement(&destination, source)).await.map_err(refused)?;
+            is_prepared = true;
+        }
         if let Some(head) = slots.fence(&head).await? {
             break head;
         }
     };
-    let keeps_keys = head.note.as_ref().is_some_and(|note| is_followed(note, source) && !accepts(note));
+    let keeps_keys = keeps_keys(&head);
     let (fence, mut watcher) = (head.fence, Slots::new(&destination));
     let superseded = async {
         loop {
@@ -93,6 +100,16 @@ pub(super) async fn follow(standby: &Cluster, source: &Cluster, args: &StandbyAr
             bail!("{error}. Start this command again, and it copies all keys")
         }
         stopped => stopped?,
+    }
+    Ok(())
+}
+
+/// Before a standby gives up its keys: checks that the source can be copied, and says what will be deleted.
+async fn prepare_replacement(destination: &Destination, source: &Cluster) -> Result<()> {
+    let held = destination.holdings().await?;
+    if !held.is_empty() {
+        Capture::open(&source.target, Purpose::Standby, None, 0).await?.check_access().await?;
+        say(format!("deleting the standby's {held} once the source has been read"));
     }
     Ok(())
 }

@@ -132,7 +132,7 @@ pub async fn run(target: &Target, args: &StandbyArgs) -> Result<Verdict> {
         Some(from) => {
             let source = connect_to_source(args, from)
                 .await
-                .map_err(|error| error.context("cannot read the source"))?;
+                .map_err(|error| refused(error.context("cannot read the source")))?;
             return Box::pin(follow::follow(&standby, &source, args)).await.map(|()| Verdict::Good);
         }
         None => Slots::new(&Destination::connect(target).await?).head().await?.note,
@@ -171,6 +171,18 @@ pub async fn run(target: &Target, args: &StandbyArgs) -> Result<Verdict> {
         problem,
     })?;
     Ok(if args.promote || is_following { Verdict::Good } else { Verdict::Bad })
+}
+
+/// Whether `node` belongs to a standby of the cluster of `source`.
+///
+/// # Errors
+/// One of them does not answer, or refuses the user.
+pub async fn follows(node: &Target, source: &Target) -> Result<bool> {
+    let destination = Destination::connect(node).await?.with_patience(Duration::ZERO);
+    let Some(note) = Slots::new(&destination).head().await?.note else { return Ok(false) };
+    Ok(!note.is_promoted
+        && note.stopped.is_none()
+        && Cluster::connect(source.clone()).await?.sources.continues(&note.source))
 }
 
 async fn problem_of(standby: &Cluster, note: &Note, max_age: Duration) -> Result<Option<String>> {

@@ -137,8 +137,11 @@ impl Report {
     pub fn conclusion(&self, allow_errors: bool) -> String {
         let has_unread_keys =
             self.phases.iter().any(|phase| phase.phase == "verify" && !phase.errors.is_empty());
+        let has_found_nothing =
+            self.phases.iter().any(|phase| phase.phase == "verify" && phase.succeeded() == phase.misses);
         let verdict = match self.verdict(allow_errors) {
             Verdict::Good if has_unread_keys => "verification INCOMPLETE",
+            Verdict::Good if has_found_nothing => "verification INCOMPLETE, no value was compared",
             Verdict::Good => "verification passed",
             _ if self.interrupted && self.violations == 0 => "verification INTERRUPTED",
             _ => "verification FAILED",
@@ -195,6 +198,11 @@ impl PhaseReport {
             examples: stats.examples.values().flatten().cloned().collect(),
             lag_max_us: u64::try_from(stats.lag_max.as_micros()).unwrap_or(u64::MAX),
         }
+    }
+
+    /// How many requests have succeeded. The last row is the sum, or the only one.
+    fn succeeded(&self) -> u64 {
+        self.operations.last().map_or(0, |row| row.count)
     }
 
     /// For people.
@@ -382,6 +390,17 @@ mod tests {
             phase.errors.insert("CLUSTERDOWN".into(), 3);
             let report = Report::new(parse("").unwrap().workload(), vec![phase], true);
             assert!(report.conclusion(true).starts_with(verdict), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_verification_that_found_no_value_has_not_passed() {
+        for (misses, verdict) in [(1000, "verification passed"), (1001, "verification INCOMPLETE")] {
+            let phase =
+                PhaseReport { misses, ..PhaseReport::new("verify", Duration::from_secs(1), None, &sample()) };
+            let report = Report::new(parse("").unwrap().workload(), vec![phase], true);
+            assert!(report.conclusion(true).starts_with(verdict), "{misses}");
+            assert_eq!(report.verdict(true), Verdict::Good);
         }
     }
 

@@ -154,6 +154,9 @@ impl Report {
         lines.extend(self.notes.iter().map(|note| format!("note: {note}")));
         lines.extend(self.problems.iter().map(|problem| format!("PROBLEM {}", problem.show())));
         lines.push(match self.problems.len() {
+            0 if self.deep.as_ref().is_some_and(|deep| deep.slots_identical == 0) => {
+                "no problem found in the slot map, but no copies were compared".to_owned()
+            }
             0 => "no problem found".to_owned(),
             count => format!("{} found", human::plural(count as u64, "problem")),
         });

@@ -25,6 +25,8 @@ pub(super) struct Replayed {
     pub(super) notes: Vec<String>,
     /// What was left out.
     pub(super) problems: Vec<String>,
+    /// How many search indexes were left out at least.
+    pub(super) search_indexes: u64,
 }
 
 /// Replays the files in order. This blocks.
@@ -49,7 +51,8 @@ pub(super) fn replay(paths: &[PathBuf]) -> Result<Replayed> {
         tempfile::tempfile_in(&directory).map_err(anyhow::Error::from).and_then(|file| replay.save(file));
     let dump =
         dump.with_context(|| format!("cannot write a temporary dump in {} (TMPDIR)", directory.display()))?;
-    Ok(Replayed { dump, notes, problems: replay.problems() })
+    notes.extend(replay.streams.notes());
+    Ok(Replayed { dump, notes, problems: replay.problems(), search_indexes: replay.search_indexes })
 }
 
 /// Replays a dump, commands, or a dump and then commands. Returns the offset of an unfinished command or transaction.
@@ -61,6 +64,7 @@ fn read_file(file: File, replay: &mut Replay) -> Result<Option<u64>> {
             replay.load(record)?;
         }
         offset = reader.offset();
+        replay.search_indexes = reader.search_indexes();
     }
     replay.begin_file();
     let mut commands = Commands::new(input, offset);
@@ -117,7 +121,8 @@ impl<R: Read> Commands<R> {
             let (rest, offset) = (&self.bytes[self.start..], self.offset);
             let damage = || {
                 format!(
-                    "at offset {offset}: this is no command. redis-check-aof --fix cuts the file off there"
+                    "at offset {offset}: this is no command. redis-check-aof --fix cuts the file off there and drops \
+                     all later writes, so run it on a copy"
                 )
             };
             match rest.first() {

@@ -6,13 +6,14 @@ use std::fs::File;
 use anyhow::{Context, Result, bail, ensure};
 use carousel_commands::{EffectSink, Exec, LogRoom, Now, PAYLOAD_BYTES_MAX, Tables, execute};
 use carousel_protocol::command_table::{CommandId as Id, CommandSpec, Flags, Group, Place, lookup};
-use carousel_protocol::resp::{ArgRange, Argv, ReplyWriter, Version, parse_reply};
+use carousel_protocol::resp::{ArgRange, Argv, Reply, ReplyWriter, Version, parse_reply};
 use carousel_protocol::{Database, ShardId, key_slot};
 use carousel_store::rdb::file::{FileWriter, Record};
 use carousel_store::{KeyHasher, rdb};
 
 use crate::data::import::classify::{Step, classify};
 use crate::data::import::source::library_name;
+use crate::data::import::streams::{AdaptedStreams, Newer};
 use crate::data::loader::unix_ms;
 use crate::human;
 
@@ -28,6 +29,9 @@ pub(super) struct Replay {
     libraries: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Each thing that was left out, and how often.
     left_out: BTreeMap<String, u64>,
+    pub(super) streams: AdaptedStreams,
+    /// How many search indexes the dump at the start defines at least.
+    pub(super) search_indexes: u64,
 }
 
 impl Replay {
@@ -38,6 +42,8 @@ impl Replay {
             database: Database::MAIN,
             libraries: BTreeMap::new(),
             left_out: BTreeMap::new(),
+            streams: AdaptedStreams::default(),
+            search_indexes: 0,
         }
     }
 
@@ -52,6 +58,7 @@ impl Replay {
             Record::Key(entry) => {
                 let (mut payload, expiry) = (Vec::new(), entry.expires_at_ms.unwrap_or(0).to_string());
                 entry.payload(&mut payload);
+                self.streams.add_value(entry.database, entry.key, &payload);
                 self.select(entry.database)?;
                 self.write(&[b"RESTORE", entry.key, expiry.as_bytes(), &payload, b"ABSTTL"], FROZEN_MS)?;
             }
@@ -79,12 +86,13 @@ impl Replay {
             _ if args[0].eq_ignore_ascii_case(b"PFCOUNT") => {}
             (Step::Select(database), _) => self.select(database)?,
             (Step::Functions, _) => self.function(&args)?,
+            (Step::Stream(command), _) => self.translate(args[1], command)?,
             (Step::Script, _) => {
                 bail!(
                     "the file has scripts instead of their effects. Run BGREWRITEAOF in Redis, or import with --from"
                 )
             }
-            (Step::Unknown | Step::DropsSlots, _) | (_, None) => {
+            (Step::Unknown | Step::DropsSlots | Step::Indexes, _) | (_, None) => {
                 self.leave_out(format!(
                     "Carousel does not import {}",
                     args[0].to_ascii_uppercase().escape_ascii()
@@ -152,6 +160,25 @@ impl Replay {
         Ok(())
     }
 
+    fn translate(&mut self, key: &[u8], command: Newer<'_>) -> Result<()> {
+        self.streams.add_command(self.database.get().into(), key, &command);
+        match command {
+            Newer::Producers => {}
+            Newer::Add(args) => self.command(&args.into_iter().map(Vec::from).collect::<Vec<_>>())?,
+            Newer::Release(release) => {
+                for id in &release.ids {
+                    let pending = release.inquiry(id).map(|request| self.read(&request)).transpose()?;
+                    self.command(&release.claim(id, pending.as_ref()))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, args: &[&[u8]]) -> Result<Reply> {
+        Ok(parse_reply(&self.execute(args, FROZEN_MS)?)?.map_or(Reply::Null, |(reply, _)| reply))
+    }
+
     /// Runs a command at the real time. Its key's expiry time is set aside meanwhile.
     fn write_now(&mut self, spec: &CommandSpec, args: &[&[u8]]) -> Result<()> {
         let key = first_key(spec, args);
@@ -168,6 +195,11 @@ impl Replay {
     }
 
     fn write(&mut self, args: &[&[u8]], unix_ms: u64) -> Result<()> {
+        self.execute(args, unix_ms).map(drop)
+    }
+
+    /// Returns the encoded reply. A command that fails is counted as left out.
+    fn execute(&mut self, args: &[&[u8]], unix_ms: u64) -> Result<Vec<u8>> {
         let spec = lookup(args[0]).expect("the caller knows the command");
         let (mut bytes, mut ranges, mut out) = (Vec::new(), Vec::new(), Vec::new());
         for arg in args {
@@ -197,7 +229,7 @@ impl Replay {
             let (key, error) = (first_key(spec, args).escape_ascii(), reply.as_error().unwrap_or_default());
             self.leave_out(format!("{} of key \"{key}\" failed: {error}", spec.name));
         }
-        Ok(())
+        Ok(out)
     }
 }
 

@@ -1,0 +1,213 @@
+"""Each command that deletes a target's keys, with each kind of wrong source."""
+
+import re
+import shlex
+import shutil
+import subprocess
+
+import pytest
+
+import harness
+import moments
+from harness import HOST, eventually
+from importing import LIBRARY, call, fill, source, source_cluster
+from ports import Client, ask
+
+KEYS = sorted(f"own:{number}" for number in range(60))
+UNCHANGED = re.compile("Nothing was (changed|written)")
+
+#: For each command: the wrong source's arguments, and a part of the error. The fixture `names` fills in the braces.
+RUNNING = {
+    "missing": ("unix://{missing}", "cannot connect"),
+    "unreachable": ("{closed}", "refused"),
+    "of another kind": ("{http}", "cannot connect"),
+    "wrong password": ("{carousel} --from-user nobody --from-password wrong", "WRONGPASS"),
+    "the target": ("{target}", "same cluster"),
+    "the target's proxy port": ("{target_proxy}", "same cluster"),
+    "a member without slots": ("{drained}", "same cluster"),
+    "its proxy port": ("{drained_proxy}", "same cluster"),
+    "its replica port": ("{drained_replica}", "same cluster"),
+}
+IMPORTED = RUNNING | {
+    "a Sentinel": ("{sentinel}", "Sentinel"),
+    "a replica without data": ("{empty_replica}", "cut off"),
+    "a node that waits for its cluster": ("{waiting}", "CLUSTERDOWN|cut off|slot map"),
+    "a standby of the target": ("{standby}", "standby of the target"),
+    "no permission to read": ("{redis} --from-user no-dump", "NOPERM"),
+    "no permission for one key": ("{redis} --from-user most-keys", "NOPERM"),
+    "no permission on one shard": ("{redis_cluster} --from-user two-shards", "NOPERM"),
+    "no permission to write": ("{redis} --user no-restore --password any", "NOPERM"),
+}
+FILES = {
+    "missing": ("{missing}", "cannot read"),
+    "unreadable": ("{loop}", "cannot read"),
+    "the target's directory": ("{target_directory}", "manifest"),
+}
+TABLE = {
+    "import --replace --from": IMPORTED,
+    "import --replace --scan --from": IMPORTED,
+    "import --replace --follow --from": IMPORTED,
+    "standby --replace --force --from": RUNNING
+    | {
+        "a Redis": ("{redis}", "unknown command"),
+        "a node that waits for its cluster": ("{waiting}", "."),
+        "no permission for the feed": ("{carousel} --from-user no-feed --from-password any", "NOPERM"),
+        "no permission to read": ("{carousel} --from-user no-readslot --from-password any", "NOPERM"),
+        "no permission for a cut": ("{carousel} --from-user no-cut --from-password any", "NOPERM"),
+    },
+    "import --replace --rdb": FILES
+    | {
+        "truncated": ("{files}/truncated.rdb", "truncated"),
+        "damaged": ("{files}/damaged.rdb", "checksum"),
+        "truncated in a pipe": ("- < {files}/truncated.rdb", "truncated"),
+        "damaged in a pipe": ("- < {files}/damaged.rdb", "checksum"),
+        "an empty pipe": ("- < /dev/null", "empty|truncated"),
+        "of another kind": ("{files}/backup/manifest.json", "not an RDB"),
+        "no permission to write": ("{files}/backup/data.rdb --user no-restore --password any", "NOPERM"),
+    },
+    "import --replace --aof": FILES
+    | {
+        "damaged": ("{files}/damaged.aof", "no command"),
+        "incomplete": ("{files}/appendonly.aof.2.incr.aof", "only one part"),
+        "of another kind": ("{files}/backup", "manifest"),
+    },
+    "restore --replace": FILES
+    | {
+        "damaged": ("{files}/damaged-backup", "damaged"),
+        "incomplete": ("{files}/incomplete-backup", "cannot read"),
+        "of another kind": ("{files}/backup/data.rdb", "is a file"),
+        "a backup for an archive": ("{files}/backup --to '1m ago'", "is a backup"),
+        "a damaged archive": ("{files}/damaged-archive", "damaged"),
+        "a time before the archive": ("{files}/archive --to '1d ago'", "begins at"),
+        "no permission to write": ("{files}/backup --user no-restore --password any", "NOPERM"),
+    },
+}
+
+
+def add_user(server, name, *rules):
+    call(server, "ACL", "SETUSER", name, "on", "nopass", "~*", "+@all", *rules)
+
+
+def damage(path):
+    path.write_bytes(path.read_bytes().replace(b"value 50", b"VALUE 50"))
+
+
+def make_files(files, carousel):
+    harness.admin(carousel, "backup", files / "backup")
+    with moments.Program(files, carousel, "archive", files / "archive") as archive:
+        archive.says("archiving").stop()
+    for name in ("backup", "archive"):
+        for path in shutil.copytree(files / name, files / f"damaged-{name}").iterdir():
+            damage(path)
+    (shutil.copytree(files / "backup", files / "incomplete-backup") / "coordination.rdb").unlink()
+    damage(shutil.copy(files / "backup/data.rdb", files / "damaged.rdb"))
+    (files / "truncated.rdb").write_bytes((files / "backup/data.rdb").read_bytes()[:-100])
+    command = harness.encode(["SET", "key", "value"])
+    (files / "damaged.aof").write_bytes(command + b"garbage" + command)
+    (files / "appendonly.aof.2.incr.aof").write_bytes(command)
+    # Unlike a file's mode, this also keeps root from reading.
+    (files / "loop").symlink_to("loop")
+
+
+@pytest.fixture(scope="module")
+def target():
+    with harness.Cluster(proxy=True, replica=True, sentinel=True).create(3) as cluster:
+        with Client(cluster.nodes[0].proxy_port) as client:
+            client.pipeline(*(["SET", key, 1] for key in KEYS), ["FUNCTION", "LOAD", LIBRARY.format("own")])
+        add_user(cluster.nodes[0], "no-restore", "-restore")
+        drained = cluster.nodes[2]
+        cluster.admin("failover", drained.address)
+        eventually(
+            "it leads no slot", lambda: all(one[2][1] != drained.port for one in ask(drained.port, "CLUSTER", "SLOTS"))
+        )
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def names(target):
+    first, _, drained = target.nodes
+    with harness.Workspace() as place:
+        closed = harness.free_port()
+        carousel = harness.carousel(place, admin=True).start()
+        fill(carousel, 100)
+        make_files(place, carousel)
+        for name in ("feed", "readslot", "cut"):
+            add_user(carousel, f"no-{name}", f"-carousel|{name}")
+
+        redis = source(place).start()
+        fill(redis, 100)
+        call(redis, "SET", "secret", 1, database=5)
+        add_user(redis, "no-dump", "-psync", "-dump")
+        add_user(redis, "most-keys", "-psync", "resetkeys", "~key*")
+        shards = source_cluster(place, "valkey")
+        for shard in shards:
+            add_user(shard, "two-shards")
+        add_user(shards[2], "two-shards", "-psync", "-scan")
+
+        standby = harness.carousel(place).start()
+        with moments.Program(place, standby, "standby", "--from", first.address) as follower:
+            follower.says("follows").stop()
+        yield {
+            "files": place,
+            "missing": place / "missing",
+            "loop": place / "loop",
+            "closed": f"{HOST}:{closed}",
+            "http": carousel.admin_address,
+            "carousel": carousel.address,
+            "waiting": harness.carousel(place, settings=["--join", f"{HOST}:{closed}"]).start().address,
+            "redis": redis.address,
+            "redis_cluster": shards[0].address,
+            "empty_replica": source(place, "redis 8", "--replicaof", HOST, closed).start().address,
+            "standby": standby.address,
+            "sentinel": f"{HOST}:{first.sentinel_port}",
+            "target": first.address,
+            "target_directory": first.directory,
+            "target_proxy": f"{HOST}:{first.proxy_port}",
+            "drained": drained.address,
+            "drained_proxy": f"{HOST}:{drained.proxy_port}",
+            "drained_replica": f"{HOST}:{drained.replica_port}",
+        }
+
+
+@pytest.mark.parametrize(("command", "wrong"), [(command, wrong) for command in TABLE for wrong in TABLE[command]])
+def test_the_target_keeps_its_keys(target, names, command, wrong):
+    arguments, cause = TABLE[command][wrong]
+    line, _, piped = f"{command} {arguments.format(**names)}".partition(" < ")
+    argv = harness.admin_argv(target.nodes[0], *shlex.split(line))
+    with open(piped or "/dev/null", "rb") as stdin:
+        done = subprocess.run(argv, input=stdin.read(), capture_output=True, timeout=60, check=False)
+    error = done.stderr.decode()
+    with Client(target.nodes[0].proxy_port) as client:
+        assert sorted(client.call("KEYS", "*")) == KEYS, error
+        assert client.pipeline(["FCALL", "own", 0], ["SET", KEYS[0], 1]) == ["own", "OK"]
+    assert done.returncode == 1 and re.search(cause, error) and UNCHANGED.search(error), error
+
+
+def test_a_cluster_is_not_verified_against_itself(target, names):
+    assert "same cluster" in moments.refusal(
+        target.nodes[0], "import", "--verify-only", "--from", names["drained_proxy"]
+    )
+
+
+def test_each_command_says_how_many_keys_it_deletes(names):
+    with harness.Workspace() as place:
+        node = harness.carousel(place).start()
+        fill(node, 7)
+        assert "deleting the target's 7 keys" in harness.admin(node, "restore", names["files"] / "backup", "--replace")
+        assert "deleting the target's 100 keys" in harness.admin(node, "import", "--from", names["redis"], "--replace")
+        with moments.Program(place, node, "standby", "--from", names["carousel"], "--replace") as standby:
+            standby.says("deleting the standby's 101 keys")
+
+
+def test_the_advice_on_unsharding_leaves_other_databases_alone(tmp_path):
+    with harness.Cluster(proxy=True).create(1) as cluster:
+        [node] = cluster.nodes
+        call(node, "SET", "page", "html")
+        steps = re.findall(r"run '(.*?)'", moments.refusal(node, "database", "unshard", 0))
+        backup, restore = (step.replace("DIR", str(tmp_path / "backup")).split() for step in steps)
+        cluster.admin(*backup)
+        call(node, "SET", "order", "paid", database=1)
+        call(node, "FLUSHDB")
+        cluster.admin("database", "unshard", 0)
+        cluster.admin(*restore)
+        assert (ask(node.proxy_port, "GET", "page"), call(node, "GET", "order", database=1)) == ("html", b"paid")

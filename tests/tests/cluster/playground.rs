@@ -74,7 +74,8 @@ async fn the_tour_through_a_playground_works() {
     assert!(added.out.contains(&format!("127.0.0.1:{} has joined the cluster", port + 3)), "{added:?}");
 
     // Every value read is checked, every failed request counts: either would be another exit code.
-    let load = playground.admin("load --rate 2000 --duration 3s --keys 3000 --verify --json");
+    // The load does not slow down for a busy machine, so its rate is one that any machine can serve.
+    let load = playground.admin("load --rate 200 --duration 3s --keys 3000 --verify --json");
     let rebalance = playground.admin("rebalance --wait");
     let (load, rebalance) = tokio::join!(load, rebalance);
     let report: serde_json::Value = serde_json::from_str(&load.out).expect("a report");

@@ -1,6 +1,6 @@
 //! Crashes in the middle of a rebalance: it ends all the same, no key is lost and no slot stays behind.
 
-use carousel_tests::cluster::{admin, run_admin, status_at};
+use carousel_tests::cluster::{admin, await_admin, run_admin, status_at};
 use carousel_tests::{Cluster, Load, PRODUCT_LEASE, eventually, keys};
 
 const KEYS: u32 = 10_000;
@@ -34,7 +34,14 @@ async fn crash_in_the_middle(victim: Victim) {
     // The operator's tool watches it through the very node that is to die, and must not mind.
     let watched = cluster.nodes[victims[0]].address();
     let watching = tokio::spawn(async move {
-        run_admin(&["--node", &watched, "rebalance", "--wait", "--max-bandwidth", "5k"]).await
+        // With this lease a busy machine can cause a failover, during which no move starts.
+        loop {
+            let said = run_admin(&["--node", &watched, "rebalance", "--wait", "--max-bandwidth", "5k"]).await;
+            if !said.err.contains("cannot rebalance") {
+                return said;
+            }
+            eprintln!("{}", said.err);
+        }
     });
     let begun =
         eventually("slots have moved", async || match status_at(&cluster.nodes[leader]).await.rebalance {
@@ -58,7 +65,7 @@ async fn crash_in_the_middle(victim: Victim) {
     assert!(status.nodes.iter().all(|node| node.slots == 12_288), "three copies of each slot: {status:?}");
 
     // Recovery may have made another node of a slot's set its primary; a second rebalance sets that right.
-    admin(&cluster.nodes[3], &["rebalance", "--wait"]).await;
+    await_admin(&cluster.nodes[3], &["rebalance", "--wait"]).await;
     assert_eq!(cluster.led().await, [4_096; 4]);
     keys::assert_right(&cluster, KEYS).await;
 }

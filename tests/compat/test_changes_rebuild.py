@@ -112,7 +112,9 @@ def commands_on(kind, key, other, items):
 class Source:
     def __init__(self, node, homes):
         self.homes = homes
-        self.clients = [moments.proxy(node, db=database) for database in DATABASES]
+        # Only a lone node's client port copies big values in steps.
+        port = node.proxy_port if homes else node.port
+        self.clients = [redis.Redis(harness.HOST, port, db=database, protocol=2) for database in DATABASES]
         for client in self.clients:
             client.response_callbacks.clear()
 

@@ -46,14 +46,17 @@ FILES = {
 TABLE = {
     "import --replace --from": IMPORTED,
     "import --replace --scan --from": IMPORTED,
-    "import --replace --follow --from": IMPORTED,
+    "import --replace --follow --from": IMPORTED
+    | {
+        "a replica without data": ("{empty_replica}", "needs its primary"),
+        "a standby of the target": ("{standby}", "needs PSYNC"),
+    },
     "standby --replace --force --from": RUNNING
     | {
         "a Redis": ("{redis}", "unknown command"),
         "a node that waits for its cluster": ("{waiting}", "."),
-        "no permission for the feed": ("{carousel} --from-user no-feed --from-password any", "NOPERM"),
+        "no permission at all": ("{carousel} --from-user no-carousel --from-password any", "NOPERM"),
         "no permission to read": ("{carousel} --from-user no-readslot --from-password any", "NOPERM"),
-        "no permission for a cut": ("{carousel} --from-user no-cut --from-password any", "NOPERM"),
     },
     "import --replace --rdb": FILES
     | {
@@ -131,8 +134,8 @@ def names(target):
         carousel = harness.carousel(place, admin=True).start()
         fill(carousel, 100)
         make_files(place, carousel)
-        for name in ("feed", "readslot", "cut"):
-            add_user(carousel, f"no-{name}", f"-carousel|{name}")
+        add_user(carousel, "no-carousel", "-carousel")
+        add_user(carousel, "no-readslot", "-carousel|readslot")
 
         redis = source(place).start()
         fill(redis, 100)

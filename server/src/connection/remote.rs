@@ -258,7 +258,12 @@ impl Connection {
                     .execute_on_all(command, caller.version, &self.listed_slots(command.spec.id))
                     .await;
             }
-            Plan::Remote(Remote::Search) => return proxy.execute_search(caller, command).await,
+            Plan::Remote(Remote::Search) => {
+                // After `CLIENT FORWARD ON`, the client port also serves an unsharded database.
+                let caller = Caller { database: self.database, ..caller };
+                let command = OwnedCommand::of_caller(caller, command.spec, command.argv());
+                return proxy.execute_search(caller, &command).await;
+            }
             Plan::Remote(Remote::Nodes) => return proxy.execute_on_nodes(command, &mut self.session).await,
             Plan::Remote(Remote::Publish) => return proxy.publish(command, None).await,
             Plan::Remote(Remote::Refused(text)) => return error_reply(text),

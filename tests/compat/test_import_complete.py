@@ -113,3 +113,12 @@ def test_a_released_entry_that_was_deleted_stays_pending(origin, target):
         call(origin, "XNACK", "mails", "workers", "FAIL", "IDS", 1, "7-0")
         running.finish()
     assert len(call(target, "XPENDING", "mails", "workers", "7-0", "7-0", 1)) == 1
+
+
+def test_a_user_of_one_database_can_copy_it(place, target):
+    valkey = source(place, "valkey").start()
+    call(valkey, "SET", "key", 1, database=2)
+    call(valkey, "ACL", "SETUSER", "shop", "on", "nopass", "~*", "+@all", "db=2")
+    login = ["--from-user", "shop", "--from-password", "any"]
+    report = moments.report(target, "import", "--from", valkey.address, *login, "--scan", "--verify")
+    assert report["keys_written"] == report["verification"]["compared"] == 1

@@ -13,7 +13,7 @@ import harness
 import moments
 import rdb
 from front import front
-from importing import call, pairs
+from importing import call, following, pairs
 from test_import import origin, place, target
 
 __all__ = ["origin", "place", "target"]
@@ -153,3 +153,24 @@ def test_indexes_in_a_dump_are_reported(place, target, module, number, code):
 def test_an_export_names_its_indexes(place, target):
     call(target, *RECORDED["json"]["create"])
     assert 'index "json" in database 0 is not exported' in harness.admin(target, "export", "--rdb", place / "dump.rdb")
+
+
+def test_the_operators_index_outlives_a_flush_of_the_source(origin, target):
+    call(target, *RECORDED["json"]["create"])
+    with following(target, origin) as running:
+        running.expect("in sync")
+        call(origin, "FLUSHALL")
+        call(origin, "SET", "after", 1)
+        harness.eventually("the target follows", lambda: call(target, "GET", "after"))
+        assert call(target, "FT._LIST") == [b"json"]
+
+
+def test_a_user_who_may_not_list_the_targets_indexes_gets_no_false_difference(place, target):
+    carousel = moments.lone(place)
+    call(carousel, *RECORDED["json"]["create"])
+    call(carousel, "SET", "key", 1)
+    harness.admin(target, "import", "--from", carousel.address)
+    call(target, "ACL", "SETUSER", "default", "-carousel")
+    report = moments.report(target, "import", "--from", carousel.address, "--verify-only")
+    assert any("does not list them" in note for note in report["notes"])
+    assert "Nothing was changed" in moments.refusal(target, "import", "--from", carousel.address, "--replace")

@@ -1,5 +1,6 @@
 """Commands that run for months report a stall, and read renewed certificates."""
 
+import signal
 from contextlib import ExitStack
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 import harness
 import moments
 from harness import HOST, eventually
-from importing import call, source
+from importing import call, following, source
 from test_tls import Certificates
 
 pytestmark = pytest.mark.usefixtures("stop_servers")
@@ -45,3 +46,16 @@ def test_a_stall_is_reported_and_renewed_certificates_end_it(tmp_path):
         call(redis, "SET", "key", "after the renewal")
         changes.says("after the renewal")
         eventually("the standby follows", lambda: call(standby, "GET", "key") == b"after the renewal")
+
+
+def test_a_frozen_source_is_reported_and_ends_the_advice_to_switch(tmp_path):
+    redis = source(tmp_path).start()
+    with following(harness.carousel(tmp_path).start(), redis) as running:
+        running.expect("safe to switch")
+        redis.suspend()
+        try:
+            running.expect("no progress in following")
+            running.expect("do not switch now")
+        finally:
+            redis.child.send_signal(signal.SIGCONT)
+        running.expect("safe to switch")

@@ -33,6 +33,7 @@ IMPORTED = RUNNING | {
     "a replica without data": ("{empty_replica}", "cut off"),
     "a node that waits for its cluster": ("{waiting}", "CLUSTERDOWN|cut off|slot map"),
     "a standby of the target": ("{standby}", "standby of the target"),
+    "an index in a database that the target lacks": ("{many_databases}", "refuses database 20|needs PSYNC"),
     "no permission to read": ("{redis} --from-user no-dump", "NOPERM"),
     "no permission for one key": ("{redis} --from-user most-keys", "NOPERM"),
     "no permission on one shard": ("{redis_cluster} --from-user two-shards", "NOPERM"),
@@ -147,6 +148,9 @@ def names(target):
             add_user(shard, "two-shards")
         add_user(shards[2], "two-shards", "-psync", "-scan")
 
+        many_databases = harness.carousel(place, settings=["--databases", 32]).start()
+        call(many_databases, "FT.CREATE", "index", "SCHEMA", "title", "TEXT", database=20)
+
         standby = harness.carousel(place).start()
         with moments.Program(place, standby, "standby", "--from", first.address) as follower:
             follower.says("follows").stop()
@@ -161,6 +165,7 @@ def names(target):
             "redis": redis.address,
             "redis_cluster": shards[0].address,
             "empty_replica": source(place, "redis 8", "--replicaof", HOST, closed).start().address,
+            "many_databases": many_databases.address,
             "standby": standby.address,
             "sentinel": f"{HOST}:{first.sentinel_port}",
             "target": first.address,
@@ -190,6 +195,18 @@ def test_a_cluster_is_not_verified_against_itself(target, names):
     assert "same cluster" in moments.refusal(
         target.nodes[0], "import", "--verify-only", "--from", names["drained_proxy"]
     )
+
+
+def test_a_running_standby_is_refused_for_a_user_who_may_not_ask_it():
+    with harness.Workspace() as place:
+        node, standby = (harness.carousel(place).start() for _ in range(2))
+        fill(node, 7)
+        add_user(standby, "importer", "-carousel")
+        arguments = ["import", "--replace", "--from", standby.address, "--from-user", "importer"]
+        with moments.Program(place, standby, "standby", "--from", node.address) as follower:
+            follower.says("follows")
+            assert "may be a standby" in moments.refusal(node, *arguments, "--from-password", "any")
+        assert call(node, "DBSIZE") == 7
 
 
 def test_each_command_says_how_many_keys_it_deletes(names):

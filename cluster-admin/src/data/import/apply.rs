@@ -315,7 +315,10 @@ impl Applier {
     pub(super) async fn delete(&mut self, only: Option<u64>) -> Result<()> {
         let destination = &self.import.destination;
         if self.slots.is_none() && only.is_none() {
-            return destination.flush().await;
+            // A lone node drops its indexes with the keys, also those that the operator has created.
+            let indexes = destination.indexes().await?;
+            destination.flush().await?;
+            return destination.set_indexes(&indexes, true).await;
         }
         for database in
             destination.databases().await?.into_keys().filter(|one| only.is_none_or(|only| only == *one))

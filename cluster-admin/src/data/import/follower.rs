@@ -20,7 +20,7 @@ use super::scan::Scan;
 use super::shared::{Fault, Import};
 use super::slots::Role;
 use super::snapshot::{Progress, Snapshot};
-use super::source::{Client, Primary, Source};
+use super::source::{Client, Primary, Product, Source};
 use super::witness::Witnesses;
 use crate::connect::wire::info_field;
 use crate::data::loader::{Batch, Pipeline, Value};
@@ -187,6 +187,9 @@ impl Follower {
                     "--follow needs PSYNC, which {} refuses ({text}). Import without --follow",
                     node.node
                 )));
+            }
+            Answer::Forbidden(_) if source.product == Product::Carousel => {
+                return Box::pin(self.scan(&mut client)).await;
             }
             Answer::Forbidden(text) => {
                 import

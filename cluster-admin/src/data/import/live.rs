@@ -18,6 +18,7 @@ use super::report::Method;
 use super::shared::{Import, Signal};
 use super::slots::Role;
 use super::source::{Primary, Source, library_name};
+use crate::data::stall::{REPORT_AFTER, Stall};
 use crate::human;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -54,6 +55,9 @@ struct Supervisor {
     announced: Announced,
     /// Whether the source had lost replicas at the last advice to switch.
     had_lost_replicas: bool,
+    /// The last sign of progress while following, and since when it is unchanged.
+    progress: ((Option<Instant>, u64), Instant),
+    stall: Stall,
     method: Method,
 }
 
@@ -80,6 +84,8 @@ pub(super) async fn run(import: &Rc<Import>, source: &Rc<Source>) -> Result<Meth
         failing_since: None,
         announced: Announced::Nothing,
         had_lost_replicas: false,
+        progress: ((None, 0), Instant::now()),
+        stall: Stall::default(),
         method: Method::Replication,
     };
     primaries.into_iter().for_each(|primary| supervisor.start(primary, false));
@@ -271,6 +277,8 @@ impl Supervisor {
         if !import.options.follow || import.finish_at.get().is_some() {
             return Ok(());
         }
+        let is_stalled = self.watch_progress(synced_at.filter(|_| is_connected));
+        let is_connected = is_connected && !is_stalled;
         let in_sync =
             synced_at.filter(|at| is_connected && at.elapsed() < IN_SYNC_LAG && import.has_definitions());
         let idle = in_sync.map_or(Duration::ZERO, |at| at.saturating_duration_since(import.last_write.get()));
@@ -319,6 +327,22 @@ impl Supervisor {
             import.finish_at.set(Some(Instant::now()));
         }
         Ok(())
+    }
+
+    /// Reports a stream that is connected but does not advance, and returns whether that is the case.
+    fn watch_progress(&mut self, synced_at: Option<Instant>) -> bool {
+        let seen = (synced_at, self.team.import.counts.borrow().commands_applied);
+        if synced_at.is_none() || seen != self.progress.0 {
+            self.progress = (seen, Instant::now());
+            self.stall.end(if synced_at.is_some() {
+                "the import advances again"
+            } else {
+                "the import reconnects"
+            });
+        }
+        let lasted = self.progress.1.elapsed();
+        self.stall.report("no progress in following", lasted, "the source or the target does not answer");
+        lasted >= REPORT_AFTER
     }
 
     fn state(&self, is_copying: bool, synced_at: Option<Instant>) -> (Option<f64>, String) {

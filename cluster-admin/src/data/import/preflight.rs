@@ -4,6 +4,7 @@ use anyhow::{Context, Result, bail, ensure};
 use carousel_client::feed::Link;
 use carousel_client::{Address, Reply};
 
+use super::indexes::Listing;
 use super::scan::Scan;
 use super::shared::Import;
 use super::slots::Role;
@@ -50,19 +51,43 @@ pub(super) async fn check(import: &Import, source: &Source, primaries: &[Primary
         let checked = Box::pin(check_primary(import, source, primary)).await;
         checked.with_context(|| format!("the source {}", primary.node))?;
     }
+    if !import.was_empty {
+        Box::pin(check_not_standby(&import.destination, source)).await?;
+        Box::pin(check_indexes(import, source)).await?;
+    }
     if source.product == Product::Carousel {
-        // A user who may not ask this can still import.
-        if !import.was_empty
-            && Box::pin(standby::follows(&source.seed, import.destination.seed())).await.unwrap_or(false)
-        {
-            bail!(
-                "{} is a standby of the target, so it would copy the deletion of the target's keys. Promote it first",
-                source.seed.node
-            );
-        }
         warn_of_modes(import, source).await;
     }
     warn_of_users(import, source, &primaries[0].node).await
+}
+
+/// A standby of the target would copy the deletion of the target's keys.
+async fn check_not_standby(destination: &Destination, source: &Source) -> Result<()> {
+    if source.product != Product::Carousel {
+        return Ok(());
+    }
+    let node = &source.seed.node;
+    match Box::pin(standby::follows(&source.seed, destination.seed())).await {
+        Ok(true) => bail!(
+            "{node} is a standby of the target, so it would copy the deletion of the target's keys. Promote it first"
+        ),
+        Err(error) if has_feed_reader(destination).await => bail!(
+            "{node} may be a standby of the target, whose changes are being read, and the check failed: {error:#}. The \
+             source's user needs +carousel|standby for it"
+        ),
+        Ok(false) | Err(_) => Ok(()),
+    }
+}
+
+async fn has_feed_reader(destination: &Destination) -> bool {
+    let lists = destination.on_each_primary(&[b"CLIENT", b"LIST"]).await.unwrap_or_default();
+    lists.iter().filter_map(Reply::as_str).any(|list| list.contains(" cmd=carousel|feed "))
+}
+
+async fn check_indexes(import: &Import, source: &Source) -> Result<()> {
+    let Some(database) = Listing::read(source).await?.database_max() else { return Ok(()) };
+    import.check_database(database.into()).await?;
+    import.destination.check_allowed(&["CAROUSEL INDEXES", "CAROUSEL SETINDEXES definitions"]).await
 }
 
 async fn check_primary(import: &Import, source: &Source, primary: &Primary) -> Result<()> {

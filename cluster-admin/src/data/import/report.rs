@@ -57,7 +57,7 @@ impl Report {
             tally.libraries = destination.library_names().await?.len() as u64;
             problems = import.gaps().await?;
         } else {
-            problems.extend(import.indexes.gaps(destination).await?);
+            problems.extend(import.indexes.gaps(import).await?);
         }
         Ok(Self {
             source,

@@ -40,9 +40,12 @@ impl Scan {
     pub(super) async fn new(source: &Source, primary: &Primary) -> Result<Self> {
         let mut client = source.client(&primary.node).await?;
         let keyspace = client.ask(&[b"INFO", b"keyspace"]).await?;
+        let mut databases: BTreeSet<_> =
+            keys_by_database(&keyspace).into_iter().map(|(database, _)| database).collect();
         // A server that is loading may list no database. Its refusal of `SCAN` in database 0 tells it from an empty one.
-        let databases =
-            keys_by_database(&keyspace).into_iter().map(|(database, _)| database).chain([0]).collect();
+        if databases.is_empty() {
+            databases.insert(0);
+        }
         let mut scan = Self {
             client,
             slots: primary.slots.clone(),

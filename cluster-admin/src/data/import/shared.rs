@@ -206,7 +206,7 @@ impl Import {
         let evicted = self.destination.evicted_keys().await?.saturating_sub(self.evicted_before);
         let run_id = self.destination.lone_run_id().await?;
         let mut gaps = self.problems.borrow().clone();
-        gaps.extend(self.indexes.gaps(&self.destination).await?);
+        gaps.extend(self.indexes.gaps(self).await?);
         if self.run_id.is_some() && run_id.is_some() && self.run_id != run_id {
             gaps.push("the target restarted, and may have lost keys: check it with --verify-only".to_owned());
         }

@@ -247,12 +247,15 @@ impl Client {
 
     /// The databases that `SELECT` accepts, whether or not they have keys.
     pub(super) async fn selectable_databases(&mut self) -> Result<Vec<u64>> {
-        let mut found = vec![0];
-        for database in 1..u64::from(Database::COUNT_MAX) {
+        let mut found = Vec::new();
+        for database in 0..u64::from(Database::COUNT_MAX) {
             match self.wire.call(&[b"SELECT", database.to_string().as_bytes()]).await? {
                 Reply::Error(text) => match Code::of(&text) {
-                    Code::Unsharded => {}
+                    Code::Unsharded if database > 0 => {}
+                    Code::NoPerm if !Code::forbids_command(&text) => {}
                     Code::Loading | Code::Busy => bail!(text),
+                    // A connection begins there, so it needs no `SELECT`.
+                    _ if database == 0 => found.push(0),
                     _ => break,
                 },
                 _ => {

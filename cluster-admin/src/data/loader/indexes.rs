@@ -5,6 +5,7 @@ use carousel_client::Reply;
 use carousel_protocol::admin::StoredIndex;
 
 use super::Destination;
+use crate::connect::code::Code;
 
 /// The target's error reply to a change of its indexes.
 #[derive(Debug, thiserror::Error)]
@@ -12,13 +13,22 @@ use super::Destination;
 pub struct IndexesRefused(pub String);
 
 impl Destination {
-    /// The definitions of the indexes. An older version has none.
+    /// The definitions of the indexes. An older version has none, and a user who may not list them sees none.
     ///
     /// # Errors
     /// The target stays unreachable.
     pub async fn indexes(&self) -> Result<Vec<StoredIndex>> {
         let reply = self.call(&[b"CAROUSEL", b"INDEXES"]).await?;
         Ok(reply.as_bytes().and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default())
+    }
+
+    /// The error reply, if the user may not list the indexes.
+    ///
+    /// # Errors
+    /// The target stays unreachable.
+    pub async fn refusal_of_indexes(&self) -> Result<Option<String>> {
+        let reply = self.call(&[b"CAROUSEL", b"INDEXES"]).await?;
+        Ok(reply.as_error().filter(|text| Code::of(text) == Code::NoPerm).map(String::from))
     }
 
     /// Gives the target these search indexes. With `keeps_others`, those of other names stay.

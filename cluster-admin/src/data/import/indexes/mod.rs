@@ -90,12 +90,12 @@ impl Indexes {
     }
 
     /// Describes the known indexes that the target lacks. One that the operator has created there does not count.
-    pub(super) async fn gaps(&self, destination: &Destination) -> Result<Vec<String>> {
+    pub(super) async fn gaps(&self, import: &Import) -> Result<Vec<String>> {
         let unlisted = if self.are_listed.get() { 0 } else { self.in_dump.get() };
         if unlisted == 0 && self.failed.borrow().is_empty() {
             return Ok(Vec::new());
         }
-        let held = destination.indexes().await?;
+        let held = import.destination.indexes().await?;
         let failed = self.failed.borrow();
         let missing = failed.iter().filter(|(name, _)| name.find_in(&held).is_none());
         let mut gaps: Vec<_> = missing.map(|(name, why)| format!("{name} was not imported: {why}")).collect();
@@ -104,6 +104,11 @@ impl Indexes {
                 "the source has search indexes ({unlisted} or more), which cannot be read from a dump. Create them with \
                  FT.CREATE, or import with --from as a user who may run FT._LIST and FT.INFO"
             ));
+        } else if unlisted > 0 {
+            import.note(
+                "search indexes cannot be read from a dump. Check that the target's are the right ones"
+                    .into(),
+            );
         }
         Ok(gaps)
     }
@@ -146,7 +151,7 @@ pub(super) async fn copy(import: &Import, listing: Listing) -> Result<()> {
         match result {
             Ok(()) => _ = copied.insert(name),
             Err(why) if is_operators => {
-                import.note(format!("{name} keeps the target's own definition: {why}"))
+                import.note(format!("{name} keeps the target's own definition and aliases: {why}"))
             }
             Err(why) => failed.push((name, why)),
         }
@@ -165,6 +170,10 @@ pub(super) async fn copy(import: &Import, listing: Listing) -> Result<()> {
 
 /// The inner error is the target's reason for a refusal.
 async fn create(import: &Import, index: StoredIndex) -> Result<Result<(), String>> {
+    // The target takes only whole lists, so the indexes that the user cannot see would be dropped.
+    if let Some(text) = import.destination.refusal_of_indexes().await? {
+        return Ok(Err(text));
+    }
     let name = IndexName::of(&index);
     if let Err(error) = import.destination.set_indexes(&[index], true).await {
         return Ok(Err(error.downcast::<IndexesRefused>()?.0));
@@ -177,6 +186,13 @@ async fn create(import: &Import, index: StoredIndex) -> Result<Result<(), String
 pub(super) async fn missing(import: &Import, listing: Listing) -> Result<Vec<IndexName>> {
     if let Some(text) = &listing.refusal {
         import.note(format!("search indexes were not compared, because FT._LIST failed: {text}"));
+    }
+    if !listing.indexes.is_empty()
+        && let Some(text) = import.destination.refusal_of_indexes().await?
+    {
+        import
+            .note(format!("search indexes were not compared, because the target does not list them: {text}"));
+        return Ok(Vec::new());
     }
     let held = import.destination.indexes().await?;
     Ok(listing

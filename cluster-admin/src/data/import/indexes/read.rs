@@ -41,6 +41,11 @@ impl Listing {
         Ok(listing)
     }
 
+    /// The highest database that has an index.
+    pub(in crate::data::import) fn database_max(&self) -> Option<u16> {
+        self.indexes.iter().map(|(name, _)| name.database).max()
+    }
+
     pub(super) fn has(&self, name: &IndexName) -> bool {
         self.indexes.iter().any(|(known, _)| known == name)
     }

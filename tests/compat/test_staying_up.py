@@ -63,8 +63,10 @@ def test_a_value_of_the_largest_size_is_written_without_a_failover(cluster):
     assert failovers(cluster) == []
 
 
-def test_a_script_that_rewrites_a_key_gets_an_error_before_memory_runs_out(steady_cluster):
-    node = steady_cluster.node_of("key")
+def test_a_script_that_rewrites_a_key_gets_an_error_before_memory_runs_out(monkeypatch, request):
+    # A node that starts under the limit sets this itself. Without it, freed memory counts against the limit.
+    monkeypatch.setenv("_RJEM_MALLOC_CONF", "retain:false")
+    node = request.getfixturevalue("steady_cluster").node_of("key")
     resource.prlimit(node.child.pid, resource.RLIMIT_AS, (3 << 30, 3 << 30))
     script = "for i = 1, 4000 do redis.call('SET', KEYS[1], ARGV[1]) end"
     reply = call(node.port, "EVAL", script, 1, "key", b"x" * (1 << 20))

@@ -67,9 +67,9 @@ async fn write_where_served(cluster: &Cluster, value: usize) -> Vec<String> {
             let reply = raw.call(&format!("SET {key} {value}")).await;
             match reply.as_error() {
                 None => written.push(key),
-                // Led by the other one, or by the one that is away; or the other one's copy is not in step again yet.
+                // Another node leads the slot or is taking it over, or the second copy has not caught up yet.
                 Some(text) => assert!(
-                    ["MOVED ", "CLUSTERDOWN ", "NOQUORUM ", "NOREPLICAS "]
+                    ["MOVED ", "ASK ", "CLUSTERDOWN ", "NOQUORUM ", "NOREPLICAS "]
                         .iter()
                         .any(|code| text.starts_with(code)),
                     "{text}"

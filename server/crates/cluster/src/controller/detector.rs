@@ -167,6 +167,11 @@ impl Detector {
         time_ns >= self.deadline_ns(node, Some(shard_of(step.state, node, slot)), step)
     }
 
+    /// Whether the node would lose this slot again if it became its primary now. It may still answer a seal.
+    pub(super) fn has_failed(&self, node: NodeId, slot: SlotId, step: &Step<'_>) -> bool {
+        self.fitness.is_unfit(node) || self.is_down(node, slot, step.now_ns, step)
+    }
+
     /// Whether the node's shard for this slot has renewed with this leader and is not down.
     pub(super) fn is_up(&self, node: NodeId, slot: SlotId, step: &Step<'_>) -> bool {
         self.is_heard(node, step)

@@ -54,6 +54,8 @@ struct Seal {
     state: Arc<ClusterState>,
     began_ns: u64,
     unanswered: BTreeSet<NodeId>,
+    /// The nodes whose reports count.
+    reporters: BTreeSet<NodeId>,
     /// Every slot has a seal quorum.
     has_enough: bool,
 }
@@ -117,6 +119,7 @@ impl Recovery {
         let Some(reply) = reply.filter(|reply| reply.incarnation == state.members[&node].incarnation) else {
             return;
         };
+        seal.reporters.insert(node);
         for SlotReport { slot, copy, whole } in reply.reports {
             self.reports.entry(slot).or_default().push(Report { node, copy, whole, gap: reply.gap });
         }
@@ -171,8 +174,14 @@ impl Recovery {
         }
         let unanswered = slots.keys().copied().collect();
         step.actions.extend(slots.into_iter().map(|(node, slots)| Action::Seal { node, epoch, slots }));
-        self.phase =
-            Phase::Sealing(Seal { epoch, state, began_ns: step.now_ns, unanswered, has_enough: false });
+        self.phase = Phase::Sealing(Seal {
+            epoch,
+            state,
+            began_ns: step.now_ns,
+            unanswered,
+            reporters: BTreeSet::new(),
+            has_enough: false,
+        });
     }
 
     fn commit(&mut self, detector: &Detector, step: &mut Step<'_>) {
@@ -229,10 +238,18 @@ impl Seal {
             step.now_ns < detector.first_deadline_ns(*node, step)
                 && !(self.has_enough && detector.fitness.has_fault(*node))
         };
+        // The quorum may rest on the report of the failed primary, which would then get its slots back.
+        let may_choose_failed = || {
+            recovering(&self.state).any(|run| {
+                self.reporters.contains(&run.primary()) && detector.has_failed(run.primary(), run.first, step)
+            })
+        };
+        let will_answer = |node: &NodeId| may_answer(node) && !step.unreachable.contains(node);
         let patience_ns = match (self.unanswered.iter().any(may_answer), self.has_enough) {
             (false, true) => 0,
             // A node with one failed shard still answers for its other shards.
             (false, false) if self.unanswered.is_empty() => 0,
+            (true, true) if self.unanswered.iter().any(will_answer) && may_choose_failed() => SEAL_TIMEOUT_NS,
             (true, true) | (false, false) => STRAGGLER_NS,
             (true, false) => SEAL_TIMEOUT_NS,
         };
@@ -252,7 +269,7 @@ fn decide(
 ) -> Option<Decision> {
     // Among equal copies the set's order decides, but draining and unfit nodes come last.
     let mut order = run.replicas.clone();
-    let is_unfit = |node: NodeId| detector.fitness.is_unfit(node);
+    let is_unfit = |node: NodeId| detector.has_failed(node, slot, step);
     order.sort_by_key(|node| (is_unfit(*node), state.health_of(*node).status == MemberStatus::Draining));
     let has_reported = |node: &NodeId| reports.iter().any(|report| report.node == *node);
     let is_down =

@@ -15,6 +15,11 @@ struct Rig {
     now_ms: u64,
     /// Nodes that renew and seal, with their failed shards.
     running: Vec<(u8, Vec<ShardId>)>,
+    /// A node that seals, but whose renewals are lost.
+    cannot_dial: Option<u8>,
+    /// How long node 2 takes to seal, and its reply with the time at which it is due.
+    seal_delay_ms: u64,
+    delayed_seal: Option<(u64, Event)>,
     conditions: [Condition; 3],
     has_majority: bool,
     /// Until when node 1 may use its last lease.
@@ -45,6 +50,9 @@ impl Rig {
             state,
             now_ms: 0,
             running,
+            cannot_dial: None,
+            seal_delay_ms: 0,
+            delayed_seal: None,
             conditions: Default::default(),
             has_majority: true,
             lease_until_ms: 0,
@@ -89,7 +97,12 @@ impl Rig {
                     reports,
                     gap: Default::default(),
                 });
-                events.push_back(Event::Sealed { node: to, epoch, reply });
+                let sealed = Event::Sealed { node: to, epoch, reply };
+                if to == node(2) && self.seal_delay_ms > 0 {
+                    self.delayed_seal = Some((self.now_ms + self.seal_delay_ms, sealed));
+                } else {
+                    events.push_back(sealed);
+                }
             }
             _ => {}
         }
@@ -98,8 +111,11 @@ impl Rig {
     fn run(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now_ms += 1;
+            if let Some((_, sealed)) = self.delayed_seal.take_if(|(due_ms, _)| *due_ms <= self.now_ms) {
+                self.send(sealed);
+            }
             for (n, failed_shards) in self.running.clone() {
-                if self.now_ms.is_multiple_of(150) {
+                if self.now_ms.is_multiple_of(150) && self.cannot_dial != Some(n) {
                     let renewal = Renewal {
                         node: node(n),
                         incarnation: Incarnation(1),
@@ -265,4 +281,16 @@ fn a_stalled_disk_causes_no_lossy_failover() {
     rig.conditions[0].fault = Some(Fault::DiskStalled);
     rig.run(5_000);
     assert_eq!(rig.state, before);
+}
+
+#[test]
+fn a_node_without_a_lease_is_not_chosen_again_although_it_seals_first() {
+    for seal_delay_ms in [0, 100, 1_000] {
+        let mut rig = Rig { cannot_dial: Some(1), seal_delay_ms, ..Rig::new(2) };
+        let epoch = |state: &ClusterState| state.slots.run_of(slot(0)).unwrap().epoch;
+        let before = epoch(&rig.state);
+        rig.time_until(|state| epoch(state) > before);
+        assert_ne!(primary(&rig.state, 0), node(1), "{seal_delay_ms} ms");
+        assert!(rig.state.losses.is_empty());
+    }
 }

@@ -1,5 +1,6 @@
 """A member with a full or stalled disk gives up its primary slots, says why, and takes them back later."""
 
+import json
 import signal
 import subprocess
 from contextlib import ExitStack, contextmanager
@@ -11,7 +12,7 @@ import harness
 import healing
 from harness import eventually
 from healing import assert_healed, await_primaries, await_problem, dataset, form, prepare, write
-from ports import ask, primary_port, tags_at
+from ports import Client, ask, primary_port, tags_at
 
 pytestmark = pytest.mark.usefixtures("remove_nodes")
 
@@ -145,6 +146,24 @@ def test_a_member_leads_no_slots_while_its_syncs_stall(stallable, index, prefix)
         await_problem(observer, victim, "disk-stalled")
         healing.assert_released(client)
     assert_healed(stallable, data)
+
+
+def test_a_stalled_replica_makes_no_primary_refuse_writes(stallable):
+    first = stallable[0]
+    for node in stallable:
+        assert ask(node.port, "CONFIG", "SET", "maxmemory", "32mb", "maxmemory-policy", "volatile-lru") == "OK"
+    databases = json.loads(harness.admin(first, "database", "unshard", 1, 2, "--json"))["databases"]
+    by_address = {node.address: node for node in stallable}
+    cache_node, queue_node = (by_address.pop(database["primary"]) for database in databases[1:3])
+    [victim] = by_address.values()
+    with Client(cache_node.proxy_port, 1) as cache, Client(queue_node.proxy_port, 2) as queue:
+        for batch in range(32):
+            cache.pipeline(*(["SET", f"page:{batch}:{n}", "v" * 20_000, "EX", 3600] for n in range(50)))
+        with stalled(victim):
+            queue.call("SET", "unsynced", 1)
+            await_problem(queue_node, victim, "disk-stalled")
+            for length in range(1, 301):
+                assert queue.call("LPUSH", "jobs", "j" * 10_000) == length
 
 
 def hand_over_a_slot(leader, source, target):

@@ -17,6 +17,9 @@ use crate::{ShardConfig, Slots};
 
 /// A replica's budget is ignored while more than this fraction of its copies is stale: evictions would not shrink those.
 const STALE_PART: usize = 10;
+/// It is also ignored while the replica has acknowledged nothing for this long, because no new budget arrives either. This is shorter
+/// than a write waits for room, so that the write is not refused.
+const STALLED_NS: u64 = 500_000_000;
 
 /// A replica with a limit, as its primary sees it.
 #[derive(Default)]
@@ -29,6 +32,16 @@ pub(super) struct ReplicaRoom {
     budget: Option<Budget>,
     /// Nearly all its copies have been in sync since the link came up.
     has_caught_up: bool,
+    /// The number of the oldest frame that it has not acknowledged, and since when that is the oldest.
+    awaited: Option<(u64, u64)>,
+    is_stalled: bool,
+}
+
+impl ReplicaRoom {
+    /// Puts the budget in force, unless it is to be ignored. Returns whether writes that have waited may go on.
+    fn apply_budget(&mut self) -> bool {
+        self.account.set_budget(self.budget.filter(|_| self.has_caught_up && !self.is_stalled))
+    }
 }
 
 /// The replicas of a slot that apply its writes.
@@ -135,7 +148,7 @@ impl Memory {
         };
         let Some(room) = self.replicas.get_mut(&peer) else { return };
         room.budget = Some(budget);
-        cx.turn.news |= room.account.set_budget(room.budget.filter(|_| room.has_caught_up));
+        cx.turn.news |= room.apply_budget();
         if room.account.is_urgent() {
             cx.turn.call_to_evict(cx.config.options.id);
         }
@@ -153,6 +166,22 @@ impl Memory {
         replicas_of(slots.slot(slot)).filter_map(|follower| Some(&self.replicas.get(&follower.peer)?.account))
     }
 
+    /// Ignores the budgets of replicas while they are stalled. Returns whether writes that have waited may go on.
+    pub(crate) fn note_stalled_replicas(&mut self, primary: &Primary, now_ns: u64) -> bool {
+        let mut may_go_on = false;
+        for (peer, room) in &mut self.replicas {
+            let oldest = primary.peers[*peer].in_flight.front().map(|frame| frame.count);
+            if room.awaited.map(|(count, _)| count) != oldest {
+                room.awaited = oldest.map(|count| (count, now_ns));
+            }
+            let is_stalled = room.awaited.is_some_and(|(_, since_ns)| now_ns >= since_ns + STALLED_NS);
+            if std::mem::replace(&mut room.is_stalled, is_stalled) != is_stalled {
+                may_go_on |= room.apply_budget();
+            }
+        }
+        may_go_on
+    }
+
     /// Begins to honour the budgets of replicas that have caught up.
     pub(super) fn note_caught_up_replicas(&mut self, slots: &Slots) {
         for (peer, room) in self.replicas.iter_mut().filter(|(_, room)| !room.has_caught_up) {
@@ -163,7 +192,7 @@ impl Memory {
                 stale += usize::from(follower.state != FollowerState::InStep);
             }
             room.has_caught_up = stale <= copies / STALE_PART;
-            room.account.set_budget(room.budget.filter(|_| room.has_caught_up));
+            room.apply_budget();
         }
     }
 }

@@ -173,6 +173,8 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     let usage = Usage::new(&view, &shards);
     let group =
         repair::open_group(&dir, group_options, node_handler(&view, &shards, &usage, &to_controller)).await?;
+    let stored_state = group.state().borrow().clone();
+    crate::startup::duplicate::check_unique(&view, &stored_state, me, process).await?;
     if let Err(error) = &loaded
         && let Some(file) = repair::damaged_log(&dir, error)
         && repair::can_be_refilled(&dir, &group.state().borrow().clone())

@@ -83,7 +83,7 @@ fn own_ips_towards(settings: &Settings, other: IpAddr) -> impl Iterator<Item = I
 }
 
 /// Whether this machine has the address, and the node listens at it.
-fn is_reached_at(settings: &Settings, ip: IpAddr) -> bool {
+pub(crate) fn is_reached_at(settings: &Settings, ip: IpAddr) -> bool {
     !ip.is_unspecified() && settings.listens_at(&ip.to_string()) && UdpSocket::bind((ip, 0)).is_ok()
 }
 
@@ -130,6 +130,8 @@ impl Control {
         };
         let Ok(state) = states.wait_for(is_registered).await.map(|state| state.clone()) else { return };
         let (host, settings) = (&state.members[&self.me].spec.host, self.view.settings());
+        // If another process ever registers under this id, this one must not adopt that address.
+        self.host.get_or_init(|| host.clone());
         let noted = Note::LocalAddress.read(&settings.dir);
         if noted.as_ref() == Some(host) {
             return;

@@ -11,6 +11,7 @@ import monitoring
 from harness import eventually
 from healing import assert_healed, assert_served, await_primaries, await_problem, dataset, write
 from peer_relay import add_relays, cut
+from ports import info
 
 FLAPS = 5
 #: How long a flapping link works each time. The wait for a node's slots is longer from its second failure on.
@@ -51,6 +52,17 @@ def test_all_proxy_ports_serve_all_keys_with_one_broken_link(members, index):
         for node in ends:
             await_problem(third, node, "link-broken")
     assert_healed(nodes, data)
+
+
+def test_a_minority_fails_the_health_check_of_a_load_balancer(members):
+    *majority, fourth, fifth = nodes = members(5)
+
+    def roles():
+        return [info(node, "replication")["role"] for node in nodes]
+
+    with cut(fourth, *majority), cut(fifth, *majority):
+        eventually("only the majority passes", lambda: roles() == ["master"] * 3 + ["unavailable"] * 2)
+    eventually("all pass again", lambda: roles() == ["master"] * 5)
 
 
 def test_a_node_with_several_broken_links_is_blamed_alone(members):

@@ -113,7 +113,7 @@ impl Publisher {
                     log_events(&self.view, &before, &state);
                 }
                 let unreachable = std::collections::BTreeSet::clone(&unreachable);
-                let view = MapView::new(state, self.me, unreachable);
+                let view = MapView::new(state, self.me, unreachable).with_voters(self.group.voters());
                 let view = view.with_registered(incarnation.is_some());
                 crate::pubsub::publish_map(&self.view, &self.group, self.process, view);
             }

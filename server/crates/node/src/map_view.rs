@@ -21,6 +21,8 @@ pub struct MapView {
     pub unreachable: BTreeSet<NodeId>,
     /// The state names this very process. Before, the node leads nothing, whatever the state says.
     pub registered: bool,
+    /// The voters of the config group.
+    voters: BTreeSet<NodeId>,
     pairs: OnceLock<BTreeMap<NodeId, NodeId>>,
     loss_mark: OnceLock<u64>,
     rendered: Rendered,
@@ -88,10 +90,16 @@ impl MapView {
             me,
             unreachable,
             registered: true,
+            voters: BTreeSet::new(),
             pairs: OnceLock::new(),
             loss_mark: OnceLock::new(),
             rendered: Rendered::default(),
         }
+    }
+
+    /// The view of a node that knows the config group's voters.
+    pub fn with_voters(self, voters: BTreeSet<NodeId>) -> Self {
+        Self { voters, ..self }
     }
 
     /// The view of a node whose process may not be registered yet.
@@ -121,10 +129,15 @@ impl MapView {
         self.state.removed.contains(&self.me)
     }
 
-    /// Whether this member reaches no other.
+    /// Whether the rest of the cluster may be going on without this member: it reaches no other, or it is in a minority.
+    ///
+    /// A majority of the voters can take over all slots, and a majority of the members keeps serving its own. So either is enough.
     pub fn is_cut_off(&self) -> bool {
-        let mut others = self.state.members.keys().filter(|node| **node != self.me).peekable();
-        others.peek().is_some() && others.all(|node| self.unreachable.contains(node))
+        let is_reached = |node: &&NodeId| !self.unreachable.contains(node);
+        let members = self.state.members.keys().filter(is_reached).count();
+        let voters = self.voters.iter().filter(is_reached).count();
+        let has_majority = 2 * members > self.state.members.len() || 2 * voters > self.voters.len();
+        self.state.members.len() > 1 && (members <= 1 || !has_majority)
     }
 
     /// The primary under which a member's replica port is listed.

@@ -14,7 +14,7 @@ pub enum Unfit {
     Refusing,
     /// It has restarted, and its map may be old.
     Unregistered,
-    /// It reaches no other member.
+    /// It reaches no majority of its cluster.
     CutOff,
 }
 

@@ -41,7 +41,7 @@ impl Sentinel {
                 has_closed = true;
                 // Several clients ask a Sentinel again only after a disconnect.
                 tracing::warn!(
-                    "this node reaches no other member: closing the connections of its proxy port"
+                    "this node is cut off from its cluster: closing the connections of its proxy port"
                 );
                 for client in self.view.clients.all().iter().filter(|client| client.is_on_proxy_port()) {
                     client.kill();

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use carousel_server::log_file::LogFile;
 use carousel_server::refusal::exit_code;
-use carousel_server::settings::{Invocation, Loaded, LogLevel, Settings, help, invoke, version};
+use carousel_server::settings::{Invocation, Loaded, LogLevel, Settings, help, version};
 use carousel_server::{boot, log_filter, platform};
 use carousel_wal::storage::read_fault::report_read_faults;
 use tracing_subscriber::EnvFilter;
@@ -32,7 +32,7 @@ fn main() -> ExitCode {
         Some(Err(error)) => return fail(&error),
         None => {}
     }
-    let loaded = match invoke(std::env::args_os().skip(1)) {
+    let loaded = match carousel_control::restart::read_settings() {
         Ok(Invocation::Run(loaded)) => loaded,
         Ok(Invocation::Help) => {
             tell(std::io::stdout(), &help());
@@ -42,12 +42,9 @@ fn main() -> ExitCode {
             tell(std::io::stdout(), &format!("{}\n", version()));
             return ExitCode::SUCCESS;
         }
-        Err(error) => return fail(&error.into()),
+        Err(error) => return fail(&error),
     };
-    let Loaded { mut settings, warnings } = *loaded;
-    if let Err(error) = carousel_control::restart::restore_settings(&mut settings) {
-        return fail(&error);
-    }
+    let Loaded { settings, warnings } = *loaded;
     // Relative paths lead there. Whether it can be used is found out, and said, below.
     let is_in_dir = |path: &String| !path.is_empty() && Path::new(path).starts_with(&settings.dir);
     if is_in_dir(&settings.logfile) || is_in_dir(&settings.unixsocket) {

@@ -81,7 +81,11 @@ def test_a_full_member_leads_no_slots_until_it_has_space(tmp_path, small_disk, o
 def test_a_member_with_more_data_than_fits_recovers_once_keys_are_deleted(tmp_path, small_disk):
     *others, full = nodes = prepare(tmp_path)
     small_disk(full)
+    settings = tmp_path / "full.conf"
+    settings.write_text('rename-command LOLWUT ""')
+    full.argv += ["--include", str(settings)]
     observer = form(nodes)[0]
+    settings.write_text("setting-of-a-later-version yes")
     excess = write(observer, bulk("excess", DISK_MIB + 10))
     await_problem(observer, full, "disk-full")
     await_primaries(observer, others)
@@ -94,6 +98,7 @@ def test_a_member_with_more_data_than_fits_recovers_once_keys_are_deleted(tmp_pa
     assert ask(full.proxy_port, "DBSIZE") == len(data)
     assert "restarting to be refilled" in healing.log(full)
     assert ask(full.port, "CONFIG", "GET", "slowlog-max-len") == ["slowlog-max-len", "77"]
+    assert "unknown command" in ask(full.port, "LOLWUT").text
 
 
 def test_a_full_cluster_with_a_restarted_member_recovers_after_a_flush(tmp_path, small_disk):

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use carousel_commands::{Case, glob_match};
 use carousel_protocol::text::{self, Quotes, find_odd_space};
 
-use super::users::shown_line;
+use super::users::{is_public, shown_line};
 use super::values::{NOT_AN_INTEGER, NOT_MEMORY};
-use super::{Kind, Settings, TABLE, foreign, line, modules, password, renames, split_words, table};
+use super::{Inputs, Kind, Settings, TABLE, foreign, line, modules, password, renames, split_words, table};
 use crate::INCLUDE_DEPTH_MAX;
 
 /// What the arguments ask for.
@@ -82,13 +82,22 @@ pub fn help() -> String {
 ///
 /// Makes `dir` and the file's path absolute. Fails on the first thing that is unknown, refused or does not parse.
 pub fn invoke(args: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Invocation, SettingsError> {
-    read(args, &mut std::io::stdin())
+    invoke_with(args, &mut Inputs::default())
 }
 
-/// As [`invoke`], with what the argument `-` stands for.
+/// As [`invoke`]. It takes the files that `inputs` has from there, and adds the others to it.
+pub fn invoke_with(
+    args: impl IntoIterator<Item = impl Into<OsString>>,
+    inputs: &mut Inputs,
+) -> Result<Invocation, SettingsError> {
+    read(args, &mut std::io::stdin(), inputs)
+}
+
+/// As [`invoke_with`], with what the argument `-` stands for.
 fn read(
     args: impl IntoIterator<Item = impl Into<OsString>>,
     input: &mut dyn std::io::Read,
+    inputs: &mut Inputs,
 ) -> Result<Invocation, SettingsError> {
     let mut has_password = false;
     let mut text = |arg: OsString| {
@@ -112,7 +121,8 @@ fn read(
         Some("-v" | "--version") => return Ok(Invocation::Version),
         _ => {}
     }
-    let mut loader = Loader { settings: Settings::default(), warnings: Vec::new(), names_save: false };
+    let mut loader =
+        Loader { settings: Settings::default(), warnings: Vec::new(), names_save: false, inputs };
     let mut rest = &args[..];
     if let Some(file) = rest.first().filter(|arg| !arg.starts_with('-')) {
         let path = absolute(Path::new(file))?;
@@ -128,9 +138,13 @@ fn read(
         _ => None,
     };
     if let Some(others) = others {
-        let mut text = Vec::new();
-        input
-            .read_to_end(&mut text)
+        let read = || {
+            let mut text = Vec::new();
+            input.read_to_end(&mut text).map(|_| text)
+        };
+        let text = loader
+            .inputs
+            .content(Path::new("-"), read)
             .map_err(|error| SettingsError { place: STANDARD_INPUT.into(), reason: error.to_string() })?;
         loader.text(STANDARD_INPUT, &text, 0)?;
         rest = others;
@@ -163,21 +177,24 @@ fn absolute(path: &Path) -> Result<PathBuf, SettingsError> {
 const STANDARD_INPUT: &str = "standard input";
 const NOT_UTF_8: &str = "is not in UTF-8";
 
-struct Loader {
+struct Loader<'a> {
+    inputs: &'a mut Inputs,
     settings: Settings,
     warnings: Vec<String>,
     /// `save` was given, be it to say that there are no points.
     names_save: bool,
 }
 
-impl Loader {
+impl Loader<'_> {
     fn file(&mut self, path: &Path, depth: u8) -> Result<(), SettingsError> {
         let fail = |place: String, reason: String| SettingsError { place, reason };
         let shown = path.display();
         if depth > INCLUDE_DEPTH_MAX {
             return Err(fail(shown.to_string(), "files include each other too deep".into()));
         }
-        let text = std::fs::read(path)
+        let text = self
+            .inputs
+            .content(path, || std::fs::read(path))
             .map_err(|error| fail(shown.to_string(), format!("cannot read the file: {error}")))?;
         self.text(&shown.to_string(), &text, depth)
     }
@@ -222,6 +239,7 @@ impl Loader {
                 return Err(fail("expected a setting such as '--port 6379' (see --help)".into()));
             };
             if let Some((name, value)) = name.split_once('=') {
+                let value = if is_public(name) { value } else { "..." };
                 return Err(fail(format!("write '--{name} {value}'")));
             }
             // A whole line may be one argument: "--port 6379".
@@ -258,8 +276,8 @@ impl Loader {
         }
         let [target] = values else { return Err(fail("include takes one file".into())) };
         let path = absolute(Path::new(target))?;
-        for path in included(&path, &mut self.warnings).map_err(fail)? {
-            self.file(&path, depth)?;
+        for path in self.inputs.matches(&path, || included(&path, &mut self.warnings)).map_err(fail)? {
+            self.file(Path::new(&path), depth)?;
         }
         Ok(())
     }
@@ -443,7 +461,7 @@ mod tests {
     fn the_command_lines_of_redis_are_taken() {
         let read = |args: &[&str]| {
             let mut input = &b"timeout 5\nport 7002\n"[..];
-            match super::read(args.iter().map(|arg| arg.to_string()), &mut input) {
+            match super::read(args.iter().map(|arg| arg.to_string()), &mut input, &mut Inputs::default()) {
                 Ok(Invocation::Run(loaded)) => (loaded.settings.port, loaded.settings.timeout_s),
                 other => panic!("{args:?}: {other:?}"),
             }
@@ -549,13 +567,51 @@ mod tests {
             assert_eq!(run(args).unwrap_err(), error);
         }
         for (line, error) in
-            [("port abc", "'port abc': argument couldn't"), ("a \"", "'a \"': unbalanced quotes")]
+            [("port abc", "'port abc': argument couldn't"), ("dir \"", "'dir \"': unbalanced quotes")]
         {
             std::fs::write(&path, format!("\n{line}\n")).unwrap();
             let message = run(&[path.to_str().unwrap()]).unwrap_err();
             assert!(message.starts_with(&format!("{} line 2: {error}", path.display())), "{message}");
         }
         assert!(run(&["/nonexistent/x.conf"]).unwrap_err().contains("cannot read the file"));
+    }
+
+    #[test]
+    fn a_mistyped_line_does_not_show_its_password() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for line in [
+            "requirepas hunter2",
+            "requirepass=hunter2",
+            "masterauth: hunter2",
+            r#"[["masterauth","hunter2"]]"#,
+        ] {
+            std::fs::write(&file, line).unwrap();
+            for argument in [file.path().to_str().unwrap(), &format!("--{line}")] {
+                let error = run(&[argument]).unwrap_err();
+                assert!(!error.contains("hunter2"), "{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn remembered_inputs_give_the_same_settings_whatever_has_become_of_the_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let pattern = dir.path().join("*.conf");
+        let mut inputs = Inputs::default();
+        let mut start = |mut input: &[u8]| match read(
+            ["-", "--include", pattern.to_str().unwrap()],
+            &mut input,
+            &mut inputs,
+        ) {
+            Ok(Invocation::Run(loaded)) => (loaded.settings.port, loaded.settings.timeout_s),
+            other => panic!("{other:?}"),
+        };
+        std::fs::write(dir.path().join("a.conf"), "timeout 5").unwrap();
+        assert_eq!(start(b"port 7002"), (7002, 5));
+        for name in ["a.conf", "b.conf"] {
+            std::fs::write(dir.path().join(name), "setting-of-a-later-version yes").unwrap();
+        }
+        assert_eq!(start(b""), (7002, 5));
     }
 
     #[test]

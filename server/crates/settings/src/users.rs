@@ -4,7 +4,7 @@ use carousel_acl::file::{Definitions, define};
 use carousel_acl::{DEFAULT_USER, User};
 
 use super::renames::DIRECTIVE;
-use super::{PubSubDefault, Settings, password_bytes};
+use super::{PubSubDefault, Settings, foreign, password, password_bytes, table};
 
 impl Settings {
     pub fn new_users_have_all_channels(&self) -> bool {
@@ -88,12 +88,27 @@ fn define_from_text(users: &mut Definitions, words: &[String], all_channels: boo
 /// A line or argument as an error shows it: without the rules of a user, a password or a command's new name.
 pub(super) fn shown_line(line: &str) -> String {
     let words: Vec<_> = line.split_ascii_whitespace().collect();
-    let kept = match words.first().map(|name| name.trim_start_matches('-')) {
-        Some(name) if name.eq_ignore_ascii_case("user") || name.eq_ignore_ascii_case(DIRECTIVE) => 2,
-        Some(name) if super::foreign::is_secret(name.as_bytes()) => 1,
-        _ => words.len(),
+    // A mistyped line may have a sign between the name and the value.
+    let ends_name = |c: char| c.is_ascii_punctuation() && !"-_./".contains(c);
+    let first = words.first().and_then(|word| word.split(ends_name).next()).unwrap_or_default();
+    let name = first.trim_start_matches('-');
+    let has_subject = name.eq_ignore_ascii_case("user") || name.eq_ignore_ascii_case(DIRECTIVE);
+    let kept = match words[..] {
+        [word, subject, ..] if has_subject && word == first => vec![word, subject],
+        _ => vec![first],
     };
-    if words.len() > kept { format!("{} ...", words[..kept].join(" ")) } else { line.into() }
+    if is_public(name) || words.is_empty() || words == kept {
+        line.into()
+    } else {
+        format!("{} ...", kept.join(" "))
+    }
+}
+
+/// Whether an error may show a setting's value. An unknown name may be a mistyped one of a password.
+pub(super) fn is_public(name: &str) -> bool {
+    let is_known =
+        table::find(name).is_some() || foreign::find(name).is_some() || name.eq_ignore_ascii_case("include");
+    is_known && !password::is_in(name.as_bytes()) && !name.eq_ignore_ascii_case(DIRECTIVE)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use futures::future::join_all;
 
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
-use crate::startup::restart;
+use crate::startup::notes::Note;
+use crate::startup::restart::Restart;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// For so many intervals, checkpoints and the operator get the chance to make room.
@@ -29,31 +30,62 @@ impl Control {
     /// Runs as long as the control thread.
     pub(crate) async fn refill_when_stuck(self: Arc<Self>) {
         let mut full_for = 0;
-        while restart::is_possible() {
+        let mut has_warned = false;
+        loop {
             tokio::time::sleep(INTERVAL).await;
             full_for = if self.condition().fault == Some(Fault::DiskFull) { full_for + 1 } else { 0 };
             if full_for <= PATIENCE || self.checkpoints.count_if_idle().is_none() {
                 continue;
             }
             let Some(data_bytes) = self.bytes_to_refill().await else { continue };
-            let needed = SPACE_PER_DATA * data_bytes + SPACE_PER_SHARD * self.shards.len() as u64;
-            let fitting = self.checkpoints.on_dir(move |dir| {
-                let space = DiskStorage.room(dir.path()).ok()? + bytes_in(&dir.logs_dir()).ok()?;
-                (space >= needed).then(|| dir.logs_dir())
-            });
-            if let Ok(Some(logs)) = fitting.await {
-                tracing::warn!(
-                    "the disk is full of outdated copies, and the current ones fit: deleting the logs and restarting to be refilled"
-                );
-                // Whatever fails here, the next start takes for damage and repairs.
-                let _ = DiskStorage.remove_dir(&logs);
-                let _ = self
-                    .checkpoints
-                    .on_dir(|dir| damaged::begin_repair(dir.path()).map(|repair| dir.move_logs(&repair)))
-                    .await;
-                restart::restart(Some(&self.view.settings()));
+            // Until the last refill has ended well, another one needs much less data.
+            if self.last_refill_bytes().is_some_and(|last| data_bytes >= last / 2) {
+                continue;
+            }
+            let Some(logs) = self.logs_to_give_up(data_bytes).await else { continue };
+            match Restart::prepare(Some(&self.view.settings())) {
+                Ok(restart) => {
+                    self.delete_logs(&logs).await;
+                    Note::LastRefill.write(&self.view.settings().dir, &data_bytes.to_string());
+                    restart.execute();
+                }
+                Err(why) if !std::mem::replace(&mut has_warned, true) => {
+                    tracing::warn!(
+                        "the disk is full of outdated copies, but this node cannot restart to be refilled: {why:#}"
+                    );
+                }
+                Err(_) => {}
             }
         }
+    }
+
+    fn last_refill_bytes(&self) -> Option<u64> {
+        Note::LastRefill.read(&self.view.settings().dir)?.parse().ok()
+    }
+
+    /// The directory of the logs, if so much data fits in their place.
+    async fn logs_to_give_up(&self, data_bytes: u64) -> Option<PathBuf> {
+        let needed = SPACE_PER_DATA * data_bytes + SPACE_PER_SHARD * self.shards.len() as u64;
+        let shards = self.shards.len() as u64;
+        let fitting = self.checkpoints.on_dir(move |dir| {
+            // The disk has refused to extend a log, so it has little room whatever it reports. It does not report a quota.
+            let room = DiskStorage.room(dir.path()).ok()?.min(SPACE_PER_SHARD * shards);
+            let space = room + bytes_in(&dir.logs_dir()).ok()?;
+            (space >= needed).then(|| dir.logs_dir())
+        });
+        fitting.await.ok().flatten()
+    }
+
+    async fn delete_logs(&self, logs: &Path) {
+        tracing::warn!(
+            "the disk is full of outdated copies, and the current ones fit: deleting the logs and restarting to be refilled"
+        );
+        // Whatever fails here, the next start takes for damage and repairs.
+        let _ = DiskStorage.remove_dir(logs);
+        let _ = self
+            .checkpoints
+            .on_dir(|dir| damaged::begin_repair(dir.path()).map(|repair| dir.move_logs(&repair)))
+            .await;
     }
 
     /// The current size of this node's slots, if all of them are safe without it.

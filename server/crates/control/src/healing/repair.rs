@@ -71,6 +71,7 @@ fn announce(file: &Path, repair: &Path) {
 
 /// Ends the repairs of a node that has caught up. After a lossy recovery, the damaged files may have writes that no other node has.
 pub(crate) fn finish(dir: &Path, state: &ClusterState) -> io::Result<()> {
+    Note::LastRefill.remove(dir);
     for repair in damaged::unfinished_repairs(dir)? {
         if state.losses.is_empty() {
             std::fs::remove_dir_all(repair)?;

@@ -18,6 +18,8 @@ pub(crate) enum Note {
     LocalAddress,
     /// No other node has a copy of the config database. Holds the node's id.
     OnlyMember,
+    /// The node has deleted its logs, and has not caught up since. Holds the bytes of its data at that time.
+    LastRefill,
 }
 
 impl Note {
@@ -27,6 +29,7 @@ impl Note {
             Self::Removed => "removed",
             Self::LocalAddress => "local-address",
             Self::OnlyMember => "only-member",
+            Self::LastRefill => "last-refill",
         }
     }
 

@@ -24,7 +24,10 @@ pub fn exit_code(error: &anyhow::Error) -> u8 {
 pub fn behind_panic(panic: &std::panic::PanicHookInfo<'_>) -> Option<anyhow::Error> {
     let error = carousel_raft::damage_behind_panic(&panic.payload_as_str().unwrap_or("unreadable"))?;
     if crate::healing::repair::move_config_aside(&error) {
-        crate::startup::restart::restart(None);
+        return match crate::startup::restart::Restart::prepare(None) {
+            Ok(restart) => restart.execute(),
+            Err(why) => Some(anyhow::anyhow!("this node cannot restart itself ({why:#}): start it again")),
+        };
     }
     Some(error.into())
 }

@@ -1,62 +1,119 @@
 //! Executes the program again in the same process, with the same arguments and the settings in force.
 //!
-//! No operator has asked for this restart, so it must not undo a `CONFIG SET`, least of all that of a password. The live settings
-//! travel in an anonymous file, as standard input.
+//! No operator has asked for this restart. So it must not undo a `CONFIG SET`, least of all that of a password, and it must not
+//! apply a settings file that has been edited for a later start. The files as they were read and the live settings travel in an
+//! anonymous file, as standard input.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow};
-use carousel_settings::Settings;
+use carousel_settings::{Inputs, Invocation, Settings, invoke_with};
 
 use crate::platform;
 
-/// Set if standard input has the live settings.
+/// Set if standard input has the live settings, as one line of JSON.
 const HAS_SETTINGS: &str = "CAROUSEL_RESTARTED";
 
-/// Settings from standard input cannot be read twice.
-pub(crate) fn is_possible() -> bool {
-    std::env::args_os().all(|arg| arg != "-")
+/// What this process has started from.
+static START: OnceLock<Handover> = OnceLock::new();
+
+/// What one run of the program passes to the next.
+#[derive(Clone, Default)]
+struct Handover {
+    live_values: Vec<(String, String)>,
+    inputs: Inputs,
 }
 
-/// `settings` may be `None` before the node has served. If the restart fails, the process exits and leaves it to the supervisor.
-pub(crate) fn restart(settings: Option<&Settings>) -> ! {
-    let execute = |program| -> io::Result<()> {
-        let (mut command, mut args) = (Command::new(program), std::env::args_os());
-        command.arg0(args.next().unwrap_or_default()).args(args);
-        if let Some(settings) = settings {
-            let file = platform::anonymous_file("settings")?;
-            serde_json::to_writer(&file, &settings.live_values())?;
-            command.stdin(file).env(HAS_SETTINGS, "1");
+impl Handover {
+    fn encode(&self) -> anyhow::Result<Vec<u8>> {
+        Ok([serde_json::to_vec(&self.live_values)?, postcard::to_allocvec(&self.inputs)?].join(&b'\n'))
+    }
+
+    /// Version 0.2.0 writes only the first line. Errors are dropped, because they may quote a password.
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
+        let live_values = serde_json::from_slice(parts.next()?).ok()?;
+        let inputs = parts.next().map(postcard::from_bytes).transpose().ok()?.unwrap_or_default();
+        Some(Self { live_values, inputs })
+    }
+
+    fn invoke(&mut self) -> anyhow::Result<Invocation> {
+        let mut invocation = invoke_with(std::env::args_os().skip(1), &mut self.inputs)?;
+        if let Invocation::Run(loaded) = &mut invocation {
+            let unchanged = loaded.settings.live_values();
+            for (name, value) in self.live_values.iter().filter(|setting| !unchanged.contains(setting)) {
+                let applied = loaded.settings.set_live(name, value);
+                applied.map_err(|why| anyhow!("cannot keep {name} across the restart: {why}"))?;
+            }
         }
-        Err(command.exec())
-    };
-    // The second works even if an upgrade has replaced the file, but renames the process.
-    let programs = std::env::current_exe()
-        .into_iter()
-        .chain(platform::RUNNING_PROGRAM.map(Into::into))
-        .filter(|_| is_possible());
-    let errors: Vec<_> = programs.filter_map(|program| execute(program).err()).collect();
-    tracing::error!(?errors, "this node cannot restart itself: start it again");
-    std::process::exit(1)
+        Ok(invocation)
+    }
 }
 
-/// Applies the live settings from before such a restart, if this is one.
+/// Reads the command line and its files, or after a restart the settings from before.
 ///
 /// # Errors
 /// They cannot be read or applied.
-pub fn restore_settings(settings: &mut Settings) -> anyhow::Result<()> {
-    if std::env::var_os(HAS_SETTINGS).is_none() {
-        return Ok(());
+pub fn read_settings() -> anyhow::Result<Invocation> {
+    let mut start = Handover::default();
+    if std::env::var_os(HAS_SETTINGS).is_some() {
+        let failed = "cannot read the settings from before the restart";
+        start = Handover::decode(&platform::read_input_file().context(failed)?).context(failed)?;
     }
-    let json = platform::read_input_file().context("cannot read the settings from before the restart")?;
-    let (before, loaded): (Vec<(String, String)>, _) =
-        (serde_json::from_slice(&json)?, settings.live_values());
-    for (name, value) in before.iter().filter(|setting| !loaded.contains(setting)) {
-        settings
-            .set_live(name, value)
-            .map_err(|why| anyhow!("cannot keep {name} across the restart: {why}"))?;
+    let invocation = start.invoke()?;
+    START.get_or_init(|| start);
+    Ok(invocation)
+}
+
+/// A restart whose settings are known to load.
+pub(crate) struct Restart(File);
+
+impl Restart {
+    /// `settings` may be `None` before the node has served.
+    pub(crate) fn prepare(settings: Option<&Settings>) -> anyhow::Result<Self> {
+        let mut handover = START.get().context("this process has not read its own settings")?.clone();
+        if let Some(settings) = settings {
+            handover.live_values = settings.live_values();
+            check_named_files(settings)?;
+        }
+        handover.invoke()?;
+        let mut file = platform::anonymous_file("settings")?;
+        file.write_all(&handover.encode()?)?;
+        Ok(Self(file))
+    }
+
+    /// If the restart fails, the process exits and leaves it to the supervisor.
+    pub(crate) fn execute(self) -> ! {
+        let execute = |program| -> io::Result<()> {
+            let mut args = std::env::args_os();
+            let name = args.next().unwrap_or_default();
+            Err(Command::new(program)
+                .arg0(name)
+                .args(args)
+                .stdin(self.0.try_clone()?)
+                .env(HAS_SETTINGS, "1")
+                .exec())
+        };
+        // The second works even if an upgrade has replaced the file, but renames the process.
+        let programs = std::env::current_exe().into_iter().chain(platform::RUNNING_PROGRAM.map(Into::into));
+        let errors: Vec<_> = programs.filter_map(|program| execute(program).err()).collect();
+        tracing::error!(?errors, "this node cannot restart itself: start it again");
+        std::process::exit(1)
+    }
+}
+
+/// The next start reads the secret, the users and the certificates again.
+fn check_named_files(settings: &Settings) -> anyhow::Result<()> {
+    let live_values = settings.live_values();
+    let of_tls = live_values.iter().filter(|(name, _)| name.starts_with("tls-") && name.ends_with("-file"));
+    let paths = of_tls.map(|(_, path)| path).chain([&settings.cluster_secret_file, &settings.aclfile]);
+    for path in paths.filter(|path| !path.is_empty()) {
+        let is_readable = std::path::Path::new(path).is_file() && File::open(path).is_ok();
+        anyhow::ensure!(is_readable, "{path} cannot be read again");
     }
     Ok(())
 }

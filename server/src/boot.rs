@@ -61,7 +61,7 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     let clients_possible = clients_possible(shard_count).saturating_sub(for_http + for_sentinel).max(1);
     let clients_wanted = settings.maxclients;
     settings.maxclients = clients_wanted.min(clients_possible);
-    let dir = DataDir::open(DiskStorage, &settings.dir, LogOptions::of_process(settings.appendonly))?;
+    let dir = open_data_dir(&settings)?;
     warn_of_redis_files(&settings);
     let me = dir.node_id();
     let hash_seed = u64::from_le_bytes(random_bytes());
@@ -164,6 +164,23 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
         set_log_level,
     };
     stop(run_control(seat), &senders, threads, &view)
+}
+
+fn open_data_dir(settings: &Settings) -> anyhow::Result<DataDir<DiskStorage>> {
+    let mut dir = DataDir::open(DiskStorage, &settings.dir, LogOptions::of_process(settings.appendonly))?;
+    if dir.is_crash_in_doubt() {
+        let doubt =
+            "the last run did not stop cleanly, and it is not known whether its volume has stayed mounted";
+        if settings.volume_may_detach {
+            tracing::warn!("{doubt}: recovering as after a power loss (volume-may-detach)");
+            dir.assume_power_loss();
+        } else {
+            tracing::warn!(
+                "{doubt}: assuming that it has. If the volume can be detached, set volume-may-detach yes"
+            );
+        }
+    }
+    Ok(dir)
 }
 
 /// An operator who starts a node in Redis' directory may believe that its data was loaded. The warning comes at every start,

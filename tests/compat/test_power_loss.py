@@ -47,6 +47,22 @@ def relax_syncs_and_lose_power(nodes):
     lose_power(nodes)
 
 
+def kill_and_hide_mounts(nodes):
+    """The next start cannot tell whether the volume was mounted again."""
+    healing.kill(nodes)
+    for node in nodes:
+        script = 'mount -t tmpfs none /sys/fs && exec "$@"'
+        node.argv[:0] = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, "sh"]
+
+
+def kill_and_bind_mount(nodes):
+    """As a container's restart does."""
+    healing.kill(nodes)
+    for node in nodes:
+        script = 'mount --bind "$0" "$0" && exec "$@"'
+        node.argv[:0] = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, str(node.directory)]
+
+
 def save_and_kill(nodes):
     assert ask(nodes[0].port, "SAVE") == "OK"
     healing.kill(nodes)
@@ -84,6 +100,9 @@ def fates_after(outage, nodes):
     ("settings", "outage", "expected"),
     [
         pytest.param([], healing.kill, "kept", id="kill"),
+        pytest.param([], kill_and_bind_mount, "kept", id="kill in a container"),
+        pytest.param([], kill_and_hide_mounts, "kept", id="kill on an unknown volume"),
+        pytest.param(["--volume-may-detach", "yes"], kill_and_hide_mounts, "ended", id="kill on a detachable volume"),
         pytest.param([], stop, "kept", id="clean stop"),
         pytest.param([], stop_and_reboot, "kept", id="clean reboot"),
         pytest.param([], lose_power, "ended", id="power loss under everysec"),

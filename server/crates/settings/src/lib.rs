@@ -241,6 +241,8 @@ with_blank! {
         pub admin_tls: bool,
         /// Length of this node's lease.
         pub failover_timeout_ms: u32,
+        /// A crash counts as a power loss, unless the volume is known to have stayed mounted.
+        pub volume_may_detach: bool,
         /// `cluster_state` is `fail` while any slot is down.
         pub cluster_require_full_coverage: bool,
         /// Failure zone; empty for none.

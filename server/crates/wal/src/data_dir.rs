@@ -210,6 +210,7 @@ pub struct DataDir<S: Storage> {
     registration: Incarnation,
     last_end: LastEnd,
     boot_id: Option<String>,
+    mount_id: Option<String>,
     run: Option<RunRecord>,
     /// See [`RunRecord::is_synced`].
     is_synced: bool,
@@ -269,8 +270,13 @@ impl<S: Storage> DataDir<S> {
             }
         };
         let boot_id = storage.boot_id();
-        let last_end =
-            previous.as_ref().map_or(LastEnd::OtherBoot, |previous| previous.last_end(boot_id.as_deref()));
+        let mount_id = storage.mount_id(path);
+        let last_end = match &previous {
+            Some(run) if run.has_same_mount(mount_id.as_deref()) != Some(false) => {
+                run.last_end(boot_id.as_deref())
+            }
+            _ => LastEnd::OtherBoot,
+        };
         let path = path.to_owned();
         let dir = Self {
             storage,
@@ -284,11 +290,27 @@ impl<S: Storage> DataDir<S> {
             registration,
             last_end,
             boot_id,
+            mount_id,
             run: None,
             is_synced: false,
         };
         dir.remove_generations_but(&[layout.generation]).map_err(|error| dir.io_error(error))?;
         Ok(dir)
+    }
+
+    /// Whether the last process has crashed without a reboot, and nothing shows whether its volume has stayed mounted.
+    pub fn is_crash_in_doubt(&self) -> bool {
+        let is_in_doubt = |run: &RunRecord| {
+            run.state == RunState::Running
+                && run.is_logged
+                && run.has_same_mount(self.mount_id.as_deref()).is_none()
+        };
+        self.last_end == LastEnd::SameBoot && self.previous.as_ref().is_some_and(is_in_doubt)
+    }
+
+    /// Treats the end of the last process as a power loss. Call it before the logs are read.
+    pub fn assume_power_loss(&mut self) {
+        self.last_end = LastEnd::OtherBoot;
     }
 
     /// The directory.
@@ -433,6 +455,7 @@ impl<S: Storage> DataDir<S> {
         self.write_run(RunRecord {
             incarnation,
             boot_id,
+            mount_id: self.mount_id.clone(),
             is_logged,
             is_whole,
             is_synced: self.is_synced,

@@ -14,7 +14,7 @@ use crate::storage::Storage;
 pub enum LastEnd {
     /// The kernel it ran under still runs: everything it wrote is there.
     SameBoot,
-    /// The machine was restarted since, or that cannot be known, or a sync failed: what was not synced may be missing in any
+    /// The machine was restarted or the volume mounted again, or that cannot be known, or a sync failed: what was not synced may be missing in any
     /// order.
     OtherBoot,
     /// It stopped in order, when the log ended here: what is missing before that was there.

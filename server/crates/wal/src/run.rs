@@ -17,6 +17,8 @@ pub struct RunRecord {
     /// The kernel it runs under; `None` where that cannot be known, and where the logs on disk end as after a power loss because
     /// it keeps none and has left them alone.
     pub boot_id: Option<String>,
+    /// The mount of its file system; `None` where that cannot be known.
+    pub mount_id: Option<String>,
     /// Whether it keeps a log.
     pub is_logged: bool,
     /// Whether all its copies hold all that the node acknowledged.
@@ -52,6 +54,7 @@ impl RunRecord {
         let facts = Facts::default()
             .with("incarnation", self.incarnation)
             .with("boot", self.boot_id.as_deref().unwrap_or_default())
+            .with("mount", self.mount_id.as_deref().unwrap_or_default())
             .with("logged", self.is_logged)
             .with("whole", self.is_whole)
             .with("synced", self.is_synced)
@@ -72,6 +75,7 @@ impl RunRecord {
             log_ends,
             incarnation: Incarnation(facts.parse("incarnation")?),
             boot_id: Some(facts.get("boot")?.to_owned()).filter(|id| !id.is_empty()),
+            mount_id: facts.get("mount").filter(|id| !id.is_empty()).map(String::from),
             is_logged: facts.parse("logged")?,
             is_whole: facts.parse("whole")?,
             is_synced: facts.parse("synced").unwrap_or(false),
@@ -83,6 +87,11 @@ impl RunRecord {
     pub(super) fn stopped_at(&self, generation: u64, shard: ShardId) -> Option<LogPosition> {
         let (of, ends) = self.log_ends.as_ref().filter(|_| self.state == RunState::Stopped)?;
         ends.get(shard.index()).copied().filter(|_| *of == generation)
+    }
+
+    /// Whether its file system has stayed mounted, given the present mount id. `None` if that cannot be known.
+    pub(super) fn has_same_mount(&self, mount_id: Option<&str>) -> Option<bool> {
+        Some(self.mount_id.as_deref()? == mount_id?)
     }
 
     /// Whether the system that process ran under still runs, given the present boot id, and has all that it wrote.
@@ -112,7 +121,7 @@ pub enum NotWhole {
     #[error("the last run failed to sync its log")]
     SyncFailed,
     /// The power may have failed after writes that were not synced.
-    #[error("the machine was restarted and the last run did not stop cleanly")]
+    #[error("the machine was restarted or its volume mounted again, and the last run did not stop cleanly")]
     Rebooted,
     /// The logs are older than the run: a backup, or an old disk.
     #[error("the logs do not hold the last run's start: they were restored from an older state")]
@@ -185,6 +194,7 @@ mod tests {
         RunRecord {
             incarnation: FIVE,
             boot_id: Some("b".into()),
+            mount_id: Some("7".into()),
             is_logged: true,
             is_whole: true,
             is_synced: false,

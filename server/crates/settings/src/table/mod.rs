@@ -323,6 +323,10 @@ pub const TABLE: &[SettingSpec] = &[
         "How long a node must be dead before its copies are rebuilt on other nodes. 0 means never. The \
          config leader's value applies, so set the same on all nodes.",
     ),
+    fixed("volume-may-detach", "no", yes_no!(volume_may_detach)).doc(
+        "With `yes`, a crash counts as a power loss unless the file system shows that it has stayed mounted. \
+         Set it for network volumes other than ext4, XFS, F2FS and btrfs.",
+    ),
     live("cluster-require-full-coverage", "no", yes_no!(cluster_require_full_coverage)).doc(
         "With `yes`, `CLUSTER INFO` reports `cluster_state:fail` while any slot is down. The other slots \
          are served either way.",

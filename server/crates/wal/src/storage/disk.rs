@@ -186,6 +186,10 @@ impl Storage for DiskStorage {
         File::open("/dev/urandom")?.read_exact(out)
     }
 
+    fn mount_id(&self, path: &Path) -> Option<String> {
+        super::mount::id_of(path)
+    }
+
     fn boot_id(&self) -> Option<String> {
         let text = platform::boot_id()?;
         Some(text.trim().to_owned()).filter(|id| !id.is_empty())

@@ -13,6 +13,7 @@ use crate::background::give_way;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it is the real disk")]
 pub mod disk;
 pub mod memory;
+mod mount;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it handles faults of the real disk")]
 pub mod read_fault;
 
@@ -83,6 +84,10 @@ pub trait Storage: Clone + Debug + Send + Sync + 'static {
     fn random(&self, out: &mut [u8]) -> io::Result<()>;
     /// Names the running kernel: another after each boot. `None` where it cannot be known.
     fn boot_id(&self) -> Option<String>;
+    /// Names the mount of the file system that has `path`: another after it was unmounted. `None` where it cannot be known.
+    fn mount_id(&self, _path: &Path) -> Option<String> {
+        None
+    }
 }
 
 /// The name under which the file of that name is written before it gets its own: its own, so that no two files, written on

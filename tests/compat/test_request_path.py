@@ -467,6 +467,50 @@ def test_a_restarting_node_never_takes_an_unsharded_database_for_a_sharded_one()
                     given_up.set()
 
 
+def starve_later_shards(node, count):
+    """Puts the node on one processor, where all shards but the first get the lowest priority."""
+
+    def threads():
+        names = Path(f"/proc/{node.child.pid}/task").glob("*/comm")
+        found = {int(name.parent.name): name.read_text().strip() for name in names}
+        return found if f"shard-{count - 1}" in found.values() else None
+
+    processor = {min(os.sched_getaffinity(0))}
+    for thread, name in eventually("the shards start", threads).items():
+        with suppress(ProcessLookupError):
+            os.sched_setaffinity(thread, processor)
+            if name.startswith("shard-") and name != "shard-0":
+                os.setpriority(os.PRIO_PROCESS, thread, 19)
+
+
+def test_a_restarting_member_takes_no_write_for_another_nodes_slot():
+    """A thread also executes requests on other threads' shards, which may not have read their map yet."""
+    shards = 4
+
+    def first_answers(node, writes):
+        deadline = time.monotonic() + harness.START_SECONDS
+        while time.monotonic() < deadline:
+            with suppress(ConnectionRefusedError), Client(node.port) as client:
+                while time.monotonic() < deadline:
+                    replies = client.pipeline(*writes)
+                    codes = {reply.text.split()[0] if isinstance(reply, Error) else reply for reply in replies}
+                    if codes != {"LOADING"}:
+                        return codes
+        raise TimeoutError(f"{node.name} keeps loading")
+
+    with harness.Cluster(shards=shards).create(2, "--replicas", 1) as cluster:
+        other, node = cluster.nodes
+        writes = [["SET", key, "value"] for key in range(40) if cluster.node_of(key) is other]
+        for _ in range(harness.size(4, 20)):
+            node.kill()
+            node.spawn()
+            with ThreadPoolExecutor(shards) as pool:
+                answers = [pool.submit(first_answers, node, writes) for _ in range(shards)]
+                starve_later_shards(node, shards)
+                for codes in answers:
+                    assert codes.result() <= {"LOADING", "MOVED", "CLUSTERDOWN"}
+
+
 @contextmanager
 def hung(node, shard):
     """Stops one shard's thread during the block. A signal would stop the whole node."""

@@ -4,11 +4,12 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime
 
 from cluster import Cluster, eventually
 from history import STRONG_READS, Client, History
 from resp import Error
-from slots import send_until_done
+from slots import send_until_done, slot_of
 
 REGISTERS = 12
 # A register is then replaced by a new key, so that no key's history grows too long for the checker.
@@ -24,6 +25,7 @@ class Load:
         self.registers: set[str] = set()
         # Keys that are written only once, so that no later write can hide a loss.
         self.acknowledged: dict[str, int] = {}
+        self.origins: dict[str, str] = {}
         self.stopping = False
 
     def pick_register(self) -> str:
@@ -41,9 +43,10 @@ class Load:
 
     async def write_once(self, client: Client) -> None:
         value = next(self.history.values)
-        reply, _, _ = await client.request("write-once keys", "SET", f"once:{value}", value)
+        reply, host, _ = await client.request("write-once keys", "SET", f"once:{value}", value)
         if reply == "OK":
             self.acknowledged[f"once:{value}"] = value
+            self.origins[f"once:{value}"] = f"acknowledged by {host} at {datetime.now(UTC):%T.%f}"
 
     async def repeat(self, client: Client, step: Callable[[Client], Awaitable[None]]) -> None:
         with client:
@@ -78,7 +81,8 @@ class Load:
 
         found = await send_until_done({key: ("GET", key) for key in self.acknowledged}, hosts)
         lost = [key for key, value in self.acknowledged.items() if found[key] != str(value)]
-        assert not lost, f"{len(lost)} acknowledged writes are lost, such as {lost[:10]}"
+        examples = [f"{key} of slot {slot_of(key)}, {self.origins[key]}, is {found[key]}" for key in lost[:10]]
+        assert not lost, f"{len(lost)} acknowledged writes are lost, such as {examples}"
         self.history.assert_linearizable()
 
 

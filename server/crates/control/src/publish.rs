@@ -13,6 +13,7 @@ use carousel_protocol::NodeId;
 use carousel_raft::ConfigGroup;
 use carousel_runtime::cadence::next_tick;
 use carousel_runtime::clock;
+use futures::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
@@ -118,6 +119,9 @@ impl Publisher {
                 crate::pubsub::publish_map(&self.view, &self.group, self.process, view);
             }
             if let Some(ready) = ready.take() {
+                // An open thread executes requests on every shard. So all shards must first have read their map or their refusal,
+                // or one of them would take writes as a lone node's shard.
+                join_all(self.shards.iter().map(|shard| shard.ask(|_| ()))).await;
                 self.view.loading.end();
                 self.shards.iter().for_each(|shard| shard.send(ToShard::Open));
                 ready();

@@ -207,6 +207,9 @@ pub struct HealthReport {
     /// Slots that are down, or have fewer current copies than they should.
     #[serde(default)]
     pub slots_lacking_copy: u32,
+    /// Why the node that answers is not ready, as its `/readyz` says.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_ready: Option<String>,
 }
 
 /// Part of [`HealthReport`].
@@ -215,7 +218,7 @@ pub struct HealthReport {
 pub struct NodeProblem {
     /// The node's id.
     pub node: String,
-    /// `disk-full`, `disk-stalled`, `map-outdated`, `link-broken` or `repairing`. Later versions may add kinds.
+    /// `disk-full`, `disk-stalled`, `map-outdated`, `link-broken`, `no-commits`, `files-lost` or `repairing`. Later versions may add kinds.
     pub kind: String,
     /// A line for the operator, with the node's address.
     pub text: String,
@@ -223,7 +226,7 @@ pub struct NodeProblem {
 
 impl From<StatusReport> for HealthReport {
     fn from(report: StatusReport) -> Self {
-        Self { report, failed_logs: Vec::new(), problems: Vec::new(), slots_lacking_copy: 0 }
+        Self { report, failed_logs: Vec::new(), problems: Vec::new(), slots_lacking_copy: 0, not_ready: None }
     }
 }
 

@@ -1,6 +1,7 @@
 """A member with a full or stalled disk gives up its primary slots, says why, and takes them back later."""
 
 import json
+import shutil
 import signal
 import subprocess
 from contextlib import ExitStack, contextmanager
@@ -12,7 +13,7 @@ import harness
 import healing
 from harness import eventually
 from healing import assert_healed, await_primaries, await_problem, dataset, form, prepare, write
-from ports import Client, ask, primary_port, tags_at
+from ports import Client, ask, info, multi, primary_port, tags_at
 
 pytestmark = pytest.mark.usefixtures("remove_nodes")
 
@@ -25,8 +26,8 @@ def small_disk():
     """Gives a node a tmpfs that outlives its restarts. Returns a function that enlarges it."""
     with ExitStack() as stack:
 
-        def mount(node):
-            script = f'mount -t tmpfs -o size={DISK_MIB}m none "$0" && echo mounted && exec cat'
+        def mount(node, mib=DISK_MIB):
+            script = f'mount -t tmpfs -o size={mib}m none "$0" && echo mounted && exec cat'
             argv = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, node.directory]
             holder = stack.enter_context(subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
             assert holder.stdout.readline() == b"mounted\n"
@@ -111,6 +112,69 @@ def test_a_full_cluster_with_a_restarted_member_recovers_after_a_flush(tmp_path,
     restarted.start()
     eventually("the keys are deleted", lambda: ask(first.proxy_port, "FLUSHALL") == "OK")
     assert_healed(nodes, write(first, bulk("afterwards", 8)))
+
+
+def test_a_roomy_primary_leaves_the_reserves_of_full_replicas_to_deletions(tmp_path, small_disk):
+    roomy, *small = nodes = prepare(tmp_path)
+    for node in small:
+        small_disk(node, 80)
+    form(nodes)
+    tag, value, written = tags_at(roomy)[0], "v" * (MIB // 16), []
+    growing = ["SET", f"{tag}new", value]
+    script = ["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", 1, *growing[1:]]
+    with Client(roomy.port) as client:
+
+        def refuses_all_growth():
+            while client.call("SET", key := f"{tag}{len(written)}", value) == "OK":
+                written.append(key)
+                assert len(written) < 2_000
+            replies = [client.call(*growing), client.call(*script), client.pipeline(*multi(growing))[-1]]
+            return all("disks of the slot's replicas" in str(reply) for reply in replies)
+
+        eventually("the replicas are full", refuses_all_growth)
+        assert client.call("GET", written[0]) == value
+        assert client.pipeline(*multi(["DEL", written[0]]))[-1] == [1]
+        assert client.call("DEL", *written) == len(written) - 1
+    assert_healed(nodes, write(roomy, dataset("afterwards")))
+
+
+def test_a_tmpfs_without_a_size_is_not_full(tmp_path, small_disk):
+    node = healing.lone(tmp_path, "--shards", "1")
+    small_disk(node, 0)
+    data = bulk("data", 70)
+    assert len(healing.try_write(node.start(), data)) == len(data)
+    assert harness.readyz(node) == 200
+
+
+def test_a_node_reports_that_its_directory_is_gone_and_keeps_serving(tmp_path):
+    node = healing.lone(tmp_path).start()
+    cache = healing.lone(tmp_path, "--appendonly", "no").start()
+    node.id = ask(node.port, "CLUSTER", "MYID")
+    data = write(node, dataset("before"))
+    shutil.rmtree(cache.directory)
+    shutil.rmtree(node.directory)
+    await_problem(node, node, "files-lost")
+    healing.assert_served(node, data)
+    assert harness.readyz(cache) == 200
+
+
+def test_other_members_know_that_a_log_has_lost_its_end(tmp_path):
+    first, _, victim = nodes = form(prepare(tmp_path))
+    [logs] = victim.directory.glob("log-*")
+    victim.suspend()
+    harness.run_tool(["cp", "--archive", "--sparse=always", logs, tmp_path / "earlier"])
+    victim.child.send_signal(signal.SIGCONT)
+    data = write(first, dataset("later"))
+    harness.settled(nodes, balanced=True)
+    # The node reports ten times a second, and nothing shows that a report has arrived.
+    written = int(info(victim, "server")["uptime_in_seconds"])
+    eventually("the node has reported", lambda: int(info(victim, "server")["uptime_in_seconds"]) >= written + 2)
+    victim.kill()
+    shutil.rmtree(logs)
+    (tmp_path / "earlier").rename(logs)
+    victim.start()
+    assert_healed(nodes, data)
+    assert "another member knows that the last run wrote more" in healing.log(victim)
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 """Links between members break while clients still reach every node."""
 
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -10,8 +10,8 @@ import healing
 import monitoring
 from harness import eventually
 from healing import assert_healed, assert_served, await_primaries, await_problem, dataset, write
-from peer_relay import add_relays, cut
-from ports import info
+from peer_relay import REPLICATION, add_relays, cut, held, links
+from ports import Client, info, tags_at
 
 FLAPS = 5
 #: How long a flapping link works each time. The wait for a node's slots is longer from its second failure on.
@@ -63,6 +63,39 @@ def test_a_minority_fails_the_health_check_of_a_load_balancer(members):
     with cut(fourth, *majority), cut(fifth, *majority):
         eventually("only the majority passes", lambda: roles() == ["master"] * 3 + ["unavailable"] * 2)
     eventually("all pass again", lambda: roles() == ["master"] * 5)
+
+
+@contextmanager
+def unreplicated(node, nodes):
+    """The node has a write for each shard. Its records get nowhere, although pings do."""
+    others = [other for other in nodes if other is not node]
+    writes = [["SET", tag, "unacknowledged"] for tag in tags_at(node)]
+    with held(link.requests for link in links(REPLICATION, node, *others)), Client(node.port) as client:
+        client.send(*writes)
+        yield others
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["config leader", "follower"])
+def test_a_primary_that_cannot_commit_gives_up_its_slots(members, index):
+    nodes = members(3)
+    victim = nodes[index]
+    data = write(victim, dataset("before"))
+    with unreplicated(victim, nodes) as others:
+        await_primaries(others[0], others)
+        data |= use_proxy_ports(others)
+        await_problem(others[0], victim, "no-commits")
+        assert info(victim, "replication")["role"] == "unavailable"
+        assert [harness.readyz(node) for node in others] == [200, 200]
+    assert_healed(nodes, data)
+
+
+def test_status_names_the_cause_if_no_node_can_commit(members):
+    first, second, third = nodes = members(3)
+    with unreplicated(first, nodes), unreplicated(second, nodes), unreplicated(third, nodes):
+        eventually("all say so", lambda: healing.problems(first) == {(node.id, "no-commits") for node in nodes})
+        eventually("the slots count as down", lambda: healing.status(first)["slots_served"] == 0)
+        eventually("no node is blamed", lambda: all(harness.readyz(node) == 200 for node in nodes))
+    assert_healed(nodes, write(first, dataset("afterwards")))
 
 
 def test_a_node_with_several_broken_links_is_blamed_alone(members):

@@ -11,6 +11,7 @@ use carousel_protocol::Incarnation;
 use carousel_wal::background::Share;
 use carousel_wal::extent::CheckpointExtent;
 use carousel_wal::segment::SEGMENT_BYTES;
+use carousel_wal::space::Ballast;
 use carousel_wal::storage::Storage;
 use carousel_wal::{
     AppendError, CheckpointEnd, CheckpointHeader, CloseError, Cut, DiskStorage, Log, LogPosition, LogReport,
@@ -27,7 +28,12 @@ const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
 /// Space kept on a full disk for commands that free memory, and for notes.
 const FOR_REMOVALS_BYTES: usize = LOG_REMOVALS_BYTES + LOG_NOTES_BYTES;
 
-const MISCONF_FULL: &str = "MISCONF Errors writing to the log: no space left on the disk. Writes are refused until there \
+/// See [`Ballast`]. It has room for a segment of removals, and for a small checkpoint.
+const BALLAST_BYTES: u64 = 5 << 20;
+/// How often a log tries to get its ballast back. Under a quota, that may wait for the disk.
+const BALLAST_TICKS: u32 = 20;
+
+pub(crate) const MISCONF_FULL: &str = "MISCONF Errors writing to the log: no space left on the disk. Writes are refused until there \
                             is room again; nothing was changed.";
 const MISCONF_FAILED: &str = "MISCONF The log of this shard failed, see the server's log. Writes are refused until the \
                               node is restarted; nothing was changed.";
@@ -75,6 +81,10 @@ pub struct Journal<S: Storage = DiskStorage> {
     checkpoint_from: Option<LogPosition>,
     /// Disk space to leave free for the next checkpoint.
     leave_free: u64,
+    /// Released while the disk is full. The log then trusts no allocation, and takes only removals.
+    ballast: Option<Ballast>,
+    /// Ticks since the disk was found full.
+    full_ticks: u32,
 }
 
 impl<S: Storage> Journal<S> {
@@ -92,6 +102,8 @@ impl<S: Storage> Journal<S> {
         let syncer = log.start_syncer(policy, on_sync)?;
         let replay_from = LogPosition(log.position().0.saturating_sub(read.log_bytes));
         Ok(Self {
+            ballast: Ballast::where_needed(log.dir(), BALLAST_BYTES),
+            full_ticks: 0,
             log,
             _syncer: syncer,
             waiting: VecDeque::new(),
@@ -353,7 +365,9 @@ impl<S: Storage> Journal<S> {
     #[cold]
     fn note_full(&mut self, bytes: usize, path: &Path) {
         let refused = self.refused_bytes.replace(self.refused_bytes.map_or(bytes, |least| least.min(bytes)));
+        self.ballast.iter_mut().for_each(Ballast::release);
         if refused.is_none() {
+            self.full_ticks = 0;
             tracing::error!(
                 path = %path.display(),
                 "no space left for the log, which takes {} MiB at a time and leaves what the next checkpoint needs: writes are refused until there is. Free some, or \
@@ -369,12 +383,23 @@ impl<S: Storage> Journal<S> {
         let Some(bytes) = self.refused_bytes else { return };
         // The reserve for removals does not count as space.
         let bytes = bytes.clamp(LOG_REMOVALS_BYTES + 1, SEGMENT_BYTES as usize / 2) + LOG_NOTES_BYTES;
-        if self.log.reserve_beside(bytes, self.leave_free).is_ok() {
+        if let Some(ballast) = self.ballast.as_mut().filter(|_| self.full_ticks.is_multiple_of(BALLAST_TICKS))
+        {
+            // As much as the shortest new segment needs.
+            ballast.restore(self.leave_free + SEGMENT_BYTES / 4);
+        }
+        self.full_ticks = self.full_ticks.wrapping_add(1);
+        if !self.lacks_ballast() && self.log.reserve_beside(bytes, self.leave_free).is_ok() {
             self.refused_bytes = None;
             tracing::info!(path = %self.log.dir().display(), "there is space for the log again: writes are taken");
         } else {
+            self.ballast.iter_mut().for_each(Ballast::release);
             self.reserve_for_removals();
         }
+    }
+
+    fn lacks_ballast(&self) -> bool {
+        self.ballast.as_ref().is_some_and(|ballast| !ballast.is_held())
     }
 
     /// Reserves space for commands that free memory. They may use the next checkpoint's space, because they make it
@@ -384,10 +409,11 @@ impl<S: Storage> Journal<S> {
         let _ = self.log.reserve_only(FOR_REMOVALS_BYTES);
     }
 
-    /// Whether a reservation of this size or less failed at the last attempt.
+    /// Whether a reservation of this size or less failed at the last attempt, or would not hold.
     #[cold]
     fn is_known_to_fail(&self, bytes: usize, refused_bytes: usize) -> bool {
         bytes >= refused_bytes && !self.log.has_room(bytes + LOG_NOTES_BYTES)
+            || bytes > LOG_REMOVALS_BYTES && self.lacks_ballast()
     }
 
     /// Whether too much waits for disk space to follow primaries.
@@ -469,6 +495,11 @@ impl<S: Storage> Journal<S> {
     pub fn fail(&mut self) {
         self.failed = Some(self.log.dir().to_owned());
         self.askers.clear();
+    }
+
+    /// See [`Log::salt`].
+    pub fn salt(&self) -> u64 {
+        self.log.salt()
     }
 
     /// How far the log is written and synced.

@@ -319,7 +319,7 @@ impl ShardHandle {
 
     /// Replaces the log, and returns the previous one.
     fn replace_log(&self, log: Option<Journal>) -> Option<Journal> {
-        self.node.set_log(self.id, log.as_ref().map(|log| log.progress().clone()));
+        self.node.set_log(self.id, log.as_ref().map(|log| (log.salt(), log.progress().clone())));
         std::mem::replace(&mut self.core.log(), log)
     }
 

@@ -84,7 +84,7 @@ fn while_the_disk_is_at_one_log_for_too_long_all_shards_wait() {
     let shards = Shards::start();
     // Wait until the shard has started, because it then clears its published log.
     shards.on(1, |_| ());
-    shards.node.set_log(ShardId(1), Some(Arc::new(Progress::late())));
+    shards.node.set_log(ShardId(1), Some((1, Arc::new(Progress::late()))));
     let ticks = || shards.node.shards[0].ticks.get();
     let await_look = || {
         let looked = ticks() + 3;

@@ -35,6 +35,16 @@ impl ShardHandle {
         }
     }
 
+    /// Also tells the primaries of a full log, and the control thread of stalled replicas.
+    fn tick_replication(&self, now: Now) {
+        // A replica has no client's write that would find the disk full.
+        let is_full = self.has_other_members() && self.reserve_log(limits::LOG_REMOVALS_BYTES + 1).is_err();
+        let mut core = self.core.borrow_mut();
+        core.upkeep().report_log_space(is_full);
+        core.upkeep().tick_replication(now);
+        self.node.health.set_stalled_replicas(self.id, core.primary.stalled_nodes(&core.config));
+    }
+
     /// Whether background expiry and eviction may run. They need log space, and stop while writes are paused.
     fn may_remove(&self, now: Now) -> bool {
         let log_bytes = self.core.borrow().turn_log_bytes() + limits::EXPIRE_LOG_BYTES;
@@ -94,6 +104,7 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         if !handle.node.cannot_save() && !handle.node.scripts.running.is_busy() {
             remove(&handle, event::EXPIRE_CYCLE, Shard::expire_sessions).await;
         }
+        remove(&handle, event::EXPIRE_CYCLE, Shard::shorten_histories).await;
         handle.tick_indexes();
         handle.refresh_settings();
         handle.refresh_memory_rules(handle.id);
@@ -102,7 +113,7 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         handle.close_slow_readers(now);
         handle.leave_room_for_checkpoints();
         handle.compare_logs();
-        handle.core.borrow_mut().upkeep().tick_replication(now);
+        handle.tick_replication(now);
         handle.core.borrow_mut().upkeep().tick_flushes(now);
         handle.core.borrow_mut().upkeep().end_idle_slot_reads(now);
         handle.core.borrow_mut().upkeep().tick_feed(handle.now());

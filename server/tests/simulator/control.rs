@@ -108,7 +108,7 @@ impl World {
     /// Calls another node, unless a partition is in the way.
     fn call(&mut self, node: usize, life: Life, to: NodeId, event: impl FnOnce(Call) -> Event) {
         let to = self.node_of(to).expect("only simulated nodes are called");
-        if !self.blocked[node][to] {
+        if !self.blocked[node][to] && self.can_dial(node, to) {
             let delay = self.delay();
             self.after(delay, event(Call { node, life, to }));
         }
@@ -148,13 +148,19 @@ impl World {
 
     /// A member's promises are durable, or it cannot make any.
     pub fn answer_seal(&mut self, call: Call, epoch: Epoch, reply: Option<SealReply>) {
+        if self.loses_long_messages(call.to, call.node) {
+            return;
+        }
         self.reply_to(call, controller::Event::Sealed { node: self.nodes[call.to].id, epoch, reply });
     }
 
     /// A process notices which nodes it cannot reach.
     pub fn notice_unreachable(&mut self, node: usize, life: Life) {
         let is_cut = |other: &usize| {
-            self.nodes[*other].process.is_none() || self.blocked[node][*other] || self.blocked[*other][node]
+            self.nodes[*other].process.is_none()
+                || self.blocked[node][*other]
+                || self.blocked[*other][node]
+                || !self.can_dial(node, *other)
         };
         let nodes: BTreeSet<NodeId> =
             (0..self.nodes.len()).filter(is_cut).map(|other| self.nodes[other].id).collect();

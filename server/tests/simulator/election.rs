@@ -28,8 +28,12 @@ pub struct Election {
 impl World {
     /// Whether a node can exchange messages with a majority of the voters.
     pub fn reaches_group(&self, node: usize) -> bool {
-        let is_linked =
-            |other: usize| other != node && !self.blocked[node][other] && !self.blocked[other][node];
+        let is_linked = |other: usize| {
+            other != node
+                && !self.blocked[node][other]
+                && !self.blocked[other][node]
+                && self.can_dial(node, other)
+        };
         let needed = if self.needs_leader_links { self.nodes.len() / 2 } else { 1 };
         self.nodes[node].reaches_group
             && (0..self.nodes.len()).filter(|other| is_linked(*other)).count() >= needed

@@ -1,10 +1,10 @@
-//! Nodes that half work: full, stalled and damaged disks, late maps and single broken links.
+//! Nodes that half work: full, stalled and damaged disks, late maps, single broken links and each [`Defect`].
 //!
 //! A run first mixes these faults and checks safety. Then it leaves one node's faults on for good, and checks liveness: every slot must
 //! take writes, and stay where it is. `CAROUSEL_SIM_HEALING_SEEDS` sets the number of seeds.
 
 use carousel_cluster::config::{ConfigCommand, PEER_VERSION};
-use carousel_cluster::controller::{self, Condition};
+use carousel_cluster::controller::{self, Acks, Condition};
 use carousel_cluster::planted::Bug;
 use carousel_cluster::successor::Gap;
 use carousel_protocol::SlotId;
@@ -12,6 +12,7 @@ use carousel_shard::slot::{FollowerState, Serve};
 
 use super::disk::Disk;
 use super::events::Event;
+use super::links::TCP_TIMEOUT;
 use super::plant::Plant;
 use super::run::{Violation, catch_violation};
 use super::scenario::{Fault, Logging, MS};
@@ -25,7 +26,24 @@ const FAULTS_FOR: u64 = 6_000 * MS;
 const SERVED_WITHIN: u64 = 25_000 * MS;
 const STABLE_FOR: u64 = 5_000 * MS;
 
+/// A fault that the pings of other nodes do not show.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Defect {
+    LosesLongMessages,
+    CannotDial,
+    SlowSyncs,
+}
+
 impl World {
+    pub fn can_dial(&self, from: usize, to: usize) -> bool {
+        from == to || self.nodes[from].defect != Some(Defect::CannotDial)
+    }
+
+    pub fn loses_long_messages(&self, one: usize, other: usize) -> bool {
+        one != other
+            && [one, other].iter().any(|node| self.nodes[*node].defect == Some(Defect::LosesLongMessages))
+    }
+
     pub fn are_linked(&self, one: usize, other: usize) -> bool {
         !self.blocked[one][other] && !self.blocked[other][one]
     }
@@ -46,7 +64,10 @@ impl World {
             .iter_mut()
             .flat_map(|process| &mut process.seats)
             .any(|seat| seat.core.upkeep().copies_behind() > 0);
-        Condition { fault, lacks_writes: !machine.disk.is_whole, is_behind, ..Condition::default() }
+        let cores = machine.process.iter().flat_map(|process| &process.seats).map(|seat| &seat.core);
+        let stalled = cores.flat_map(|core| core.primary.stalled_nodes(&core.config)).collect();
+        let acks = Acks { stalled, is_slow: false };
+        Condition { fault, lacks_writes: !machine.disk.is_whole, is_behind, acks, ..Condition::default() }
     }
 
     pub fn block_disk(&mut self, node: usize, until: u64) {
@@ -67,6 +88,19 @@ impl World {
 
     /// Gives a node faults that do not end. Returns whether that is a single link.
     fn break_for_good(&mut self, node: usize) -> bool {
+        if self.rng.one_in(3) {
+            self.say(format_args!("the other nodes sync slowly"));
+            self.nodes.iter_mut().for_each(|machine| machine.defect = Some(Defect::SlowSyncs));
+        }
+        let defect = self.rng.pick(&[Some(Defect::LosesLongMessages), Some(Defect::CannotDial), None, None]);
+        self.nodes[node].defect = defect;
+        if let Some(defect) = defect {
+            self.say(format_args!("n{node} has {defect:?}"));
+            if defect == Defect::CannotDial {
+                self.reset_dialled(node);
+            }
+            return false;
+        }
         let (links, has_bad_disk) =
             self.rng.pick(&[(0, true), (1, false), (1, false), (3, false), (2, true)]);
         for _ in 0..links {
@@ -99,6 +133,8 @@ impl World {
         };
         core.serve(slot) == Serve::Leading
             && stores(primary)
+            // A link that has lost a message stays in sync until it is closed.
+            && nodes.iter().all(|node| !self.loses_long_messages(*node, primary))
             && 1 + replicas.count() >= state.write_quorum.into()
             && nodes.iter().all(|node| self.are_linked(*node, primary) && knows(*node))
     }
@@ -122,6 +158,8 @@ impl World {
         }
         assert!(self.checks.counts.writes > writes, "no write was acknowledged");
         self.nodes[faulty].disk_fault = None;
+        self.nodes.iter_mut().for_each(|machine| machine.defect = None);
+        self.run_for(TCP_TIMEOUT);
     }
 }
 

@@ -10,6 +10,10 @@ use super::events::{At, Event, Life};
 use super::scenario::{MS, US};
 use super::world::World;
 
+/// The longest message that passes a wrong MTU. It is as small as the simulated data.
+const LONG_BYTES: usize = 60;
+pub const TCP_TIMEOUT: u64 = 5_000 * MS;
+
 /// Names a connection.
 pub type ConnId = u64;
 
@@ -88,6 +92,7 @@ impl World {
         let Some(to_node) = self.node_of(to) else { return };
         if self.blocked[at.node][to_node]
             || self.blocked[to_node][at.node]
+            || !self.can_dial(at.node, to_node)
             || self.nodes[to_node].process.is_none()
         {
             return again(self);
@@ -133,6 +138,14 @@ impl World {
     pub fn send(&mut self, id: ConnId, to: Side, bytes: Vec<u8>) {
         let Some(conn) = self.conns.get(&id) else { return };
         if conn.broken {
+            return;
+        }
+        if bytes.len() > LONG_BYTES && self.loses_long_messages(conn.dialler.node, conn.to_node) {
+            // Nothing passes the lost bytes, until TCP gives up.
+            self.conns.get_mut(&id).expect("exists").broken = true;
+            for at in [Side::Dialler, Side::Acceptor] {
+                self.after(TCP_TIMEOUT, Event::Closed { conn: id, at });
+            }
             return;
         }
         let mut bytes = Bytes::from(bytes);
@@ -294,6 +307,14 @@ impl World {
                 self.rng.between(10 * US, 5 * MS)
             };
             self.after(delay, Event::Closed { conn: id, at: side });
+        }
+    }
+
+    /// Cuts the connections that a node has dialled.
+    pub fn reset_dialled(&mut self, node: usize) {
+        let dialled = self.conns.iter().filter(|(_, conn)| conn.dialler.node == node);
+        for id in Vec::from_iter(dialled.map(|(id, _)| *id)) {
+            self.reset(id);
         }
     }
 

@@ -15,6 +15,7 @@ use super::clock::Clock;
 use super::control::Call;
 use super::disk::{Checkpoint, Disk};
 use super::events::{At, Event, Life};
+use super::healing::Defect;
 use super::links::{ConnId, Side};
 use super::plant::Plant;
 use super::scenario::{Logging, MS, US};
@@ -141,6 +142,8 @@ pub struct Node {
     pub disk_fault: Option<(controller::Fault, u64)>,
     /// States that are agreed until then reach it late.
     pub late_maps_until: u64,
+    /// What is wrong with it, although it answers pings.
+    pub defect: Option<Defect>,
 }
 
 impl Node {
@@ -176,6 +179,7 @@ impl World {
             backup: None,
             disk_fault: None,
             late_maps_until: 0,
+            defect: None,
             damaged_until: 0,
         });
         index
@@ -388,7 +392,10 @@ impl World {
         let seat = self.live_seat(at.node, at.seat);
         if seat.syncing.is_none() {
             seat.syncing = Some(end);
-            let takes = self.rng.between(300 * US, 4 * MS);
+            let takes = match self.nodes[at.node].defect {
+                Some(Defect::SlowSyncs) => self.rng.between(100 * MS, 450 * MS),
+                _ => self.rng.between(300 * US, 4 * MS),
+            };
             self.after(takes, Event::Synced(at));
         }
     }
@@ -476,6 +483,7 @@ impl World {
         let seat = &mut process.seats[at.seat];
         seat.core.expire(now, 100);
         while seat.core.expire_sessions(now) {}
+        while seat.core.shorten_histories(now) {}
         seat.core.upkeep().tick_replication(now);
         seat.core.upkeep().tick_feed(now);
         store::sweep(100);

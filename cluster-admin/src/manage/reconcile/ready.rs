@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use carousel_protocol::admin::{HealthReport, Status};
+use carousel_protocol::admin::{HealthReport, NodeProblem, Status};
 use clap::Args;
 
 use crate::connect::ask::Target;
@@ -29,12 +29,18 @@ pub struct ReadyArgs {}
 pub async fn run(target: &Target, _: &ReadyArgs) -> Result<Verdict> {
     let health: HealthReport = target.carousel(&["STATUS"], TIMEOUT).await?;
     let status = &health.report.status;
-    if let Some(problem) = health.problems.iter().find(|problem| problem.node == status.answered_by) {
+    // Missing acknowledgements may be the fault of other nodes.
+    let counts = |problem: &&NodeProblem| problem.kind != "no-commits" || health.not_ready.is_some();
+    if let Some(problem) =
+        health.problems.iter().filter(counts).find(|problem| problem.node == status.answered_by)
+    {
         say(&problem.text);
         return Ok(Verdict::Bad);
     }
     let obstacle = obstacle(status)
         .or(health.failed_logs.contains(&status.answered_by).then_some("has a log that has failed"));
+    let not_ready = health.not_ready.as_ref().map(|why| format!("is not ready: {why}"));
+    let obstacle = obstacle.or(not_ready.as_deref());
     say(format!("{} {}", target.node, obstacle.unwrap_or("is ready")));
     Ok(if obstacle.is_none() { Verdict::Good } else { Verdict::Bad })
 }

@@ -27,9 +27,9 @@ pub use data::coordination::backup::{
     KeyRole, REVISION_FLOOR_MAX, backup_subject, key_role, raise_revision, revision_of,
 };
 pub use data::coordination::{
-    CoordinationWait, Forgotten, condition_holds, end_session, forget_planted, loss_epoch_of,
-    reply_still_waiting, reset_after_loss, sessions_of, store_time_left, time_left_ms,
-    version_tracked_writes, writes_lock,
+    CoordinationWait, Forgotten, HistoryExtent, condition_holds, drop_oldest_events, end_session,
+    forget_planted, history_extent, loss_epoch_of, reply_still_waiting, reset_after_loss, sessions_of,
+    store_time_left, time_left_ms, version_tracked_writes, writes_lock,
 };
 pub use data::database::is_flush;
 pub use data::dump::{DumpPosition, PAYLOAD_BYTES_MAX, dump_piece};

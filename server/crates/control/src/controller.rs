@@ -9,8 +9,8 @@ use std::time::Duration;
 use carousel_cluster::config::ConfigCommand;
 use carousel_cluster::config::Feature;
 use carousel_cluster::controller::{
-    Action, Condition, Controller, Event, Grant, Leadership, LocalNode, Purpose, RESIGN_PAUSE_NS, Renewal,
-    SealReply, Ticket,
+    Acks, Action, Condition, Controller, Event, Grant, Leadership, LocalNode, Purpose, RESIGN_PAUSE_NS,
+    Renewal, SealReply, Ticket,
 };
 use carousel_node::ToShard;
 use carousel_protocol::ShardId;
@@ -172,7 +172,12 @@ impl Driver {
                 let lease = Duration::from_millis(self.control.view.settings().failover_timeout_ms.into());
                 let request = match renewal.condition.clone() {
                     condition if condition == Condition::default() => NodeRequest::Renew(renewal),
-                    condition => NodeRequest::RenewWith(renewal, condition),
+                    condition if condition.acks == Acks::default() => {
+                        NodeRequest::RenewWith(renewal, condition)
+                    }
+                    condition => {
+                        NodeRequest::RenewWithAcks { renewal, acks: condition.acks.clone(), condition }
+                    }
                 };
                 self.spawn(async move {
                     match ask(&group, to, &request, lease).await {

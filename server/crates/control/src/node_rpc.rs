@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use carousel_cluster::config::{PEER_VERSION, SlotRange};
-use carousel_cluster::controller::{Condition, Grant, Renewal, SealReply};
+use carousel_cluster::config::{Feature, PEER_VERSION, SlotRange};
+use carousel_cluster::controller::{Acks, Condition, Grant, Renewal, SealReply};
 use carousel_cluster::successor::Gap;
 use carousel_node::health::Problem;
 use carousel_node::liveness::ShardLiveness;
@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::controller::Input;
+use crate::healing::witnesses::{LogEnds, Witness};
 use crate::pubsub::{Chunk, Receiver};
 use crate::report::activity::{Activity, activity_here};
 use crate::report::usage::{Answer, Question, Usage};
@@ -69,6 +70,19 @@ pub enum NodeRequest {
     SafeWithoutMe,
     /// How large are your copies, with their indexes?
     Footprints,
+    /// As [`Self::RenewWith`], from a node with late acknowledgements.
+    RenewWithAcks {
+        /// The request.
+        renewal: Renewal,
+        /// The node's disk and links.
+        condition: Condition,
+        /// The part of the condition that is not encoded with it.
+        acks: Acks,
+    },
+    /// Remember how far my logs are written.
+    NoteLogEnds(LogEnds),
+    /// What did I last tell you of my logs?
+    LastLogEnds,
 }
 
 /// The answer.
@@ -92,7 +106,7 @@ pub enum NodeReply {
     UsersRevision(u64),
     /// To [`NodeRequest::Activity`].
     Activity(Box<Activity>),
-    /// To [`NodeRequest::Busy`].
+    /// To [`NodeRequest::Busy`] and [`NodeRequest::NoteLogEnds`].
     Noted,
     /// To [`NodeRequest::LogFailure`].
     LogFailure(bool),
@@ -110,6 +124,8 @@ pub enum NodeReply {
     SafeWithoutYou(Option<SafeSlots>),
     /// To [`NodeRequest::Footprints`]: the slots that are not empty, with their bytes.
     Footprints(Vec<(SlotId, u64)>),
+    /// To [`NodeRequest::LastLogEnds`].
+    LastLogEnds(Option<LogEnds>),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -153,12 +169,18 @@ pub(super) fn node_handler(
     usage: &Arc<Usage>,
     controller: &mpsc::UnboundedSender<Input>,
 ) -> NodeHandler {
-    let shared =
-        Arc::new((view.clone(), shards.to_vec(), usage.clone(), controller.clone(), Receiver::default()));
+    let shared = Arc::new((
+        view.clone(),
+        shards.to_vec(),
+        usage.clone(),
+        controller.clone(),
+        Receiver::default(),
+        Witness::default(),
+    ));
     Arc::new(move |from, bytes| {
         let shared = shared.clone();
         Box::pin(async move {
-            let (view, shards, usage, controller, messages) = &*shared;
+            let (view, shards, usage, controller, messages, witness) = &*shared;
             encode(&match postcard::from_bytes(&bytes) {
                 Ok(NodeRequest::Seal { epoch, slots }) => {
                     NodeReply::Sealed(seal_here(view, shards, epoch, &slots).await)
@@ -168,13 +190,26 @@ pub(super) fn node_handler(
                 Ok(NodeRequest::RenewWith(renewal, condition)) => {
                     renew(controller, Renewal { condition, ..renewal }).await
                 }
+                Ok(NodeRequest::RenewWithAcks { renewal, condition, acks }) => {
+                    renew(controller, Renewal { condition: Condition { acks, ..condition }, ..renewal }).await
+                }
+                Ok(NodeRequest::NoteLogEnds(ends)) => {
+                    witness.note(&view.map().state, from, ends);
+                    NodeReply::Noted
+                }
+                Ok(NodeRequest::LastLogEnds) => NodeReply::LastLogEnds(witness.last_of(from)),
                 Ok(NodeRequest::SealWithGap(epoch, slots)) => {
                     let reply = seal_here(view, shards, epoch, &slots).await;
                     NodeReply::SealedWithGap(reply, view.health.gap.get().copied().unwrap_or_default())
                 }
                 Ok(NodeRequest::Problems) => {
                     let lacking = view.shards.iter().map(|shard| shard.slots_lacking_copy.get() as u32).sum();
-                    NodeReply::Problems(view.health.problems.lock().clone(), lacking)
+                    let mut problems = view.health.problems.lock().clone();
+                    let map = view.map();
+                    if from != map.me && !map.state.supports(Feature::Outcomes) {
+                        problems.retain(|problem| *problem != Problem::FilesLost);
+                    }
+                    NodeReply::Problems(problems, lacking)
                 }
                 Ok(NodeRequest::SafeWithoutMe) => {
                     NodeReply::SafeWithoutYou(safe_without(view, shards, from).await)

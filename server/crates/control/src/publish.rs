@@ -21,6 +21,7 @@ use crate::catalog::cluster_settings::AppliedSettings;
 use crate::catalog::functions::FunctionStore;
 use crate::catalog::indexes::IndexStore;
 use crate::catalog::users::UserStore;
+use crate::healing::witnesses;
 use crate::report::catch_up::CatchUp;
 use crate::startup::activate::FoundOnDisk;
 
@@ -90,8 +91,18 @@ impl Publisher {
                 let incarnation = incarnation_of(&state, self.me, self.process);
                 if let Some(incarnation) = incarnation.filter(|_| !begun) {
                     self.group.has_caught_up().await.map_err(|error| error.to_string())?;
+                    if let Some(crashed) = found.crashed_run().filter(|_| self.was_member) {
+                        found.is_loss_witnessed =
+                            witnesses::know_of_loss(&self.group, &self.view, self.me, crashed).await;
+                    }
                     noted_whole = found.begin(&self.view, &self.shards, incarnation, self.was_member).await?;
                     begun = true;
+                    tokio::spawn(witnesses::report(
+                        self.group.clone(),
+                        self.view.clone(),
+                        self.me,
+                        incarnation,
+                    ));
                     if !noted_whole {
                         catch_up = CatchUp::new(true, clock::now());
                         self.view.catches_up.store(true, Ordering::Relaxed);

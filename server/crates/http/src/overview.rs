@@ -6,14 +6,13 @@ use std::sync::Arc;
 use axum::Router;
 use carousel_admin::control_request::{ControlRequest, ToControl};
 use carousel_cluster::config::{ClusterState, MemberStatus};
-use carousel_node::{CAROUSEL_VERSION, NodeView};
+use carousel_node::{CAROUSEL_VERSION, NodeView, Unfit};
 use carousel_protocol::NodeId;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::WeakUnboundedSender;
 
 use super::documents::{self, ask};
-use super::probes;
 
 /// Neighbouring slots that look the same on the ring. Nodes are indexes into the document's `members`.
 #[derive(PartialEq, Eq, Debug, Serialize)]
@@ -53,7 +52,7 @@ async fn build(view: &NodeView, control: &WeakUnboundedSender<ToControl>) -> Val
         "me": map.me.to_string(),
         "address": address,
         "built_unix_ms": carousel_control::accept::now().unix_ms,
-        "not_ready": probes::readiness(view).err(),
+        "not_ready": view.unready().map(Unfit::summary),
         "status": status,
         "activity": activity,
         "members": state.members.iter().map(member).collect::<Vec<_>>(),

@@ -1,11 +1,12 @@
 //! What is wrong with this node while it runs. The control thread finds it, and `status`, the probes and the metrics show it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use carousel_cluster::controller::Fault;
 use carousel_cluster::successor::Gap;
-use carousel_protocol::NodeId;
+use carousel_protocol::{NodeId, ShardId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,22 @@ pub struct Health {
     pub gap: OnceLock<Gap>,
     /// Damaged files that a checkpoint has replaced.
     pub replaced_files: AtomicU64,
+    /// A log or checkpoint is damaged or missing, and no checkpoint could replace it.
+    pub has_lost_files: AtomicBool,
+    /// See [`carousel_cluster::controller::Acks::is_slow`].
+    pub is_slow: AtomicBool,
+    stalled_replicas: Mutex<BTreeMap<ShardId, BTreeSet<NodeId>>>,
+}
+
+impl Health {
+    pub fn set_stalled_replicas(&self, shard: ShardId, nodes: BTreeSet<NodeId>) {
+        self.stalled_replicas.lock().insert(shard, nodes);
+    }
+
+    /// The members that acknowledge nothing on a link of any shard.
+    pub fn stalled_replicas(&self) -> BTreeSet<NodeId> {
+        self.stalled_replicas.lock().values().flatten().copied().collect()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -30,16 +47,22 @@ pub enum Problem {
     /// This node does not reach a member that others reach.
     LinkBroken(NodeId),
     Repairing,
+    /// Writes miss their quorum, because this member runs but does not acknowledge them.
+    NoCommits(NodeId),
+    /// A restart would not find the data that the node has in memory.
+    FilesLost,
 }
 
 impl Problem {
     /// One problem of each kind.
-    pub const KINDS: [Self; 5] = [
+    pub const KINDS: [Self; 7] = [
         Self::Fault(Fault::DiskFull),
         Self::Fault(Fault::DiskStalled),
         Self::Fault(Fault::MapOutdated),
         Self::LinkBroken(NodeId([0; 20])),
         Self::Repairing,
+        Self::NoCommits(NodeId([0; 20])),
+        Self::FilesLost,
     ];
 
     /// Its name in JSON and in metrics.
@@ -50,6 +73,8 @@ impl Problem {
             Self::Fault(Fault::MapOutdated) => "map-outdated",
             Self::LinkBroken(_) => "link-broken",
             Self::Repairing => "repairing",
+            Self::NoCommits(_) => "no-commits",
+            Self::FilesLost => "files-lost",
         }
     }
 
@@ -61,6 +86,8 @@ impl Problem {
             Self::Fault(Fault::MapOutdated) => "the slot map is outdated",
             Self::LinkBroken(_) => "a link to another node is broken",
             Self::Repairing => "damaged files are being repaired",
+            Self::NoCommits(_) => "writes do not reach enough replicas",
+            Self::FilesLost => "the files no longer hold the data",
         }
     }
 }

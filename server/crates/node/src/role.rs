@@ -1,22 +1,7 @@
 //! What a node tells a client about itself: in `ROLE`, `HELLO`, `INFO`, the slot map and on the Sentinel port.
 
-use std::sync::atomic::Ordering;
-
 use crate::NodeView;
 use crate::clients::session::Session;
-
-/// Why clients should use another node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unfit {
-    /// It is a member, and has not read or received its cluster's state yet.
-    NoMap,
-    /// It waits to join a cluster, has lost its disk, or has been removed.
-    Refusing,
-    /// It has restarted, and its map may be old.
-    Unregistered,
-    /// It reaches no majority of its cluster.
-    CutOff,
-}
 
 /// The role of one port, in Redis' terms.
 pub enum Role {
@@ -28,19 +13,6 @@ pub enum Role {
 }
 
 impl NodeView {
-    pub fn unfit(&self) -> Option<Unfit> {
-        let was_member = self
-            .cluster_stats
-            .started_as_member()
-            .unwrap_or_else(|| self.has_members_directory.load(Ordering::Relaxed));
-        match self.map() {
-            map if map.has_left() || self.refusal.load().is_some() => Some(Unfit::Refusing),
-            map if !map.joined() => was_member.then_some(Unfit::NoMap),
-            map if !map.registered => Some(Unfit::Unregistered),
-            map => map.is_cut_off().then_some(Unfit::CutOff),
-        }
-    }
-
     pub fn role_for(&self, session: &Session) -> Role {
         let (map, is_tls) = (self.map(), session.is_tls);
         let state = &map.state;

@@ -29,6 +29,9 @@ use crate::{MapView, Published};
 /// The error for a command that needs the data while the node loads it. Clients match on this text.
 pub const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 
+/// An open log's salt and progress.
+type LogHandle = (u64, Arc<Progress>);
+
 /// Carousel's own version.
 pub const CAROUSEL_VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -113,7 +116,7 @@ pub struct NodeView {
     /// By follower (archive, standby): the last moment that it has reported to this node, or 0.
     pub followed_unix_ms: [AtomicU64; 2],
     /// How far the log of each shard is written and synced, while it keeps one.
-    logs: Box<[Mutex<Option<Arc<Progress>>>]>,
+    logs: Box<[Mutex<Option<LogHandle>>]>,
     /// How far the start has come.
     pub loading: Loading,
     /// What became of checkpoints.
@@ -226,25 +229,28 @@ impl NodeView {
         }
     }
 
-    /// A shard has another log now, or none.
-    pub fn set_log(&self, shard: ShardId, log: Option<Arc<Progress>>) {
+    /// A shard has another log now, with this salt, or none.
+    pub fn set_log(&self, shard: ShardId, log: Option<LogHandle>) {
         *self.logs[shard.index()].lock().unwrap_or_else(PoisonError::into_inner) = log;
+    }
+
+    fn open_logs(&self) -> impl Iterator<Item = LogHandle> {
+        self.logs.iter().filter_map(|log| log.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    }
+
+    /// How far each log is written, by its salt.
+    pub fn log_ends(&self) -> std::collections::BTreeMap<u64, u64> {
+        self.open_logs().map(|(salt, log)| (salt, log.written().0)).collect()
     }
 
     /// Whether the disk has been at any of the logs for too long, whatever the shards do meanwhile.
     pub fn has_late_log(&self) -> bool {
-        let is_late = |log: &Mutex<Option<Arc<Progress>>>| {
-            log.lock().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|log| log.is_behind())
-        };
-        self.logs.iter().any(is_late)
+        self.open_logs().any(|(_, log)| log.is_behind())
     }
 
     /// For how long the slowest running sync of a log has waited for the disk.
     pub fn syncing_for(&self) -> std::time::Duration {
-        let times = self.logs.iter().filter_map(|log| {
-            Some(log.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.syncing_for())
-        });
-        times.max().unwrap_or_default()
+        self.open_logs().map(|(_, log)| log.syncing_for()).max().unwrap_or_default()
     }
 
     /// Whether a shard's log has failed for good.

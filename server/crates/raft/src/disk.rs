@@ -34,6 +34,7 @@ use tokio::sync::oneshot;
 
 use super::invitation::Invited;
 use super::message::{decode, encode};
+use super::patient_file::{PatientFile, SpaceWait};
 use super::state_machine::Content;
 use super::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
@@ -222,6 +223,7 @@ pub(super) struct Commits {
     count: AtomicU64,
     /// The start of the commit under way.
     begun: Mutex<Option<Instant>>,
+    pub(super) space: Arc<SpaceWait>,
     /// Makes each commit take this much longer.
     #[cfg(test)]
     pub(super) delay_ms: AtomicU64,
@@ -256,12 +258,13 @@ impl Disk {
         let thread = std::thread::Builder::new().name("config-disk".into()).spawn(move || {
             let path = dir.join(FILE);
             OPENING.set(Some(path.clone()));
-            let loaded = open_and_load(&dir, &path);
+            let loaded = open_and_load(&dir, &path, counted.space.clone());
             OPENING.take();
             match loaded {
                 Ok((database, loaded)) => {
                     let snapshot_at = loaded.snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id);
                     counted.count.store(loaded.commits, Ordering::Relaxed);
+                    counted.space.is_allowed.store(true, Ordering::Relaxed);
                     if opened.send(Ok(loaded)).is_ok() {
                         run(&database, &path, &queue, &counted, snapshot_at);
                     }
@@ -293,7 +296,7 @@ impl Disk {
     }
 }
 
-fn open_and_load(dir: &Path, path: &Path) -> Result<(Database, Loaded), OpenError> {
+fn open_and_load(dir: &Path, path: &Path, space: Arc<SpaceWait>) -> Result<(Database, Loaded), OpenError> {
     let directory = |source| OpenError::Directory { path: dir.into(), source };
     // The database holds password hashes and the hash seed.
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(directory)?;
@@ -306,7 +309,9 @@ fn open_and_load(dir: &Path, path: &Path) -> Result<(Database, Loaded), OpenErro
         let _ = std::fs::set_permissions(&unfinished, std::fs::Permissions::from_mode(0o600));
         std::fs::rename(&unfinished, path).map_err(directory)?;
     }
-    let mut database = Database::create(path).map_err(|error| database_error(path, error))?;
+    let file = PatientFile::open(dir, path, space).map_err(|error| database_error(path, error))?;
+    let mut database =
+        Database::builder().create_with_backend(file).map_err(|error| database_error(path, error))?;
     // By itself, redb verifies checksums only after a crash. If this goes back to an earlier commit, the count shows it.
     database.check_integrity().map_err(|error| database_error(path, error))?;
     // The file's name must be as durable as the first vote in it.

@@ -456,6 +456,11 @@ impl ConfigGroup {
         self.core.seat.commits.busy_for()
     }
 
+    /// Whether the running commit waits for disk space.
+    pub fn lacks_space(&self) -> bool {
+        self.core.seat.commits.space.is_waiting.load(Ordering::Relaxed)
+    }
+
     /// The members that this node does not reach, although others do.
     pub fn broken_links(&self) -> Vec<NodeId> {
         self.core.reach.broken_links()
@@ -555,6 +560,7 @@ impl ConfigGroup {
     /// Stops taking part, and returns once everything is on disk and the directory can be opened again. A leader
     /// hands over only by [`Self::resign`].
     pub async fn shutdown(&self) {
+        self.core.seat.commits.space.is_allowed.store(false, Ordering::Relaxed);
         let mut tasks = std::mem::take(&mut *lock(&self.core.tasks));
         tasks.shutdown().await;
         self.core.seat.gate.step_down("it is stopping");

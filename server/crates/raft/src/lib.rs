@@ -28,6 +28,7 @@ mod leading;
 mod log_store;
 mod message;
 mod network;
+mod patient_file;
 mod platform;
 mod propose;
 mod reach;

@@ -2,7 +2,7 @@
 //!
 //! - After a crash, redb takes a damaged last commit for a torn one and silently goes back to the one before. The file `commits` reveals
 //!   that. It is written after each commit and not synced, so it is never ahead of an intact database.
-//! - A commit that finds no space stops the node. So the database has space allocated beyond its end, and a member with a full disk
+//! - A commit that finds no space has to wait. So the database has space allocated beyond its end, and a member with a full disk
 //!   still learns where its slots have gone.
 
 use std::fs::{File, OpenOptions};

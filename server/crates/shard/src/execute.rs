@@ -175,6 +175,12 @@ impl Shard {
         let flags = request.spec.flags_for(request.argv);
         self.admit_by_indexes(Some(&request))?;
         if flags.contains(Flags::DENYOOM) {
+            // A transaction has asked before its first write.
+            if let Err(refusal) = self.admit_by_replica_logs(request.slot)
+                && self.may_serve_blocked()
+            {
+                return Err(refusal);
+            }
             self.make_room(now, room)?;
         }
         self.admit_by_replicas(flags, request.slot)?;

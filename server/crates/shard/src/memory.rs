@@ -188,6 +188,15 @@ impl Memory {
             && self.accounts_of(slots, slot).any(Account::is_exhausted)
     }
 
+    pub(crate) fn limit_bytes(&self) -> Option<usize> {
+        self.rules.limit_bytes
+    }
+
+    /// Whether this node or one of the shard's replicas is at its limit.
+    pub(crate) fn is_any_node_full(&self) -> bool {
+        self.replicas.values().map(|room| &room.account).chain(self.own_account()).any(Account::is_node_full)
+    }
+
     pub(crate) fn replace_limit(&mut self, bytes: Option<usize>) -> Option<usize> {
         std::mem::replace(&mut self.rules.limit_bytes, bytes)
     }

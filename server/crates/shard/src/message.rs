@@ -145,6 +145,11 @@ pub enum ToReplica {
         /// The sender evicts if it is asked to.
         can_evict: bool,
     },
+    /// Tests the link, and changes nothing. Acknowledged.
+    Check {
+        /// The length of the body, which is ignored.
+        padding_bytes: usize,
+    },
 }
 
 /// How far a primary's copies on a replica may grow.
@@ -208,6 +213,8 @@ pub enum ToPrimary {
     },
     /// What `maxmemory` leaves for the copies on this link.
     Room(Allowance),
+    /// Whether the sender's log has only its reserves left.
+    LogFull(bool),
     /// The sender begins or ceases to read a transferred copy from its log, or to index it. Meanwhile it follows the slot, but could not serve it.
     Loading {
         /// The slot.
@@ -243,6 +250,7 @@ impl ToReplica {
         match self {
             Self::Record(_)
             | Self::Apply { .. }
+            | Self::Check { .. }
             | Self::SetPosition { .. }
             | Self::TransferBegin { .. }
             | Self::TransferPart { .. }
@@ -305,12 +313,16 @@ impl ToReplica {
                 }
             }),
             Self::Apply { slot } => frame(out, 15, |out| put_slot(out, *slot)),
+            Self::Check { padding_bytes } => frame(out, 16, |out| out.resize(out.len() + padding_bytes, 0)),
         }
     }
 
     fn decode(tag: u8, mut body: Bytes) -> Option<Self> {
         if tag == 2 {
             return Some(Self::Record(body));
+        }
+        if tag == 16 {
+            return Some(Self::Check { padding_bytes: body.len() });
         }
         if tag == 12 {
             let (bytes, can_evict) = (take_u64(&mut body)?.cast_signed(), body.try_get_u8().ok()? != 0);
@@ -404,6 +416,7 @@ impl ToPrimary {
                 put_head(out, *slot, &[*attach]);
                 out.push((*is_loading).into());
             }),
+            Self::LogFull(is_full) => frame(out, 72, |out| out.push((*is_full).into())),
             Self::Flushed { scope, hold_ms } => frame(out, 70, |out| {
                 put_u64s(out, &[*hold_ms]);
                 match scope {
@@ -439,6 +452,7 @@ impl ToPrimary {
                 synced: Seq(take_u64(&mut body)?),
             },
             68 => Self::Probe { slot: take_slot(&mut body)?, probe: take_probe(&mut body)? },
+            72 => Self::LogFull(body.try_get_u8().ok()? != 0),
             69 => Self::Room(match body.try_get_u8().ok()? {
                 0 => Allowance::Unlimited,
                 1 => Allowance::Unknown,

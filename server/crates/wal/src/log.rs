@@ -252,6 +252,11 @@ impl<S: Storage> Log<S> {
         }
     }
 
+    /// The random number that tells this log from all others.
+    pub fn salt(&self) -> u64 {
+        self.salt
+    }
+
     /// Whose log it is.
     pub fn identity(&self) -> LogIdentity {
         self.identity
@@ -635,8 +640,8 @@ impl<S: Storage> Log<S> {
 
     /// Whether there is room for the next checkpoint when these bytes are taken, and hold as much that is new to it.
     fn leaves_enough(&self, bytes: u64, leave_free: u64) -> bool {
-        let has_room = |room| room >= bytes.saturating_mul(2).saturating_add(leave_free);
-        leave_free == 0 || self.storage.room(&self.dir).map_or(true, has_room)
+        leave_free == 0
+            || self.storage.has_room(&self.dir, bytes.saturating_mul(2).saturating_add(leave_free))
     }
 
     /// Writes all parts at `offset`, or leaves zeros there.

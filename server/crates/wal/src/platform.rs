@@ -7,6 +7,7 @@ mod system {
     use std::fs::File;
     use std::num::NonZero;
     use std::os::fd::AsRawFd;
+    use std::path::Path;
 
     use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_getfl, fcntl_setfl};
     use rustix::io::Result;
@@ -24,6 +25,14 @@ mod system {
 
     pub fn allocate(file: &File, bytes: u64) -> Result<()> {
         fallocate(file, FallocateFlags::empty(), 0, bytes)
+    }
+
+    /// Whether the file system needs new space to overwrite data.
+    pub fn copies_on_write(dir: &Path) -> bool {
+        const BTRFS: u32 = 0x9123_683e;
+        const ZFS: u32 = 0x2fc1_2fc1;
+        const BCACHEFS: u32 = 0xca45_1a4e;
+        rustix::fs::statfs(dir).is_ok_and(|system| [BTRFS, ZFS, BCACHEFS].contains(&(system.f_type as u32)))
     }
 
     pub fn zero(file: &File, offset: u64, bytes: u64) -> Result<()> {
@@ -57,6 +66,7 @@ mod system {
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 mod system {
     use std::fs::File;
+    use std::path::Path;
 
     use rustix::io::{Errno, Result};
 
@@ -67,6 +77,10 @@ mod system {
 
     pub fn allocate(_: &File, _bytes: u64) -> Result<()> {
         Err(Errno::NOSYS)
+    }
+
+    pub fn copies_on_write(_: &Path) -> bool {
+        false
     }
 
     pub fn zero(_: &File, _offset: u64, _bytes: u64) -> Result<()> {

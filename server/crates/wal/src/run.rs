@@ -123,6 +123,9 @@ pub enum NotWhole {
     /// The power may have failed after writes that were not synced.
     #[error("the machine was restarted or its volume mounted again, and the last run did not stop cleanly")]
     Rebooted,
+    /// Another member has heard of writes that the logs lack, or of a failed sync.
+    #[error("another member knows that the last run wrote more than its disk has kept")]
+    Witnessed,
     /// The logs are older than the run: a backup, or an old disk.
     #[error("the logs do not hold the last run's start: they were restored from an older state")]
     OldLogs,

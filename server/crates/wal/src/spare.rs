@@ -86,6 +86,7 @@ impl<S: Storage> SpareJob<S> {
         let mut state = lock(&self.state);
         if matches!(*state, State::Wanted)
             && has_plenty(&self.storage, &self.dir, self.bytes, leave_free)
+            && self.storage.has_room(&self.dir, leave_free + ROOM_SEGMENTS_MIN * self.bytes)
             && let Ok(file) = allocate(&self.storage, &self.dir, self.number, self.bytes)
         {
             *state = State::Made(file);

@@ -179,8 +179,10 @@ impl Attempt<'_> {
         // Eviction does not run inside a transaction.
         if footprint.need.grows && self.handle.may_need_room() {
             let slots = if footprint.named.is_empty() { footprint.named_on(shard) } else { &[] };
-            self.handle
-                .make_room_on(shard, self.now, slots)
+            slots
+                .iter()
+                .try_for_each(|slot| self.handle.core_of(shard).admit_by_replica_logs(*slot))
+                .and_then(|()| self.handle.make_room_on(shard, self.now, slots))
                 .inspect_err(|_| self.handle.leave(shard))
                 .map_err(|refusal| self.refused_on(shard, refusal))?;
         }

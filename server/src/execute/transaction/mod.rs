@@ -31,6 +31,7 @@ use super::footprint::Footprint;
 use super::observe::note_flush;
 use super::{copy, each_shard, view};
 use crate::plan::{Target, is_copy, is_write, route_owned};
+use crate::worker::journal::MISCONF_FULL;
 use crate::worker::{Frozen, ScriptLock, ShardHandle};
 
 /// Commands that are being executed atomically, and the slots that they hold.
@@ -267,6 +268,21 @@ impl Transaction {
             }
             (_, None) => handle.make_room(self.now, [slot]).is_err(),
         })
+    }
+
+    /// Refuses a script's first write, if it adds data and would use the disk space that is kept for deletions.
+    pub(super) fn admit_by_disks(&self, slots: impl Iterator<Item = SlotId>) -> Result<(), Refusal> {
+        let home = self.caller.database.home();
+        for slot in slots.map(|slot| home.unwrap_or(slot)) {
+            let shard = self.handle.owner(slot);
+            if self.handle.node.shards[shard.index()].log_full.get() > 0 {
+                return Err(Refusal::of_log(MISCONF_FULL));
+            }
+            if self.handle.has_other_members() && self.inline_shard().is_none_or(|inline| inline == shard) {
+                self.handle.core_of(shard).admit_by_replica_logs(slot)?;
+            }
+        }
+        Ok(())
     }
 
     /// Lets the thread run its other tasks once.

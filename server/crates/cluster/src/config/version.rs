@@ -63,6 +63,8 @@ pub enum Feature {
     SearchOptions,
     /// Reports of the keys in each database, for `INFO` on the proxy port.
     KeyCounts,
+    /// Checks of replication links, and reports of stalled replicas, full logs and the ends of logs.
+    Outcomes,
 }
 
 impl Feature {
@@ -88,7 +90,7 @@ impl Feature {
             | Self::Timelines
             | Self::Memory
             | Self::SearchOptions => 6,
-            Self::KeyCounts => 7,
+            Self::KeyCounts | Self::Outcomes => 7,
         }
     }
 
@@ -111,6 +113,7 @@ impl Feature {
             Self::Search => "Search indexes",
             Self::SearchOptions => "Some search features of this command",
             Self::KeyCounts => "Key counts of other nodes",
+            Self::Outcomes => "Reports of stalled replicas",
             Self::Lanes => "Shared connections",
             Self::Timelines => "Timelines",
             Self::Memory => "Eviction budgets",

@@ -253,7 +253,7 @@ impl Detector {
             false => seal_reports(copies, state.recovery_quorum(slot)),
         };
         whole().filter(|node| !fitness.is_unfit(*node)).any(|successor| {
-            let is_linked = |node: &NodeId| fitness.are_linked(successor, *node);
+            let is_linked = |node: &NodeId| fitness.can_replicate(successor, *node);
             // A primary that does not reach the successor is ahead of it, and would be chosen again.
             whole().filter(|node| *node != run.primary() || is_linked(node)).count() >= reports
                 && storing().filter(is_linked).count() >= effective(state.write_quorum, copies)

@@ -1,8 +1,9 @@
 //! On the config leader: which running members are fit to be primaries.
 //!
-//! A member is unfit if it reports a [`Fault`], or if it is blamed for a broken link. A link is broken if both ends renew
-//! their leases and one does not reach the other. The end with more broken links is blamed. If they have equally many, both are,
-//! because each one's proxy port needs the other's slots.
+//! A member is unfit if it reports a [`Fault`], if it cannot commit where the other copies can, or if it is blamed for a broken link.
+//!
+//! A link is broken if both ends renew their leases and one does not reach the other. The end with more bad links is blamed. If they have
+//! equally many, both are, because each one's proxy port needs the other's slots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +11,7 @@ use carousel_protocol::NodeId;
 
 use super::{Condition, Fault, MS, Step};
 use crate::config::Feature;
+use crate::quorum::effective;
 
 /// A node that returns has this long to connect to the others before they share the blame for a link.
 const RECONNECT_NS: u64 = 2_000 * MS;
@@ -21,6 +23,8 @@ pub(super) struct Fitness {
     /// Only members that are heard.
     reports: BTreeMap<NodeId, Reported>,
     blamed: BTreeSet<NodeId>,
+    /// Members that cannot commit in a replica set whose other members can.
+    stuck: BTreeSet<NodeId>,
 }
 
 struct Reported {
@@ -36,10 +40,11 @@ impl Fitness {
     pub(super) fn heard(&mut self, node: NodeId, condition: &Condition, step: &Step<'_>) {
         // In a large cluster, the others ping a silent member often only once it is on standby.
         let is_cut_off = |other: &NodeId| !step.state.is_active(*other) || self.reports.contains_key(other);
+        let reached = step.unreachable.difference(&condition.unreachable);
         let is_better = step.state.supports(Feature::Healing)
             && condition.fault.is_none()
             && condition.unreachable.len() < step.unreachable.len()
-            && step.unreachable.difference(&condition.unreachable).any(is_cut_off);
+            && reached.filter(|other| !condition.acks.stalled.contains(other)).any(is_cut_off);
         let (before, now_ns) = (self.reports.get(&node), step.now_ns);
         let better_since_ns =
             is_better.then(|| before.and_then(|before| before.better_since_ns).unwrap_or(now_ns));
@@ -50,23 +55,56 @@ impl Fitness {
         );
     }
 
-    /// Forgets the members that are silent, and assigns the blame for broken links.
+    /// Forgets the members that are silent, and assigns the blame for broken links and for writes that do not commit.
     pub(super) fn review(&mut self, is_heard: impl Fn(NodeId) -> bool, step: &Step<'_>) {
         self.reports.retain(|node, _| step.state.members.contains_key(node) && is_heard(*node));
-        let mut broken: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+        self.stuck = self.reports.keys().copied().filter(|node| self.is_stuck(*node, step)).collect();
+        let broken = self.links(|condition| condition.unreachable.clone());
+        // Lost long packets stall all links of a node, but its pings only where they queue behind a long message.
+        let bad = self.links(|condition| &condition.unreachable | &condition.acks.stalled);
+        let is_blamed = |node: &NodeId| {
+            broken[node].iter().any(|other| self.is_settled(*other) && bad[other].len() <= bad[node].len())
+        };
+        self.blamed = broken.keys().copied().filter(is_blamed).collect();
+    }
+
+    /// For each member, the others that it has named or that have named it.
+    fn links(&self, named: impl Fn(&Condition) -> BTreeSet<NodeId>) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
+        let mut links: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
         for (&node, report) in &self.reports {
-            for &other in report.condition.unreachable.iter().filter(|other| self.reports.contains_key(other))
+            for other in named(&report.condition).into_iter().filter(|other| self.reports.contains_key(other))
             {
-                broken.entry(node).or_default().insert(other);
-                broken.entry(other).or_default().insert(node);
+                links.entry(node).or_default().insert(other);
+                links.entry(other).or_default().insert(node);
             }
         }
-        let is_settled =
-            |node: &NodeId| self.reports[node].last_ns >= self.reports[node].first_ns + RECONNECT_NS;
-        let is_blamed = |others: &BTreeSet<NodeId>| {
-            others.iter().any(|other| is_settled(other) && broken[other].len() <= others.len())
-        };
-        self.blamed = broken.iter().filter(|(_, others)| is_blamed(others)).map(|(node, _)| *node).collect();
+        links
+    }
+
+    fn is_settled(&self, node: NodeId) -> bool {
+        self.reports.get(&node).is_some_and(|report| report.last_ns >= report.first_ns + RECONNECT_NS)
+    }
+
+    /// Whether the node knows of no reason why its acknowledgements should be late.
+    fn is_prompt(&self, node: NodeId) -> bool {
+        self.is_settled(node)
+            && self.reports(node, |condition| condition.fault.is_none() && !condition.acks.is_slow)
+    }
+
+    fn is_stuck(&self, node: NodeId, step: &Step<'_>) -> bool {
+        let acks = &self.reports[&node].condition.acks;
+        // A busy node may only be late in reading its acknowledgements.
+        if acks.is_slow || !acks.stalled.iter().any(|other| self.is_prompt(*other)) {
+            return false;
+        }
+        let sets = step.state.slots.runs().iter().map(|run| &run.replicas);
+        sets.filter(|set| set.contains(&node)).any(|set| {
+            let needed = effective(step.state.write_quorum, set.len());
+            let others = || set.iter().copied().filter(|other| *other != node && self.is_prompt(*other));
+            let can_commit = |one| others().filter(|other| self.can_replicate(one, *other)).count() >= needed;
+            set.iter().filter(|copy| !acks.stalled.contains(copy)).count() < needed
+                && others().any(can_commit)
+        })
     }
 
     fn reports(&self, node: NodeId, what: impl FnOnce(&Condition) -> bool) -> bool {
@@ -74,7 +112,7 @@ impl Fitness {
     }
 
     pub(super) fn is_unfit(&self, node: NodeId) -> bool {
-        self.has_fault(node) || self.blamed.contains(&node)
+        self.has_fault(node) || self.blamed.contains(&node) || self.stuck.contains(&node)
     }
 
     pub(super) fn has_fault(&self, node: NodeId) -> bool {
@@ -90,7 +128,13 @@ impl Fitness {
         self.reports(node, |condition| condition.lacks_writes)
     }
 
-    pub(super) fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
+    /// Whether either node could be the other's primary.
+    pub(super) fn can_replicate(&self, one: NodeId, other: NodeId) -> bool {
+        let waits = |from, to| self.reports(from, |condition| condition.acks.stalled.contains(&to));
+        self.are_linked(one, other) && !waits(one, other) && !waits(other, one)
+    }
+
+    fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
         let misses = |from, to| self.reports(from, |condition| condition.unreachable.contains(&to));
         !misses(one, other) && !misses(other, one)
     }
@@ -101,8 +145,12 @@ impl Fitness {
             && self.reports.keys().all(|other| self.are_linked(node, *other) || self.blamed.contains(other))
     }
 
-    /// Members that could send the map to a node which this leader does not reach.
-    pub(super) fn better_leaders(&self) -> Vec<NodeId> {
+    /// Members that could send the map to a node which this leader does not reach. If the leader's own writes do not get
+    /// through, its seals and maps may not either, and every fit member is better.
+    pub(super) fn better_leaders(&self, me: NodeId) -> Vec<NodeId> {
+        if self.stuck.contains(&me) {
+            return self.reports.keys().copied().filter(|node| !self.is_unfit(*node)).collect();
+        }
         let is_better = |report: &Reported| {
             report.better_since_ns.is_some_and(|since_ns| report.last_ns >= since_ns + BETTER_FOR_NS)
         };

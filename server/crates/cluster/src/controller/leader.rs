@@ -105,8 +105,8 @@ impl Leader {
         }
     }
 
-    pub(super) fn better_leaders(&self) -> Vec<NodeId> {
-        self.detector.fitness.better_leaders()
+    pub(super) fn better_leaders(&self, me: NodeId) -> Vec<NodeId> {
+        self.detector.fitness.better_leaders(me)
     }
 
     pub(super) fn health_answered(&mut self, node: NodeId) {

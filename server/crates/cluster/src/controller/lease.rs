@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use carousel_protocol::{Incarnation, NodeId, ShardId, SlotId, SlotRun};
 
+use super::{Acks, Condition, Fault, STALL_NS};
 use super::{Action, Grant, LocalNode, MS, Renewal, Step, incarnation_of};
-use super::{Condition, Fault, STALL_NS};
 use crate::config::ClusterState;
 use crate::config::Feature;
 
@@ -63,7 +63,12 @@ impl Renewer {
             return Condition::default();
         }
         let fault = self.is_map_outdated(step.now_ns).then_some(Fault::MapOutdated).or(local.condition.fault);
-        Condition { fault, unreachable: step.unreachable.clone(), ..local.condition }
+        let mut acks = Acks::default();
+        if step.state.supports(Feature::Outcomes) {
+            acks.clone_from(&local.condition.acks);
+            acks.is_slow |= !local.failed_shards.is_empty();
+        }
+        Condition { fault, unreachable: step.unreachable.clone(), acks, ..local.condition }
     }
 
     pub(super) fn is_map_outdated(&self, now_ns: u64) -> bool {

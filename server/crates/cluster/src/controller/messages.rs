@@ -210,6 +210,18 @@ pub struct Condition {
     pub lacks_writes: bool,
     /// Some of its copies have not caught up with a primary that is up.
     pub is_behind: bool,
+    /// How its writes fare. Older peer protocols lack this, so it is sent beside the condition.
+    #[serde(skip)]
+    pub acks: Acks,
+}
+
+/// What a node says of the acknowledgements that it gets and gives.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Acks {
+    /// Members that acknowledge nothing on one of this node's replication links.
+    pub stalled: BTreeSet<NodeId>,
+    /// Its own disk or one of its shards has recently been slow. If its acknowledgements are late, no primary is to blame.
+    pub is_slow: bool,
 }
 
 /// Why a running node cannot serve as a primary, apart from its links.

@@ -28,8 +28,8 @@ use carousel_protocol::{Incarnation, NodeId, ShardId};
 use self::leader::Leader;
 use self::lease::Renewer;
 pub use self::messages::{
-    Action, Condition, Event, Fault, Grant, Leadership, Purpose, ReadyChange, Renewal, SealReply, SlotReport,
-    Ticket,
+    Acks, Action, Condition, Event, Fault, Grant, Leadership, Purpose, ReadyChange, Renewal, SealReply,
+    SlotReport, Ticket,
 };
 use self::proposals::Proposer;
 use self::registration::Registration;
@@ -196,7 +196,7 @@ impl Controller {
             }
             (Event::LeaderConfirmed { term, is_confirmed }, Some(leader)) if leader.term() == term => {
                 leader.round_ended(is_confirmed, local, step);
-                let successors = leader.better_leaders();
+                let successors = leader.better_leaders(local.spec.id);
                 if !successors.is_empty() && now_ns >= self.may_resign_ns {
                     self.may_resign_ns = now_ns + RESIGN_PAUSE_NS;
                     step.actions.push(Action::Resign { successors });

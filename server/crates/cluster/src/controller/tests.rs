@@ -294,3 +294,27 @@ fn a_node_without_a_lease_is_not_chosen_again_although_it_seals_first() {
         assert!(rig.state.losses.is_empty());
     }
 }
+
+#[test]
+fn a_primary_without_acks_fails_over_only_if_the_others_can_commit() {
+    let waits_for =
+        |nodes: &[u8]| Acks { stalled: nodes.iter().copied().map(node).collect(), is_slow: false };
+    let slow = || Acks { is_slow: true, ..Acks::default() };
+    let cases = [
+        ("it alone is cut off", 2, [waits_for(&[2, 3]), waits_for(&[1]), waits_for(&[1])], true),
+        ("the others have no writes", 2, [waits_for(&[2, 3]), waits_for(&[]), waits_for(&[])], true),
+        ("one replica is enough", 2, [waits_for(&[2]), waits_for(&[]), waits_for(&[])], false),
+        ("it needs no replica", 1, [waits_for(&[2, 3]), waits_for(&[]), waits_for(&[])], false),
+        ("the replicas are slow", 2, [waits_for(&[2, 3]), slow(), slow()], false),
+        ("all are alike", 2, [waits_for(&[2, 3]), waits_for(&[1, 3]), waits_for(&[1, 2])], false),
+    ];
+    for (name, write_quorum, acks, fails_over) in cases {
+        let mut rig = Rig::new(write_quorum);
+        rig.conditions = acks.map(|acks| Condition { acks, ..Condition::default() });
+        rig.run(1_200);
+        assert_eq!(primary(&rig.state, 0) != node(1), fails_over, "{name}");
+        rig.run(20_000);
+        assert_eq!([1, 2, 3].map(|n| rig.state.is_active(node(n))), [!fails_over, true, true], "{name}");
+        assert!(rig.state.losses.is_empty(), "{name}");
+    }
+}

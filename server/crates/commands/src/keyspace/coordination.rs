@@ -88,6 +88,8 @@ pub struct CoordinationWork {
     pub timers: Vec<(SessionId, TimerChange)>,
     /// The epoch of the last lossy recovery of the command's slot. The shard sets it before a `CO.*` command.
     pub loss_epoch: u64,
+    /// The bytes of all events that were added to histories here. The shard bounds their total.
+    pub event_bytes: u64,
 }
 
 impl CoordinationWork {

@@ -7,6 +7,7 @@
 //! | `scrub` | verifies the files in the background |
 //! | `full_disk` | gives up outdated copies that fill the disk |
 //! | `repair` | moves damaged files aside at the start |
+//! | `witnesses` | has other members remember where the logs end |
 //! | `monitor` | tells a busy shard from a hung one |
 
 mod full_disk;
@@ -14,3 +15,4 @@ pub(crate) mod monitor;
 mod problems;
 pub(crate) mod repair;
 mod scrub;
+pub(crate) mod witnesses;

@@ -1,28 +1,36 @@
 //! Finds what is wrong with this node, and collects what is wrong with all.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use carousel_cluster::config::ClusterState;
-use carousel_cluster::controller::{Condition, Fault, STALL_NS};
+use carousel_cluster::controller::{Acks, Condition, Fault, STALL_NS};
+use carousel_cluster::quorum::effective;
 use carousel_node::health::Problem;
 use carousel_node::liveness::ShardLiveness;
-use carousel_protocol::admin::{HealthReport, NodeProblem};
+use carousel_protocol::admin::{DownRange, HealthReport, NodeProblem, Status};
 use carousel_protocol::{NodeId, SlotId};
 use carousel_runtime::cadence::next_tick;
+use carousel_runtime::clock;
 use futures::future::join_all;
 
 use crate::node_rpc::{NodeReply, NodeRequest, ask};
 use crate::run::Control;
 
 const INTERVAL: Duration = Duration::from_millis(100);
+/// A sync or an event-loop iteration of this length makes the node [slow](Acks::is_slow), for so long after its end.
+const SLOW: Duration = Duration::from_millis(500);
+const SLOW_FOR: Duration = Duration::from_secs(1);
+/// How often the node checks that its data directory is still there.
+const DIRECTORY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Control {
     fn disk_fault(&self) -> Option<Fault> {
         let syncing_for = self.view.syncing_for().max(self.group.syncing_for());
         let has_long_write = || self.view.liveness.shards().iter().any(ShardLiveness::is_writing);
-        if self.view.shards.iter().any(|shard| shard.log_full.get() > 0) {
+        if self.view.shards.iter().any(|shard| shard.log_full.get() > 0) || self.group.lacks_space() {
             Some(Fault::DiskFull)
         } else {
             (syncing_for >= Duration::from_nanos(STALL_NS) && !has_long_write()).then_some(Fault::DiskStalled)
@@ -35,18 +43,71 @@ impl Control {
             fault: self.disk_fault(),
             lacks_writes: self.view.shards.iter().any(|shard| shard.copies_not_whole.get() > 0),
             is_behind: self.view.shards.iter().any(|shard| shard.copies_behind.get() > 0),
+            acks: Acks {
+                stalled: self.view.health.stalled_replicas(),
+                is_slow: self.view.health.is_slow.load(Ordering::Relaxed),
+            },
             ..Condition::default()
         }
+    }
+
+    fn is_slow(&self) -> bool {
+        self.view.syncing_for() >= SLOW
+            || self
+                .view
+                .liveness
+                .shards()
+                .iter()
+                .any(|shard| shard.stalled_for() >= SLOW || shard.is_writing())
+    }
+
+    /// The reachable members whose missing acknowledgements keep this node below the write quorum of one of its replica sets.
+    fn awaited_replicas(&self) -> BTreeSet<NodeId> {
+        let map = self.view.map();
+        let stalled = self.view.health.stalled_replicas();
+        if stalled.is_subset(&map.unreachable) {
+            return BTreeSet::new();
+        }
+        let misses_quorum = |set: &&Vec<NodeId>| {
+            let copies = set.iter().filter(|node| !stalled.contains(node)).count();
+            set.contains(&self.me) && copies < effective(map.state.write_quorum, set.len())
+        };
+        let members = map.state.slots.runs().iter().map(|run| &run.replicas).filter(misses_quorum).flatten();
+        members.copied().filter(|node| stalled.contains(node) && !map.unreachable.contains(node)).collect()
+    }
+
+    /// Whether the data directory has been emptied, removed or unmounted. The logs then go to files that no start will find.
+    fn is_directory_gone(&self) -> bool {
+        let dir = &self.view.settings().dir;
+        ["node-id", "layout"].iter().any(|name| dir.join(name).try_exists().is_ok_and(|exists| !exists))
     }
 
     /// Publishes this node's problems, and logs when they begin and end.
     pub(crate) async fn watch_problems(self: Arc<Self>) {
         let health = &self.view.health;
+        let mut slow_until = Duration::ZERO;
+        let mut next_directory_check = Duration::ZERO;
+        let mut is_directory_gone = false;
         loop {
+            let time = clock::now();
+            if self.is_slow() {
+                slow_until = time + SLOW_FOR;
+            }
+            health.is_slow.store(time < slow_until, Ordering::Relaxed);
+            if time >= next_directory_check {
+                next_directory_check = time + DIRECTORY_INTERVAL;
+                is_directory_gone = self.checkpoints.is_logged() && self.is_directory_gone();
+            }
             let outdated = health.is_map_outdated.load(Ordering::Relaxed).then_some(Fault::MapOutdated);
             let mut now = Vec::from_iter(self.disk_fault().or(outdated).map(Problem::Fault));
             now.extend(self.group.broken_links().into_iter().map(Problem::LinkBroken));
             now.extend(health.is_repairing.load(Ordering::Relaxed).then_some(Problem::Repairing));
+            now.extend(self.awaited_replicas().into_iter().map(Problem::NoCommits));
+            if self.checkpoints.is_logged()
+                && (is_directory_gone || health.has_lost_files.load(Ordering::Relaxed))
+            {
+                now.push(Problem::FilesLost);
+            }
             let before = std::mem::replace(&mut *health.problems.lock(), now.clone());
             // The log and the repair write lines of their own.
             let is_logged =
@@ -75,6 +136,7 @@ impl Control {
         for ((node, reply), lacking) in nodes.iter().zip(replies).zip(&mut lacking) {
             let Ok(NodeReply::Problems(problems, slots)) = reply else { continue };
             *lacking = slots;
+            add_slots_without_commits(&mut health.report.status, &state, *node, &problems, &nodes);
             let address = if state.members.contains_key(node) {
                 state.address_of(*node)
             } else {
@@ -94,6 +156,36 @@ impl Control {
     }
 }
 
+/// Counts the slots of `primary` as down if too few of the `answering` nodes acknowledge their writes.
+fn add_slots_without_commits(
+    status: &mut Status,
+    state: &ClusterState,
+    primary: NodeId,
+    problems: &[Problem],
+    answering: &[NodeId],
+) {
+    let is_awaited = |node: &NodeId| problems.contains(&Problem::NoCommits(*node));
+    for run in state
+        .slots
+        .runs()
+        .iter()
+        .filter(|run| run.primary() == primary && run.replicas.iter().any(is_awaited))
+    {
+        let (first, last) = (run.first.get(), run.last.get());
+        let copies = run.replicas.iter().filter(|node| answering.contains(node) && !is_awaited(node)).count();
+        let is_listed = status.slots_down.iter().any(|down| down.first <= last && first <= down.last);
+        if copies < effective(state.write_quorum, run.replicas.len()) && !is_listed {
+            let reason = format!(
+                "too few replicas acknowledge the writes of its primary {}",
+                state.address_of(primary)
+            );
+            status.slots_down.push(DownRange { first, last, reason });
+            status.slots_served -= run.len() as u32;
+        }
+    }
+    status.slots_down.sort_by_key(|range| range.first);
+}
+
 /// What is wrong, and what to do.
 fn describe(problem: Problem, state: &ClusterState) -> String {
     let advice = match problem {
@@ -102,6 +194,13 @@ fn describe(problem: Problem, state: &ClusterState) -> String {
         Problem::Fault(Fault::MapOutdated) => "Check the disk, and the link from the config leader",
         Problem::LinkBroken(other) => {
             &format!("Other nodes reach {}: check the network between the two", state.address_of(other))
+        }
+        Problem::NoCommits(other) => &format!(
+            "{} runs but acknowledges nothing: check its disk, and that long packets pass between the two (MTU)",
+            state.address_of(other)
+        ),
+        Problem::FilesLost => {
+            "The data directory is damaged or gone, and a restart would lose what only this node has. Take a backup first"
         }
         Problem::Repairing if state.cluster_id.is_none() => {
             "Start the other nodes. If it was the only voter, run 'recover-config --accept-data-loss' on another node"

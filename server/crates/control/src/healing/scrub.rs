@@ -27,15 +27,23 @@ impl Control {
             let (began, Some(count)) = (Instant::now(), self.checkpoints.count_if_idle()) else { continue };
             let damage = self.find_damage().await;
             took = began.elapsed();
-            let Some(damage) = damage.filter(|_| self.checkpoints.count_if_idle() == Some(count)) else {
+            if self.checkpoints.count_if_idle() != Some(count) {
                 continue;
-            };
-            tracing::error!("cannot verify {damage}; replacing it with a new checkpoint. Check the disk");
-            // A failure is logged, and the next pass finds the damage again.
-            if self.checkpoints.replace_files().await.is_ok() {
-                self.view.health.replaced_files.fetch_add(1, Ordering::Relaxed);
             }
+            let is_intact = match damage {
+                Some(damage) => self.replace_damaged(&damage).await,
+                None => true,
+            };
+            self.view.health.has_lost_files.store(!is_intact, Ordering::Relaxed);
         }
+    }
+
+    /// Returns whether that has worked. A failure is logged, and the next pass finds the damage again.
+    async fn replace_damaged(&self, damage: &ScrubError) -> bool {
+        tracing::error!("cannot verify {damage}; replacing it with a new checkpoint. Check the disk");
+        let is_replaced = self.checkpoints.replace_files().await.is_ok();
+        self.view.health.replaced_files.fetch_add(is_replaced.into(), Ordering::Relaxed);
+        is_replaced
     }
 
     async fn find_damage(&self) -> Option<ScrubError> {

@@ -28,6 +28,7 @@ impl Control {
         let mut health = HealthReport::from(report);
         health.failed_logs = failed_logs.iter().map(NodeId::to_string).collect();
         self.add_problems(&mut health, answering, STATS_TIMEOUT).await;
+        health.not_ready = self.view.unready().map(|reason| reason.summary().into());
         health
     }
 

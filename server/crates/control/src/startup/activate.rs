@@ -9,7 +9,7 @@ use carousel_node::NodeView;
 use carousel_node::{ShardSender, ToShard};
 use carousel_protocol::Incarnation;
 use carousel_wal::NotWhole;
-use carousel_wal::{DataDir, DiskStorage, LogMarks, wholeness};
+use carousel_wal::{DataDir, DiskStorage, LogMarks, RunState, wholeness};
 use futures::channel::oneshot;
 
 /// What the start found on disk.
@@ -24,12 +24,19 @@ pub struct FoundOnDisk {
     pub holds_copies: bool,
     /// The config group's file says that an earlier process had begun to join a cluster.
     pub(crate) was_joining: bool,
+    /// Another member knows that the logs lack writes of the last run.
+    pub(crate) is_loss_witnessed: bool,
 }
 
 impl FoundOnDisk {
     /// The data directory, for something short.
     pub fn dir(&self) -> MutexGuard<'_, DataDir<DiskStorage>> {
         self.dir.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The incarnation of the last run, if that did not stop cleanly.
+    pub(crate) fn crashed_run(&self) -> Option<Incarnation> {
+        self.dir().previous_run().filter(|run| run.state == RunState::Running).map(|run| run.incarnation)
     }
 
     /// Ends a lone node's sessions if it may have lost a grant or a release. It returns when the logs have that, so that the next start
@@ -74,7 +81,8 @@ impl FoundOnDisk {
                 let dir = self.dir();
                 // The first incarnation comes with the membership, and is noted by the config group.
                 let registration = dir.last_registration().max(Incarnation(self.was_joining.into()));
-                let found = wholeness(dir.previous_run(), dir.last_end(), self.marks, last, registration);
+                let found = wholeness(dir.previous_run(), dir.last_end(), self.marks, last, registration)
+                    .and(if self.is_loss_witnessed { Err(NotWhole::Witnessed) } else { Ok(()) });
                 if let Err(why) = &found {
                     tracing::warn!(%why, "this node's copies may lack acknowledged writes until they have caught up");
                     view.health.gap.get_or_init(|| match (why, dir.previous_run()) {

@@ -72,7 +72,7 @@ pub(crate) async fn fill_shards(
         taken.context("a shard has stopped")?.context("the thread that syncs a log cannot be started")?;
     }
     let dir = Arc::new(Mutex::new(dir));
-    Ok(FoundOnDisk { dir, marks, is_logged, holds_copies, was_joining: false })
+    Ok(FoundOnDisk { dir, marks, is_logged, holds_copies, was_joining: false, is_loss_witnessed: false })
 }
 
 /// Tells the service manager every second how far it has come; never completes.

@@ -13,6 +13,8 @@ const PROBLEMS = {
   "disk-stalled": "Disk stalled",
   "map-outdated": "Map outdated",
   "link-broken": "Link broken",
+  "no-commits": "No commits",
+  "files-lost": "Files lost",
   repairing: "Repairing",
 };
 

@@ -89,6 +89,10 @@ impl Account {
         self.overrun() > 0 || self.debt() > 0
     }
 
+    pub(crate) fn is_node_full(&self) -> bool {
+        self.is_behind() || self.budget.is_some_and(|budget| budget.pressure != Pressure::None)
+    }
+
     fn is_spared(&self) -> bool {
         self.budget.is_some_and(|budget| budget.is_spared) && !self.has_waited_enough
     }

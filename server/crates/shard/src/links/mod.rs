@@ -1,5 +1,6 @@
 //! The two ends of a link between shards: their buffers, and the frames that await an ack.
 
+mod stall;
 pub(crate) mod window;
 
 use std::collections::VecDeque;
@@ -7,6 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use carousel_protocol::{NodeId, Seq, SlotId};
 
+use self::stall::Stall;
 use self::window::Window;
 use crate::message::{Frames, ToReplica, encode_record};
 use crate::slot::FollowerId;
@@ -28,6 +30,9 @@ pub(crate) struct Peer {
     pub(crate) transfers: VecDeque<(SlotId, u64)>,
     /// Values of `sent` at recent ticks, with their times, to tell the age of unacknowledged frames.
     pub(crate) sent_at: VecDeque<(u64, u64)>,
+    pub(crate) stall: Stall,
+    /// Offers were sent since the last check. No ack would show that they are lost.
+    pub(crate) has_unchecked_offers: bool,
 }
 
 impl Peer {
@@ -46,6 +51,7 @@ impl Peer {
         self.window = Default::default();
         self.transfers.clear();
         self.sent_at.clear();
+        self.stall.note_new_connection();
     }
 
     /// Sends a record to a follower that is in step.
@@ -53,6 +59,7 @@ impl Peer {
     pub(crate) fn send_record(&mut self, to: FollowerId, seq: Seq, record: &[u8]) {
         encode_record(&mut self.out, record);
         self.await_ack(to, Some(seq), 0);
+        self.stall.note_frame(self.sent, record.len());
     }
 
     /// Sends another frame that is acknowledged. Its ack says that the follower holds `seq`.
@@ -66,6 +73,17 @@ impl Peer {
         message.encode(&mut self.out);
         self.transfer_bytes += transfer_bytes;
         self.await_ack(to, seq, transfer_bytes);
+        self.stall.note_frame(self.sent, transfer_bytes);
+    }
+
+    /// Asks for an ack of all that was sent. On a stalled link, that ack must also prove that long packets get through.
+    pub(crate) fn send_check(&mut self) {
+        /// More than a jumbo frame.
+        const PADDING_BYTES: usize = 10 * 1024;
+        let padding_bytes = if self.stall.is_stalled() { PADDING_BYTES } else { 0 };
+        let nobody = FollowerId { slot: const { SlotId::new(0).unwrap() }, peer: 0, attach: 0 };
+        self.send(nobody, &ToReplica::Check { padding_bytes }, None, 0);
+        self.has_unchecked_offers = false;
     }
 
     /// Sends effects for a fresh copy.
@@ -87,6 +105,8 @@ impl Peer {
 
     /// Notes that all frames so far were sent by this time.
     pub(crate) fn note_time(&mut self, now_ns: u64) {
+        let acked = self.sent - self.in_flight.len() as u64;
+        self.stall.tick(now_ns, acked, !self.up || acked < self.sent);
         let oldest = self.in_flight.front().map_or(u64::MAX, |frame| frame.count);
         while self.sent_at.pop_front_if(|(sent, _)| *sent < oldest).is_some() {}
         let is_full = self.sent_at.len() == Self::TICKS_KEPT;
@@ -121,6 +141,8 @@ pub(crate) struct Inbound {
     /// Acknowledged frames received.
     pub(crate) received: u64,
     pub(crate) acked: u64,
+    /// The primary has been told that this shard's log is full.
+    pub(crate) knows_of_full_log: bool,
     pub(crate) out: Vec<u8>,
 }
 

@@ -32,8 +32,6 @@ pub(super) struct ReplicaRoom {
     budget: Option<Budget>,
     /// Nearly all its copies have been in sync since the link came up.
     has_caught_up: bool,
-    /// The number of the oldest frame that it has not acknowledged, and since when that is the oldest.
-    awaited: Option<(u64, u64)>,
     is_stalled: bool,
 }
 
@@ -167,14 +165,10 @@ impl Memory {
     }
 
     /// Ignores the budgets of replicas while they are stalled. Returns whether writes that have waited may go on.
-    pub(crate) fn note_stalled_replicas(&mut self, primary: &Primary, now_ns: u64) -> bool {
+    pub(crate) fn note_stalled_replicas(&mut self, primary: &Primary) -> bool {
         let mut may_go_on = false;
         for (peer, room) in &mut self.replicas {
-            let oldest = primary.peers[*peer].in_flight.front().map(|frame| frame.count);
-            if room.awaited.map(|(count, _)| count) != oldest {
-                room.awaited = oldest.map(|count| (count, now_ns));
-            }
-            let is_stalled = room.awaited.is_some_and(|(_, since_ns)| now_ns >= since_ns + STALLED_NS);
+            let is_stalled = primary.peers[*peer].stall.waited_ns() >= STALLED_NS;
             if std::mem::replace(&mut room.is_stalled, is_stalled) != is_stalled {
                 may_go_on |= room.apply_budget();
             }

@@ -7,6 +7,7 @@ pub(crate) mod commit;
 pub(crate) mod confirm;
 pub mod digest;
 pub mod flush;
+mod full_logs;
 #[cfg(test)]
 mod pair_tests;
 pub(crate) mod prefetching;
@@ -21,7 +22,7 @@ pub(crate) mod tails;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use carousel_cluster::{quorum, successor as recovery};
 use carousel_protocol::{NodeId, ShardId};
@@ -38,6 +39,8 @@ pub struct Primary {
     pub(crate) peers: Vec<Peer>,
     /// Finds an entry of `peers`.
     peer_index: BTreeMap<(NodeId, ShardId), PeerIndex>,
+    /// The peers whose logs have only their reserves left.
+    full_logs: BTreeSet<PeerIndex>,
     rounds: rounds::Rounds,
     batching: batching::Batching,
     tails: tails::Tails,

@@ -1,5 +1,6 @@
 //! The primary's side of a slot: offers, followers, records and acks.
 
+use carousel_cluster::config::Feature;
 use carousel_commands::Now;
 use carousel_protocol::{Incarnation, NodeId, Position, Seq, ShardId, SlotId};
 use carousel_wal::record::{RecordHeader, RecordKind};
@@ -100,10 +101,13 @@ impl Primary {
     }
 
     /// Offers a new link all slots that have a follower there.
-    pub(crate) fn open_link(&mut self, slots: &mut Slots, peer: PeerIndex) {
+    pub(crate) fn open_link(&mut self, config: &ShardConfig, slots: &mut Slots, peer: PeerIndex) {
         self.peers[peer].up = true;
         for slot in slots.ids() {
             self.offer(slots, slot, peer);
+        }
+        if self.peers[peer].stall.is_stalled() && config.supports(Feature::Outcomes) {
+            self.peers[peer].send_check();
         }
     }
 
@@ -124,6 +128,7 @@ impl Primary {
         follower.state = FollowerState::Offered;
         (follower.acked, follower.synced, follower.is_loading) = (Seq(0), Seq(0), false);
         ToReplica::Offer { slot, epoch, attach: follower.attach }.encode(&mut self.peers[peer].out);
+        self.peers[peer].has_unchecked_offers = true;
     }
 
     /// Takes the answer to an offer, and sends what the copy lacks if the tail has it. `None` if the offer is outdated.

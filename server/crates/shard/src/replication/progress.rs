@@ -1,9 +1,9 @@
 //! How far the replicas are, as their primary sees it: for `WAIT`, for the lag in `INFO`, and for a change of W.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use carousel_cluster::config::{MemberStatus, SlotRange};
+use carousel_cluster::config::{Feature, MemberStatus, SlotRange};
 use carousel_cluster::controller::STALL_NS;
 use carousel_commands::{Now, Tables};
 use carousel_protocol::{NodeId, Seq, SlotId, SlotRun};
@@ -183,10 +183,30 @@ impl Primary {
         self.rounds.report_again_at(now.mono_ns + CONFIRM_AGAIN_NS);
     }
 
-    /// Notes the time, by which the age of frames is told.
-    pub(crate) fn tick_links(&mut self, now: Now) {
+    /// Notes the time, by which the age of frames is told, and checks the links whose offers may be lost.
+    pub(crate) fn tick_links(&mut self, config: &ShardConfig, now: Now) {
         self.rounds.tick();
-        self.peers.iter_mut().for_each(|peer| peer.note_time(now.mono_ns));
+        for peer in &mut self.peers {
+            peer.note_time(now.mono_ns);
+            if peer.up && peer.has_unchecked_offers && config.supports(Feature::Outcomes) {
+                peer.send_check();
+            }
+        }
+    }
+
+    /// The members that acknowledge nothing on one of this shard's links, or take no link.
+    pub fn stalled_nodes(&self, config: &ShardConfig) -> BTreeSet<NodeId> {
+        let Some(state) = config.cluster().filter(|state| state.supports(Feature::Outcomes)) else {
+            return BTreeSet::new();
+        };
+        self.peer_index
+            .iter()
+            .filter(|(_, peer)| self.peers[**peer].stall.is_stalled())
+            .filter(|((node, shard), _)| {
+                state.members.get(node).is_some_and(|member| shard.0 < member.spec.shards)
+            })
+            .map(|((node, _), _)| *node)
+            .collect()
     }
 
     pub(crate) fn records_sent(&self) -> u64 {

@@ -35,7 +35,14 @@ impl Replica {
     }
 
     pub(crate) fn add_link(&mut self, link: LinkId, from: NodeId) {
-        let inbound = Inbound { from, frames: Frames::default(), received: 0, acked: 0, out: Vec::new() };
+        let inbound = Inbound {
+            from,
+            frames: Frames::default(),
+            received: 0,
+            acked: 0,
+            knows_of_full_log: false,
+            out: Vec::new(),
+        };
         let before = self.links.insert(link, inbound);
         assert!(before.is_none(), "a link's number is used once");
     }

@@ -17,6 +17,8 @@ pub(crate) const READ_ONLY: &str =
 /// What requests on the slots of a transaction in doubt are answered.
 pub(crate) const IN_DOUBT: &str = "MISCONF A transaction that holds the slot could not be written to the log of every shard, \
                                    see the server's log. Nothing was executed.";
+const REPLICAS_FULL: &str = "MISCONF Errors writing to the log: no space left on the disks of the slot's replicas. Writes are \
+                             refused until there is room again; nothing was changed.";
 
 impl Shard {
     /// May a request that writes, or not, execute on the slot now? Hot: a few comparisons when it may.
@@ -87,6 +89,18 @@ impl Shard {
             admit_by_mode(&self.config, database, writes)
         } else {
             Ok(())
+        }
+    }
+
+    /// Admits a write that may add data, as far as the disks of the slot's replicas go.
+    ///
+    /// # Errors
+    /// Too few of them have space.
+    #[inline]
+    pub fn admit_by_replica_logs(&self, slot: SlotId) -> Result<(), Refusal> {
+        match self.primary.needs_full_log(&self.config, &self.slots, slot) {
+            true => Err(Refusal::of_log(REPLICAS_FULL)),
+            false => Ok(()),
         }
     }
 

@@ -152,6 +152,7 @@ impl Shard {
                 if !work.effects.is_empty() || work.commands.iter().any(is_indexed) {
                     self.admit_by_indexes(None)?;
                 }
+                self.admit_by_replica_logs(slot)?;
                 self.make_room(now, room)?;
                 self.admit_by_replicas(Flags::DENYOOM, slot)?;
             }

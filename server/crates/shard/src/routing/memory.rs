@@ -22,7 +22,7 @@ impl Upkeep<'_> {
     pub fn set_memory(&mut self, now: Now, rules: MemoryRules) {
         let shard = &mut *self.0;
         shard.memory.set_rules(&shard.config, &mut shard.tables, &shard.turn, now, rules);
-        shard.turn.news |= shard.memory.note_stalled_replicas(&shard.primary, now.mono_ns);
+        shard.turn.news |= shard.memory.note_stalled_replicas(&shard.primary);
         shard.memory.tick(&mut context!(shard), &mut shard.replica);
         shard.sample_keys(now);
         shard.tick_postponed(now);

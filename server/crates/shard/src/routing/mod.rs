@@ -6,6 +6,7 @@ pub(crate) mod admit;
 mod blocking;
 mod distributed;
 mod feed;
+mod histories;
 mod locks;
 mod memory;
 mod primary;

@@ -19,13 +19,14 @@ impl Peers<'_> {
     /// The link to a remote shard is up: positions begin anew, so nothing is in step on it.
     pub fn link_up(&mut self, peer: PeerIndex) {
         self.link_down(peer);
-        self.0.primary.open_link(&mut self.0.slots, peer);
+        self.0.primary.open_link(&self.0.config, &mut self.0.slots, peer);
     }
 
     /// The link to a remote shard has gone.
     pub fn link_down(&mut self, peer: PeerIndex) {
         let shard = &mut *self.0;
         shard.memory.forget_room(peer);
+        shard.primary.set_log_full(peer, false);
         shard.primary.peers[peer].reset();
         for index in 0..shard.slots.len() {
             let Some(replication) = shard.slots[index].replication.as_mut() else { continue };
@@ -65,7 +66,7 @@ impl Upkeep<'_> {
         shard.release_stranded_waiters(now);
         shard.transfers.tick(&mut context!(shard), &shard.primary, now);
         shard.changes.tick(&mut shard.turn);
-        shard.primary.tick_links(now);
+        shard.primary.tick_links(&shard.config, now);
         // A draining node's best successor may change without a new map.
         if std::mem::take(&mut shard.turn.retargets) || shard.config.is_draining() {
             shard.adopt_plan();
@@ -109,6 +110,7 @@ impl Shard {
             ToPrimary::Loading { slot, attach, is_loading } => {
                 self.follower_loads(FollowerId { slot, peer, attach }, is_loading)
             }
+            ToPrimary::LogFull(is_full) => self.primary.set_log_full(peer, is_full),
             ToPrimary::Room(allowance) => {
                 self.memory.replica_reported_room(&mut context!(self), &mut self.primary, peer, allowance);
             }

@@ -1,6 +1,7 @@
 //! Routes what primaries send to this shard, and applies it to its copies.
 
 use bytes::Bytes;
+use carousel_cluster::config::Feature;
 use carousel_cluster::controller::SlotReport;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{EffectIter, Now};
@@ -123,6 +124,13 @@ impl Control<'_> {
 }
 
 impl Upkeep<'_> {
+    /// Tells the primaries whether the log has only its reserves left. Call it on every tick.
+    pub fn report_log_space(&mut self, is_full: bool) {
+        if self.0.config.supports(Feature::Outcomes) {
+            self.0.replica.report_log_space(is_full);
+        }
+    }
+
     /// The copies that count for W here and have not caught up with their primary. Slots that are down because of other nodes are
     /// left out: there is nobody to catch up with.
     pub fn copies_behind(&mut self) -> usize {
@@ -202,6 +210,7 @@ impl Shard {
                 }
                 None => self.replica.refuse(&mut self.slots, link, slot),
             },
+            ToReplica::Check { .. } => {}
             ToReplica::Usage(usage) => self.memory.primary_reported_usage(link, usage, false),
             ToReplica::Coldness(coldness) => self.memory.primary_reported_coldness(link, coldness),
             ToReplica::Growth { bytes, can_evict } => {

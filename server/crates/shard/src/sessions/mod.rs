@@ -12,6 +12,8 @@
 #[cfg(test)]
 mod tests;
 
+pub(crate) mod histories;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use carousel_commands::{Now, SessionId, Tables, TimerChange, sessions_of, time_left_ms};

@@ -10,7 +10,7 @@ use rustix::io::Errno;
 
 use super::{Storage, StorageFile, write_all_at};
 use crate::background::{give_way, gives_way};
-use crate::{platform, private};
+use crate::{platform, private, space};
 
 /// The real file system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,6 +64,10 @@ impl StorageFile for DiskFile {
                     return self.0.set_len(bytes);
                 }
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => return Ok(()),
+                Err(Errno::DQUOT) => {
+                    space::note_quota();
+                    return Err(Errno::DQUOT.into());
+                }
                 result => return Ok(result?),
             }
         }
@@ -164,7 +168,15 @@ impl Storage for DiskStorage {
 
     fn room(&self, dir: &Path) -> io::Result<u64> {
         let system = rustix::fs::statvfs(dir)?;
+        if system.f_blocks == 0 {
+            // As a tmpfs without a limit does.
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "the file system reports no size"));
+        }
         Ok(system.f_bavail.saturating_mul(system.f_frsize))
+    }
+
+    fn has_room(&self, dir: &Path, bytes: u64) -> bool {
+        self.room(dir).map_or(true, |room| room >= bytes) && !space::exceeds_quota(dir, bytes)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<DiskLock>> {

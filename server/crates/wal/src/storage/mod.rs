@@ -13,7 +13,7 @@ use crate::background::give_way;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it is the real disk")]
 pub mod disk;
 pub mod memory;
-mod mount;
+pub(crate) mod mount;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it handles faults of the real disk")]
 pub mod read_fault;
 
@@ -82,6 +82,10 @@ pub trait Storage: Clone + Debug + Send + Sync + 'static {
     fn lock(&self, path: &Path) -> io::Result<Option<Self::Lock>>;
     /// Fills `out` with random bytes fit for identities.
     fn random(&self, out: &mut [u8]) -> io::Result<()>;
+    /// Whether `bytes` more can be allocated in `dir`. True if that cannot be known.
+    fn has_room(&self, dir: &Path, bytes: u64) -> bool {
+        self.room(dir).map_or(true, |room| room >= bytes)
+    }
     /// Names the running kernel: another after each boot. `None` where it cannot be known.
     fn boot_id(&self) -> Option<String>;
     /// Names the mount of the file system that has `path`: another after it was unmounted. `None` where it cannot be known.

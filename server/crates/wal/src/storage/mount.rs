@@ -13,6 +13,10 @@ pub(super) fn id_of(path: &Path) -> Option<String> {
     Some(directory.metadata().ok()?.ino().to_string())
 }
 
+pub(crate) fn has_btrfs_quotas(path: &Path) -> bool {
+    of_btrfs(path).is_some_and(|directory| directory.join("qgroups").exists())
+}
+
 fn of_block_device(path: &Path) -> Option<PathBuf> {
     let device = rustix::fs::stat(path).ok()?.st_dev;
     let link =

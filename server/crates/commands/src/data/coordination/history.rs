@@ -1,11 +1,13 @@
 //! A slot's history: the newest changes of its tracked keys, in the order of their revisions.
 
-use carousel_protocol::Database;
+use carousel_protocol::{Database, SlotId};
 use carousel_store::ListRef;
 use serde::{Deserialize, Serialize};
 
 use super::state::{HEAD, HISTORY, Head, Reader, Writer, encode};
-use crate::effect::{Effect, ItemsBuf};
+use crate::Now;
+use crate::effect::{Effect, EffectSink, ItemsBuf};
+use crate::keyspace::tables::Tables;
 
 /// Bytes of events that a cut leaves.
 const KEPT_BYTES: u64 = 256 * 1024;
@@ -38,6 +40,36 @@ impl Event<'_> {
 /// Calls `look` with the event at this index.
 fn at<T>(list: ListRef<'_>, index: usize, look: impl FnOnce(Event<'_>) -> T) -> Option<T> {
     postcard::from_bytes(list.get(index)?.as_bytes()).ok().map(look)
+}
+
+/// The size and age of a slot's history.
+#[derive(Clone, Copy, Debug)]
+pub struct HistoryExtent {
+    /// The revision of its newest event. That is about the event's Unix time in microseconds.
+    pub newest: u64,
+    /// The counted bytes of its events.
+    pub bytes: u64,
+    /// [`Event::end`] of its newest event.
+    end: u64,
+}
+
+/// `None` if the slot has no events.
+pub fn history_extent(tables: &Tables, slot: SlotId) -> Option<HistoryExtent> {
+    let list = Reader { tables, slot, database: Database::RESERVED }.collection::<ListRef<'_>>(HISTORY)?;
+    let start = at(list, 0, |event| event.end.saturating_sub(event.bytes()))?;
+    at(list, list.len() - 1, |Event { revision, end, .. }| HistoryExtent {
+        newest: revision,
+        bytes: end.saturating_sub(start),
+        end,
+    })
+}
+
+/// Removes about `bytes` of the slot's oldest events. Watchers that have not read them get `COMPACTED`.
+pub fn drop_oldest_events(tables: &mut Tables, effects: &mut EffectSink, now: Now, slot: SlotId, bytes: u64) {
+    if let Some(extent) = history_extent(tables, slot) {
+        let until = extent.end - extent.bytes + bytes;
+        Writer { tables, effects, now, slot, database: Database::RESERVED }.cut_history(until);
+    }
 }
 
 impl Reader<'_> {
@@ -85,6 +117,7 @@ impl Writer<'_> {
         let mut event = Event { revision, end: 0, database: self.database, is_deletion, name, value };
         event.end = last_end.unwrap_or(0) + event.bytes();
         let (end, elements) = (event.end, ItemsBuf::from_iter([&encode(&event)[..]]));
+        self.tables.coordination.event_bytes += end - last_end.unwrap_or(0);
         self.change(Effect::Splice {
             key: HISTORY,
             index: len as u64,

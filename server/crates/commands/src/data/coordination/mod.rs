@@ -27,6 +27,7 @@ use carousel_protocol::resp::number::parse_i64;
 
 pub use batch::condition_holds;
 pub(crate) use batch::execute_batch;
+pub use history::{HistoryExtent, drop_oldest_events, history_extent};
 pub use keys::version_tracked_writes;
 pub use lock::writes_lock;
 pub use planted::{Forgotten, forget_planted};

@@ -1,0 +1,90 @@
+//! Disk space on file systems whose own figures and reservations do not hold.
+//!
+//! - On btrfs and ZFS, every write needs new space, also within an allocated file. Only space that a [`Ballast`] gives back is certain.
+//! - `statvfs` shows neither a btrfs quota nor a user's quota. Only an attempt to allocate does.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use crate::platform;
+use crate::storage::disk::{DiskFile, DiskStorage};
+use crate::storage::{Storage, StorageFile, is_full, mount, write_all_at};
+
+/// The most that a trial allocates.
+const TRIAL_BYTES_MAX: u64 = 4 << 30;
+
+/// An allocation has exceeded a quota. A process has only one data directory.
+static HAS_MET_QUOTA: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn note_quota() {
+    HAS_MET_QUOTA.store(true, Ordering::Relaxed);
+}
+
+/// Whether a quota that `statvfs` does not show leaves less than `bytes`.
+pub(crate) fn exceeds_quota(dir: &Path, bytes: u64) -> bool {
+    /// Two trials at once would make each other fail.
+    static TRIAL: Mutex<()> = Mutex::new(());
+    let may_have_quota = HAS_MET_QUOTA.load(Ordering::Relaxed)
+        || platform::copies_on_write(dir) && mount::has_btrfs_quotas(dir);
+    if !may_have_quota {
+        return false;
+    }
+    let _alone = TRIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let trial = unnamed_file(dir).and_then(|file| file.preallocate(bytes.min(TRIAL_BYTES_MAX)));
+    trial.is_err_and(|error| is_full(&error))
+}
+
+/// A file whose space is freed when it is closed, however the process ends.
+fn unnamed_file(dir: &Path) -> io::Result<DiskFile> {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    let path = dir.join(format!("space-{}.tmp", COUNT.fetch_add(1, Ordering::Relaxed)));
+    let file = DiskStorage.create_file(&path)?;
+    std::fs::remove_file(&path)?;
+    Ok(file)
+}
+
+/// Space that is held for the time when the disk is full.
+#[derive(Debug)]
+pub struct Ballast {
+    dir: PathBuf,
+    bytes: u64,
+    file: Option<DiskFile>,
+}
+
+impl Ballast {
+    /// Takes `bytes`, if the disk has them. `None` on a file system that needs no ballast, because it overwrites in place.
+    pub fn where_needed(dir: &Path, bytes: u64) -> Option<Self> {
+        let mut ballast =
+            platform::copies_on_write(dir).then(|| Self { dir: dir.to_owned(), bytes, file: None })?;
+        ballast.restore(0);
+        Some(ballast)
+    }
+
+    /// Whether it has its space.
+    pub fn is_held(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// Gives the space back to the file system.
+    pub fn release(&mut self) {
+        self.file = None;
+    }
+
+    /// Takes the space again, if that leaves `leave_free` bytes.
+    pub fn restore(&mut self, leave_free: u64) {
+        if !self.is_held() && DiskStorage.has_room(&self.dir, self.bytes + leave_free) {
+            self.file = self.fill().ok();
+        }
+    }
+
+    fn fill(&self) -> io::Result<DiskFile> {
+        // These file systems may compress.
+        let mut noise = vec![0; self.bytes as usize];
+        DiskStorage.random(&mut noise)?;
+        let file = unnamed_file(&self.dir)?;
+        write_all_at(&file, &noise, 0)?;
+        Ok(file)
+    }
+}

@@ -123,7 +123,7 @@ async fn a_self_signed_ca_certificate_serves_as_its_own_identity_until_it_expire
 }
 
 #[tokio::test]
-async fn stalled_handshakes_give_way_to_real_clients() {
+async fn many_slow_handshakes_block_no_client_and_are_not_dropped() {
     let ca = Authority::new();
     let node = TlsNode::start(&ca, &[]).await;
     let mut stalled = Vec::new();
@@ -134,7 +134,10 @@ async fn stalled_handshakes_give_way_to_real_clients() {
     }
     let client = node.connect(&ca.client()).await.unwrap();
     assert_eq!(text(&client, "PING").await, "PONG");
-    node.server.await_log("while many handshakes were in progress").await;
+    for stream in stalled {
+        let waiting = stream.into_std().unwrap().peek(&mut [0]).unwrap_err();
+        assert_eq!(waiting.kind(), std::io::ErrorKind::WouldBlock);
+    }
 }
 
 #[tokio::test]

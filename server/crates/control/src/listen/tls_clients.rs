@@ -1,4 +1,4 @@
-//! The handshakes of TLS clients: bounded in time and number.
+//! The handshakes of TLS clients: bounded in time, and in number by `maxclients`.
 
 use std::io;
 use std::sync::{Arc, LazyLock};
@@ -11,19 +11,13 @@ use carousel_peer::log_limit::LogLimit;
 use carousel_tls::{ControlStream, Lane, NEEDS_TLS};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::listen::socket::Visitor;
 
 /// How long a client may take for its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// While all places are taken, a handshake that has lasted this long gives way. So stalled ones cannot block the port.
-const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often such a handshake checks whether all places are taken.
-const CROWDED_POLL: Duration = Duration::from_millis(100);
 
-/// Places for handshakes in progress. A connection needs one from its first byte on.
-static HANDSHAKES: Semaphore = Semaphore::const_new(256);
 /// Clients that are refused need a handshake to learn why, and have no descriptor reserved. Further ones are just closed.
 static REFUSALS: Semaphore = Semaphore::const_new(16);
 static LOG_LIMIT: LazyLock<LogLimit> = LazyLock::new(LogLimit::default);
@@ -59,14 +53,6 @@ pub(crate) fn start(
     }
 }
 
-/// Completes when a handshake that begins now must give up its place.
-async fn crowded_out() {
-    sleep(CROWDED_TIMEOUT).await;
-    while HANDSHAKES.available_permits() > 0 {
-        sleep(CROWDED_POLL).await;
-    }
-}
-
 /// `None` if the handshake has failed, which is logged once per source and reason.
 async fn shake_hands(
     stream: std::net::TcpStream,
@@ -88,15 +74,10 @@ async fn shake_hands(
             return None;
         }
         let config = view.tls.load().for_clients().inspect_err(|why| log(why)).ok()?;
-        let _place = HANDSHAKES.acquire().await.expect("never closed");
-        tokio::select! {
-            biased;
-            stream = carousel_tls::accept(Lane::Clients, config, stream, |error: &io::Error| log(&carousel_tls::explain(error))) => stream,
-            () = crowded_out() => {
-                log("it was slow while many handshakes were in progress");
-                None
-            }
-        }
+        carousel_tls::accept(Lane::Clients, config, stream, |error: &io::Error| {
+            log(&carousel_tls::explain(error))
+        })
+        .await
     };
     timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|_| {
         log(&format!("it took longer than {} s", HANDSHAKE_TIMEOUT.as_secs()));

@@ -24,7 +24,7 @@ const TICKS_MAX: u32 = 10;
 pub(super) struct Dozing {
     idle_ticks: Cell<u32>,
     /// See [`ShardHandle::activity`].
-    activity: Cell<[u64; 5]>,
+    activity: Cell<[u64; 6]>,
     alarm: LocalNotify,
 }
 

@@ -17,7 +17,7 @@ const SURVEY_TICKS: usize = 16;
 /// [`carousel_node::limits::KEYS_COUNTED_EVERY`], in different ticks.
 #[derive(Default)]
 pub(super) struct Publisher {
-    activity: [u64; 5],
+    activity: [u64; 6],
     idle_periods: u64,
     /// The version of the cluster's state at the last count of incomplete copies.
     counted_version: u64,
@@ -137,7 +137,7 @@ impl ShardHandle {
     }
 
     /// Figures that change whenever the key counts or the replicas' lag may have changed.
-    pub(super) fn activity(&self) -> [u64; 5] {
+    pub(super) fn activity(&self) -> [u64; 6] {
         let (core, links) = (self.core.borrow(), self.core.links_of(self.id));
         [
             core.stats().changes(),
@@ -145,6 +145,7 @@ impl ShardHandle {
             core.cluster().map_or(0, |state| state.version),
             links.bytes,
             links.to_replicas().count() as u64,
+            core.primary.ack_wait_ns(),
         ]
     }
 

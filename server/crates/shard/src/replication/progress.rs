@@ -194,6 +194,11 @@ impl Primary {
         }
     }
 
+    /// The longest that an open link has waited for an ack.
+    pub fn ack_wait_ns(&self) -> u64 {
+        self.peers.iter().filter(|peer| peer.up).map(|peer| peer.stall.waited_ns()).max().unwrap_or(0)
+    }
+
     /// The members that acknowledge nothing on one of this shard's links, or take no link.
     pub fn stalled_nodes(&self, config: &ShardConfig) -> BTreeSet<NodeId> {
         let Some(state) = config.cluster().filter(|state| state.supports(Feature::Outcomes)) else {

@@ -105,6 +105,8 @@ pub fn run(mut settings: Settings, set_log_level: Box<dyn Fn(LogLevel)>) -> anyh
     let mut threads = Vec::new();
     // Without keys until what is on disk has been read.
     let cores = Cores::new(options.iter().map(|options| Shard::new(options.clone())));
+    // The keys go with the process. Freeing millions of them one by one would hold up the stop for seconds.
+    std::mem::forget(cores.clone());
     for ((options, mailbox), shard) in options.iter().zip(mailboxes).zip(waiting) {
         let seat = ShardContext {
             id: options.id,

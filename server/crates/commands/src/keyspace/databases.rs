@@ -1,8 +1,8 @@
 //! Keys of the databases beside the first.
 //!
 //! A slot's keys of database 0 are in a table that is always there, and is found in one step: nothing else is on the hot
-//! path. The tables of another database are made with its first key, `GROUP` neighbouring slots at a time, so that a
-//! database costs nothing until it is used, and then some KiB.
+//! path. A slot gets a table of another database with its first key there. So a small database costs little, and a walk over a slot
+//! passes only the databases that it uses.
 
 use std::ops::ControlFlow;
 
@@ -14,39 +14,75 @@ use super::local_slots::GROUP;
 
 use crate::effect::Effect;
 
-type Group = Box<[Table; GROUP]>;
+/// A value for each slot of a shard, by its number there. The values are made `GROUP` neighbouring slots at a time.
+#[derive(Default)]
+struct BySlot<T> {
+    groups: Vec<Option<Box<[T; GROUP]>>>,
+    bytes: usize,
+}
 
-/// A shard's tables of all databases but the first, by the number of the slot on the shard.
+impl<T: Default> BySlot<T> {
+    fn get(&self, index: usize) -> Option<&T> {
+        Some(&self.groups.get(index / GROUP)?.as_ref()?[index % GROUP])
+    }
+
+    fn get_mut(&mut self, index: usize) -> Option<&mut T> {
+        Some(&mut self.groups.get_mut(index / GROUP)?.as_mut()?[index % GROUP])
+    }
+
+    fn made(&mut self, index: usize, slots: usize) -> &mut T {
+        if self.groups.is_empty() {
+            self.groups = (0..slots.div_ceil(GROUP)).map(|_| None).collect();
+            self.bytes += size_of_val(&self.groups[..]);
+        }
+        let group = self.groups[index / GROUP].get_or_insert_with(|| {
+            self.bytes += size_of::<[T; GROUP]>();
+            Box::default()
+        });
+        &mut group[index % GROUP]
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (usize, &T)> {
+        let groups = self.groups.iter().enumerate().filter_map(|(at, group)| Some((at, group.as_ref()?)));
+        groups.flat_map(|(at, group)| (at * GROUP..).zip(group.iter()))
+    }
+
+    fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.groups.iter_mut().flatten().flat_map(|group| group.iter_mut())
+    }
+}
+
+/// Where a database is among a slot's sorted tables, or where it belongs.
+#[inline]
+fn place_of(tables: &[(Database, Table)], database: Database) -> Result<usize, usize> {
+    // Its place if the slot uses all lower databases too.
+    let dense = database.index() - 1;
+    if tables.get(dense).is_some_and(|(there, _)| *there == database.plain()) {
+        return Ok(dense);
+    }
+    tables.binary_search_by_key(&database.plain(), |(there, _)| *there)
+}
+
+/// A shard's tables of all databases but the first.
 #[derive(Default)]
 pub(super) struct Databases {
-    /// For each database from 1 on; without groups where it never had a key.
-    groups: Vec<Vec<Option<Group>>>,
+    /// The users' databases in which each slot has had a key, in order.
+    tables: BySlot<Vec<(Database, Table)>>,
+    /// The bytes of those lists.
+    list_bytes: usize,
     /// Of [`Database::RESERVED`]. Empty until a slot has coordination state.
-    reserved: Vec<Option<Group>>,
+    reserved: BySlot<Table>,
     /// What every table that was never made looks like; it stays empty.
     empty: Table,
-    /// Of everything but what the tables count themselves.
-    own_bytes: usize,
 }
 
 impl Databases {
     fn existing(&self, index: usize, database: Database) -> Option<&Table> {
-        let groups = if database == Database::RESERVED {
-            &self.reserved
-        } else {
-            self.groups.get(database.index() - 1)?
-        };
-        let group = groups.get(index / GROUP)?.as_ref()?;
-        Some(&group[index % GROUP])
-    }
-
-    fn existing_mut(&mut self, index: usize, database: Database) -> Option<&mut Table> {
-        let groups = match database {
-            Database::RESERVED => &mut self.reserved,
-            _ => self.groups.get_mut(database.index() - 1)?,
-        };
-        let group = groups.get_mut(index / GROUP)?.as_mut()?;
-        Some(&mut group[index % GROUP])
+        if database == Database::RESERVED {
+            return self.reserved.get(index);
+        }
+        let tables = self.tables.get(index)?;
+        Some(&tables[place_of(tables, database).ok()?].1)
     }
 
     /// The table to look into.
@@ -56,86 +92,75 @@ impl Databases {
 
     /// The table to look into, and to change or remove keys that are there.
     pub(super) fn table_mut(&mut self, index: usize, database: Database) -> &mut Table {
-        // (Asked twice: a borrow that is returned from one branch lasts through the other as well.)
-        if self.existing(index, database).is_none() {
-            debug_assert!(self.empty.is_empty(), "nothing is inserted where no table was made");
-            return &mut self.empty;
-        }
-        self.existing_mut(index, database).expect("just seen")
+        debug_assert!(self.empty.is_empty(), "nothing is inserted where no table was made");
+        let existing = if database == Database::RESERVED {
+            self.reserved.get_mut(index)
+        } else {
+            self.tables
+                .get_mut(index)
+                .and_then(|tables| place_of(tables, database).ok().map(|at| &mut tables[at].1))
+        };
+        existing.unwrap_or(&mut self.empty)
     }
 
     /// The table to insert into, made where there is none; the shard has `slots` slots.
     pub(super) fn made(&mut self, index: usize, database: Database, slots: usize) -> &mut Table {
-        let at = database.index() - 1;
-        if self.groups.len() <= at && database != Database::RESERVED {
-            self.own_bytes += (at + 1 - self.groups.len()) * size_of::<Vec<Option<Group>>>();
-            self.groups.reserve_exact(at + 1 - self.groups.len());
-            self.groups.resize_with(at + 1, Vec::new);
+        if database == Database::RESERVED {
+            return self.reserved.made(index, slots);
         }
-        let groups = if database == Database::RESERVED { &mut self.reserved } else { &mut self.groups[at] };
-        if groups.is_empty() {
-            groups.reserve_exact(slots.div_ceil(GROUP));
-            groups.resize_with(slots.div_ceil(GROUP), || None);
-            self.own_bytes += groups.len() * size_of::<Option<Group>>();
-        }
-        let group = &mut groups[index / GROUP];
-        if group.is_none() {
-            self.own_bytes += size_of::<[Table; GROUP]>();
-        }
-        &mut group.get_or_insert_with(Group::default)[index % GROUP]
+        let tables = self.tables.made(index, slots);
+        let at = place_of(tables, database).unwrap_or_else(|at| {
+            tables.reserve_exact(1);
+            tables.insert(at, (database.plain(), Table::new()));
+            self.list_bytes += size_of::<(Database, Table)>();
+            at
+        });
+        &mut tables[at].1
     }
 
     /// The first database from `from` on (which is not the main one) that has keys of the slot.
     pub(super) fn next_used(&self, index: usize, from: Database) -> Option<Database> {
-        let numbers = from.index()..=self.groups.len();
-        numbers
-            .filter_map(|number| Database::new(u16::try_from(number).ok()?))
-            .chain([Database::RESERVED])
-            .find(|&database| self.existing(index, database).is_some_and(|table| !table.is_empty()))
+        let tables = self.tables.get(index).map_or(&[][..], Vec::as_slice);
+        let (Ok(first) | Err(first)) = place_of(tables, from);
+        match tables[first..].iter().find(|(_, table)| !table.is_empty()) {
+            Some((database, _)) => Some(*database),
+            None => self.reserved.get(index).filter(|table| !table.is_empty()).map(|_| Database::RESERVED),
+        }
     }
 
     /// Whether any slot has, or had, coordination state.
     #[inline]
     pub(super) fn has_reserved(&self) -> bool {
-        !self.reserved.is_empty()
+        !self.reserved.groups.is_empty()
     }
 
     /// Frees all reserved tables. Returns the bytes that they have counted themselves.
     pub(super) fn drop_reserved(&mut self) -> usize {
-        let groups = std::mem::take(&mut self.reserved);
-        self.own_bytes -= groups.len() * size_of::<Option<Group>>();
-        self.own_bytes -= groups.iter().flatten().count() * size_of::<[Table; GROUP]>();
-        groups.iter().flatten().flat_map(|group| group.iter()).map(Table::used_bytes).sum()
+        std::mem::take(&mut self.reserved).iter().map(|(_, table)| table.used_bytes()).sum()
     }
 
     /// The reserved tables that are not empty, by slot number.
     pub(super) fn reserved(&self) -> impl Iterator<Item = (usize, &Table)> {
-        let groups = self.reserved.iter().enumerate().filter_map(|(g, group)| Some((g, group.as_ref()?)));
-        let tables = groups.flat_map(|(g, group)| (g * GROUP..).zip(group.iter()));
-        tables.filter(|(_, table)| !table.is_empty())
+        self.reserved.iter().filter(|(_, table)| !table.is_empty())
     }
 
-    /// Calls `visit` with all tables of users' databases that were made.
+    /// Calls `visit` with all tables of users' databases that were made, by slot number.
     pub(super) fn each(&self, mut visit: impl FnMut(Database, usize, &Table)) {
-        for (at, groups) in self.groups.iter().enumerate() {
-            let database = Database::new(at as u16 + 1).expect("made for a database");
-            for (g, group) in groups.iter().enumerate() {
-                for (i, table) in group.iter().flat_map(|group| group.iter()).enumerate() {
-                    visit(database, g * GROUP + i, table);
-                }
-            }
+        for (index, tables) in self.tables.iter() {
+            tables.iter().for_each(|(database, table)| visit(*database, index, table));
         }
     }
 
     /// Calls `change` with all tables that were made.
     pub(super) fn each_mut(&mut self, change: impl FnMut(&mut Table)) {
-        let groups = self.groups.iter_mut().flatten().chain(&mut self.reserved).flatten();
-        groups.flat_map(|group| group.iter_mut()).for_each(change);
+        let tables = self.tables.values_mut().flatten().map(|(_, table)| table);
+        tables.chain(self.reserved.values_mut()).for_each(change);
     }
 
     /// Bytes of everything but what the tables count themselves.
+    #[inline]
     pub(super) fn own_bytes(&self) -> usize {
-        self.own_bytes
+        self.tables.bytes + self.list_bytes + self.reserved.bytes
     }
 }
 
@@ -245,4 +270,25 @@ pub struct DatabaseKeys {
     pub volatile: u64,
     /// The mean time that these have left, in ms, about.
     pub mean_ttl_ms: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_of_a_small_database_is_small_and_is_made_once() {
+        let mut databases = Databases::default();
+        let places = (1..=500)
+            .rev()
+            .flat_map(|number| (0..20).map(move |key| (number, (number * 7 + key * 409) % 8192)));
+        for (number, index) in places.clone().chain(places) {
+            databases.made(index.into(), Database::new(number).unwrap(), 8192);
+        }
+        let mut made = Vec::new();
+        databases.each(|database, index, _| made.push((index, database)));
+        assert!(made.len() == 10_000 && made.is_sorted());
+        assert!(made.iter().all(|(index, database)| databases.existing(*index, *database).is_some()));
+        assert!(databases.own_bytes() / made.len() < 128, "{}", databases.own_bytes());
+    }
 }

@@ -267,12 +267,9 @@ impl Tables {
             if table.is_empty() || !self.slots.slot_at(index).is_some_and(counts) {
                 return;
             }
-            if found.last().is_none_or(|last| last.database != database) {
-                found.push(DatabaseKeys { database, keys: 0, volatile: 0, mean_ttl_ms: 0 });
-            }
-            let last = found.last_mut().expect("there is one");
-            last.keys += table.len() as u64;
-            last.volatile += table.volatile_len() as u64;
+            let all = lending::entry_of(&mut found, database);
+            all.keys += table.len() as u64;
+            all.volatile += table.volatile_len() as u64;
         };
         self.tables.iter().enumerate().for_each(|(index, table)| add(Database::MAIN, index, table));
         self.others.each(add);

@@ -26,7 +26,7 @@ pub(super) async fn read(handle: Rc<ShardHandle>, asked: LogRead) {
     }
     let mut attempts = 1..ATTEMPTS;
     let found = loop {
-        match read_once(&handle, asked.read).await {
+        match read_once(&handle, asked.read.clone()).await {
             Err(error)
                 if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData)
                     && attempts.next().is_some() =>
@@ -45,7 +45,7 @@ pub(super) async fn read(handle: Rc<ShardHandle>, asked: LogRead) {
     match error {
         Some(error) if !is_whole => handle.log_failed(handle.id, &error),
         Some(error) => {
-            tracing::info!(slot = %asked.read.slot, %error, "a replica cannot catch up from the log, and gets a whole copy")
+            tracing::info!(%error, "a replica cannot catch up from the log, and gets whole copies")
         }
         None => {}
     }

@@ -8,7 +8,7 @@ use carousel_server::limits::ShardLimits;
 use carousel_server::persist::record::{LogPosition, RecordHeader, RecordKind, append_record, decode_record};
 use carousel_server::shard::checkpoint::{CheckpointExtent, SlotStart};
 use carousel_server::shard::{Shard, ShardOptions};
-use carousel_shard::transfer::LogRead;
+use carousel_shard::transfer::{LogRead, ReadPurpose};
 use carousel_wal::slot_read::{SlotRecords, Start};
 
 use crate::events::At;
@@ -158,8 +158,10 @@ impl World {
     /// As `worker::log_reads`. Sometimes the log has only what its checkpoint needs.
     pub fn read_log(&mut self, at: At, asked: LogRead) {
         let Some(seat) = self.seat(at.node, at.life, at.seat) else { return };
-        let (has_log, was_loading) =
-            (!seat.core.turn.has_lost_log(), seat.core.slot(asked.read.slot).is_loading());
+        let purpose = asked.purpose;
+        let is_loading = |core: &carousel_shard::Shard| matches!(purpose, ReadPurpose::Load(slot) if core.slot(slot).is_loading());
+        let has_log = !seat.core.turn.has_lost_log();
+        let was_loading = is_loading(&seat.core);
         let log = &self.nodes[at.node].disk.logs[at.seat];
         let first =
             log.checkpoint.as_ref().map_or(LogPosition(0), |checkpoint| checkpoint.extent.replay_from);
@@ -180,8 +182,7 @@ impl World {
         let core = &mut self.live_seat(at.node, at.seat).core;
         let before = core.stats().counters().log_catch_ups;
         assert!(core.log().log_was_read(asked, found) || !has_log);
-        let (caught_up, is_loading) =
-            (core.stats().counters().log_catch_ups - before, core.slot(asked.read.slot).is_loading());
+        let (caught_up, is_loading) = (core.stats().counters().log_catch_ups - before, is_loading(core));
         self.checks.counts.log_catch_ups += caught_up;
         self.checks.counts.loads += u64::from(was_loading && !is_loading);
         self.touch_if_needed(at);

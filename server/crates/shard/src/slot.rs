@@ -329,8 +329,6 @@ pub enum FollowerState {
 pub struct CatchUp {
     /// The last record that it has, or that is on its way.
     pub(crate) sent: Seq,
-    /// Where the next read begins. `None` while one is under way.
-    pub(crate) next: Option<carousel_wal::slot_read::Start>,
     /// After so many more bytes, a transfer is the shorter way.
     pub(crate) bytes_left: usize,
 }

@@ -13,19 +13,28 @@ pub use carousel_cluster::controller::ReadyChange;
 use carousel_commands::EffectSink;
 use carousel_protocol::{NodeId, Position, Seq, ShardId, SlotId};
 use carousel_wal::record::{LogPosition, RecordHeader, RecordKind, append_record, append_record_with};
-use carousel_wal::slot_read::{SlotRead, Start};
+use carousel_wal::slot_read::SlotRead;
 use carousel_wal::transactions::Note;
 
-use crate::slot::{FollowerId, LinkId, PeerIndex};
+use crate::slot::{LinkId, PeerIndex};
 use crate::{CommitWait, ShardConfig};
 
 /// A read that the shard asks for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogRead {
     /// What to read.
     pub read: SlotRead,
-    /// The follower that gets the records. Without one, they are for the shard's own copy.
-    pub(crate) follower: Option<FollowerId>,
+    /// Who gets the records.
+    pub purpose: ReadPurpose,
+}
+
+/// What a [`LogRead`] is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadPurpose {
+    /// This shard loads its own copy of the slot.
+    Load(SlotId),
+    /// The copies on this link catch up.
+    CatchUp(PeerIndex),
 }
 
 /// Memory that a turn leaves to the next one.
@@ -161,20 +170,6 @@ impl Turn {
     /// The position behind the last record so far.
     pub(crate) fn log_end(&self, config: &ShardConfig) -> LogPosition {
         LogPosition(if config.options.log { self.log_begins.0 + self.record_bytes() as u64 } else { 0 })
-    }
-
-    pub(crate) fn read_log(
-        &mut self,
-        config: &ShardConfig,
-        slot: SlotId,
-        (start, first_seq): (Start, Seq),
-        bytes: usize,
-        follower: Option<FollowerId>,
-    ) {
-        self.log_reads.push(LogRead {
-            read: SlotRead { slot, start, end: self.log_end(config), first_seq, bytes },
-            follower,
-        });
     }
 
     pub(crate) fn log_install(

@@ -1,9 +1,11 @@
-//! Reads one slot's records from a log that is in use. It reads instead of mapping, so that a bad sector is an error and not a signal.
+//! Reads some slots' records from a log that is in use. It reads instead of mapping, so that a bad sector is an error and not a signal.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use carousel_protocol::{Seq, SlotId};
 
@@ -19,21 +21,19 @@ const PREFIX_BYTES: usize = 8;
 pub enum Start {
     /// At the record with this position.
     At(LogPosition),
-    /// At [`SlotRead::first_seq`], which must be in a segment that ends within so many bytes of the log's end.
+    /// At the earliest of [`SlotRead::first_seqs`] that is in a segment which ends within so many bytes of the log's end.
     Within(u64),
 }
 
 /// What to read.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlotRead {
-    /// Whose records.
-    pub slot: SlotId,
+    /// The slots, and the first record that is wanted of each.
+    pub first_seqs: Arc<BTreeMap<SlotId, Seq>>,
     /// From where.
     pub start: Start,
     /// Records from here on are not read.
     pub end: LogPosition,
-    /// Records with a lower seq are left out.
-    pub first_seq: Seq,
     /// It stops once it has found this many bytes.
     pub bytes: usize,
 }
@@ -71,7 +71,7 @@ impl SlotRead {
         found.next = each_record(input, range.start..range.end.min(self.end), |header, record| {
             let is_data =
                 is_write(header) || matches!(header.kind, RecordKind::InstallBegin | RecordKind::InstallPart);
-            if is_data && header.slot == self.slot && header.seq >= self.first_seq {
+            if is_data && self.first_seqs.get(&header.slot).is_some_and(|first| header.seq >= *first) {
                 found.records.extend_from_slice(record);
             }
             found.records.len() < self.bytes
@@ -151,21 +151,30 @@ impl LogReader {
         Ok(found)
     }
 
-    /// The start of the newest segment whose first write to the slot is not after the wanted one.
+    /// Searches back, until each slot has a write that is not after its first wanted one. Returns the earliest such write.
     fn find(&self, read: &SlotRead, within_bytes: u64) -> io::Result<Option<LogPosition>> {
-        for (number, range) in
-            self.segments.iter().rev().take_while(|(_, range)| range.end.0 + within_bytes >= read.end.0)
+        let mut missing = BTreeMap::clone(&read.first_seqs);
+        let mut start = None;
+        let newest_first = self.segments.iter().rev();
+        for (number, range) in newest_first.take_while(|(_, range)| range.end.0 + within_bytes >= read.end.0)
         {
-            let mut first = None;
-            each_record(self.open(*number, 0)?, range.clone(), |header, _| {
-                first = (is_write(header) && header.slot == read.slot).then_some(header.seq);
-                first.is_none()
+            // Only a slot's first write in a segment matters.
+            let mut unseen = missing.clone();
+            let mut position = range.start;
+            each_record(self.open(*number, 0)?, range.clone(), |header, record| {
+                if is_write(header) && unseen.remove(&header.slot).is_some_and(|wanted| header.seq <= wanted)
+                {
+                    missing.remove(&header.slot);
+                    start = Some(start.map_or(position, |later| position.min(later)));
+                }
+                position.0 += record.len() as u64;
+                !unseen.is_empty()
             })?;
-            if first.is_some_and(|seq| seq <= read.first_seq) {
-                return Ok(Some(range.start));
+            if missing.is_empty() {
+                break;
             }
         }
-        Ok(None)
+        Ok(start)
     }
 
     fn open(&self, number: u64, offset: u64) -> io::Result<impl Read> {

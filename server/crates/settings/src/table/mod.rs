@@ -100,7 +100,7 @@ pub const TABLE: &[SettingSpec] = &[
              With large values, which load faster, the minimum is up to four times as high.",
         ),
     live("log-retention", "256mb", number!(Memory, log_retention_bytes, 0, i64::MAX)).unit("bytes").doc(
-        "How much of each shard's log is kept after a checkpoint. Replicas of big slots catch up from it.",
+        "How much of each shard's log is kept after a checkpoint. Replicas that were away catch up from it.",
     ),
     live("feed-backlog", "64mb", number!(Memory, feed_backlog_bytes, 64 * 1024, i64::MAX)).unit("bytes").doc(
         "How much of its latest changes each shard keeps in memory while a backup, archive, standby or \

@@ -3,13 +3,16 @@
 mod stall;
 pub(crate) mod window;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use carousel_protocol::{NodeId, Seq, SlotId};
+use carousel_wal::slot_read::Start;
 
 use self::stall::Stall;
 use self::window::Window;
+use crate::limits::ShardLimits;
 use crate::message::{Frames, ToReplica, encode_record};
 use crate::slot::FollowerId;
 
@@ -30,6 +33,9 @@ pub(crate) struct Peer {
     pub(crate) transfers: VecDeque<(SlotId, u64)>,
     /// Values of `sent` at recent ticks, with their times, to tell the age of unacknowledged frames.
     pub(crate) sent_at: VecDeque<(u64, u64)>,
+    /// Followers that have missed records, and wait for the next pass over the log.
+    pub(crate) behind: Vec<FollowerId>,
+    pub(crate) log_pass: Option<LogPass>,
     pub(crate) stall: Stall,
     /// Offers were sent since the last check. No ack would show that they are lost.
     pub(crate) has_unchecked_offers: bool,
@@ -50,8 +56,15 @@ impl Peer {
         self.transfer_bytes = 0;
         self.window = Default::default();
         self.transfers.clear();
+        self.behind.clear();
+        self.log_pass = None;
         self.sent_at.clear();
         self.stall.note_new_connection();
+    }
+
+    /// Whether bulk data may be sent now. Under `maxmemory` the tails shrink, and so must what waits on a link.
+    pub(crate) fn has_open_window(&self, limits: &ShardLimits) -> bool {
+        self.transfer_bytes < self.window.bytes(limits.window_bytes, limits.tail_bytes / 2)
     }
 
     /// Sends a record to a follower that is in step.
@@ -105,7 +118,7 @@ impl Peer {
 
     /// Notes that all frames so far were sent by this time.
     pub(crate) fn note_time(&mut self, now_ns: u64) {
-        let acked = self.sent - self.in_flight.len() as u64;
+        let acked = self.in_flight.front().map_or(self.sent, |frame| frame.count - 1);
         self.stall.tick(now_ns, acked, !self.up || acked < self.sent);
         let oldest = self.in_flight.front().map_or(u64::MAX, |frame| frame.count);
         while self.sent_at.pop_front_if(|(sent, _)| *sent < oldest).is_some() {}
@@ -122,6 +135,16 @@ impl Peer {
         let oldest = self.in_flight.front()?.count;
         self.sent_at.iter().find(|(sent, _)| *sent >= oldest).map(|(_, at_ns)| *at_ns)
     }
+}
+
+/// One reading of the log for all followers on a link that have missed records.
+pub(crate) struct LogPass {
+    /// The first record that each slot lacked when the pass began. This allocation also identifies the pass.
+    pub(crate) first_seqs: Arc<BTreeMap<SlotId, Seq>>,
+    /// The followers that are not done yet.
+    pub(crate) followers: BTreeMap<SlotId, FollowerId>,
+    /// Where the next read begins. `None` while one is under way.
+    pub(crate) next: Option<Start>,
 }
 
 /// A frame that awaits its ack.

@@ -222,6 +222,7 @@ impl Primary {
             let link = &mut self.peers[peer];
             let sent = link.in_flight.pop_front()?;
             link.transfer_bytes -= sent.transfer_bytes;
+            turn.more |= sent.transfer_bytes > 0 && (link.log_pass.is_some() || !link.transfers.is_empty());
             let Some(seq) = sent.seq else {
                 turn.more |= !link.transfers.is_empty();
                 continue;

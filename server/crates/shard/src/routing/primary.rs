@@ -11,7 +11,7 @@ use crate::replication::commit::Committed;
 use crate::replication::primary::{Ack, Attached};
 use crate::replication::progress::WriteMark;
 use crate::slot::{FollowerId, FollowerState, PeerIndex};
-use crate::transfer::catch_up::catch_up_if_big;
+use crate::transfer::catch_up::queue_catch_up;
 use crate::transfer::source::queue_transfer;
 use crate::view::{Peers, Upkeep};
 
@@ -131,10 +131,7 @@ impl Shard {
                 self.turn.commits.push(index);
                 self.follower_changed(index);
             }
-            Some(Attached::Behind(seq)) => {
-                catch_up_if_big(&mut context!(self), from, seq);
-                queue_transfer(&mut context!(self), &mut self.primary, from);
-            }
+            Some(Attached::Behind(seq)) => queue_catch_up(&mut context!(self), &mut self.primary, from, seq),
             Some(Attached::WithoutPrefix) => queue_transfer(&mut context!(self), &mut self.primary, from),
         }
     }

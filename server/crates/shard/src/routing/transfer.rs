@@ -7,21 +7,21 @@ use carousel_cluster::SlotMask;
 use carousel_cluster::planted::{Bug, is_planted};
 use carousel_commands::{Changed, EffectIter, Now, SlotKeys};
 use carousel_protocol::{Epoch, NodeId, Position, Seq, SlotId};
-use carousel_wal::record::RecordKind;
-use carousel_wal::slot_read::{SlotRead, SlotRecords};
+use carousel_wal::record::{LogPosition, RecordKind};
+use carousel_wal::slot_read::SlotRecords;
 
 use crate::Shard;
 use crate::context::context;
 use crate::history::EpochHistory;
 use crate::memory::review::Fit;
 use crate::slot::{Change, HandOverRequest, Lead, LinkId, Role, Serve};
-use crate::transfer::catch_up::goes_on_from_log;
+use crate::transfer::catch_up::read_on;
 use crate::transfer::change::{Close, offer_to_successors, reopen};
 use crate::transfer::is_big;
 use crate::transfer::loading::load_from;
 use crate::transfer::source::Sent;
 use crate::transfer::target_set::target_set;
-use crate::turn::LogRead;
+use crate::turn::{LogRead, ReadPurpose};
 use crate::view::{Control, Log, Peers, Upkeep};
 
 impl Control<'_> {
@@ -92,17 +92,24 @@ impl Log<'_> {
     /// Takes the result of a read, or `None` if it has failed. Returns false if the shard has lost a copy by that: the driver must then
     /// treat the log as failed.
     #[must_use]
-    pub fn log_was_read(&mut self, LogRead { read, follower }: LogRead, found: Option<SlotRecords>) -> bool {
+    pub fn log_was_read(&mut self, LogRead { read, purpose }: LogRead, found: Option<SlotRecords>) -> bool {
         let shard = &mut *self.0;
-        match (follower, found) {
-            (Some(to), found) => {
-                if shard.transfers.send_from_log(&mut context!(shard), &mut shard.primary, to, (read, found))
-                {
-                    shard.follower_changed(shard.slots.index(to.slot));
+        match (purpose, found.as_ref()) {
+            (ReadPurpose::CatchUp(peer), found) => {
+                for slot in shard.transfers.send_from_log(
+                    &mut context!(shard),
+                    &mut shard.primary,
+                    peer,
+                    &read,
+                    found,
+                ) {
+                    let index = shard.slots.index(slot);
+                    shard.turn.commits.push(index);
+                    shard.follower_changed(index);
                 }
             }
-            (None, Some(found)) => shard.load_from_log(read, &found),
-            (None, None) => return false,
+            (ReadPurpose::Load(slot), Some(found)) => shard.load_from_log(slot, read.end, found),
+            (ReadPurpose::Load(_), None) => return false,
         }
         true
     }
@@ -202,7 +209,7 @@ impl Shard {
         }
     }
 
-    pub(crate) fn load_from_log(&mut self, SlotRead { slot, end, .. }: SlotRead, found: &SlotRecords) {
+    pub(crate) fn load_from_log(&mut self, slot: SlotId, end: LogPosition, found: &SlotRecords) {
         let index = self.slots.index(slot);
         for (header, payload, _) in found.iter() {
             match header.kind {
@@ -242,13 +249,11 @@ impl Shard {
     pub(crate) fn pump_transfers(&mut self) {
         let mut budget = self.config.options.limits.turn_bytes;
         for peer in self.transfers.peer_order(&self.primary) {
+            read_on(&mut context!(self), &mut self.primary, peer);
             while let Some((place, to)) = self.transfers.next_transfer(&context!(self), &self.primary, peer) {
                 if budget == 0 {
                     self.turn.more = true;
                     return;
-                }
-                if goes_on_from_log(&mut context!(self), to) {
-                    break;
                 }
                 if let Some(Sent { cost, is_last }) =
                     self.transfers.send_chunk(&mut context!(self), &mut self.primary, to)

@@ -1,98 +1,186 @@
-//! Sends a replica of a big slot the records that it has missed, from the primary's log.
+//! Sends a replica the records that it has missed, from the primary's log.
 //!
-//! This takes the place of a transfer in the link's queue, and uses its window. It ends when the rest is in the tail. If the log lacks a
-//! record, or has more than the slot is worth, a transfer follows.
+//! One *pass* reads the log for all such slots of a link, and shares the link's window with the transfers. A slot leaves the pass when its
+//! remaining records are in the tail. If the log lacks one of them, or has more than the slot is worth, a transfer follows.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use carousel_cluster::config::Feature;
-use carousel_protocol::{Position, Seq};
-use carousel_wal::RecordKind;
+use carousel_protocol::{Position, Seq, SlotId};
+use carousel_wal::record::record_bytes;
 use carousel_wal::slot_read::{SlotRead, SlotRecords, Start};
+use carousel_wal::{RecordHeader, RecordKind};
 
-use super::{Transfers, is_big};
+use super::source::queue_transfer;
+use super::{LogRead, ReadPurpose, Transfers, is_big};
 use crate::Slots;
 use crate::context::Context;
+use crate::links::LogPass;
 use crate::message::{ToReplica, encode_record};
 use crate::replication::Primary;
-use crate::slot::{CatchUp, FollowerId, FollowerState};
+use crate::slot::{CatchUp, FollowerId, FollowerState, PeerIndex};
 
-/// The first missed record is looked for within so many times the slot's size from the log's end.
-const SEARCHED_SIZES: u64 = 2;
+/// The first missed records are looked for within so many times the slots' size from the log's end. The log has other slots too.
+const SEARCHED_SIZES: u64 = 3;
+
+/// Queues a follower that has the slot's records up to `seq`: for the next pass, or for a transfer if that is certainly shorter.
+pub(crate) fn queue_catch_up(cx: &mut Context<'_>, primary: &mut Primary, to: FollowerId, seq: Seq) {
+    let mut bytes_left = cx.tables.used_bytes_of(to.slot);
+    if is_big(cx.config, cx.tables, bytes_left) {
+        bytes_left += cx.config.options.limits.write_credit_bytes;
+    }
+    let missed_bytes_min = (cx.slots.slot(to.slot).last_seq.0 - seq.0) as usize * record_bytes(0);
+    let is_possible = missed_bytes_min < bytes_left && cx.config.supports(Feature::Memory);
+    match cx.slots.follower_mut(to).filter(|follower| follower.member && is_possible) {
+        Some(follower) => {
+            follower.state = FollowerState::CatchingUp(Box::new(CatchUp { sent: seq, bytes_left }));
+            primary.peers[to.peer].behind.push(to);
+            cx.turn.more = true;
+        }
+        None => queue_transfer(cx, primary, to),
+    }
+}
+
+/// Asks for the next read of the link's pass, and begins a pass if followers wait for one.
+pub(crate) fn read_on(cx: &mut Context<'_>, primary: &mut Primary, peer: PeerIndex) {
+    if primary.peers[peer].log_pass.is_none() && !primary.peers[peer].behind.is_empty() {
+        primary.peers[peer].log_pass = begin_pass(cx, primary, peer);
+    }
+    let link = &mut primary.peers[peer];
+    let limits = &cx.config.options.limits;
+    if link.has_open_window(limits)
+        && let Some(pass) = &mut link.log_pass
+        && let Some(start) = pass.next.take()
+    {
+        let read = SlotRead {
+            first_seqs: pass.first_seqs.clone(),
+            start,
+            end: cx.turn.log_end(cx.config),
+            // More than a transfer sends at once, because it must outrun the writers.
+            bytes: 4 * limits.window_bytes,
+        };
+        cx.turn.log_reads.push(LogRead { read, purpose: ReadPurpose::CatchUp(peer) });
+    }
+}
+
+/// `None` if the waiting slots are so small that their transfers cost less than a search of the log.
+fn begin_pass(cx: &mut Context<'_>, primary: &mut Primary, peer: PeerIndex) -> Option<LogPass> {
+    let mut first_seqs = BTreeMap::new();
+    let mut followers = BTreeMap::new();
+    let mut bytes = 0;
+    for to in std::mem::take(&mut primary.peers[peer].behind) {
+        if let Some(catch_up) = catch_up_of(cx.slots, to) {
+            first_seqs.insert(to.slot, catch_up.sent.next());
+            followers.insert(to.slot, to);
+            bytes += catch_up.bytes_left;
+        }
+    }
+    if !is_big(cx.config, cx.tables, bytes) {
+        followers.into_values().for_each(|to| transfer_instead(cx, primary, to));
+        return None;
+    }
+    let next = Some(Start::Within(SEARCHED_SIZES * bytes as u64));
+    Some(LogPass { first_seqs: Arc::new(first_seqs), followers, next })
+}
+
+fn transfer_instead(cx: &mut Context<'_>, primary: &mut Primary, to: FollowerId) {
+    cx.slots.follower_mut(to).expect("it was catching up").state = FollowerState::WaitsForTransfer;
+    queue_transfer(cx, primary, to);
+}
+
+/// Where a follower stands after a read.
+enum Progress {
+    InStep,
+    Advanced,
+    /// The read had no record for it.
+    Unchanged,
+    NeedsTransfer,
+}
 
 impl Transfers {
-    /// Sends what a read has found. Returns false if the follower is not catching up any more.
+    /// Sends what a read has found, which is `None` if it has failed. Returns the slots whose followers are in step now.
     pub(crate) fn send_from_log(
         &mut self,
         cx: &mut Context<'_>,
         primary: &mut Primary,
-        to: FollowerId,
-        (read, found): (SlotRead, Option<SlotRecords>),
-    ) -> bool {
-        let (slot, index) = (read.slot, cx.slots.index(read.slot));
-        let Some(&mut CatchUp { mut sent, bytes_left, .. }) = catch_up_of(cx.slots, to) else {
-            return false;
-        };
+        peer: PeerIndex,
+        read: &SlotRead,
+        found: Option<&SlotRecords>,
+    ) -> Vec<SlotId> {
+        let is_of_pass = |pass: &mut LogPass| Arc::ptr_eq(&pass.first_seqs, &read.first_seqs);
+        let Some(mut pass) = primary.peers[peer].log_pass.take_if(is_of_pass) else { return Vec::new() };
         primary.freeze_log(cx.config, cx.slots, cx.turn);
-        let last_seq = cx.slots[index].last_seq;
-        let (copy, link) = (cx.slots[index].replication_mut(), &mut primary.peers[to.peer]);
-        let (mut bytes, mut has_gap) = (0, false);
-        for (header, _, record) in found.iter().flat_map(SlotRecords::iter) {
-            // The log may also have records of a primary that was deposed.
-            let is_of_history = matches!(header.kind, RecordKind::Effects | RecordKind::Barrier)
-                && copy.history.contains(Position { epoch: header.epoch, seq: header.seq }, last_seq);
-            has_gap |= is_of_history && header.seq > sent.next();
-            if is_of_history && header.seq == sent.next() {
-                encode_record(&mut link.out, record);
-                (link.sent, sent, bytes) = (link.sent + 1, header.seq, bytes + record.len());
-            }
+        let is_at_end =
+            found.is_none_or(|found| found.next >= read.end || Start::At(found.next) == read.start);
+        let mut by_slot: BTreeMap<SlotId, Vec<_>> = BTreeMap::new();
+        if is_at_end {
+            by_slot.extend(pass.followers.keys().map(|slot| (*slot, Vec::new())));
         }
-        let apply = link.in_flight.len();
-        link.send(to, &ToReplica::Apply { slot }, None, bytes);
-        let state = if primary.send_tail(to, copy.tail, sent) || sent == last_seq {
-            primary.peers[to.peer].in_flight[apply].seq = Some(sent);
-            cx.turn.commits.push(index);
-            self.counters.log_catch_ups += 1;
-            FollowerState::InStep
-        } else if let Some(found) = found.filter(|found| {
-            !has_gap
-                && bytes < bytes_left
-                && (bytes > 0 || found.next < read.end && Start::At(found.next) != read.start)
-        }) {
-            FollowerState::CatchingUp(Box::new(CatchUp {
-                sent,
-                next: Some(Start::At(found.next)),
-                bytes_left: bytes_left - bytes,
-            }))
-        } else {
-            FollowerState::WaitsForTransfer
-        };
-        cx.slots.follower_mut(to).expect("seen above").state = state;
+        for (header, _, record) in found.into_iter().flat_map(SlotRecords::iter) {
+            by_slot.entry(header.slot).or_default().push((header, record));
+        }
+        let mut in_step = Vec::new();
+        for (slot, records) in by_slot {
+            let Some(&to) = pass.followers.get(&slot) else { continue };
+            match send_records(cx.slots, primary, to, &records) {
+                Some(Progress::Advanced) => continue,
+                Some(Progress::Unchanged) if !is_at_end => continue,
+                Some(Progress::Unchanged | Progress::NeedsTransfer) => transfer_instead(cx, primary, to),
+                Some(Progress::InStep) => in_step.push(slot),
+                None => {}
+            }
+            pass.followers.remove(&slot);
+        }
+        if let Some(found) = found.filter(|_| !pass.followers.is_empty()) {
+            primary.peers[peer].log_pass = Some(LogPass { next: Some(Start::At(found.next)), ..pass });
+        }
+        self.counters.log_catch_ups += in_step.len() as u64;
         cx.turn.more = true;
-        true
+        in_step
     }
 }
 
-/// The follower has a prefix of the slot, up to `seq`, and is about to be queued for a transfer.
-pub(crate) fn catch_up_if_big(cx: &mut Context<'_>, to: FollowerId, seq: Seq) {
-    let bytes = cx.tables.used_bytes_of(to.slot);
-    let is_possible = is_big(cx.config, cx.tables, bytes) && cx.config.supports(Feature::Memory);
-    let bytes_left = bytes + cx.config.options.limits.write_credit_bytes;
-    if let Some(follower) = cx.slots.follower_mut(to).filter(|follower| follower.member && is_possible) {
-        let next = Some(Start::Within(SEARCHED_SIZES * bytes_left as u64));
-        follower.state = FollowerState::CatchingUp(Box::new(CatchUp { sent: seq, next, bytes_left }));
+/// Sends those of a slot's records that the follower needs next. `None` if it is not catching up any more.
+fn send_records(
+    slots: &mut Slots,
+    primary: &mut Primary,
+    to: FollowerId,
+    records: &[(RecordHeader, &[u8])],
+) -> Option<Progress> {
+    let CatchUp { mut sent, bytes_left } = *catch_up_of(slots, to)?;
+    let last_seq = slots.slot(to.slot).last_seq;
+    let copy = slots.slot(to.slot).replication.as_ref()?;
+    let link = &mut primary.peers[to.peer];
+    let mut bytes = 0;
+    let mut has_gap = false;
+    for (header, record) in records {
+        // The log may also have records of a primary that was deposed.
+        let is_of_history = matches!(header.kind, RecordKind::Effects | RecordKind::Barrier)
+            && copy.history.contains(Position { epoch: header.epoch, seq: header.seq }, last_seq);
+        has_gap |= is_of_history && header.seq > sent.next();
+        if is_of_history && header.seq == sent.next() {
+            encode_record(&mut link.out, record);
+            link.sent += 1;
+            sent = header.seq;
+            bytes += record.len();
+        }
     }
+    let apply = link.in_flight.len();
+    link.send(to, &ToReplica::Apply { slot: to.slot }, None, bytes);
+    if primary.send_tail(to, copy.tail, sent) || sent == last_seq {
+        primary.peers[to.peer].in_flight[apply].seq = Some(sent);
+        slots.follower_mut(to)?.state = FollowerState::InStep;
+        return Some(Progress::InStep);
+    }
+    if has_gap || bytes >= bytes_left {
+        return Some(Progress::NeedsTransfer);
+    }
+    *catch_up_of(slots, to)? = CatchUp { sent, bytes_left: bytes_left - bytes };
+    Some(if bytes > 0 { Progress::Advanced } else { Progress::Unchanged })
 }
 
 fn catch_up_of(slots: &mut Slots, to: FollowerId) -> Option<&mut CatchUp> {
     let follower = slots.follower_mut(to)?;
     if let FollowerState::CatchingUp(catch_up) = &mut follower.state { Some(catch_up) } else { None }
-}
-
-/// Returns whether the follower is catching up. If so, a read is under way afterwards.
-pub(crate) fn goes_on_from_log(cx: &mut Context<'_>, to: FollowerId) -> bool {
-    let Some(catch_up) = catch_up_of(cx.slots, to) else { return false };
-    if let Some(from) = catch_up.next.take().zip(Some(catch_up.sent.next())) {
-        // More than a transfer sends at once, because it must outrun the writers.
-        cx.turn.read_log(cx.config, to.slot, from, 4 * cx.config.options.limits.window_bytes, Some(to));
-    }
-    true
 }

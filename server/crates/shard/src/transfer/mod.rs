@@ -22,7 +22,7 @@ use carousel_commands::Tables;
 
 use crate::ShardConfig;
 use crate::slot::PeerIndex;
-pub use crate::turn::LogRead;
+pub use crate::turn::{LogRead, ReadPurpose};
 pub use crate::walk::{Chunk, Walk};
 
 /// Fills the followers of a shard's slots. Their queues and windows are part of their links.
@@ -57,10 +57,10 @@ pub struct Counters {
     pub log_catch_ups: u64,
 }
 
-/// A big slot has at least this fraction of its shard's bytes. So the log is read for few slots, however much the shard holds.
+/// A big slot has at least this fraction of its shard's bytes. So the log is read seldom, however much the shard holds.
 const BIG_PART: usize = 64;
 
-/// Whether a copy of this size catches up through logs.
+/// Whether copies of this size are worth reading a log.
 pub(crate) fn is_big(config: &ShardConfig, tables: &Tables, bytes: usize) -> bool {
     let least = config.options.limits.big_slot_bytes.max(tables.used_bytes_of_keys() / BIG_PART);
     config.options.log && bytes >= least

@@ -43,8 +43,7 @@ impl Transfers {
     ) -> Option<(usize, FollowerId)> {
         let (link, limits) = (&primary.peers[peer], &cx.config.options.limits);
         // When the window is full, an ack resumes the transfers; when the bandwidth is used up, a refill.
-        // Under `maxmemory` the tails shrink, and so must what waits on a link.
-        if link.transfer_bytes >= link.window.bytes(limits.window_bytes, limits.tail_bytes / 2) {
+        if !link.has_open_window(limits) {
             return None;
         }
         let is_newcomer = |slot: SlotId| {

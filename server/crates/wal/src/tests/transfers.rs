@@ -1,4 +1,6 @@
-//! Reading one slot from a log in use, and replaying transfers.
+//! Reading slots from a log in use, and replaying transfers.
+
+use std::sync::Arc;
 
 use super::*;
 use crate::slot_read::{SlotRead, Start};
@@ -22,10 +24,9 @@ fn a_slot_is_read_in_parts_from_any_seq_across_segments() {
         log.append(&[0, 1].map(|slot| of_slot(slot, RecordKind::Effects, seq, &[7; 50])).concat()).unwrap();
     }
     let from = |seq, within| SlotRead {
-        slot: SlotId::new(0).unwrap(),
+        first_seqs: Arc::new([(SlotId::new(0).unwrap(), Seq(seq))].into()),
         start: Start::Within(within),
         end: log.position(),
-        first_seq: Seq(seq),
         bytes: 200,
     };
     for first in 5..60 {
@@ -38,6 +39,10 @@ fn a_slot_is_read_in_parts_from_any_seq_across_segments() {
         }
         assert_eq!(seqs, Vec::from_iter(first..60));
     }
+    // Each slot has its own start, and one that the log lacks does not hold up the others.
+    let first_seqs = [(0, 58), (1, 10), (2, 1)].map(|(slot, seq)| (SlotId::new(slot).unwrap(), Seq(seq)));
+    let read = SlotRead { first_seqs: Arc::new(first_seqs.into()), bytes: usize::MAX, ..from(0, 1 << 20) };
+    assert_eq!(log.reader().read(&read).unwrap().iter().count(), 2 + 50);
     let error = |read| log.reader().read(&read).unwrap_err().kind();
     assert_eq!([from(4, 1 << 20), from(5, 2000)].map(error), [std::io::ErrorKind::NotFound; 2]);
     assert_eq!(

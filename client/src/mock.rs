@@ -117,6 +117,17 @@ pub async fn listener() -> (TcpListener, Address) {
     (listener, address)
 }
 
+/// An address that refuses connections for as long as this process runs.
+///
+/// The port of a closed listener would not do. Another test may get it, and a child process that is just starting keeps it open.
+pub fn dead_address() -> Address {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let stream = listener.local_addr().and_then(std::net::TcpStream::connect).expect("it listens");
+    let address = address_of(stream.local_addr().expect("a connected socket"));
+    std::mem::forget((stream, listener.accept()));
+    address
+}
+
 fn address_of(socket: SocketAddr) -> Address {
     Address::new(&socket.ip().to_string(), socket.port()).expect("a bound socket has a port")
 }

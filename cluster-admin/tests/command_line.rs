@@ -3,6 +3,8 @@
 use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
+use carousel_client::mock::dead_address;
+
 fn run(words: &[&str]) -> Output {
     // Not `env!`: the shell of `.cargo/rustc-wrapper` drops variables whose names have a hyphen.
     Command::new(std::env::var_os("CARGO_BIN_EXE_cluster-admin").expect("Cargo runs the tests"))
@@ -50,15 +52,9 @@ fn what_is_not_understood_is_an_exit_code_of_its_own() {
     }
 }
 
-/// An address that was free a moment ago.
-fn unused_address() -> String {
-    let socket = TcpListener::bind("127.0.0.1:0").expect("a port");
-    socket.local_addr().expect("it has one").to_string()
-}
-
 #[test]
 fn a_quorum_that_is_out_of_range_or_no_number_is_one_line() {
-    let address = unused_address();
+    let address = dead_address().to_string();
     for (command, option) in [
         (&["create", &address][..], "--replicas"),
         (&["create", &address], "--write-quorum"),
@@ -79,7 +75,7 @@ fn a_quorum_that_is_out_of_range_or_no_number_is_one_line() {
 
 #[test]
 fn a_bad_rate_weight_or_node_name_is_one_line() {
-    let address = unused_address();
+    let address = dead_address().to_string();
     for (words, part) in [
         (&["rebalance", "--max-bandwidth", "fast"][..], "such as 500kb or 50mb"),
         (&["rebalance", "--max-bandwidth", "-5mb"], "such as 500kb or 50mb"),
@@ -101,14 +97,14 @@ fn a_bad_rate_weight_or_node_name_is_one_line() {
 
 #[test]
 fn a_forced_failover_warns_before_it_asks_the_node() {
-    let (_, err) = texts(&run(&["--node", &unused_address(), "failover", "--accept-data-loss"]));
+    let (_, err) = texts(&run(&["--node", &dead_address().to_string(), "failover", "--accept-data-loss"]));
     assert!(err.starts_with("warning: --accept-data-loss fences nobody."), "{err}");
     assert!(err.contains("must be stopped first"), "{err}");
 }
 
 #[test]
 fn a_node_that_is_not_there_is_one_line_with_what_to_do() {
-    let address = unused_address();
+    let address = dead_address().to_string();
     for words in [
         &["--node", &address, "status"][..],
         &["--node", &address, "rebalance"],

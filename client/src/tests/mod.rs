@@ -415,8 +415,7 @@ async fn a_unix_socket_serves_as_an_address() {
 
 #[tokio::test]
 async fn a_node_that_is_down_is_named_with_its_fault() {
-    let (listener, address) = listener().await;
-    drop(listener);
+    let address = crate::mock::dead_address();
     let error = ClusterClient::connect(vec![address.clone()], quick()).await.unwrap_err().to_string();
     assert_eq!(error, format!("no node answers: cannot connect to {address}: connection refused"));
 }

@@ -183,8 +183,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_is_down_or_locked_comes_with_a_hint() {
-        let (listener, node) = carousel_client::mock::listener().await;
-        drop(listener);
+        let node = carousel_client::mock::dead_address();
         let target = Target { node: node.clone(), password: None };
         let error = target.connect().await.unwrap_err().to_string();
         assert_eq!(

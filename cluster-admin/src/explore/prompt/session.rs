@@ -301,7 +301,7 @@ impl Greeting {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use carousel_client::mock::{Act, MockServer, listener};
+    use carousel_client::mock::{Act, MockServer, dead_address, listener};
 
     fn session(server: &MockServer, follow: bool) -> Session {
         let target = Target { node: server.address().clone(), password: None };
@@ -385,8 +385,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_redirection_to_a_dead_node_names_it_and_leaves_the_session_where_it_was() {
-        let (socket, dead) = listener().await;
-        drop(socket);
+        let dead = dead_address();
         let moved = format!("MOVED 1 {dead}");
         let server = MockServer::start(move |_| Act::error(&moved)).await;
         let mut session = session(&server, true);

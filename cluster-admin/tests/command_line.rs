@@ -1,6 +1,5 @@
 //! The program itself: what it prints where, and its exit codes. What it does with a cluster is tested with real nodes.
 
-use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 
 use carousel_client::mock::dead_address;

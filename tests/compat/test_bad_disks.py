@@ -121,7 +121,7 @@ def test_a_roomy_primary_leaves_the_reserves_of_full_replicas_to_deletions(tmp_p
     form(nodes)
     tag, value, written = tags_at(roomy)[0], "v" * (MIB // 16), []
     growing = ["SET", f"{tag}new", value]
-    script = ["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", 1, *growing[1:]]
+    script = ["EVAL", "redis.call('PERSIST', KEYS[1]) return redis.call('SET', KEYS[1], ARGV[1])", 1, *growing[1:]]
     with Client(roomy.port) as client:
 
         def refuses_all_growth():

@@ -83,8 +83,8 @@ pub struct Journal<S: Storage = DiskStorage> {
     leave_free: u64,
     /// Released while the disk is full. The log then trusts no allocation, and takes only removals.
     ballast: Option<Ballast>,
-    /// Ticks since the disk was found full.
-    full_ticks: u32,
+    /// Ticks since the start, or since the disk was last found full.
+    ticks: u32,
 }
 
 impl<S: Storage> Journal<S> {
@@ -103,7 +103,7 @@ impl<S: Storage> Journal<S> {
         let replay_from = LogPosition(log.position().0.saturating_sub(read.log_bytes));
         Ok(Self {
             ballast: Ballast::where_needed(log.dir(), BALLAST_BYTES),
-            full_ticks: 0,
+            ticks: 0,
             log,
             _syncer: syncer,
             waiting: VecDeque::new(),
@@ -342,6 +342,7 @@ impl<S: Storage> Journal<S> {
             self.write_backlog()?;
         }
         if self.backlog.is_empty() {
+            self.restore_ballast();
             self.check_for_space();
         }
         Ok(())
@@ -367,7 +368,7 @@ impl<S: Storage> Journal<S> {
         let refused = self.refused_bytes.replace(self.refused_bytes.map_or(bytes, |least| least.min(bytes)));
         self.ballast.iter_mut().for_each(Ballast::release);
         if refused.is_none() {
-            self.full_ticks = 0;
+            self.ticks = 0;
             tracing::error!(
                 path = %path.display(),
                 "no space left for the log, which takes {} MiB at a time and leaves what the next checkpoint needs: writes are refused until there is. Free some, or \
@@ -383,12 +384,6 @@ impl<S: Storage> Journal<S> {
         let Some(bytes) = self.refused_bytes else { return };
         // The reserve for removals does not count as space.
         let bytes = bytes.clamp(LOG_REMOVALS_BYTES + 1, SEGMENT_BYTES as usize / 2) + LOG_NOTES_BYTES;
-        if let Some(ballast) = self.ballast.as_mut().filter(|_| self.full_ticks.is_multiple_of(BALLAST_TICKS))
-        {
-            // As much as the shortest new segment needs.
-            ballast.restore(self.leave_free + SEGMENT_BYTES / 4);
-        }
-        self.full_ticks = self.full_ticks.wrapping_add(1);
         if !self.lacks_ballast() && self.log.reserve_beside(bytes, self.leave_free).is_ok() {
             self.refused_bytes = None;
             tracing::info!(path = %self.log.dir().display(), "there is space for the log again: writes are taken");
@@ -396,6 +391,14 @@ impl<S: Storage> Journal<S> {
             self.ballast.iter_mut().for_each(Ballast::release);
             self.reserve_for_removals();
         }
+    }
+
+    fn restore_ballast(&mut self) {
+        if let Some(ballast) = self.ballast.as_mut().filter(|_| self.ticks.is_multiple_of(BALLAST_TICKS)) {
+            // As much as the shortest new segment needs.
+            ballast.restore(self.leave_free + SEGMENT_BYTES / 4);
+        }
+        self.ticks = self.ticks.wrapping_add(1);
     }
 
     fn lacks_ballast(&self) -> bool {

@@ -250,7 +250,9 @@ impl Driver {
     fn spawn(&self, work: impl Future<Output = Option<Event>> + Send + 'static) {
         let inputs = self.inputs.clone();
         tokio::spawn(async move {
-            let _ = work.await.map(|event| inputs.send(Input::Event(event)));
+            if let Some(event) = work.await {
+                let _ = inputs.send(Input::Event(event));
+            }
         });
     }
 }

@@ -167,14 +167,20 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     }
     let stop = Arc::new(Notify::new());
     let announce = Some(peer_address_to_offer(&view.settings(), host.as_deref()));
-    let group_options =
-        GroupOptions { announce, secret, tls: view.tls.clone(), ..GroupOptions::new(dir.config_dir(), me) };
+    let settings = view.settings();
+    let client_sockets =
+        settings.listen_on().iter().map(|bound| (bound.ip, settings.client_port()).into()).collect();
+    let group_options = GroupOptions {
+        announce,
+        client_sockets,
+        secret,
+        tls: view.tls.clone(),
+        ..GroupOptions::new(dir.config_dir(), me)
+    };
     let (to_controller, inputs) = mpsc::unbounded_channel();
     let usage = Usage::new(&view, &shards);
     let group =
         repair::open_group(&dir, group_options, node_handler(&view, &shards, &usage, &to_controller)).await?;
-    let stored_state = group.state().borrow().clone();
-    crate::startup::duplicate::check_unique(&view, &stored_state, me, process).await?;
     if let Err(error) = &loaded
         && let Some(file) = repair::damaged_log(&dir, error)
         && repair::can_be_refilled(&dir, &group.state().borrow().clone())

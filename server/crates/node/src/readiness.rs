@@ -7,6 +7,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use carousel_cluster::config::MemberStatus;
 use carousel_cluster::controller::Fault;
 
 use crate::NodeView;
@@ -86,12 +87,16 @@ impl NodeView {
             (Unfit::Unregistered, !map.registered),
             (Unfit::CutOff, map.joined() && map.is_cut_off()),
         ];
-        // A fault between two nodes counts only for the one that has lost its slots or its lease to it.
-        let is_blamed =
-            !map.state.is_active(map.me) || self.shards.iter().any(|shard| shard.has_lease.get() == 0);
+        let status = map.state.health_of(map.me).status;
+        let lacks_lease = self.shards.iter().any(|shard| shard.has_lease.get() == 0);
         let problems = self.health.problems.lock().clone().into_iter().map(move |problem| {
-            let is_shared = matches!(problem, Problem::LinkBroken(_) | Problem::NoCommits(_));
-            (Unfit::Problem(problem), is_blamed || !is_shared)
+            // A fault between nodes counts only for the one that has lost its slots to it. Behind a broken link, only the lease may show that.
+            let is_own = match problem {
+                Problem::LinkBroken(_) => status != MemberStatus::Active || lacks_lease,
+                Problem::NoCommits(_) => status == MemberStatus::Standby,
+                Problem::Fault(_) | Problem::Repairing | Problem::FilesLost => true,
+            };
+            (Unfit::Problem(problem), is_own)
         });
         let shards = [
             (Unfit::CatchingUp, self.catches_up.load(Ordering::Relaxed)),

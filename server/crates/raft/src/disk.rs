@@ -85,6 +85,17 @@ pub enum OpenError {
         /// What the decoder says.
         reason: String,
     },
+    /// The member whose directory this is runs elsewhere.
+    #[error(
+        "this is a copy of the data directory of the member {node}, which is running at {address}. For a new node, use an empty \
+         directory. To move the member, stop it before you copy its directory"
+    )]
+    Duplicate {
+        /// The member.
+        node: carousel_protocol::NodeId,
+        /// Its client address.
+        address: String,
+    },
     /// The Raft library refused to start on what was read.
     #[error("the config group does not start: {0}")]
     Start(String),
@@ -96,7 +107,7 @@ impl OpenError {
         match self {
             Self::Database { path, source } => is_damage(source).then_some(path),
             Self::Damaged { path, .. } => Some(path),
-            Self::Directory { .. } | Self::Start(_) | Self::Format { .. } => None,
+            Self::Directory { .. } | Self::Start(_) | Self::Format { .. } | Self::Duplicate { .. } => None,
         }
     }
 
@@ -105,7 +116,7 @@ impl OpenError {
         match self {
             Self::Directory { .. } | Self::Start(_) => false,
             Self::Database { source, .. } => is_damage(source),
-            Self::Format { .. } | Self::Damaged { .. } => true,
+            Self::Format { .. } | Self::Damaged { .. } | Self::Duplicate { .. } => true,
         }
     }
 }

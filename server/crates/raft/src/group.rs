@@ -54,6 +54,8 @@ pub struct GroupOptions {
     /// `host:port` of this node's peer port, which others try if its registered address does not work. An unspecified IP address
     /// stands for the source address of this node's connections.
     pub announce: Option<String>,
+    /// Where this node listens for clients. If it is registered elsewhere, it opens only if no process with its id runs there.
+    pub client_sockets: Vec<std::net::SocketAddr>,
     /// The cluster secret.
     pub secret: Option<Secret>,
     /// The node's certificates.
@@ -68,6 +70,7 @@ impl GroupOptions {
             me,
             snapshot_every: 1_000,
             announce: None,
+            client_sockets: Vec::new(),
             secret: None,
             tls: SharedTls::default(),
         }
@@ -188,6 +191,9 @@ impl ConfigGroup {
         let config = Arc::new(raft_config(&options));
         let raft = Box::pin(Raft::new(me, config, network.clone(), log, machine)).await;
         let raft = raft.map_err(|error| OpenError::Start(error.to_string()))?;
+        // Before the tasks, which speak to the others under this node's id.
+        let stored = state.borrow().clone();
+        crate::duplicate::check_unique(&options, &stored, secrecy.guard.clone()).await?;
 
         let reach = Reach::new();
         let process = RandomState::new().hash_one(me);

@@ -15,6 +15,7 @@
 #![allow(missing_docs, reason = "only the server uses this crate, and obvious items have no comment")]
 
 mod disk;
+mod duplicate;
 mod election;
 #[doc(hidden)]
 pub mod fuzz;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use carousel_cluster::config::host_port;
+use carousel_node::Unfit;
 use carousel_runtime::cadence::next_tick;
 
 use super::Sentinel;
@@ -33,10 +34,11 @@ impl Sentinel {
             let latest = (self.view.map.version(), self.view.settings.version());
             if versions.replace(latest) != Some(latest) {
                 masters = self.announce(&masters);
-                let is_cut_off = self.view.map().is_cut_off();
-                cut_off_since = is_cut_off.then(|| cut_off_since.unwrap_or_else(Instant::now));
-                has_closed &= is_cut_off;
             }
+            let is_cut_off =
+                self.view.map().is_cut_off() || matches!(self.view.unfit(), Some(Unfit::Problem(_)));
+            cut_off_since = is_cut_off.then(|| cut_off_since.unwrap_or_else(Instant::now));
+            has_closed &= is_cut_off;
             if !has_closed && cut_off_since.is_some_and(|since| since.elapsed() > CUT_OFF_AFTER) {
                 has_closed = true;
                 // Several clients ask a Sentinel again only after a disconnect.

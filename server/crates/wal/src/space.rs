@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use crate::platform;
 use crate::storage::disk::{DiskFile, DiskStorage};
@@ -14,6 +15,8 @@ use crate::storage::{Storage, StorageFile, is_full, mount, write_all_at};
 
 /// The most that a trial allocates.
 const TRIAL_BYTES_MAX: u64 = 4 << 30;
+/// A trial that fails may wait for the disk, so its result is used for this long.
+const FAILURE_HOLDS: Duration = Duration::from_secs(1);
 
 /// An allocation has exceeded a quota. A process has only one data directory.
 static HAS_MET_QUOTA: AtomicBool = AtomicBool::new(false);
@@ -24,16 +27,23 @@ pub(crate) fn note_quota() {
 
 /// Whether a quota that `statvfs` does not show leaves less than `bytes`.
 pub(crate) fn exceeds_quota(dir: &Path, bytes: u64) -> bool {
-    /// Two trials at once would make each other fail.
-    static TRIAL: Mutex<()> = Mutex::new(());
+    /// The time and size of the last trial that failed. It is locked during a trial, because two would make each other fail.
+    static FAILED: Mutex<Option<(Instant, u64)>> = Mutex::new(None);
     let may_have_quota = HAS_MET_QUOTA.load(Ordering::Relaxed)
         || platform::copies_on_write(dir) && mount::has_btrfs_quotas(dir);
     if !may_have_quota {
         return false;
     }
-    let _alone = TRIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut failed = FAILED.lock().unwrap_or_else(PoisonError::into_inner);
+    if failed.is_some_and(|(time, size)| bytes >= size && time.elapsed() < FAILURE_HOLDS) {
+        return true;
+    }
     let trial = unnamed_file(dir).and_then(|file| file.preallocate(bytes.min(TRIAL_BYTES_MAX)));
-    trial.is_err_and(|error| is_full(&error))
+    let exceeds = trial.is_err_and(|error| is_full(&error));
+    if exceeds {
+        *failed = Some((Instant::now(), bytes));
+    }
+    exceeds
 }
 
 /// A file whose space is freed when it is closed, however the process ends.
@@ -41,7 +51,7 @@ fn unnamed_file(dir: &Path) -> io::Result<DiskFile> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let path = dir.join(format!("space-{}.tmp", COUNT.fetch_add(1, Ordering::Relaxed)));
     let file = DiskStorage.create_file(&path)?;
-    std::fs::remove_file(&path)?;
+    DiskStorage.remove_file(&path)?;
     Ok(file)
 }
 

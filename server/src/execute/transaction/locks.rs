@@ -181,6 +181,7 @@ impl Attempt<'_> {
             let slots = if footprint.named.is_empty() { footprint.named_on(shard) } else { &[] };
             slots
                 .iter()
+                .chain(footprint.named.iter().filter(is_here))
                 .try_for_each(|slot| self.handle.core_of(shard).admit_by_replica_logs(*slot))
                 .and_then(|()| self.handle.make_room_on(shard, self.now, slots))
                 .inspect_err(|_| self.handle.leave(shard))

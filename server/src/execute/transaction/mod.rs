@@ -270,7 +270,7 @@ impl Transaction {
         })
     }
 
-    /// Refuses a script's first write, if it adds data and would use the disk space that is kept for deletions.
+    /// Refuses a script's first write, if it would use the disk space that is kept for deletions.
     pub(super) fn admit_by_disks(&self, slots: impl Iterator<Item = SlotId>) -> Result<(), Refusal> {
         let home = self.caller.database.home();
         for slot in slots.map(|slot| home.unwrap_or(slot)) {

@@ -23,7 +23,7 @@ pub(super) struct Fitness {
     /// Only members that are heard.
     reports: BTreeMap<NodeId, Reported>,
     blamed: BTreeSet<NodeId>,
-    /// Members that cannot commit in a replica set whose other members can.
+    /// Members whose replication does not work, in either direction, while that of others does.
     stuck: BTreeSet<NodeId>,
 }
 
@@ -58,7 +58,12 @@ impl Fitness {
     /// Forgets the members that are silent, and assigns the blame for broken links and for writes that do not commit.
     pub(super) fn review(&mut self, is_heard: impl Fn(NodeId) -> bool, step: &Step<'_>) {
         self.reports.retain(|node, _| step.state.members.contains_key(node) && is_heard(*node));
-        self.stuck = self.reports.keys().copied().filter(|node| self.is_stuck(*node, step)).collect();
+        self.stuck = self
+            .reports
+            .keys()
+            .copied()
+            .filter(|node| self.cannot_commit(*node, step) || self.cannot_follow(*node))
+            .collect();
         let broken = self.links(|condition| condition.unreachable.clone());
         // Lost long packets stall all links of a node, but its pings only where they queue behind a long message.
         let bad = self.links(|condition| &condition.unreachable | &condition.acks.stalled);
@@ -91,7 +96,18 @@ impl Fitness {
             && self.reports(node, |condition| condition.fault.is_none() && !condition.acks.is_slow)
     }
 
-    fn is_stuck(&self, node: NodeId, step: &Step<'_>) -> bool {
+    /// Whether the records of two nodes that acknowledge each other do not reach this one. Nor would their proxy ports' requests.
+    fn cannot_follow(&self, node: NodeId) -> bool {
+        if !self.is_prompt(node) {
+            return false;
+        }
+        let waiting = self.reports.iter().filter(|(_, report)| report.condition.acks.stalled.contains(&node));
+        let waiting: Vec<_> =
+            waiting.map(|(other, _)| *other).filter(|other| self.is_prompt(*other)).collect();
+        waiting.iter().any(|one| waiting.iter().any(|other| one != other && self.can_replicate(*one, *other)))
+    }
+
+    fn cannot_commit(&self, node: NodeId, step: &Step<'_>) -> bool {
         let acks = &self.reports[&node].condition.acks;
         // A busy node may only be late in reading its acknowledgements.
         if acks.is_slow || !acks.stalled.iter().any(|other| self.is_prompt(*other)) {

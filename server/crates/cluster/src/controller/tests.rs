@@ -303,6 +303,8 @@ fn a_primary_without_acks_fails_over_only_if_the_others_can_commit() {
     let cases = [
         ("it alone is cut off", 2, [waits_for(&[2, 3]), waits_for(&[1]), waits_for(&[1])], true),
         ("the others have no writes", 2, [waits_for(&[2, 3]), waits_for(&[]), waits_for(&[])], true),
+        ("nothing reaches it", 2, [waits_for(&[]), waits_for(&[1]), waits_for(&[1])], true),
+        ("it is busy", 2, [slow(), waits_for(&[1]), waits_for(&[1])], false),
         ("one replica is enough", 2, [waits_for(&[2]), waits_for(&[]), waits_for(&[])], false),
         ("it needs no replica", 1, [waits_for(&[2, 3]), waits_for(&[]), waits_for(&[])], false),
         ("the replicas are slow", 2, [waits_for(&[2, 3]), slow(), slow()], false),

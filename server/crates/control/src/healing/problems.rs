@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use carousel_cluster::config::ClusterState;
@@ -76,35 +76,37 @@ impl Control {
         members.copied().filter(|node| stalled.contains(node) && !map.unreachable.contains(node)).collect()
     }
 
-    /// Whether the data directory has been emptied, removed or unmounted. The logs then go to files that no start will find.
-    fn is_directory_gone(&self) -> bool {
-        let dir = &self.view.settings().dir;
-        ["node-id", "layout"].iter().any(|name| dir.join(name).try_exists().is_ok_and(|exists| !exists))
+    /// Notices when the data directory has been emptied, removed or unmounted. The logs then go to files that no start will find.
+    async fn watch_directory(self: Arc<Self>, is_gone: Arc<AtomicBool>) {
+        loop {
+            next_tick(DIRECTORY_INTERVAL).await;
+            let files = ["node-id", "layout"].map(|name| self.view.settings().dir.join(name));
+            let was_logged = self.checkpoints.is_logged();
+            let check = move || was_logged && files.iter().any(|file| !file.exists());
+            is_gone.store(tokio::task::spawn_blocking(check).await.unwrap_or(false), Ordering::Relaxed);
+        }
     }
 
     /// Publishes this node's problems, and logs when they begin and end.
     pub(crate) async fn watch_problems(self: Arc<Self>) {
         let health = &self.view.health;
         let mut slow_until = Duration::ZERO;
-        let mut next_directory_check = Duration::ZERO;
-        let mut is_directory_gone = false;
+        let is_directory_gone = Arc::new(AtomicBool::new(false));
+        tokio::spawn(self.clone().watch_directory(is_directory_gone.clone()));
         loop {
             let time = clock::now();
             if self.is_slow() {
                 slow_until = time + SLOW_FOR;
             }
             health.is_slow.store(time < slow_until, Ordering::Relaxed);
-            if time >= next_directory_check {
-                next_directory_check = time + DIRECTORY_INTERVAL;
-                is_directory_gone = self.checkpoints.is_logged() && self.is_directory_gone();
-            }
             let outdated = health.is_map_outdated.load(Ordering::Relaxed).then_some(Fault::MapOutdated);
             let mut now = Vec::from_iter(self.disk_fault().or(outdated).map(Problem::Fault));
             now.extend(self.group.broken_links().into_iter().map(Problem::LinkBroken));
             now.extend(health.is_repairing.load(Ordering::Relaxed).then_some(Problem::Repairing));
             now.extend(self.awaited_replicas().into_iter().map(Problem::NoCommits));
             if self.checkpoints.is_logged()
-                && (is_directory_gone || health.has_lost_files.load(Ordering::Relaxed))
+                && (is_directory_gone.load(Ordering::Relaxed)
+                    || health.has_lost_files.load(Ordering::Relaxed))
             {
                 now.push(Problem::FilesLost);
             }

@@ -83,7 +83,7 @@ fn own_ips_towards(settings: &Settings, other: IpAddr) -> impl Iterator<Item = I
 }
 
 /// Whether this machine has the address, and the node listens at it.
-pub(crate) fn is_reached_at(settings: &Settings, ip: IpAddr) -> bool {
+fn is_reached_at(settings: &Settings, ip: IpAddr) -> bool {
     !ip.is_unspecified() && settings.listens_at(&ip.to_string()) && UdpSocket::bind((ip, 0)).is_ok()
 }
 

@@ -1,7 +1,6 @@
 //! The start of a node: reading the disk, and settling its identity and its peer protocol.
 
 pub(crate) mod activate;
-pub(crate) mod duplicate;
 pub(crate) mod hash_seed;
 pub(crate) mod identity;
 pub mod load;

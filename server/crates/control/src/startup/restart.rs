@@ -11,6 +11,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use anyhow::{Context, anyhow};
+use carousel_peer::secret::Secret;
 use carousel_settings::{Inputs, Invocation, Settings, invoke_with};
 
 use crate::platform;
@@ -110,10 +111,18 @@ impl Restart {
 fn check_named_files(settings: &Settings) -> anyhow::Result<()> {
     let live_values = settings.live_values();
     let of_tls = live_values.iter().filter(|(name, _)| name.starts_with("tls-") && name.ends_with("-file"));
-    let paths = of_tls.map(|(_, path)| path).chain([&settings.cluster_secret_file, &settings.aclfile]);
+    let paths = of_tls.map(|(_, path)| path).chain([
+        &settings.cluster_secret_file,
+        &settings.cluster_second_secret_file,
+        &settings.aclfile,
+    ]);
     for path in paths.filter(|path| !path.is_empty()) {
         let is_readable = std::path::Path::new(path).is_file() && File::open(path).is_ok();
         anyhow::ensure!(is_readable, "{path} cannot be read again");
     }
+    Secret::from_settings(&settings.cluster_secret_file, &settings.cluster_second_secret_file)
+        .map_err(anyhow::Error::msg)?;
+    settings.load_tls(false).map_err(anyhow::Error::msg)?;
+    crate::catalog::users::files::declared(settings)?;
     Ok(())
 }

@@ -12,7 +12,6 @@ use carousel_shard::replication::progress::Lag;
 
 use super::seconds;
 use super::text::Exposition;
-use crate::probes::readiness;
 
 /// Buckets of `carousel_commit_wait_seconds`.
 const COMMIT_BOUNDS: [(u64, &str); 16] = [
@@ -94,7 +93,11 @@ fn node(out: &mut Exposition, view: &NodeView, map: &MapView, totals: &Totals) {
         ("runtime", view.process.runtime),
     ];
     out.gauges("carousel_node_info", "The node's identity.").sample(&labels, 1);
-    out.flag("carousel_ready", "1 if the node is loaded, registered and caught up.", readiness(view).is_ok());
+    out.flag(
+        "carousel_ready",
+        "1 if the node is loaded, registered and caught up.",
+        view.unready().is_none(),
+    );
     out.gauge("carousel_keys", "Keys in all copies on this node, including replicas.", totals.keys);
     if let Some(unix_s) = view.tls.load().expires_unix_s() {
         out.gauge(

@@ -13,6 +13,7 @@ use crate::background::give_way;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it is the real disk")]
 pub mod disk;
 pub mod memory;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub(crate) mod mount;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it handles faults of the real disk")]
 pub mod read_fault;

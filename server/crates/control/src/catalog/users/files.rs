@@ -67,7 +67,7 @@ fn checksum(bytes: &[u8]) -> [u8; 4] {
 }
 
 /// The users of `aclfile` if that is set, and otherwise those of the `user` lines.
-pub(super) fn declared(settings: &Settings) -> Result<Definitions, SettingsError> {
+pub(crate) fn declared(settings: &Settings) -> Result<Definitions, SettingsError> {
     if settings.aclfile.is_empty() {
         return settings
             .declared_users()

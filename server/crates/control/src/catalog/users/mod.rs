@@ -7,7 +7,7 @@
 //! file does not undo a later `ACL SETUSER` or `ACL DELUSER`.
 
 mod edits;
-mod files;
+pub(crate) mod files;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

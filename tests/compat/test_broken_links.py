@@ -89,6 +89,14 @@ def test_a_primary_that_cannot_commit_gives_up_its_slots(members, index):
     assert_healed(nodes, data)
 
 
+def test_one_stalled_link_is_named_and_moves_no_slot(members):
+    leader, primary, replica = members(3)
+    with unreplicated(primary, [replica]):
+        eventually("status names it", lambda: healing.problems(leader) == {(replica.id, "link-broken")})
+        write(primary, dataset("meanwhile"))
+        await_primaries(leader, [leader, primary, replica])
+
+
 def test_status_names_the_cause_if_no_node_can_commit(members):
     first, second, third = nodes = members(3)
     with unreplicated(first, nodes), unreplicated(second, nodes), unreplicated(third, nodes):

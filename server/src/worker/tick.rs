@@ -37,10 +37,13 @@ impl ShardHandle {
 
     /// Also tells the primaries of a full log, and the control thread of stalled replicas.
     fn tick_replication(&self, now: Now) {
-        // A replica has no client's write that would find the disk full.
-        let is_full = self.has_other_members() && self.reserve_log(limits::LOG_REMOVALS_BYTES + 1).is_err();
+        // Neither a primary's records nor a script's writes would find the disk full in time.
+        let is_full = self.reserve_log(limits::LOG_REMOVALS_BYTES + 1).is_err();
         let mut core = self.core.borrow_mut();
         core.upkeep().report_log_space(is_full);
+        if self.metrics.log_full.get() == 0 && !core.primary.has_full_logs() {
+            self.metrics.script_used_reserve.set(0);
+        }
         core.upkeep().tick_replication(now);
         self.node.health.set_stalled_replicas(self.id, core.primary.stalled_nodes(&core.config));
     }
@@ -145,6 +148,7 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         if now.mono_ns >= tidied_ns + limits::KEYS_COUNTED_EVERY.as_nanos() as u64 {
             tidied_ns = now.mono_ns;
             handle.core.borrow_mut().upkeep().age_index_waits();
+            handle.core.borrow_mut().tables.drop_empty_tables();
             if handle.is_member() {
                 let mut core = handle.core.borrow_mut();
                 core.upkeep().tidy_memory();

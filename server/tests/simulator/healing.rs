@@ -124,7 +124,9 @@ impl World {
         let stores = |node: usize| self.are_linked(primary, node) && self.disk_fault(node).is_none();
         let followers = core.slot(slot).lead().into_iter().flat_map(|lead| &lead.followers);
         let replicas = followers.filter(|follower| {
-            follower.state == FollowerState::InStep && self.node_of(follower.node).is_some_and(stores)
+            follower.state == FollowerState::InStep
+                && self.is_connected(primary, slot, follower.peer)
+                && self.node_of(follower.node).is_some_and(stores)
         });
         let knows = |node: usize| {
             self.core_of(self.nodes[node].id, slot)
@@ -133,8 +135,6 @@ impl World {
         };
         core.serve(slot) == Serve::Leading
             && stores(primary)
-            // A link that has lost a message stays in sync until it is closed.
-            && nodes.iter().all(|node| !self.loses_long_messages(*node, primary))
             && 1 + replicas.count() >= state.write_quorum.into()
             && nodes.iter().all(|node| self.are_linked(*node, primary) && knows(*node))
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use carousel_protocol::{Incarnation, NodeId, ShardId};
+use carousel_protocol::{Incarnation, NodeId, ShardId, SlotId};
 use carousel_server::shard::slot::{LinkId, PeerIndex};
 
 use super::events::{At, Event, Life};
@@ -308,6 +308,13 @@ impl World {
             };
             self.after(delay, Event::Closed { conn: id, at: side });
         }
+    }
+
+    /// Whether the link of a slot's primary to a follower still delivers.
+    pub fn is_connected(&self, node: usize, slot: SlotId, peer: PeerIndex) -> bool {
+        let seat = self.nodes[node].process.as_ref().zip(self.seat_of(node, slot));
+        let id = seat.and_then(|(process, seat)| process.seats[seat].links_out.get(&peer));
+        id.is_some_and(|id| !self.conns[id].broken)
     }
 
     /// Cuts the connections that a node has dialled.

@@ -209,6 +209,10 @@ pub(super) fn node_handler(
                     if from != map.me && !map.state.supports(Feature::Outcomes) {
                         problems.retain(|problem| *problem != Problem::FilesLost);
                     }
+                    let stalled = view.health.stalled_replicas().into_iter();
+                    problems.extend(
+                        stalled.filter(|node| !view.liveness.is_peer_busy(*node)).map(Problem::LinkStalled),
+                    );
                     NodeReply::Problems(problems, lacking)
                 }
                 Ok(NodeRequest::SafeWithoutMe) => {

@@ -51,6 +51,8 @@ pub enum Problem {
     NoCommits(NodeId),
     /// A restart would not find the data that the node has in memory.
     FilesLost,
+    /// This member acknowledges nothing on a link. Only `status` shows that, as a problem of that member.
+    LinkStalled(NodeId),
 }
 
 impl Problem {
@@ -71,7 +73,7 @@ impl Problem {
             Self::Fault(Fault::DiskFull) => "disk-full",
             Self::Fault(Fault::DiskStalled) => "disk-stalled",
             Self::Fault(Fault::MapOutdated) => "map-outdated",
-            Self::LinkBroken(_) => "link-broken",
+            Self::LinkBroken(_) | Self::LinkStalled(_) => "link-broken",
             Self::Repairing => "repairing",
             Self::NoCommits(_) => "no-commits",
             Self::FilesLost => "files-lost",
@@ -84,7 +86,7 @@ impl Problem {
             Self::Fault(Fault::DiskFull) => "the disk is full",
             Self::Fault(Fault::DiskStalled) => "the disk does not complete a sync",
             Self::Fault(Fault::MapOutdated) => "the slot map is outdated",
-            Self::LinkBroken(_) => "a link to another node is broken",
+            Self::LinkBroken(_) | Self::LinkStalled(_) => "a link to another node is broken",
             Self::Repairing => "damaged files are being repaired",
             Self::NoCommits(_) => "writes do not reach enough replicas",
             Self::FilesLost => "the files no longer hold the data",

@@ -94,6 +94,7 @@ impl NodeView {
             let is_own = match problem {
                 Problem::LinkBroken(_) => status != MemberStatus::Active || lacks_lease,
                 Problem::NoCommits(_) => status == MemberStatus::Standby,
+                Problem::LinkStalled(_) => false,
                 Problem::Fault(_) | Problem::Repairing | Problem::FilesLost => true,
             };
             (Unfit::Problem(problem), is_own)

@@ -28,7 +28,7 @@ pub(super) struct SpaceWait {
     pub(super) is_waiting: AtomicBool,
 }
 
-/// A redb backend. It takes no lock, because the data directory has one.
+/// A redb backend that locks its whole file.
 #[derive(Debug)]
 pub(super) struct PatientFile {
     file: File,
@@ -39,6 +39,7 @@ pub(super) struct PatientFile {
 impl PatientFile {
     pub(super) fn open(dir: &Path, path: &Path, wait: Arc<SpaceWait>) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
+        file.try_lock()?;
         let ballast = Ballast::where_needed(dir, BALLAST_BYTES).map(Mutex::new);
         Ok(Self { file, ballast, wait })
     }
@@ -66,6 +67,13 @@ impl PatientFile {
         }
         self.wait.is_waiting.store(false, Ordering::Relaxed);
         result
+    }
+}
+
+impl Drop for PatientFile {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process shares the descriptor until its `exec`.
+        let _ = self.file.unlock();
     }
 }
 

@@ -95,6 +95,8 @@ impl Ballast {
         DiskStorage.random(&mut noise)?;
         let file = unnamed_file(&self.dir)?;
         write_all_at(&file, &noise, 0)?;
+        // Until it is written out, `statvfs` counts its space as free.
+        file.write_back(0, self.bytes);
         Ok(file)
     }
 }

@@ -277,12 +277,11 @@ impl Host<'_> {
         }
         let (had_effects, transaction) = (self.context.has_effects, self.context.transaction());
         let is_first_write = is_write(spec) && !transaction.has_begun;
-        // Its later writes cannot be refused. A script that begins with a deletion, as an unlock does, is taken to add nothing.
-        if is_first_write && !matches!(spec.id, CommandId::Del | CommandId::Unlink) {
-            transaction.admit_by_disks(key_slots(spec, argv)).map_err(Refusal::into_text)?;
+        let grows = spec.flags_for(argv).contains(Flags::DENYOOM);
+        if is_first_write || grows {
+            transaction.admit_by_disks(key_slots(spec, argv), grows).map_err(Refusal::into_text)?;
         }
-        let is_checked =
-            is_first_write && !self.program.has_flags && spec.flags_for(argv).contains(Flags::DENYOOM);
+        let is_checked = is_first_write && !self.program.has_flags && grows;
         if is_checked && transaction.is_out_of_memory(key_slots(spec, argv)) {
             return Err(OUT_OF_MEMORY.into());
         }

@@ -270,17 +270,34 @@ impl Transaction {
         })
     }
 
-    /// Refuses a script's first write, if it would use the disk space that is kept for deletions.
-    pub(super) fn admit_by_disks(&self, slots: impl Iterator<Item = SlotId>) -> Result<(), Refusal> {
+    /// Keeps a script's write out of the disk space that is reserved for deletions.
+    ///
+    /// Only the first write can be refused. So scripts may begin with a removal, until one of them goes on to add data.
+    pub(super) fn admit_by_disks(
+        &self,
+        slots: impl Iterator<Item = SlotId>,
+        grows: bool,
+    ) -> Result<(), Refusal> {
         let home = self.caller.database.home();
         for slot in slots.map(|slot| home.unwrap_or(slot)) {
-            let shard = self.handle.owner(slot);
-            if self.handle.node.shards[shard.index()].log_full.get() > 0 {
-                return Err(Refusal::of_log(MISCONF_FULL));
+            let Err(refusal) = self.check_disks(slot) else { continue };
+            let used_reserve = &self.handle.node.shards[self.handle.owner(slot).index()].script_used_reserve;
+            if self.has_begun {
+                used_reserve.set(1);
+            } else if grows || used_reserve.get() > 0 {
+                return Err(refusal);
             }
-            if self.handle.has_other_members() && self.inline_shard().is_none_or(|inline| inline == shard) {
-                self.handle.core_of(shard).admit_by_replica_logs(slot)?;
-            }
+        }
+        Ok(())
+    }
+
+    fn check_disks(&self, slot: SlotId) -> Result<(), Refusal> {
+        let shard = self.handle.owner(slot);
+        if self.handle.node.shards[shard.index()].log_full.get() > 0 {
+            return Err(Refusal::of_log(MISCONF_FULL));
+        }
+        if self.handle.has_other_members() && self.inline_shard().is_none_or(|inline| inline == shard) {
+            self.handle.core_of(shard).admit_by_replica_logs(slot)?;
         }
         Ok(())
     }

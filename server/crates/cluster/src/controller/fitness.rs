@@ -34,24 +34,32 @@ struct Reported {
     last_ns: u64,
     /// Since when its renewals show that it reaches more nodes than the leader.
     better_since_ns: Option<u64>,
+    /// It has not just failed or restarted.
+    is_active: bool,
 }
 
 impl Fitness {
     pub(super) fn heard(&mut self, node: NodeId, condition: &Condition, step: &Step<'_>) {
         // In a large cluster, the others ping a silent member often only once it is on standby.
         let is_cut_off = |other: &NodeId| !step.state.is_active(*other) || self.reports.contains_key(other);
-        let reached = step.unreachable.difference(&condition.unreachable);
+        let missed = &condition.unreachable | &condition.acks.stalled;
         let is_better = step.state.supports(Feature::Healing)
             && condition.fault.is_none()
-            && condition.unreachable.len() < step.unreachable.len()
-            && reached.filter(|other| !condition.acks.stalled.contains(other)).any(is_cut_off);
+            && missed.len() < step.unreachable.len()
+            && step.unreachable.difference(&missed).any(is_cut_off);
         let (before, now_ns) = (self.reports.get(&node), step.now_ns);
         let better_since_ns =
             is_better.then(|| before.and_then(|before| before.better_since_ns).unwrap_or(now_ns));
         let first_ns = before.map_or(now_ns, |before| before.first_ns);
         self.reports.insert(
             node,
-            Reported { condition: condition.clone(), first_ns, last_ns: now_ns, better_since_ns },
+            Reported {
+                condition: condition.clone(),
+                first_ns,
+                last_ns: now_ns,
+                better_since_ns,
+                is_active: step.state.is_active(node),
+            },
         );
     }
 
@@ -92,7 +100,7 @@ impl Fitness {
 
     /// Whether the node knows of no reason why its acknowledgements should be late.
     fn is_prompt(&self, node: NodeId) -> bool {
-        self.is_settled(node)
+        self.reports.get(&node).is_some_and(|report| report.is_active || self.is_settled(node))
             && self.reports(node, |condition| condition.fault.is_none() && !condition.acks.is_slow)
     }
 

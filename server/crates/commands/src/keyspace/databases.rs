@@ -134,6 +134,22 @@ impl Databases {
         !self.reserved.groups.is_empty()
     }
 
+    /// Frees the users' tables that have no keys. Returns the bytes that they have counted themselves.
+    pub(super) fn drop_empty(&mut self) -> usize {
+        let mut bytes = 0;
+        for tables in self.tables.values_mut() {
+            for (_, table) in tables.extract_if(.., |(_, table)| table.is_empty()) {
+                bytes += table.used_bytes();
+                self.list_bytes -= size_of::<(Database, Table)>();
+            }
+            tables.shrink_to_fit();
+        }
+        if self.list_bytes == 0 {
+            self.tables = BySlot::default();
+        }
+        bytes
+    }
+
     /// Frees all reserved tables. Returns the bytes that they have counted themselves.
     pub(super) fn drop_reserved(&mut self) -> usize {
         std::mem::take(&mut self.reserved).iter().map(|(_, table)| table.used_bytes()).sum()

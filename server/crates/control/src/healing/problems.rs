@@ -134,22 +134,39 @@ impl Control {
         let state = self.group.state().borrow().clone();
         let replies =
             join_all(nodes.iter().map(|node| ask(&self.group, *node, &NodeRequest::Problems, timeout))).await;
-        let mut lacking = vec![0; nodes.len()];
-        for ((node, reply), lacking) in nodes.iter().zip(replies).zip(&mut lacking) {
+        let mut lacking = Vec::new();
+        let mut reported = Vec::new();
+        for (&node, reply) in nodes.iter().zip(replies) {
             let Ok(NodeReply::Problems(problems, slots)) = reply else { continue };
-            *lacking = slots;
-            add_slots_without_commits(&mut health.report.status, &state, *node, &problems, &nodes);
-            let address = if state.members.contains_key(node) {
-                state.address_of(*node)
+            lacking.push(slots);
+            add_slots_without_commits(&mut health.report.status, &state, node, &problems, &nodes);
+            reported.extend(problems.into_iter().map(|problem| (node, problem)));
+        }
+        let is_explained = |node: NodeId| {
+            health.failed_logs.contains(&node.to_string())
+                || reported
+                    .iter()
+                    .any(|(of, problem)| *of == node && !matches!(problem, Problem::LinkStalled(_)))
+        };
+        for &(reporter, problem) in &reported {
+            let (node, problem) = match problem {
+                Problem::LinkStalled(to)
+                    if !nodes.contains(&to) || is_explained(to) || is_explained(reporter) =>
+                {
+                    continue;
+                }
+                Problem::LinkStalled(to) => (to, Problem::LinkStalled(reporter)),
+                _ => (reporter, problem),
+            };
+            let address = if state.members.contains_key(&node) {
+                state.address_of(node)
             } else {
                 self.view.own_address()
             };
-            health.problems.extend(problems.into_iter().map(|problem| {
-                let mut shown = NodeProblem::default();
-                (shown.node, shown.kind) = (node.to_string(), problem.kind().into());
-                shown.text = format!("{address}: {}", describe(problem, &state));
-                shown
-            }));
+            let mut shown = NodeProblem::default();
+            (shown.node, shown.kind) = (node.to_string(), problem.kind().into());
+            shown.text = format!("{address}: {}", describe(problem, &state));
+            health.problems.push(shown);
         }
         let uncounted =
             state.slots.runs().iter().filter(|run| run.recovering || !nodes.contains(&run.primary()));
@@ -181,7 +198,10 @@ fn add_slots_without_commits(
                 "too few replicas acknowledge the writes of its primary {}",
                 state.address_of(primary)
             );
-            status.slots_down.push(DownRange { first, last, reason });
+            match status.slots_down.last_mut() {
+                Some(range) if range.last + 1 == first && range.reason == reason => range.last = last,
+                _ => status.slots_down.push(DownRange { first, last, reason }),
+            }
             status.slots_served -= run.len() as u32;
         }
     }
@@ -200,6 +220,10 @@ fn describe(problem: Problem, state: &ClusterState) -> String {
         Problem::NoCommits(other) => &format!(
             "{} runs but acknowledges nothing: check its disk, and that long packets pass between the two (MTU)",
             state.address_of(other)
+        ),
+        Problem::LinkStalled(primary) => &format!(
+            "It acknowledges no records of {}. If that lasts, check that long packets pass between the two (MTU)",
+            state.address_of(primary)
         ),
         Problem::FilesLost => {
             "The data directory is damaged or gone, and a restart would lose what only this node has. Take a backup first"

@@ -179,6 +179,8 @@ metrics! {
         defrag_pass,
         /// 1 while writes are refused because its log finds no room on the disk.
         log_full,
+        /// 1 once a script has added data although its log or a replica's was full, until there is space again.
+        script_used_reserve,
         /// 1 once its log has failed for good, or that of a shard whose log counts only together with its own: it acknowledges no
         /// write any more.
         log_lost,

@@ -27,6 +27,11 @@ impl Primary {
         }
     }
 
+    /// Whether any replica has reported a full log.
+    pub fn has_full_logs(&self) -> bool {
+        !self.full_logs.is_empty()
+    }
+
     /// Whether a write to the slot can commit only with a replica whose log is full.
     #[inline]
     pub(crate) fn needs_full_log(&self, config: &ShardConfig, slots: &Slots, slot: SlotId) -> bool {

@@ -253,6 +253,11 @@ impl Tables {
         self.tables_of(slot).map(|(_, table)| table.len()).sum()
     }
 
+    /// Frees the tables that deleted keys have left in further databases, walking them.
+    pub fn drop_empty_tables(&mut self) {
+        self.table_bytes -= self.others.drop_empty();
+    }
+
     /// Number of keys in all tables, walking them.
     pub fn keys_total(&self) -> usize {
         let mut keys: usize = self.tables.iter().map(Table::len).sum();

@@ -64,14 +64,25 @@ impl Playground {
     }
 }
 
+/// Gives a node the lease that other tests' nodes have, so that a stall of a busy machine is no failover.
+async fn lengthen_lease(port: u16) {
+    let mut node = Raw::connect(port).await.expect("the node serves");
+    let reply = node.try_call(&[b"CONFIG", b"SET", b"failover-timeout", b"5000"]).await.expect("it answers");
+    assert!(reply.as_error().is_none(), "{reply:?}");
+}
+
 #[tokio::test]
 async fn the_tour_through_a_playground_works() {
     let playground = Playground::start().await;
     let port = playground.port;
+    for port in port..port + 3 {
+        lengthen_lease(port).await;
+    }
     playground.admin("load --fill --keys 3000").await;
     let added = run_admin(&["playground", "add", "--port", &port.to_string()]).await;
     assert_eq!(added.code, 0, "{added:?}");
     assert!(added.out.contains(&format!("127.0.0.1:{} has joined the cluster", port + 3)), "{added:?}");
+    lengthen_lease(port + 3).await;
 
     // Every value read is checked, every failed request counts: either would be another exit code.
     // The load does not slow down for a busy machine, so its rate is one that any machine can serve.

@@ -382,6 +382,8 @@ impl<S: Storage> Journal<S> {
     /// is no reason to reserve so much of the disk.
     fn check_for_space(&mut self) {
         let Some(bytes) = self.refused_bytes else { return };
+        // Without its ballast the log refuses short writes too, so it must not wait for the space of a long one.
+        let bytes = if self.ballast.is_some() { 0 } else { bytes };
         // The reserve for removals does not count as space.
         let bytes = bytes.clamp(LOG_REMOVALS_BYTES + 1, SEGMENT_BYTES as usize / 2) + LOG_NOTES_BYTES;
         if !self.lacks_ballast() && self.log.reserve_beside(bytes, self.leave_free).is_ok() {

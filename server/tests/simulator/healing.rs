@@ -88,7 +88,8 @@ impl World {
 
     /// Gives a node faults that do not end. Returns whether that is a single link.
     fn break_for_good(&mut self, node: usize) -> bool {
-        if self.rng.one_in(3) {
+        // Only seals wait for those syncs. If every record did, the simulated clients would time out.
+        if self.scenario.logging == Logging::EverySecond && self.rng.one_in(2) {
             self.say(format_args!("the other nodes sync slowly"));
             self.nodes.iter_mut().for_each(|machine| machine.defect = Some(Defect::SlowSyncs));
         }

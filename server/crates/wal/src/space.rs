@@ -5,7 +5,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -38,7 +38,8 @@ pub(crate) fn exceeds_quota(dir: &Path, bytes: u64) -> bool {
     if failed.is_some_and(|(time, size)| bytes >= size && time.elapsed() < FAILURE_HOLDS) {
         return true;
     }
-    let trial = unnamed_file(dir).and_then(|file| file.preallocate(bytes.min(TRIAL_BYTES_MAX)));
+    let trial = unnamed_file(&dir.join("trial.tmp"), |_| Ok(()))
+        .and_then(|file| file.preallocate(bytes.min(TRIAL_BYTES_MAX)));
     let exceeds = trial.is_err_and(|error| is_full(&error));
     if exceeds {
         *failed = Some((Instant::now(), bytes));
@@ -46,13 +47,11 @@ pub(crate) fn exceeds_quota(dir: &Path, bytes: u64) -> bool {
     exceeds
 }
 
-/// A file whose space is freed when it is closed, however the process ends.
-fn unnamed_file(dir: &Path) -> io::Result<DiskFile> {
-    static COUNT: AtomicU64 = AtomicU64::new(0);
-    let path = dir.join(format!("space-{}.tmp", COUNT.fetch_add(1, Ordering::Relaxed)));
-    let file = DiskStorage.create_file(&path)?;
-    DiskStorage.remove_file(&path)?;
-    Ok(file)
+/// A file whose space is freed when it is closed. It has a name only during `fill`, because btrfs syncs no file without one.
+fn unnamed_file(path: &Path, fill: impl FnOnce(&DiskFile) -> io::Result<()>) -> io::Result<DiskFile> {
+    let file = DiskStorage.create_file(path)?;
+    let filled = fill(&file);
+    std::fs::remove_file(path).and(filled).map(|()| file)
 }
 
 /// Space that is held for the time when the disk is full.
@@ -93,10 +92,10 @@ impl Ballast {
         // These file systems may compress.
         let mut noise = vec![0; self.bytes as usize];
         DiskStorage.random(&mut noise)?;
-        let file = unnamed_file(&self.dir)?;
-        write_all_at(&file, &noise, 0)?;
-        // Until it is written out, `statvfs` counts its space as free.
-        file.write_back(0, self.bytes);
-        Ok(file)
+        unnamed_file(&self.dir.join("ballast.tmp"), |file| {
+            write_all_at(file, &noise, 0)?;
+            // Until then, `statvfs` counts its space as free.
+            file.sync_data()
+        })
     }
 }

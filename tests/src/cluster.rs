@@ -105,8 +105,10 @@ const TROUBLE: i32 = 3;
 pub async fn status_at(node: &Server) -> Status {
     let said = try_admin(node, &["status", "--json"]).await;
     assert!([0, TROUBLE].contains(&said.code), "no status: {said:?}");
-    let status: Status = serde_json::from_str(&said.out).expect("the status is as documented");
-    assert_eq!(said.code == TROUBLE, is_in_trouble(&status), "{said:?}");
+    let health: HealthReport = serde_json::from_str(&said.out).expect("the status is as documented");
+    let status = health.report.status;
+    let has_faults = !health.problems.is_empty() || !health.failed_logs.is_empty();
+    assert_eq!(said.code == TROUBLE, has_faults || is_in_trouble(&status), "{said:?}");
     status
 }
 

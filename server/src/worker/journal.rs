@@ -11,8 +11,8 @@ use carousel_protocol::Incarnation;
 use carousel_wal::background::Share;
 use carousel_wal::extent::CheckpointExtent;
 use carousel_wal::segment::SEGMENT_BYTES;
-use carousel_wal::space::Ballast;
 use carousel_wal::storage::Storage;
+use carousel_wal::storage::space::Ballast;
 use carousel_wal::{
     AppendError, CheckpointEnd, CheckpointHeader, CloseError, Cut, DiskStorage, Log, LogPosition, LogReport,
     LogSync, Progress, SyncError, SyncPolicy, Syncer, append_clean_stop, append_start, background,

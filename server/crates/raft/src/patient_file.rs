@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use carousel_wal::space::Ballast;
 use carousel_wal::storage::is_full;
+use carousel_wal::storage::space::Ballast;
 
 /// Enough for the commits of a failover, and too little for a segment of a log.
 const BALLAST_BYTES: u64 = 2 << 20;

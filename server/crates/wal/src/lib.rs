@@ -49,8 +49,6 @@ pub mod segment;
 pub mod set_aside;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod slot_read;
-#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
-pub mod space;
 pub mod spare;
 #[allow(clippy::disallowed_methods, reason = "it uses the disk")]
 pub mod starts;

@@ -8,9 +8,9 @@ use std::path::Path;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
-use super::{Storage, StorageFile, write_all_at};
+use super::{Storage, StorageFile, space, write_all_at};
 use crate::background::{give_way, gives_way};
-use crate::{platform, private, space};
+use crate::{platform, private};
 
 /// The real file system.
 #[derive(Clone, Copy, Debug, Default)]

@@ -14,9 +14,11 @@ use crate::background::give_way;
 pub mod disk;
 pub mod memory;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
-pub(crate) mod mount;
+mod mount;
 #[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it handles faults of the real disk")]
 pub mod read_fault;
+#[allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it uses the disk")]
+pub mod space;
 
 /// A file open for writing. Shared between the shard that writes it and the thread that syncs it.
 pub trait StorageFile: Debug + Send + Sync + 'static {

@@ -13,7 +13,7 @@ pub(super) fn id_of(path: &Path) -> Option<String> {
     Some(directory.metadata().ok()?.ino().to_string())
 }
 
-pub(crate) fn has_btrfs_quotas(path: &Path) -> bool {
+pub(super) fn has_btrfs_quotas(path: &Path) -> bool {
     of_btrfs(path).is_some_and(|directory| directory.join("qgroups").exists())
 }
 

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::disk::{DiskFile, DiskStorage};
+use super::{Storage, StorageFile, is_full, mount, write_all_at};
 use crate::platform;
-use crate::storage::disk::{DiskFile, DiskStorage};
-use crate::storage::{Storage, StorageFile, is_full, mount, write_all_at};
 
 /// The most that a trial allocates.
 const TRIAL_BYTES_MAX: u64 = 4 << 30;
@@ -21,12 +21,12 @@ const FAILURE_HOLDS: Duration = Duration::from_secs(1);
 /// An allocation has exceeded a quota. A process has only one data directory.
 static HAS_MET_QUOTA: AtomicBool = AtomicBool::new(false);
 
-pub(crate) fn note_quota() {
+pub(super) fn note_quota() {
     HAS_MET_QUOTA.store(true, Ordering::Relaxed);
 }
 
 /// Whether a quota that `statvfs` does not show leaves less than `bytes`.
-pub(crate) fn exceeds_quota(dir: &Path, bytes: u64) -> bool {
+pub(super) fn exceeds_quota(dir: &Path, bytes: u64) -> bool {
     /// The time and size of the last trial that failed. It is locked during a trial, because two would make each other fail.
     static FAILED: Mutex<Option<(Instant, u64)>> = Mutex::new(None);
     let may_have_quota = HAS_MET_QUOTA.load(Ordering::Relaxed)

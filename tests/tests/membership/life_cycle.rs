@@ -30,9 +30,11 @@ async fn one_node_grows_to_five_shrinks_heals_and_moves_to_new_addresses() {
     load = load.assert_errors(0, "from three nodes to five").await;
 
     run(&cluster.nodes[1], &format!("remove-node {} --wait", three[1])).await;
+    // The load learns the last map from a redirection, so the node must outlast it. A write that meets the stop has an unknown outcome.
+    load = load.assert_errors(0, "draining a node").await;
     retire(&mut cluster, 1).await;
     assert_eq!(cluster.led().await, [4_096; 4]);
-    load = load.assert_errors(0, "draining a node").await;
+    load = load.assert_errors(0, "stopping the removed node").await;
 
     let mut dead = cluster.nodes.remove(1);
     dead.kill();

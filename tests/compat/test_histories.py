@@ -36,11 +36,11 @@ def test_the_tables_of_emptied_databases_are_freed(tmp_path):
     node = healing.lone(tmp_path).start()
 
     def used_mib():
-        return int(info(node, "memory")["used_memory"]) / (1 << 20)
+        return int(info(node, "memory")["used_memory_dataset"]) / (1 << 20)
 
     empty_mib = used_mib()
     for database in range(1, 16):
         with Client(node.port, database) as client:
             assert client.call("MSET", *(word for key in range(16_000) for word in (key, ""))) == "OK"
             assert client.call("FLUSHDB") == "OK"
-    eventually("the memory is back", lambda: used_mib() < empty_mib + 7)
+    eventually("the memory is back", lambda: used_mib() < empty_mib + 1)

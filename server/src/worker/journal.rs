@@ -28,7 +28,7 @@ const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
 /// Space kept on a full disk for commands that free memory, and for notes.
 const FOR_REMOVALS_BYTES: usize = LOG_REMOVALS_BYTES + LOG_NOTES_BYTES;
 
-/// See [`Ballast`]. It has room for a segment of removals, and for a small checkpoint.
+/// See [`Ballast`]. It has room for the records of removals, and for a small checkpoint.
 const BALLAST_BYTES: u64 = 5 << 20;
 /// How often a log tries to get its ballast back. Under a quota, that may wait for the disk.
 const BALLAST_TICKS: u32 = 20;

@@ -15,6 +15,9 @@ use super::publishing::Publisher;
 use super::{ShardHandle, ToProxy};
 use crate::Now;
 
+/// A shorter log reserves no space for removals by itself, so that an idle node with many shards takes little disk.
+const IDLE_LOG_BYTES: u64 = 256 << 10;
+
 impl ShardHandle {
     /// Tells the log how much disk space to leave for the checkpoints of all shards. If they cannot fit anyway, it
     /// leaves half, so that they fit once keys are deleted. If any checkpoint or log lacks space, this log drops a
@@ -38,7 +41,8 @@ impl ShardHandle {
     /// Also tells the primaries of a full log, and the control thread of stalled replicas.
     fn tick_replication(&self, now: Now) {
         // Neither a primary's records nor a script's writes would find the disk full in time.
-        let is_full = self.reserve_log(limits::LOG_REMOVALS_BYTES + 1).is_err();
+        let is_in_use = self.metrics.log_written.get() >= IDLE_LOG_BYTES || self.metrics.log_full.get() > 0;
+        let is_full = is_in_use && self.reserve_log(limits::LOG_REMOVALS_BYTES + 1).is_err();
         let mut core = self.core.borrow_mut();
         core.upkeep().report_log_space(is_full);
         if self.metrics.log_full.get() == 0 && !core.primary.has_full_logs() {

@@ -29,7 +29,7 @@ const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
 const FOR_REMOVALS_BYTES: usize = LOG_REMOVALS_BYTES + LOG_NOTES_BYTES;
 
 /// See [`Ballast`]. It has room for the records of removals, and for a small checkpoint.
-const BALLAST_BYTES: u64 = 5 << 20;
+const BALLAST_BYTES: u64 = LOG_REMOVALS_BYTES as u64 + (1 << 20);
 /// How often a log tries to get its ballast back. Under a quota, that may wait for the disk.
 const BALLAST_TICKS: u32 = 20;
 

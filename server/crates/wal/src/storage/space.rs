@@ -94,7 +94,7 @@ impl Ballast {
         DiskStorage.random(&mut noise)?;
         unnamed_file(&self.dir.join("ballast.tmp"), |file| {
             write_all_at(file, &noise, 0)?;
-            // Until then, `statvfs` counts its space as free.
+            // This allocates its blocks. btrfs shows them in `statvfs` only after its next commit.
             file.sync_data()
         })
     }

@@ -169,6 +169,7 @@ impl Shard {
             None => Role::Outside,
         };
         replication.role = role;
+        self.replica.watch_copy(index);
         if before == Role::Primary && role != Role::Primary {
             self.end_reign(index);
         }
@@ -286,6 +287,7 @@ impl Shard {
         replication.link = None;
         replication.pending.clear();
         replication.incoming = None;
+        self.replica.watch_copy(index);
         drop(self.tables.replace(slot, SlotKeys::new()));
         self.walk_slot_anew(index);
         if had {

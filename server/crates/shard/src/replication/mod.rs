@@ -54,6 +54,8 @@ pub(crate) struct Replica {
     recent: recent::RecentRecords,
     /// Unless set, [`crate::view::Upkeep::copies_behind`] is zero.
     may_be_behind: bool,
+    /// The indices of all copies that have not caught up, and perhaps of others.
+    watched_copies: BTreeSet<usize>,
     /// It has been zero since this process was registered.
     was_caught_up: bool,
 }

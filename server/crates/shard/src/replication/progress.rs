@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::commit::joint_quorum_seq;
 use super::{Primary, Replica};
 use crate::context::Context;
-use crate::slot::{Follower, FollowerState, Lead, Role, Serve, Slot};
+use crate::slot::{Follower, FollowerState, Lead, Role, Serve};
 use crate::{ShardConfig, Slots};
 
 /// A confirmation of a new W is repeated after this time, until the agreed state has it.
@@ -98,16 +98,25 @@ impl Primary {
         let served = indices
             .filter(|index| !matches!(slots.serve[*index], Serve::Elsewhere | Serve::Deposed))
             .map(|index| &slots[index]);
+        // By peer: its node, the lag of its copies, and whether any of them is in sync.
+        let mut sums = vec![None; self.peers.len()];
         for (slot, lead) in served.filter_map(|slot| Some((slot, slot.lead()?))) {
             for follower in lead.followers.iter().filter(|follower| follower.member) {
-                let records = slot.last_seq.0 - follower.acked.0;
-                let since_ns = self.peers[follower.peer].oldest_unacked_ns();
-                let ms = since_ns.map_or(0, |since_ns| now.mono_ns.saturating_sub(since_ns) / 1_000_000);
-                lags.entry(follower.node).or_default().add(match follower.state {
-                    FollowerState::InStep => Lag { records, ms, slots_out_of_sync: 0 },
-                    _ => Lag { slots_out_of_sync: 1, ..Lag::default() },
-                });
+                let (_, lag, is_in_step) =
+                    sums[follower.peer].get_or_insert((follower.node, Lag::default(), false));
+                if follower.state == FollowerState::InStep {
+                    lag.records += slot.last_seq.0 - follower.acked.0;
+                    *is_in_step = true;
+                } else {
+                    lag.slots_out_of_sync += 1;
+                }
             }
+        }
+        for (peer, sum) in self.peers.iter().zip(sums) {
+            let Some((node, lag, is_in_step)) = sum else { continue };
+            let since_ns = peer.oldest_unacked_ns().filter(|_| is_in_step);
+            let ms = since_ns.map_or(0, |since_ns| now.mono_ns.saturating_sub(since_ns) / 1_000_000);
+            lags.entry(node).or_default().add(Lag { ms, ..lag });
         }
     }
 
@@ -119,28 +128,23 @@ impl Primary {
         now: Now,
     ) -> usize {
         let wanted = config.cluster().map_or(0, |state| state.copies_wanted());
+        let responsive = self.responsive_peers(config, now);
         let led = indices.filter(|index| !matches!(slots.serve[*index], Serve::Elsewhere | Serve::Deposed));
         led.filter_map(|index| slots[index].lead())
-            .filter(|lead| 1 + self.current_replicas(config, lead, now).count() < wanted)
+            .filter(|lead| 1 + current_replicas(lead, &responsive).count() < wanted)
             .count()
     }
 
-    /// The replicas that are in sync, reachable and acknowledging.
-    fn current_replicas<'a>(
-        &'a self,
-        config: &'a ShardConfig,
-        lead: &'a Lead,
-        now: Now,
-    ) -> impl Iterator<Item = NodeId> + use<'a> {
-        let acknowledges = move |follower: &&Follower| {
-            self.peers[follower.peer]
-                .oldest_unacked_ns()
-                .is_none_or(|since_ns| now.mono_ns < since_ns + STALL_NS)
-        };
-        lead.in_step()
-            .filter(acknowledges)
-            .map(|follower| follower.node)
-            .filter(|node| !config.unreachable.contains(node))
+    /// For each peer, whether it is reachable and acknowledging.
+    fn responsive_peers(&self, config: &ShardConfig, now: Now) -> Vec<bool> {
+        let mut responsive = vec![false; self.peers.len()];
+        for ((node, _), &peer) in &self.peer_index {
+            responsive[peer] = !config.unreachable.contains(node)
+                && self.peers[peer]
+                    .oldest_unacked_ns()
+                    .is_none_or(|since_ns| now.mono_ns < since_ns + STALL_NS);
+        }
+        responsive
     }
 
     /// The number and the bytes of the primary slots that can do without their copy on `node`: all other copies are current, and they are
@@ -153,8 +157,9 @@ impl Primary {
         node: NodeId,
         now: Now,
     ) -> (usize, usize) {
+        let responsive = self.responsive_peers(config, now);
         let is_safe = |lead: &Lead| {
-            let others = 1 + self.current_replicas(config, lead, now).filter(|other| *other != node).count();
+            let others = 1 + current_replicas(lead, &responsive).filter(|other| *other != node).count();
             lead.set[1..].contains(&node)
                 && others + 1 == lead.set.len()
                 && others >= config.write_quorum_of(lead.set.len()).max(2)
@@ -219,6 +224,11 @@ impl Primary {
     }
 }
 
+/// The replicas that are in sync, and whose peers are `responsive`.
+fn current_replicas(lead: &Lead, responsive: &[bool]) -> impl Iterator<Item = NodeId> {
+    lead.in_step().filter(|follower| responsive[follower.peer]).map(|follower| follower.node)
+}
+
 impl Replica {
     /// The copies that count for W here and have not caught up with their primary.
     pub(crate) fn copies_behind(&mut self, config: &ShardConfig, slots: &Slots) -> usize {
@@ -226,6 +236,18 @@ impl Replica {
         if !config.active() {
             return if state.removed.contains(&config.options.me) { 0 } else { slots.len() };
         }
+        let is_behind = |index: &usize| {
+            slots[*index]
+                .replication
+                .as_ref()
+                .is_some_and(|copy| copy.role != Role::Outside && !copy.has_caught_up)
+        };
+        self.watched_copies.retain(is_behind);
+        debug_assert_eq!(
+            self.watched_copies.len(),
+            (0..slots.len()).filter(is_behind).count(),
+            "a copy is not watched"
+        );
         let is_down = |run: &SlotRun| {
             let needed = if run.recovering { &run.replicas[..] } else { &run.replicas[..1] };
             // After a start, it is not enough that this node misses one: the others may still be writing with it.
@@ -234,11 +256,8 @@ impl Replica {
                     && (self.was_caught_up || state.health_of(*node).status == MemberStatus::Standby)
             })
         };
-        let is_behind = |(slot, copy): &(SlotId, &Slot)| {
-            copy.replication.as_ref().is_some_and(|copy| copy.role != Role::Outside && !copy.has_caught_up)
-                && !state.slots.run_of(*slot).is_none_or(is_down)
-        };
-        let count = slots.ids().zip(&slots.states).filter(is_behind).count();
+        let runs = self.watched_copies.iter().filter_map(|index| state.slots.run_of(slots.slot_at(*index)));
+        let count = runs.filter(|run| !is_down(run)).count();
         self.may_be_behind = count > 0;
         self.was_caught_up |= count == 0;
         count
@@ -252,7 +271,12 @@ impl Replica {
         self.may_be_behind
     }
 
-    /// Makes [`Self::copies_behind`] look at the slots again.
+    /// Must be called when a copy changes its role or stops being caught up. [`Self::copies_behind`] looks at no others.
+    pub(crate) fn watch_copy(&mut self, index: usize) {
+        self.watched_copies.insert(index);
+    }
+
+    /// Makes [`Self::copies_behind`] look at the watched copies again.
     pub(crate) fn recheck_copies(&mut self) {
         self.may_be_behind = true;
     }

@@ -69,6 +69,7 @@ impl Replica {
             if replication.link.is_some_and(|attached| attached.link == link) {
                 replication.link = None;
                 replication.has_caught_up &= replication.lead.is_some();
+                self.watch_copy(index);
                 self.may_be_behind = true;
                 was_handing_over |= slots.serve[index] == Serve::Waiting;
                 slots.stop_waiting_for_handover(turn, index);
@@ -145,6 +146,7 @@ impl Replica {
         replication.link = Some(offer);
         replication.offered_bytes = cx.tables.used_bytes_of(slot);
         replication.has_caught_up = false;
+        self.watch_copy(index);
         self.may_be_behind = true;
         replication.followed = replication.followed.max(offer.epoch);
         replication.incoming = None;
@@ -229,6 +231,7 @@ impl Replica {
         let index = cx.slots.index(slot);
         let copy = cx.slots[index].replication_mut();
         (copy.is_loading, copy.has_caught_up) = (is_loading, !is_loading && copy.link.is_some());
+        self.watch_copy(index);
         self.may_be_behind = true;
         self.tell_loading(cx, slot, is_loading);
     }

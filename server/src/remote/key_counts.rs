@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Which counts a node is asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Freshness {
-    /// Each shard counts its keys now.
+    /// Each shard publishes its counts now.
     Now,
     /// The counts that the shards have last published for the metrics.
     Published,
@@ -37,7 +37,7 @@ pub(super) async fn serve(handle: &Rc<ShardHandle>, freshness: Freshness) -> Opt
         return None;
     }
     if freshness == Freshness::Now {
-        join_all(handle.shards().map(|shard| handle.on_shard(shard, |handle| handle.publish_databases())))
+        join_all(handle.shards().map(|shard| handle.on_shard(shard, |handle| handle.publish_key_counts())))
             .await;
     }
     Some(databases_of(&handle.node.shards))

@@ -29,7 +29,6 @@ enum Pass {
     #[default]
     None,
     Keys,
-    Databases,
     /// With [`ShardHandle::publications`] at its start.
     Survey(Survey, Publications),
 }
@@ -56,10 +55,6 @@ impl Publisher {
             Pass::None => Pass::None,
             Pass::Keys => {
                 handle.publish_key_counts();
-                Pass::Databases
-            }
-            Pass::Databases => {
-                handle.publish_databases();
                 // Only a new state gives this shard an incomplete copy.
                 let version = handle.core.borrow().cluster().map_or(0, |state| state.version);
                 if std::mem::replace(&mut self.counted_version, version) != version {
@@ -93,7 +88,6 @@ impl Publisher {
 impl ShardHandle {
     /// Publishes all figures.
     pub(crate) fn publish_metrics(&self) {
-        self.publish_databases();
         self.publish_incomplete_copies();
         if self.is_member() {
             self.publish_replication_bytes(self.core.borrow().stats().replication_bytes());
@@ -115,14 +109,13 @@ impl ShardHandle {
         self.publish_counters();
     }
 
-    fn publish_key_counts(&self) {
-        let keys = self.core.borrow().stats().key_counts();
-        self.metrics.keys.set(keys.held);
-        self.metrics.keys_led.set(keys.led);
-    }
-
-    pub(crate) fn publish_databases(&self) {
-        self.metrics.set_databases(self.core.borrow().stats().keys_by_database());
+    pub(crate) fn publish_key_counts(&self) {
+        let mut core = self.core.borrow_mut();
+        core.upkeep().count_led_slots();
+        let databases = core.stats().keys_by_database();
+        self.metrics.keys.set(core.stats().keys_held());
+        self.metrics.keys_led.set(databases.iter().map(|of| of.keys).sum());
+        self.metrics.set_databases(databases);
     }
 
     fn publish_incomplete_copies(&self) {

@@ -134,10 +134,10 @@ impl Databases {
         !self.reserved.groups.is_empty()
     }
 
-    /// Frees the users' tables that have no keys. Returns the bytes that they have counted themselves.
-    pub(super) fn drop_empty(&mut self) -> usize {
+    /// Frees a slot's tables of users' databases that have no keys. Returns the bytes that they have counted themselves.
+    pub(super) fn drop_empty(&mut self, index: usize) -> usize {
         let mut bytes = 0;
-        for tables in self.tables.values_mut() {
+        if let Some(tables) = self.tables.get_mut(index) {
             for (_, table) in tables.extract_if(.., |(_, table)| table.is_empty()) {
                 bytes += table.used_bytes();
                 self.list_bytes -= size_of::<(Database, Table)>();

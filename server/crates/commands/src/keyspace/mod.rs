@@ -9,6 +9,7 @@ pub(crate) mod effects_of;
 pub(crate) mod evict;
 pub(crate) mod expire;
 mod field_expiry;
+mod key_counts;
 pub(crate) mod local_slots;
 pub(crate) mod sampler;
 mod slot_set;

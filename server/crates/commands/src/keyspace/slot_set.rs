@@ -1,6 +1,7 @@
 //! A set of a shard's slots, by their numbers there: one bit for each.
 
 /// See the module.
+#[derive(Clone)]
 pub(super) struct SlotSet(Box<[u64]>);
 
 impl SlotSet {
@@ -12,6 +13,11 @@ impl SlotSet {
     #[inline]
     pub(super) fn insert(&mut self, index: usize) {
         self.0[index / 64] |= 1 << (index % 64);
+    }
+
+    #[inline]
+    pub(super) fn contains(&self, index: usize) -> bool {
+        self.0[index / 64] & 1 << (index % 64) != 0
     }
 
     pub(super) fn remove(&mut self, index: usize) {

@@ -18,6 +18,13 @@ use crate::view::{Stats, Upkeep};
 use crate::{CommitWait, Counters, KeyCounts};
 
 impl Upkeep<'_> {
+    /// Makes the running key counts follow the slots that have changed their primary. [`Stats::keys_by_database`] is right
+    /// without this, but reads the tables of those slots.
+    pub fn count_led_slots(&mut self) {
+        let slots = &self.0.slots;
+        self.0.tables.count_slots(&|slot| slots.serve(slot) != Serve::Elsewhere);
+    }
+
     /// Does one of the `steps` steps of a pass. Returns whether the pass is complete.
     pub fn survey_step(&mut self, now: Now, survey: &mut Survey, steps: usize) -> bool {
         let shard = &mut *self.0;
@@ -84,16 +91,12 @@ impl Stats<'_> {
 
     /// How many keys there are.
     pub fn key_counts(&self) -> KeyCounts {
-        let lent = self.0.tables.lent_keys();
-        let mut counts = KeyCounts { led: lent, held: lent };
-        for (index, slot) in self.0.tables.slots().enumerate() {
-            let keys = self.0.tables.keys_of(slot) as u64;
-            counts.held += keys;
-            if !matches!(self.0.slots.serve[index], Serve::Elsewhere) {
-                counts.led += keys;
-            }
-        }
-        counts
+        KeyCounts { led: self.keys_by_database().iter().map(|of| of.keys).sum(), held: self.keys_held() }
+    }
+
+    /// The number of keys in all copies on this shard.
+    pub fn keys_held(&self) -> u64 {
+        self.0.tables.keys_total() as u64 + self.0.tables.lent_keys()
     }
 
     /// The keys that clients see, by database.

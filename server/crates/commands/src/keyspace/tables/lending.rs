@@ -6,6 +6,7 @@ use carousel_store::Table;
 use super::{KeyAt, KeyCounters, Tables};
 use crate::keyspace::access::Tracking;
 use crate::keyspace::databases::DatabaseKeys;
+use crate::keyspace::key_counts::Count;
 
 /// The size of tables that are lent. They still count at their owner.
 #[derive(Default, Debug)]
@@ -86,8 +87,9 @@ impl Tables {
             self.table_bytes -= bytes;
             if !table.is_empty() {
                 seen(database, &table);
+                self.count_change(slot, database, Count::of(&table), Count::ZERO);
                 to.note_change(slot, (0, bytes), table.has_expiries());
-                let empty = std::mem::replace(to.made_table(slot, database).0, table);
+                let empty = to.put_table(slot, database, table);
                 to.table_bytes -= empty.used_bytes();
             }
             next = database.next().and_then(|from| self.others.next_used(index, from));

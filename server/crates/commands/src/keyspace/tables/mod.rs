@@ -20,6 +20,7 @@ use super::databases::{DatabaseKeys, Databases, SlotKeys, WalkPosition, database
 use super::dice::Dice;
 use super::evict::Order;
 use super::field_expiry::{self, FieldBudget};
+use super::key_counts::{Count, KeyCounts};
 use super::local_slots::LocalSlots;
 use super::sampler::Sampler;
 use super::slot_set::SlotSet;
@@ -64,6 +65,9 @@ pub struct Tables {
     modes: Vec<Database>,
     /// All slots that have keys with an expiry, and perhaps some that had: active expiry looks nowhere else.
     volatile: SlotSet,
+    /// The slots that may have an empty table in a further database.
+    emptied: SlotSet,
+    key_counts: KeyCounts,
     /// Bytes of all tables' keys, and of the tables' own memory.
     table_bytes: usize,
     /// The tables that commands have borrowed.
@@ -111,6 +115,8 @@ impl Tables {
             others,
             modes: Vec::new(),
             volatile: SlotSet::new(slots.len()),
+            emptied: SlotSet::new(slots.len()),
+            key_counts: KeyCounts::new(slots.len()),
             table_bytes: 0,
             lent: Lent::default(),
             access: Access::new(hasher.hash(b"access")),
@@ -240,7 +246,7 @@ impl Tables {
         for (database, table) in keys.into_tables() {
             self.table_bytes += table.used_bytes();
             self.observed.note(slot, database, None);
-            *self.made_table(slot, database).0 = table;
+            self.put_table(slot, database, table);
         }
         // Expiry reviews only the slots that it leads, and would pass over the others on every tick.
         self.volatile.insert(self.slots.index_of(slot));
@@ -253,31 +259,48 @@ impl Tables {
         self.tables_of(slot).map(|(_, table)| table.len()).sum()
     }
 
-    /// Frees the tables that deleted keys have left in further databases, walking them.
+    /// Frees the tables that deleted keys have left in further databases.
     pub fn drop_empty_tables(&mut self) {
-        self.table_bytes -= self.others.drop_empty();
+        let mut from = 0;
+        while let Some(index) = self.emptied.next_from(from) {
+            self.emptied.remove(index);
+            self.table_bytes -= self.others.drop_empty(index);
+            from = index;
+        }
     }
 
-    /// Number of keys in all tables, walking them.
+    /// Number of keys in all users' tables, except for those that are lent.
     pub fn keys_total(&self) -> usize {
-        let mut keys: usize = self.tables.iter().map(Table::len).sum();
-        self.others.each(|_, _, table| keys += table.len());
-        keys
+        self.key_counts.total()
     }
 
-    /// Numbers of keys of the databases that have any in the slots that count, walking all tables; by database.
-    pub fn keys_by_database(&self, counts: &dyn Fn(SlotId) -> bool) -> Vec<DatabaseKeys> {
-        let mut found: Vec<DatabaseKeys> = Vec::new();
-        let mut add = |database, index, table: &Table| {
-            if table.is_empty() || !self.slots.slot_at(index).is_some_and(counts) {
-                return;
+    /// Chooses the slots whose keys are counted by database as they change. At first these are all slots.
+    pub fn count_slots(&mut self, counts: &dyn Fn(SlotId) -> bool) {
+        self.key_counts = self.key_counts_of(counts);
+    }
+
+    fn key_counts_of(&self, counts: &dyn Fn(SlotId) -> bool) -> KeyCounts {
+        let mut key_counts = self.key_counts.clone();
+        for (index, slot) in self.slots().enumerate() {
+            if counts(slot) != key_counts.includes(index) {
+                key_counts.toggle(index, self.tables_of(slot));
             }
-            let all = lending::entry_of(&mut found, database);
-            all.keys += table.len() as u64;
-            all.volatile += table.volatile_len() as u64;
-        };
-        self.tables.iter().enumerate().for_each(|(index, table)| add(Database::MAIN, index, table));
-        self.others.each(add);
+        }
+        key_counts
+    }
+
+    /// Numbers of keys of the databases that have any in the slots that count, by database. It reads the tables only of
+    /// the slots on which `counts` differs from the last [`Self::count_slots`].
+    pub fn keys_by_database(&self, counts: &dyn Fn(SlotId) -> bool) -> Vec<DatabaseKeys> {
+        let mut found = Vec::new();
+        for (database, Count { keys, volatile }) in self.key_counts_of(counts).used_databases() {
+            found.push(DatabaseKeys {
+                database,
+                keys: keys as u64,
+                volatile: volatile as u64,
+                mean_ttl_ms: 0,
+            });
+        }
         for lent in self.lent.keys.iter().filter(|lent| lent.keys > 0) {
             let all = lending::entry_of(&mut found, lent.database);
             (all.keys, all.volatile) = (all.keys + lent.keys, all.volatile + lent.volatile);
@@ -308,10 +331,30 @@ impl Tables {
     /// Takes all keys of a slot and database. The caller keeps count of their bytes.
     fn take_table(&mut self, slot: SlotId, database: Database) -> Table {
         self.observed.note(slot, database, None);
-        std::mem::take(self.table_mut(slot, database))
+        let table = std::mem::take(self.table_mut(slot, database));
+        self.count_change(slot, database, Count::of(&table), Count::ZERO);
+        table
     }
 
-    /// Changes one key of a table, or all, keeping count of its bytes.
+    /// Replaces an empty table, and returns it. The caller keeps count of the bytes.
+    #[inline]
+    fn put_table(&mut self, slot: SlotId, database: Database, table: Table) -> Table {
+        self.count_change(slot, database, Count::ZERO, Count::of(&table));
+        std::mem::replace(self.made_table(slot, database).0, table)
+    }
+
+    /// Records how many keys a table had before a change, and has now.
+    #[inline]
+    fn count_change(&mut self, slot: SlotId, database: Database, before: Count, after: Count) {
+        if before != after {
+            self.key_counts.record(self.slots.index_of(slot), database, before, after);
+        }
+        if after.keys == 0 && !database.is_main() {
+            self.emptied.insert(self.slots.index_of(slot));
+        }
+    }
+
+    /// Changes one key of a table, or all, keeping count of its bytes and keys.
     #[inline]
     fn change_table<R>(
         &mut self,
@@ -321,9 +364,12 @@ impl Tables {
         self.observed.note(slot, database, key);
         let (table, hasher) = self.made_table(slot, database);
         let before = table.used_bytes();
+        let count_before = Count::of(table);
         let result = change(table, hasher);
+        let count_after = Count::of(table);
         let (after, is_volatile) = (table.used_bytes(), table.has_expiries());
         self.note_change(slot, (before, after), is_volatile);
+        self.count_change(slot, database, count_before, count_after);
         result
     }
 
@@ -333,9 +379,12 @@ impl Tables {
         self.observed.note(at.slot, at.database, Some(key));
         let table = self.table_mut(at.slot, at.database);
         let before = table.used_bytes();
+        let count_before = Count::of(table);
         let result = change(table);
+        let count_after = Count::of(table);
         let (after, is_volatile) = (table.used_bytes(), table.has_expiries());
         self.note_change(at.slot, (before, after), is_volatile);
+        self.count_change(at.slot, at.database, count_before, count_after);
         result
     }
 
@@ -397,7 +446,7 @@ impl Tables {
         let [first, second] = databases.map(|database| self.take_table(slot, database));
         for (database, table) in [(databases[0], second), (databases[1], first)] {
             if !table.is_empty() {
-                *self.made_table(slot, database).0 = table;
+                self.put_table(slot, database, table);
             }
         }
     }

@@ -110,10 +110,10 @@ def commands_on(kind, key, other, items):
 
 
 class Source:
-    def __init__(self, node, homes):
+    def __init__(self, node, homes, is_cluster=False):
         self.homes = homes
         # Only a lone node's client port copies big values in steps.
-        port = node.proxy_port if homes else node.port
+        port = node.proxy_port if is_cluster else node.port
         self.clients = [redis.Redis(harness.HOST, port, db=database, protocol=2) for database in DATABASES]
         for client in self.clients:
             client.response_callbacks.clear()
@@ -276,7 +276,7 @@ def test_the_manuals_consumer_ends_with_the_sources_keys(tmp_path, is_cluster):
     else:
         node = moments.lone(tmp_path)
     rng = random.Random(harness.SEED)
-    source = Source(node, homes)
+    source = Source(node, homes, is_cluster)
     consumers = [Consumer(tmp_path, node, source, *one) for one in FILTERS]
     try:
         for _ in range(harness.size(1, 10)):
@@ -323,4 +323,16 @@ def test_a_big_value_that_moves_to_another_slot_arrives_without_a_read(tmp_path,
         source.call(0, "RENAME", "next", "renamed:live")
         assert_rebuilt(source, [consumer])
     assert len(consumer.copy()) == 2 and "rename" in consumer.operations
+    assert not consumer.mirror.slots_with_reads
+
+
+def test_a_value_that_is_carried_between_nodes_in_pieces_arrives_without_a_read(tmp_path):
+    with harness.Cluster(proxy=True).create(3) as cluster:
+        source = Source(cluster.nodes[0], {}, is_cluster=True)
+        consumer = Consumer(tmp_path, cluster.nodes[0], source, "*:live", 1)
+        with consumer.program:
+            source.call(1, "RPUSH", "next", *(b"%01000d" % number for number in range(BIG)))
+            source.call(1, "RENAME", "next", "renamed:live")
+            assert_rebuilt(source, [consumer])
+    assert len(consumer.copy()) == 1 and "rename" in consumer.operations
     assert not consumer.mirror.slots_with_reads

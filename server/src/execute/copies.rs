@@ -52,7 +52,7 @@ pub(crate) async fn compute(
     (caller, observer): (Caller, &Observer),
     mut computation: Computation,
 ) -> (Computed, Tentative) {
-    count_copies(handle, &computation);
+    count_copies(handle, &computation.commands, computation.copied_bytes());
     let (mut workspace, map) = (
         handle.core.borrow_mut().transactions().workspace(handle.now(), &mut computation),
         handle.node.map(),
@@ -113,11 +113,12 @@ impl Copies {
 }
 
 /// Counts the copied bytes, and logs a hint when their total reaches [`HINT_BYTES`] and each time it has doubled.
-fn count_copies(handle: &ShardHandle, computation: &Computation) {
-    let (counter, bytes) = (&handle.metrics.transaction_copied_bytes, computation.copied_bytes() as u64);
+pub(crate) fn count_copies(handle: &ShardHandle, commands: &[OwnedCommand], bytes: usize) {
+    let counter = &handle.metrics.transaction_copied_bytes;
+    let bytes = bytes as u64;
     let before = counter.get();
     counter.add(bytes);
-    if let Some(command) = computation.commands.first()
+    if let Some(command) = commands.first()
         && (before + bytes) / HINT_BYTES > 0
         && (before / HINT_BYTES).checked_ilog2() != ((before + bytes) / HINT_BYTES).checked_ilog2()
     {

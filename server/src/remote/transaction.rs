@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use carousel_cluster::config::Feature;
 use carousel_commands::{KeyPlace, Now, awaited_keys, batch_reply_in, is_stream_read, reply_nothing};
 use carousel_protocol::SlotId;
 use carousel_protocol::command_table::CommandId;
@@ -24,7 +25,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::Proxy;
 use super::message::{Call, Response, Stepped};
-use crate::execute::copies::{MIXES_DATABASES, Tentative, compute};
+use crate::execute::copies::{MIXES_DATABASES, Tentative, compute, count_copies};
 use crate::execute::exec::aborted_because;
 use crate::execute::observe::{Observer, seen};
 use crate::execute::{error_reply, reply_of};
@@ -260,6 +261,9 @@ impl Proxy {
     ) -> Ended {
         let (handle, routes, timeout_ns) = (&self.handle, self.routes(), self.handle.commit_timeout_ns());
         let time = (handle.now(), timeout_ns.saturating_sub(waited_ns).max(timeout_ns / 4));
+        let transaction = transaction.carrying_pieces(
+            handle.core.borrow().cluster().is_none_or(|state| state.supports(Feature::Pacing)),
+        );
         let mut task = match Coordinator::new(transaction, self.new_id(), time, |slot| routes.locate(slot)) {
             Ok(coordinator) => Task { coordinator, is_gone },
             Err(text) => return Outcome::Refused(text).into(),
@@ -283,6 +287,7 @@ impl Proxy {
             for message in tentative.messages.iter().filter(|_| matches!(outcome, Outcome::Executed(_))) {
                 super::nodes::publish_without_waiting(handle, message);
             }
+            count_copies(handle, task.coordinator.commands(), task.coordinator.carried_bytes());
             let observed = notes.divide(task.coordinator.commands(), tentative.commands);
             let _ = reply.send(Ended { outcome, aborts_exec: notes.aborts_exec, observed });
             this.drive(&mut task, &mut notes).await;

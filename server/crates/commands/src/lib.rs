@@ -45,7 +45,9 @@ pub use effect::{
     Audience, DirtyFlag, Effect, EffectError, EffectIter, EffectSink, EffectsBuf, Interest, Items, ItemsBuf,
     ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, append_payload, join_payloads, without_deleted_keys,
 };
-pub use effect::{NewEntry, Row, Rows, RowsBuf, StreamChange, describe_changes, partial_copy_name};
+pub use effect::{
+    NewEntry, Row, Rows, RowsBuf, StreamChange, describe_changes, partial_copy_name, reserved_copy_name,
+};
 pub use error::{CommandError, OUT_OF_MEMORY};
 pub use event_classes::EventClasses;
 pub use events::{KeyEvent, execute_with_events, take_removal_events};

@@ -8,7 +8,7 @@ use carousel_protocol::feed::put_bytes;
 use carousel_protocol::resp::double_text;
 use carousel_store::{KeyHasher, StreamId, Table, Value};
 
-use super::partial_copy::destination_of;
+use super::partial_copy::{destination_of, parse_reserved_copy};
 use super::{Effect, EffectIter, Items, StreamChange};
 use crate::{Case, glob_match};
 
@@ -18,8 +18,14 @@ pub fn describe_changes(effects: &[u8], pattern: &[u8], hasher: &KeyHasher, out:
     // The reader of a key needs the items that it gets under a temporary name.
     let matches = |key| pattern == b"*" || matches_name(key) || destination_of(key).is_some_and(matches_name);
     for (database, effect) in EffectIter::new(effects).map_while(Result::ok) {
-        let is_wanted = effect.key().is_none() || effect.written_keys(database).any(|(_, key)| matches(key));
-        if is_wanted && database != Database::RESERVED {
+        if database == Database::RESERVED {
+            // Readers see a partial copy in the database that it is meant for.
+            if let Some((database, key)) = effect.key().and_then(parse_reserved_copy)
+                && matches(key)
+            {
+                Changes { database, key: Some(key), out }.describe(&effect, hasher);
+            }
+        } else if effect.key().is_none() || effect.written_keys(database).any(|(_, key)| matches(key)) {
             Changes { database, key: effect.key(), out }.describe(&effect, hasher);
         }
     }

@@ -381,6 +381,12 @@ impl EffectSink {
 
     #[cold]
     fn tell(&mut self, audience: u8, slot: SlotId, database: Database, effect: &Effect<'_>) {
+        if let Effect::Rename { database: into, to, .. } = *effect
+            && database == Database::RESERVED
+        {
+            // A partial copy is complete. To clients, that is a write of the whole key.
+            return self.tell(audience, slot, into, &Effect::Set { key: to, value: &[], expire_at_ms: None });
+        }
         // Coordination state has no keyspace events, and no client caches it.
         let audience = if database == Database::RESERVED { audience & Audience::WAITERS } else { audience };
         if audience & Audience::EVENTS != 0 {

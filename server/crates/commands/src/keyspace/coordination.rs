@@ -19,8 +19,10 @@ pub mod transaction_items {
     pub const RECORDS: &[u8] = b"d";
     /// The `ONCE` requests of transactions.
     pub const REQUESTS: &[u8] = b"o";
+    /// The progress of each collection that a transaction copies into the slot.
+    pub const PARTIAL_COPIES: &[u8] = b"p";
     /// All of them.
-    pub const ALL: [&[u8]; 4] = [HOLDS, INTENTS, RECORDS, REQUESTS];
+    pub const ALL: [&[u8]; 5] = [HOLDS, INTENTS, RECORDS, REQUESTS, PARTIAL_COPIES];
 }
 
 /// The items of a slot that follows another cluster. The shard defines them.

@@ -4,24 +4,45 @@
 use carousel_store::{
     EntryRef, HashRef, KeyHasher, ListRef, ScanPosition, SetRef, SortedSet, SortedSetRef, Table, Value,
 };
+use serde::{Deserialize, Serialize};
 
 use super::stream_pieces::{StreamPosition, next_changes};
 use crate::effect::{Effect, Items, ItemsBuf, StreamChange, encode_score};
 
 /// Where a walk through the items of a big collection stands. What is before it has been given, and stays before it
 /// whatever becomes of the other items; how a list's position follows its changes is in `carousel_shard::walk`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+///
+/// Its encoding is part of the peer protocol.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ItemPosition {
     /// Of a hash: fields in the order of their hashes.
-    Hash(ScanPosition),
+    Hash(#[serde(with = "scan_position")] ScanPosition),
     /// Of a set: members in the order of their hashes.
-    Set(ScanPosition),
+    Set(#[serde(with = "scan_position")] ScanPosition),
     /// Of a sorted set: members in the order of their hashes.
-    SortedSet(ScanPosition),
+    SortedSet(#[serde(with = "scan_position")] ScanPosition),
     /// Of a list: so many elements are before it.
     List(usize),
     /// Of a stream.
     Stream(StreamPosition),
+}
+
+/// Encodes a [`ScanPosition`] as its number.
+mod scan_position {
+    use carousel_store::ScanPosition;
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(
+        position: &ScanPosition,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(position.get())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ScanPosition, D::Error> {
+        ScanPosition::new(u64::deserialize(deserializer)?).ok_or_else(|| D::Error::custom("invalid position"))
+    }
 }
 
 impl ItemPosition {

@@ -2,6 +2,7 @@
 //! entries.
 
 use carousel_store::{Delivery, Stream, StreamId};
+use serde::{Deserialize, Serialize};
 
 use crate::effect::{NewEntry, RowsBuf, StreamChange};
 
@@ -9,16 +10,23 @@ use crate::effect::{NewEntry, RowsBuf, StreamChange};
 const ROW_COST: usize = 32;
 
 /// Where a walk through a stream stands. Groups and consumers are walked in the order of their numbers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum StreamPosition {
     /// At the entries from this id on.
-    Entries(StreamId),
+    Entries(#[serde(with = "EncodedId")] StreamId),
     /// At the groups from this number on.
     Groups(u32),
     /// In a group, at the consumers from the second number on.
     Consumers(u32, u32),
     /// In a group and a consumer, at the pending entries from this id on.
-    Pending(u32, u32, StreamId),
+    Pending(u32, u32, #[serde(with = "EncodedId")] StreamId),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "StreamId")]
+struct EncodedId {
+    ms: u64,
+    seq: u64,
 }
 
 impl StreamPosition {

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use carousel_commands::Now;
 use carousel_protocol::{SlotId, key_slot};
 
+use super::carry::Carrier;
 use super::message::{Action, Answer, Blob, Decision, Delivery, End, Gather, Prepare, Token, TxnId, Vote};
 use super::plan::{Plan, Share, Transaction};
 use super::reads::COPIES_TOO_LONG;
@@ -62,6 +63,8 @@ enum Phase {
     Prepare,
     /// No round: the driver computes.
     Compute,
+    /// Carries one piece, since this monotonic time.
+    Carry(u64),
     Stage,
     /// Since this monotonic time.
     Decide(u64),
@@ -91,6 +94,7 @@ pub struct Coordinator {
     /// The slot that stopped the previous attempt.
     obstacle: Option<SlotId>,
     votes: BTreeMap<SlotId, Vote>,
+    carrier: Carrier,
     /// The slots that may store something of this attempt.
     touched: BTreeSet<SlotId>,
     /// The home's answer to `Decide`.
@@ -135,6 +139,7 @@ impl Coordinator {
             is_abandoned: false,
             obstacle: None,
             votes: BTreeMap::new(),
+            carrier: Carrier::default(),
             touched: BTreeSet::new(),
             home_replies: Vec::new(),
             may_have_run: false,
@@ -148,9 +153,12 @@ impl Coordinator {
     pub fn computed(&mut self, now: Now, Computed(result): Computed) {
         assert_eq!(self.phase, Phase::Compute, "a computation was asked for");
         match result {
-            Ok(changes) => {
+            Ok(mut changes) => {
+                if self.plan.uses_placeholders {
+                    self.carrier = Carrier::replacing_placeholders(self.id, &mut changes.effects);
+                }
                 self.plan.add_changes(changes);
-                self.stage(now);
+                self.carry(now);
             }
             Err(Stop::Needs(keys)) if self.discoveries < DISCOVERIES_MAX => {
                 self.discoveries += 1;
@@ -193,6 +201,11 @@ impl Coordinator {
     /// The transaction's commands.
     pub fn commands(&self) -> &[OwnedCommand] {
         &self.transaction.commands
+    }
+
+    /// The size of the collections that the last attempt has carried in pieces.
+    pub fn carried_bytes(&self) -> usize {
+        self.carrier.bytes()
     }
 
     fn enter(&mut self, phase: Phase, steps: impl IntoIterator<Item = (SlotId, Action)>, until_ns: u64) {
@@ -243,7 +256,8 @@ impl Coordinator {
             once: self.transaction.once.as_ref().filter(|_| is_home).map(|(_, once)| once.clone()),
             patience_ns: self.patience_ns,
         };
-        (slot, Action::Prepare(Box::new(prepare)))
+        let action = if self.plan.uses_placeholders { Action::PrepareToCarry } else { Action::Prepare };
+        (slot, action(Box::new(prepare)))
     }
 
     fn others(&self) -> impl Iterator<Item = SlotId> {
@@ -263,9 +277,12 @@ impl Coordinator {
                 Some(why) => self.end(now, not_executed(&why)),
                 None => self.begin(now),
             },
-            Phase::Read | Phase::Validate | Phase::Begin | Phase::Prepare | Phase::Stage => {
-                self.count_votes(now, round)
-            }
+            Phase::Read
+            | Phase::Validate
+            | Phase::Begin
+            | Phase::Prepare
+            | Phase::Carry(_)
+            | Phase::Stage => self.count_votes(now, round),
             Phase::Decide(since_ns) => self.after_decide(now, round, since_ns),
             Phase::Apply => self.after_apply(now, round),
             Phase::Remember => match (round.answers.get(&self.home), round.silence()) {
@@ -295,6 +312,7 @@ impl Coordinator {
                     self.votes.insert(slot, vote);
                 }
                 Answer::Done => {}
+                Answer::Piece(piece) => self.carrier.receive(piece),
                 Answer::Remembered(reply) => refusal = Some(Outcome::Batch(reply.0)),
                 // A refusal arrives as a RESP error, whose code names its kind.
                 Answer::Refused(text) if holds && self.plan.is_read_only && text.starts_with("READONLY ") => {
@@ -309,7 +327,11 @@ impl Coordinator {
             return self.end(now, outcome);
         }
         if let Some(slot) = conflict {
-            return self.restart(now, Some(slot), "other transactions keep using its keys");
+            let why = match self.phase {
+                Phase::Carry(_) | Phase::Stage => "one of its slots was too slow, or has changed its primary",
+                _ => "other transactions keep using its keys",
+            };
+            return self.restart(now, Some(slot), why);
         }
         if let Some(why) = silence {
             return self.restart(now, round.pending.keys().next().copied(), &why);
@@ -336,6 +358,11 @@ impl Coordinator {
                 self.enter(Phase::Prepare, steps, self.votes_until(now));
             }
             (Phase::Prepare, Some(index)) => self.remember(now, End::Failed(index)),
+            (Phase::Carry(since_ns), _) => {
+                // The timeout limits waiting, not the size of a value.
+                self.deadline_ns += now.mono_ns - since_ns;
+                self.carry(now);
+            }
             (Phase::Stage, _) => self.decide(now),
             _ => self.compute(now),
         }
@@ -358,6 +385,20 @@ impl Coordinator {
         self.phase = Phase::Compute;
         self.output =
             Some(Next::Compute(Computation { commands, version: self.transaction.version, keys, copies }));
+    }
+
+    /// Starts the round for the next piece, or the stage if there is none.
+    fn carry(&mut self, now: Now) {
+        let mut steps = self.carrier.next_steps(self.id, |slot| self.votes[&slot].token);
+        if steps.is_empty() {
+            return self.stage(now);
+        }
+        if self.carrier.bytes() > BYTES_MAX {
+            return self.end(now, Outcome::Refused(COPIES_TOO_LONG.into()));
+        }
+        steps.entry(self.home).or_insert(Action::Renew { id: self.id, token: self.token_of(self.home) });
+        // The home waits as long before it aborts.
+        self.enter(Phase::Carry(now.mono_ns), steps, now.mono_ns + 2 * self.patience_ns);
     }
 
     fn stage(&mut self, now: Now) {
@@ -470,6 +511,7 @@ impl Coordinator {
     fn start_again(&mut self, now: Now) {
         self.id.attempt += 1;
         self.votes.clear();
+        self.carrier = Carrier::default();
         self.plan = match Plan::of(&self.transaction) {
             Ok(plan) => plan,
             Err(text) => return self.end(now, Outcome::Refused(text)),

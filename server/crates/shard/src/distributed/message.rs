@@ -4,13 +4,14 @@
 use std::fmt;
 use std::ops::Deref;
 
-use carousel_commands::{KeyEvent, OnceRequest};
+use carousel_commands::{ItemPosition, KeyEvent, OnceRequest};
 use carousel_protocol::command_table::lookup;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Database, SlotId};
 use serde::de::{Error as _, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::carry::Source;
 use crate::Refusal;
 use crate::command::OwnedCommand;
 
@@ -75,6 +76,53 @@ pub enum Action {
     },
     /// As `Validate`, after a `ReadAcross`.
     ValidateAcross { slots: Vec<SlotId>, token: Token },
+    /// As `Prepare`, but the vote has placeholders for big collections. This and the following steps need peer protocol 7.
+    PrepareToCarry(Box<Prepare>),
+    /// Reads the next piece of a held collection. The answer is `Piece` or `Gone`.
+    Fetch { id: TxnId, token: Token, fetch: Box<Fetch> },
+    /// Adds a piece to a partial copy. The answer is `Done` or `Gone`.
+    Append { id: TxnId, token: Token, append: Box<Append> },
+    /// Restarts the time after which the home aborts, as `Fetch` and `Append` do too. The answer is `Done` or `Gone`.
+    Renew { id: TxnId, token: Token },
+}
+
+/// See [`Action::Fetch`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Fetch {
+    pub(super) source: Source,
+    /// The name of the partial copy.
+    pub(super) name: Blob,
+    /// `None` for the first piece.
+    pub(super) cursor: Option<Cursor>,
+}
+
+/// Where the next piece of a collection begins.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Cursor {
+    /// The process and its leadership term. Another copy of the slot may order the items differently.
+    pub(super) primary: Token,
+    pub(super) position: ItemPosition,
+}
+
+/// See [`Answer::Piece`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Piece {
+    /// The items, as effects on the partial copy.
+    pub(super) effects: Blob,
+    /// `None` after the last piece.
+    pub(super) next: Option<Cursor>,
+}
+
+/// See [`Action::Append`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Append {
+    /// The name of the partial copy.
+    pub(super) name: Blob,
+    /// The number of pieces before this one.
+    pub(super) index: u32,
+    pub(super) is_last: bool,
+    /// Only the piece's effects, which are applied at once.
+    pub(crate) work: Work,
 }
 
 /// The keys of a transaction in one slot, and what it must learn of them.
@@ -200,6 +248,8 @@ pub enum Answer {
     Refused(String),
     /// The keys are watched. The receipt tells this watch from one that a late duplicate of the step has started.
     Watching(u64),
+    /// What a `Fetch` has read.
+    Piece(Piece),
 }
 
 /// See [`Answer::Vote`].

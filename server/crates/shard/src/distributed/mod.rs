@@ -27,15 +27,20 @@
 //! | `message` | steps and their answers |
 //! | `plan`, `composed`, `workspace` | what each slot does for a list of commands |
 //! | `coordinator`, `recovery`, `round` | the state machines that send steps |
+//! | `carry`, `partial` | how a big collection gets to another slot in pieces, before the stage |
 //! | `lanes` | which transactions of one coordinator are merged into one |
 //! | `participant`, `reads`, `watches` | a participant's rules; `routing::distributed` executes its steps |
 //! | `stored`, `holds` | the stored state, and how it keeps other requests waiting |
 
+mod carry;
+#[cfg(test)]
+mod carry_tests;
 mod composed;
 mod coordinator;
 pub(crate) mod holds;
 mod lanes;
 pub(crate) mod message;
+pub(crate) mod partial;
 pub(crate) mod participant;
 #[cfg(test)]
 mod participant_tests;

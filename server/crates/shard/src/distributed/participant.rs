@@ -1,8 +1,8 @@
 //! A participant's rules: which transaction may hold keys, and what each step stores.
 
-use carousel_commands::{DirtyFlag, Now, OnceRequest, Tables};
-use carousel_protocol::SlotId;
+use carousel_commands::{DirtyFlag, Effect, EffectIter, Now, OnceRequest, Tables};
 use carousel_protocol::command_table::Flags;
+use carousel_protocol::{Database, SlotId};
 
 use super::holds::holder_of_key;
 use super::message::{Action, Answer, Blob, Decision, End, Prepare, Token, TxnId, Work};
@@ -41,12 +41,13 @@ impl Action {
 
     /// Whether it would begin to change the slot. `CLIENT PAUSE` delays only these, so that held keys are released.
     pub fn begins_write(&self) -> bool {
-        matches!(self, Self::Prepare(_))
+        matches!(self, Self::Prepare(_) | Self::PrepareToCarry(_))
     }
 
     pub(crate) fn work(&self) -> Option<&Work> {
         match self {
-            Self::Prepare(prepare) => prepare.work.as_ref(),
+            Self::Prepare(prepare) | Self::PrepareToCarry(prepare) => prepare.work.as_ref(),
+            Self::Append { append, .. } => Some(&append.work),
             Self::Stage { work, .. } | Self::Decide { work, .. } => Some(work),
             _ => None,
         }
@@ -55,7 +56,10 @@ impl Action {
     /// Log space for what it stores, besides its work.
     pub(crate) fn state_log_bytes(&self) -> usize {
         let bytes = match self {
-            Self::Prepare(prepare) => names(&prepare.gather.keys).map(|key| 3 * (key.len() + 32)).sum(),
+            Self::Append { append, .. } => append.name.len(),
+            Self::Prepare(prepare) | Self::PrepareToCarry(prepare) => {
+                names(&prepare.gather.keys).map(|key| 3 * (key.len() + 32)).sum()
+            }
             Self::Decide { decision, .. } => 32 * decision.votes.len(),
             Self::Finish { end: Some(End::Executed(replies)), .. } => names(replies).map(<[u8]>::len).sum(),
             _ => 0,
@@ -64,8 +68,12 @@ impl Action {
     }
 
     pub(crate) fn writes(&self) -> bool {
-        use Action::{Apply, Decide, Drop, Finish, Prepare, Stage};
-        matches!(self, Prepare(_) | Stage { .. } | Decide { .. } | Apply { .. } | Drop { .. } | Finish { .. })
+        use Action::{Append, Apply, Decide, Drop, Finish, Stage};
+        self.begins_write()
+            || matches!(
+                self,
+                Append { .. } | Stage { .. } | Decide { .. } | Apply { .. } | Drop { .. } | Finish { .. }
+            )
     }
 }
 
@@ -77,10 +85,13 @@ impl Work {
         of_commands.sum::<usize>() + self.effects.len()
     }
 
-    /// The databases that it may write to, with repeats.
-    pub(crate) fn databases(&self) -> impl Iterator<Item = carousel_protocol::Database> {
-        let of_effects =
-            carousel_commands::EffectIter::new(&self.effects).flatten().map(|(database, _)| database);
+    /// The users' databases that it may write to, with repeats.
+    pub(crate) fn databases(&self) -> impl Iterator<Item = Database> {
+        let of_effects = EffectIter::new(&self.effects).flatten().filter_map(|effect| match effect {
+            (Database::RESERVED, Effect::Rename { database, .. }) => Some(database),
+            (Database::RESERVED, _) => None,
+            (database, _) => Some(database),
+        });
         self.commands.iter().map(|command| command.database).chain(of_effects)
     }
 
@@ -187,6 +198,7 @@ impl Stored<'_> {
         if let Some(intent) = intent_of(self.tables, self.slot, id) {
             if let IntentState::Prepared { keys, .. } = &intent.state {
                 self.unstore(HOLDS, names(keys));
+                self.remove_partial_copies(id);
             }
             self.unstore(INTENTS, [&field[..]]);
         }

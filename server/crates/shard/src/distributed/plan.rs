@@ -15,6 +15,7 @@ use carousel_protocol::command_table::{CommandId, Flags, Group, Merge};
 use carousel_protocol::resp::{ArgRange, Version};
 use carousel_protocol::{SlotId, key_slot};
 
+use super::carry::ignores_values;
 use super::composed::{self, Parts};
 use super::message::{Blob, Check, Gather, Test, Work};
 use super::recovery::REPLY_LOST;
@@ -42,12 +43,19 @@ pub struct Transaction {
     pub(super) once: Option<(SlotId, OnceRequest)>,
     /// Keys that a script or a `SORT` has used without naming them.
     pub(super) discovered: BTreeSet<Blob>,
+    may_carry: bool,
 }
 
 impl Transaction {
     /// Data commands and scripts. Blocking commands do not wait.
     pub fn new(commands: Vec<OwnedCommand>, checks: Vec<Check>, version: Version) -> Self {
-        Self { commands, checks, version, once: None, discovered: BTreeSet::new() }
+        Self { commands, checks, version, once: None, discovered: BTreeSet::new(), may_carry: false }
+    }
+
+    /// Lets big collections go between slots in pieces, if all nodes know the steps for that.
+    #[must_use]
+    pub fn carrying_pieces(self, is_supported: bool) -> Self {
+        Self { may_carry: is_supported, ..self }
     }
 
     /// A `CO.EXEC ... ANYSLOT`.
@@ -155,6 +163,8 @@ pub(super) struct Plan {
     pub(super) shares: BTreeMap<SlotId, Share>,
     sources: Vec<Source>,
     pub(super) is_read_only: bool,
+    /// The commands on copies can run on [placeholders](super::carry).
+    pub(super) uses_placeholders: bool,
     kept_bytes_max: usize,
 }
 
@@ -222,6 +232,9 @@ impl Plan {
             ..Self::default()
         };
         let (is_on_copies, copied) = on_copies(transaction);
+        plan.uses_placeholders = transaction.may_carry
+            && !copied.is_empty()
+            && commands.iter().zip(&is_on_copies).all(|(command, is_on)| !is_on || ignores_values(command));
         let named = commands.iter().flat_map(keys_of).chain(checks.iter().map(Check::key));
         for key in named.chain(copied.iter().copied()).collect::<BTreeSet<_>>() {
             let share = plan.shares.entry(key_slot(key)).or_default();

@@ -4,15 +4,20 @@ use carousel_commands::{
     CommandError, Effect, EffectSink, EffectsBuf, ItemPosition, KeyRole, Now, Tables, expiry_effect,
     key_role, next_items, whole_effect,
 };
-use carousel_protocol::SlotId;
+use carousel_protocol::{Database, SlotId};
 
-use super::message::{Blob, Token};
+use super::BYTES_MAX;
+use super::carry::Source;
+use super::message::{Answer, Blob, Cursor, Fetch, Piece, Token, TxnId};
 use crate::{Refusal, Slots, limits};
 
 pub(super) const COPIES_TOO_LONG: &str = "LIMIT The keys that this command copies between nodes exceed 64 MiB. \
                                           Give them the same hash tag";
 /// The reply to a command of a transaction whose replies exceed the output limit.
 pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long";
+
+/// What one piece of a carried collection may cost, as `next_items` counts. A smaller collection is copied whole.
+const PIECE_BYTES: usize = 256 << 10;
 
 /// A token that changes whenever one of the slots does. Their reigns and positions only grow, so sums will do.
 pub(crate) fn stamp_of(slots: &Slots, tables: &Tables, effects: &EffectSink, read: &[SlotId]) -> Token {
@@ -25,12 +30,14 @@ pub(crate) fn stamp_of(slots: &Slots, tables: &Tables, effects: &EffectSink, rea
     })
 }
 
-/// The keys as effects, from all databases, because `COPY` and `SELECT` can name another one.
+/// The keys as effects, from all databases, because `COPY` and `SELECT` can name another one. With the id of a
+/// transaction that is `carrying` big collections, these become placeholders.
 pub(crate) fn copy_keys(
     tables: &Tables,
     now: Now,
     slot: SlotId,
     keys: &[Blob],
+    carrying: Option<TxnId>,
     bytes_left: &mut usize,
 ) -> Result<Blob, Refusal> {
     let mut copies = EffectsBuf::default();
@@ -43,6 +50,9 @@ pub(crate) fn copy_keys(
         }
         if let Some(effect) = whole_effect(entry, key) {
             copies.push(database, &effect);
+        } else if let Some(id) = carrying.filter(|_| entry.used_bytes() > PIECE_BYTES) {
+            let value = &Source { database, key: key.clone() }.placeholder(id);
+            copies.push(database, &Effect::Set { key, value, expire_at_ms: entry.expire_at_ms() });
         } else {
             let mut next = ItemPosition::start_of(entry.value());
             while let Some(from) = next.filter(|_| copies.len_bytes() <= *bytes_left) {
@@ -59,4 +69,25 @@ pub(crate) fn copy_keys(
     }
     *bytes_left -= copies.len_bytes();
     Ok(Blob(copies.take()))
+}
+
+/// Reads a piece of a held collection, even if that has expired since the vote. `None` if the collection is gone, or if
+/// the cursor is from another primary.
+pub(crate) fn fetch_piece(slots: &Slots, tables: &Tables, slot: SlotId, fetch: &Fetch) -> Option<Answer> {
+    let Source { database, key } = &fetch.source;
+    let value = tables.table(slot, *database).get(tables.hasher().hash(key), key)?.value();
+    let primary = Token(tables.process_number(), slots.slot(slot).reign().into());
+    let from = match fetch.cursor {
+        None => ItemPosition::start_of(value)?,
+        Some(cursor) if cursor.primary == primary => cursor.position,
+        Some(_) => return None,
+    };
+    let mut effects = EffectsBuf::default();
+    let push = &mut |effect: Effect<'_>| effects.push(Database::RESERVED, &effect);
+    let given = next_items(value, &fetch.name, tables.hasher(), from, PIECE_BYTES, push)?;
+    if effects.len_bytes() > BYTES_MAX {
+        return Some(Answer::Refused(COPIES_TOO_LONG.into()));
+    }
+    let next = given.next.map(|position| Cursor { primary, position });
+    Some(Answer::Piece(Piece { effects: Blob(effects.take()), next }))
 }

@@ -133,6 +133,11 @@ impl Participation {
         recoveries
     }
 
+    /// Restarts the age of a transaction whose coordinator is still at work.
+    pub(crate) fn renew(&mut self, slot: SlotId, id: TxnId) {
+        self.ages.0.remove(&(slot, id));
+    }
+
     /// Gives the open transactions more time, because some shard has been busy for this long.
     pub(crate) fn postpone_recoveries(&mut self, ns: u64) {
         for age in self.ages.0.values_mut() {

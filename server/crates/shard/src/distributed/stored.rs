@@ -1,4 +1,4 @@
-//! How a slot stores its part in transactions: four hashes in its reserved database.
+//! How a slot stores its part in transactions: five hashes in its reserved database.
 //!
 //! Fields and values are encoded with postcard, except for names. They are part of the data format.
 //!
@@ -8,8 +8,9 @@
 //! | `t` | a [`TxnId`] | its [`Intent`] |
 //! | `d` | a [`TxnId`] whose home this is | its [`Record`] |
 //! | `o` | the session and number of a `ONCE` request that has a record | empty |
+//! | `p` | the name of a [partial copy](super::partial) | its transaction, and how many pieces it has |
 
-pub(crate) use carousel_commands::transaction_items::{HOLDS, INTENTS, RECORDS, REQUESTS};
+pub(crate) use carousel_commands::transaction_items::{HOLDS, INTENTS, PARTIAL_COPIES, RECORDS, REQUESTS};
 use carousel_commands::{Effect, EffectSink, ItemsBuf, OnceRequest, Tables};
 use carousel_protocol::{Database, SlotId};
 use carousel_store::{HashRef, View};
@@ -50,7 +51,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(value).expect("numbers and bytes always encode")
 }
 
-/// One of the four hashes. `None` if it is empty.
+/// One of the five hashes. `None` if it is empty.
 pub(crate) fn stored<'a>(tables: &'a Tables, slot: SlotId, name: &[u8]) -> Option<HashRef<'a>> {
     let table = tables.table(slot, Database::RESERVED);
     if table.is_empty() {
@@ -71,6 +72,13 @@ pub(crate) fn load<T: DeserializeOwned>(
 
 pub(crate) fn intent_of(tables: &Tables, slot: SlotId, id: TxnId) -> Option<Intent> {
     load(tables, slot, INTENTS, &encode(&id))
+}
+
+/// Whether the intent with this token holds its keys, and has been neither staged nor decided.
+pub(crate) fn awaits_work(tables: &Tables, slot: SlotId, id: TxnId, token: Token) -> bool {
+    intent_of(tables, slot, id).is_some_and(|intent| {
+        intent.token == token && matches!(intent.state, IntentState::Prepared { work: None, .. })
+    })
 }
 
 /// The databases that prepared transactions may write to, with repeats.

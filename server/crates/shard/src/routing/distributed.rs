@@ -13,10 +13,11 @@ use carousel_protocol::{SlotId, key_slot};
 use crate::command::{OwnedCommand, ReserveLog};
 use crate::distributed::holds::holder_of_key;
 use crate::distributed::message::{Decision, End, Gather, Prepare, Test, Vote, Work};
+use crate::distributed::partial::Arrival;
 use crate::distributed::participant::{names, outcome_for};
-use crate::distributed::reads::{copy_keys, stamp_of};
+use crate::distributed::reads::{copy_keys, fetch_piece, stamp_of};
 use crate::distributed::stored::{
-    HOLDS, INTENTS, Intent, IntentState, REQUESTS, Stored, encode, intent_of, load, record_of,
+    HOLDS, INTENTS, Intent, IntentState, REQUESTS, Stored, awaits_work, encode, intent_of, load, record_of,
 };
 use crate::distributed::workspace::new_workspace;
 use crate::distributed::{
@@ -73,7 +74,9 @@ impl Transactions<'_> {
         let waits = shard.end_inline(now, (&[slot], false), room);
         shard.keep_memory_posted();
         let is_early = match (action, &answer) {
-            (Action::Prepare(prepare), Ok(Answer::Vote(_))) => prepare.work.is_none(),
+            (Action::Prepare(prepare) | Action::PrepareToCarry(prepare), Ok(Answer::Vote(_))) => {
+                prepare.work.is_none()
+            }
             // If the slot loses what the watch has seen, it has a new primary, and the `EXEC` fails.
             (Action::Watch { .. }, _) => true,
             (Action::Decide { .. }, _) => is_planted(Bug::DecisionBeforeCommit),
@@ -181,7 +184,7 @@ impl Shard {
                 }
                 gather.reads.iter().try_for_each(|read| self.admit_database(read.database, false))?;
                 let stamp = stamp_of(&self.slots, &self.tables, &self.effects, &[slot]);
-                Answer::Vote(self.gather(now, (slot, stamp), gather, context)?)
+                Answer::Vote(self.gather(now, (slot, stamp), gather, None, context)?)
             }
             Action::Validate(stamp)
                 if *stamp == stamp_of(&self.slots, &self.tables, &self.effects, &[slot]) =>
@@ -189,9 +192,19 @@ impl Shard {
                 Answer::Done
             }
             Action::Validate(_) => Answer::Conflict,
-            Action::Prepare(prepare) => self.prepare(now, slot, prepare, context)?,
-            Action::Stage { id, token, work } => self.stored(slot).stage((*id, *token), work),
+            Action::Prepare(prepare) => self.prepare(now, slot, prepare, None, context)?,
+            Action::PrepareToCarry(prepare) => self.prepare(now, slot, prepare, Some(prepare.id), context)?,
+            Action::Fetch { id, token, .. }
+            | Action::Append { id, token, .. }
+            | Action::Renew { id, token } => {
+                self.carry(now, slot, (*id, *token), action).unwrap_or(Answer::Gone)
+            }
+            Action::Stage { id, token, work } => {
+                self.stored(slot).abort_if_pieces_are_lost(*id, *token, work);
+                self.stored(slot).stage((*id, *token), work)
+            }
             Action::Decide { id, token, work, decision } => {
+                self.stored(slot).abort_if_pieces_are_lost(*id, *token, work);
                 self.decide(now, slot, (*id, *token), (work, decision), context)
             }
             Action::Apply { id, token } => {
@@ -235,6 +248,7 @@ impl Shard {
         now: Now,
         slot: SlotId,
         prepare: &Prepare,
+        carrying: Option<TxnId>,
         context: &mut StepContext,
     ) -> Result<Answer, Refusal> {
         let &Prepare { id, home, ref gather, .. } = prepare;
@@ -244,6 +258,7 @@ impl Shard {
                     Now { unix_ms, ..now },
                     (slot, token),
                     gather,
+                    carrying,
                     context,
                 )?));
             }
@@ -267,9 +282,33 @@ impl Shard {
             return Ok(Answer::Conflict);
         };
         self.remove_expired(now, slot, &gather.keys);
-        let vote = self.gather(now, (slot, token), gather, context)?;
+        let vote = self.gather(now, (slot, token), gather, carrying, context)?;
         self.stored(slot).store_intent(now, token, prepare);
         Ok(Answer::Vote(vote))
+    }
+
+    /// Executes a `Fetch`, `Append` or `Renew`. `None` if the attempt cannot go on.
+    fn carry(
+        &mut self,
+        now: Now,
+        slot: SlotId,
+        (id, token): (TxnId, Token),
+        action: &Action,
+    ) -> Option<Answer> {
+        if !awaits_work(&self.tables, slot, id, token) {
+            return None;
+        }
+        self.participation.renew(slot, id);
+        match action {
+            Action::Fetch { fetch, .. } => return fetch_piece(&self.slots, &self.tables, slot, fetch),
+            Action::Append { append, .. } => match self.stored(slot).count_piece(id, append) {
+                Arrival::Next => self.apply_staged_effects(now, slot, &append.work),
+                Arrival::Duplicate => {}
+                Arrival::AfterGap => return None,
+            },
+            _ => {}
+        }
+        Some(Answer::Done)
     }
 
     fn decide(
@@ -313,6 +352,7 @@ impl Shard {
         let (work, then) = (work.unwrap_or(&own_work), Now { unix_ms, ..now });
         self.stored(slot).unstore(HOLDS, names(&keys));
         self.apply_staged_effects(then, slot, work);
+        self.stored(slot).remove_partial_copies(id);
         let replies =
             self.run_commands(then, slot, (&work.commands, work.version), &mut context.reply_bytes_left);
         let field = encode(&id);
@@ -414,11 +454,13 @@ impl Shard {
         now: Now,
         (slot, token): (SlotId, Token),
         gather: &Gather,
+        carrying: Option<TxnId>,
         context: &mut StepContext,
     ) -> Result<Vote, Refusal> {
         let mut checks = gather.checks.iter();
         let failed = checks.find(|(_, check)| !self.passes(now, slot, check)).map(|(index, _)| *index);
-        let copies = copy_keys(&self.tables, now, slot, &gather.copied, &mut context.copy_bytes_left)?;
+        let copies =
+            copy_keys(&self.tables, now, slot, &gather.copied, carrying, &mut context.copy_bytes_left)?;
         gather.copied.iter().for_each(|key| self.tables.count_copy(slot, key, now.unix_ms));
         let replies =
             self.run_commands(now, slot, (&gather.reads, gather.version), &mut context.reply_bytes_left);

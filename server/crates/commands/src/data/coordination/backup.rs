@@ -5,7 +5,7 @@ use carousel_protocol::{Database, SlotId};
 use super::reset::empty_history;
 use super::state::{CLOCK_US_MAX, HEAD, Head, Reader, Writer};
 use crate::Now;
-use crate::effect::EffectSink;
+use crate::effect::{EffectSink, parse_reserved_copy};
 use crate::keyspace::coordination::TRACKED;
 use crate::keyspace::tables::Tables;
 
@@ -49,7 +49,8 @@ pub fn backup_subject(database: Database, name: &[u8]) -> Option<&[u8]> {
     match name {
         _ if database != Database::RESERVED || name == HEAD => Some(name),
         [TRACKED, _, _, key @ ..] => Some(key),
-        _ => None,
+        // A partial copy may get a user's name before the backup ends.
+        _ => parse_reserved_copy(name).map(|_| name),
     }
 }
 

@@ -9,7 +9,7 @@ use super::session::sessions_of;
 use super::state::{HEAD, HISTORY, Head, Reader, Writer};
 use crate::Now;
 use crate::data::exec::Exec;
-use crate::effect::EffectSink;
+use crate::effect::{EffectSink, parse_reserved_copy};
 use crate::keyspace::coordination::transaction_items;
 use crate::keyspace::tables::Tables;
 
@@ -61,9 +61,13 @@ fn end_sessions(state: &mut Writer<'_>, is_affected: &dyn Fn(Database) -> bool) 
 /// Removes all state of some databases, without touching their keys.
 fn forget(state: &mut Writer<'_>, is_affected: &dyn Fn(Database) -> bool) {
     let table = state.tables.table(state.slot, Database::RESERVED);
+    let has_transactions = state.tables.has_held_keys(state.slot);
     // `None` for the head and the history.
-    let is_hit =
-        |name: &[u8]| Some(is_affected(Database::new(u16::from_be_bytes(*name.get(1..)?.first_chunk()?))?));
+    let is_hit = |name: &[u8]| {
+        let database = Database::new(u16::from_be_bytes(*name.get(1..)?.first_chunk()?))?;
+        let is_of_transaction = has_transactions && parse_reserved_copy(name).is_some();
+        Some(is_affected(database) && !is_of_transaction)
+    };
     let is_kept = |name: &[u8]| is_hit(name) == Some(false) || transaction_items::ALL.contains(&name);
     let has_others = table.iter().any(|entry| is_kept(entry.key()));
     let mut hit = table.iter().filter(|entry| is_hit(entry.key()) == Some(true)).peekable();

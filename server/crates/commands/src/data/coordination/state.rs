@@ -17,6 +17,7 @@
 //! | `n` | a session | hash | request number to the request's digest (16 bytes) and its RESP2 reply |
 //!
 //! The hashes in [`crate::transaction_items`] belong to transactions over several slots, and the shard defines them.
+//! So do the partial copies of kind `c`: see [`crate::reserved_copy_name`].
 //! A lock's queue is the user's key itself; see [`super::lock`].
 
 use carousel_protocol::{Database, SlotId};

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use carousel_protocol::{Epoch, Incarnation, NodeId, SlotId, SlotMap, SlotRun};
 
 use super::failover::{self, update_health};
+use super::map_edit::{MapEdit, outstanding};
 use super::{
     ChangeOutcome, ClusterState, ConfigCommand, ConfigReply, Member, MemberSpec, MemberStatus, PlanState,
     SlotChange, host_port, membership, quorums, shard_ports,
@@ -283,7 +284,7 @@ pub(super) fn change_slots(
         }
     }
 
-    let mut slots = BySlot::new(&state.slots);
+    let mut slots = MapEdit::new(&state.slots);
     // A fresh epoch is only given out below when a slot took it.
     let epoch_new = epoch.unwrap_or(state.last_epoch.next());
     let mut changed_total = 0;
@@ -313,7 +314,8 @@ pub(super) fn change_slots(
         })
         .collect();
     if changed_total > 0 {
-        let before = std::mem::replace(&mut state.slots, slots.into_map());
+        let after = slots.into_map();
+        let before = std::mem::replace(&mut state.slots, after);
         failover::slots_changed(state, &before, changes);
         state.last_epoch = state.last_epoch.max(epoch_new);
         shrink_plan(state);
@@ -379,74 +381,6 @@ fn shrink_plan(state: &mut ClusterState) {
     plan.targets = outstanding(&state.slots, &plan.targets);
     if plan.targets.is_empty() {
         state.plan = None;
-    }
-}
-
-/// The part of `targets` whose set is not the present one.
-fn outstanding(present: &SlotMap, targets: &SlotMap) -> SlotMap {
-    let mut left = BySlot::new(targets);
-    for run in present.runs() {
-        left.remove(run.first, run.last, |target| target.replicas == run.replicas);
-    }
-    left.into_map()
-}
-
-/// A slot map spread out to one entry per slot: an entry of the config log may change thousands of runs, and
-/// changing them one after the other in a sorted list would cost their square.
-struct BySlot {
-    runs: Vec<SlotRun>,
-    /// Index into `runs`, or [`Self::NONE`].
-    run_of: Vec<u32>,
-}
-
-impl BySlot {
-    const NONE: u32 = u32::MAX;
-
-    fn new(map: &SlotMap) -> Self {
-        let mut run_of = vec![Self::NONE; SlotId::COUNT as usize];
-        for (i, run) in map.runs().iter().enumerate() {
-            run_of[run.first.index()..=run.last.index()].fill(i as u32);
-        }
-        Self { runs: map.runs().to_vec(), run_of }
-    }
-
-    /// Gives the slots of `new` whose present run passes `fits` to `new`; returns how many.
-    fn replace(&mut self, new: SlotRun, fits: impl Fn(&SlotRun) -> bool) -> u16 {
-        let index = self.runs.len() as u32;
-        let changed = self.put(new.first, new.last, index, fits);
-        self.runs.push(new);
-        changed
-    }
-
-    /// Takes out the slots of `first..=last` whose present run passes `fits`.
-    fn remove(&mut self, first: SlotId, last: SlotId, fits: impl Fn(&SlotRun) -> bool) {
-        self.put(first, last, Self::NONE, fits);
-    }
-
-    fn put(&mut self, first: SlotId, last: SlotId, index: u32, fits: impl Fn(&SlotRun) -> bool) -> u16 {
-        let mut changed = 0;
-        for of in &mut self.run_of[first.index()..=last.index()] {
-            if *of != Self::NONE && fits(&self.runs[*of as usize]) {
-                *of = index;
-                changed += 1;
-            }
-        }
-        changed
-    }
-
-    fn into_map(self) -> SlotMap {
-        let slot = |i: usize| SlotId::new(i as u16).expect("run_of has an entry per slot");
-        let mut runs = Vec::new();
-        let mut start = 0;
-        for same in self.run_of.chunk_by(|a, b| a == b) {
-            let end = start + same.len();
-            if same[0] != Self::NONE {
-                let run = &self.runs[same[0] as usize];
-                runs.push(SlotRun { first: slot(start), last: slot(end - 1), ..run.clone() });
-            }
-            start = end;
-        }
-        SlotMap::new(runs)
     }
 }
 

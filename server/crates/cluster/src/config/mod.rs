@@ -9,6 +9,7 @@ mod events;
 mod failover;
 mod indexes;
 mod libraries;
+mod map_edit;
 mod membership;
 mod old_formats;
 mod quorums;

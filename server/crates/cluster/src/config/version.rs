@@ -65,6 +65,8 @@ pub enum Feature {
     KeyCounts,
     /// Checks of replication links, and reports of stalled replicas, full logs and the ends of logs.
     Outcomes,
+    /// Grants by which a receiver paces bulk data, and reports of the pace of a move.
+    Pacing,
 }
 
 impl Feature {
@@ -90,7 +92,7 @@ impl Feature {
             | Self::Timelines
             | Self::Memory
             | Self::SearchOptions => 6,
-            Self::KeyCounts | Self::Outcomes => 7,
+            Self::KeyCounts | Self::Outcomes | Self::Pacing => 7,
         }
     }
 
@@ -114,6 +116,7 @@ impl Feature {
             Self::SearchOptions => "Some search features of this command",
             Self::KeyCounts => "Key counts of other nodes",
             Self::Outcomes => "Reports of stalled replicas",
+            Self::Pacing => "Paced transfers",
             Self::Lanes => "Shared connections",
             Self::Timelines => "Timelines",
             Self::Memory => "Eviction budgets",

@@ -507,7 +507,8 @@ proptest! {
     #[test]
     fn replacing_slot_by_slot_equals_setting_the_run(edits in proptest::collection::vec(any_run(), 1..12)) {
         let mut expected = created().slots;
-        let mut by_slot = BySlot::new(&expected);
+        let old = expected.clone();
+        let mut by_slot = MapEdit::new(&old);
         for edit in edits.into_iter().filter(|run| run.first <= run.last && !run.replicas.is_empty()) {
             expected.set(edit.clone());
             prop_assert_eq!(usize::from(by_slot.replace(edit.clone(), |_| true)), edit.len());

@@ -4,9 +4,18 @@ use carousel_protocol::{Database, SlotId};
 use carousel_store::prefetch;
 use carousel_wal::transactions::TransactionId;
 
+use crate::refusal::TRY_AGAIN;
 use crate::slot::Serve;
 use crate::view::Transactions;
 use crate::{CommitWait, LockRequest, Membership, Refusal, Shard};
+
+/// A request on all slots is never redirected: a client that followed would flush or read another node.
+fn refusal_of(request: &LockRequest, of_slot: Refusal) -> Refusal {
+    match (request, of_slot) {
+        (LockRequest::All, Refusal::Ask(_)) => Refusal::Park(TRY_AGAIN.into()),
+        (_, refusal) => refusal,
+    }
+}
 
 impl Transactions<'_> {
     /// Locks all requested slots, or none. Returns false if another transaction holds one of them.
@@ -35,7 +44,11 @@ impl Transactions<'_> {
         };
         for &index in &indices {
             if let Err(refusal) = shard.admit(shard.slot_at(index), writes) {
-                return if refusal == Refusal::Locked { Ok(false) } else { Err(refusal) };
+                return if refusal == Refusal::Locked {
+                    Ok(false)
+                } else {
+                    Err(refusal_of(request, refusal))
+                };
             }
         }
         if matches!(shard.config.standing, Membership::Reserved { .. }) && !indices.is_empty() {
@@ -79,7 +92,7 @@ impl Transactions<'_> {
                 Ok(()) if writes && shard.cut.is_paused() => {}
                 Ok(()) => free.push(index),
                 Err(Refusal::Locked) => {}
-                Err(refusal) => return Err(refusal),
+                Err(refusal) => return Err(refusal_of(request, refusal)),
             }
         }
         let has_all = free.len() == indices.len();

@@ -371,8 +371,11 @@ impl ConfigGroup {
         let wanted = voter_target(members.len());
         // The members that do not follow the log; the leader is not among those it sends it to.
         let missing = |metrics: &Metrics| -> Vec<NodeId> {
-            let sent = metrics.replication.as_ref();
-            let follows = |id: &NodeId| sent.is_some_and(|sent| sent.get(id).is_some_and(Option::is_some));
+            let follows = |id: &NodeId| match &metrics.replication {
+                Some(sent) => sent.get(id).is_some_and(Option::is_some),
+                // This node has lost the lead meanwhile, and knows only who has been added.
+                None => metrics.membership_config.membership().get_node(id).is_some(),
+            };
             members.iter().filter(|id| !follows(id)).copied().collect()
         };
         let voters = |metrics: &Metrics| metrics.membership_config.membership().voter_ids().count();

@@ -12,6 +12,8 @@ use tokio::process::{Child, Command};
 struct Playground {
     child: Child,
     port: u16,
+    /// What it has printed until it was ready.
+    welcome: String,
 }
 
 impl Playground {
@@ -21,7 +23,7 @@ impl Playground {
 
     /// Starts one with these arguments and waits until it serves with `nodes` nodes.
     async fn start_with(port: u16, args: &[&str], nodes: usize) -> Self {
-        let child = Command::new(binary("cluster-admin"))
+        let mut child = Command::new(binary("cluster-admin"))
             .args(["playground", "--port", &port.to_string()])
             .args(args)
             .stdin(Stdio::null())
@@ -30,7 +32,15 @@ impl Playground {
             .kill_on_drop(true)
             .spawn()
             .expect("it can be executed");
-        let playground = Self { child, port };
+        let mut welcome = Vec::new();
+        while !welcome.ends_with(b"\nCtrl-C") {
+            let said = child.stdout.as_mut().expect("it is piped");
+            match within("the playground is ready", said.read_u8()).await {
+                Ok(byte) => welcome.push(byte),
+                Err(_) => panic!("the playground has not started: {:?}", child.wait_with_output().await),
+            }
+        }
+        let playground = Self { child, port, welcome: String::from_utf8(welcome).expect("it prints text") };
         eventually("the playground serves", async || {
             let mut raw = Raw::connect(port).await.map_err(|error| error.to_string())?;
             let reply = raw.try_call(&[b"CLUSTER", b"INFO"]).await.map_err(|error| error.to_string())?;
@@ -60,7 +70,7 @@ impl Playground {
         kill_process(pid, Signal::INT).expect("a child can be signalled");
         let ended = within("the playground ends", self.child.wait_with_output()).await.expect("a child");
         assert!(ended.status.success(), "{ended:?}");
-        String::from_utf8(ended.stdout).expect("it prints text")
+        self.welcome + str::from_utf8(&ended.stdout).expect("it prints text")
     }
 }
 
@@ -116,7 +126,8 @@ async fn every_node_has_a_proxy_port_even_if_its_usual_one_is_taken() {
     let port = playground_port();
     let _taken = TcpListener::bind(("127.0.0.1", port + 200)).await.expect("the test owns the port");
     let mut playground = Playground::start_with(port, &["--nodes", "2"], 2).await;
-    let mut said = BufReader::new(playground.child.stdout.take().expect("it is piped")).lines();
+    let rest = playground.child.stdout.take().expect("it is piped");
+    let mut said = BufReader::new(std::io::Cursor::new(playground.welcome.clone()).chain(rest)).lines();
     let mut text_after = async |words: &str| {
         let found = within(words, async {
             loop {
@@ -161,12 +172,8 @@ async fn a_playground_that_is_kept_starts_again_with_all_that_it_had() {
     let port = playground_port();
     let args = ["--nodes", "2", "--keep", directory];
     let playground = Playground::start_with(port, &args, 2).await;
-    // It takes requests a moment after its nodes serve.
-    eventually("a node is added", async || {
-        let added = run_admin(&["playground", "add", "--port", &port.to_string()]).await;
-        if added.code == 0 { Ok(()) } else { Err(added.err) }
-    })
-    .await;
+    let added = run_admin(&["playground", "add", "--port", &port.to_string()]).await;
+    assert_eq!(added.code, 0, "{added:?}");
     playground.admin("rebalance --wait").await;
     playground.admin("load --fill --keys 1000").await;
     playground.stop().await;
@@ -181,12 +188,6 @@ async fn a_playground_that_is_kept_starts_again_with_all_that_it_had() {
 async fn a_playground_outlives_its_nodes_and_says_how_to_start_them_again() {
     let port = playground_port();
     let mut playground = Playground::start_with(port, &["--nodes", "2"], 2).await;
-    // Until it has said what to do, a node that ends is a start that failed.
-    let mut said = BufReader::new(playground.child.stdout.take().expect("it is piped")).lines();
-    within("the playground is ready", async {
-        while !said.next_line().await.expect("it prints text").expect("it goes on").starts_with("Ctrl-C") {}
-    })
-    .await;
     for port in port..port + 2 {
         let mut node = Raw::connect(port).await.expect("the node serves");
         node.send(b"SHUTDOWN\r\n").await;

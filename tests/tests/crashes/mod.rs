@@ -69,7 +69,7 @@ async fn write_where_served(cluster: &Cluster, value: usize) -> Vec<String> {
                 None => written.push(key),
                 // Another node leads the slot or is taking it over, or the second copy has not caught up yet.
                 Some(text) => assert!(
-                    ["MOVED ", "ASK ", "CLUSTERDOWN ", "NOQUORUM ", "NOREPLICAS "]
+                    ["MOVED ", "ASK ", "TRYAGAIN ", "CLUSTERDOWN ", "NOQUORUM ", "NOREPLICAS "]
                         .iter()
                         .any(|code| text.starts_with(code)),
                     "{text}"

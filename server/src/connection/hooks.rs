@@ -71,7 +71,7 @@ impl Connection {
             self.database = map.state.databases.route(self.session.database);
             self.lacks_map = self.session.is_proxy
                 && !(map.joined() && map.registered)
-                && node.cluster_stats.started_as_member() != Some(false);
+                && (map.has_left() || node.cluster_stats.started_as_member() != Some(false));
         }
         node.refresh_login(&mut self.session);
         self.observer.tracker = None;

@@ -29,6 +29,7 @@ const TRANSACTION_BYTES: usize = 16 << 10;
 /// The same for a message, which needs a call to each node.
 const MESSAGE_BYTES: usize = 1 << 10;
 const NO_MAP: &str = "CLUSTERDOWN This node has restarted, and has not reached its cluster yet";
+const REMOVED: &str = "CLUSTERDOWN This node has been removed from its cluster. Connect to another node";
 
 impl Connection {
     /// Executes a request that is not queued for `EXEC`.
@@ -132,6 +133,11 @@ impl Connection {
             && !matches!(spec.id, CommandId::Watch | CommandId::Exec)
         {
             return Ok(());
+        }
+        if self.handle.node.map().has_left() {
+            // Most clients try another address only after a disconnect.
+            self.session.closing = true;
+            return Err(Refusal::Answer(REMOVED.into()));
         }
         if now.mono_ns < self.consistency(now).1 + self.handle.commit_timeout_ns() {
             return Err(Refusal::Locked);

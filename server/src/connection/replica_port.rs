@@ -52,8 +52,10 @@ impl Connection {
                 matches!(spec.id, CommandId::Cluster | CommandId::ClusterScan)
                     && self.handle.node.is_cluster_for(&self.session)
             }
-            // A cluster client asks every node itself.
-            Plan::Remote(Remote::Nodes) => self.session.follows_redirections(),
+            // A cluster client asks every node itself, and a pause of one replica is not meant for the cluster.
+            Plan::Remote(Remote::Nodes) => {
+                self.session.follows_redirections() || spec.id == CommandId::Client
+            }
             _ => false,
         };
         Ok(if is_local {

@@ -56,12 +56,14 @@ pub(super) fn patterns(handle: &ShardHandle) -> impl Iterator<Item = Vec<u8>> {
 
 /// Executes another node's command.
 pub(super) fn serve(handle: &Rc<ShardHandle>, command: &OwnedCommand, version: Version) -> Vec<u8> {
-    use CommandId::{Config, Function, PubSub, Publish, SPublish, Script};
+    use CommandId::{Client, Config, Function, PubSub, Publish, SPublish, Script};
     match command.spec.id {
         Publish | SPublish => {
             reply_of(version, |out| out.integer(publish(handle, command, Forward::Nowhere) as i64))
         }
-        Config | Function | PubSub | Script => execute_here(handle, command, &mut detached_session(handle)),
+        Client | Config | Function | PubSub | Script => {
+            execute_here(handle, command, &mut detached_session(handle))
+        }
         _ => reply_of(version, |out| out.error("ERR this command cannot be sent to another node")),
     }
 }

@@ -46,6 +46,9 @@ pub(super) async fn check(import: &Import, source: &Source, primaries: &[Primary
     let began_ms = unix_ms();
     for info in import.destination.on_each_primary(&[b"INFO", b"server"]).await? {
         warn_of_clock(import, "target", &info, began_ms);
+        if !source.is_cluster {
+            warn_of_cluster_mode(import, &info);
+        }
     }
     for primary in primaries {
         let checked = Box::pin(check_primary(import, source, primary)).await;
@@ -145,6 +148,20 @@ fn warn_of_clock(import: &Import, whose: &str, info: &Reply, asked_ms: u64) {
             "the clock of the {whose} differs from this machine's, so keys may expire early or late"
         ));
     }
+}
+
+/// Many products ask the server for its mode, and use only database 0 of a cluster.
+fn warn_of_cluster_mode(import: &Import, target_info: &Reply) {
+    if info_field(target_info, "redis_mode") != Some("cluster") {
+        return;
+    }
+    let cure = match info_field(target_info, "carousel_cluster_id") {
+        Some(_) => "Set `proxy-port` on its nodes, and connect applications there",
+        None => "Start it with `cluster-enabled no`, or connect applications to its `proxy-port`",
+    };
+    import.note(format!(
+        "the source is a standalone server, but the target reports a cluster, so applications may switch to cluster mode. {cure}"
+    ));
 }
 
 async fn warn_of_modes(import: &Import, source: &Source) {

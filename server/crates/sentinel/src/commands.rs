@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use carousel_cluster::config::host_port;
 use carousel_commands::{Case, glob_match};
 use carousel_node::CAROUSEL_VERSION;
-use carousel_node::NodeView;
 use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_settings::{Settings, password_bytes};
 use sha2::{Digest as _, Sha256};
 
+use super::Sentinel;
 use super::directory::{Directory, Endpoint};
 use super::watch::Event;
 
@@ -60,16 +60,18 @@ impl Client {
     }
 
     /// Appends the reply to a request.
-    pub(super) fn execute(&mut self, view: &NodeView, args: &[&[u8]], out: &mut Vec<u8>) {
+    pub(super) fn execute(&mut self, sentinel: &Sentinel, args: &[&[u8]], out: &mut Vec<u8>) {
         let Some((name, args)) = args.split_first() else { return };
-        let (directory, mut reply) = (Directory::new(view, self.is_tls), ReplyWriter::new(out, self.version));
-        if let Err(text) = self.run(&directory, &upper(name), args, &mut reply) {
+        let (directory, mut reply) =
+            (Directory::new(&sentinel.view, self.is_tls), ReplyWriter::new(out, self.version));
+        if let Err(text) = self.run(sentinel, &directory, &upper(name), args, &mut reply) {
             reply.error(&text);
         }
     }
 
     fn run(
         &mut self,
+        sentinel: &Sentinel,
         directory: &Directory,
         name: &str,
         args: &[&[u8]],
@@ -97,7 +99,7 @@ impl Client {
             ("SENTINEL", [subcommand, args @ ..]) => {
                 self.sentinel(directory, &subcommand_of(subcommand), args, reply)?
             }
-            ("INFO", _) => reply.verbatim("txt", self.info(directory).as_bytes()),
+            ("INFO", _) => reply.verbatim("txt", self.info(sentinel, directory).as_bytes()),
             ("ROLE", []) => {
                 reply.array(2);
                 reply.bulk(b"sentinel");
@@ -178,11 +180,16 @@ impl Client {
         if endpoint.host.is_empty() { self.local.to_string() } else { endpoint.host.clone() }
     }
 
-    fn info(&self, directory: &Directory) -> String {
+    fn info(&self, sentinel: &Sentinel, directory: &Directory) -> String {
+        let uptime_s = sentinel.started.elapsed().as_secs();
+        let uptime_days = uptime_s / 86_400;
+        let clients = sentinel.connections_max - sentinel.places.available_permits();
         let masters = masters(directory);
         let (sentinels, version) = (directory.other_sentinels().len() + 1, directory.settings.redis_version);
         let mut text = format!(
-            "# Server\r\nredis_version:{version}\r\ncarousel_version:{CAROUSEL_VERSION}\r\nredis_mode:sentinel\r\nrun_id:{}\r\n\r\n\
+            "# Server\r\nredis_version:{version}\r\ncarousel_version:{CAROUSEL_VERSION}\r\nredis_mode:sentinel\r\nrun_id:{}\r\n\
+             uptime_in_seconds:{uptime_s}\r\nuptime_in_days:{uptime_days}\r\n\r\n\
+             # Clients\r\nconnected_clients:{clients}\r\n\r\n\
              # Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n",
             directory.map.me,
             masters.len()

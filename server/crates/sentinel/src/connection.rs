@@ -34,7 +34,7 @@ impl Sentinel {
                     {
                         super::probe::await_verdict(&self.view, name).await;
                     }
-                    client.execute(&self.view, &args, &mut out);
+                    client.execute(self, &args, &mut out);
                     input.drain(..consumed);
                 }
                 Ok(_) if input.len() > REQUEST_BYTES_MAX => {

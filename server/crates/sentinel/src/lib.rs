@@ -11,7 +11,7 @@ mod watch;
 
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use carousel_node::NodeView;
 use carousel_settings::Settings;
@@ -61,8 +61,13 @@ impl Listeners {
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let places = Arc::new(Semaphore::new(connections_max as usize));
-        let sentinel =
-            Arc::new(Sentinel { view: view.clone(), events: broadcast::Sender::new(EVENTS_MAX), places });
+        let sentinel = Arc::new(Sentinel {
+            view: view.clone(),
+            events: broadcast::Sender::new(EVENTS_MAX),
+            places,
+            connections_max: connections_max as usize,
+            started: Instant::now(),
+        });
         for (listener, is_tls) in self.0 {
             let _context = runtime.enter();
             tracing::info!("answering as a Sentinel at {}", listener.local_addr()?);
@@ -80,6 +85,8 @@ struct Sentinel {
     view: Arc<NodeView>,
     events: broadcast::Sender<Arc<Event>>,
     places: Arc<Semaphore>,
+    connections_max: usize,
+    started: Instant,
 }
 
 impl Sentinel {

@@ -45,9 +45,7 @@ impl Sentinel {
                 tracing::warn!(
                     "this node is cut off from its cluster: closing the connections of its proxy port"
                 );
-                for client in self.view.clients.all().iter().filter(|client| client.is_on_proxy_port()) {
-                    client.kill();
-                }
+                self.view.clients.close_proxy_connections();
             }
         }
     }

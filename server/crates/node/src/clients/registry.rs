@@ -593,6 +593,11 @@ impl ClientRegistry {
         self.lock().values().filter(|client| !client.is_killed()).cloned().collect()
     }
 
+    /// Disconnects the clients of the proxy and replica ports, so that they look for another node.
+    pub fn close_proxy_connections(&self) {
+        self.all().iter().filter(|client| client.is_on_proxy_port()).for_each(|client| client.kill());
+    }
+
     /// Those whose connections a shard serves.
     pub fn of_shard(&self, shard: ShardId) -> Vec<Arc<Client>> {
         let is_served = |client: &&Arc<Client>| client.shard == shard && !client.is_killed();

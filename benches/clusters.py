@@ -122,7 +122,7 @@ def compiled(stack: ExitStack, name: str) -> Path:
     """Builds one of the C programs in this directory."""
     program = scratch(stack) / name
     try:
-        run("cc", "-O2", "-o", program, Path(__file__).with_name(f"{name}.c"))
+        run("cc", "-O2", "-o", program, Path(__file__).with_name(f"{name}.c"), "-lm")
     except FileNotFoundError:
         raise Failure(f"cannot build {name}.c: install a C compiler as cc") from None
     return program
@@ -313,8 +313,8 @@ class Carousel(Cluster):
         address = self.start_node()
         run(*self.admin("add-node", address))
 
-    def rebalance(self, bytes_per_s: int | None = None) -> None:
-        run(*self.admin("rebalance", "--wait", *(["--max-bandwidth", bytes_per_s] if bytes_per_s else [])))
+    def rebalance(self) -> None:
+        run(*self.admin("rebalance", "--wait"))
 
     def wait_until_calm(self) -> None:
         """Waits until no log is being rewritten, all nodes have caught up, and no slots move."""
@@ -333,9 +333,6 @@ class Carousel(Cluster):
             owners = [node for node in self.nodes if reply.endswith(node.address)]
             reply = owners[0].call("SET", key, 1) if owners else reply
         return reply == "+OK"
-
-    def bytes_to_move(self) -> int:
-        return int(json.loads(run(*self.admin("rebalance", "--dry-run", "--json")))["bytes"])
 
 
 class Valkey(Cluster):

@@ -210,6 +210,24 @@ pub struct HealthReport {
     /// Why the node that answers is not ready, as its `/readyz` says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
+    /// How fast the running move goes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub move_pace: Option<MovePace>,
+}
+
+/// Part of [`HealthReport`]: the speed of a move, and its effect on clients.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MovePace {
+    /// What all nodes have sent per second, over the last few seconds.
+    pub bytes_per_second: u64,
+    /// What the senders have mostly waited for: `clients`, `receiver`, `network`, `max-bandwidth`, `processor` or `hand-overs`.
+    /// Later versions may add values.
+    pub limited_by: String,
+    /// Requests that have waited for their slot since the move began.
+    pub parked_requests: u64,
+    /// The sum of their waits.
+    pub parked_ms: u64,
 }
 
 /// Part of [`HealthReport`].
@@ -226,7 +244,14 @@ pub struct NodeProblem {
 
 impl From<StatusReport> for HealthReport {
     fn from(report: StatusReport) -> Self {
-        Self { report, failed_logs: Vec::new(), problems: Vec::new(), slots_lacking_copy: 0, not_ready: None }
+        Self {
+            report,
+            failed_logs: Vec::new(),
+            problems: Vec::new(),
+            slots_lacking_copy: 0,
+            not_ready: None,
+            move_pace: None,
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use carousel_client::Address;
 use carousel_protocol::SlotId;
-use carousel_protocol::admin::{HealthReport, Moves, NodeStatus, ReplicaLag, Status, StatusReport};
+use carousel_protocol::admin::{HealthReport, MovePace, Moves, NodeStatus, ReplicaLag, Status, StatusReport};
 use comfy_table::Table;
 
 use crate::connect::ask::Target;
@@ -35,11 +35,15 @@ pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
     let mut health: HealthReport = target.carousel(&["STATUS"], TIMEOUT).await?;
     if args.wait && health.report.status.rebalance.is_some() {
         health.report = wait::for_running(target, health.report, Format::Text).await?;
+        health.move_pace = None;
     }
     if args.json {
         say(serde_json::to_string_pretty(&health)?);
     } else {
         say(show(&health.report, &target.node));
+        if let Some(pace) = &health.move_pace {
+            say(show_pace(pace));
+        }
         failed_logs(&health, &target.node).for_each(say);
         for problem in &health.problems {
             say(format!("{} {}", problem.kind.replace('-', " ").to_uppercase(), problem.text));
@@ -53,6 +57,16 @@ pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
     } else {
         Verdict::Bad
     })
+}
+
+fn show_pace(pace: &MovePace) -> String {
+    format!(
+        "moving {}/s, limited by {}; {} parked, for {} ms in total",
+        human::bytes(pace.bytes_per_second),
+        pace.limited_by,
+        human::plural(pace.parked_requests, "request"),
+        human::count(pace.parked_ms),
+    )
 }
 
 fn failed_logs(health: &HealthReport, asked: &Address) -> impl Iterator<Item = String> {

@@ -14,6 +14,8 @@ use crate::progress_bar::{ProgressBar, Work};
 
 /// Between two looks at the progress.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
+/// The pause during a long move. Each look makes every shard read the state of its slots.
+const LOOK_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// A member that knows of no rebalance may just not have heard of it. After this long the plan is over,
 /// although the shares are not those that it foresaw.
@@ -76,7 +78,11 @@ pub async fn for_plan(
 fn look_pause(elapsed: Duration, progress: &Progress) -> Duration {
     let left =
         elapsed * progress.slots_total.saturating_sub(progress.slots_done) / progress.slots_done.max(1);
-    left.clamp(LOOK_PAUSE / 8, LOOK_PAUSE)
+    left.clamp(LOOK_PAUSE / 8, usual_pause(elapsed))
+}
+
+fn usual_pause(elapsed: Duration) -> Duration {
+    (elapsed / 4).clamp(LOOK_PAUSE, LOOK_PAUSE_MAX)
 }
 
 /// Follows the move that `report` names, however it was begun, until none runs; the status from then.
@@ -106,7 +112,7 @@ pub async fn for_running(target: &Target, mut report: StatusReport, format: Form
         if let Some((_, meter)) = &current {
             bar.show(Some(meter.fraction()), || line(meter, status));
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(usual_pause(started.elapsed())).await;
         report = follower.status().await.context(UNWATCHED)?;
     }
 }

@@ -404,11 +404,7 @@ impl Connection {
     /// Whether a refused request is parked, or gets its error.
     #[cold]
     pub(super) fn may_wait(&mut self, refusal: &Refusal) -> bool {
-        let (handle, since) = (&self.handle, &mut self.parked_since);
-        *refusal == Refusal::Locked
-            || refusal.is_parked()
-                && handle.waited_ns(*since.get_or_insert_with(|| handle.since_now()))
-                    < handle.park_ns_for(refusal)
+        self.handle.may_wait(&mut self.parked_since, refusal)
     }
 
     /// Answers an error without having executed anything.

@@ -177,7 +177,7 @@ pub(super) struct Connection {
     /// The statistics entry of the last request.
     pub(super) entry: Option<EntryId>,
     /// When the next request was first parked.
-    pub(super) parked_since: Option<crate::worker::Since>,
+    pub(super) parked_since: Option<crate::worker::Parked>,
     /// The first transaction that the next request has found on its slot, and when.
     pub(super) blocker: Option<(TransactionId, u64)>,
     /// The node has restarted, and its map may be old.

@@ -1,6 +1,6 @@
 //! Takes a checkpoint of a shard while it serves clients.
 //!
-//! The shard's thread walks its slots in short steps (`pace.rs`). It passes the records to a writer thread, which
+//! The shard's thread walks its slots as [background](super::background) work. It passes the records to a writer thread, which
 //! writes, syncs, renames and removes files. The walk waits if the writer falls behind. When the whole walk is durable,
 //! the checkpoint is *prepared* and the requester is told.
 //!
@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 
 use super::ShardHandle;
 use super::journal::Journal;
-use super::pace::{self, SLICE_NS};
+use super::scheduler::{Demand, Job};
 
 /// Polling interval of its waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -47,6 +47,10 @@ const TRANSACTIONS_END_NS: u64 = 10_000_000_000;
 const RESERVE_TRIES_MAX: u32 = 10;
 /// The checkpoint fails when this many bytes of concurrent writes wait for the disk.
 const WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// A checkpoint speeds up if it writes fewer than this many bytes per byte of log growth. Otherwise the next one could
+/// be due as soon as the log is cut.
+const BYTES_PER_LOG_BYTE: u64 = 2;
 
 /// A request to the writer thread.
 enum Order {
@@ -241,12 +245,13 @@ async fn walk(
     handle.core.borrow_mut().log().begin_checkpoint();
     let (began, mut written_bytes) = (handle.core.borrow().log_position(), 0);
     let extent = loop {
-        let last = step(handle, &writing, &mut written_bytes).await?;
+        let log_bytes = handle.core.borrow().log_position().0.saturating_sub(began.0);
+        let is_outgrown = written_bytes < log_bytes.saturating_mul(BYTES_PER_LOG_BYTE);
+        let demand = if is_outgrown || waiting.is_anybody() { Demand::HURRIED } else { Demand::STEADY };
+        let last = step(handle, &writing, demand, &mut written_bytes).await?;
         if last.is_some() || handle.core.borrow().stats().checkpoint_is_walked() {
             break last;
         }
-        let log_bytes = handle.core.borrow().log_position().0.saturating_sub(began.0);
-        current::sleep(pace::pause(waiting, written_bytes, log_bytes)).await;
     };
     let end = match (extent, moment) {
         (Some(extent), _) => {
@@ -319,6 +324,7 @@ async fn reserve_disk_space(handle: &Rc<ShardHandle>, writing: &Writing) -> Resu
 async fn step(
     handle: &Rc<ShardHandle>,
     writing: &Writing,
+    demand: Demand,
     written_bytes: &mut u64,
 ) -> Result<Option<CheckpointExtent>, String> {
     if writing.has_failed.load(Ordering::Relaxed) {
@@ -329,9 +335,11 @@ async fn step(
         // If the log lacks the space that this checkpoint has reserved, each would wait for the other.
         log.has_written(log.next_position())?;
     }
-    let until_ns = handle.now().mono_ns + SLICE_NS;
+    if waits_for_log {
+        current::sleep(POLL_INTERVAL).await;
+    }
     let (mut last, mut chunks) = (None, Vec::new());
-    while last.is_none() && handle.now().mono_ns < until_ns {
+    handle.slice(Job::Checkpoint, demand).await.repeat(|| {
         match handle.core.borrow_mut().log().step_checkpoint() {
             CheckpointStep::More(chunk) => chunks.push(chunk),
             CheckpointStep::Last(chunk, extent) => {
@@ -339,12 +347,11 @@ async fn step(
                 last = Some(extent);
             }
         }
-        if handle.core.borrow().stats().checkpoint_is_walked() {
-            break;
-        }
+        let is_walked = handle.core.borrow().stats().checkpoint_is_walked();
         // The walk may be waiting for a slot that another thread wants to return.
         handle.core.let_go();
-    }
+        last.is_none() && !is_walked && !waits_for_log
+    });
     handle.end_batch();
     for chunk in chunks.into_iter().filter(|chunk| !chunk.is_empty()) {
         *written_bytes += chunk.len() as u64;
@@ -365,7 +372,7 @@ async fn end_together(
     let Moment { is_ready, mut is_now, is_over } = moment;
     let _ = is_ready.send(());
     loop {
-        step(handle, writing, &mut 0).await?;
+        step(handle, writing, Demand::HURRIED, &mut 0).await?;
         match select(&mut is_now, pin!(current::sleep(POLL_INTERVAL))).await {
             Either::Left((told, _)) => break told.map_err(|_| "another shard has none")?,
             Either::Right(_) => {}

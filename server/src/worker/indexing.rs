@@ -16,6 +16,8 @@ use carousel_shard::{CommitWait, Refusal};
 use carousel_store::{KeyHasher, Table};
 
 use super::ShardHandle;
+use super::background::Slice;
+use super::scheduler::{Demand, Job};
 
 /// Writes wait while this many changed keys are not indexed, or as many as would take this fraction of `maxmemory` in the indexes.
 const LAG_KEYS: std::ops::RangeInclusive<usize> = 16..=2048;
@@ -199,15 +201,39 @@ impl ShardHandle {
     }
 }
 
+/// A slice of indexing. It holds an index's lock, so it only yields between its steps, and pauses afterwards.
+struct IndexingTurn<'a> {
+    host: &'a SearchHost<'a>,
+    slice: Slice<'a>,
+}
+
+impl Scheduler for IndexingTurn<'_> {
+    fn pause(&self) -> Pending<'_> {
+        Box::pin(self.slice.suspend(self.host.pause()))
+    }
+
+    fn sleep(&self) -> Pending<'_> {
+        Box::pin(self.slice.suspend(self.host.sleep()))
+    }
+
+    fn is_late(&self) -> bool {
+        false
+    }
+}
+
 /// Indexes in the background, until the shard stops.
 pub(super) async fn index_loop(handle: Rc<ShardHandle>) {
     let host = SearchHost::new(&handle, u64::MAX);
-    let (paces, mut hurries) =
-        ([INDEXING_STEP_NS, HURRIED_STEP_NS].map(|step_ns| Pace::new(&host, step_ns)), false);
+    let mut hurries = false;
     while handle.is_running.get() {
         handle.indexing.is_due.wait().await;
         while handle.is_running.get() {
-            let has_more = handle.indexes().work(&host, &paces[usize::from(hurries)]).await;
+            // Queries and writers wait for changed keys.
+            let demand = if handle.indexes().lag() > 0 { Demand::URGENT } else { Demand::HURRIED };
+            let turn = IndexingTurn { host: &host, slice: handle.slice(Job::Indexing, demand).await };
+            let step_ns = if hurries { HURRIED_STEP_NS } else { INDEXING_STEP_NS };
+            let has_more = handle.indexes().work(&host, &Pace::new(&turn, step_ns)).await;
+            drop(turn);
             let before = handle.indexing.progress.get().0;
             hurries = handle.publish_index_usage();
             handle.end_batch();

@@ -22,9 +22,6 @@ use super::link::Remote;
 use super::{Message, ShardHandle};
 use crate::config::ClusterState;
 
-/// How often a transfer that waits for bandwidth gets more.
-const REFILL_PAUSE: Duration = Duration::from_millis(2);
-
 /// What waits for an iteration to end or to become durable.
 #[derive(Default)]
 pub(super) struct IterationEnd {
@@ -36,8 +33,6 @@ pub(super) struct IterationEnd {
     lanes: RefCell<Vec<ShardId>>,
     /// The shards that may have committed writes.
     committed: RefCell<Vec<ShardId>>,
-    /// Set when a transfer waits for bandwidth.
-    needs_bandwidth: LocalNotify,
     /// Replies to this iteration's seals.
     seals: RefCell<Vec<SealAnswer>>,
     /// Seals that arrived before this process could report on its copies.
@@ -157,11 +152,9 @@ impl ShardHandle {
 
     /// Ends a shard's iteration, or leaves that to its own thread. Returns whether this thread's shard has more work ready.
     fn try_end_iteration(self: &Rc<Self>, shard: ShardId) -> bool {
-        // The shard's thread defers acknowledgements while a log is late, and does the work of transfers.
+        // The shard's thread defers acknowledgements while a log is late.
         let is_own = shard == self.id;
-        let needs_owner =
-            || self.waits_for_other_logs(shard) || self.core.of(shard).primary.has_transfers_in_flight();
-        if !self.try_work_for(shard) || !is_own && needs_owner() {
+        if !self.try_work_for(shard) || !is_own && self.waits_for_other_logs(shard) {
             self.leave_to_owner(shard);
             return false;
         }
@@ -220,6 +213,12 @@ impl ShardHandle {
         if output.wants_indexing {
             self.mailboxes[shard.index()]
                 .send(Message::Work(Box::new(|handle| handle.indexing.is_due.set())));
+        }
+        if output.can_send_bulk {
+            self.wake_task(shard, |handle| &handle.bulk.can_send);
+        }
+        if output.can_grant {
+            self.wake_task(shard, |handle| &handle.bulk.can_grant);
         }
         for read in output.log_reads {
             let begin =
@@ -324,12 +323,17 @@ impl ShardHandle {
         for (peer, bytes) in sends {
             self.send(shard, Remote::Replica(peer), bytes);
         }
-        let core = self.core.of(shard);
-        if core.primary.has_deferred() {
+        if self.core.of(shard).primary.has_deferred() {
             self.note_deferred_frames(shard);
         }
-        if shard == self.id && core.stats().waits_for_bandwidth() {
-            self.iteration_end.needs_bandwidth.set();
+    }
+
+    /// Wakes a task of a shard's thread.
+    fn wake_task(&self, shard: ShardId, flag: fn(&Self) -> &LocalNotify) {
+        if shard == self.id {
+            flag(self).set();
+        } else {
+            self.mailboxes[shard.index()].send(Message::Work(Box::new(move |handle| flag(handle).set())));
         }
     }
 
@@ -470,17 +474,5 @@ pub(super) async fn flush_loop(handle: Rc<ShardHandle>) {
             handle.touch();
             current::yield_now().await;
         }
-    }
-}
-
-/// Resumes the transfers of this thread's shard that wait for bandwidth.
-pub(super) async fn bandwidth_loop(handle: Rc<ShardHandle>) {
-    loop {
-        handle.iteration_end.needs_bandwidth.wait().await;
-        current::sleep(REFILL_PAUSE).await;
-        if handle.core.borrow().stats().waits_for_bandwidth() {
-            handle.core.borrow_mut().peers().refill_bandwidth(handle.now());
-        }
-        handle.end_batch();
     }
 }

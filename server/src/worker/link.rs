@@ -27,6 +27,8 @@ const REDIAL_FIRST: Duration = Duration::from_millis(20);
 const REDIAL_MAX: Duration = Duration::from_millis(500);
 /// More input than this is worth waking the shard's own thread for. So a lane whose reader falls behind uses all its threads.
 const VISITED_INPUT_BYTES_MAX: usize = 64 * 1024;
+/// The same while the shard receives bulk data, which must not hold up the lane's reader.
+const VISITED_BULK_BYTES_MAX: usize = 4 * 1024;
 /// While a link has this much queued, replica lag is checked in every iteration instead of every tick.
 const LAG_CHECKED_BYTES: usize = 256 * 1024;
 
@@ -170,7 +172,12 @@ impl ShardHandle {
                 return true;
             }
             let may_take = is_own || end.state == LinkState::Open;
-            let bytes_max = if is_own { usize::MAX } else { VISITED_INPUT_BYTES_MAX };
+            let may_be_bulk = matches!(remote, Remote::Primary(_)) && core.stats().is_receiving_bulk();
+            let bytes_max = match (is_own, may_be_bulk) {
+                (true, _) => usize::MAX,
+                (false, true) => VISITED_BULK_BYTES_MAX,
+                (false, false) => VISITED_INPUT_BYTES_MAX,
+            };
             let Some(Input { bytes, state }) = may_take.then(|| end.link.take_input(bytes_max)).flatten()
             else {
                 self.leave_to_owner(shard);
@@ -183,7 +190,13 @@ impl ShardHandle {
             if !bytes.is_empty() && end.state == LinkState::Open {
                 *total_bytes += bytes.len() as u64;
                 end.pause = Duration::ZERO;
-                self.apply_input(&mut core, remote, &end.link, bytes);
+                if may_be_bulk && bytes.len() > VISITED_BULK_BYTES_MAX {
+                    self.time_bulk_input(&mut core, bytes.len(), |core| {
+                        self.apply_input(core, remote, &end.link, bytes)
+                    });
+                } else {
+                    self.apply_input(&mut core, remote, &end.link, bytes);
+                }
             }
             match state {
                 LinkState::Closed if is_own => self.end_link(&mut core, remote, end),

@@ -5,24 +5,28 @@ use std::rc::Rc;
 
 use carousel_node::limits;
 use carousel_runtime::current;
-use carousel_shard::transfer::LogRead;
+use carousel_shard::transfer::{LogRead, ReadPurpose};
 use carousel_wal::background::{self, Share};
 use carousel_wal::slot_read::{SlotRead, SlotRecords, Start};
 use futures::channel::oneshot;
 
 use super::ShardHandle;
+use super::scheduler::{Demand, Job};
 
 /// A lack of threads or descriptors may pass, so a read is tried in this many ticks.
 const ATTEMPTS: usize = 100;
 
 pub(super) async fn read(handle: Rc<ShardHandle>, asked: LogRead) {
-    // A copy is loaded into the memory of the one that it replaces.
-    for _ in 0..carousel_store::waiting() / limits::FREED_PIECES_PER_STEP {
-        if !carousel_store::sweep(limits::FREED_PIECES_PER_STEP) {
-            break;
-        }
-        current::yield_now().await;
-        handle.now();
+    // A copy that is being loaded cannot take over its slot, and holds up checkpoints.
+    let (job, demand) = match asked.purpose {
+        ReadPurpose::Load(_) => (Job::Receiving, Demand::URGENT),
+        ReadPurpose::CatchUp(_) => (Job::Sending, handle.sending_demand()),
+    };
+    if job == Job::Receiving {
+        // A copy is loaded into the memory of the one that it replaces.
+        let mut steps = 0..carousel_store::waiting() / limits::FREED_PIECES_PER_STEP;
+        let mut step = || steps.next().is_some() && carousel_store::sweep(limits::FREED_PIECES_PER_STEP);
+        while handle.slice(Job::Freeing, demand).await.repeat(&mut step) {}
     }
     let mut attempts = 1..ATTEMPTS;
     let found = loop {
@@ -41,7 +45,9 @@ pub(super) async fn read(handle: Rc<ShardHandle>, asked: LogRead) {
         current::sleep(limits::TICK).await;
     }
     let (found, error) = found.map_or_else(|error| (None, Some(error)), |found| (Some(found), None));
+    let slice = handle.slice(job, demand).await;
     let is_whole = handle.core.borrow_mut().log().log_was_read(asked, found);
+    drop(slice);
     match error {
         Some(error) if !is_whole => handle.log_failed(handle.id, &error),
         Some(error) => {

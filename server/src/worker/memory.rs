@@ -1,7 +1,7 @@
-//! A shard's work on memory: admitting writes, evicting, freeing and defragmenting.
+//! A shard's work on memory: admitting writes, expiring, evicting, freeing and defragmenting.
 
 use std::rc::Rc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use carousel_commands::{Evicted, EvictionRules};
 use carousel_node::defrag::{Defragmenter, URGENT_PERCENT};
@@ -9,23 +9,27 @@ use carousel_node::limits;
 use carousel_node::metrics::event;
 use carousel_protocol::command_table::Flags;
 use carousel_protocol::{ShardId, SlotId};
-use carousel_runtime::{LocalNotify, current};
+use carousel_runtime::LocalNotify;
 use carousel_shard::memory::MemoryRules;
 use carousel_shard::{Refusal, Shard};
 use carousel_store as store;
 
 use super::ShardHandle;
+use super::scheduler::{Demand, Job};
 use crate::Now;
 
-/// Bounds of one run of defragmentation. Leases and heartbeats must not notice the longest.
-const RUN_NS_MIN: u64 = 20_000;
-const RUN_NS_MAX: u64 = 20_000_000;
+/// Expiry looks at this many keys between two looks at the clock.
+const EXPIRY_SAMPLE_KEYS: usize = 64;
+const DEFRAG_SLICE_NS_MIN: u64 = 20_000;
+/// Unless memory is short, defragmentation insists only on this fraction of its effort.
+const DEFRAG_FIRM_PART: u64 = 10;
 
 /// Wakes the tasks of this file.
 #[derive(Default)]
 pub(super) struct MemoryWork {
     /// A tick could not free everything that has been deleted.
     has_garbage: LocalNotify,
+    has_due_keys: LocalNotify,
     pub(super) must_evict: LocalNotify,
     must_defrag: LocalNotify,
 }
@@ -74,6 +78,27 @@ impl ShardHandle {
     /// Whether a shard was out of memory at its last tick, under the current settings.
     pub(crate) fn was_out_of_memory(&self, shard: ShardId) -> bool {
         self.node.shards[shard.index()].out_of_memory.get() == 1 + self.node.settings.version()
+    }
+
+    /// Expires samples of up to `keys` keys. Stops and returns true at a sample in which many were due.
+    fn expire_some(&self, keys: usize) -> bool {
+        let now = self.now();
+        if !self.may_remove(now) || !self.node.expires_actively.load(Ordering::Relaxed) {
+            return false;
+        }
+        let has_more = self.watch_time(event::EXPIRE_CYCLE, || {
+            (0..keys.div_ceil(EXPIRY_SAMPLE_KEYS))
+                .any(|_| self.core.borrow_mut().expire(now, EXPIRY_SAMPLE_KEYS))
+        });
+        self.end_batch();
+        has_more
+    }
+
+    pub(super) fn tick_expiry(&self) {
+        // This usually finds nothing, so the shards of a lane share one budget.
+        if self.expire_some(limits::EXPIRE_KEYS_PER_STEP / self.lane_shards().len()) {
+            self.memory.has_due_keys.set();
+        }
     }
 
     /// Frees some deleted values and tracking entries of disconnected clients. Returns whether more are left.
@@ -131,43 +156,45 @@ pub(super) async fn evict_loop(handle: Rc<ShardHandle>) {
     }
 }
 
-/// Does the shard's part of each pass, in the share of its time that the node asks for.
+/// Expires keys while many are due.
+pub(super) async fn expire_loop(handle: Rc<ShardHandle>) {
+    while handle.is_running.get() {
+        handle.memory.has_due_keys.wait().await;
+        handle.work_off(Job::Expiry, || handle.expire_some(limits::EXPIRE_KEYS_PER_STEP)).await;
+    }
+}
+
+/// Does the shard's part of each pass, with at most the effort that the node asks for.
 pub(super) async fn defrag_loop(handle: Rc<ShardHandle>) {
     let (node, mut defragmenter) = (&handle.node, Defragmenter::new(handle.id));
     while handle.is_running.get() {
         handle.memory.must_defrag.wait().await;
-        let mut ended_ns = handle.now().mono_ns;
         while handle.is_running.get() && Defragmenter::is_due(node, handle.id) {
-            let (effort, began_ns) = (node.defrag.effort_percent().clamp(1, 99), handle.now().mono_ns);
-            let cycle_ns = (node.settings().active_defrag_cycle_us * 1000).clamp(RUN_NS_MIN, RUN_NS_MAX);
-            // A busy event loop comes here seldom, so the run is longer.
-            let run_ns = ((began_ns - ended_ns) * effort / (100 - effort)).clamp(cycle_ns, RUN_NS_MAX);
-            defragmenter.work(node, &mut handle.core.borrow_mut(), run_ns);
+            let effort = node.defrag.effort_percent().clamp(1, 99);
+            let firm = match node.defrag.is_memory_short() {
+                true => effort,
+                false => (effort / DEFRAG_FIRM_PART).max(node.settings().active_defrag_cycle_min).min(effort),
+            };
+            let demand = Demand {
+                share_min: firm as f64 / 100.0,
+                share_max: if effort >= URGENT_PERCENT { 1.0 } else { effort as f64 / 100.0 },
+                slice_ns: Some((node.settings().active_defrag_cycle_us * 1000).max(DEFRAG_SLICE_NS_MIN)),
+            };
+            let slice = handle.slice(Job::Defragmentation, demand).await;
+            defragmenter.work(node, &mut handle.core.borrow_mut(), slice.left_ns());
             handle.core.let_go();
-            ended_ns = handle.now().mono_ns;
             if effort >= URGENT_PERCENT {
                 handle.free_some();
                 node.review_heap();
-                current::yield_now().await;
-            } else {
-                current::sleep(Duration::from_nanos(cycle_ns * (100 - effort) / effort).min(limits::TICK))
-                    .await;
             }
         }
     }
 }
 
-/// Frees what a tick has left over, until the shard stops. It is a separate task, so that a large backlog does not
-/// delay the ticks.
+/// Frees what a tick has left over.
 pub(super) async fn free_loop(handle: Rc<ShardHandle>) {
     while handle.is_running.get() {
         handle.memory.has_garbage.wait().await;
-        loop {
-            current::yield_now().await;
-            handle.now();
-            if !handle.is_running.get() || !handle.free_some() {
-                break;
-            }
-        }
+        handle.work_off(Job::Freeing, || handle.free_some()).await;
     }
 }

@@ -4,12 +4,13 @@
 //! * The *flush* task runs after all tasks that were ready. For each shard that the thread has [used](visits), it writes the
 //!   log and queues records and acks. It then sends them together, and releases replies.
 //! * The *mailbox* task handles messages from other threads.
-//! * The *tick* task runs expiry and eviction, and checks deadlines.
-//! * The *index* task keeps the search indexes up to date.
-//! * The *free* task frees deleted values in steps.
+//! * The *tick* task checks deadlines, and looks for work.
+//! * One task per kind of [background] work: sending and granting bulk data, expiry, freeing, defragmentation, indexing, checkpoints.
 //! * The [lane](lanes) task reads what other nodes send.
 
+mod background;
 mod blocking;
+mod bulk;
 mod checkpoint;
 mod clients;
 mod commits;
@@ -26,9 +27,9 @@ mod log_reads;
 mod logging;
 mod memory;
 mod message;
-mod pace;
 pub(crate) mod peer;
 mod publishing;
+mod scheduler;
 mod script_lock;
 mod signal;
 mod states;
@@ -78,7 +79,7 @@ pub(crate) use self::lanes::acceptor;
 pub(crate) use self::script_lock::ScriptLock;
 pub use self::tasks::Stopped;
 pub(crate) use self::tasks::{Frozen, either};
-pub(crate) use self::timeouts::Since;
+pub(crate) use self::timeouts::{Parked, Since};
 use self::timing::TimingSettings;
 use self::visits::Visits;
 use crate::Now;
@@ -95,7 +96,8 @@ pub struct ShardHandle {
     pub node: Arc<NodeView>,
     pub(crate) metrics: Arc<ShardMetrics>,
     iteration_end: IterationEnd,
-
+    background: background::Background,
+    bulk: bulk::Bulk,
     visits: Visits,
     impatience: contention::Impatience,
     /// The tasks that wait for the end of a [freeze](Frozen).
@@ -175,7 +177,8 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
         metrics,
         node,
         iteration_end: IterationEnd::default(),
-
+        background: Default::default(),
+        bulk: Default::default(),
         frozen_tasks: RefCell::default(),
         indexing: Default::default(),
         memory: Default::default(),
@@ -218,7 +221,9 @@ pub(crate) fn start(context: ShardContext) -> (Rc<ShardHandle>, Mailbox<Message>
         turns::at_end(move || worker.upgrade().into_iter().for_each(|handle| handle.core.let_go()));
     }
     current::spawn(iteration_end::flush_loop(handle.clone()));
-    handle.spawn_freezable(iteration_end::bandwidth_loop(handle.clone()));
+    handle.spawn_freezable(bulk::send_loop(handle.clone()));
+    handle.spawn_freezable(bulk::grant_loop(handle.clone()));
+    handle.spawn_freezable(memory::expire_loop(handle.clone()));
     handle.spawn_freezable(tick::tick_loop(handle.clone()));
     current::spawn(memory::free_loop(handle.clone()));
     handle.spawn_freezable(memory::evict_loop(handle.clone()));
@@ -394,7 +399,7 @@ impl ShardHandle {
     }
 
     /// How long a request is parked after this refusal.
-    pub(crate) fn park_ns_for(&self, refusal: &carousel_shard::Refusal) -> u64 {
+    fn park_ns_for(&self, refusal: &carousel_shard::Refusal) -> u64 {
         if *refusal == carousel_shard::Refusal::Held { self.commit_timeout_ns() } else { self.park_ns.get() }
     }
 

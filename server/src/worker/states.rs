@@ -84,6 +84,8 @@ pub(super) struct Shared {
     pub(super) loans: RwLock<()>,
     pub(super) script_turns: parking_lot::Mutex<super::script_lock::Turns>,
     pub(super) claim_pace: ClaimPace,
+    /// The requests and replicated writes of all threads, as of their last ticks.
+    pub(super) requests: AtomicU64,
 }
 
 impl Shared {
@@ -110,9 +112,9 @@ impl Cores {
         };
         let guarded: Box<[_]> = shards.into_iter().map(guard).collect();
         let posted = guarded.iter().map(|_| Posted::default()).collect();
-        let (logged, loans, script_turns, claim_pace) = Default::default();
+        let (logged, loans, script_turns, claim_pace, requests) = Default::default();
         let lanes = guarded.chunks(LANE_SHARDS.into()).map(|_| Arc::new(SharedLane::new())).collect();
-        Self(Arc::new(Shared { guarded, posted, lanes, logged, loans, script_turns, claim_pace }))
+        Self(Arc::new(Shared { guarded, posted, lanes, logged, loans, script_turns, claim_pace, requests }))
     }
 
     pub(super) fn shared(&self) -> &Shared {

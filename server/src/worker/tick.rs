@@ -1,7 +1,6 @@
 //! A shard's periodic work: expiry, eviction and deadlines.
 
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 
 use carousel_node::limits;
 use carousel_node::liveness::LONG_WRITE_BYTES;
@@ -53,7 +52,7 @@ impl ShardHandle {
     }
 
     /// Whether background expiry and eviction may run. They need log space, and stop while writes are paused.
-    fn may_remove(&self, now: Now) -> bool {
+    pub(super) fn may_remove(&self, now: Now) -> bool {
         let log_bytes = self.core.borrow().turn_log_bytes() + limits::EXPIRE_LOG_BYTES;
         let may = self.reserve_log(log_bytes).is_ok() && self.node.pause.kind(now.unix_ms).is_none();
         self.core.borrow_mut().log().set_log_full(!may);
@@ -101,12 +100,9 @@ pub(super) async fn tick_loop(handle: Rc<ShardHandle>) {
         handle.set_wall_clock();
         handle.retry_log();
         let now = handle.now();
-        let expires = || handle.node.expires_actively.load(Ordering::Relaxed);
-        // The first step usually finds nothing, so the shards of a lane share its budget.
-        let keys = std::cell::Cell::new(limits::EXPIRE_KEYS_PER_STEP / handle.lane_shards().len());
-        let expire =
-            |core: &mut Shard, now| expires() && core.expire(now, keys.replace(limits::EXPIRE_KEYS_PER_STEP));
-        remove(&handle, event::EXPIRE_CYCLE, expire).await;
+        handle.tick_scheduler();
+        handle.tick_move();
+        handle.tick_expiry();
         // Sessions are not timed while their heartbeats are refused.
         if !handle.node.cannot_save() && !handle.node.scripts.running.is_busy() {
             remove(&handle, event::EXPIRE_CYCLE, Shard::expire_sessions).await;

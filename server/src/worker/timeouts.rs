@@ -1,8 +1,11 @@
 //! Times the waits of requests. Time passes more slowly for them while a shard of any node is busy.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_runtime::current;
+use carousel_node::metrics::ShardMetrics;
+use carousel_runtime::{clock, current};
+use carousel_shard::Refusal;
 
 use super::ShardHandle;
 
@@ -13,7 +16,33 @@ pub(crate) struct Since {
     excused_ns: u64,
 }
 
+/// A request's wait for its slot. Dropping it adds the wait to the metrics.
+pub(crate) struct Parked {
+    since: Since,
+    metrics: Arc<ShardMetrics>,
+}
+
+impl Drop for Parked {
+    #[cold]
+    fn drop(&mut self) {
+        let waited_ns = clock::now_ns() - self.since.mono_ns;
+        self.metrics.parked_requests.add(1);
+        self.metrics.parked_ns.add(waited_ns);
+        let mut running_move = self.metrics.running_move.lock();
+        running_move.parked_requests += 1;
+        running_move.parked_ns += waited_ns;
+    }
+}
+
 impl ShardHandle {
+    /// Whether a refused request waits, instead of getting its error. `parked` keeps its wait so far.
+    pub(crate) fn may_wait(&self, parked: &mut Option<Parked>, refusal: &Refusal) -> bool {
+        let begin = || Parked { since: self.since_now(), metrics: self.metrics.clone() };
+        *refusal == Refusal::Locked
+            || refusal.is_parked()
+                && self.waited_ns(parked.get_or_insert_with(begin).since) < self.park_ns_for(refusal)
+    }
+
     /// Starts to time a wait.
     #[inline]
     pub(crate) fn since_now(&self) -> Since {

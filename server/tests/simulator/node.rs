@@ -29,6 +29,8 @@ pub struct Seat {
     pub core: Shard,
     /// Its turn is to be ended.
     pub touched: bool,
+    pub can_send_bulk: bool,
+    pub can_grant: bool,
     /// Connections to shards that follow.
     pub links_out: BTreeMap<PeerIndex, ConnId>,
     /// Connections from shards that lead.
@@ -207,6 +209,8 @@ impl World {
             id,
             core,
             touched: false,
+            can_send_bulk: false,
+            can_grant: false,
             links_out: BTreeMap::new(),
             links_in: BTreeMap::new(),
             next_link: 0,
@@ -308,7 +312,14 @@ impl World {
     pub fn turn(&mut self, at: At) {
         let Some(seat) = self.seat(at.node, at.life, at.seat) else { return };
         seat.touched = false;
-        let output = seat.core.end_turn();
+        // As `worker::bulk`: a step is only taken after the shard has asked for it.
+        seat.can_send_bulk = seat.can_send_bulk && seat.core.peers().send_bulk();
+        seat.can_grant = seat.can_grant && seat.core.peers().grant_chunk() > 0;
+        seat.core.peers().set_has_clients(at.node.is_multiple_of(2));
+        let mut output = seat.core.end_turn();
+        seat.can_send_bulk |= output.can_send_bulk;
+        seat.can_grant |= output.can_grant;
+        output.more |= seat.can_send_bulk || seat.can_grant;
         let seals = std::mem::take(&mut seat.seals);
         let links: Vec<_> = output
             .to_replicas

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use carousel_admin::control_request::ControlRequest;
 use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply};
-use carousel_node::metrics::CheckpointKind;
 use serde::Serialize;
 
 use crate::error::{RequestError, Result};
@@ -83,7 +82,7 @@ impl Control {
         if save.unwrap_or(!self.checkpoints.is_logged() && !self.view.settings().save.is_empty()) {
             // What was acknowledged after the checkpoint came to its slot would be in no other place.
             let held = self.view.pause.hold_writes();
-            let saving = self.checkpoints.take(CheckpointKind::Save);
+            let saving = self.checkpoints.take_for_stop();
             let saved = hold_up_the_stop("taking a checkpoint before the stop", saving).await;
             if saved.is_err() && !force {
                 tell_status("asked to stop, but no checkpoint could be taken: see the log");

@@ -10,6 +10,7 @@ use carousel_cluster::controller::{Acks, Condition, Grant, Renewal, SealReply};
 use carousel_cluster::successor::Gap;
 use carousel_node::health::Problem;
 use carousel_node::liveness::ShardLiveness;
+use carousel_node::metrics::MoveFigures;
 use carousel_node::{NodeView, ShardSender, ToShard, limits};
 use carousel_protocol::{Epoch, NodeId, ShardId, SlotId};
 use carousel_raft::{ConfigGroup, NodeHandler, PeerTarget};
@@ -83,6 +84,8 @@ pub enum NodeRequest {
     NoteLogEnds(LogEnds),
     /// What did I last tell you of my logs?
     LastLogEnds,
+    /// How fast is your part of the running move?
+    MoveFigures,
 }
 
 /// The answer.
@@ -126,6 +129,8 @@ pub enum NodeReply {
     Footprints(Vec<(SlotId, u64)>),
     /// To [`NodeRequest::LastLogEnds`].
     LastLogEnds(Option<LogEnds>),
+    /// To [`NodeRequest::MoveFigures`].
+    MoveFigures(MoveFigures),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -197,6 +202,7 @@ pub(super) fn node_handler(
                     witness.note(&view.map().state, from, ends);
                     NodeReply::Noted
                 }
+                Ok(NodeRequest::MoveFigures) => NodeReply::MoveFigures(view.move_figures()),
                 Ok(NodeRequest::LastLogEnds) => NodeReply::LastLogEnds(witness.last_of(from)),
                 Ok(NodeRequest::SealWithGap(epoch, slots)) => {
                     let reply = seal_here(view, shards, epoch, &slots).await;

@@ -88,8 +88,8 @@ pub const EVICT_SAMPLES_MAX: usize = 64;
 
 const _: () = assert!(EVICT_KEYS_PER_STEP * RECORD_OVERHEAD_BYTES <= EVICT_LOG_BYTES / 2, "a step fits");
 
-/// Pieces of what was dropped that are freed in one turn, or up to four times as many while as many are made.
-pub const FREED_PIECES_PER_STEP: usize = 1000;
+/// Pieces of what was dropped that are freed in one step, or up to four times as many while as many are made.
+pub const FREED_PIECES_PER_STEP: usize = 250;
 
 /// Bytes of the log that are kept ready for the removal of keys whose time has come. Where the disk has no room for them,
 /// such keys are only hidden.
@@ -134,7 +134,7 @@ const _: () = assert!(
     "a chunk may be one key too long"
 );
 const _: () =
-    assert!(TRANSFER_CHUNK_BYTES <= TRANSFER_TURN_BYTES && TRANSFER_TURN_BYTES <= TRANSFER_WINDOW_BYTES);
+    assert!(2 * TRANSFER_CHUNK_BYTES <= TRANSFER_WINDOW_BYTES / 4, "chunks overlap in the smallest window");
 
 /// The backlogs of a node's feeds take at most `maxmemory` divided by this.
 pub const FEED_PART_OF_MAXMEMORY: u64 = 16;

@@ -45,10 +45,11 @@ pub const TRANSFER_CHUNK_BYTES: usize = 32 * 1024;
 pub const TRANSFER_PART_BYTES_MAX: usize =
     carousel_wal::RECORD_BYTES_MAX - carousel_wal::record::record_bytes(size_of::<u64>());
 
-/// Bytes of transfers that a shard sends in one turn: it bounds how long a turn takes.
-pub const TRANSFER_TURN_BYTES: usize = 64 * 1024;
+/// A step of a shard's transfers ends with the chunk that brings it to this many bytes.
+pub const TRANSFER_TURN_BYTES: usize = 8 * 1024;
 
-/// Bytes of transfers on their way to one shard, on a fast link. Clients' records wait behind them, on the link and in that shard.
+/// Bytes of transfers on their way to one shard, on a fast link. Clients' records wait behind them, so a node with clients
+/// uses a quarter of this.
 pub const TRANSFER_WINDOW_BYTES: usize = 256 * 1024;
 
 /// Bytes that clients may write to a slot during its transfer, beyond the slot's size, before they are throttled.
@@ -58,7 +59,7 @@ pub const WRITE_CREDIT_BYTES: usize = 4 * 1024 * 1024;
 pub const BIG_SLOT_BYTES: usize = 1024 * 1024;
 
 /// Slots of a shard whose set is being changed at a time.
-pub const CHANGES_ACTIVE_MAX: usize = 512;
+pub const CHANGES_ACTIVE_MAX: usize = 256;
 
 /// A shard that makes this many records between two ticks batches the frames that no reply waits for.
 pub const BUSY_RECORDS: usize = 64;

@@ -215,6 +215,11 @@ pub enum ToPrimary {
     Room(Allowance),
     /// Whether the sender's log has only its reserves left.
     LogFull(bool),
+    /// The bulk data in the first `count` acknowledged frames no longer counts against the link's window.
+    Grant {
+        /// Number of frames since the link began.
+        count: u64,
+    },
     /// The sender begins or ceases to read a transferred copy from its log, or to index it. Meanwhile it follows the slot, but could not serve it.
     Loading {
         /// The slot.
@@ -416,6 +421,7 @@ impl ToPrimary {
                 put_head(out, *slot, &[*attach]);
                 out.push((*is_loading).into());
             }),
+            Self::Grant { count } => frame(out, 73, |out| put_u64s(out, &[*count])),
             Self::LogFull(is_full) => frame(out, 72, |out| out.push((*is_full).into())),
             Self::Flushed { scope, hold_ms } => frame(out, 70, |out| {
                 put_u64s(out, &[*hold_ms]);
@@ -452,6 +458,7 @@ impl ToPrimary {
                 synced: Seq(take_u64(&mut body)?),
             },
             68 => Self::Probe { slot: take_slot(&mut body)?, probe: take_probe(&mut body)? },
+            73 => Self::Grant { count: take_u64(&mut body)? },
             72 => Self::LogFull(body.try_get_u8().ok()? != 0),
             69 => Self::Room(match body.try_get_u8().ok()? {
                 0 => Allowance::Unlimited,
@@ -665,6 +672,7 @@ mod tests {
                 is_spared: true,
                 pressure: Pressure::Urgent,
             })),
+            ToPrimary::Grant { count: 7 },
             ToPrimary::Loading { slot, attach: 2, is_loading: true },
             ToPrimary::Flushed { scope: FlushScope::Upcoming, hold_ms: 1000 },
             ToPrimary::Flushed { scope: FlushScope::All, hold_ms: 10_000 },

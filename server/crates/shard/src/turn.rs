@@ -69,8 +69,10 @@ pub struct Turn {
     pub(crate) log_news: bool,
     /// Commit positions to tell followers of.
     pub(crate) commits: Vec<usize>,
-    /// Transfers could go on at once.
+    /// Transfers or changes of sets may be able to go on.
     pub(crate) more: bool,
+    /// See [`TurnOutput::can_grant`].
+    pub(crate) can_grant: bool,
     /// The targets of changes are to be looked at again.
     pub(crate) retargets: bool,
     /// The log takes no records any more.
@@ -120,6 +122,10 @@ pub struct TurnOutput {
     pub wants_indexing: bool,
     /// Reads to begin once `log` is written. Each must be answered with [`crate::view::Log::log_was_read`].
     pub log_reads: Vec<LogRead>,
+    /// From now on, call [`crate::view::Peers::send_bulk`] whenever there is time, until it returns false.
+    pub can_send_bulk: bool,
+    /// The same for [`crate::view::Peers::grant_chunk`], until it returns 0.
+    pub can_grant: bool,
     /// There is more to do without any event: call again soon.
     pub more: bool,
 }

@@ -20,7 +20,7 @@ use super::commit::unlock;
 use super::{Record, State, Transaction};
 use crate::Now;
 use crate::execute::footprint::{Footprint, Need, SlotSet};
-use crate::worker::{ShardHandle, Since};
+use crate::worker::{Parked, ShardHandle};
 
 /// How long a request lets others overtake it before it claims its slots.
 pub(crate) const OVERTAKEN_NS: u64 = 2_000_000;
@@ -290,15 +290,12 @@ impl Claim {
 
 /// Bounds the wait for a slot that is being handed over or has held keys.
 #[derive(Default)]
-pub(crate) struct Parking(Option<Since>);
+pub(crate) struct Parking(Option<Parked>);
 
 impl Parking {
     /// Returns the refusal if it is final.
     pub(crate) fn check(&mut self, handle: &ShardHandle, refusal: Refusal) -> Result<(), Refusal> {
-        let is_parked = refusal.is_parked()
-            && handle.waited_ns(*self.0.get_or_insert_with(|| handle.since_now()))
-                < handle.park_ns_for(&refusal);
-        if is_parked || refusal == Refusal::Locked { Ok(()) } else { Err(refusal) }
+        if handle.may_wait(&mut self.0, &refusal) { Ok(()) } else { Err(refusal) }
     }
 }
 

@@ -25,7 +25,7 @@ use carousel_wal::storage::Storage as _;
 use carousel_wal::transactions::TransactionId;
 use carousel_wal::{DataDir, DiskStorage, Log, LogOptions, Rewrite};
 use futures::channel::oneshot;
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::mpsc;
 
@@ -48,8 +48,10 @@ pub(crate) struct Checkpoints {
     is_logged: Arc<AtomicBool>,
     /// Held by the one that is being taken.
     running: tokio::sync::Mutex<()>,
-    /// Those for whom it hurries.
+    /// Callers that wait for the checkpoint. While there are any, it runs faster.
     waiting: Waiting,
+    /// The running checkpoint has no log beside it, and will contain all writes so far.
+    follows_writes: AtomicBool,
     /// Bytes of memory that the data took when the last one was begun.
     used_bytes: AtomicU64,
     /// The most bytes that each shard has had since then.
@@ -95,6 +97,7 @@ impl Checkpoints {
             is_logged,
             running: tokio::sync::Mutex::new(()),
             waiting: Waiting::default(),
+            follows_writes: AtomicBool::new(false),
             // Nobody noted it; the data took about as much.
             used_bytes: AtomicU64::new(totals.checkpoint_bytes),
             peaks,
@@ -236,6 +239,18 @@ impl Checkpoints {
     pub(crate) async fn take(&self, kind: CheckpointKind) -> Result<(), CheckpointError> {
         let _waiter = self.waiting.join();
         self.take_unhurried(kind).await
+    }
+
+    /// As [`Self::take`], while writes are held for good. A running checkpoint that will have them all is enough.
+    pub(crate) async fn take_for_stop(&self) -> Result<(), CheckpointError> {
+        let _waiter = self.waiting.join();
+        if self.follows_writes.load(Ordering::Relaxed) {
+            let _running = self.running.lock().await;
+            if self.retry.lock().unwrap_or_else(PoisonError::into_inner).failed.is_none() {
+                return Ok(());
+            }
+        }
+        self.take_unhurried(CheckpointKind::Save).await
     }
 
     async fn take_unhurried(&self, kind: CheckpointKind) -> Result<(), CheckpointError> {
@@ -415,13 +430,12 @@ impl Checkpoints {
     /// Without a log nothing makes up for what one shard's checkpoint has and another's has not: a half of a `RENAME`. So all of
     /// them end while no write begins, and none is under way. If a shard has no checkpoint, nor have the others.
     async fn hold_moment(&self, moments: Vec<MomentOfShard>) {
-        let (mut tell, mut told) = (Vec::new(), Vec::new());
-        for (ready, now, over) in moments {
-            if ready.await.is_err() {
-                return;
-            }
-            tell.push(now);
-            told.push(over);
+        let (ready, tell, told): (Vec<_>, Vec<_>, Vec<_>) = moments.into_iter().collect();
+        self.follows_writes.store(true, Ordering::Relaxed);
+        let walked = try_join_all(ready).await;
+        self.follows_writes.store(false, Ordering::Relaxed);
+        if walked.is_err() {
+            return;
         }
         let _held = self.hold_writes_in_a_quiet_moment().await;
         for now in tell {

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, MemberStatus};
+use carousel_cluster::config::{ClusterState, Feature, MemberStatus};
+use carousel_node::metrics::MoveFigures;
 use carousel_protocol::admin::{
-    DownRange, HealthReport, Moves, NodeStatus, Progress, ReplicaLag, Status, StatusReport, Stopped,
+    DownRange, HealthReport, MovePace, Moves, NodeStatus, Progress, ReplicaLag, Status, StatusReport, Stopped,
 };
 use carousel_protocol::{NodeId, SlotId, SlotRun};
 use carousel_shard::replication::progress::Lag;
@@ -24,12 +25,34 @@ const WAY_OUT: &str =
 
 impl Control {
     pub(crate) async fn status(&self) -> HealthReport {
-        let ((report, answering), failed_logs) = tokio::join!(self.report(), self.failed_logs());
+        let ((report, answering), failed_logs, move_pace) =
+            tokio::join!(self.report(), self.failed_logs(), self.move_pace());
         let mut health = HealthReport::from(report);
         health.failed_logs = failed_logs.iter().map(NodeId::to_string).collect();
+        health.move_pace = move_pace;
         self.add_problems(&mut health, answering, STATS_TIMEOUT).await;
         health.not_ready = self.view.unready().map(|reason| reason.summary().into());
         health
+    }
+
+    async fn move_pace(&self) -> Option<MovePace> {
+        let state = self.group.state().borrow().clone();
+        if state.plan.is_none() || !state.supports(Feature::Pacing) {
+            return None;
+        }
+        let asked = state.members.keys().map(|&node| async move {
+            match ask(&self.group, node, &NodeRequest::MoveFigures, STATS_TIMEOUT).await {
+                Ok(NodeReply::MoveFigures(figures)) => figures,
+                _ => MoveFigures::default(),
+            }
+        });
+        let figures: MoveFigures = join_all(asked).await.into_iter().sum();
+        let mut pace = MovePace::default();
+        pace.bytes_per_second = figures.bytes_per_second as u64;
+        pace.limited_by = figures.limit().name().into();
+        pace.parked_requests = figures.parked_requests;
+        pace.parked_ms = figures.parked_ns / 1_000_000;
+        Some(pace)
     }
 
     /// The nodes that answer in time, and say that a log has failed.

@@ -41,6 +41,7 @@ const PROBLEMS = {
  * @property {{id: string, reachable: boolean, keys: number, catching_up: boolean}[]} nodes
  * @property {{first: number, last: number, reason: string}[]} slots_down
  * @property {{slots_total: number, slots_done: number, keys_sent: number, bytes_sent: number} | null} rebalance
+ * @property {{bytes_per_second: number, limited_by: string, parked_requests: number, parked_ms: number}} [move_pace]
  * @property {{id: string, ms: number, slots_out_of_sync: number}[]} replica_lag
  * @property {{node: string, kind: string, text: string}[]} problems
  * @property {number} slots_lacking_copy

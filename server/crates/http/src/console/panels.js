@@ -113,6 +113,13 @@ function bar(share, colour) {
   return html("span", `bar ${colour}`, filled);
 }
 
+/** @param {{bytes_per_second: number, limited_by: string, parked_requests: number, parked_ms: number}} pace */
+function paceRow(pace) {
+  const speed = `${bytes(pace.bytes_per_second)}/s, limited by ${pace.limited_by}`;
+  const parked = `${plural(pace.parked_requests, "request")} parked, ${count(pace.parked_ms)} ms in total`;
+  return html("p", "row", html("span", "", speed), html("span", "muted", parked));
+}
+
 /**
  * @param {Overview} overview
  * @param {Cluster} cluster
@@ -140,6 +147,7 @@ function drawMoves({ status }, { members, ranges }) {
   fill("moves", [
     html("p", "row", html("b", "", done), html("span", "muted", sent)),
     bar(progress.slots_done / Math.max(1, progress.slots_total), "busy"),
+    ...(status.move_pace ? [paceRow(status.move_pace)] : []),
     ...rows,
     ...(flows.size > FLOWS_MAX ? [html("p", "muted", `and ${flows.size - FLOWS_MAX} more`)] : []),
   ]);

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use carousel_control::has_write_quorum;
 use carousel_node::health::Problem;
-use carousel_node::metrics::Totals;
+use carousel_node::metrics::{MoveLimit, Totals};
 use carousel_node::{CAROUSEL_VERSION, MapView, NodeView};
 use carousel_protocol::{SlotId, SlotRun};
 use carousel_runtime::clock;
@@ -42,7 +42,7 @@ pub(super) fn write(out: &mut Exposition, view: &NodeView, totals: &Totals) {
         slots(out, &map);
         replication(out, view, &map, totals);
         leases(out, view, &map);
-        moves(out, &map, totals);
+        moves(out, view, &map, totals);
     }
 }
 
@@ -130,6 +130,11 @@ fn node(out: &mut Exposition, view: &NodeView, map: &MapView, totals: &Totals) {
     for (shard, metrics) in view.shards.iter().enumerate() {
         busy.sample(&[("shard", &shard.to_string())], seconds(metrics.turn_ns.get()));
     }
+    out.counter(
+        "carousel_background_seconds_total",
+        "Processor time that shards have given to background work.",
+        seconds(totals.background_ns),
+    );
     out.histograms(
         "carousel_commit_wait_seconds",
         "Time that a batch of replies waited for the log and the write quorum.",
@@ -250,7 +255,7 @@ fn leases(out: &mut Exposition, view: &NodeView, map: &MapView) {
     }
 }
 
-fn moves(out: &mut Exposition, map: &MapView, totals: &Totals) {
+fn moves(out: &mut Exposition, view: &NodeView, map: &MapView, totals: &Totals) {
     let plan = map.state.plan.as_ref();
     let remaining: usize = plan.map_or(0, |plan| plan.targets.runs().iter().map(SlotRun::len).sum());
     out.gauge(
@@ -259,6 +264,27 @@ fn moves(out: &mut Exposition, map: &MapView, totals: &Totals) {
         plan.map_or(0, |plan| plan.slots_total),
     );
     out.gauge("carousel_move_slots_remaining", "Slots that the running move has not changed yet.", remaining);
+    let figures = view.move_figures();
+    out.gauge(
+        "carousel_move_bytes_per_second",
+        "What this node sends for the running move.",
+        figures.bytes_per_second as u64,
+    );
+    let mut limits =
+        out.gauges("carousel_move_limited", "1 for what limits this node's part of the running move.");
+    for limit in MoveLimit::ALL {
+        limits.sample(&[("by", limit.name())], u8::from(plan.is_some() && limit == figures.limit()));
+    }
+    out.counter(
+        "carousel_parked_requests_total",
+        "Requests that have waited for their slot.",
+        totals.parked_requests,
+    );
+    out.counter(
+        "carousel_parked_seconds_total",
+        "Time that requests have waited for their slot.",
+        seconds(totals.parked_ns),
+    );
     out.counter(
         "carousel_transfer_keys_total",
         "Keys sent to move slots or to fill replicas.",

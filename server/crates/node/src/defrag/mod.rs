@@ -42,6 +42,7 @@ pub struct Defragmentation {
     effort_percent: AtomicU64,
     freed_bytes: AtomicU64,
     is_requested: AtomicBool,
+    is_memory_short: AtomicBool,
 }
 
 #[derive(Default)]
@@ -60,6 +61,11 @@ impl Defragmentation {
     /// The percentage of its time that a shard spends on the running pass; 0 without one.
     pub fn effort_percent(&self) -> u64 {
         self.effort_percent.load(Relaxed)
+    }
+
+    /// Whether the heap takes over three quarters of `maxmemory`. Work that frees memory is urgent then.
+    pub fn is_memory_short(&self) -> bool {
+        self.is_memory_short.load(Relaxed)
     }
 
     /// For how many milliseconds it has been running now, and in total.
@@ -96,6 +102,7 @@ impl NodeView {
                 bytes.saturating_add(bytes / CEILING_PART + crate::budget::base_bytes(self.shards.len()))
             }
         };
+        shared.is_memory_short.store(settings.maxmemory > 0 && active > settings.maxmemory / 4 * 3, Relaxed);
         if now_ns >= review.aged_ns + AGE_NS {
             review.aged_ns = now_ns;
             review.policy.age();

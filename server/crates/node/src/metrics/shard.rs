@@ -83,6 +83,8 @@ macro_rules! metrics {
             pub log_synced: Counter,
             /// How long batches of replies waited for their commit.
             pub commit_waits: Histogram,
+            /// Its part in the running move.
+            pub running_move: parking_lot::Mutex<super::MoveFigures>,
             commands_by_id: ByCommand,
             databases: Mutex<Vec<DatabaseKeys>>,
             replica_lag: Mutex<BTreeMap<NodeId, Lag>>,
@@ -282,6 +284,12 @@ metrics! {
         transfer_bytes,
         /// Nanoseconds that batches of replies waited for their commit.
         commit_wait_ns,
+        /// Requests that have waited for a hand-over, a failover or a transaction across nodes.
+        parked_requests,
+        /// Nanoseconds of those waits.
+        parked_ns,
+        /// Nanoseconds of processor time that the scheduler has given to background work.
+        background_ns,
     }
 }
 

@@ -1,5 +1,6 @@
 //! The two ends of a link between shards: their buffers, and the frames that await an ack.
 
+mod grants;
 mod stall;
 pub(crate) mod window;
 
@@ -8,8 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use carousel_protocol::{NodeId, Seq, SlotId};
+use carousel_wal::LogPosition;
 use carousel_wal::slot_read::Start;
 
+use self::grants::Ungranted;
 use self::stall::Stall;
 use self::window::Window;
 use crate::limits::ShardLimits;
@@ -29,6 +32,8 @@ pub(crate) struct Peer {
     /// Bytes of transfers sent and not acknowledged: their window.
     pub(crate) transfer_bytes: usize,
     pub(crate) window: Window,
+    /// `None` until the first grant, because a receiver of an older version sends none.
+    pub(crate) ungranted: Option<Ungranted>,
     /// Slots that wait to be transferred, or are.
     pub(crate) transfers: VecDeque<(SlotId, u64)>,
     /// Values of `sent` at recent ticks, with their times, to tell the age of unacknowledged frames.
@@ -55,6 +60,7 @@ impl Peer {
         self.in_flight.clear();
         self.transfer_bytes = 0;
         self.window = Default::default();
+        self.ungranted = None;
         self.transfers.clear();
         self.behind.clear();
         self.log_pass = None;
@@ -62,9 +68,15 @@ impl Peer {
         self.stall.note_new_connection();
     }
 
-    /// Whether bulk data may be sent now. Under `maxmemory` the tails shrink, and so must what waits on a link.
-    pub(crate) fn has_open_window(&self, limits: &ShardLimits) -> bool {
-        self.transfer_bytes < self.window.bytes(limits.window_bytes, limits.tail_bytes / 2)
+    /// The bytes of bulk data that may be on their way. Under `maxmemory` the tails shrink, and so must what waits on a link.
+    pub(crate) fn window_bytes(&self, limits: &ShardLimits, has_clients: bool) -> usize {
+        let least = if has_clients { limits.window_bytes.div_ceil(4) } else { limits.window_bytes };
+        self.window.bytes(least, limits.tail_bytes / 2)
+    }
+
+    /// The number of frames that have been acknowledged.
+    fn acked(&self) -> u64 {
+        self.in_flight.front().map_or(self.sent, |frame| frame.count - 1)
     }
 
     /// Sends a record to a follower that is in step.
@@ -87,6 +99,9 @@ impl Peer {
         self.transfer_bytes += transfer_bytes;
         self.await_ack(to, seq, transfer_bytes);
         self.stall.note_frame(self.sent, transfer_bytes);
+        if let Some(ungranted) = self.ungranted.as_mut().filter(|_| transfer_bytes > 0) {
+            ungranted.add(self.sent, transfer_bytes, 0);
+        }
     }
 
     /// Asks for an ack of all that was sent. On a stalled link, that ack must also prove that long packets get through.
@@ -118,7 +133,7 @@ impl Peer {
 
     /// Notes that all frames so far were sent by this time.
     pub(crate) fn note_time(&mut self, now_ns: u64) {
-        let acked = self.in_flight.front().map_or(self.sent, |frame| frame.count - 1);
+        let acked = self.acked();
         self.stall.tick(now_ns, acked, !self.up || acked < self.sent);
         let oldest = self.in_flight.front().map_or(u64::MAX, |frame| frame.count);
         while self.sent_at.pop_front_if(|(sent, _)| *sent < oldest).is_some() {}
@@ -145,6 +160,8 @@ pub(crate) struct LogPass {
     pub(crate) followers: BTreeMap<SlotId, FollowerId>,
     /// Where the next read begins. `None` while one is under way.
     pub(crate) next: Option<Start>,
+    /// Where the log ended when the last read was asked for.
+    pub(crate) log_end: LogPosition,
 }
 
 /// A frame that awaits its ack.
@@ -164,6 +181,7 @@ pub(crate) struct Inbound {
     /// Acknowledged frames received.
     pub(crate) received: u64,
     pub(crate) acked: u64,
+    pub(crate) ungranted: Ungranted,
     /// The primary has been told that this shard's log is full.
     pub(crate) knows_of_full_log: bool,
     pub(crate) out: Vec<u8>,

@@ -57,8 +57,7 @@ impl Peer {
     /// The frames so far are being sent at this time.
     pub fn time_sends(&mut self, now: Now) {
         // Earlier frames were not timed.
-        let first_open = self.in_flight.front().map_or(self.sent, |frame| frame.count - 1);
-        if self.transfer_bytes > 0 && self.window.timed < first_open {
+        if self.transfer_bytes > 0 && self.window.timed < self.acked() {
             self.window.timed = self.sent - 1;
         }
         if self.transfer_bytes > 0 {

@@ -177,6 +177,7 @@ mod tests {
 
         /// Ends the primary's iteration. Returns the replicas to which it has sent something.
         fn send(&mut self) -> Vec<PeerIndex> {
+            while self.primary.peers().send_bulk() {}
             let output = self.primary.end_turn();
             self.primary.durable(output.turn);
             output.to_replicas.iter().for_each(|(peer, bytes)| self.sent[*peer].extend(bytes));

@@ -52,6 +52,8 @@ pub struct Primary {
 pub(crate) struct Replica {
     links: BTreeMap<LinkId, Inbound>,
     recent: recent::RecentRecords,
+    /// Records that have arrived for copies which had caught up. A client may have waited for each.
+    pub(crate) live_records: u64,
     /// Unless set, [`crate::view::Upkeep::copies_behind`] is zero.
     may_be_behind: bool,
     /// The indices of all copies that have not caught up, and perhaps of others.

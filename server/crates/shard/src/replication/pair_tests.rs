@@ -63,6 +63,8 @@ impl Pair {
     }
 
     fn end_turns(&mut self) {
+        while self.primary.peers().send_bulk() {}
+        while self.replica.peers().grant_chunk() > 0 {}
         let (primary, replica) = (self.primary.end_turn(), self.replica.end_turn());
         self.primary.durable(primary.turn);
         self.replica.durable(replica.turn);
@@ -132,6 +134,27 @@ fn a_slot_that_is_being_handed_over_is_counted_once_and_keeps_flushes_waiting() 
     assert!(matches!(try_run(&mut pair.replica, "FLUSHALL"), Err(Refusal::Park(_))));
     pair.replica.peers().inbound_down(LINK);
     assert!(try_run(&mut pair.replica, "FLUSHALL").is_err(), "the proposal is still on its way");
+}
+
+#[test]
+fn a_lock_on_all_slots_is_not_redirected_during_a_hand_over() {
+    let mut pair = Pair::new();
+    // Nobody is sent to a node that leads no slot.
+    let other = carousel_protocol::SlotId::new(16).unwrap();
+    let change = carousel_cluster::config::SlotChange {
+        first: other,
+        last: other,
+        expected_epoch: Epoch(1),
+        replicas: vec![NODES[1], NODES[0]],
+        incarnations: Vec::new(),
+    };
+    pair.agree(&ConfigCommand::ChangeSlots { changes: vec![change], epoch: None });
+    pair.plan_hand_over();
+    pair.settle();
+    let id = pair.primary.new_transaction();
+    let mut lock = |request| pair.primary.transactions().try_lock(id, &request, true);
+    assert!(matches!(lock(crate::LockRequest::Slots(vec![SLOT])), Err(Refusal::Ask(_))));
+    assert!(matches!(lock(crate::LockRequest::All), Err(Refusal::Park(_))));
 }
 
 #[test]

@@ -223,10 +223,7 @@ impl Primary {
             let sent = link.in_flight.pop_front()?;
             link.transfer_bytes -= sent.transfer_bytes;
             turn.more |= sent.transfer_bytes > 0 && (link.log_pass.is_some() || !link.transfers.is_empty());
-            let Some(seq) = sent.seq else {
-                turn.more |= !link.transfers.is_empty();
-                continue;
-            };
+            let Some(seq) = sent.seq else { continue };
             // An ack of an earlier attachment says nothing about this one's records.
             let follower = slots.follower_mut(FollowerId { slot: sent.slot, peer, attach: sent.attach });
             if let Some(follower) = follower.filter(|follower| follower.state == FollowerState::InStep) {

@@ -40,6 +40,7 @@ impl Replica {
             frames: Frames::default(),
             received: 0,
             acked: 0,
+            ungranted: Default::default(),
             knows_of_full_log: false,
             out: Vec::new(),
         };
@@ -222,6 +223,7 @@ impl Replica {
         if config.options.log {
             turn.log.extend_from_slice(&record);
         }
+        self.live_records += u64::from(replication.has_caught_up && !begins);
         self.recent.push(&record, config.options.limits.tail_bytes);
         replication.pending.push_back((header.seq, record));
         slots[index].last_seq = header.seq;

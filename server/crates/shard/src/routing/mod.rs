@@ -4,6 +4,7 @@
 
 pub(crate) mod admit;
 mod blocking;
+mod bulk;
 mod distributed;
 mod feed;
 mod histories;

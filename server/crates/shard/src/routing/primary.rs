@@ -110,6 +110,10 @@ impl Shard {
             ToPrimary::Loading { slot, attach, is_loading } => {
                 self.follower_loads(FollowerId { slot, peer, attach }, is_loading)
             }
+            ToPrimary::Grant { count } => {
+                self.primary.peers[peer].ungranted.get_or_insert_default().grant(count);
+                self.turn.more = true;
+            }
             ToPrimary::LogFull(is_full) => self.primary.set_log_full(peer, is_full),
             ToPrimary::Room(allowance) => {
                 self.memory.replica_reported_room(&mut context!(self), &mut self.primary, peer, allowance);

@@ -66,6 +66,15 @@ impl Peers<'_> {
             let mut received = 0;
             for message in group.drain(..) {
                 received += u64::from(message.acknowledged());
+                match &message {
+                    ToReplica::TransferPart { effects, .. } => {
+                        shard.note_bulk_frame(link, received, effects.len())
+                    }
+                    ToReplica::Apply { slot } => {
+                        shard.note_bulk_frame(link, received, shard.pending_bytes(*slot))
+                    }
+                    _ => {}
+                }
                 shard.handle_to_replica(link, message)?;
             }
             shard.replica.link_mut(link).expect("links end only by inbound_down").received += received;
@@ -235,6 +244,12 @@ impl Shard {
             }
         }
         Ok(())
+    }
+
+    /// The bytes of a slot's records that are logged and not applied.
+    fn pending_bytes(&self, slot: SlotId) -> usize {
+        let copy = self.slots.own_index(slot).and_then(|index| self.slots[index].replication.as_ref());
+        copy.map_or(0, |copy| copy.pending.iter().map(|(_, record)| record.len()).sum())
     }
 
     /// Answers the slot's offer, unless its copy waits for memory.

@@ -15,14 +15,12 @@ use crate::context::context;
 use crate::history::EpochHistory;
 use crate::memory::review::Fit;
 use crate::slot::{Change, HandOverRequest, Lead, LinkId, Role, Serve};
-use crate::transfer::catch_up::read_on;
 use crate::transfer::change::{Close, offer_to_successors, reopen};
 use crate::transfer::is_big;
 use crate::transfer::loading::load_from;
-use crate::transfer::source::Sent;
 use crate::transfer::target_set::target_set;
 use crate::turn::{LogRead, ReadPurpose};
-use crate::view::{Control, Log, Peers, Upkeep};
+use crate::view::{Control, Log, Upkeep};
 
 impl Control<'_> {
     /// Members that the node does not reach. Slots on their way to one of them give their places to others until it is back.
@@ -112,13 +110,6 @@ impl Log<'_> {
             (ReadPurpose::Load(_), None) => return false,
         }
         true
-    }
-}
-
-impl Peers<'_> {
-    /// Refills the bandwidth credit. Every tick does so too, but frequent small steps delay clients less.
-    pub fn refill_bandwidth(&mut self, now: Now) {
-        self.0.transfers.refill_bandwidth(&mut context!(self.0), &self.0.primary, now);
     }
 }
 
@@ -242,32 +233,6 @@ impl Shard {
         {
             self.primary.inherit_tails(&mut context!(self), &self.replica, &[slot]);
             self.adopt_targets([slot]);
-        }
-    }
-
-    /// Goes on with transfers, as far as windows and the turn's budget allow.
-    pub(crate) fn pump_transfers(&mut self) {
-        let mut budget = self.config.options.limits.turn_bytes;
-        for peer in self.transfers.peer_order(&self.primary) {
-            read_on(&mut context!(self), &mut self.primary, peer);
-            while let Some((place, to)) = self.transfers.next_transfer(&context!(self), &self.primary, peer) {
-                if budget == 0 {
-                    self.turn.more = true;
-                    return;
-                }
-                if let Some(Sent { cost, is_last }) =
-                    self.transfers.send_chunk(&mut context!(self), &mut self.primary, to)
-                {
-                    budget = budget.saturating_sub(cost);
-                    if !is_last {
-                        continue;
-                    }
-                    let index = self.slots.index(to.slot);
-                    self.turn.commits.push(index);
-                    self.follower_changed(index);
-                }
-                self.primary.peers[peer].transfers.remove(place);
-            }
         }
     }
 

@@ -117,7 +117,6 @@ impl Shard {
     pub fn end_turn(&mut self) -> TurnOutput {
         self.turn.more = false;
         self.queue_removal_events();
-        self.pump_transfers();
         self.transfers.apply_throttles(&mut context!(self));
         if let Some(filled) = self.changes.take_batch(&self.config) {
             filled.into_iter().for_each(|index| self.step_change(index, Close::Now));
@@ -148,6 +147,8 @@ impl Shard {
             to_primaries,
             changes: std::mem::take(&mut self.turn.changes),
             more: self.turn.more,
+            can_send_bulk: self.announce_bulk(),
+            can_grant: std::mem::take(&mut self.turn.can_grant) && self.transfers.is_driver_granting,
             wants_indexing: std::mem::take(&mut self.turn.wants_indexing),
         }
     }

@@ -43,23 +43,22 @@ pub(crate) fn queue_catch_up(cx: &mut Context<'_>, primary: &mut Primary, to: Fo
 }
 
 /// Asks for the next read of the link's pass, and begins a pass if followers wait for one.
-pub(crate) fn read_on(cx: &mut Context<'_>, primary: &mut Primary, peer: PeerIndex) {
+pub(crate) fn read_on(cx: &mut Context<'_>, primary: &mut Primary, peer: PeerIndex, has_clients: bool) {
     if primary.peers[peer].log_pass.is_none() && !primary.peers[peer].behind.is_empty() {
         primary.peers[peer].log_pass = begin_pass(cx, primary, peer);
     }
     let link = &mut primary.peers[peer];
     let limits = &cx.config.options.limits;
-    if link.has_open_window(limits)
-        && let Some(pass) = &mut link.log_pass
+    let bytes_max = 4 * limits.window_bytes;
+    let bytes_min = if has_clients { link.window_bytes(limits, true) / 2 } else { bytes_max };
+    if let Some(pass) = &mut link.log_pass
         && let Some(start) = pass.next.take()
     {
-        let read = SlotRead {
-            first_seqs: pass.first_seqs.clone(),
-            start,
-            end: cx.turn.log_end(cx.config),
-            // More than a transfer sends at once, because it must outrun the writers.
-            bytes: 4 * limits.window_bytes,
-        };
+        let end = cx.turn.log_end(cx.config);
+        let grown = end.0.saturating_sub(std::mem::replace(&mut pass.log_end, end).0) as usize;
+        // The reads must outrun the writers.
+        let bytes = (bytes_min + 2 * grown).clamp(1, bytes_max);
+        let read = SlotRead { first_seqs: pass.first_seqs.clone(), start, end, bytes };
         cx.turn.log_reads.push(LogRead { read, purpose: ReadPurpose::CatchUp(peer) });
     }
 }
@@ -76,12 +75,12 @@ fn begin_pass(cx: &mut Context<'_>, primary: &mut Primary, peer: PeerIndex) -> O
             bytes += catch_up.bytes_left;
         }
     }
-    if !is_big(cx.config, cx.tables, bytes) {
+    if followers.is_empty() || !is_big(cx.config, cx.tables, bytes) {
         followers.into_values().for_each(|to| transfer_instead(cx, primary, to));
         return None;
     }
     let next = Some(Start::Within(SEARCHED_SIZES * bytes as u64));
-    Some(LogPass { first_seqs: Arc::new(first_seqs), followers, next })
+    Some(LogPass { first_seqs: Arc::new(first_seqs), followers, next, log_end: cx.turn.log_end(cx.config) })
 }
 
 fn transfer_instead(cx: &mut Context<'_>, primary: &mut Primary, to: FollowerId) {

@@ -19,6 +19,9 @@ use crate::slot::{Change, Follower, FollowerState, Lead, Serve};
 use crate::turn::Turn;
 use crate::{Membership, ReadyChange, ShardConfig, Slots};
 
+/// A filled slot waits about this long for others, and is served meanwhile. Each entry costs every node a sync and a new map.
+const BATCH_TICKS: usize = 23;
+
 /// The changes of a shard's slots. Only so many are under way at a time.
 #[derive(Default)]
 pub(crate) struct SetChanges {
@@ -27,8 +30,8 @@ pub(crate) struct SetChanges {
     active: usize,
     /// Slots whose newcomers are filled. They are closed together, so that they share an entry of the config group.
     filled: BTreeSet<usize>,
-    /// A tick has passed, so the filled slots wait no longer.
-    is_batch_due: bool,
+    /// For how long the first of them has waited.
+    filled_ticks: usize,
 }
 
 /// Whether a step may close a change.
@@ -112,16 +115,25 @@ impl SetChanges {
     /// The slots whose newcomers are filled, once there are enough for an entry or no more are coming soon.
     pub(crate) fn take_batch(&mut self, config: &ShardConfig) -> Option<BTreeSet<usize>> {
         let filled = self.filled.len();
-        let is_due = std::mem::take(&mut self.is_batch_due)
+        // All shards begin a move together. Their waits differ, so that their entries do not come in bursts.
+        let jitter =
+            (self.filled.first()? + 7 * config.options.id.index() + usize::from(config.options.me.0[0]))
+                % BATCH_TICKS;
+        let is_due = self.filled_ticks >= BATCH_TICKS / 2 + jitter
             || 2 * filled >= config.options.limits.changes_active
             || filled >= self.active();
-        (filled > 0 && is_due).then(|| std::mem::take(&mut self.filled))
+        if !is_due {
+            return None;
+        }
+        self.filled_ticks = 0;
+        Some(std::mem::take(&mut self.filled))
     }
 
-    /// Makes the next batch due.
     pub(crate) fn tick(&mut self, turn: &mut Turn) {
-        self.is_batch_due = !self.filled.is_empty();
-        turn.more |= self.is_batch_due;
+        if !self.filled.is_empty() {
+            self.filled_ticks += 1;
+            turn.more = true;
+        }
     }
 
     /// Does the next step of the slot's change, if it has one that can be done.

@@ -20,8 +20,9 @@ mod tests;
 
 use carousel_commands::Tables;
 
+pub use self::pacing::{BulkState, Need};
 use crate::ShardConfig;
-use crate::slot::PeerIndex;
+use crate::slot::{LinkId, PeerIndex};
 pub use crate::turn::{LogRead, ReadPurpose};
 pub use crate::walk::{Chunk, Walk};
 
@@ -32,7 +33,15 @@ pub(crate) struct Transfers {
     bandwidth_credit: i64,
     refilled_ns: u64,
     /// Rotates, so that all peers get a part of the bandwidth.
-    first_peer: PeerIndex,
+    pub(crate) first_peer: PeerIndex,
+    pub(crate) has_clients: bool,
+    /// The driver knows that bulk data can be sent.
+    pub(crate) is_driver_sending: bool,
+    /// The driver knows that chunks wait for grants.
+    pub(crate) is_driver_granting: bool,
+    pub(crate) last_granted: Option<LinkId>,
+    /// Counts down from the arrival of the last bulk frame.
+    pub(crate) receiving_ticks: u8,
     counters: Counters,
     /// Slots whose credit may have changed its sign in this turn.
     throttle_changes: Vec<usize>,

@@ -1,16 +1,17 @@
-//! The pace of transfers: the bandwidth limit of planned moves, and the throttle on writers that outrun a transfer.
+//! The pace of transfers: what a link waits for, the bandwidth limit of planned moves, and the throttle on writers that outrun a transfer.
 //!
 //! A transfer ends when its walk has gone over the whole slot, so writers that add data faster than it is sent could keep
 //! it going for ever. Each transfer therefore has a credit of bytes that may be written to the slot. It starts at the
 //! slot's size plus an allowance, and grows by half of what the walk sends. While it is negative, writes to the slot wait.
 
 use carousel_commands::Now;
+use carousel_protocol::SlotId;
 
 use super::Transfers;
-use crate::ShardConfig;
 use crate::context::Context;
 use crate::replication::Primary;
-use crate::slot::{Follower, FollowerState, Lead, WriteCredit};
+use crate::slot::{Follower, FollowerState, Lead, PeerIndex, WriteCredit};
+use crate::{ShardConfig, Slots};
 
 /// Unused bandwidth is kept for this long.
 const BURST_NS: u64 = 100_000_000;
@@ -19,6 +20,32 @@ const SMOOTHED_BYTES_PER_S: u64 = 1_000_000;
 /// Writers go on after a transfer has sent nothing for this many ticks: it is not they who hold it up.
 const STALLED_TICKS: u8 = 20;
 
+/// What depends on some bulk data, from the least urgent to the most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Need {
+    /// A planned move.
+    Move,
+    /// A slot lacks one of its copies.
+    Redundancy,
+    /// Writes are throttled, or have no quorum. Such data does not wait for grants.
+    Writes,
+}
+
+/// What the bulk data of a link waits for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum BulkState {
+    /// The link has none, or the log is being read.
+    Idle,
+    /// The receiver's acks.
+    AwaitsAcks,
+    /// The receiver's grants.
+    AwaitsGrants,
+    /// The bandwidth limit.
+    AwaitsBandwidth,
+    /// Only [`crate::view::Peers::send_bulk`].
+    Ready(Need),
+}
+
 impl WriteCredit {
     pub(super) fn new(bytes: usize) -> Self {
         Self { bytes: bytes as i64, stalled_ticks: 0 }
@@ -26,6 +53,37 @@ impl WriteCredit {
 }
 
 impl Transfers {
+    pub(crate) fn state_of(
+        &self,
+        config: &ShardConfig,
+        slots: &Slots,
+        primary: &Primary,
+        peer: PeerIndex,
+    ) -> BulkState {
+        let link = &primary.peers[peer];
+        let to_read = match &link.log_pass {
+            Some(pass) => pass.next.and_then(|_| pass.followers.values().next()),
+            None => link.behind.first(),
+        };
+        // Slots that lack a copy are queued right behind the running transfer.
+        let next_slots =
+            link.transfers.iter().take(2).map(|(slot, _)| *slot).chain(to_read.map(|to| to.slot));
+        let Some(need) = next_slots.map(|slot| need_of(config, slots, slot)).max() else {
+            return BulkState::Idle;
+        };
+        let is_paced = need < Need::Writes;
+        let window_bytes = link.window_bytes(&config.options.limits, self.has_clients && is_paced);
+        if to_read.is_none() && self.next_transfer(config, slots, primary, peer).is_none() {
+            BulkState::AwaitsBandwidth
+        } else if link.transfer_bytes >= window_bytes {
+            BulkState::AwaitsAcks
+        } else if is_paced && link.ungranted.as_ref().is_some_and(|sent| sent.bytes() >= window_bytes) {
+            BulkState::AwaitsGrants
+        } else {
+            BulkState::Ready(need)
+        }
+    }
+
     /// Adds bytes to a follower's credit, or takes them.
     pub(crate) fn add_credit(&mut self, index: usize, credit: &mut WriteCredit, bytes: i64) {
         if (credit.bytes < 0) != (credit.bytes + bytes < 0) {
@@ -72,13 +130,13 @@ impl Transfers {
 
         let elapsed_ns = now.mono_ns.saturating_sub(std::mem::replace(&mut self.refilled_ns, now.mono_ns));
         self.bandwidth_credit = (self.bandwidth_credit + bytes_in(elapsed_ns)).min(bytes_in(BURST_NS));
-        self.first_peer = self.first_peer.wrapping_add(1);
         cx.turn.more |= was_waiting;
     }
 
     /// Refills the bandwidth credit, and resumes the writers of stalled transfers.
     pub(crate) fn tick(&mut self, cx: &mut Context<'_>, primary: &Primary, now: Now) {
         self.refill_bandwidth(cx, primary, now);
+        self.receiving_ticks = self.receiving_ticks.saturating_sub(1);
 
         for peer in 0..primary.peers.len() {
             for place in 0..primary.peers[peer].transfers.len().min(2) {
@@ -108,6 +166,18 @@ impl Lead {
     /// Whether writers must wait for a transfer.
     pub(crate) fn is_throttled(&self) -> bool {
         self.followers.iter().any(Follower::throttles)
+    }
+}
+
+fn need_of(config: &ShardConfig, slots: &Slots, slot: SlotId) -> Need {
+    let Some(lead) = slots.slot(slot).lead() else { return Need::Move };
+    let copies = lead.copies_in_step();
+    if lead.is_throttled() || copies < config.write_quorum_of(lead.set.len()) {
+        Need::Writes
+    } else if copies < lead.set.len() {
+        Need::Redundancy
+    } else {
+        Need::Move
     }
 }
 

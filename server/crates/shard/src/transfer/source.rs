@@ -9,10 +9,11 @@ use super::{Counters, Transfers};
 use crate::context::Context;
 use crate::replication::{Primary, ToReplica};
 use crate::slot::{Follower, FollowerId, FollowerState, PeerIndex, WriteCredit};
+use crate::{ShardConfig, Slots};
 
 /// A chunk that has been sent.
 pub(crate) struct Sent {
-    /// What it takes of the iteration's budget.
+    /// What it takes of the step's budget.
     pub(crate) cost: usize,
     /// The follower is in step now.
     pub(crate) is_last: bool,
@@ -28,7 +29,7 @@ impl Transfers {
         }
     }
 
-    /// The order in which the links get their share of an iteration.
+    /// The order in which the links get their share of a step.
     pub(crate) fn peer_order(&self, primary: &Primary) -> impl Iterator<Item = PeerIndex> + use<> {
         let (first, peers) = (self.first_peer, primary.peers.len());
         (0..peers).map(move |offset| (first % peers + offset) % peers)
@@ -37,22 +38,19 @@ impl Transfers {
     /// The transfer to go on with, and its place in the peer's queue. The bandwidth limit holds up only newcomers.
     pub(crate) fn next_transfer(
         &self,
-        cx: &Context<'_>,
+        config: &ShardConfig,
+        slots: &Slots,
         primary: &Primary,
         peer: PeerIndex,
     ) -> Option<(usize, FollowerId)> {
-        let (link, limits) = (&primary.peers[peer], &cx.config.options.limits);
-        // When the window is full, an ack resumes the transfers; when the bandwidth is used up, a refill.
-        if !link.has_open_window(limits) {
-            return None;
-        }
+        let link = &primary.peers[peer];
         let is_newcomer = |slot: SlotId| {
-            let followers = cx.slots.slot(slot).lead().map_or(&[][..], |lead| &lead.followers);
+            let followers = slots.slot(slot).lead().map_or(&[][..], |lead| &lead.followers);
             followers.iter().any(|follower| follower.peer == peer && !follower.member)
         };
         let first_two =
             link.transfers.iter().take(2).map(|&(slot, attach)| FollowerId { slot, peer, attach });
-        first_two.enumerate().find(|(_, to)| self.bandwidth_left(cx.config) > 0 || !is_newcomer(to.slot))
+        first_two.enumerate().find(|(_, to)| self.bandwidth_left(config) > 0 || !is_newcomer(to.slot))
     }
 
     /// Sends one chunk. `None` if the follower needs this transfer no more.

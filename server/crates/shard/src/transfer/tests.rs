@@ -3,9 +3,9 @@
 use carousel_commands::Effect;
 use carousel_protocol::{Database, Incarnation, Position, Seq};
 
-use super::Transfers;
 use super::change::{Close, SetChanges};
 use super::source::queue_transfer;
+use super::{BulkState, Need, Transfers};
 use crate::context::Context;
 use crate::fixture::{NODES, SLOT, ack_all, member, offering, sent};
 use crate::message::ToReplica;
@@ -25,9 +25,12 @@ fn a_transfer_stops_at_a_full_window_and_ends_with_its_follower_in_step() {
     queue_transfer(cx, &mut primary, to);
     let mut transfers = Transfers::default();
     while !transfers.send_chunk(cx, &mut primary, to).unwrap().is_last {
-        assert_eq!(transfers.next_transfer(cx, &primary, to.peer), None);
+        assert_eq!(transfers.state_of(cx.config, cx.slots, &primary, to.peer), BulkState::AwaitsAcks);
         ack_all(&mut primary, cx.slots, to.peer);
-        assert_eq!(transfers.next_transfer(cx, &primary, to.peer), Some((0, to)));
+        assert_eq!(
+            transfers.state_of(cx.config, cx.slots, &primary, to.peer),
+            BulkState::Ready(Need::Writes)
+        );
     }
     let frames = sent(&mut primary, to.peer);
     assert!(matches!(
@@ -36,6 +39,34 @@ fn a_transfer_stops_at_a_full_window_and_ends_with_its_follower_in_step() {
     ));
     assert_eq!(transfers.counters.keys_sent, 100);
     assert_eq!(cx.slots.follower_mut(to).unwrap().state, FollowerState::InStep);
+}
+
+#[test]
+fn a_transfer_waits_for_grants_unless_writes_wait_for_it() {
+    let (mut config, mut slots, mut tables, mut turn) = member(NODES[0]);
+    (config.options.limits.chunk_bytes, config.options.limits.window_bytes) = (100, 1);
+    for key in 0..100 {
+        tables.apply(SLOT, Database::MAIN, &Effect::Set { key: &[key], value: b"v", expire_at_ms: None });
+    }
+    let cx = &mut Context { config: &config, slots: &mut slots, tables: &tables, turn: &mut turn };
+    let (mut primary, [to, other]) = offering(cx);
+    primary.attach(cx.slots, to, Incarnation(1), None);
+    primary.peers[to.peer].ungranted = Some(Default::default());
+    queue_transfer(cx, &mut primary, to);
+    let mut transfers = Transfers::default();
+    transfers.send_chunk(cx, &mut primary, to).unwrap();
+    ack_all(&mut primary, cx.slots, to.peer);
+    assert_eq!(transfers.state_of(cx.config, cx.slots, &primary, to.peer), BulkState::Ready(Need::Writes));
+
+    primary.attach(cx.slots, other, Incarnation(1), Some(Position::default()));
+    assert_eq!(transfers.state_of(cx.config, cx.slots, &primary, to.peer), BulkState::AwaitsGrants);
+
+    let link = &mut primary.peers[to.peer];
+    link.ungranted.as_mut().unwrap().grant(link.sent);
+    assert_eq!(
+        transfers.state_of(cx.config, cx.slots, &primary, to.peer),
+        BulkState::Ready(Need::Redundancy)
+    );
 }
 
 #[test]

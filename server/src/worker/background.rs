@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use carousel_node::limits::TICK;
-use carousel_runtime::{clock, current};
+use carousel_runtime::{LocalNotify, clock, current};
 
 use super::ShardHandle;
 use super::scheduler::{Demand, Job, Period, Scheduler};
@@ -40,6 +40,19 @@ impl Clocks {
         let late = Duration::from_nanos(length_ns).saturating_sub(TICK + TICK / 10);
         let waited = self.waited.saturating_sub(before.waited).max(late);
         Period { length_ns, ran_ns: self.ran_ns - before.ran_ns, waited_ns: waited.as_nanos() as u64 }
+    }
+}
+
+/// Work that frees memory, and that clients keep adding to.
+#[derive(Default)]
+pub(super) struct Backlog {
+    pub(super) has_work: LocalNotify,
+    is_being_worked_off: Cell<bool>,
+}
+
+impl Backlog {
+    pub(super) fn is_being_worked_off(&self) -> bool {
+        self.is_being_worked_off.get()
     }
 }
 
@@ -104,12 +117,22 @@ impl ShardHandle {
         self.background.scheduler.borrow().pause_ns(job, demand, self.now().mono_ns) > 0
     }
 
-    /// Runs steps until one returns false, for work that frees memory.
-    pub(super) async fn work_off(&self, job: Job, mut step: impl FnMut() -> bool) {
-        let began_ns = self.now().mono_ns;
-        let demand =
-            || Demand::for_backlog(self.now().mono_ns - began_ns, self.node.defrag.is_memory_short());
-        while self.is_running.get() && self.slice(job, demand()).await.repeat(&mut step) {}
+    /// Whenever the backlog has work, runs steps until one returns false. Ends when the shard stops.
+    pub(super) async fn work_off(&self, job: Job, backlog: &Backlog, mut step: impl FnMut() -> bool) {
+        // Falls only as fast as it has grown, so that a steady load keeps the share that it needs.
+        let mut behind_ns: u64 = 0;
+        while self.is_running.get() {
+            let idle_since_ns = clock::now_ns();
+            backlog.has_work.wait().await;
+            let began_ns = clock::now_ns();
+            let before_ns = behind_ns.saturating_sub(began_ns - idle_since_ns);
+            backlog.is_being_worked_off.set(true);
+            while self.is_running.get() && backlog.is_being_worked_off() {
+                behind_ns = (before_ns + clock::now_ns() - began_ns).min(Demand::URGENT_BEHIND_NS);
+                let demand = Demand::for_backlog(behind_ns, self.node.defrag.is_memory_short());
+                backlog.is_being_worked_off.set(self.slice(job, demand).await.repeat(&mut step));
+            }
+        }
     }
 
     /// Charges a job with processor time.

@@ -68,6 +68,14 @@ struct Writing {
     has_failed: Arc<AtomicBool>,
 }
 
+/// What a checkpoint has so far.
+#[derive(Default)]
+struct Progress {
+    walked_bytes: u64,
+    /// Writes behind the walk. Without a log, the checkpoint takes all of them.
+    followed_bytes: u64,
+}
+
 /// Takes the checkpoint.
 pub(super) async fn take(handle: Rc<ShardHandle>, request: CheckpointRequest) {
     let CheckpointRequest { place, waiting, prepared, mut stages } = request;
@@ -243,12 +251,14 @@ async fn walk(
         reserve_disk_space(handle, &writing).await?;
     }
     handle.core.borrow_mut().log().begin_checkpoint();
-    let (began, mut written_bytes) = (handle.core.borrow().log_position(), 0);
+    let began = handle.core.borrow().log_position();
+    let mut progress = Progress::default();
     let extent = loop {
         let log_bytes = handle.core.borrow().log_position().0.saturating_sub(began.0);
-        let is_outgrown = written_bytes < log_bytes.saturating_mul(BYTES_PER_LOG_BYTE);
+        let is_outgrown =
+            progress.walked_bytes < log_bytes.max(progress.followed_bytes).saturating_mul(BYTES_PER_LOG_BYTE);
         let demand = if is_outgrown || waiting.is_anybody() { Demand::HURRIED } else { Demand::STEADY };
-        let last = step(handle, &writing, demand, &mut written_bytes).await?;
+        let last = step(handle, &writing, demand, &mut progress).await?;
         if last.is_some() || handle.core.borrow().stats().checkpoint_is_walked() {
             break last;
         }
@@ -325,7 +335,7 @@ async fn step(
     handle: &Rc<ShardHandle>,
     writing: &Writing,
     demand: Demand,
-    written_bytes: &mut u64,
+    progress: &mut Progress,
 ) -> Result<Option<CheckpointExtent>, String> {
     if writing.has_failed.load(Ordering::Relaxed) {
         return Err(writing.failure().await);
@@ -335,11 +345,13 @@ async fn step(
         // If the log lacks the space that this checkpoint has reserved, each would wait for the other.
         log.has_written(log.next_position())?;
     }
-    if waits_for_log {
-        current::sleep(POLL_INTERVAL).await;
-    }
+    let unfetched_bytes = || handle.core.borrow().stats().checkpoint_bytes();
+    let before_pause = unfetched_bytes();
+    let slice = handle.slice(Job::Checkpoint, demand).await;
+    let before_walk = unfetched_bytes();
+    progress.followed_bytes += before_walk.saturating_sub(before_pause) as u64;
     let (mut last, mut chunks) = (None, Vec::new());
-    handle.slice(Job::Checkpoint, demand).await.repeat(|| {
+    let has_more = slice.repeat(|| {
         match handle.core.borrow_mut().log().step_checkpoint() {
             CheckpointStep::More(chunk) => chunks.push(chunk),
             CheckpointStep::Last(chunk, extent) => {
@@ -352,12 +364,18 @@ async fn step(
         handle.core.let_go();
         last.is_none() && !is_walked && !waits_for_log
     });
+    let walked_bytes =
+        (chunks.iter().map(Vec::len).sum::<usize>() + unfetched_bytes()).saturating_sub(before_walk);
+    progress.walked_bytes += walked_bytes as u64;
     handle.end_batch();
+    if waits_for_log || has_more && walked_bytes == 0 {
+        // The next slot is being loaded, or another thread has borrowed it.
+        current::sleep(POLL_INTERVAL).await;
+    }
     for chunk in chunks.into_iter().filter(|chunk| !chunk.is_empty()) {
-        *written_bytes += chunk.len() as u64;
         writing.send(Order::Write(chunk)).await?;
     }
-    if handle.core.borrow().stats().checkpoint_bytes() > WAITING_BYTES_MAX {
+    if unfetched_bytes() > WAITING_BYTES_MAX {
         return Err("the disk takes less than what is written meanwhile".into());
     }
     Ok(last)
@@ -372,7 +390,7 @@ async fn end_together(
     let Moment { is_ready, mut is_now, is_over } = moment;
     let _ = is_ready.send(());
     loop {
-        step(handle, writing, Demand::HURRIED, &mut 0).await?;
+        step(handle, writing, Demand::HURRIED, &mut Progress::default()).await?;
         match select(&mut is_now, pin!(current::sleep(POLL_INTERVAL))).await {
             Either::Left((told, _)) => break told.map_err(|_| "another shard has none")?,
             Either::Right(_) => {}

@@ -15,10 +15,11 @@ use carousel_shard::{Refusal, Shard};
 use carousel_store as store;
 
 use super::ShardHandle;
+use super::background::Backlog;
 use super::scheduler::{Demand, Job};
 use crate::Now;
 
-/// Expiry looks at this many keys between two looks at the clock.
+/// While many keys are due, a step of expiry looks at only this many.
 const EXPIRY_SAMPLE_KEYS: usize = 64;
 const DEFRAG_SLICE_NS_MIN: u64 = 20_000;
 /// Unless memory is short, defragmentation insists only on this fraction of its effort.
@@ -28,8 +29,8 @@ const DEFRAG_FIRM_PART: u64 = 10;
 #[derive(Default)]
 pub(super) struct MemoryWork {
     /// A tick could not free everything that has been deleted.
-    has_garbage: LocalNotify,
-    has_due_keys: LocalNotify,
+    garbage: Backlog,
+    due_keys: Backlog,
     pub(super) must_evict: LocalNotify,
     must_defrag: LocalNotify,
 }
@@ -80,24 +81,23 @@ impl ShardHandle {
         self.node.shards[shard.index()].out_of_memory.get() == 1 + self.node.settings.version()
     }
 
-    /// Expires samples of up to `keys` keys. Stops and returns true at a sample in which many were due.
+    /// Looks at so many keys, and removes those that are due. Returns whether many were.
     fn expire_some(&self, keys: usize) -> bool {
         let now = self.now();
         if !self.may_remove(now) || !self.node.expires_actively.load(Ordering::Relaxed) {
             return false;
         }
-        let has_more = self.watch_time(event::EXPIRE_CYCLE, || {
-            (0..keys.div_ceil(EXPIRY_SAMPLE_KEYS))
-                .any(|_| self.core.borrow_mut().expire(now, EXPIRY_SAMPLE_KEYS))
-        });
+        let has_more = self.watch_time(event::EXPIRE_CYCLE, || self.core.borrow_mut().expire(now, keys));
         self.end_batch();
         has_more
     }
 
     pub(super) fn tick_expiry(&self) {
         // This usually finds nothing, so the shards of a lane share one budget.
-        if self.expire_some(limits::EXPIRE_KEYS_PER_STEP / self.lane_shards().len()) {
-            self.memory.has_due_keys.set();
+        if !self.memory.due_keys.is_being_worked_off()
+            && self.expire_some(limits::EXPIRE_KEYS_PER_STEP / self.lane_shards().len())
+        {
+            self.memory.due_keys.has_work.set();
         }
     }
 
@@ -131,7 +131,7 @@ impl ShardHandle {
     /// Frees some garbage, and wakes the tasks that have work.
     pub(super) fn tick_memory(&self) {
         if self.free_some() {
-            self.memory.has_garbage.set();
+            self.memory.garbage.has_work.set();
         }
         if Defragmenter::is_due(&self.node, self.id) && !self.is_loading() {
             self.memory.must_defrag.set();
@@ -158,10 +158,9 @@ pub(super) async fn evict_loop(handle: Rc<ShardHandle>) {
 
 /// Expires keys while many are due.
 pub(super) async fn expire_loop(handle: Rc<ShardHandle>) {
-    while handle.is_running.get() {
-        handle.memory.has_due_keys.wait().await;
-        handle.work_off(Job::Expiry, || handle.expire_some(limits::EXPIRE_KEYS_PER_STEP)).await;
-    }
+    // A small sample can miss the due keys by chance, so a large one decides on the end.
+    let step = || handle.expire_some(EXPIRY_SAMPLE_KEYS) || handle.expire_some(limits::EXPIRE_KEYS_PER_STEP);
+    handle.work_off(Job::Expiry, &handle.memory.due_keys, step).await;
 }
 
 /// Does the shard's part of each pass, with at most the effort that the node asks for.
@@ -193,8 +192,5 @@ pub(super) async fn defrag_loop(handle: Rc<ShardHandle>) {
 
 /// Frees what a tick has left over.
 pub(super) async fn free_loop(handle: Rc<ShardHandle>) {
-    while handle.is_running.get() {
-        handle.memory.has_garbage.wait().await;
-        handle.work_off(Job::Freeing, || handle.free_some()).await;
-    }
+    handle.work_off(Job::Freeing, &handle.memory.garbage, || handle.free_some()).await;
 }

@@ -55,6 +55,9 @@ impl Demand {
     /// Writes or memory depend on it. The job never pauses, and takes half of a saturated thread.
     pub(super) const URGENT: Self = Self::at_least(1.0);
 
+    /// A backlog of this age is urgent.
+    pub(super) const URGENT_BEHIND_NS: u64 = 15_000_000_000;
+
     const fn at_least(share_min: f64) -> Self {
         Self { share_min, share_max: 1.0, slice_ns: None }
     }
@@ -63,7 +66,11 @@ impl Demand {
     pub(super) fn for_backlog(behind_ns: u64, is_memory_short: bool) -> Self {
         const SHARE_PER_NS: f64 = 0.03 / 1e9;
         let share = Self::RELAXED.share_min + behind_ns as f64 * SHARE_PER_NS;
-        if is_memory_short || share > 0.5 { Self::URGENT } else { Self::at_least(share) }
+        if is_memory_short || behind_ns >= Self::URGENT_BEHIND_NS {
+            Self::URGENT
+        } else {
+            Self::at_least(share)
+        }
     }
 }
 

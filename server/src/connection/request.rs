@@ -89,7 +89,11 @@ impl Connection {
             Err(refusal) if self.may_wait(&refusal) => Some(Pause::Parked),
             Err(refusal) => {
                 self.refuse(entry, refusal);
-                return ControlFlow::Continue(());
+                return if self.session.closing {
+                    ControlFlow::Break(Pause::Close)
+                } else {
+                    ControlFlow::Continue(())
+                };
             }
         };
         self.meter.exclude_last();

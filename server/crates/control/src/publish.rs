@@ -127,11 +127,7 @@ impl Publisher {
                 let unreachable = std::collections::BTreeSet::clone(&unreachable);
                 let view = MapView::new(state, self.me, unreachable).with_voters(self.group.voters());
                 let view = view.with_registered(incarnation.is_some());
-                let has_just_left = view.has_left() && !self.view.map().has_left();
                 crate::pubsub::publish_map(&self.view, &self.group, self.process, view);
-                if has_just_left {
-                    self.view.clients.close_proxy_connections();
-                }
             }
             if let Some(ready) = ready.take() {
                 // An open thread executes requests on every shard. So all shards must first have read their map or their refusal,

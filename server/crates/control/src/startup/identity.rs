@@ -218,6 +218,7 @@ impl Control {
             }
             Exclusion::Removed => {
                 Note::Removed.write(dir, &self.me.to_string());
+                self.view.clients.close_proxy_connections();
                 tracing::warn!("{line}");
             }
         }

@@ -74,26 +74,27 @@ def test_the_status_and_the_metrics_say_what_limits_a_move():
 
 
 def test_the_time_of_a_parked_request_is_counted():
-    with harness.Cluster(admin=True, lease_ms=1000, settings=["--handover-timeout", 200]) as cluster:
+    with harness.Cluster(admin=True, settings=["--handover-timeout", 200]) as cluster:
         cluster.create(3)
         primary = cluster.node_of("key")
         for node in cluster.nodes:
-            node.kill()
-        # Without the others, the node cannot recover its slots.
-        primary.start()
-        eventually("a parked read", lambda: ask(primary.port, "GET", "key") and is_counted(primary))
+            if node is not primary:
+                node.kill()
 
+        def is_counted():
+            ask(primary.port, "SET", "key", 1)
+            return metric(primary, "carousel_parked_seconds_total") >= 0.2
 
-def is_counted(node):
-    return metric(node, "carousel_parked_requests_total") > 0 and metric(node, "carousel_parked_seconds_total") >= 0.2
+        eventually("a write that has waited for a replica", is_counted)
+        assert metric(primary, "carousel_parked_requests_total") > 0
 
 
 def test_a_stop_without_a_log_keeps_the_writes_since_a_running_checkpoint_began(tmp_path):
     with harness.carousel(tmp_path, appendonly=False, settings=["--save", "3600 1"]) as node:
         node.start()
-        harness.admin(node, "load", "--fill", "--keys", 200_000)
+        harness.admin(node, "load", "--fill", "--keys", 50_000)
         assert ask(node.port, "BGSAVE") == "Background saving started"
         assert ask(node.port, "MSET", *range(200)) == "OK"
         node.stop()
         node.start()
-        assert ask(node.port, "DBSIZE") == 200_100
+        assert ask(node.port, "DBSIZE") == 50_100

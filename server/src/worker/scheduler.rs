@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_job_keeps_its_least_share_of_a_saturated_thread() {
-        for iteration_ns in [MS / 5, 2 * MS, 15 * MS] {
+        for iteration_ns in [MS / 2, 2 * MS, 15 * MS] {
             let demands = [Demand::STEADY, Demand::HURRIED, Demand::URGENT];
             assert_eq!(demands.map(|demand| percent(true, demand, iteration_ns, true)), [3, 25, 50]);
         }

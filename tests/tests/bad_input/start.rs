@@ -93,6 +93,8 @@ async fn a_port_in_use_is_named() {
         );
         assert_eq!(line, expected);
         assert!(!server.data_dir().exists(), "nothing was begun");
+        // A child that another test is starting may hold the socket until its `exec`. On Linux, this ends the listening there too.
+        let _ = rustix::net::shutdown(&taken, rustix::net::Shutdown::Both);
         drop(taken);
         server.start().await;
     }

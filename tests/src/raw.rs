@@ -15,12 +15,15 @@ pub struct Raw {
     received: Vec<u8>,
 }
 
-impl Raw {
-    /// Closes the connection at once. After a plain drop it stays open while another test's new process has a copy of it.
-    pub async fn disconnect(mut self) {
-        self.stream.shutdown().await.expect("the connection is open");
+impl Drop for Raw {
+    /// Closing alone would leave the connection open while another test's new process has a copy of the socket.
+    fn drop(&mut self) {
+        // It fails if the node has closed the connection.
+        let _ = rustix::net::shutdown(&self.stream, rustix::net::Shutdown::Write);
     }
+}
 
+impl Raw {
     /// Connects to a node of this machine.
     ///
     /// # Errors

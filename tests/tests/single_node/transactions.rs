@@ -500,7 +500,7 @@ async fn a_client_that_has_gone_takes_nothing() {
             reply = waits => panic!("there is nothing to pop, and yet {reply:?}"),
             () = server.await_blocked(1) => {}
         }
-        gone.disconnect().await;
+        drop(gone);
         server.await_blocked(0).await;
         let mut client = server.raw().await;
         client.call("RPUSH b x").await;
@@ -526,7 +526,7 @@ async fn a_client_that_has_gone_before_it_is_among_those_who_wait_takes_nothing(
                 .await;
             // A command that executes within 10 ms of its arrival is served even if its client has closed its side.
             tokio::time::sleep(std::time::Duration::from_millis(11)).await;
-            gone.disconnect().await;
+            drop(gone);
             assert_eq!(client.call("RPUSH queue job").await, Reply::Integer(1));
             assert_eq!(copier.reply().await, Reply::Integer(1));
             server.await_blocked(0).await;

@@ -2,8 +2,6 @@
 
 use carousel_protocol::Database;
 
-use crate::keyspace::coordination::state_name;
-
 const MARK: &[u8] = b"\0copy";
 /// The first byte of the name of a partial copy in the reserved database.
 const KIND: u8 = b'c';
@@ -21,7 +19,7 @@ pub(super) fn destination_of(name: &[u8]) -> Option<&[u8]> {
 
 /// The name in the reserved database under which a transaction across nodes builds `destination` of `database`.
 pub fn reserved_copy_name(database: Database, destination: &[u8], number: u32) -> Vec<u8> {
-    state_name(KIND, database, &partial_copy_name(destination, number))
+    [&[KIND][..], &database.get().to_be_bytes(), &partial_copy_name(destination, number)].concat()
 }
 
 /// The database and the [`partial_copy_name`] in a name of [`reserved_copy_name`]. `None` for other reserved names.

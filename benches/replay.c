@@ -14,20 +14,12 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "generator.h"
+
 enum { INPUT_BYTES = 1 << 20, LATENCY_US_MAX = 2000000 };
 typedef struct { char *bytes; long size, next; } Script;
 typedef struct { int fd; Script *script; long values_due, skip, held; double sent; char *input; } Connection;
 static uint32_t latencies[LATENCY_US_MAX + 1];
-
-static double now(void) {
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return t.tv_sec + t.tv_nsec / 1e9;
-}
-
-static void require(int holds, const char *what) {
-    if (!holds) fprintf(stderr, "%.150s\n", what), exit(1);
-}
 
 static void send_batch(Connection *c) {
     Script *s = c->script;

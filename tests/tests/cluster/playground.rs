@@ -2,8 +2,9 @@
 
 use std::process::Stdio;
 
+use carousel_protocol::resp::Reply;
 use carousel_tests::cluster::{Said, run_admin};
-use carousel_tests::{Raw, binary, bulk, eventually, playground_port, within};
+use carousel_tests::{Raw, binary, bulk, eventually, playground_port, same, within};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -43,6 +44,8 @@ impl Playground {
         let playground = Self { child, port, welcome: String::from_utf8(welcome).expect("it prints text") };
         eventually("the playground serves", async || {
             let mut raw = Raw::connect(port).await.map_err(|error| error.to_string())?;
+            // A standalone cluster answers `CLUSTER INFO` only after this.
+            raw.try_call(&[b"CLIENT", b"FORWARD", b"CLUSTER"]).await.map_err(|error| error.to_string())?;
             let reply = raw.try_call(&[b"CLUSTER", b"INFO"]).await.map_err(|error| error.to_string())?;
             if let Some(error) = reply.as_error() {
                 return Err(error.to_string());
@@ -182,6 +185,47 @@ async fn a_playground_that_is_kept_starts_again_with_all_that_it_had() {
     playground.admin("load --verify --keys 1000").await;
     let printed = playground.stop().await;
     assert!(printed.contains(&format!("starting 3 nodes kept in {directory}\n")), "{printed}");
+}
+
+#[tokio::test]
+async fn a_standalone_playground_is_one_server_at_every_port_also_when_started_again_without_the_option() {
+    let files = tempfile::tempdir().expect("files can be made");
+    let directory = files.path().to_str().expect("a path of text");
+    let port = playground_port();
+    let playground =
+        Playground::start_with(port, &["--nodes", "2", "--keep", directory, "--standalone"], 2).await;
+    assert_eq!(playground.admin("cli mset a 1 b 2").await.out, "OK\n");
+    let first = playground.stop().await;
+
+    let playground = Playground::start_with(port, &["--nodes", "3", "--keep", directory], 3).await;
+    for port in port..port + 3 {
+        eventually(format!("port {port} has both keys"), async || {
+            let mut client = Raw::connect(port).await.expect("the node serves");
+            same(client.call("EXISTS a b").await, Reply::Integer(2))
+        })
+        .await;
+    }
+    for printed in [first, playground.stop().await] {
+        assert!(printed.contains("a standalone cluster of"), "{printed}");
+        assert!(printed.contains(&format!("127.0.0.1:{port} cli mset a 1 b 2")), "{printed}");
+        assert!(!printed.contains("Redis Cluster client"), "{printed}");
+    }
+}
+
+#[tokio::test]
+async fn a_kept_playground_stays_sharded_and_says_how_to_switch() {
+    let files = tempfile::tempdir().expect("files can be made");
+    let directory = files.path().to_str().expect("a path of text");
+    let port = playground_port();
+    Playground::start_with(port, &["--nodes", "1", "--keep", directory], 1).await.stop().await;
+
+    let playground =
+        Playground::start_with(port, &["--nodes", "1", "--keep", directory, "--standalone"], 1).await;
+    let refused = Raw::connect(port).await.expect("the node serves").call("MGET a b").await;
+    assert!(refused.as_error().is_some_and(|text| text.starts_with("CROSSSLOT")), "{refused:?}");
+    let printed = playground.stop().await;
+    assert!(printed.contains(&format!("--node 127.0.0.1:{port} mode standalone\n")), "{printed}");
+    assert!(printed.contains("Redis Cluster client"), "{printed}");
 }
 
 #[tokio::test]

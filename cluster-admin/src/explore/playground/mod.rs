@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use carousel_client::{Address, Connection};
 use carousel_protocol::SlotId;
-use carousel_protocol::admin::Status;
+use carousel_protocol::admin::{HealthReport, Status};
 use carousel_protocol::resp::Reply;
 use clap::{Args, Subcommand};
 use tempfile::TempDir;
@@ -48,6 +48,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
     after_help = "\
 Examples:
   cluster-admin playground                       three nodes at ports 7000 to 7002
+  cluster-admin playground --standalone          three nodes that behave as one Redis
   cluster-admin playground --nodes 5 --port 8000 --shards 2
   cluster-admin playground --keep /tmp/mine      keeps the data; the same again starts all its nodes
   cluster-admin playground add                   one node more, from a second terminal
@@ -77,6 +78,10 @@ pub struct PlaygroundArgs {
     /// Shards (cores) of each node
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     pub shards: u16,
+
+    /// Create a standalone cluster, which behaves as one Redis at every node's port. A kept cluster keeps its mode
+    #[arg(long, conflicts_with = "announce_shards")]
+    pub standalone: bool,
 
     /// Give each shard its own port, from 1000 above the first node's on, so that cluster clients reach a key's core directly
     #[arg(long)]
@@ -160,7 +165,8 @@ async fn start(args: PlaygroundArgs) -> Result<Verdict> {
     let (tell, deaths) = mpsc::unbounded_channel();
     let shard_ports_after = ports.iter().copied().min().filter(|_| args.announce_shards);
     let launch = Launch { binary, directory, shards: args.shards, shard_ports_after };
-    let mut playground = Playground { launch, private, nodes: Vec::new(), tell, deaths };
+    let mut playground =
+        Playground { launch, wants_standalone: args.standalone, private, nodes: Vec::new(), tell, deaths };
     let outcome = tokio::select! {
         outcome = playground.serve(&ports, &registry) => outcome,
         () = signals.any() => {
@@ -225,6 +231,8 @@ impl Signals {
 
 struct Playground {
     launch: Launch,
+    /// Whether a new cluster is created standalone. A kept cluster may have either mode.
+    wants_standalone: bool,
     /// Removed with all in it when dropped; `None` with `--keep`.
     private: Option<TempDir>,
     nodes: Vec<Node>,
@@ -252,20 +260,22 @@ impl Playground {
                 (Some(_), Some(_)) => {}
             }
         }
-        if let Some(member) = member {
+        let is_standalone = if let Some(member) = member {
             self.await_slots(member).await?;
             for node in &lone {
                 let added = membership::join(member, node).await?;
                 say(format!("{} has joined; it gets slots with the next rebalance", added.node.address));
             }
+            self.is_kept_standalone(member).await?
         } else {
-            let args = CreateArgs { nodes: lone, ..CreateArgs::default() };
+            let args = CreateArgs { nodes: lone, standalone: self.wants_standalone, ..CreateArgs::default() };
             let created = membership::create_cluster(&targets[0], &args).await?;
             created.notes.iter().for_each(|text| say(format!("note: {text}")));
             self.await_slots(&targets[0]).await?;
-        }
+            self.wants_standalone
+        };
         let entry = registry.enter(&Record { pid: std::process::id(), port: ports[0] })?;
-        self.welcome(ports[0]);
+        self.welcome(ports[0], is_standalone);
         loop {
             tokio::select! {
                 accepted = entry.listener.accept() => {
@@ -287,13 +297,31 @@ impl Playground {
         }
     }
 
-    fn welcome(&self, port: u16) {
+    /// Asks a kept cluster for its mode, and reports an option that does not fit that mode.
+    async fn is_kept_standalone(&self, member: &Target) -> Result<bool> {
+        let health: HealthReport = member.carousel(&["STATUS"], ANSWER_TIMEOUT).await?;
+        if health.is_standalone && self.launch.shard_ports_after.is_some() {
+            bail!("the kept cluster is standalone; start it without --announce-shards");
+        }
+        if self.wants_standalone && !health.is_standalone {
+            say(format!(
+                "note: the kept cluster is sharded, and --standalone applies only to a new one. To switch it:
+  {} --node {} mode standalone",
+                me(),
+                member.node
+            ));
+        }
+        Ok(health.is_standalone)
+    }
+
+    fn welcome(&self, port: u16, is_standalone: bool) {
         let me = me();
-        say(format!(
-            "{} serve all {} slots:",
-            human::plural(self.nodes.len() as u64, "node"),
-            human::count(16_384)
-        ));
+        let nodes = human::plural(self.nodes.len() as u64, "node");
+        if is_standalone {
+            say(format!("a standalone cluster of {nodes} behaves as one Redis:"));
+        } else {
+            say(format!("{nodes} serve all {} slots:", human::count(16_384)));
+        }
         for node in &self.nodes {
             say(format!("  {}  pid {}  log {}", node.address(), node.pid, node.log.display()));
             if let Some(first) = self.launch.shard_port(node.port) {
@@ -307,10 +335,15 @@ impl Playground {
             Some(console) => say(format!("\nweb console: http://127.0.0.1:{console}/")),
             None => note("no web console: its ports are in use; choose others with --port"),
         }
+        let (clients, hint) = if is_standalone {
+            ("any Redis client to any node", standalone_hint(&me, port, &self.nodes))
+        } else {
+            ("any Redis Cluster client", proxy_hint(&me, &self.nodes))
+        };
         say(format!(
-            "\nconnect with any Redis Cluster client, or type commands at a prompt:
+            "\nconnect with {clients}, or type commands at a prompt:
   {me} --node 127.0.0.1:{port} cli
-{}
+{hint}
 try, in a second terminal,
   {me} --node 127.0.0.1:{port} status
   {me} --node 127.0.0.1:{port} load --fill --keys 1000000
@@ -318,8 +351,7 @@ try, in a second terminal,
   {me} playground add --port {port}
 {}
 Ctrl-C stops all nodes{}",
-            proxy_hint(&me, &self.nodes),
-            failover_hint(&self.nodes),
+            failover_hint(&self.nodes, is_standalone),
             match &self.private {
                 Some(private) => format!(" and removes {}", private.path().display()),
                 None => format!("; their data stays in {}", self.launch.directory.display()),
@@ -468,7 +500,17 @@ Ctrl-C stops all nodes{}",
     }
 }
 
-/// How to use the cluster as one server.
+/// How to use a standalone cluster. Its proxy ports are open too, but matter only after `mode sharded`.
+fn standalone_hint(me: &str, port: u16, nodes: &[Node]) -> String {
+    format!(
+        "\ncommands may use any keys of a database:
+  {me} --node 127.0.0.1:{port} cli mset a 1 b 2
+{}\n",
+        sentinel_hint(nodes)
+    )
+}
+
+/// How to use a sharded cluster as one server.
 fn proxy_hint(me: &str, nodes: &[Node]) -> String {
     let ports: Vec<_> = nodes.iter().filter_map(|node| Some(node.optional.proxy?.to_string())).collect();
     let Some(first) = ports.first() else {
@@ -478,23 +520,28 @@ fn proxy_hint(me: &str, nodes: &[Node]) -> String {
         "\nproxy ports: {}
 there the cluster answers as one server, for any keys and for clients without cluster support:
   {me} --node 127.0.0.1:{first} cli mset a 1 b 2
-Sentinel ports, for the name mymaster: {}\n",
+{}\n",
         ports.join(", "),
-        nodes
-            .iter()
-            .filter_map(|node| Some(node.optional.sentinel?.to_string()))
-            .collect::<Vec<_>>()
-            .join(", ")
+        sentinel_hint(nodes)
     )
 }
 
+fn sentinel_hint(nodes: &[Node]) -> String {
+    let ports: Vec<_> = nodes.iter().filter_map(|node| Some(node.optional.sentinel?.to_string())).collect();
+    if ports.is_empty() {
+        return "no Sentinel port: its ports are in use; choose others with --port".into();
+    }
+    format!("Sentinel ports, for the name mymaster: {}", ports.join(", "))
+}
+
 /// How to see a failover. Empty for fewer than three nodes, which do not survive the loss of one.
-fn failover_hint(nodes: &[Node]) -> String {
+fn failover_hint(nodes: &[Node], is_standalone: bool) -> String {
     let [_, _, .., node] = nodes else { return String::new() };
     let Node { pid, port, .. } = node;
+    let clients = if is_standalone { "clients of the other nodes" } else { "clients" };
     format!(
         "\nto see a failover, stop node {port} while the load runs:
-  kill {pid}       it hands over its slots first; clients see no error
+  kill {pid}       it hands over its slots first; {clients} see no error
   kill -9 {pid}    the other nodes take its slots in about a second\n"
     )
 }

@@ -31,7 +31,7 @@ pub struct OptionalPorts {
     pub console: Option<u16>,
     /// Its `proxy-port`.
     pub proxy: Option<u16>,
-    /// Its `sentinel-port`, if it has a proxy port.
+    /// Its `sentinel-port`.
     pub sentinel: Option<u16>,
 }
 
@@ -109,11 +109,10 @@ pub fn optional(port: u16) -> OptionalPorts {
         let mut ports = offsets.into_iter().filter_map(|offset| port.checked_add(offset));
         ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
     };
-    let proxy = first_free(PROXY_OFFSETS);
     OptionalPorts {
         console: first_free(CONSOLE_OFFSETS),
-        proxy,
-        sentinel: proxy.and(first_free(SENTINEL_OFFSETS)),
+        proxy: first_free(PROXY_OFFSETS),
+        sentinel: first_free(SENTINEL_OFFSETS),
     }
 }
 

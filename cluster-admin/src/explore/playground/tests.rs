@@ -24,7 +24,8 @@ async fn a_node_that_dies_at_the_start_ends_the_playground_with_one_line_and_sto
     let script = "case \"$2\" in *1) echo no luck; exit 3;; *) exec sleep 1000;; esac";
     let launch = node::tests::launch(&directory, script);
     let (tell, deaths) = mpsc::unbounded_channel();
-    let mut playground = Playground { launch, private: None, nodes: Vec::new(), tell, deaths };
+    let mut playground =
+        Playground { launch, wants_standalone: false, private: None, nodes: Vec::new(), tell, deaths };
     let registry = Registry::at(root.path().join("registry")).unwrap();
     // Nothing listens at these ports; the scripts do not either.
     let first = ports::next_free(20_000).unwrap() / 10 * 10 + 10;
@@ -51,8 +52,19 @@ async fn only_nodes_whose_data_is_kept_get_time_to_shut_down() {
             tokio::task::yield_now().await;
         }
         let private = (!is_kept).then(|| tempfile::tempdir().unwrap());
-        Playground { launch, private, nodes: vec![node], tell, deaths }.stop().await.unwrap();
+        Playground { launch, wants_standalone: false, private, nodes: vec![node], tell, deaths }
+            .stop()
+            .await
+            .unwrap();
         assert_eq!(node::tail(&path), log);
         assert!(rustix::process::test_kill_process(pid).is_err(), "it has ended");
     }
+}
+
+#[test]
+fn a_standalone_playground_cannot_announce_shards() {
+    let command = PlaygroundArgs::augment_args(clap::Command::new("playground"));
+    let error =
+        command.try_get_matches_from(["playground", "--standalone", "--announce-shards"]).unwrap_err();
+    assert_eq!(error.kind(), clap::error::ErrorKind::ArgumentConflict);
 }

@@ -34,6 +34,8 @@ pub struct Goal {
     pub replicas: u8,
     /// W of a new cluster.
     pub write_quorum: u8,
+    /// Whether a new cluster is standalone.
+    pub is_standalone: bool,
 }
 
 impl Goal {
@@ -49,6 +51,8 @@ pub struct History {
     pub cluster_id: Option<String>,
     /// The config version at which a rebalance found nothing to move.
     pub balanced_at: Option<u64>,
+    /// Whether the latest note on the mode said that it differs from the goal.
+    pub has_noted_other_mode: bool,
 }
 
 impl History {
@@ -56,6 +60,21 @@ impl History {
     pub fn remember(&mut self, observed: &Observed) {
         if let Some(id) = answers(&observed.nodes).find_map(|(_, probe)| probe.cluster_id.clone()) {
             self.cluster_id = Some(id);
+        }
+    }
+
+    /// A line for the operator when the cluster's mode begins or ceases to differ from `--standalone`. No step switches the mode,
+    /// because a switch holds writes and changes which clients work.
+    pub fn note_mode(&mut self, goal: &Goal, observed: &Observed) -> Option<&'static str> {
+        let cluster = observed.cluster.as_ref()?;
+        let differs = goal.is_standalone && !cluster.is_standalone;
+        match (std::mem::replace(&mut self.has_noted_other_mode, differs), differs) {
+            (false, true) => Some(
+                "the cluster is sharded, and --standalone applies only to a new one. To switch it, run \
+                 `cluster-admin mode standalone`",
+            ),
+            (true, false) => Some("the cluster is standalone now"),
+            _ => None,
         }
     }
 }

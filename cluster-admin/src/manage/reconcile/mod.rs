@@ -19,6 +19,7 @@ use anyhow::{Result, bail, ensure};
 use carousel_client::Address;
 use carousel_protocol::admin::{MembersChanged, Plan};
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use tokio::time::Instant;
 
 use self::decide::{Change, Decision, Goal, History, Step};
@@ -48,6 +49,7 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_secs(10);
 Examples:
   cluster-admin reconcile db-1:6379 db-2:6379 db-3:6379                  exit when these are the members
   cluster-admin reconcile db-1:6379 db-2:6379 db-3:6379 db-4:6379        add db-4 and give it its share
+  cluster-admin reconcile --standalone db-1:6379 db-2:6379 db-3:6379     a new cluster behaves as one Redis
   cluster-admin reconcile --watch --only add,replace db-1:6379 db-2:6379 db-3:6379
 
 Members that are not listed are drained and removed. A cluster is created only if all listed nodes answer and
@@ -66,6 +68,10 @@ pub struct ReconcileArgs {
     /// Make only these kinds of changes, separated by commas [default: all]
     #[arg(long, value_name = "CHANGES", value_delimiter = ',')]
     only: Vec<Change>,
+
+    /// Make a new cluster standalone, so that it behaves as one Redis. An existing cluster keeps its mode
+    #[arg(long, env = "CAROUSEL_STANDALONE", value_parser = BoolishValueParser::new())]
+    standalone: bool,
 
     /// Copies of each slot in a new cluster, 1 to 5 [default: 3]
     #[arg(long, value_name = "N", value_parser = copies::parse, allow_negative_numbers = true)]
@@ -135,7 +141,7 @@ impl<'a> Reconciler<'a> {
         Ok(Self {
             target,
             nodes,
-            goal: Goal { only: args.only.clone(), replicas, write_quorum },
+            goal: Goal { only: args.only.clone(), replicas, write_quorum, is_standalone: args.standalone },
             history: History::default(),
             own_plan: None,
             progress: None,
@@ -183,6 +189,9 @@ impl<'a> Reconciler<'a> {
 
     async fn round(&mut self) -> Round {
         let observed = observe::observe(self.target, &self.nodes).await;
+        if let Some(note) = self.history.note_mode(&self.goal, &observed) {
+            say(format!("note: {note}"));
+        }
         let stopped = observed.cluster.as_ref().and_then(|cluster| cluster.report.moves.stopped.as_ref());
         if let Some(stopped) = stopped.filter(|stopped| Some(stopped.plan) == self.own_plan) {
             self.own_plan = None;
@@ -227,11 +236,13 @@ impl<'a> Reconciler<'a> {
                     nodes: self.nodes.clone(),
                     replicas: Some(self.goal.replicas),
                     write_quorum: Some(self.goal.write_quorum),
+                    standalone: self.goal.is_standalone,
                     ..CreateArgs::default()
                 };
                 let id = membership::create_cluster(self.target, &args).await?.cluster_id;
                 self.history.cluster_id = Some(id.clone());
-                return Ok(format!("created cluster {id}"));
+                let kind = if self.goal.is_standalone { "standalone cluster" } else { "cluster" };
+                return Ok(format!("created {kind} {id}"));
             }
             Step::Add(new) => {
                 membership::join(&member, &new).await?;

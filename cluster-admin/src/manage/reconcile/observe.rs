@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use carousel_client::Address;
-use carousel_protocol::admin::StatusReport;
+use carousel_protocol::admin::{HealthReport, StatusReport};
 use futures::future::join_all;
 use serde::Deserialize;
 
@@ -57,6 +57,8 @@ pub struct Cluster {
     pub asked: Address,
     /// Its reply.
     pub report: StatusReport,
+    /// Whether the cluster is standalone rather than sharded.
+    pub is_standalone: bool,
 }
 
 /// Looks at the nodes and their cluster.
@@ -88,10 +90,17 @@ async fn status(target: &Target, nodes: &[Wanted]) -> Option<Cluster> {
     let members = nodes.iter().filter_map(|node| Some((node, node.answer.as_ref().ok()?)));
     let members: Vec<_> = members.filter(|(_, it)| it.cluster_id.is_some() && !it.is_removed).collect();
     let ask = async |node: &Wanted| {
-        let report: StatusReport =
-            target.at(node.address.clone()).read_json(&["STATUS"], ANSWER_TIMEOUT).await.ok()?;
+        let HealthReport { report, is_standalone, .. } = target
+            .at(node.address.clone())
+            .read_json::<HealthReport>(&["STATUS"], ANSWER_TIMEOUT)
+            .await
+            .ok()?;
         // Another node may have taken the address since the probe.
-        report.status.cluster_id.is_some().then(|| Cluster { asked: node.address.clone(), report })
+        report.status.cluster_id.is_some().then(|| Cluster {
+            asked: node.address.clone(),
+            report,
+            is_standalone,
+        })
     };
     let mut without_leader = None;
     for (node, own) in &members {

@@ -31,7 +31,7 @@ fn member(n: usize) -> Probe {
 fn case(members: usize, wanted: usize) -> Case {
     let listed = |n: usize| NodeStatus { id: n.to_string(), ..node(address(n).as_str(), 1, 16_384) };
     Case {
-        goal: Goal { only: Vec::new(), replicas: 3, write_quorum: 2 },
+        goal: Goal { only: Vec::new(), replicas: 3, write_quorum: 2, is_standalone: false },
         history: History::default(),
         answers: (1..=wanted)
             .map(|n| Ok(if n <= members { member(n) } else { new_node(&n.to_string()) }))
@@ -100,7 +100,8 @@ impl Case {
             let listed = members.filter(|it| it.address == address(i + 1).as_str()).map(|it| it.id.clone());
             Wanted { address: address(i + 1), answer: answer.clone(), listed: listed.collect() }
         };
-        let cluster = self.report.clone().map(|report| Cluster { asked: address(1), report });
+        let cluster =
+            self.report.clone().map(|report| Cluster { asked: address(1), report, is_standalone: false });
         Observed { nodes: self.answers.iter().enumerate().map(wanted).collect(), cluster }
     }
 
@@ -274,4 +275,24 @@ fn a_replacement_is_followed_resumed_and_replaced_in_turn() {
     case(3, 3).replacing().moving().follows();
     case(3, 3).replacing().takes(remove("2", true));
     case(3, 3).replacing().moving().down(4).answer(2, new_node("newer")).takes(replace("new", 2));
+}
+
+#[test]
+fn another_mode_is_noted_once_and_starts_no_step() {
+    let mut existing = case(3, 3);
+    let sharded = existing.observed();
+    let mut standalone = existing.observed();
+    standalone.cluster.as_mut().unwrap().is_standalone = true;
+    let mut history = History::default();
+    assert_eq!(history.note_mode(&existing.goal, &sharded), None);
+    assert_eq!(history.note_mode(&existing.goal, &standalone), None);
+
+    existing.goal.is_standalone = true;
+    existing.is_done();
+    let mut note = |observed: &Observed| history.note_mode(&existing.goal, observed);
+    assert_eq!(note(&standalone), None);
+    assert!(note(&sharded).unwrap().contains("`cluster-admin mode standalone`"));
+    assert_eq!(note(&case(0, 3).observed()), None);
+    assert_eq!(note(&sharded), None);
+    assert_eq!(note(&standalone), Some("the cluster is standalone now"));
 }

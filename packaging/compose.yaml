@@ -5,12 +5,15 @@
 #   docker compose -f packaging/compose.yaml exec carousel-0 cluster-admin status
 #
 # The nodes redirect clients to their host names, so clients must be in the network carousel_default.
+#
+# With CAROUSEL_STANDALONE=yes, a new cluster behaves as one Redis at carousel:6379, and redirects no client. See
+# docs/start/standalone.md.
 name: carousel
 
 x-image: &image
   image: carousel
   pull_policy: never
-  environment:
+  environment: &environment
     CAROUSEL_PASSWORD: ${CAROUSEL_PASSWORD:?set it to the password for clients}
 
 x-node: &node
@@ -18,6 +21,10 @@ x-node: &node
   restart: unless-stopped
   # A node hands over its slots before it stops.
   stop_grace_period: 30s
+  networks:
+    default:
+      # One name for all running nodes, for clients that take only one address.
+      aliases: [carousel]
   configs:
     - source: settings
       target: /etc/carousel/carousel.conf
@@ -61,6 +68,9 @@ services:
     <<: *image
     restart: unless-stopped
     depends_on: [carousel-0, carousel-1, carousel-2]
+    environment:
+      <<: *environment
+      CAROUSEL_STANDALONE: ${CAROUSEL_STANDALONE:-no}
     healthcheck:
       disable: true
     entrypoint: [cluster-admin, reconcile, --watch, "carousel-0:6379", "carousel-1:6379", "carousel-2:6379"]

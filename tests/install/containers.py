@@ -38,10 +38,13 @@ def succeeds(*argv):
 
 
 class Compose:
-    def __init__(self):
+    def __init__(self, *variables):
         os.environ["CAROUSEL_CLUSTER_SECRET"] = SECRET
-        self.model = json.loads(run("docker-compose", "-f", PACKAGING / "compose.yaml", "config", "--format", "json"))
-        self.reconcile = self.model["services"]["reconcile"]["entrypoint"]
+        config = ["docker-compose", "-f", PACKAGING / "compose.yaml", "config", "--format", "json"]
+        self.model = json.loads(run("env", *variables, *config))
+        service = self.model["services"]["reconcile"]
+        environment = [f"{name}={value}" for name, value in service["environment"].items()]
+        self.reconcile = ["env", *environment, *service["entrypoint"]]
 
     def names(self, n):
         return [f"carousel-{n}"]
@@ -102,6 +105,10 @@ class Kubernetes:
         return True
 
 
+def is_standalone(admin):
+    return json.loads(run(*admin, "cli", "CAROUSEL", "STATUS"))["is_standalone"]
+
+
 def has_members(admin, count):
     reply = subprocess.run([*admin, "cli", "SCARD", "networks"], capture_output=True, text=True, timeout=30)
     return reply.stdout == f"{count}\n"
@@ -121,7 +128,7 @@ def start(deployment, n, address, root):
     return subprocess.Popen([local(word) for word in ENTRYPOINT + deployment.arguments(n)])
 
 
-def check(deployment, directory, hosts, networks):
+def check(deployment, directory, hosts, networks, standalone=False):
     """Creates the cluster, and restarts all of it at new addresses."""
     admin = ["cluster-admin", "--node", f"{deployment.names(0)[0]}:6379"]
     for generation, network in enumerate(networks):
@@ -136,6 +143,7 @@ def check(deployment, directory, hosts, networks):
         eventually("the cluster is healthy", lambda: succeeds(*admin, "status"))
         members = {node["address"] for node in json.loads(run(*admin, "cli", "CAROUSEL", "STATUS"))["nodes"]}
         assert members == {f"{deployment.names(n)[0]}:6379" for n in range(NODES)}, members
+        eventually("the cluster has its mode", lambda: is_standalone(admin) == standalone)
         # Slots are still being handed back after a restart, so a request may have to be repeated.
         eventually("a write succeeds", lambda network=network: succeeds(*admin, "cli", "SADD", "networks", network))
         eventually("all writes are there", lambda count=generation + 1: has_members(admin, count))
@@ -150,6 +158,7 @@ def check(deployment, directory, hosts, networks):
 
 def main():
     os.environ["CAROUSEL_PASSWORD"] = PASSWORD
+    os.environ.pop("CAROUSEL_STANDALONE", None)
     assert os.getpid() == 1, "run this through tests/install/run, which makes the namespaces"
     run("ip", "link", "set", "lo", "up")
     with tempfile.TemporaryDirectory() as temporary:
@@ -159,6 +168,8 @@ def main():
         run("mount", "--bind", hosts, "/etc/hosts")
         check(Compose(), directory / "compose", hosts, ["10.77.1", "10.77.2"])
         check(Kubernetes(), directory / "kubernetes", hosts, ["10.77.3", "10.77.4"])
+        standalone = Compose("CAROUSEL_STANDALONE=yes")
+        check(standalone, directory / "standalone", hosts, ["10.77.5", "10.77.6"], standalone=True)
 
 
 if __name__ == "__main__":

@@ -79,6 +79,7 @@ def compose(directory):
 
     up()
     eventually("a write succeeds", lambda: prints("OK", *admin, "cli", "SET", "greeting", "hello"))
+    assert prints("PONG", *admin, "--node", "carousel:6379", "cli", "PING")
     run(*command, "down")
     run("podman", "volume", "rm", "carousel_data-1")
     up()

@@ -29,6 +29,7 @@ SETTINGS = "settings.failover-timeout=3000"
 
 ACCEPTED = [
     "replicas=3",
+    "standalone=true,settings.announce-shards=no",
     OPTIONS + ",tls.authClients=true,serviceMonitor.labels.release=prometheus",
     "replicas=1,copies=1,writeQuorum=1,existingSecret=own,persistence.storageClass=fast,persistence.size=1Ti",
     "replicas=12,copies=5,writeQuorum=3,shards=8,maxmemory=24gb,spread.zones=DoNotSchedule,priorityClassName=high,"
@@ -43,6 +44,9 @@ REFUSED = {
     "replicas=three": "/replicas",
     "replica=5": "'replica' not allowed",
     "adminUser=default": "/adminUser",
+    "standalone=maybe": "/standalone",
+    "standalone=true,settings.announce-shards=yes": "cannot be combined",
+    "standalone=true,settings.announce-shards=true": "cannot be combined",
     "copies=6": "/copies",
     "writeQuorum=4,replicas=5": "more than copies",
     "persistence.enabled=false": "'enabled' not allowed",
@@ -169,9 +173,14 @@ class Release:
         eventually(f"{host} resolves", lambda: f" {host}\n" in Path("/etc/hosts").read_text())
         return host, port["port"]
 
-    def check_services(self):
+    def check_services(self, is_standalone=False):
         password = self.secret("password")
-        assert "cluster_state:ok" in Connection(*self.service(""), password, self.tls).call("CLUSTER", "INFO")
+        client = Connection(*self.service(""), password, self.tls)
+        if is_standalone:
+            assert "redis_mode:standalone" in client.call("INFO", "server")
+            assert client.call("MSET", "a", "0", "b", "0") == "OK"
+        else:
+            assert "cluster_state:ok" in client.call("CLUSTER", "INFO")
         sentinel = Connection(*self.service("-sentinel"), tls=self.tls)
         master = eventually("a master", lambda: sentinel.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"))
         assert Connection(*master, password, self.tls).call("MSET", "a", "1", "b", "2") == "OK"
@@ -382,6 +391,27 @@ def lose_a_volume(release):
     assert second.wait(PATIENCE) == 0
 
 
+def standalone(kubelet):
+    release = Release(kubelet, "one")
+    with step("install a standalone cluster"):
+        options = ["--wait", "--wait-for-jobs", "--set", f"image=carousel,standalone=true,{SETTINGS}"]
+        notes = release.helm("install", CHART, *options).stdout
+        assert "one.shop.svc:6379 (as to one Redis" in notes and "cluster clients" not in notes, notes
+        release.settled(3)
+        release.check_services(is_standalone=True)
+
+    with step("a change of mode restarts no node, and the reconciler only reports it"):
+        nodes = [release.node(n) for n in range(3)]
+        [reconciler] = kubelet.running("one-reconciler")
+        logged = len(reconciler.log.read_text())
+        release.admin("mode", "sharded")
+        eventually("the note", lambda: "`cluster-admin mode standalone`" in reconciler.log.read_text()[logged:])
+        release.upgrade("standalone=false")
+        release.check_services()
+        assert [release.node(n) for n in range(3)] == nodes
+        release.uninstall()
+
+
 def tls(kubelet):
     directory = kubelet.directory
     ca, ca_key = certificate(directory, "ca", "-addext", "keyUsage=keyCertSign")
@@ -546,7 +576,7 @@ def scrape(release):
 
 
 def main():
-    parts = {part.__name__: part for part in (values, lifecycle, tls, argo)}
+    parts = {part.__name__: part for part in (values, lifecycle, standalone, tls, argo)}
     if "OLD_CHART" in os.environ:
         parts["old_chart"] = old_chart
     chosen = sys.argv[1:] or list(parts)

@@ -12,6 +12,10 @@ fullnameOverride: ""
 # Whether an installation creates the cluster. Under Argo CD every sync is an installation, so turn this off after the first.
 createCluster: true
 
+# Whether the cluster is created standalone: it then behaves as one Redis on port 6379. See docs/start/standalone.md.
+# This value never switches an existing cluster. `cluster-admin mode` does.
+standalone: false
+
 # With RollingUpdate, the chart's updater replaces outdated pods. It has a ServiceAccount and a Role, and calls the Kubernetes API.
 # With Kubernetes, the StatefulSet replaces them, and may go on while another pod is unready. This needs no updater and no Role.
 # With OnDelete there is no updater either: an upgrade reaches only the pods that you delete, and `--wait` does not wait for the nodes.
@@ -68,7 +72,7 @@ podSecurityContext:
 podAnnotations: {}
 priorityClassName: ""
 
-# The Service of the proxy port. Only this one works from outside Kubernetes.
+# The Service of the proxy port, which is open in both modes. Only this one works from outside Kubernetes.
 proxy:
   serviceType: ClusterIP
   annotations: {}

@@ -131,6 +131,9 @@ containers:
       {{- range rest . }}
       - {{ quote . }}
       {{- end }}
+      {{- if and $root.Values.standalone (not (has "--only=remove" (rest .))) }}
+      - "--standalone"
+      {{- end }}
       {{- range until (int $root.Values.replicas) }}
       - {{ include "carousel.name" $root }}-{{ . }}.{{ include "carousel.domain" $root }}:6379
       {{- end }}

@@ -1,4 +1,7 @@
-{{/* The template of a node's pod. Nothing here depends on `replicas`, so that growing and shrinking restart no node. */}}
+{{/*
+The template of a node's pod. Nothing here depends on `replicas`, so that growing and shrinking restart no node.
+Nothing depends on `standalone` either, because `cluster-admin mode` can switch the cluster while these pods run.
+*/}}
 {{- define "carousel.node" -}}
 {{- $tls := .Values.tls.enabled }}
 {{- $scheme := ternary "HTTPS" "HTTP" $tls -}}

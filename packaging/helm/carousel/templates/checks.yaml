@@ -22,6 +22,11 @@
   {{- fail "backup.enabled needs backup.existingClaim." }}
 {{- end }}
 
+{{- $announcesShards := get (.Values.settings | default dict) "announce-shards" | toString | lower }}
+{{- if and .Values.standalone (has $announcesShards (list "yes" "true")) }}
+  {{- fail "standalone cannot be combined with settings.announce-shards. Turn one of them off." }}
+{{- end }}
+
 {{- range $name, $_ := .Values.settings }}
   {{- if has $name (list "dir" "appendonly") }}
     {{- fail (printf "settings.%s is not allowed, because restarted nodes could lose their data." $name) }}

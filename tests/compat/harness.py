@@ -338,7 +338,12 @@ def readyz(node):
 
 
 def is_whole(node):
-    info = call(node.port, "CLUSTER", "INFO", timeout=5).decode()
+    with Raw(node.port, timeout=5) as raw:
+        info = raw.call("CLUSTER", "INFO").decode()
+        # A standalone cluster refuses CLUSTER until the connection asks for the cluster's view.
+        if info.startswith("-"):
+            raw.call("CLIENT", "FORWARD", "CLUSTER")
+            info = raw.call("CLUSTER", "INFO").decode()
     return "cluster_state:ok" in info and "cluster_slots_ok:16384" in info
 
 

@@ -319,6 +319,18 @@ def ways_into(cluster, lone):
     ]
 
 
+def ways_into_standalone(cluster):
+    """One client port, with databases that its node leads and with databases that it relays."""
+    first, *peers = cluster.nodes
+    primaries = [database["primary"] for database in databases(first)]
+    here = [number for number, primary in enumerate(primaries) if primary == first.address]
+    elsewhere = [number for number, primary in enumerate(primaries) if primary != first.address]
+    return [
+        Way(name, first, first.port, numbers[:2], ["{a}", "{b}"], tuple(peers), crosses_slots=True)
+        for name, numbers in (("standalone at the primary", here), ("standalone elsewhere", elsewhere))
+    ]
+
+
 def prepare(*nodes):
     """Gives the library, the script and a user to one server, or to the nodes of one cluster."""
     assert ask(nodes[0].port, "FUNCTION", "LOAD", LIBRARY) == "mix"
@@ -329,12 +341,8 @@ def prepare(*nodes):
         eventually("the node has the user", lambda port=port: "limited" in ask(port, "ACL", "USERS"))
 
 
-def test_all_ports_answer_store_and_observe_alike(proxy_trio, valkey, tmp_path, stop_servers):
-    lone = harness.carousel(tmp_path, shards=SHARDS).start()
-    for nodes in ([valkey], [lone], proxy_trio.nodes):
-        prepare(*nodes)
-    ways, found = ways_into(proxy_trio, lone), []
-
+def assert_agree(ways, valkey):
+    found = []
     expected = [play(way.at(valkey)) for way in ways]
     with ThreadPoolExecutor(len(ways)) as pool:
         played = pool.map(play, ways, [one["messages from scripts"].total() for one in expected])
@@ -345,3 +353,19 @@ def test_all_ports_answer_store_and_observe_alike(proxy_trio, valkey, tmp_path, 
         for way in ways:
             found += differences(way, observe(way), observe(way.at(valkey)))
     assert not found, "\n".join([f"differences from Valkey with GENERATED_SEED={SEED}:", *found])
+
+
+def test_all_ports_answer_store_and_observe_alike(proxy_trio, valkey, tmp_path, stop_servers):
+    lone = harness.carousel(tmp_path, shards=SHARDS).start()
+    for nodes in ([valkey], [lone], proxy_trio.nodes):
+        prepare(*nodes)
+    assert_agree(ways_into(proxy_trio, lone), valkey)
+
+
+def test_the_client_port_of_a_standalone_cluster_answers_stores_and_observes_alike(tmp_path, stop_servers):
+    # The other ways leave too few databases of the shared Valkey.
+    valkey = harness.reference(tmp_path, harness.VALKEY).start()
+    cluster = harness.Cluster(tmp_path).create(3, "--standalone")
+    prepare(valkey)
+    prepare(*cluster.nodes)
+    assert_agree(ways_into_standalone(cluster), valkey)

@@ -127,7 +127,7 @@ impl Server {
         self.child.as_ref().expect("it runs").id()
     }
 
-    /// What it has printed, over all its starts.
+    /// What it has printed, over all its starts. A running node may print a line after its reply: see [`Self::await_log`].
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.files.path().join("log")).unwrap_or_default()).into_owned()
     }

@@ -157,6 +157,7 @@ async fn files_of_redis_are_not_read_and_that_is_said_at_every_start() {
     server.call("SET a 1").await;
     server.restart().await;
     assert_eq!(server.call("GET a").await.as_str(), Some("1"));
+    server.stop().await;
     assert_eq!(server.log().matches("contains dump.rdb from Redis").count(), 2, "{}", server.log());
     assert_eq!(fs::read_to_string(server.data_dir().join("dump.rdb")).unwrap(), "REDIS0011");
 }
@@ -285,7 +286,7 @@ async fn a_torn_end_of_a_log_is_cut_and_said() {
     fs::write(&path, &bytes).unwrap();
     server.start().await;
     assert_eq!(server.call("DBSIZE").await.as_integer(), Some(99));
-    assert!(server.log().contains("WARN"), "it says so: {}", server.log());
+    server.await_log("WARN").await;
 }
 
 #[tokio::test]

@@ -47,8 +47,7 @@ async fn a_config_leader_restored_from_a_snapshot_rejoins_with_the_present_map()
         let value: String = redis::cmd("GET").arg(format!("k{n}")).query_async(&mut client).await.unwrap();
         assert_eq!(value, "new", "k{n}");
     }
-    let log = cluster.nodes[leader].log();
-    assert!(log.contains("it was copied or restored"), "{log}");
+    cluster.nodes[leader].await_log("it was copied or restored").await;
 
     // It has caught up, so it makes a majority with one other voter.
     let other = (leader + 1) % 3;

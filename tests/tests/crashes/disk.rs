@@ -93,7 +93,7 @@ async fn a_member_whose_log_is_damaged_is_filled_again_by_the_others() {
     bytes[10_000] ^= 1;
     std::fs::write(&path, bytes).unwrap();
     cluster.nodes[1].start().await;
-    assert!(cluster.nodes[1].log().contains("is refilled from the other nodes"));
+    cluster.nodes[1].await_log("is refilled from the other nodes").await;
     cluster.settled().await;
     load.assert_nothing_lost(&cluster).await;
     // It has all that it should: another may go.
@@ -117,11 +117,7 @@ async fn a_member_whose_directory_is_lost_is_filled_again_where_its_identity_was
         let mut client = cluster.nodes[1].client().await;
         let refused = redis::cmd("SET").arg("key").arg("stray").exec_async(&mut client).await.unwrap_err();
         assert_eq!(refused.code(), Some("CLUSTERDOWN"), "{refused}");
-        assert!(
-            cluster.nodes[1]
-                .log()
-                .contains("has lost its cluster configuration, and waits for the other nodes")
-        );
+        cluster.nodes[1].await_log("has lost its cluster configuration, and waits for the other nodes").await;
         assert!(carousel_tests::cluster::status_at(&cluster.nodes[1]).await.waits);
         cluster.nodes[1].kill();
     }
@@ -148,7 +144,7 @@ async fn a_member_whose_memory_of_the_cluster_is_damaged_is_told_again() {
     let bytes = std::fs::read(&file).unwrap();
     std::fs::write(&file, &bytes[..bytes.len() / 2]).unwrap();
     node.start().await;
-    assert!(node.log().contains("is refilled from the other nodes"));
+    node.await_log("is refilled from the other nodes").await;
     cluster.settled().await;
     load.assert_nothing_lost(&cluster).await;
 }

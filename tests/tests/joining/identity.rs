@@ -134,6 +134,7 @@ async fn a_removed_node_redirects_or_refuses_also_after_a_restart() {
     admin(&member, &["remove-node", &live.address()]).await;
     await_error(&live, "DBSIZE", "has been removed").await;
     await_error(&live, "GET k", &format!("MOVED 7629 {}", member.address())).await;
+    live.await_log("has been removed from its cluster").await;
     assert_eq!(live.log().matches("has been removed from its cluster").count(), 1, "{}", live.log());
     let said = try_admin(&member, &["add-node", &live.address()]).await;
     assert!(said.fault().contains("was removed from this cluster"), "{said:?}");

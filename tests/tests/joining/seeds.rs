@@ -29,7 +29,7 @@ async fn a_node_with_keys_does_not_join_and_keeps_them() {
     holder.call("SET precious 1").await;
     holder.set("join", &member.address());
     holder.restart().await;
-    assert!(holder.log().contains("holds 1 key(s), so it does not join"), "{}", holder.log());
+    holder.await_log("holds 1 key(s), so it does not join").await;
     let met = holder.call(&format!("CLUSTER MEET 127.0.0.1 {}", member.port())).await;
     assert!(met.as_error().is_some_and(|text| text.contains("this node holds keys")), "{met:?}");
     assert_eq!(holder.call("GET precious").await.as_str(), Some("1"));

@@ -91,6 +91,12 @@ async fn a_log_is_cut_behind_its_checkpoint_and_a_restart_finds_everything() {
     assert!(server.files("log").len() <= 2, "{:?}", server.files("log"));
     write(&server, 500..600).await;
     server.crash_and_restart().await;
+    carousel_tests::until(
+        "it logs its second start",
+        async || server.log(),
+        |log| log.matches(" is ready at ").count() == 2,
+    )
+    .await;
     let read = server.log().lines().rfind(|line| line.contains("read the log in")).unwrap().to_owned();
     let bytes = read.split("bytes=").nth(1).unwrap().split_whitespace().next().unwrap();
     assert!(bytes.parse::<u64>().unwrap() < 4_000_000, "only the checkpoint and what follows it: {read}");
@@ -113,7 +119,7 @@ async fn a_log_that_has_grown_is_cut_by_itself() {
     await_checkpoints(&server, 1).await;
     let base: u64 = server.info("aof_base_size").await.parse().unwrap();
     assert!((400_000..2_000_000).contains(&base), "about what is live: {base}");
-    assert!(server.log().contains("took a checkpoint"), "{}", server.log());
+    server.await_log("took a checkpoint").await;
 }
 
 /// Checkpoints are taken one after the other while clients count up and the node is killed.

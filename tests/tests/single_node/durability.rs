@@ -275,7 +275,7 @@ async fn a_node_may_start_with_another_number_of_shards() {
 async fn without_a_log_or_a_checkpoint_a_restart_is_empty() {
     let mut server = Server::start_new(&[("appendonly", "no"), ("save", ""), ("shards", "2")]).await;
     write(&server, 0..100).await;
-    assert!(server.log().contains("no log; a restart loads the last checkpoint"), "{}", server.log());
+    server.await_log("no log; a restart loads the last checkpoint").await;
     server.restart().await;
     assert!(server.log().contains("stopped; the last 101 change(s) are not on disk"), "{}", server.log());
     assert_eq!(server.call("DBSIZE").await, Reply::Integer(0));
@@ -401,7 +401,7 @@ async fn a_node_that_reads_its_log_says_so_and_answers_what_needs_no_keys() {
     assert_eq!(bulk(raw.call("GET long:1").await), [b'x'; 100]);
     assert_eq!(raw.call("DBSIZE").await, Reply::Integer(LONG_LOG_KEYS as i64));
     assert!(bulk(raw.call("INFO persistence").await).windows(11).any(|line| line == b"\r\nloading:0"));
-    assert!(server.log().contains("read the log in"), "{}", server.log());
+    server.await_log("read the log in").await;
 }
 
 #[tokio::test]

@@ -106,6 +106,6 @@ async fn a_service_manager_that_is_not_there_stops_nobody() {
     let mut node = Server::new(&[]);
     node.set_environment("NOTIFY_SOCKET", "/nonexistent/notify");
     node.start().await;
-    assert!(node.log().contains("NOTIFY_SOCKET"), "{}", node.log());
+    node.await_log("NOTIFY_SOCKET").await;
     node.stop().await;
 }

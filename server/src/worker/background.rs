@@ -8,7 +8,7 @@ use carousel_node::limits::TICK;
 use carousel_runtime::{LocalNotify, clock, current};
 
 use super::ShardHandle;
-use super::scheduler::{Demand, Job, Period, Scheduler};
+use super::scheduler::{Demand, HeapGrowth, Job, Period, Scheduler};
 
 /// A node has clients while it gets this many requests and replicated writes within this time. Monitoring alone sends fewer.
 const CLIENT_REQUESTS: u64 = 30;
@@ -126,10 +126,17 @@ impl ShardHandle {
             backlog.has_work.wait().await;
             let began_ns = clock::now_ns();
             let before_ns = behind_ns.saturating_sub(began_ns - idle_since_ns);
+            let defrag = &self.node.defrag;
+            let bytes_before = defrag.allocated_bytes();
             backlog.is_being_worked_off.set(true);
             while self.is_running.get() && backlog.is_being_worked_off() {
                 behind_ns = (before_ns + clock::now_ns() - began_ns).min(Demand::URGENT_BEHIND_NS);
-                let demand = Demand::for_backlog(behind_ns, self.node.defrag.is_memory_short());
+                let heap = HeapGrowth {
+                    bytes_before,
+                    bytes: defrag.allocated_bytes(),
+                    is_short: defrag.is_memory_short(),
+                };
+                let demand = Demand::for_backlog(behind_ns, heap);
                 backlog.is_being_worked_off.set(self.slice(job, demand).await.repeat(&mut step));
             }
         }

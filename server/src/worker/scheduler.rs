@@ -62,16 +62,30 @@ impl Demand {
         Self { share_min, share_max: 1.0, slice_ns: None }
     }
 
-    /// For work that clients keep adding to. Its share grows for as long as it is behind, until it matches their rate.
-    pub(super) fn for_backlog(behind_ns: u64, is_memory_short: bool) -> Self {
+    /// For work that frees memory, and that clients keep adding to. Its share grows with the time for which it is behind, and
+    /// with what the heap has grown in that time, until it matches their rate.
+    pub(super) fn for_backlog(behind_ns: u64, heap: HeapGrowth) -> Self {
         const SHARE_PER_NS: f64 = 0.03 / 1e9;
-        let share = Self::RELAXED.share_min + behind_ns as f64 * SHARE_PER_NS;
-        if is_memory_short || behind_ns >= Self::URGENT_BEHIND_NS {
+        /// In a smaller heap, buffers that come and go would count as growth.
+        const HEAP_BYTES_MIN: u64 = 64 << 20;
+        let growth = heap.bytes.saturating_sub(heap.bytes_before) as f64
+            / heap.bytes_before.max(HEAP_BYTES_MIN) as f64;
+        let share = Self::RELAXED.share_min + behind_ns as f64 * SHARE_PER_NS + growth;
+        if heap.is_short || behind_ns >= Self::URGENT_BEHIND_NS || share >= 0.5 {
             Self::URGENT
         } else {
             Self::at_least(share)
         }
     }
+}
+
+/// The heap now, and when a backlog began.
+#[derive(Clone, Copy, Default)]
+pub(super) struct HeapGrowth {
+    pub(super) bytes_before: u64,
+    pub(super) bytes: u64,
+    /// It is close to `maxmemory`.
+    pub(super) is_short: bool,
 }
 
 /// What has happened to a thread between two ticks.
@@ -191,9 +205,11 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_becomes_urgent_with_its_age_or_when_memory_is_short() {
-        assert_eq!(Demand::for_backlog(0, false), Demand::RELAXED);
-        assert_eq!(Demand::for_backlog(0, true), Demand::URGENT);
-        assert_eq!(Demand::for_backlog(20_000 * MS, false), Demand::URGENT);
+    fn a_backlog_becomes_urgent_with_its_age_or_when_memory_grows_or_is_short() {
+        let shrinking = HeapGrowth { bytes_before: 400 << 20, bytes: 300 << 20, is_short: false };
+        assert_eq!(Demand::for_backlog(0, shrinking), Demand::RELAXED);
+        assert_eq!(Demand::for_backlog(0, HeapGrowth { is_short: true, ..shrinking }), Demand::URGENT);
+        assert_eq!(Demand::for_backlog(0, HeapGrowth { bytes: 600 << 20, ..shrinking }), Demand::URGENT);
+        assert_eq!(Demand::for_backlog(20_000 * MS, shrinking), Demand::URGENT);
     }
 }

@@ -43,6 +43,7 @@ pub struct Defragmentation {
     freed_bytes: AtomicU64,
     is_requested: AtomicBool,
     is_memory_short: AtomicBool,
+    allocated_bytes: AtomicU64,
 }
 
 #[derive(Default)]
@@ -66,6 +67,11 @@ impl Defragmentation {
     /// Whether the heap takes over three quarters of `maxmemory`. Work that frees memory is urgent then.
     pub fn is_memory_short(&self) -> bool {
         self.is_memory_short.load(Relaxed)
+    }
+
+    /// The size of the heap at the last review.
+    pub fn allocated_bytes(&self) -> u64 {
+        self.allocated_bytes.load(Relaxed)
     }
 
     /// For how many milliseconds it has been running now, and in total.
@@ -102,6 +108,7 @@ impl NodeView {
                 bytes.saturating_add(bytes / CEILING_PART + crate::budget::base_bytes(self.shards.len()))
             }
         };
+        shared.allocated_bytes.store(allocated, Relaxed);
         shared.is_memory_short.store(settings.maxmemory > 0 && active > settings.maxmemory / 4 * 3, Relaxed);
         if now_ns >= review.aged_ns + AGE_NS {
             review.aged_ns = now_ns;

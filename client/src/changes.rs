@@ -102,7 +102,11 @@ impl FromStr for Cursor {
 }
 
 /// See the module, and [`crate::ClusterClient::changes`].
-pub struct ChangeFeed(Feed);
+pub struct ChangeFeed {
+    feed: Feed,
+    /// The database whose change of mode has ended the feed.
+    relocated: Option<u16>,
+}
 
 impl ChangeFeed {
     pub(crate) async fn open(
@@ -114,27 +118,36 @@ impl ChangeFeed {
         let after = cursor.map(|cursor| (cursor.source, cursor.positions));
         let options =
             FeedOptions { seeds, connect, after, pattern: Some(pattern.into()), keep: KEEP, poll: POLL };
-        Box::pin(Feed::open(options, START_PATIENCE)).await.map(Self)
+        Box::pin(Feed::open(options, START_PATIENCE)).await.map(|feed| Self { feed, relocated: None })
     }
 
     /// Waits until the cursor advances, also through failovers and outages. The result is empty if only other keys have
     /// changed. Cancelling the call loses nothing.
     ///
     /// # Errors
-    /// The nodes refuse the user, or another cluster answers at their addresses.
+    /// The nodes refuse the user, another cluster answers at their addresses, or a database with keys changes its mode.
     pub async fn next(&mut self) -> Result<Vec<Event>, FeedError> {
-        while !self.0.sequencer.has_events() {
-            self.0.step().await?;
+        if let Some(database) = self.relocated {
+            return Err(FeedError::ModeChanged(database));
+        }
+        while !self.feed.sequencer.has_events() {
+            self.feed.step().await?;
         }
         let mut events = Vec::new();
-        while let Some(event) = self.0.sequencer.pop() {
+        while let Some(event) = self.feed.sequencer.pop() {
             match (event, events.last_mut()) {
                 (feed::Event::Gap(slot, _), Some(Event::Gap(slots))) => slots.push(slot),
                 (feed::Event::Gap(slot, _), _) => events.push(Event::Gap(vec![slot])),
                 (feed::Event::Record(entry), _) => {
                     let mut rest = &entry.payload[..];
                     while !rest.is_empty() {
-                        let change = take_bytes(&mut rest).and_then(|bytes| decode(&entry, bytes));
+                        let bytes = take_bytes(&mut rest);
+                        if let Some(&[low, high]) = bytes {
+                            return Err(FeedError::ModeChanged(
+                                *self.relocated.insert(u16::from_le_bytes([low, high])),
+                            ));
+                        }
+                        let change = bytes.and_then(|bytes| decode(&entry, bytes));
                         events.push(change.map_or_else(|| Event::Gap(vec![entry.slot]), Event::Change));
                     }
                 }
@@ -146,12 +159,12 @@ impl ChangeFeed {
     /// Why the changes of some slots do not arrive. It tells an outage from a source without writes, and is updated every few
     /// seconds while [`Self::next`] runs.
     pub fn outage(&self) -> Option<&str> {
-        self.0.outage()
+        self.feed.outage()
     }
 
     /// The place after the events that [`Self::next`] has returned.
     pub fn cursor(&self) -> Cursor {
-        Cursor { source: self.0.sources().id.clone(), positions: self.0.sequencer.delivered() }
+        Cursor { source: self.feed.sources().id.clone(), positions: self.feed.sequencer.delivered() }
     }
 }
 

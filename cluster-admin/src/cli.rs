@@ -265,7 +265,10 @@ Exits with 3 if it finds a problem.")]
     /// Show or change the settings of all nodes
     Config(ConfigArgs),
 
-    /// List the databases, or make an empty one unsharded or sharded
+    /// Show whether the cluster is standalone or sharded, or switch it with its keys in place
+    Mode(crate::manage::mode::ModeArgs),
+
+    /// List the databases, or make some unsharded or sharded
     Database(crate::manage::database::DatabaseArgs),
 
     /// Copy a dump file, or a running Redis or Valkey, into the cluster

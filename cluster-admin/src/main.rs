@@ -127,6 +127,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Top(args) => manage::top::run(&target, &args).await,
         Command::Check(args) => manage::check::run(&target, &args).await,
         Command::Config(args) => manage::config::run(&target, args).await,
+        Command::Mode(args) => manage::mode::run(&target, &args).await,
         Command::Database(args) => manage::database::run(&target, &args).await,
         Command::Import(args) => Box::pin(data::import::run(&target, &args)).await,
         Command::Backup(args) => Box::pin(data::backup::create::run(&target, &args)).await,

@@ -213,6 +213,9 @@ pub struct HealthReport {
     /// How fast the running move goes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_pace: Option<MovePace>,
+    /// The client ports answer as one server.
+    #[serde(default)]
+    pub is_standalone: bool,
 }
 
 /// Part of [`HealthReport`]: the speed of a move, and its effect on clients.
@@ -251,6 +254,7 @@ impl From<StatusReport> for HealthReport {
             slots_lacking_copy: 0,
             not_ready: None,
             move_pace: None,
+            is_standalone: false,
         }
     }
 }
@@ -261,6 +265,9 @@ impl From<StatusReport> for HealthReport {
 pub struct Databases {
     /// All of them, by number.
     pub databases: Vec<DatabaseStatus>,
+    /// The client ports answer as one server.
+    #[serde(default)]
+    pub is_standalone: bool,
     /// Lines for the operator.
     pub notes: Vec<String>,
 }

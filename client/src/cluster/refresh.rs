@@ -17,7 +17,7 @@ use crate::connection::session::Session;
 use crate::node::Node;
 use crate::replicas::Replicas;
 use crate::topology::{ShardEndpoints, parse_with_shards};
-use crate::{Address, ClientError, SlotRange};
+use crate::{Address, ClientError, Connection, SlotRange};
 
 /// If a node has not sent the map after this long, the next node is asked too.
 const NEXT_NODE_AFTER: Duration = Duration::from_millis(50);
@@ -189,7 +189,16 @@ impl ClusterClient {
             }
             connection.request(&[b"CAROUSEL", b"SLOTS"]).await.map(|reply| Some(Replicas::parse(&reply)))
         };
-        let both = async { tokio::try_join!(connection.request(&[b"CLUSTER", b"SLOTS"]), replicas) };
+        let slots = async {
+            let reply = connection.request(&[b"CLUSTER", b"SLOTS"]).await?;
+            if reply.as_error().is_some()
+                && parse_with_shards(&reply, &address).is_err_and(|error| error.is_single_server())
+            {
+                return Ok(Box::pin(self.slots_of_standalone(&address)).await.unwrap_or(reply));
+            }
+            Ok(reply)
+        };
+        let both = async { tokio::try_join!(slots, replicas) };
         let timeout = self.shared.options.retry.attempt_timeout;
         let (reply, replicas): (Reply, _) = match tokio::time::timeout(timeout, both).await {
             Ok(replies) => replies.map_err(|error| format!("{address}: {error}"))?,
@@ -210,6 +219,17 @@ impl ClusterClient {
             }
             Err(error) => Err(format!("{address}: {error}")),
         }
+    }
+
+    /// The map of a standalone cluster, which tells the client of the other nodes. `None` from any other server. The request
+    /// changes its connection, so it has one of its own.
+    async fn slots_of_standalone(&self, address: &Address) -> Option<Reply> {
+        let connection = Connection::connect(address, &self.shared.options.connect).await.ok()?;
+        let chosen = connection.request(&[b"CLIENT", b"FORWARD", b"CLUSTER"]).await.ok()?;
+        if chosen.as_error().is_some() {
+            return None;
+        }
+        connection.request(&[b"CLUSTER", b"SLOTS"]).await.ok()
     }
 
     fn learn(&self, map: Map) {

@@ -18,4 +18,10 @@ pub enum FeedError {
         "{0} belongs to another cluster than the one that was read before. It may have come back with an empty data directory"
     )]
     OtherSource(String),
+    /// The keys of this database have been copied to other slots, so the order of their changes is lost.
+    #[error(
+        "database {0} has begun to change between sharded and unsharded, which a change feed cannot follow. When the change has \
+         ended, start the feed without its cursor, and read the keys again"
+    )]
+    ModeChanged(u16),
 }

@@ -21,6 +21,9 @@ const READ_BYTES: usize = 64 * 1024;
 /// A buffer that grew beyond this for one large value is freed.
 pub const BUFFER_KEPT_BYTES_MAX: usize = 2 << 20;
 
+/// Makes a node of a standalone cluster answer as a cluster node. A version that refuses this does so anyway.
+pub const AS_NODE: &[&[u8]] = &[b"CLIENT", b"FORWARD", b"CLUSTER"];
+
 const OK: &[u8] = b"+OK\r\n";
 
 /// An authenticated connection in RESP2. It is of no further use after an error.
@@ -46,6 +49,16 @@ impl Wire {
         opened
             .unwrap_or_else(|_| Err(anyhow!("no answer within {} s", CONNECT_TIMEOUT.as_secs())))
             .with_context(|| format!("cannot connect to {}", target.node))
+    }
+
+    /// As [`Self::connect`], to a Carousel node that is to answer for itself, also in a standalone cluster.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub async fn connect_to_node(target: &Target) -> Result<Self> {
+        let mut wire = Self::connect(target).await?;
+        wire.call(AS_NODE).await?;
+        Ok(wire)
     }
 
     async fn open(target: &Target) -> Result<Self> {

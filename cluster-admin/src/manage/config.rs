@@ -275,7 +275,12 @@ async fn connect_to_all(target: &Target) -> Result<(BTreeMap<String, Connection>
     for node in status.nodes {
         let member = target.at(node.address.parse().context("a member has an invalid address")?);
         connecting.spawn(async move {
-            (node.address, Connection::connect(&member.node, &member.connect_options()).await)
+            let connected = Connection::connect(&member.node, &member.connect_options()).await;
+            if let Ok(connection) = &connected {
+                // If this fails, so does the next request.
+                let _ = connection.request(crate::connect::wire::AS_NODE).await;
+            }
+            (node.address, connected)
         });
     }
     let (mut nodes, mut failed) = (BTreeMap::new(), Failures::new());

@@ -9,10 +9,11 @@ use clap::Args;
 
 use crate::connect::ask::Target;
 use crate::connect::code::{Code, is_about_first_rebalance};
+use crate::connect::wire::{info_field, keys_by_database};
 use crate::manage::bandwidth::Rate;
 use crate::manage::moves::{Move, MoveOptions, Wording};
 use crate::manage::node_name::NodeName;
-use crate::manage::{bandwidth, copies, wait};
+use crate::manage::{bandwidth, copies, database, mode, wait};
 use crate::{Format, Verdict, human};
 
 /// `create`.
@@ -29,6 +30,10 @@ pub struct CreateArgs {
     /// Copies that must hold a write before it is acknowledged, 1 to N [default: a majority of N]
     #[arg(long, value_name = "W", value_parser = copies::parse, allow_negative_numbers = true)]
     pub write_quorum: Option<u8>,
+
+    /// Make every node answer as the same single Redis, so that applications need no change. One node may have keys and clients
+    #[arg(long, conflicts_with = "unsharded")]
+    pub standalone: bool,
 
     /// Keep each database in one slot, so that it behaves as one Redis on the proxy port. The nodes must be empty
     #[arg(long)]
@@ -93,6 +98,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `cluster-admin create`: asks the first node, which does the rest.
 pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
+    if args.standalone {
+        announce_standalone(target, args).await?;
+    }
     let mut created = create_cluster(target, args).await?;
     let (first, format) = (target.at(args.nodes[0].clone()), Format::of(args.json));
     if let Some(limit) = args.max_bandwidth {
@@ -100,7 +108,7 @@ pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
         done.context("the cluster was created, but the limit is not set; use `rebalance --max-bandwidth`")?;
     }
     if args.unsharded {
-        let notes = crate::manage::database::unshard_all(&first).await;
+        let notes = database::unshard_all(&first).await;
         created.notes.extend(
             notes
                 .context("the cluster was created, but its databases are sharded; use `database unshard`")?,
@@ -145,6 +153,21 @@ pub async fn create(target: &Target, args: &CreateArgs) -> Result<Verdict> {
     Ok(Verdict::Good)
 }
 
+/// Says what will stop working, and how long the writes of a node with keys will wait.
+async fn announce_standalone(target: &Target, args: &CreateArgs) -> Result<()> {
+    let format = Format::of(args.json);
+    format.text(mode::LOST_IN_STANDALONE);
+    for node in &args.nodes {
+        let info = target.at(node.clone()).connect().await?.request(&[b"INFO"]).await?;
+        let keys = keys_by_database(&info).iter().map(|(_, keys)| keys).sum();
+        let bytes = info_field(&info, "used_memory_dataset").and_then(|bytes| bytes.parse().ok());
+        if keys > 0 && info_field(&info, "carousel_cluster_id").is_none() {
+            format.text(format!("{node} has {}", database::expected_wait(keys, bytes.unwrap_or(0))));
+        }
+    }
+    Ok(())
+}
+
 /// The request behind [`create`].
 pub async fn create_cluster(target: &Target, args: &CreateArgs) -> Result<Created> {
     let nodes = &args.nodes;
@@ -155,21 +178,22 @@ pub async fn create_cluster(target: &Target, args: &CreateArgs) -> Result<Create
     // Found out here, the fault names the node; and nothing is half done.
     for node in nodes {
         let connection = target.at(node.clone()).connect().await?;
-        if args.unsharded
-            && !crate::connect::wire::keys_by_database(&connection.request(&[b"INFO", b"keyspace"]).await?)
-                .is_empty()
+        if args.unsharded && !keys_by_database(&connection.request(&[b"INFO", b"keyspace"]).await?).is_empty()
         {
             bail!(
-                "{node} has keys, and --unsharded needs empty nodes. Nothing was changed. To keep them: stop its \
-                 writes, run `backup DIR`, empty it with FLUSHALL and FUNCTION FLUSH, create the cluster, and run `restore DIR`"
+                "{node} has keys, and --unsharded needs empty nodes. Nothing was changed. To keep them, use \
+                 --standalone, or run `database unshard` after `create --wait`"
             );
         }
     }
     let options = copies::words(&[("REPLICAS", args.replicas), ("WRITE-QUORUM", args.write_quorum)]);
-    let mut words = vec!["CREATE"];
+    let (mut words, timeout) = match args.standalone {
+        true => (vec!["CREATE", "STANDALONE"], database::CHANGE_TIMEOUT),
+        false => (vec!["CREATE"], TIMEOUT),
+    };
     words.extend(options.iter().map(String::as_str));
     words.extend(nodes.iter().map(Address::as_str));
-    target.at(nodes[0].clone()).carousel(&words, TIMEOUT).await
+    target.at(nodes[0].clone()).carousel(&words, timeout).await
 }
 
 /// `cluster-admin add-node`.

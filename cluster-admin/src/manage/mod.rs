@@ -8,6 +8,7 @@ pub mod database;
 pub mod failover;
 pub mod follow;
 pub mod membership;
+pub mod mode;
 pub mod moves;
 pub mod node_name;
 pub mod progress;

@@ -48,6 +48,9 @@ pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
         for problem in &health.problems {
             say(format!("{} {}", problem.kind.replace('-', " ").to_uppercase(), problem.text));
         }
+        if health.is_standalone {
+            say("the cluster is standalone: every node serves all keys");
+        }
         if health.slots_lacking_copy > 0 {
             say(format!("slots that lack a copy: {}", human::count(health.slots_lacking_copy.into())));
         }

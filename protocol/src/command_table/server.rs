@@ -282,7 +282,7 @@ const CAROUSEL: &[SubcommandSpec] = &[
     subcommand("TOP", AtLeast(2), Place::Control, ADMIN)
         .docs("0.1.0", "Returns the busiest and largest keys and slots of the cluster."),
     subcommand("DATABASE", AtLeast(2), Place::Control, ADMIN)
-        .docs("0.1.0", "Lists the databases, or makes empty ones sharded or unsharded."),
+        .docs("0.1.0", "Lists the databases, or changes their mode or the cluster's."),
     subcommand("SETTINGS", AtLeast(2), Place::Control, ADMIN)
         .docs("0.1.0", "Changes or returns the settings that the cluster stores for all nodes."),
     subcommand("FEED", AtLeast(2), Place::Control, ADMIN)

@@ -7,7 +7,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use carousel_acl::Context;
-use carousel_commands::{DirtyFlag, Now, block_timeout_ms, must_wait, repeat_interval_ms};
+use carousel_commands::{
+    DirtyFlag, Now, block_timeout_ms, is_move, is_stream_read, must_wait, repeat_interval_ms,
+};
 use carousel_node::clients::Unblock;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::Argv;
@@ -39,7 +41,7 @@ use crate::worker::either;
 use crate::worker::{Stopped, Waits};
 
 /// The pause before a blocking command is tried again after a refusal.
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Connection {
     /// Runs a command that may block.
@@ -71,7 +73,7 @@ impl Connection {
         }
     }
 
-    fn has_gone(&self) -> bool {
+    pub(super) fn has_gone(&self) -> bool {
         self.input_since_ns
             .is_some_and(|since_ns| has_gone(&self.session.client, since_ns, self.handle.now()))
     }
@@ -95,7 +97,10 @@ impl Connection {
             self.was_unblocked.set(false);
             let executed = match self.session.is_proxy {
                 true => (self.block_remote(command, again_ns.or(until_ns), input).await?, Waits::new()),
-                false => self.block_here(command, (again_ns.or(until_ns), wait.take()), input).await?,
+                false => match self.block_here(command, (again_ns.or(until_ns), wait.take()), input).await {
+                    Err(Failure::Refused(refusal)) if self.has_become_proxy(&refusal).await => continue,
+                    executed => executed?,
+                },
             };
             if again_ns.is_none()
                 || self.was_unblocked.get()
@@ -104,6 +109,16 @@ impl Connection {
                 return Ok(executed);
             }
         }
+    }
+
+    /// Whether a wait on this node has been refused because the cluster has become standalone, and can go on through the relay.
+    async fn has_become_proxy(&mut self, refusal: &Refusal) -> bool {
+        if matches!(refusal, Refusal::ModeChange(_)) {
+            // The shards get a map before the connections do.
+            current::sleep(RETRY_PAUSE).await;
+        }
+        self.follow_map();
+        self.session.is_proxy && refusal.is_transient()
     }
 
     /// Executes a blocking command on keys of this node, unless it already has its `wait`.
@@ -142,7 +157,7 @@ impl Connection {
         until_ns: Option<u64>,
         input: &mut Input,
     ) -> Result<Vec<u8>, Failure> {
-        let (proxy, version, mut remote) = (self.proxy.clone(), self.session.version, None);
+        let (proxy, version) = (self.proxy.clone(), self.session.version);
         let reply = if command.spec.id.is_coordination() {
             self.until(input, Outbox::is_settled).await;
             let timeout_ms = block_timeout_ms(command.spec, command.argv()).ok().flatten();
@@ -154,16 +169,55 @@ impl Connection {
             )
             .await
         } else {
-            self.attempt_until_served(command, (until_ns, &mut remote), input).await
+            self.block_in_any_mode(command, until_ns, input).await
         };
-        remote.into_iter().for_each(RemoteWait::withdraw);
         Ok(reply?.unwrap_or_else(|| timeout_reply(command, version)))
     }
 
-    /// `None` after the timeout. `remote` gets the places that the client still has at other nodes.
+    /// Starts the attempts again after each change of the database's mode. `None` after the timeout.
+    async fn block_in_any_mode(
+        &mut self,
+        command: &OwnedCommand,
+        until_ns: Option<u64>,
+        input: &mut Input,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        if command.spec.id == CommandId::XRead {
+            self.until(input, Outbox::is_executed).await;
+        }
+        let mut first = command.clone();
+        first.database = self.proxy.route(first.database);
+        let mut later = self.proxy.for_later_attempts(&first).await.map_err(Failure::error)?;
+        loop {
+            if !self.proxy.is_open(first.database) {
+                let opened = self.proxy.until_open(first.database);
+                if self.block_until(command, opened, until_ns, input).await?.is_none() {
+                    return Ok(None);
+                }
+                later.database = self.proxy.route(later.database);
+                first = later.clone();
+            }
+            self.database = first.database;
+            let mut remote = None;
+            let is_pop = !is_move(first.spec) && !is_stream_read(first.spec);
+            let reply = if is_pop && first.slots().windows(2).any(|pair| pair[0] != pair[1]) {
+                self.pop_from_several(&first, until_ns, &mut remote, input).await
+            } else {
+                self.attempt_until_served([&first, &later], (until_ns, &mut remote), input).await
+            };
+            remote.into_iter().for_each(RemoteWait::withdraw);
+            let is_over =
+                self.was_unblocked.get() || until_ns.is_some_and(|ns| self.handle.now().mono_ns >= ns);
+            if is_over || !matches!(reply, Ok(None)) {
+                return reply;
+            }
+        }
+    }
+
+    /// Relays the `first` form of a command, and then the `later` one. `None` after the timeout, or once the database changes its
+    /// mode. `remote` gets the places that the client still has at other nodes.
     async fn attempt_until_served(
         &mut self,
-        first: &OwnedCommand,
+        [first, later]: [&OwnedCommand; 2],
         (until_ns, remote): (Option<u64>, &mut Option<RemoteWait>),
         input: &mut Input,
     ) -> Result<Option<Vec<u8>>, Failure> {
@@ -175,13 +229,16 @@ impl Connection {
                 Some((slot, proxy.routes().target(slot).ok().filter(|target| target.node.is_none())?))
             })
         };
-        if here().is_some() || first.spec.id == CommandId::XRead {
+        if here().is_some() {
             self.until(input, Outbox::is_executed).await;
         }
-        let (later, mut is_first) = (proxy.for_later_attempts(first).await.map_err(Failure::error)?, true);
+        let mut is_first = true;
         loop {
             if self.has_gone() {
                 return Err(Failure::Stopped);
+            }
+            if !proxy.is_open(first.database) {
+                return Ok(None);
             }
             // The wait outlasts any outage, and so does the first attempt in an unsharded database.
             let is_sent_once = !is_first || first.database.home().is_some() && here().is_none();
@@ -190,10 +247,8 @@ impl Connection {
                 waiter: remote.as_ref().and_then(RemoteWait::waiter),
                 ..Options::default()
             };
-            let (command, traits) = (
-                if is_first { first } else { &later },
-                Traits { needs_client: true, is_sent_once, ..traits },
-            );
+            let (command, traits) =
+                (if is_first { first } else { later }, Traits { needs_client: true, is_sent_once, ..traits });
             let id = self.relay((reach.clone(), traits), (command.spec, command.argv()), Some(options));
             if let Some((_, target)) = here().filter(|_| is_first)
                 && self.may_go_on(command, id, target.shard, input).await
@@ -212,15 +267,15 @@ impl Connection {
             let waited = match here() {
                 _ if until_ns.is_some_and(|until_ns| handle.now().mono_ns >= until_ns) => None,
                 Some(place) if !is_refused => {
-                    self.wait_at_own_shard(&later, (place, traits), until_ns, input).await?
+                    self.wait_at_own_shard(later, (place, traits), until_ns, input).await?
                 }
                 _ => {
-                    let remote = remote.get_or_insert_with(|| RemoteWait::new(&proxy, &later));
+                    let remote = remote.get_or_insert_with(|| RemoteWait::new(&proxy, later));
                     let offer = OptionFuture::from(is_refused.then(|| current::sleep(RETRY_PAUSE)))
                         .then(|_| remote.offer());
                     self.block_until(
-                        &later,
-                        offer.map(|error| error.map(|text| error_reply(&text))),
+                        later,
+                        offer.map(|offer| offer.err().map(|text| error_reply(&text))),
                         until_ns,
                         input,
                     )

@@ -60,22 +60,24 @@ impl Connection {
     /// this connection that may change either.
     #[inline]
     pub(super) fn refresh_hooks(&mut self, now: Now) {
-        self.view = View { is_proxy: self.session.is_proxy, ..view(&self.handle) };
-        self.view.may_cross_slots |= self.session.is_proxy;
-        let node = &self.handle.node;
-        let version = (node.map.version(), self.view.is_loading);
+        let view = view(&self.handle);
+        let version = (self.handle.node.map.version(), view.is_loading);
         if self.routed_version.replace(version) != Some(version)
             || self.database.plain() != self.session.database
         {
-            let map = node.map();
-            self.database = map.state.databases.route(self.session.database);
-            self.lacks_map = self.session.is_proxy
-                && !(map.joined() && map.registered)
-                && (map.has_left() || node.cluster_stats.started_as_member() != Some(false));
+            self.follow_map();
         }
+        let is_proxy = self.session.is_proxy;
+        if is_proxy != self.view.is_proxy && !self.multi.watches().is_empty() {
+            // A relayed `EXEC` cannot check a local watch, nor a local one a remote watch.
+            self.multi.dirty_flag().set();
+        }
+        self.view = View { is_proxy, may_cross_slots: view.may_cross_slots || is_proxy, ..view };
+        let node = &self.handle.node;
         node.refresh_login(&mut self.session);
         self.observer.tracker = None;
         self.is_plain = self.session.replies == Replies::On
+            && self.mode_change.is_none()
             && self.session.monitor.is_none()
             && self.session.tracking.is_none()
             && node.monitors.is_empty()
@@ -102,9 +104,13 @@ impl Connection {
     #[cold]
     fn run_with_hooks(&mut self, now: Now, request: Ahead, argv: Argv<'_>) -> ControlFlow<Pause> {
         let (spec, mut refused) = (request.spec.filter(|spec| spec.arity_ok(argv.len())), None);
-        if spec.is_some_and(|spec| self.is_paused(spec, argv, now)) {
+        let pause = match spec {
+            Some(spec) if self.is_paused(spec, argv, now) => Some(Pause::Parked),
+            spec => spec.and_then(|spec| self.pause_for_mode(spec, argv)),
+        };
+        if let Some(pause) = pause {
             self.meter.exclude_last();
-            return ControlFlow::Break(Pause::Parked);
+            return ControlFlow::Break(pause);
         }
         let spec = spec.filter(|spec| {
             (self.caller().user.is_some() || spec.flags.contains(Flags::NOAUTH))

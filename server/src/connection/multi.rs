@@ -61,10 +61,14 @@ impl Multi {
         self.queue.as_ref().map(|queue| (queue.commands.len(), queue.bytes))
     }
 
+    /// The queued commands.
+    pub(super) fn commands(&self) -> &[OwnedCommand] {
+        self.queue.as_ref().map_or(&[], |queue| &queue.commands)
+    }
+
     /// Whether EXEC would write.
     pub(super) fn writes(&self) -> bool {
-        let mut commands = self.queue.iter().flat_map(|queue| &queue.commands);
-        commands.any(|command| may_write(command.spec))
+        self.commands().iter().any(|command| may_write(command.spec))
     }
 
     /// `MULTI`. Returns false if a transaction is already open.

@@ -29,10 +29,13 @@ use crate::plan::{Plan, Remote, is_publish, is_script, route_owned};
 use crate::remote::{Attached, Proxy, RemoteWatch, describe};
 use crate::worker::ShardHandle;
 
-const BETWEEN_KEYS: &str = "on the proxy port, KEYS, SCAN, DBSIZE and RANDOMKEY must come before or after the commands on \
-                            keys, and a flush after them";
+const BETWEEN_KEYS: &str = carousel_shard::sharding_error!(
+    "on the proxy port, KEYS, SCAN, DBSIZE and RANDOMKEY must come before or after the commands on \
+                            keys, and a flush after them"
+);
 
-const BATCH_IN_EXEC: &str = "ERR CO.EXEC over several slots is not allowed inside a transaction";
+const BATCH_IN_EXEC: &str =
+    carousel_shard::sharding_error!("ERR CO.EXEC over several slots is not allowed inside a transaction");
 
 const DEBUG_IN_EXEC: &str = "ERR this DEBUG subcommand is not allowed inside a transaction on the proxy port";
 

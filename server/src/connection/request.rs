@@ -32,6 +32,9 @@ use crate::worker::Waits;
 const ANY_SLOT_WITH_QUORUM: &str =
     "ERR CO.EXEC over several slots waits only for the cluster's W. Send CLIENT QUORUM W DEFAULT first";
 
+const CROSS_SLOT_HINT: &str = "a client got CROSSSLOT. If its application was written for one Redis, run \
+                               'cluster-admin mode standalone', or connect it to proxy-port";
+
 const NO_SYNC: &str = "(Redis cannot replicate from Carousel. 'cluster-admin export' writes an RDB file, and 'cluster-admin import' \
                        copies from Redis)";
 
@@ -79,7 +82,10 @@ impl Connection {
                     ControlFlow::Continue(())
                 };
             }
-            Ok(Begun::PassedOn) => None,
+            Ok(Begun::PassedOn) => {
+                self.parked_since = None;
+                None
+            }
             Ok(Begun::Behind(is_met)) => Some(Pause::Behind(is_met)),
             Ok(Begun::Task(task)) => {
                 let (command, spent_ns) =
@@ -445,7 +451,12 @@ impl Connection {
             }
             Rejection::Loading => LOADING,
             Rejection::Busy => self.handle.node.scripts.running.busy_error(),
-            Rejection::CrossSlot => CROSS_SLOT,
+            Rejection::CrossSlot => {
+                // Clients compare the text of this error with Redis', so only the log can name the cure.
+                static HINT: std::sync::Once = std::sync::Once::new();
+                HINT.call_once(|| tracing::info!("{CROSS_SLOT_HINT}"));
+                CROSS_SLOT
+            }
         };
         Err(self.rejection(spec, text))
     }

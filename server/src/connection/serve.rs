@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
+use carousel_cluster::config::ClusterState;
 use carousel_commands::Now;
 use carousel_node::clients::pubsub::forwarded_by_thread;
 use carousel_node::clients::session::Session;
@@ -158,6 +159,10 @@ pub(super) struct Connection {
     pub(super) database: Database,
     /// The version of the map that it is from, and whether the node was loading.
     pub(super) routed_version: Option<(u64, bool)>,
+    /// The state of that map, while it changes the mode of some databases.
+    pub(super) mode_change: Option<Arc<ClusterState>>,
+    /// The version of the last such state at which no request was being relayed.
+    pub(super) drained_version: u64,
     pub(super) multi: Multi,
     pub(super) input: Vec<u8>,
     /// Bytes of `input` that are consumed.
@@ -206,6 +211,8 @@ impl Connection {
             proxy,
             database: session.database,
             routed_version: None,
+            mode_change: None,
+            drained_version: u64::MAX,
             session,
             multi: Multi::default(),
             input: Vec::new(),
@@ -287,7 +294,8 @@ impl Connection {
 
     /// Waits until the next request is worth another try.
     async fn park(&mut self) {
-        let (handle, is_paused) = (self.handle.clone(), self.handle.is_paused(self.handle.now()));
+        let handle = self.handle.clone();
+        let is_paused = handle.is_paused(handle.now()) || self.mode_change.is_some();
         self.session.client.set_busy(true, handle.now());
         if self.flush_memory == FlushMemory::Wanted {
             self.fetch_memory().await;

@@ -69,6 +69,10 @@ impl Connection {
     pub(super) async fn do_work(&mut self, Work { command, task, mut spent_ns }: Work, input: &mut Input) {
         let (handle, is_exec) = (self.handle.clone(), command.spec.id == CommandId::Exec);
         self.session.client.set_busy(true, handle.now());
+        self.session
+            .client
+            .awaited
+            .set(!matches!(task, Task::Block(..) | Task::Control(_) | Task::Replicas(_)));
         if task.follows_commits() {
             self.until(input, Outbox::is_settled).await;
         }
@@ -118,6 +122,7 @@ impl Connection {
         self.end_hooks(Some(command.spec), wanted, mark);
         self.outbox.seal(&mut self.batch);
         self.outbox.activity.set(Activity::Reading);
+        self.session.client.awaited.set(false);
         self.session.client.set_busy(false, handle.now());
     }
 

@@ -1,15 +1,17 @@
 //! Executes the commands and scripts of a transaction over several slots, on copies of their keys.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use carousel_commands::{Case, glob_match};
 use carousel_node::clients::pubsub::Kind;
-use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec};
+use carousel_protocol::{Database, SlotId};
 use carousel_relay::report::Report;
 use carousel_shard::Refusal;
 use carousel_shard::command::{Caller, OwnedCommand};
-use carousel_shard::distributed::{BYTES_MAX, Computation, Computed, Workspace};
+use carousel_shard::distributed::{Action, Answer, BYTES_MAX, Computation, Computed, Workspace};
+use futures::future::LocalBoxFuture;
 
 use super::context::{Context, Keyspace, Restart};
 use super::exec::{run_steps, steps_on};
@@ -20,13 +22,23 @@ use crate::worker::ShardHandle;
 /// How long the scripts of one transaction may run. Their keys are held meanwhile.
 const RUN_NS_MAX: u64 = 1_000_000_000;
 
+/// The same for a run that takes undeclared keys for missing. It may wait for one of them in a loop.
+const GUESS_NS_MAX: u64 = 100_000_000;
+
+/// Reads keys at their primaries, and returns the answers that it gets.
+pub(crate) type Fetch =
+    Box<dyn Fn(Vec<(SlotId, Action)>) -> LocalBoxFuture<'static, BTreeMap<SlotId, Answer>>>;
+
 /// See [`count_copies`].
 const HINT_BYTES: u64 = 64 << 20;
 
-const TOO_SLOW: &str = "LIMIT A script over several slots may run for at most 1 s. Nothing was changed";
+const TOO_SLOW: &str = carousel_shard::sharding_error!(
+    "LIMIT A script over several slots may run for at most 1 s. Nothing was changed"
+);
 const REPLIES_TOO_LONG: &str = "LIMIT The replies exceed client-output-buffer-limit. Nothing was changed";
-const MESSAGES_TOO_LONG: &str =
-    "LIMIT A script over several slots may publish at most 64 MiB. Nothing was changed";
+const MESSAGES_TOO_LONG: &str = carousel_shard::sharding_error!(
+    "LIMIT A script over several slots may publish at most 64 MiB. Nothing was changed"
+);
 pub(crate) const MIXES_DATABASES: &str =
     "ERR A transaction or script that uses an unsharded database cannot use other databases";
 
@@ -36,6 +48,7 @@ pub(super) struct Copies {
     messages: Vec<OwnedCommand>,
     message_bytes: usize,
     until_ns: u64,
+    fetch: Fetch,
 }
 
 /// What counts only if the transaction commits.
@@ -51,6 +64,7 @@ pub(crate) async fn compute(
     handle: &Rc<ShardHandle>,
     (caller, observer): (Caller, &Observer),
     mut computation: Computation,
+    fetch: Fetch,
 ) -> (Computed, Tentative) {
     count_copies(handle, &computation.commands, computation.copied_bytes());
     let (mut workspace, map) = (
@@ -59,9 +73,8 @@ pub(crate) async fn compute(
     );
     // The copies come from the slots of the keys' names. After a change of the mode, the keys are not there.
     let modes = &map.state.databases;
-    let is_changing =
-        |database: &Database| modes.route(*database) != *database || modes.closed.contains(&database.get());
-    if let Some(database) = computation.commands.iter().map(|command| command.database).find(is_changing) {
+    let has_changed = |database: &Database| modes.route(*database) != *database;
+    if let Some(database) = computation.commands.iter().map(|command| command.database).find(has_changed) {
         workspace.refuse(&Refusal::ModeChange(database).into_text());
     }
     let copies = Copies {
@@ -69,6 +82,7 @@ pub(crate) async fn compute(
         messages: Vec::new(),
         message_bytes: 0,
         until_ns: handle.now().mono_ns + RUN_NS_MAX,
+        fetch,
     };
     let client = (Caller { version: computation.version, ..caller }, &observer.reporting(wanted(handle)));
     let context = Context::new(handle, client, Keyspace::Copied(Box::new(copies)), Restart::ByProxy);
@@ -105,7 +119,21 @@ impl Copies {
         receivers
     }
 
+    /// Fetches the undeclared keys of a script's next command, if the workspace wants their values.
+    pub(super) async fn fetch_for(&mut self, handle: &ShardHandle, command: &OwnedCommand) {
+        let steps = self.workspace.keys_to_fetch(command);
+        if !steps.is_empty() {
+            for (slot, answer) in (self.fetch)(steps).await {
+                self.workspace.add_fetched(slot, &answer);
+            }
+            self.check_time(handle.now().mono_ns);
+        }
+    }
+
     pub(super) fn check_time(&mut self, now_ns: u64) {
+        if self.workspace.is_guessing() {
+            self.until_ns = self.until_ns.min(now_ns + GUESS_NS_MAX);
+        }
         if now_ns > self.until_ns {
             self.workspace.refuse(TOO_SLOW);
         }

@@ -1,5 +1,6 @@
 //! The planner: decides whether a command may run, and where. It is a pure function of the command and a [`View`].
 
+mod mode_change;
 mod remote;
 
 use carousel_acl::Account;
@@ -13,6 +14,7 @@ use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::{Database, ShardId, SlotId, key_slot};
 use carousel_shard::command::{Caller, OwnedCommand, Scope};
 
+pub(crate) use self::mode_change::waits_for_mode;
 pub(crate) use self::remote::Remote;
 
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";

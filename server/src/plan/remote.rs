@@ -62,10 +62,16 @@ fn route_other(plan: Plan, spec: &'static CommandSpec, argv: Argv<'_>) -> Option
         CommandId::Cluster | CommandId::ClusterScan => Remote::Refused(NO_CLUSTER),
         CommandId::SwapDb => Remote::Refused("ERR SWAPDB is not available on the proxy port"),
         CommandId::Migrate => Remote::Refused("ERR MIGRATE is not available on the proxy port"),
-        CommandId::Client if is("PAUSE") || is("UNPAUSE") => Remote::Nodes,
+        CommandId::Client if ["PAUSE", "UNPAUSE", "KILL", "LIST", "UNBLOCK"].into_iter().any(is) => {
+            Remote::Nodes
+        }
         CommandId::Client if is("TRACKING") && argv.get(2).eq_ignore_ascii_case(b"ON") => Remote::Track,
-        CommandId::Debug if spec.place_for(argv) == Place::Slot => one_slot(argv.skip(2).iter())
-            .map_or(Remote::Refused("ERR on the proxy port, DEBUG takes the keys of one slot"), Remote::Slot),
+        CommandId::Debug if spec.place_for(argv) == Place::Slot => one_slot(argv.skip(2).iter()).map_or(
+            Remote::Refused(carousel_shard::sharding_error!(
+                "ERR on the proxy port, DEBUG takes the keys of one slot"
+            )),
+            Remote::Slot,
+        ),
         CommandId::Publish | CommandId::SPublish => Remote::Publish,
         CommandId::PubSub if !is("HELP") => Remote::Nodes,
         CommandId::Script if is("LOAD") || is("FLUSH") || is("KILL") => Remote::Nodes,

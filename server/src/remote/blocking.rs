@@ -97,13 +97,15 @@ impl Proxy {
     /// The reply to a `CO.LOCK` or `CO.WATCH` with `BLOCK`. These wait at their primary, and may always be repeated.
     pub(crate) async fn coordination_reply(
         self: Rc<Self>,
-        command: OwnedCommand,
+        mut command: OwnedCommand,
         version: Version,
         timeout_ms: Option<u64>,
     ) -> Vec<u8> {
-        let (slot, since_ns) = (command.database.slot_of(command.argv().get(1)), self.handle.now().mono_ns);
+        let since_ns = self.handle.now().mono_ns;
         let (mut retries, mut may_have_run) = (self.retries(), false);
         let text = loop {
+            command.database = self.route(command.database);
+            let slot = command.database.slot_of(command.argv().get(1));
             let sent_ns = self.handle.now().mono_ns;
             let timeout_ms = timeout_ms.map(|ms| ms.saturating_sub((sent_ns - since_ns) / 1_000_000));
             match self
@@ -130,47 +132,75 @@ impl Proxy {
 /// A blocked client's places at the primaries of its slots.
 pub(crate) struct RemoteWait {
     proxy: Rc<Proxy>,
-    /// For each slot: the waiter's number, and a command that waits only there.
-    parts: Vec<(SlotId, u64, OwnedCommand)>,
+    places: Vec<Place>,
+}
+
+/// A client's place in the queues of one slot.
+struct Place {
+    slot: SlotId,
+    /// `None` while the client does not wait there.
+    waiter: Option<u64>,
+    /// The command with only the keys of this slot.
+    command: OwnedCommand,
+}
+
+impl Place {
+    async fn offer(&mut self, proxy: &Proxy) -> Result<SlotId, String> {
+        let waiter = *self.waiter.get_or_insert_with(|| proxy.unique_number());
+        loop {
+            match proxy
+                .call_primary(self.slot, Call::AwaitOffer { waiter, command: self.command.clone() })
+                .await
+            {
+                Ok(Answer::Refused(text)) if text == BECAME_STANDBY => return Err(text),
+                Err(_) if proxy.is_open(self.command.database) => current::sleep(PAUSE_MAX).await,
+                _ => return Ok(self.slot),
+            }
+        }
+    }
+
+    fn withdraw(&mut self, proxy: &Proxy) {
+        if let Some(waiter) = self.waiter.take()
+            && let Ok(target) = proxy.routes().target(self.slot)
+        {
+            drop(proxy.call(target, Call::Withdraw(waiter)));
+        }
+    }
 }
 
 impl RemoteWait {
     pub(crate) fn new(proxy: &Rc<Proxy>, command: &OwnedCommand) -> Self {
-        Self {
-            proxy: proxy.clone(),
-            parts: parts(command)
-                .into_iter()
-                .map(|(slot, part)| (slot, proxy.unique_number(), part))
-                .collect(),
-        }
+        let place = |(slot, command)| Place { slot, waiter: None, command };
+        Self { proxy: proxy.clone(), places: parts(command).into_iter().map(place).collect() }
     }
 
     /// See [`carousel_relay::Options::waiter`].
     pub(crate) fn waiter(&self) -> Option<u64> {
-        self.parts.first().map(|(_, waiter, _)| *waiter)
+        self.places.iter().find_map(|place| place.waiter)
     }
 
-    /// Completes when a key may be ready, or with the error that ends the wait. It outlasts moves and failovers.
-    pub(crate) async fn offer(&self) -> Option<String> {
-        let wait = async |&(slot, waiter, ref command): &(SlotId, u64, OwnedCommand)| loop {
-            match self.proxy.call_primary(slot, Call::AwaitOffer { waiter, command: command.clone() }).await {
-                Ok(Answer::Refused(text)) if text == BECAME_STANDBY => return Some(text),
-                Ok(_) => return None,
-                Err(_) => current::sleep(PAUSE_MAX).await,
-            }
-        };
-        self.parts.iter().map(&wait).collect::<FuturesUnordered<_>>().next().await?
+    /// Completes when a key of the returned slot may be ready, or the database changes its mode. It outlasts moves and failovers.
+    ///
+    /// # Errors
+    /// The text of the error that ends the wait.
+    pub(crate) async fn offer(&mut self) -> Result<SlotId, String> {
+        let mut offers: FuturesUnordered<_> =
+            self.places.iter_mut().map(|place| place.offer(&self.proxy)).collect();
+        offers.next().await.expect("a command that blocks has a key")
+    }
+
+    /// Gives up the places in other slots until the next [`Self::offer`]. Returns the command for this slot.
+    pub(crate) fn keep_only(&mut self, slot: SlotId) -> OwnedCommand {
+        self.places
+            .iter_mut()
+            .filter(|place| place.slot != slot)
+            .for_each(|place| place.withdraw(&self.proxy));
+        self.places.iter().find(|place| place.slot == slot).expect("the offer was for it").command.clone()
     }
 
     /// Gives the places up, so that other clients need not wait for an offer to expire.
-    pub(crate) fn withdraw(self) {
-        for (slot, waiter, _) in self.parts {
-            self.proxy
-                .routes()
-                .target(slot)
-                .into_iter()
-                .for_each(|target| drop(self.proxy.call(target, Call::Withdraw(waiter))));
-        }
+    pub(crate) fn withdraw(mut self) {
+        self.places.iter_mut().for_each(|place| place.withdraw(&self.proxy));
     }
 }
 

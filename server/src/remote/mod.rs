@@ -14,6 +14,7 @@
 //! | `search` | the `FT.*` commands, on the client port too |
 //! | `search_dialect` | the default dialect of queries, and `FT.CONFIG` |
 //! | `nodes` | commands that every node executes, such as `PUBLISH` |
+//! | `relocation` | moves the keys of a database that changes its mode |
 //! | `replicas` | `WAIT` and `WAITAOF` |
 //! | `tracking` | client-side caching |
 //! | `link`, `message`, `serve` | how a call travels, and its execution |
@@ -29,6 +30,7 @@ mod message;
 mod nodes;
 mod receive;
 mod relay;
+mod relocation;
 mod replicas;
 mod search;
 mod search_dialect;
@@ -45,7 +47,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use carousel_commands::DirtyFlag;
-use carousel_protocol::SlotId;
+use carousel_protocol::{Database, SlotId};
 use carousel_relay::{Fence, NO_ANSWER, Routes, Target, not_served};
 use carousel_runtime::current;
 use carousel_runtime::random::random_bytes;
@@ -105,23 +107,43 @@ impl Proxy {
         });
         let this = proxy.clone();
         current::spawn(async move {
+            let mut duties = NodeDuties::default();
+            duties.review(&this);
             while let Some(message) = inbox.next().await {
                 let this = this.clone();
                 match message {
                     ToProxy::Link(hello, socket) => current::spawn(link::accept(this, hello, socket)),
-                    ToProxy::NewMap => drop(this.next_map.take()),
+                    ToProxy::NewMap => {
+                        this.next_map.take();
+                        duties.review(&this);
+                    }
+                    ToProxy::Relocate(state, reply) => {
+                        current::spawn(async move { drop(reply.send(this.relocate(&state).await)) })
+                    }
                     ToProxy::Recovery(mut recovery) => current::spawn(async move {
                         drop(this.drive(&mut recovery, &mut Default::default()).await)
                     }),
                 }
             }
         });
-        let settings = proxy.handle.node.settings();
-        if proxy.handle.id.index() == 0 && (settings.has_proxy_port() || settings.replica_port != 0) {
-            current::spawn(proxy.clone().keep_listening());
-            current::spawn(proxy.clone().poll_key_counts());
-        }
         proxy
+    }
+
+    /// Whether a database has this mode, and is not changing it.
+    pub(crate) fn is_open(&self, database: Database) -> bool {
+        self.handle.node.map().state.databases.is_open_as(database)
+    }
+
+    /// The database in its present mode.
+    pub(crate) fn route(&self, database: Database) -> Database {
+        self.handle.node.map().state.databases.route(database)
+    }
+
+    /// Completes when the database is not changing its mode.
+    pub(crate) async fn until_open(&self, database: Database) {
+        while !self.is_open(self.route(database)) {
+            let _ = self.next_map().await;
+        }
     }
 
     /// A number that no other thread or process uses, because each counts from a random one.
@@ -224,6 +246,32 @@ impl Proxy {
             timeout_ns: handle.commit_timeout_ns(),
             pause: Duration::from_millis(1),
         }
+    }
+}
+
+/// The tasks that the first thread runs once a port of the node stands for the whole cluster.
+#[derive(Default)]
+struct NodeDuties {
+    has_started: bool,
+    is_standalone: bool,
+}
+
+impl NodeDuties {
+    fn review(&mut self, proxy: &Rc<Proxy>) {
+        if proxy.handle.id.index() != 0 {
+            return;
+        }
+        let settings = proxy.handle.node.settings();
+        let is_standalone = proxy.handle.node.map().state.databases.is_standalone;
+        if !self.has_started && (is_standalone || settings.has_proxy_port() || settings.replica_port != 0) {
+            self.has_started = true;
+            current::spawn(proxy.clone().keep_listening());
+            current::spawn(proxy.clone().poll_key_counts());
+        }
+        if is_standalone && !self.is_standalone {
+            current::spawn(proxy.clone().adopt_clients());
+        }
+        self.is_standalone = is_standalone;
     }
 }
 

@@ -91,6 +91,9 @@ impl Proxy {
         let subcommand = command.spec.subcommand(argv.get(1)).map_or("", |sub| sub.name);
         let has_no_script = self.handle.node.scripts.running.is_idle();
         let own = execute_here(&self.handle, command, session);
+        if command.spec.id == CommandId::Client && matches!(subcommand, "KILL" | "LIST" | "UNBLOCK") {
+            return self.add_clients_of_others(command, subcommand, own, session).await;
+        }
         if own.starts_with(b"-") && subcommand != "KILL" {
             return own;
         }
@@ -125,6 +128,43 @@ impl Proxy {
             "KILL" if has_no_script => others.into_iter().find(|reply| *reply != own).unwrap_or(own),
             _ => own,
         }
+    }
+
+    /// Extends this node's reply to a `CLIENT KILL`, `LIST` or `UNBLOCK`. A client that is named is looked for on all nodes. Other
+    /// filters cover all nodes only in a standalone cluster.
+    async fn add_clients_of_others(
+        &self,
+        command: &OwnedCommand,
+        subcommand: &str,
+        own: Vec<u8>,
+        session: &Session,
+    ) -> Vec<u8> {
+        let argv = command.argv();
+        let is_name =
+            |filter: &[u8]| filter.eq_ignore_ascii_case(b"ID") || filter.eq_ignore_ascii_case(b"ADDR");
+        let is_old_kill = subcommand == "KILL" && argv.len() == 3;
+        let names_client =
+            is_old_kill || subcommand == "UNBLOCK" || argv.skip(2).iter().step_by(2).any(is_name);
+        let is_complete = match &own[..] {
+            [b'-', ..] => !is_old_kill,
+            b"+OK\r\n" | b":1\r\n" if names_client => true,
+            _ => !names_client && !session.sees_standalone(),
+        };
+        if is_complete {
+            return own;
+        }
+        let others = self.call_others(&|| Call::Node(Command(command.clone(), Version::Resp2))).await;
+        if is_old_kill {
+            return others.into_iter().find(|reply| reply.starts_with(b"+")).unwrap_or(own);
+        }
+        let all = [own].into_iter().chain(others).filter(|reply| !reply.starts_with(b"-"));
+        let replies: Vec<Reply> = all.filter_map(|reply| Some(parse_reply(&reply).ok()??.0)).collect();
+        reply_of(session.version, |out| match subcommand {
+            "LIST" => {
+                out.verbatim("txt", &replies.iter().filter_map(Reply::as_bytes).collect::<Vec<_>>().concat())
+            }
+            _ => out.integer(replies.iter().filter_map(Reply::as_integer).sum()),
+        })
     }
 
     /// Gives the other nodes the cluster-wide settings of a `CONFIG SET` that this node has executed.

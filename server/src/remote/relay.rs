@@ -147,7 +147,15 @@ impl Relay {
         options: Option<&Options>,
     ) -> RequestId {
         self.is_due = true;
+        self.set_in_flight(true);
         self.sender.add(reach, traits, request, options)
+    }
+
+    #[inline]
+    fn set_in_flight(&self, has_requests: bool) {
+        if let Some(client) = &self.client {
+            client.relayed.set(has_requests);
+        }
     }
 
     /// The reply to the last request, if this node has executed it on that shard and all others before. It may not be committed.
@@ -174,6 +182,7 @@ impl Relay {
         self.is_due |= self.sender.pop_answer();
         self.attached.remove(&id).and_then(|attached| attached.watch).into_iter().for_each(RemoteWatch::end);
         if self.sender.is_idle() {
+            self.set_in_flight(false);
             self.local.values_mut().for_each(|local| local.inbound.forget_clients());
         }
         Some(fate)

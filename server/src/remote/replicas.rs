@@ -59,7 +59,12 @@ impl Proxy {
     }
 
     /// `None` if a slot has no primary now, or has changed it.
-    async fn count_copies(&self, slots: &SlotMask, copies: Copies, wanted: usize) -> Option<usize> {
+    pub(super) async fn count_copies(
+        &self,
+        slots: &SlotMask,
+        copies: Copies,
+        wanted: usize,
+    ) -> Option<usize> {
         let routes = self.routes();
         let by_target =
             routes.slots_by_target().iter().map(|(target, own)| (*target, own.intersection(slots)));

@@ -51,6 +51,18 @@ impl Proxy {
         }
     }
 
+    /// The cluster has become standalone, so clients that subscribe or track keys on the client port need the other nodes' news.
+    pub(super) async fn adopt_clients(self: Rc<Self>) {
+        let node = &self.handle.node;
+        if node.pubsub.has_proxy_subscribers() {
+            self.listen().await;
+        }
+        if node.tracking.has_proxy_clients() {
+            self.follow_changes().await;
+            node.tracking.invalidate_here();
+        }
+    }
+
     async fn follow_all(self: Rc<Self>) {
         let targets: Vec<_> = self.routes().remote_shards().collect();
         let first = join_all(targets.iter().map(|target| self.call(*target, Call::Changes(None)))).await;

@@ -25,7 +25,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::Proxy;
 use super::message::{Call, Response, Stepped};
-use crate::execute::copies::{MIXES_DATABASES, Tentative, compute, count_copies};
+use crate::execute::copies::{Fetch, MIXES_DATABASES, Tentative, compute, count_copies};
 use crate::execute::exec::aborted_because;
 use crate::execute::observe::{Observer, seen};
 use crate::execute::{error_reply, reply_of};
@@ -33,6 +33,8 @@ use crate::worker::timing::is_quick;
 
 /// The time for a step's way back. A shard stops waiting this long before its coordinator does, plus one tick.
 const RETURN_NS: u64 = 70_000_000;
+/// How long a script waits for the value of an undeclared key, while it holds others.
+const FETCH_NS_MAX: u64 = 500_000_000;
 
 pub(super) const SHUTTING_DOWN: &str = "NOQUORUM The node is shutting down, outcome unknown";
 
@@ -276,7 +278,8 @@ impl Proxy {
                     Next::Compute(computation) => {
                         let since = handle.since_now();
                         let computed;
-                        (computed, tentative) = compute(handle, (caller, &observer), computation).await;
+                        (computed, tentative) =
+                            compute(handle, (caller, &observer), computation, this.fetch()).await;
                         task.postpone(handle.excused_ns(since));
                         task.coordinator.computed(handle.now(), computed);
                     }
@@ -293,6 +296,18 @@ impl Proxy {
             this.drive(&mut task, &mut notes).await;
         });
         outcome.await.unwrap_or_else(|_| Outcome::Unknown(SHUTTING_DOWN.into()).into())
+    }
+
+    fn fetch(self: &Rc<Self>) -> Fetch {
+        let this = self.clone();
+        Box::new(move |steps| {
+            let this = this.clone();
+            Box::pin(async move {
+                let mut round = Round::new(steps, this.handle.now().mono_ns + FETCH_NS_MAX);
+                this.drive(&mut round, &mut Notes::default()).await;
+                round.answers
+            })
+        })
     }
 
     /// Sends steps that may be repeated, until all are answered or `write-timeout` is over.

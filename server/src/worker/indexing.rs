@@ -88,6 +88,11 @@ impl Host for SearchHost<'_> {
         is_free.then(|| read(core.tables.table(slot, database), core.tables.hasher())).is_some()
     }
 
+    fn has_strays(&self, database: Database) -> bool {
+        let core = self.handle.core.borrow();
+        core.tables.is_frozen(database) && core.admit_database(database.plain(), false).is_ok()
+    }
+
     fn used_slots(&self, database: Database) -> SlotMask {
         let core = self.handle.core.borrow();
         let is_used = |slot: &SlotId| {

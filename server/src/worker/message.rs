@@ -1,7 +1,11 @@
 //! The messages in a shard's mailbox.
 
+use std::sync::Arc;
+
+use carousel_cluster::config::ClusterState;
 use carousel_node::ToShard;
 use carousel_peer::hello::ShardLinkHello;
+use futures::channel::oneshot;
 
 use super::tasks::Work;
 
@@ -36,6 +40,8 @@ impl Message {
 pub(crate) enum ToProxy {
     /// See [`ToShard::ProxyLink`].
     Link(ShardLinkHello, carousel_tls::Socket),
+    /// See [`ToShard::Relocate`].
+    Relocate(Arc<ClusterState>, oneshot::Sender<Result<(), String>>),
     /// The node has published another map.
     NewMap,
     /// A transaction across nodes is overdue.

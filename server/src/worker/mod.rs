@@ -627,6 +627,7 @@ impl ShardHandle {
                 self.indexes();
                 self.wake_waiting();
             }
+            ToShard::Relocate { state, reply } => self.tell_proxy(ToProxy::Relocate(state, reply)),
             ToShard::ProxyLink { hello, stream } => self.tell_proxy(ToProxy::Link(hello, stream)),
             ToShard::Lease { version, until_ns } => {
                 self.core.borrow_mut().control().grant_lease(version, until_ns)

@@ -46,9 +46,9 @@ pub(super) async fn check(import: &Import, source: &Source, primaries: &[Primary
     let began_ms = unix_ms();
     for info in import.destination.on_each_primary(&[b"INFO", b"server"]).await? {
         warn_of_clock(import, "target", &info, began_ms);
-        if !source.is_cluster {
-            warn_of_cluster_mode(import, &info);
-        }
+    }
+    if !source.is_cluster {
+        warn_of_cluster_mode(import, import.destination.info_for_applications());
     }
     for primary in primaries {
         let checked = Box::pin(check_primary(import, source, primary)).await;
@@ -156,7 +156,9 @@ fn warn_of_cluster_mode(import: &Import, target_info: &Reply) {
         return;
     }
     let cure = match info_field(target_info, "carousel_cluster_id") {
-        Some(_) => "Set `proxy-port` on its nodes, and connect applications there",
+        Some(_) => {
+            "Run `cluster-admin mode standalone`, or set `proxy-port` on its nodes and connect applications there"
+        }
         None => "Start it with `cluster-enabled no`, or connect applications to its `proxy-port`",
     };
     import.note(format!(
@@ -174,8 +176,8 @@ async fn warn_of_modes(import: &Import, source: &Source) {
     let numbers: Vec<_> = changed.map(u16::to_string).collect();
     if !numbers.is_empty() {
         import.note(format!(
-            "some databases are unsharded in the source and sharded in the target. To keep their mode, import into an empty \
-             target after `cluster-admin database unshard {}`",
+            "some databases are unsharded in the source and sharded in the target. To keep their mode, run \
+             `cluster-admin database unshard {}`",
             numbers.join(" ")
         ));
     }

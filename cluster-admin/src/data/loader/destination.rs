@@ -40,6 +40,7 @@ struct Shared {
     /// The operations that are being retried share their reports.
     stall: Mutex<Weak<Mutex<Stall>>>,
     request_bytes_max: usize,
+    info: Reply,
 }
 
 impl Destination {
@@ -72,8 +73,14 @@ impl Destination {
             tally: Mutex::default(),
             stall: Mutex::default(),
             request_bytes_max,
+            info,
         });
         Ok(Self { shared, patience: PATIENCE })
+    }
+
+    /// `INFO server`, as an application would have got it at the start.
+    pub fn info_for_applications(&self) -> &Reply {
+        &self.shared.info
     }
 
     /// The same target. A request is retried for `patience` before the load fails.
@@ -190,7 +197,7 @@ impl Destination {
     }
 
     async fn call_once(&self, node: &Address, args: &[&[u8]]) -> Result<Reply> {
-        match Wire::connect(&self.at(node)).await?.call(args).await? {
+        match Wire::connect_to_node(&self.at(node)).await?.call(args).await? {
             Reply::Error(text) if is_temporary(&text) => Err(anyhow!("{node} answers {text}")),
             reply => Ok(reply),
         }

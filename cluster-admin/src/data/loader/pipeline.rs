@@ -236,7 +236,7 @@ impl Link {
     }
 
     async fn open(&mut self, destination: &Destination) -> Result<Session> {
-        let mut wire = Wire::connect(&destination.at(&self.node)).await?;
+        let mut wire = Wire::connect_to_node(&destination.at(&self.node)).await?;
         // The node may still hold requests of the failed connection, which must not overwrite later ones.
         if let Some([id, address]) = &self.client {
             wire.call(&[b"CLIENT", b"KILL", b"ID", id.as_bytes(), b"ADDR", address.as_bytes()]).await?;

@@ -83,7 +83,7 @@ impl Destination {
     /// A command is disabled or forbidden, or a primary is unreachable.
     pub async fn check_allowed(&self, requests: &[&str]) -> Result<()> {
         for node in &self.routes().primaries {
-            let mut wire = Wire::connect(&self.at(node)).await?;
+            let mut wire = Wire::connect_to_node(&self.at(node)).await?;
             if wire.call(&[b"MULTI"]).await?.as_str() != Some("OK") {
                 continue;
             }

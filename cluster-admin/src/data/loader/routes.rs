@@ -29,7 +29,7 @@ impl Routes {
     }
 
     async fn read(node: &Target) -> Result<Self> {
-        let mut wire = Wire::connect(node).await?;
+        let mut wire = Wire::connect_to_node(node).await?;
         let mut owners = vec![0; SlotId::COUNT.into()];
         let info = wire.call(&[b"CLUSTER", b"INFO"]).await?;
         let is_lone = match &info {

@@ -28,7 +28,7 @@ pub(super) async fn restore_settings(
         .collect())
 }
 
-/// Makes these databases unsharded. They must be empty. A lone node has no modes.
+/// Makes these databases unsharded. A lone node has no modes.
 pub(super) async fn restore_modes(
     target: &Target,
     destination: &Destination,
@@ -98,8 +98,8 @@ pub(super) async fn lost_modes(destination: &Destination, unsharded: Vec<u16>) -
         .filter(|one| one.slot.is_none() && unsharded.contains(&one.number));
     let note = |number| {
         format!(
-            "database {number} is unsharded in the backup, and was loaded as a sharded one. To keep its mode, do this before \
-         clients write to it: empty it with FLUSHDB, run `cluster-admin database unshard {number}`, and restore with --database {number}"
+            "database {number} is unsharded in the backup, and was loaded as a sharded one. To keep its mode, run \
+             `cluster-admin database unshard {number}`"
         )
     };
     Ok(lost.map(|one| note(one.number)).collect())

@@ -43,7 +43,13 @@ pub(super) fn client(
         },
         "SETINFO" => set_info(argv, session, reply),
         "NO-EVICT" => switch(argv, reply, |on| session.client.set_no_evict(on)),
-        "FORWARD" => switch(argv, reply, |on| session.forwards = on),
+        "FORWARD" => match_word(argv.get(2), reply, &["ON", "OFF", "CLUSTER"], |reply, word| {
+            session.forwards = word != "OFF";
+            if word != "ON" {
+                session.set_sees_cluster(word == "CLUSTER");
+            }
+            reply.ok();
+        }),
         "NO-TOUCH" => switch(argv, reply, |on| session.set_no_touch(on)),
         "QUORUM" => super::quorum::quorum(argv, session, node, reply),
         "REPLY" => match_word(argv.get(2), reply, &["ON", "OFF", "SKIP"], |reply, word| match word {
@@ -290,6 +296,8 @@ const HELP: &str = "\
 CLIENT <subcommand> [<argument> ...], where <subcommand> is one of:
 CACHING (YES|NO)
     Track the next command's keys (YES, under OPTIN) or do not (NO, under OPTOUT).
+FORWARD (ON|OFF|CLUSTER)
+    Forward commands on unsharded databases. CLUSTER also shows a standalone cluster as a cluster.
 GETREDIR
     Reply with the id given to REDIRECT, 0 without one, or -1 if tracking is off.
 GETNAME

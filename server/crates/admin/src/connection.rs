@@ -50,6 +50,7 @@ pub(super) fn reset(session: &mut Session, node: &NodeView, reply: &mut ReplyWri
     session.set_database(Database::MAIN);
     session.set_readonly(false);
     (session.write_quorum, session.read_quorum) = (None, None);
+    session.set_sees_cluster(false);
     node.log_out(session);
     session.set_no_touch(false);
     session.client.set_no_evict(false);

@@ -289,6 +289,9 @@ pub enum CommandError {
     /// An integer argument for which Redis has words of its own.
     #[error("ERR {0}")]
     Argument(&'static str),
+    /// The database with this number is frozen, or has another mode than the request expects.
+    #[error("TRYAGAIN Database {0} is changing between sharded and unsharded")]
+    ModeChange(u16),
     /// Something to sort that is no number.
     #[error("ERR One or more scores can't be converted into double")]
     Score,

@@ -26,6 +26,7 @@ pub use data::coordination::any_slot::{
 pub use data::coordination::backup::{
     KeyRole, REVISION_FLOOR_MAX, backup_subject, key_role, raise_revision, revision_of,
 };
+pub use data::coordination::relocation::{copy_version, drop_version};
 pub use data::coordination::{
     CoordinationWait, Forgotten, HistoryExtent, condition_holds, drop_oldest_events, end_session,
     forget_planted, history_extent, loss_epoch_of, reply_still_waiting, reset_after_loss, sessions_of,
@@ -46,7 +47,8 @@ pub use effect::{
     ItemsIter, KeyPlace, KeyTracker, WeakDirtyFlag, append_payload, join_payloads, without_deleted_keys,
 };
 pub use effect::{
-    NewEntry, Row, Rows, RowsBuf, StreamChange, describe_changes, partial_copy_name, reserved_copy_name,
+    NewEntry, Row, Rows, RowsBuf, StreamChange, describe_changes, partial_copy_name, relocation_mark,
+    reserved_copy_name,
 };
 pub use error::{CommandError, OUT_OF_MEMORY};
 pub use event_classes::EventClasses;

@@ -9,6 +9,7 @@ use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply};
 use serde::Serialize;
 
 use crate::error::{RequestError, Result};
+use crate::membership::create::Mode;
 use crate::report::service_manager::{hold_up_the_stop, tell_status};
 use crate::run::Control;
 
@@ -18,7 +19,12 @@ impl Control {
     /// Answers a request.
     pub(super) async fn answer(self: Arc<Self>, request: ControlRequest) -> Result<String> {
         match request {
-            ControlRequest::Create(addresses, options) => json(self.create(addresses, options).await?),
+            ControlRequest::Create(addresses, options) => {
+                json(self.create(addresses, options, Mode::Sharded).await?)
+            }
+            ControlRequest::CreateStandalone(addresses, options) => {
+                json(self.create(addresses, options, Mode::Standalone).await?)
+            }
             ControlRequest::Quorum(options) => json(self.quorum(options).await?),
             ControlRequest::Failover { node, accept_data_loss } => {
                 json(self.failover(&node, accept_data_loss).await?)
@@ -47,8 +53,8 @@ impl Control {
             }
             ControlRequest::RecoverConfig { dry_run } => json(self.recover_config(dry_run).await?),
             ControlRequest::Settings(edits) => json(self.change_settings(edits).await?),
-            ControlRequest::Databases { numbers, is_unsharded, homes } => {
-                json(self.databases(numbers, is_unsharded, homes).await?)
+            ControlRequest::Databases { wanted, dry_run } => {
+                json(Box::pin(self.databases(wanted, dry_run)).await?)
             }
             ControlRequest::Indexes(change) => Box::pin(self.change_indexes(change)).await,
             ControlRequest::FeedSources => json(self.feed_sources()?),

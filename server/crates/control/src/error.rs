@@ -75,6 +75,13 @@ pub(crate) enum RequestError {
     Store(#[from] StoreError),
 }
 
+impl RequestError {
+    /// Its text, to be quoted in another error.
+    pub(crate) fn without_code(&self) -> String {
+        without_code(&self.to_string()).into()
+    }
+}
+
 /// An error reply, to be quoted in another.
 pub(crate) fn without_code(reply: &str) -> &str {
     reply.strip_prefix("ERR ").unwrap_or(reply)

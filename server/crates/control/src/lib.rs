@@ -19,6 +19,7 @@ mod persistence;
 mod platform;
 mod publish;
 mod pubsub;
+mod relocation;
 mod report;
 mod run;
 mod startup;

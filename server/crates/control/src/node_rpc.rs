@@ -86,6 +86,8 @@ pub enum NodeRequest {
     LastLogEnds,
     /// How fast is your part of the running move?
     MoveFigures,
+    /// Do your part of a change of mode.
+    Relocation(crate::relocation::member::Question),
 }
 
 /// The answer.
@@ -131,6 +133,8 @@ pub enum NodeReply {
     LastLogEnds(Option<LogEnds>),
     /// To [`NodeRequest::MoveFigures`].
     MoveFigures(MoveFigures),
+    /// To [`NodeRequest::Relocation`]; `None` if the node could not do it.
+    Relocation(Option<carousel_shard::relocation::Coordination>),
 }
 
 /// The sum of [`carousel_shard::view::Stats::slots_safe_without`] over a node's shards.
@@ -203,6 +207,9 @@ pub(super) fn node_handler(
                     NodeReply::Noted
                 }
                 Ok(NodeRequest::MoveFigures) => NodeReply::MoveFigures(view.move_figures()),
+                Ok(NodeRequest::Relocation(question)) => {
+                    NodeReply::Relocation(crate::relocation::member::answer(view, shards, question).await)
+                }
                 Ok(NodeRequest::LastLogEnds) => NodeReply::LastLogEnds(witness.last_of(from)),
                 Ok(NodeRequest::SealWithGap(epoch, slots)) => {
                     let reply = seal_here(view, shards, epoch, &slots).await;

@@ -127,7 +127,12 @@ impl Publisher {
                 let unreachable = std::collections::BTreeSet::clone(&unreachable);
                 let view = MapView::new(state, self.me, unreachable).with_voters(self.group.voters());
                 let view = view.with_registered(incarnation.is_some());
+                self.view.clients().use_own_id_range(self.process);
+                let modes_changed = self.follow_modes(&view.state);
                 crate::pubsub::publish_map(&self.view, &self.group, self.process, view);
+                if modes_changed {
+                    self.shards.iter().for_each(|shard| shard.send(ToShard::WakeWaiting));
+                }
             }
             if let Some(ready) = ready.take() {
                 // An open thread executes requests on every shard. So all shards must first have read their map or their refusal,
@@ -149,6 +154,25 @@ impl Publisher {
                 }
             }
         }
+    }
+
+    /// Prepares the clients for the modes of a state that is about to be published. Returns whether those differ.
+    fn follow_modes(&self, state: &ClusterState) -> bool {
+        let before = self.view.map();
+        let modes = &state.databases;
+        if modes.is_standalone != self.view.is_standalone_in(&before) {
+            self.view.clients().set_standalone(modes.is_standalone);
+            let dir = &self.view.settings().dir;
+            match modes.is_standalone {
+                true => Note::Standalone.write(dir, &self.me.to_string()),
+                false => Note::Standalone.remove(dir),
+            }
+        }
+        if modes.homes != before.state.databases.homes {
+            // Cached keys are tracked by their slots.
+            self.view.tracking.invalidate_all();
+        }
+        *modes != before.state.databases
     }
 
     fn review_copies(&self, found: &mut FoundOnDisk, noted_whole: &mut bool, catch_up: &mut CatchUp) {

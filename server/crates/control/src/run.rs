@@ -90,6 +90,8 @@ pub(super) struct Control {
     pub(super) usage: Arc<Usage>,
     /// Held by whoever makes nodes members: one at a time, as they share the node's reservations.
     pub(super) joining: tokio::sync::Mutex<()>,
+    /// Held while this node drives a change of mode.
+    pub(super) relocating: tokio::sync::Mutex<()>,
     /// Whether the node waits to become a member, as what it is now. Held while its settings change.
     pub(super) reserved: tokio::sync::Mutex<Option<Reserved>>,
     /// What is on disk is that of a member, whatever the config group says by now.
@@ -150,6 +152,11 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     } = seat;
     let mut log_level = LogLevelWatch { applied: view.settings().loglevel, apply: set_log_level };
     let found_users = users::OnDisk::load(&view)?;
+    if dir.was_members() {
+        view.clients().use_own_id_range(process);
+        let was_standalone = crate::startup::notes::Note::Standalone.read(&view.settings().dir).is_some();
+        view.was_standalone.store(was_standalone, std::sync::atomic::Ordering::Relaxed);
+    }
     let places = ClientPlaces::new(clients_possible, shards.len());
     let mut entrances = Entrances::open(clients, shards.clone(), view.clone(), places)?;
     // From here on one listens all the time: a signal that nobody listens for at its moment would be lost.
@@ -243,6 +250,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
         group: group.clone(),
         stop,
         joining: tokio::sync::Mutex::new(()),
+        relocating: tokio::sync::Mutex::new(()),
         reserved: tokio::sync::Mutex::new(None),
         was_member,
         host: host.map(OnceLock::from).unwrap_or_default(),
@@ -260,6 +268,7 @@ async fn run_until_stopped(seat: ControlSeat) -> anyhow::Result<Option<FoundOnDi
     tokio::spawn(control.usage.clone().run());
     tokio::spawn(control.clone().merge_indexes_when_member());
     tokio::spawn(control.clone().open_abandoned_databases());
+    tokio::spawn(crate::relocation::end_abandoned(control.clone()));
     tokio::spawn(crate::listen::service_ports::publish(control.clone()));
     tokio::spawn(control.clone().note_own_address());
     tokio::spawn(crate::startup::hash_seed::keep_hash_seed(control.clone()));

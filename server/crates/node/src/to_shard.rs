@@ -62,6 +62,13 @@ pub enum ToShard {
         /// Its socket.
         stream: carousel_tls::Socket,
     },
+    /// Copy or sweep the keys of this state's relocation, on all nodes.
+    Relocate {
+        /// The state.
+        state: Arc<ClusterState>,
+        /// Gets the outcome. An error is the text of a reply.
+        reply: oneshot::Sender<Result<(), String>>,
+    },
     /// The agreed state has changed.
     Map {
         /// The state.

@@ -133,6 +133,8 @@ pub struct NodeView {
     hash_seed: AtomicU64,
     /// Its copies may lack acknowledged writes, which their primaries have yet to send.
     pub catches_up: AtomicBool,
+    /// Its cluster was standalone when the previous process stopped.
+    pub was_standalone: AtomicBool,
     /// Its data directory is a member's. This is known before the data is loaded.
     pub has_members_directory: AtomicBool,
     /// Its disk, its links and its repairs.
@@ -223,6 +225,7 @@ impl NodeView {
             empty_bytes: AtomicU64::new(0),
             hash_seed: AtomicU64::new(0),
             catches_up: AtomicBool::new(false),
+            was_standalone: AtomicBool::new(false),
             has_members_directory: AtomicBool::new(false),
             health: Health::default(),
             slot_meter: OnceLock::new(),
@@ -280,6 +283,14 @@ impl NodeView {
     /// ask for the map then find their way when it grows.
     pub fn is_cluster(&self) -> bool {
         self.settings().cluster_enabled || self.map().joined()
+    }
+
+    /// Whether the client port stands for the whole cluster. Clients ask that while the node loads, before it has a map.
+    pub fn is_standalone_in(&self, map: &MapView) -> bool {
+        match map.state.cluster_id {
+            Some(_) => map.state.databases.is_standalone,
+            None => self.was_standalone.load(Ordering::Relaxed),
+        }
     }
 
     /// The connected clients.

@@ -9,6 +9,11 @@ pub type NoteChange<'a> = dyn FnMut(SlotId, Database, Option<&[u8]>) + 'a;
 
 /// A shard. Its keys change only while the work pauses.
 pub trait Host {
+    /// Whether a sharded database may also have keys outside the slots of their names, as during a change of its mode.
+    fn has_strays(&self, _database: Database) -> bool {
+        false
+    }
+
     /// Unix time.
     fn now_ms(&self) -> u64;
 

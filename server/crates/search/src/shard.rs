@@ -333,6 +333,10 @@ impl Indexes {
         pace: &Pace<'_>,
     ) -> Result<Part> {
         let scope = scope.unwrap_or(&index.scope);
+        let scope = match host.has_strays(index.definition.database) {
+            true => &Box::pin(index.without_strays(scope, pace)).await,
+            false => scope,
+        };
         let context = Context { host, pace, index, scope, changes, collect: &|| self.collect(host) };
         Ok(match task {
             (Task::Count, Some(request)) => execute::count(&context, request).await?,

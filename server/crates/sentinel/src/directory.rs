@@ -8,6 +8,9 @@ use carousel_node::{MapView, NodeView, Unfit};
 use carousel_protocol::NodeId;
 use carousel_settings::Settings;
 
+const NO_PORT: &str = "ERR A sharded cluster needs proxy-port or proxy-tls-port for the clients of its Sentinel port. Set it, \
+                       or run 'cluster-admin mode standalone'";
+
 /// A port of a node.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Endpoint {
@@ -36,11 +39,18 @@ impl Directory {
 
     /// Why no master can be named yet.
     pub(super) fn refusal(&self) -> Option<String> {
-        self.map
-            .joined()
-            .then(|| self.map.state.require(Feature::Sentinel).err())
-            .flatten()
-            .map(|error| format!("ERR {error}"))
+        let state = &self.map.state;
+        if let Err(error) = state.require(Feature::Sentinel) {
+            return Some(format!("ERR {error}"));
+        }
+        let has_port = |node: &NodeId| state.service_ports_of(*node, self.is_tls).proxy != 0;
+        let lacks_port =
+            self.map.joined() && self.own_proxy_port() == 0 && !state.members.keys().any(has_port);
+        lacks_port.then(|| NO_PORT.into())
+    }
+
+    fn own_proxy_port(&self) -> u16 {
+        service_ports(&self.settings)[usize::from(self.is_tls)].proxy
     }
 
     /// Whether clients should ask another Sentinel. A node that has just started still has the state from before it stopped.
@@ -55,7 +65,11 @@ impl Directory {
             let node = self.map.state.master_of(name, database, self.is_tls)?;
             return Some(self.endpoint(node, |ports| ports.proxy));
         }
-        let port = service_ports(&self.settings)[usize::from(self.is_tls)].proxy;
+        let port = match self.own_proxy_port() {
+            0 if self.is_tls => self.settings.announced_tls_port(),
+            0 => self.settings.announced_port(),
+            port => port,
+        };
         let host = self.settings.announced_host().unwrap_or_default();
         self.unfit.is_none().then_some(Endpoint { node: self.map.me, host, port, is_down: self.is_loading })
     }

@@ -27,13 +27,10 @@ impl Settings {
         self.sentinel_names.split([' ', ',']).filter_map(parse_name)
     }
 
-    /// Checks that Sentinel clients have a proxy port to go to.
+    /// Checks that the TLS port has certificates.
     pub(super) fn check_sentinel_ports(&self) -> Result<(), String> {
-        if self.sentinel_port != 0 && self.proxy_port == 0 {
-            return Err("sentinel-port needs proxy-port, to which it sends its clients".into());
-        }
-        if self.sentinel_tls_port != 0 && self.proxy_tls_port == 0 {
-            return Err("sentinel-tls-port needs proxy-tls-port, to which it sends its clients".into());
+        if self.sentinel_tls_port != 0 && self.tls.port == 0 {
+            return Err("sentinel-tls-port needs tls-port and its certificates".into());
         }
         Ok(())
     }

@@ -298,7 +298,11 @@ impl Shard {
 
     /// Follows a change of the modes. Clients that wait in such a database may be waiting in the wrong slot.
     pub(crate) fn adopt_modes(&mut self, modes: &DatabaseModes) {
-        let mut numbers: Vec<_> = modes.homes.keys().chain(&modes.closed).copied().collect();
+        let frozen = modes.closed.iter().copied().filter(|number| modes.is_frozen(*number));
+        self.tables.freeze(frozen.clone().filter_map(Database::new).collect());
+        self.tables.coordination.revision_floors.clone_from(&modes.revision_floors);
+        self.relocated = Default::default();
+        let mut numbers: Vec<_> = modes.homes.keys().copied().chain(frozen).collect();
         numbers.sort_unstable();
         numbers.dedup();
         self.tables

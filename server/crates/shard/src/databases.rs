@@ -31,15 +31,24 @@ impl std::ops::AddAssign for DatabaseUsage {
     }
 }
 
+/// Appends the cure to the text of an error that only a sharded database gives.
+#[macro_export]
+macro_rules! sharding_error {
+    ($text:literal) => {
+        concat!($text, ". To lift this limit, run 'cluster-admin database unshard N' for this database")
+    };
+}
+
 /// The error for a cluster client that uses an unsharded database.
 pub fn needs_proxy_port(database: Database) -> String {
-    format!("ERR Database {database} is unsharded, so it is served only on the proxy port (proxy-port)")
+    format!(
+        "ERR Database {database} is unsharded, so it is served only on the proxy port (proxy-port), or after 'cluster-admin mode standalone'"
+    )
 }
 
 pub(crate) fn admit_by_mode(config: &ShardConfig, database: Database, writes: bool) -> Result<(), Refusal> {
     let fits = config.cluster().is_some_and(|state| {
-        state.databases.route(database) == database
-            && !(writes && state.databases.closed.contains(&database.get()))
+        state.databases.route(database) == database && !(writes && state.databases.is_frozen(database.get()))
     });
     if fits { Ok(()) } else { Err(Refusal::ModeChange(database)) }
 }

@@ -84,6 +84,9 @@ impl Shard {
             // A scan that began again at every copy would never end, so only the primary begins it again.
             && !has_foreign_cursor(request.spec.id, request.argv, self.tables.hasher())
         {
+            if request.spec.id != CommandId::ClusterScan {
+                self.admit_database(request.database, false)?;
+            }
             return self.read_at_replica(now, request, (copies, arrived_ns), out).map(|()| CommitWait::None);
         }
         let Some(copies) = consistency.write_quorum.filter(|_| flags.contains(Flags::WRITE)) else {

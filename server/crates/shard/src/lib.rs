@@ -57,6 +57,7 @@
 
 pub mod adopt;
 pub mod backup;
+mod blob;
 pub mod blocking;
 mod budget;
 pub mod checkpoint;
@@ -84,6 +85,7 @@ pub mod message;
 mod queues;
 pub mod receipts;
 mod refusal;
+pub mod relocation;
 pub mod replay;
 pub mod replication;
 mod request;
@@ -179,6 +181,7 @@ pub struct Shard {
     feed: feed::Feed,
     cut: feed::cut::Cutting,
     slot_reads: backup::SlotReads,
+    relocated: relocation::AppliedWrites,
     checkpoint: Option<Box<checkpoint::CheckpointWalk>>,
     expire_cycle: ExpireCycle,
     /// Changes are not recorded until the whole transaction has run.
@@ -226,6 +229,7 @@ impl Shard {
             memory: Default::default(),
             index_lag: Default::default(),
             slot_reads: Default::default(),
+            relocated: Default::default(),
             feed: Default::default(),
             cut: Default::default(),
             rules: Default::default(),

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use carousel_commands::OUT_OF_MEMORY;
+use carousel_commands::{CommandError, OUT_OF_MEMORY};
 use carousel_protocol::Database;
 
 use crate::endpoint::Redirection;
@@ -27,7 +27,8 @@ pub enum Refusal {
     Redirect(Box<Redirection>),
     /// The slot is being handed over. Wait as for `Park`, and then answer `ASK`.
     Ask(Box<Redirection>),
-    /// The request does not fit the present mode of its database.
+    /// The request does not fit the present mode of its database, or that is frozen. Wait as for `Park`: this shard may
+    /// lack the map that ends the change.
     ModeChange(Database),
     /// The request may succeed later: `CLUSTERDOWN`, `TRYAGAIN`, `LOADING` and others.
     Unavailable(String),
@@ -48,7 +49,7 @@ impl Refusal {
 
     /// Whether the request waits for a bounded time before it gets the error.
     pub fn is_parked(&self) -> bool {
-        matches!(self, Self::Park(_) | Self::Ask(_) | Self::Held)
+        matches!(self, Self::Park(_) | Self::Ask(_) | Self::Held | Self::ModeChange(_))
     }
 
     /// Whether the request should wait for its slot.
@@ -58,7 +59,7 @@ impl Refusal {
 
     /// Whether the request may succeed later, or at another node.
     pub fn is_transient(&self) -> bool {
-        !matches!(self, Self::OutOfMemory | Self::NoStorage(_) | Self::ModeChange(_) | Self::Answer(_))
+        !matches!(self, Self::OutOfMemory | Self::NoStorage(_) | Self::Answer(_))
     }
 
     /// Whether an `EXEC` reports it as `EXECABORT`.
@@ -90,9 +91,7 @@ impl Refusal {
             Self::OutOfMemory => OUT_OF_MEMORY.into(),
             Self::Redirect(to) => to.text("MOVED", is_tls).into(),
             Self::Ask(to) => to.text("ASK", is_tls).into(),
-            Self::ModeChange(database) => {
-                format!("TRYAGAIN Database {database} is changing between sharded and unsharded").into()
-            }
+            Self::ModeChange(database) => CommandError::ModeChange(database.get()).to_string().into(),
             Self::Unavailable(text) | Self::Answer(text) => text.into(),
         }
     }

@@ -54,9 +54,17 @@ impl Shard {
     ) -> Listed {
         let (writes, mut refusal) = (is_flush(command.spec), None);
         self.config.check_lease(now);
+        let by_mode = match command.spec.id {
+            CommandId::FlushAll => {
+                self.tables.frozen().first().map_or(Ok(()), |one| Err(Refusal::ModeChange(*one)))
+            }
+            // It would count the keys that are in two slots twice.
+            CommandId::DbSize => self.admit_database(command.database, true),
+            _ => self.admit_database(command.database, writes),
+        };
         let (served, missed): (Vec<SlotId>, _) = slots.iter().partition(|slot| {
             let admitted = match self.tables.local_slots().has(**slot) {
-                true => self.admit(**slot, writes).and_then(|()| {
+                true => by_mode.clone().and(self.admit(**slot, writes)).and_then(|()| {
                     if writes {
                         self.slots.admit_stamp(**slot, stamp).and_then(|()| self.admit_whole(**slot))
                     } else {

@@ -43,12 +43,14 @@ const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 const OTHER_NODE: &str = "ERR Script attempted to access a non local key in a cluster node";
-const WHOLE_KEYSPACE: &str =
-    "ERR In a cluster a script uses one slot, so it cannot run this command on all keys";
-const UNDECLARED: &str = "ERR On the proxy port a script that has written or published can use only the slot of its \
-                          declared keys. Pass all its keys in KEYS";
+const WHOLE_KEYSPACE: &str = "ERR In a cluster a script uses one slot, so it cannot run this command on all keys. To lift this limit, run 'cluster-admin mode standalone'";
+const UNDECLARED: &str = carousel_shard::sharding_error!(
+    "ERR On the proxy port a script that has written or published can use only the slot of its \
+                          declared keys. Pass all its keys in KEYS"
+);
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
-const ALL_KEYS_ON_PROXY: &str = "ERR On the proxy port a script cannot run this command on all keys";
+const ALL_KEYS_ON_PROXY: &str =
+    carousel_shard::sharding_error!("ERR On the proxy port a script cannot run this command on all keys");
 
 pub(super) struct Host<'a> {
     handle: Rc<ShardHandle>,
@@ -200,7 +202,11 @@ impl Host<'_> {
         if self.may_restart(Restart::ByProxy) {
             self.context.restarts_on = self.slot;
         }
-        if self.session.is_proxy { UNDECLARED } else { error }
+        match self.session.is_proxy {
+            true if self.context.caller.database.home().is_some() => MIXES_DATABASES,
+            true => UNDECLARED,
+            false => error,
+        }
     }
 
     /// Where commands may not cross slots, neither may the script.
@@ -268,7 +274,9 @@ impl Host<'_> {
                 return Err(ALL_KEYS_ON_PROXY.into());
             }
             Keyspace::Copied(copies) => {
-                copies.workspace.execute(&OwnedCommand::of_caller(*caller, spec, argv), caller.version, out);
+                let command = OwnedCommand::of_caller(*caller, spec, argv);
+                self.suspender.wait(copies.fetch_for(handle, &command));
+                copies.workspace.execute(&command, caller.version, out);
                 return Ok(());
             }
             Keyspace::Stored(_) => {

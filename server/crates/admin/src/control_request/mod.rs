@@ -5,7 +5,7 @@ pub mod function;
 mod settings;
 
 pub use acl::AclRequest;
-use carousel_cluster::config::{IndexChange, SettingEdits, SlotRange};
+use carousel_cluster::config::{IndexChange, SettingEdits, SlotRange, WantedModes};
 use carousel_cluster::controller::Event;
 use carousel_cluster::limits::{BANDWIDTH_MIN, REPLICAS_SETTING_MAX, WEIGHT_MAX};
 use carousel_protocol::SlotId;
@@ -121,15 +121,15 @@ pub enum ControlRequest {
     },
     /// `CAROUSEL SETTINGS [SET name value... | UNSET name...]`
     Settings(SettingEdits),
-    /// `CAROUSEL DATABASE [SHARD | UNSHARD number[:slot]...]`
+    /// `CAROUSEL DATABASE [STANDALONE | SHARDED | SHARD number... | UNSHARD number[:slot]...] [DRYRUN]`
     Databases {
-        /// The databases to change. None to only list them.
-        numbers: std::collections::BTreeSet<u16>,
-        /// Their new mode.
-        is_unsharded: bool,
-        /// The slots that some of them must get.
-        homes: std::collections::BTreeMap<u16, SlotId>,
+        /// The default only lists the databases. A mode of the cluster applies to all of them.
+        wanted: WantedModes,
+        /// Only check whether the change could begin.
+        dry_run: bool,
     },
+    /// `CAROUSEL CREATE STANDALONE`, followed by the arguments of [`Self::Create`]
+    CreateStandalone(Vec<String>, QuorumOptions),
     /// `CAROUSEL FEED`
     FeedSources,
     /// `CAROUSEL CUT [ARCHIVE | STANDBY unix-ms]`, with the last moment that the caller has stored
@@ -300,12 +300,16 @@ impl ControlRequest {
             return Ok(request);
         }
         match rest.as_slice() {
-            [_, ..] if is(sub, "CREATE") => match QuorumOptions::parse(&rest)? {
-                (options @ QuorumOptions { read_quorum: None, .. }, nodes @ [_, ..]) => {
-                    Ok(Self::Create(nodes.into(), options))
+            [first, ..] if is(sub, "CREATE") => {
+                let is_standalone = first.eq_ignore_ascii_case("STANDALONE");
+                let create = if is_standalone { Self::CreateStandalone } else { Self::Create };
+                match QuorumOptions::parse(&rest[usize::from(is_standalone)..])? {
+                    (options @ QuorumOptions { read_quorum: None, .. }, nodes @ [_, ..]) => {
+                        Ok(create(nodes.into(), options))
+                    }
+                    _ => Err("ERR syntax error".into()),
                 }
-                _ => Err("ERR syntax error".into()),
-            },
+            }
             _ if is(sub, "QUORUM") => match QuorumOptions::parse(&rest)? {
                 (options, []) => Ok(Self::Quorum(options)),
                 _ => Err("ERR syntax error".into()),
@@ -325,32 +329,10 @@ impl ControlRequest {
             }
             [address] if is(sub, "ADDNODE") => Ok(Self::AddNode(address.clone())),
             _ if is(sub, "SETTINGS") => parse_setting_edits(&rest).map(Self::Settings),
-            [] if is(sub, "DATABASE") => {
-                Ok(Self::Databases { numbers: [].into(), is_unsharded: false, homes: [].into() })
-            }
-            [mode, numbers @ ..]
-                if is(sub, "DATABASE")
-                    && !numbers.is_empty()
-                    && ["SHARD", "UNSHARD"].iter().any(|word| mode.eq_ignore_ascii_case(word)) =>
+            _ if is(sub, "DATABASE")
+                && let Some(request) = parse_databases(&rest)? =>
             {
-                let mut homes = std::collections::BTreeMap::new();
-                let number = |text: &String| -> Result<u16, &str> {
-                    let (number, slot) =
-                        text.split_once(':').map_or((&text[..], None), |(number, slot)| (number, Some(slot)));
-                    let number = number.parse().map_err(|_| "ERR DB index is out of range")?;
-                    if let Some(slot) = slot {
-                        homes.insert(
-                            number,
-                            slot.parse()
-                                .ok()
-                                .and_then(SlotId::new)
-                                .ok_or("ERR Invalid or out of range slot")?,
-                        );
-                    }
-                    Ok(number)
-                };
-                let numbers = numbers.iter().map(number).collect::<Result<_, _>>()?;
-                Ok(Self::Databases { numbers, is_unsharded: mode.eq_ignore_ascii_case("UNSHARD"), homes })
+                Ok(request)
             }
             [] if is(sub, "INDEXES") => Ok(Self::Indexes(None)),
             [json] if is(sub, "SETINDEXES") => match serde_json::from_str(json) {
@@ -388,13 +370,45 @@ impl ControlRequest {
     }
 }
 
+/// The words before a final `DRYRUN`, and whether there is one.
+fn split_dry_run(words: &[String]) -> (&[String], bool) {
+    match words {
+        [words @ .., last] if last.eq_ignore_ascii_case("DRYRUN") => (words, true),
+        _ => (words, false),
+    }
+}
+
+/// The arguments of `CAROUSEL DATABASE`; `None` if they have no known form.
+fn parse_databases(words: &[String]) -> Result<Option<ControlRequest>, String> {
+    let (words, dry_run) = split_dry_run(words);
+    let mut wanted = WantedModes::default();
+    if let [mode, numbers @ ..] = words {
+        (wanted.is_unsharded, wanted.is_standalone) = match (mode.to_ascii_uppercase().as_str(), numbers) {
+            ("STANDALONE", []) => (true, Some(true)),
+            ("SHARDED", []) => (false, Some(false)),
+            ("UNSHARD", [_, ..]) => (true, None),
+            ("SHARD", [_, ..]) => (false, None),
+            _ => return Ok(None),
+        };
+        for text in numbers {
+            let (number, slot) =
+                text.split_once(':').map_or((&text[..], None), |(number, slot)| (number, Some(slot)));
+            let number = number.parse().map_err(|_| "ERR DB index is out of range")?;
+            wanted.numbers.insert(number);
+            if let Some(slot) = slot {
+                let slot =
+                    slot.parse().ok().and_then(SlotId::new).ok_or("ERR Invalid or out of range slot")?;
+                wanted.homes.insert(number, slot);
+            }
+        }
+    }
+    Ok(Some(ControlRequest::Databases { wanted, dry_run }))
+}
+
 /// The subcommands of `CAROUSEL` that move slots or change the membership; `None` for any other.
 fn parse_move(sub: &[u8], words: &[String]) -> Result<Option<ControlRequest>, String> {
     let is_word = |word: &String, name| word.eq_ignore_ascii_case(name);
-    let (words, dry_run) = match words {
-        [words @ .., last] if is_word(last, "DRYRUN") => (words, true),
-        _ => (words, false),
-    };
+    let (words, dry_run) = split_dry_run(words);
     Ok(Some(match words {
         [] if is(sub, "REBALANCE") => ControlRequest::Rebalance { dry_run },
         [word, measure] if is(sub, "REBALANCE") && is_word(word, "BY") => {

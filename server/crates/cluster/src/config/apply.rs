@@ -92,6 +92,17 @@ pub fn apply(state: &mut ClusterState, command: &ConfigCommand) -> ConfigReply {
                 state.former_ids = slots.iter().map(SlotRun::primary).collect();
             }
         }),
+        ConfigCommand::CreateStandalone { create, coordinator, wanted } => {
+            // The two parts count as one command.
+            state.version = version_before;
+            match apply(state, create) {
+                ConfigReply::Refused(why) => Err(why),
+                created => {
+                    state.databases.is_standalone = true;
+                    state.begin_relocation(*coordinator, wanted).map(|()| created)
+                }
+            }
+        }
         &ConfigCommand::RaisePeerVersion(version) => check_created(state).map(|()| {
             state.raise_peer_version(version);
             ConfigReply::Done

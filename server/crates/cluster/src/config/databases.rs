@@ -1,7 +1,7 @@
 //! Which databases are unsharded.
 //!
-//! Only an empty database may change its mode. So the proposer first *closes* it, which stops its writes, then has every member
-//! count its keys, and then sets the mode, if nothing else in the state has changed meanwhile.
+//! A [`Relocation`] changes modes. Below peer protocol 7 there are none, and only an empty database may change: the proposer
+//! closes it, has every member count its keys, and sets the mode if nothing else in the state has changed meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,7 @@ use carousel_protocol::{Database, NodeId, ShardId, SlotId};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
+use super::relocation::{ANOTHER_CHANGE, Relocation, RelocationChange, RelocationStage, WantedModes};
 
 /// The modes of all databases, by number.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -20,6 +21,12 @@ pub struct DatabaseModes {
     pub closed: BTreeSet<u16>,
     /// The version of the state that has closed them.
     pub closed_at: u64,
+    /// The change that has closed them.
+    pub relocation: Option<Relocation>,
+    /// The client ports stand for the whole cluster, as proxy ports do.
+    pub is_standalone: bool,
+    /// For databases that have changed their mode, a revision above all that they had before.
+    pub revision_floors: BTreeMap<u16, u64>,
 }
 
 /// A step of a change of modes.
@@ -40,6 +47,10 @@ pub enum DatabaseChange {
         /// The slots that some of them must get. A standby needs those of its source.
         homes: BTreeMap<u16, SlotId>,
     },
+    /// Begins a relocation with this coordinator. The version of the entry is its id.
+    Begin(NodeId, WantedModes),
+    /// A step of the relocation with this id.
+    Advance(u64, RelocationChange),
 }
 
 impl DatabaseModes {
@@ -54,6 +65,27 @@ impl DatabaseModes {
     pub fn is_default(&self) -> bool {
         self.homes.is_empty() && self.closed.is_empty()
     }
+
+    /// Whether a change of modes is under way.
+    pub fn is_changing(&self) -> bool {
+        self.relocation.is_some() || !self.closed.is_empty()
+    }
+
+    /// Whether a request that names its database so may begin now.
+    pub fn is_open_as(&self, database: Database) -> bool {
+        self.route(database) == database && !self.closed.contains(&database.get())
+    }
+
+    /// The stage of the running relocation.
+    pub fn stage(&self) -> Option<RelocationStage> {
+        self.relocation.as_ref().map(|relocation| relocation.stage)
+    }
+
+    /// Whether shards let nothing change the keys of a database.
+    #[inline]
+    pub fn is_frozen(&self, number: u16) -> bool {
+        self.closed.contains(&number) && self.stage() != Some(RelocationStage::Draining)
+    }
 }
 
 impl ClusterState {
@@ -64,9 +96,10 @@ impl ClusterState {
     ) -> Result<(), String> {
         let modes = &mut self.databases;
         match *change {
-            DatabaseChange::Close(_) if !modes.closed.is_empty() => {
-                return Err("another database is changing its mode: try again in a moment".into());
-            }
+            DatabaseChange::Begin(coordinator, ref wanted) => self.begin_relocation(coordinator, wanted)?,
+            DatabaseChange::Advance(id, ref change) => self.advance_relocation(id, change)?,
+            _ if modes.relocation.is_some() => return Err(ANOTHER_CHANGE.into()),
+            DatabaseChange::Close(_) if !modes.closed.is_empty() => return Err(ANOTHER_CHANGE.into()),
             DatabaseChange::Close(ref numbers) => {
                 (modes.closed, modes.closed_at) = (numbers.clone(), self.version)
             }
@@ -93,7 +126,7 @@ impl ClusterState {
     }
 
     /// Free slots, each on the node and then on the shard that leads the fewest unsharded databases.
-    fn new_homes(&self, count: usize) -> Vec<SlotId> {
+    pub(super) fn new_homes(&self, count: usize) -> Vec<SlotId> {
         let taken: BTreeSet<_> = self.databases.homes.values().copied().collect();
         // For each shard, how many it leads, and its free slots.
         let mut shards = BTreeMap::<(NodeId, ShardId), (usize, Vec<SlotId>)>::new();

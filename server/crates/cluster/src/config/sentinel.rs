@@ -16,9 +16,17 @@ pub struct ServicePorts {
 }
 
 impl ClusterState {
-    /// A member's ports for plain or for TLS clients.
+    /// A member's ports for plain or for TLS clients. In a standalone cluster, the client port replaces a missing proxy port.
     pub fn service_ports_of(&self, node: NodeId, is_tls: bool) -> ServicePorts {
-        self.service_ports.get(&node).map(|ports| ports[usize::from(is_tls)]).unwrap_or_default()
+        let mut ports =
+            self.service_ports.get(&node).map(|ports| ports[usize::from(is_tls)]).unwrap_or_default();
+        if ports.proxy == 0
+            && self.databases.is_standalone
+            && let Some(member) = self.members.get(&node)
+        {
+            ports.proxy = if is_tls { self.port_for_tls(node) } else { member.spec.port };
+        }
+        ports
     }
 
     /// The node whose proxy port is the master of a name. It follows from the state alone, so all Sentinels agree.

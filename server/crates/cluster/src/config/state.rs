@@ -385,6 +385,15 @@ pub enum ConfigCommand {
         /// Slots with their primaries.
         slots: Vec<(SlotRange, NodeId)>,
     },
+    /// Creates a cluster that is standalone from its first state on, so that no client is ever redirected.
+    CreateStandalone {
+        /// A [`Self::CreateVersioned`].
+        create: Box<Self>,
+        /// The coordinator of the relocation that begins with it.
+        coordinator: NodeId,
+        /// What that relocation does.
+        wanted: super::WantedModes,
+    },
 }
 
 /// What applying a command answers to its proposer.

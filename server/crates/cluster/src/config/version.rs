@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::{ClusterState, ConfigCommand};
+use super::{ClusterState, ConfigCommand, DatabaseChange};
 
 /// The newest peer protocol that this build speaks.
 pub const PEER_VERSION: u16 = 7;
@@ -67,6 +67,8 @@ pub enum Feature {
     Outcomes,
     /// Grants by which a receiver paces bulk data, and reports of the pace of a move.
     Pacing,
+    /// Changes of mode that keep the keys, and standalone clusters.
+    Relocation,
 }
 
 impl Feature {
@@ -92,7 +94,7 @@ impl Feature {
             | Self::Timelines
             | Self::Memory
             | Self::SearchOptions => 6,
-            Self::KeyCounts | Self::Outcomes | Self::Pacing => 7,
+            Self::KeyCounts | Self::Outcomes | Self::Pacing | Self::Relocation => 7,
         }
     }
 
@@ -117,6 +119,7 @@ impl Feature {
             Self::KeyCounts => "Key counts of other nodes",
             Self::Outcomes => "Reports of stalled replicas",
             Self::Pacing => "Paced transfers",
+            Self::Relocation => "Standalone clusters, and changes of mode that keep the keys,",
             Self::Lanes => "Shared connections",
             Self::Timelines => "Timelines",
             Self::Memory => "Eviction budgets",
@@ -211,12 +214,15 @@ impl ConfigCommand {
             Self::SetShardPorts { .. } => Some(Feature::ShardPorts),
             Self::ReplaceBandwidth { .. } => Some(Feature::ConditionalBandwidth),
             Self::ChangeSettings(_) => Some(Feature::Settings),
+            Self::ChangeDatabases(DatabaseChange::Begin(..) | DatabaseChange::Advance(..)) => {
+                Some(Feature::Relocation)
+            }
             Self::ChangeDatabases(_) => Some(Feature::Unsharded),
             Self::ChangeIndexes(_) => Some(Feature::Search),
             Self::SetStandIns { .. } => Some(Feature::Balance),
             Self::SetServicePorts(..) => Some(Feature::Sentinel),
             // Their proposer has asked every member for its version.
-            Self::CreateVersioned { .. } | Self::RaisePeerVersion(_) => None,
+            Self::CreateVersioned { .. } | Self::CreateStandalone { .. } | Self::RaisePeerVersion(_) => None,
         }
     }
 }

@@ -47,12 +47,15 @@ fn reply_keys(
     let mut elements = Vec::new();
     let mut keys = ReplyWriter::new(&mut elements, exec.reply.version);
     let mut count = 0;
+    // During a change of mode, a key may be in two slots.
+    let has_strays = exec.tables.is_frozen(exec.database);
     for slot in slots {
         let table = exec.tables.table(slot, exec.database);
         let mut from = Some(ScanPosition::START);
         while let Some(position) = from.filter(|_| count < count_max) {
             from = table.scan(exec.tables.hasher(), position, count_max - count, &mut |entry| {
-                if count < count_max && select(entry) {
+                let is_stray = has_strays && exec.tables.slot_of(exec.database, entry.key()) != slot;
+                if count < count_max && !is_stray && select(entry) {
                     keys.bulk(entry.key());
                     count += 1;
                 }
@@ -97,6 +100,9 @@ pub(super) fn flush(spec: &'static CommandSpec, exec: &mut Exec<'_>, argv: Argv<
     }
     let selected = exec.database;
     let is_flushed = |database| spec.id == CommandId::FlushAll || database == selected;
+    if let Some(&database) = exec.tables.frozen().iter().find(|database| is_flushed(**database)) {
+        return Err(CommandError::ModeChange(database.get()));
+    }
     let slots =
         if spec.id == CommandId::FlushAll { owned_slots(exec).collect() } else { slots_of_database(exec) };
     let databases_of = |&slot| exec.tables.tables_of(slot).map(move |(database, _)| (slot, database));

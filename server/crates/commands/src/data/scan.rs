@@ -278,14 +278,16 @@ pub fn scan_slots(
     let (mut keys, mut visited) = (Vec::new(), 0);
     for &slot in slots {
         let table = tables.table(slot, database);
-        let mut from = Some(if scan_cursor_slot(cursor) == Some(slot) {
+        // The cursors of an unsharded database name slot 0, so that a scan starts again if the mode changes.
+        let start = if database.home().is_some() { 0 } else { slot_cursor(slot) };
+        let mut from = Some(if scan_cursor_slot(cursor) == scan_cursor_slot(start) {
             position_of(cursor)
         } else {
             ScanPosition::START
         });
         while let Some(position) = from.filter(|_| !table.is_empty()) {
             if visited >= options.count {
-                return Ok((keys, visited, Some(slot_cursor(slot) | position_bits(position))));
+                return Ok((keys, visited, Some(start | position_bits(position))));
             }
             from = table.scan(tables.hasher(), position, options.count - visited, &mut |entry| {
                 visited += 1;

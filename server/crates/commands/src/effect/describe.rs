@@ -9,8 +9,19 @@ use carousel_protocol::resp::double_text;
 use carousel_store::{KeyHasher, StreamId, Table, Value};
 
 use super::partial_copy::{destination_of, parse_reserved_copy};
-use super::{Effect, EffectIter, Items, StreamChange};
+use super::{Effect, EffectIter, EffectsBuf, Items, StreamChange};
 use crate::{Case, glob_match};
+
+/// The kind of an item of the reserved database that is never stored. Deleting it only marks a record.
+const RELOCATION: u8 = b'm';
+
+/// The first effect of each record that moves keys because their database changes its mode.
+pub fn relocation_mark(database: Database) -> Vec<u8> {
+    let [high, low] = database.get().to_be_bytes();
+    let mut mark = EffectsBuf::default();
+    mark.push(Database::RESERVED, &Effect::Delete { key: &[RELOCATION, high, low] });
+    mark.take()
+}
 
 /// Appends the changes that a record's effects make to the keys that match `pattern`, or to whole databases.
 pub fn describe_changes(effects: &[u8], pattern: &[u8], hasher: &KeyHasher, out: &mut Vec<u8>) {
@@ -19,6 +30,10 @@ pub fn describe_changes(effects: &[u8], pattern: &[u8], hasher: &KeyHasher, out:
     let matches = |key| pattern == b"*" || matches_name(key) || destination_of(key).is_some_and(matches_name);
     for (database, effect) in EffectIter::new(effects).map_while(Result::ok) {
         if database == Database::RESERVED {
+            if let Effect::Delete { key: &[RELOCATION, high, low] } = effect {
+                // Slots have no common order, so a reader could not keep its copy exact. An older one sees a gap.
+                return put_bytes(out, &[low, high]);
+            }
             // Readers see a partial copy in the database that it is meant for.
             if let Some((database, key)) = effect.key().and_then(parse_reserved_copy)
                 && matches(key)

@@ -23,7 +23,7 @@ use carousel_store::{KeyHasher, NewValue, Table};
 
 pub(crate) use changes::{Aspect, Cause, Change};
 pub use codec::{EffectError, EffectIter};
-pub use describe::describe_changes;
+pub use describe::{describe_changes, relocation_mark};
 pub use interest::{DirtyFlag, Interest, KeyPlace, WeakDirtyFlag};
 pub use items::{Items, ItemsBuf, ItemsIter, encode_score};
 pub(crate) use partial_copy::parse_reserved_copy;

@@ -90,6 +90,8 @@ pub struct CoordinationWork {
     pub timers: Vec<(SessionId, TimerChange)>,
     /// The epoch of the last lossy recovery of the command's slot. The shard sets it before a `CO.*` command.
     pub loss_epoch: u64,
+    /// For databases that have changed their mode, a revision above all that they had in other slots.
+    pub revision_floors: BTreeMap<u16, u64>,
     /// The bytes of all events that were added to histories here. The shard bounds their total.
     pub event_bytes: u64,
 }

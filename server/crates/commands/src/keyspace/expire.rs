@@ -188,6 +188,9 @@ impl Step<'_> {
         self.passes_left = self.passes_left.saturating_sub(PASSED_PER_SLOT);
         let mut next = None;
         if let Some((database, table)) = tables.table_from(slot, from.database) {
+            if tables.is_frozen(database) {
+                return tables.walk_behind(slot, database);
+            }
             let (mut due, start) = (Due::default(), from.within(database));
             let mut position = self.look(table, tables.hasher(), (database, start), &mut due);
             self.found.removed += due.keys.len();

@@ -1,13 +1,15 @@
-//! Lists the databases, and changes them between sharded and unsharded. See [`DatabaseChange`] for the steps.
+//! Lists the databases, and changes them between sharded and unsharded. [`crate::relocation`] moves their keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, DatabaseChange, Feature};
+use carousel_cluster::config::{
+    ClusterState, ConfigCommand, ConfigReply, DatabaseChange, Feature, WantedModes,
+};
 use carousel_node::{NodeView, ShardSender};
+use carousel_protocol::NodeId;
 use carousel_protocol::admin::{DatabaseStatus, Databases};
-use carousel_protocol::{NodeId, SlotId};
 use carousel_shard::databases::DatabaseUsage;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
@@ -15,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::catalog::error::DatabaseError;
 use crate::error::{RequestError, Result};
 use crate::node_rpc::{NodeReply, NodeRequest, NodeStats, ask};
+use crate::relocation;
 use crate::run::Control;
 
 /// By database number.
@@ -73,47 +76,78 @@ pub(crate) fn memory_warnings(state: &ClusterState, stats: &BTreeMap<NodeId, Nod
     stats.iter().filter_map(warning).collect()
 }
 
+/// A note while databases change their mode.
+pub(crate) fn change_note(state: &ClusterState) -> Option<String> {
+    let numbers: Vec<_> = state.databases.closed.iter().take(16).map(u16::to_string).collect();
+    (!numbers.is_empty()).then(|| {
+        format!(
+            "Databases are changing their mode ({}). Their writes wait, and keys may count twice.",
+            numbers.join(", ")
+        )
+    })
+}
+
 impl Control {
-    /// Gives these databases a mode, and lists all. `homes` has the slots that some of them must get.
-    pub(crate) async fn databases(
-        &self,
-        mut numbers: BTreeSet<u16>,
-        is_unsharded: bool,
-        homes: BTreeMap<u16, SlotId>,
-    ) -> Result<Databases> {
+    /// Gives databases a mode, and lists all.
+    pub(crate) async fn databases(&self, mut wanted: WantedModes, dry_run: bool) -> Result<Databases> {
         let (state, count) = (self.cluster()?, self.view.settings().databases);
-        if let Some(last) = numbers.last().filter(|last| **last >= count) {
+        let modes = &state.databases;
+        if let Some(last) = wanted.numbers.last().filter(|last| **last >= count) {
             return Err(DatabaseError::Unknown { last: *last, count }.into());
         }
-        numbers.retain(|number| {
-            let home = state.databases.homes.get(number);
-            home.is_some() != is_unsharded || homes.get(number).is_some_and(|wanted| Some(wanted) != home)
+        if wanted.is_standalone.is_some() {
+            state.require(Feature::Relocation)?;
+            wanted.numbers = (0..count).collect();
+        }
+        if !wanted.numbers.is_empty() && modes.is_changing() {
+            return Err(DatabaseError::Busy.into());
+        }
+        wanted.is_standalone.take_if(|is_standalone| *is_standalone == modes.is_standalone);
+        wanted.numbers.retain(|number| {
+            let home = modes.homes.get(number);
+            home.is_some() != wanted.is_unsharded
+                || wanted.homes.get(number).is_some_and(|slot| Some(slot) != home)
         });
-        if !numbers.is_empty() {
+        if wanted.numbers.is_empty() && wanted.is_standalone.is_none() {
+            return self.list_databases(count).await;
+        }
+        if state.supports(Feature::Relocation) {
+            let _driving = self.relocating.try_lock().map_err(|_| DatabaseError::Busy)?;
+            relocation::check_cluster(self, &state, &wanted).await?;
+            if !dry_run {
+                relocation::relocate(self, wanted).await?;
+            }
+        } else {
             state.require(Feature::Unsharded)?;
             // A database that is in use is not even closed for a moment.
-            self.until_empty(&numbers).await?;
-            let closed_at = self.change_databases(DatabaseChange::Close(numbers.clone())).await?;
-            let set = async {
-                let expected_version = self.until_empty(&numbers).await?;
-                self.change_databases(DatabaseChange::Set {
-                    closed_at,
-                    expected_version,
-                    is_unsharded,
-                    homes,
-                })
-                .await
-            };
-            if let Err(why) = set.await {
-                let _ = self.change_databases(DatabaseChange::Open(closed_at)).await;
-                return Err(why);
+            self.until_empty(&wanted.numbers).await?;
+            if !dry_run {
+                self.change_empty(wanted).await?;
             }
         }
         self.list_databases(count).await
     }
 
+    /// Changes the mode of empty databases in a cluster that has no relocations yet.
+    async fn change_empty(
+        &self,
+        WantedModes { numbers, is_unsharded, homes, .. }: WantedModes,
+    ) -> Result<()> {
+        let closed_at = self.change_databases(DatabaseChange::Close(numbers.clone())).await?;
+        let set = async {
+            let expected_version = self.until_empty(&numbers).await?;
+            self.change_databases(DatabaseChange::Set { closed_at, expected_version, is_unsharded, homes })
+                .await
+        };
+        let outcome = set.await;
+        if outcome.is_err() {
+            let _ = self.change_databases(DatabaseChange::Open(closed_at)).await;
+        }
+        outcome.map(drop)
+    }
+
     /// Returns the version that has the change.
-    async fn change_databases(&self, change: DatabaseChange) -> Result<u64> {
+    pub(crate) async fn change_databases(&self, change: DatabaseChange) -> Result<u64> {
         match self.commit(ConfigCommand::ChangeDatabases(change)).await? {
             ConfigReply::Applied { version } => {
                 self.state_with(|state| state.version >= version).await.map(|_| version)
@@ -127,10 +161,7 @@ impl Control {
         let until = Instant::now() + ANSWER_TIMEOUT;
         loop {
             let state = self.cluster()?;
-            let (usage, silent) = self.usage(&state).await;
-            if let Some(node) = silent.first() {
-                return Err(DatabaseError::Silent { node: node.into() }.into());
-            }
+            let usage = self.usage_of_all(&state).await?;
             let used = usage.iter().find(|(number, usage)| usage.is_used && numbers.contains(number));
             let is_settled = !state.slots.runs().iter().any(|run| run.recovering);
             match used {
@@ -144,6 +175,12 @@ impl Control {
                 _ => sleep(5 * POLL).await,
             }
         }
+    }
+
+    /// As [`Self::usage`], but every member must answer.
+    pub(crate) async fn usage_of_all(&self, state: &ClusterState) -> Result<Usage> {
+        let (usage, silent) = self.usage(state).await;
+        silent.into_iter().next().map_or(Ok(usage), |node| Err(DatabaseError::Silent { node }.into()))
     }
 
     /// What the members have once they see this state, and the addresses of those that do not answer.
@@ -186,17 +223,20 @@ impl Control {
         list.notes.extend(
             silent.iter().map(|node| format!("{node} does not answer, so its keys are not counted.")),
         );
-        if !state.databases.homes.is_empty() && !self.view.settings().has_proxy_port() {
-            list.notes.push("Unsharded databases are served only on the proxy port, and this node has none: set proxy-port.".into());
+        list.notes.extend(change_note(&state));
+        list.is_standalone = state.databases.is_standalone;
+        if !list.is_standalone && !state.databases.homes.is_empty() && !self.view.settings().has_proxy_port()
+        {
+            list.notes.push("Unsharded databases are served only on the proxy port, and this node has none: set proxy-port, or run 'mode standalone'.".into());
         }
         Ok(list)
     }
 
-    /// Runs as long as the config group.
+    /// Ends a [`Self::change_empty`] whose node has failed. Runs as long as the config group.
     pub(crate) async fn open_abandoned_databases(self: Arc<Self>) {
         let mut states = self.group.state();
         while let Ok(closed_at) = states
-            .wait_for(|state| !state.databases.closed.is_empty())
+            .wait_for(|state| !state.databases.closed.is_empty() && state.databases.relocation.is_none())
             .await
             .map(|state| state.databases.closed_at)
         {

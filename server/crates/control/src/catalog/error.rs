@@ -14,14 +14,42 @@ use carousel_wal::DataDirError;
 pub(crate) enum DatabaseError {
     #[error("there is no database {last}: the setting 'databases' is {count}")]
     Unknown { last: u16, count: u16 },
-    #[error("{node} does not answer, and all nodes must confirm that a database is empty")]
+    #[error("{node} does not answer, and a change of mode needs all nodes")]
     Silent { node: String },
     #[error(
-        "database {number} has keys, and only an empty one can change its mode. Nothing was changed. To keep them: stop \
-         the writes to this database, run 'backup DIR', empty this database with FLUSHDB, change its mode, and run \
-         'restore DIR --database {number}'"
+        "{node} is catching up, and a change of mode needs all copies. Nothing was changed; try again afterwards"
+    )]
+    CatchingUp { node: String },
+    #[error("slots are moving. Nothing was changed; try again after 'status --wait'")]
+    SlotsMove,
+    #[error(
+        "database {number} has keys, and only an empty one can change its mode until all nodes are upgraded. Nothing was \
+         changed; 'status' lists the remaining nodes"
     )]
     HasKeys { number: u16 },
+    #[error(
+        "database {number} has open sessions (CO.OPEN), which cannot move to other slots, and neither can their locks. Stop \
+         their clients, and try again when the sessions have ended"
+    )]
+    HasSessions { number: u16 },
+    #[error(
+        "the keys do not fit on {node}: it needs {needed_mib} MiB for the new copy beside the old one, and has {free_mib} MiB \
+         free. Nothing was changed; raise its maxmemory"
+    )]
+    NoMemory { node: String, needed_mib: u64, free_mib: u64 },
+    #[error(
+        "a standalone cluster has no shard endpoints. Nothing was changed; restart the nodes without announce-shards"
+    )]
+    ShardPorts,
+    #[error("another database is changing its mode: try again when 'status' no longer says so")]
+    Busy,
+    #[error("the change was given up, and the databases keep their mode and their keys: {why}")]
+    Aborted { why: String },
+    #[error(
+        "the change cannot end yet, and writes to its databases wait: {why}. It ends by itself once the slots are served, and \
+         'database list' then shows the modes"
+    )]
+    Unfinished { why: String },
     #[error("some slots are not served; see 'status'")]
     SlotsDown,
 }

@@ -2,14 +2,16 @@
 //!
 //! The node with keys always creates the cluster itself. It is the first voter, so the cluster cannot exist without its
 //! knowledge, wherever it crashes. It starts as the only copy of every slot and keeps serving; an ordinary rebalance then
-//! spreads the slots.
+//! spreads the slots. A standalone cluster unshards its databases before that, while the keys are on one node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_admin::control_request::QuorumOptions;
-use carousel_cluster::config::{ClusterState, ConfigCommand, ConfigReply, PEER_VERSION, Quorums, apply};
+use carousel_cluster::config::{
+    ClusterState, ConfigCommand, ConfigReply, PEER_VERSION, Quorums, WantedModes, apply,
+};
 use carousel_cluster::moves;
 use carousel_cluster::placement::{PlacementMember, initial_placement};
 use carousel_protocol::admin::Created;
@@ -26,19 +28,31 @@ use crate::membership::join::{DEFAULT_REPLICAS, Newcomer};
 use crate::membership::probe::call_within;
 use crate::membership::sizes::Measurement;
 use crate::node_rpc::NodeStats;
+use crate::relocation::member::HeldRequests;
+use crate::relocation::{Coordinator, check_founder};
 use crate::report::status::notes;
 use crate::run::Control;
 
 /// How long the node with keys may take to create the cluster.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(50);
+/// The same if it must unshard its keys too.
+const FORWARD_STANDALONE_TIMEOUT: Duration = Duration::from_secs(3000);
 /// Between attempts to start the first rebalance.
 const REBALANCE_RETRY: Duration = Duration::from_millis(50);
+
+/// What the client ports of a new cluster are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Sharded,
+    Standalone,
+}
 
 impl Control {
     pub(crate) async fn create(
         self: &Arc<Self>,
         addresses: Vec<String>,
         options: QuorumOptions,
+        mode: Mode,
     ) -> Result<Created> {
         let replicas = options.replicas.unwrap_or(DEFAULT_REPLICAS);
         let write_quorum = options.write_quorum.unwrap_or(replicas / 2 + 1);
@@ -56,13 +70,13 @@ impl Control {
             return Err(FoundingError::NotNamed.into());
         }
         match nodes.iter().filter(|node| node.probe.keys > 0).collect::<Vec<_>>()[..] {
-            [] => self.create_here(&nodes, quorums, None, None).await,
+            [] => self.create_here(&nodes, quorums, None, None, mode).await,
             [holder] if holder.spec.id == self.me => {
-                self.create_here(&nodes, quorums, Some(holder), None).await
+                self.create_here(&nodes, quorums, Some(holder), None, mode).await
             }
             [holder] => {
                 drop(one_at_a_time);
-                self.create_at(holder, &addresses, quorums).await
+                self.create_at(holder, &addresses, quorums, mode).await
             }
             [first, second, ..] => Err(FoundingError::TwoHoldKeys {
                 first: first.address.clone(),
@@ -79,11 +93,12 @@ impl Control {
         Quorums { replicas, write: write_quorum, .. }: Quorums,
         holder: Option<&Newcomer>,
         slots: Option<Vec<SlotRun>>,
+        mode: Mode,
     ) -> Result<Created> {
         let cluster_id = NodeId(carousel_runtime::random::random_bytes());
         let placed_on = holder.map_or(nodes, std::slice::from_ref);
         let placement: Vec<_> = placed_on.iter().map(placement_member).collect();
-        let command = ConfigCommand::CreateVersioned {
+        let mut command = ConfigCommand::CreateVersioned {
             peer_version: PEER_VERSION,
             hash_seed: self.view.hash_seed(),
             cluster_id,
@@ -94,6 +109,20 @@ impl Control {
         };
         if holder.is_some() {
             check_keys_fit(&command, nodes)?;
+        }
+        let mut standalone = None;
+        if mode == Mode::Standalone {
+            let wanted = WantedModes {
+                numbers: (0..self.view.settings().databases).collect(),
+                is_unsharded: true,
+                ..WantedModes::default()
+            };
+            check_founder(self, &placed_on[0].address, &wanted).await?;
+            let driving = self.relocating.lock().await;
+            standalone =
+                Some((driving, HeldRequests::begin(&self.view, &self.shards, &wanted.numbers).await));
+            command =
+                ConfigCommand::CreateStandalone { create: Box::new(command), coordinator: self.me, wanted };
         }
         self.reserve_newcomers(nodes, holder.is_some()).await?;
         let not_spread = |why: FoundingError| match holder {
@@ -118,6 +147,12 @@ impl Control {
             }
         }
         let state = self.cluster()?;
+        let relocated = match standalone {
+            Some(_guards) => {
+                Box::pin(Coordinator { control: self, id: state.databases.closed_at }.run()).await
+            }
+            None => Ok(()),
+        };
         let mut notes = notes(&state);
         if let Some(holder) = holder.filter(|_| nodes.len() > 1) {
             self.start_first_rebalance()
@@ -129,6 +164,7 @@ impl Control {
                 holder.address
             ));
         }
+        relocated.map_err(|why| FoundingError::StillSharded { why: why.without_code() })?;
         let nodes = self.node_statuses(&state, &BTreeMap::new());
         Ok(Created { cluster_id: cluster_id.to_string(), nodes, replicas, write_quorum, notes })
     }
@@ -148,13 +184,23 @@ impl Control {
     }
 
     /// Has the node with keys create the cluster.
-    async fn create_at(&self, holder: &Newcomer, addresses: &[String], quorums: Quorums) -> Result<Created> {
+    async fn create_at(
+        &self,
+        holder: &Newcomer,
+        addresses: &[String],
+        quorums: Quorums,
+        mode: Mode,
+    ) -> Result<Created> {
         let (replicas, write) = (quorums.replicas.to_string(), quorums.write.to_string());
-        let words = ["CAROUSEL", "CREATE", "REPLICAS", &replicas, "WRITE-QUORUM", &write];
+        let (mut words, timeout) = match mode {
+            Mode::Sharded => (vec!["CAROUSEL", "CREATE"], FORWARD_TIMEOUT),
+            Mode::Standalone => (vec!["CAROUSEL", "CREATE", "STANDALONE"], FORWARD_STANDALONE_TIMEOUT),
+        };
+        words.extend(["REPLICAS", &replicas, "WRITE-QUORUM", &write]);
         let words: Vec<_> =
             words.into_iter().chain(addresses.iter().map(String::as_str)).map(str::as_bytes).collect();
         let (address, access) = (&holder.address, self.access());
-        let created = match call_within(address, &access, &words, FORWARD_TIMEOUT).await {
+        let created = match call_within(address, &access, &words, timeout).await {
             Ok(Reply::Bulk(json)) => serde_json::from_slice(&json)
                 .map_err(|error| FoundingError::BadReply { address: address.into(), error })?,
             Ok(Reply::Error(text)) => return Err(RequestError::Reply(text)),

@@ -66,6 +66,10 @@ pub(crate) enum FoundingError {
     #[error("the node that is asked to create a cluster must be one of its nodes: name it too")]
     NotNamed,
     #[error(
+        "the cluster was created, but its databases may still be sharded; run 'cluster-admin mode standalone'. The cause: {why}"
+    )]
+    StillSharded { why: String },
+    #[error(
         "{first} and {second} both hold keys, and only one node can bring keys into a new cluster: if those of a node are \
          not needed, FLUSHALL it first"
     )]

@@ -49,9 +49,14 @@ impl Control {
                 let own = self.address_towards(address).await?;
                 match has_claim || other_has_claim {
                     true => self.create_from_claims([own.to_string(), text]).await,
-                    false => {
-                        self.create(vec![own.to_string(), text], QuorumOptions::default()).await.map(drop)
-                    }
+                    false => self
+                        .create(
+                            vec![own.to_string(), text],
+                            QuorumOptions::default(),
+                            super::create::Mode::Sharded,
+                        )
+                        .await
+                        .map(drop),
                 }
             }
             _ => {

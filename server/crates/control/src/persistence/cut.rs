@@ -139,6 +139,14 @@ impl Control {
     }
 
     async fn try_cut(&self, state: &ClusterState, attempt: CutAttempt) -> Result<(u64, Positions), CutError> {
+        // No key is copied before this node has heard of the change, so its own state tells.
+        let check_modes = || match state.databases.is_changing()
+            || self.group.state().borrow().databases != state.databases
+        {
+            true => Err(CutError::ModeChange),
+            false => Ok(()),
+        };
+        check_modes()?;
         let mut nodes: Vec<_> = state.slots.runs().iter().map(|run| run.primary()).collect();
         nodes.extend(state.cluster_id.is_none().then_some(self.me));
         nodes.sort_unstable();
@@ -160,6 +168,7 @@ impl Control {
         };
         let unix_ms = now().unix_ms + 1;
         let reports = round(2).await;
+        check_modes()?;
         Ok((unix_ms, join_positions(&paused.and(reports)?).map_err(CutError::Reported)?))
     }
 

@@ -29,6 +29,8 @@ pub(crate) enum CheckpointError {
 /// Why one attempt at a cut has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CutError {
+    #[error("a database is changing its mode")]
+    ModeChange,
     #[error("there is no such round")]
     NoRound,
     #[error("a shard is busy")]

@@ -30,6 +30,7 @@ impl Control {
         let mut health = HealthReport::from(report);
         health.failed_logs = failed_logs.iter().map(NodeId::to_string).collect();
         health.move_pace = move_pace;
+        health.is_standalone = self.group.state().borrow().databases.is_standalone;
         self.add_problems(&mut health, answering, STATS_TIMEOUT).await;
         health.not_ready = self.view.unready().map(|reason| reason.summary().into());
         health
@@ -101,6 +102,7 @@ impl Control {
                 notes(&state),
                 self.warnings(&state, &stats),
                 crate::catalog::databases::memory_warnings(&state, &stats),
+                Vec::from_iter(crate::catalog::databases::change_note(&state)),
                 Vec::from_iter(upgrade),
             ]
             .concat(),

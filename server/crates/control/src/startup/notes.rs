@@ -20,6 +20,8 @@ pub(crate) enum Note {
     OnlyMember,
     /// The node has deleted its logs, and has not caught up since. Holds the bytes of its data at that time.
     LastRefill,
+    /// The cluster is standalone. Holds the node's id.
+    Standalone,
 }
 
 impl Note {
@@ -30,6 +32,7 @@ impl Note {
             Self::LocalAddress => "local-address",
             Self::OnlyMember => "only-member",
             Self::LastRefill => "last-refill",
+            Self::Standalone => "standalone",
         }
     }
 

@@ -1,5 +1,6 @@
 //! The clients of a node: the registry, sessions, push queues, tracking, pub/sub, monitors and pauses.
 
+mod in_flight;
 mod monitors;
 mod pause;
 pub mod places;
@@ -11,6 +12,7 @@ pub mod session;
 mod testing;
 mod tracking;
 
+pub use in_flight::InFlight;
 pub use monitors::{MonitorHandle, Monitors};
 pub use pause::{HeldWrites, Pause, PauseKind};
 pub use push::{Activity, start_wakeups};

@@ -71,7 +71,7 @@ pub type EndWaiting = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// One connected client.
 pub struct Client {
-    /// Never used twice by a process, starts with 1.
+    /// Never used twice by a process. See [`ClientRegistry::use_own_id_range`].
     pub id: u64,
     /// Its address.
     pub addr: ClientAddr,
@@ -81,6 +81,10 @@ pub struct Client {
     pub shard: ShardId,
     /// When it connected.
     pub created_unix_ms: u64,
+    /// Its relayed requests.
+    pub relayed: super::InFlight,
+    /// The request on keys that its connection awaits, unless that blocks.
+    pub awaited: super::InFlight,
     last_active_unix_ms: AtomicU64,
     /// The last command's index, and above 16 bits one more than that of its subcommand.
     last_command: AtomicU32,
@@ -89,6 +93,8 @@ pub struct Client {
     readonly: AtomicBool,
     is_on_shard_port: AtomicBool,
     is_on_proxy_port: AtomicBool,
+    /// It counts as a client of the proxy port while the cluster is standalone.
+    follows_mode: AtomicBool,
     no_evict: AtomicBool,
     no_touch: AtomicBool,
     monitors: AtomicBool,
@@ -289,8 +295,9 @@ impl Client {
         self.is_on_shard_port.store(true, Ordering::Relaxed);
     }
 
-    pub fn set_on_proxy_port(&self) {
-        self.is_on_proxy_port.store(true, Ordering::Relaxed);
+    pub fn set_on_proxy_port(&self, is_proxy: bool, follows_mode: bool) {
+        self.follows_mode.store(follows_mode, Ordering::Relaxed);
+        self.is_on_proxy_port.store(is_proxy, Ordering::Relaxed);
     }
 
     pub fn is_on_proxy_port(&self) -> bool {
@@ -541,6 +548,8 @@ impl ClientRegistry {
             laddr: laddr.into(),
             shard,
             created_unix_ms: now.unix_ms,
+            relayed: super::InFlight::default(),
+            awaited: super::InFlight::default(),
             last_active_unix_ms: AtomicU64::new(now.unix_ms),
             last_command: AtomicU32::new(NO_COMMAND),
             resp3: AtomicBool::new(false),
@@ -548,6 +557,7 @@ impl ClientRegistry {
             readonly: AtomicBool::new(false),
             is_on_shard_port: AtomicBool::new(false),
             is_on_proxy_port: AtomicBool::new(false),
+            follows_mode: AtomicBool::new(false),
             no_evict: AtomicBool::new(false),
             no_touch: AtomicBool::new(false),
             monitors: AtomicBool::new(false),
@@ -591,6 +601,19 @@ impl ClientRegistry {
     /// All of them, by id. One that is killed is none any more, although its connection has yet to notice.
     pub fn all(&self) -> Vec<Arc<Client>> {
         self.lock().values().filter(|client| !client.is_killed()).cloned().collect()
+    }
+
+    /// Gives later clients ids from one of a million ranges, chosen by the random number of this process. An id from another
+    /// member then names no client here. Ids stay below 2^53, and those of a lone node start with 1.
+    pub fn use_own_id_range(&self, process: u64) {
+        self.last_id.fetch_max((1 + process % (1 << 20)) << 32, Ordering::Relaxed);
+    }
+
+    /// Tells the clients of the client port whether the cluster is standalone. Subscribers would not notice by themselves.
+    pub fn set_standalone(&self, is_standalone: bool) {
+        for client in self.lock().values().filter(|client| client.follows_mode.load(Ordering::Relaxed)) {
+            client.is_on_proxy_port.store(is_standalone, Ordering::Relaxed);
+        }
     }
 
     /// Disconnects the clients of the proxy and replica ports, so that they look for another node.

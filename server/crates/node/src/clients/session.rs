@@ -57,8 +57,13 @@ pub struct Session {
     pub is_tls: bool,
     /// It came by this shard's own port. Commands on the whole keyspace then cover only that shard.
     pub only_shard: Option<ShardId>,
-    /// Its requests are relayed to other nodes: it came by `proxy-port` or `replica-port`.
+    /// Its requests are relayed to other nodes: it came by `proxy-port` or `replica-port`, or the cluster is standalone.
     pub is_proxy: bool,
+    /// It came by neither of those ports.
+    is_on_client_port: bool,
+    is_cluster_standalone: bool,
+    /// `CLIENT FORWARD CLUSTER`: it stays a cluster client in a standalone cluster.
+    sees_cluster: bool,
     /// It has said `READONLY`.
     is_readonly: bool,
     /// It came by `replica-port`.
@@ -98,12 +103,13 @@ impl Session {
         let is_on_replica_port = matches!(client.laddr, ClientAddr::Tcp(local) if local.port() == settings.replica_port && local.port() != 0);
         let is_proxy = is_on_replica_port
             || matches!(client.laddr, ClientAddr::Tcp(local) if settings.is_proxy_port(local.port()));
-        if is_proxy {
-            client.set_on_proxy_port();
-        }
+        client.set_on_proxy_port(is_proxy, false);
         Self {
             id: client.id,
             is_proxy,
+            is_on_client_port: !is_proxy,
+            is_cluster_standalone: false,
+            sees_cluster: false,
             is_on_replica_port,
             has_only_cluster_clients: !settings.has_proxy_port(),
             write_quorum: None,
@@ -129,6 +135,28 @@ impl Session {
         }
     }
 
+    /// Takes the cluster's mode.
+    pub fn set_standalone(&mut self, is_standalone: bool) {
+        self.is_cluster_standalone = is_standalone;
+        if self.is_on_client_port {
+            // Relayed writes would wait for fewer copies than a connection with its own W has asked for.
+            let follows_mode = !self.sees_cluster && self.only_shard.is_none() && self.write_quorum.is_none();
+            self.is_proxy = is_standalone && follows_mode;
+            self.client.set_on_proxy_port(self.is_proxy, follows_mode);
+        }
+    }
+
+    /// Chooses whether it stays a cluster client in a standalone cluster.
+    pub fn set_sees_cluster(&mut self, sees_cluster: bool) {
+        self.sees_cluster = sees_cluster;
+        self.set_standalone(self.is_cluster_standalone);
+    }
+
+    /// Whether it sees a standalone cluster as one server, on any port.
+    pub fn sees_standalone(&self) -> bool {
+        self.is_proxy && self.is_cluster_standalone
+    }
+
     /// Gives it a user of `table`, which has this version.
     pub fn set_user(&mut self, account: &Arc<Account>, table: &Table, version: u64) {
         let limits = account.is_limited.then(|| account.clone());
@@ -150,7 +178,9 @@ impl Session {
 
     /// Whether it is a cluster client. On the replica port those send `READONLY`, and the clients of a Sentinel do not.
     pub fn follows_redirections(&self) -> bool {
-        !self.is_proxy || self.is_on_replica_port && (self.is_readonly || self.has_only_cluster_clients)
+        !self.is_proxy
+            || self.is_on_replica_port
+                && (self.is_readonly || self.has_only_cluster_clients && !self.is_cluster_standalone)
     }
 
     /// Whether the connection is in RESP2's subscriber mode, which allows few commands.

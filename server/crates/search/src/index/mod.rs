@@ -245,6 +245,17 @@ impl Index {
         scope
     }
 
+    /// A scope without the documents that are outside the slots of their names.
+    pub(crate) async fn without_strays(&self, scope: &Scope, pace: &Pace<'_>) -> Scope {
+        let mut kept = scope.clone();
+        for id in &scope.docs {
+            let doc = self.doc(id);
+            kept.set(id, doc, carousel_protocol::key_slot(&doc.place.1) == doc.place.0);
+            pace.work(50).await;
+        }
+        kept
+    }
+
     /// The documents that have expired, wholly or in part.
     pub(crate) fn expired(&self, now_ms: u64) -> impl Iterator<Item = u32> {
         self.expiries.range(..(now_ms, 0)).map(|(_, id)| *id)

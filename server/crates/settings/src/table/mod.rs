@@ -334,7 +334,7 @@ pub const TABLE: &[SettingSpec] = &[
     fixed("cluster-enabled", "yes", yes_no!(cluster_enabled)).doc(
         "Whether a lone node presents itself as a cluster. With `no`, it reports `standalone` and refuses \
          `CLUSTER`; some clients need that to use databases other than 0. The node can still join a \
-         cluster, and then reports cluster mode.",
+         cluster, and then reports that cluster's mode.",
     ),
     fixed("join", "", words!(join, parse_addresses)).doc(
         "Client addresses of nodes of the cluster, `HOST:PORT[,...]`. An empty node asks them to add it, \
@@ -385,10 +385,10 @@ pub const TABLE: &[SettingSpec] = &[
         .doc("The same for TLS clients, if `tls-port` is set. 0 means none."),
     fixed("sentinel-port", "0", port!(sentinel_port)).doc(
         "A TCP port on which the node answers as a Redis Sentinel, and names a node's `proxy-port` as the \
-         master. It requires TLS on a node with `port 0`. 0 means none.",
+         master, or in a standalone cluster without one its client port. It requires TLS on a node with `port 0`. 0 means none.",
     ),
     fixed("sentinel-tls-port", "0", port!(sentinel_tls_port))
-        .doc("The same for TLS clients, which it sends to `proxy-tls-port`. 0 means none."),
+        .doc("The same for TLS clients, which it sends to `proxy-tls-port` or `tls-port`. 0 means none."),
     fixed("sentinel-password", "", text!(sentinel_password)).doc(
         "The password of the Sentinel ports. If it is empty, they need none, whatever `requirepass` is. \
          They give no access to keys.",

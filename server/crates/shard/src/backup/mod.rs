@@ -45,6 +45,8 @@ const IDLE_NS_PER_BYTE: u64 = 1_000;
 /// Log space for a record of `REVISION`.
 const REVISION_LOG_BYTES: usize = 1024;
 
+const KEYS_MOVE: &str = "ERR a database is changing its mode, so a backup without a common moment would miss keys. Start it again afterwards";
+
 /// The unfinished reads of a shard.
 #[derive(Default)]
 pub(crate) struct SlotReads {
@@ -190,6 +192,9 @@ impl Shard {
             number.ok_or_else(|| Refusal::Answer("ERR value is not an integer or out of range".into()))?;
         self.config.check_lease(now);
         self.admit(slot, writes)?;
+        if !writes && !with_position && !self.tables.frozen().is_empty() {
+            return Err(Refusal::Answer(KEYS_MOVE.into()));
+        }
         let mut reply = ReplyWriter::new(out, version);
         if writes {
             self.config.require(Feature::Coordination)?;

@@ -17,8 +17,12 @@ use super::{BYTES_MAX, KEPT_NS, MS, PATIENCE_NS};
 
 /// After so many attempts without holds, a transaction that only reads holds its keys.
 const OPTIMISTIC_ATTEMPTS: u32 = 3;
-/// How often a script runs again because it has used a key that it did not name.
+/// How often a script runs again because it has used keys that it did not name.
 const DISCOVERIES_MAX: u32 = 32;
+/// After so many runs, a script's [search](super::workspace) gets the real values.
+const GUESSES_MAX: u32 = 3;
+/// With more new keys than this, the attempt starts again, so that the home knows how long it may take.
+const ADDED_KEYS_MAX: usize = 1000;
 /// How long the steps that only clean up are tried. Recoveries do the rest.
 const CLEAN_UP_NS: u64 = 200 * MS;
 /// A large transaction gets more time: this much per key, and per byte.
@@ -166,7 +170,10 @@ impl Coordinator {
             }
             Err(Stop::Needs(_)) => {
                 let text = format!(
-                    "LIMIT The script uses more than {DISCOVERIES_MAX} keys that it does not declare"
+                    crate::sharding_error!(
+                        "LIMIT After {} runs, the script still finds new keys that it does not declare"
+                    ),
+                    DISCOVERIES_MAX
                 );
                 self.end(now, Outcome::Refused(text));
             }
@@ -178,8 +185,12 @@ impl Coordinator {
     /// of the new ones may depend on their values, as with a counter.
     fn add_keys(&mut self, now: Now, keys: BTreeSet<Blob>) {
         let slots: BTreeSet<_> = keys.iter().map(|key| key_slot(key)).collect();
+        let count = keys.len();
+        self.deadline_ns += 4 * count as u64 * NS_PER_KEY;
+        self.patience_ns += count as u64 * NS_PER_KEY;
         self.transaction.discovered.extend(keys);
         if self.is_optimistic
+            || count > ADDED_KEYS_MAX
             || self.votes.is_empty()
             || slots.iter().any(|slot| self.votes.contains_key(slot))
         {
@@ -383,8 +394,13 @@ impl Coordinator {
         }
         let keys = self.plan.shares.values().flat_map(|share| share.gather.copied.iter().cloned()).collect();
         self.phase = Phase::Compute;
-        self.output =
-            Some(Next::Compute(Computation { commands, version: self.transaction.version, keys, copies }));
+        self.output = Some(Next::Compute(Computation {
+            commands,
+            version: self.transaction.version,
+            keys,
+            fetches: self.discoveries >= GUESSES_MAX,
+            copies,
+        }));
     }
 
     /// Starts the round for the next piece, or the stage if there is none.

@@ -2,18 +2,18 @@
 //! the data format: add enum variants only at the end.
 
 use std::fmt;
-use std::ops::Deref;
 
 use carousel_commands::{ItemPosition, KeyEvent, OnceRequest};
 use carousel_protocol::command_table::lookup;
 use carousel_protocol::resp::Version;
 use carousel_protocol::{Database, SlotId};
-use serde::de::{Error as _, Visitor};
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::carry::Source;
-use crate::Refusal;
+pub use crate::blob::Blob;
 use crate::command::OwnedCommand;
+use crate::{Refusal, relocation};
 
 /// Identifies one attempt of a transaction, or a client's watched keys. A lower id is an older transaction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -84,6 +84,8 @@ pub enum Action {
     Append { id: TxnId, token: Token, append: Box<Append> },
     /// Restarts the time after which the home aborts, as `Fetch` and `Append` do too. The answer is `Done` or `Gone`.
     Renew { id: TxnId, token: Token },
+    /// A step of a change of mode, which belongs to no transaction. The answer is `Relocated`.
+    Relocate(Box<relocation::Step>),
 }
 
 /// See [`Action::Fetch`].
@@ -250,6 +252,8 @@ pub enum Answer {
     Watching(u64),
     /// What a `Fetch` has read.
     Piece(Piece),
+    /// The answer to `Relocate`.
+    Relocated(relocation::Progress),
 }
 
 /// See [`Answer::Vote`].
@@ -287,56 +291,6 @@ impl Refusal {
         } else {
             Ok(Answer::Refused(text))
         }
-    }
-}
-
-/// Bytes that are encoded as one piece. Serde would handle a `Vec<u8>` byte by byte.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Blob(pub Vec<u8>);
-
-impl Deref for Blob {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl From<&[u8]> for Blob {
-    fn from(bytes: &[u8]) -> Self {
-        Self(bytes.to_vec())
-    }
-}
-
-impl fmt::Debug for Blob {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\"", self[..self.len().min(80)].escape_ascii())
-    }
-}
-
-impl Serialize for Blob {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Blob {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Bytes;
-
-        impl Visitor<'_> for Bytes {
-            type Value = Blob;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("bytes")
-            }
-
-            fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Blob, E> {
-                Ok(bytes.into())
-            }
-        }
-
-        deserializer.deserialize_bytes(Bytes)
     }
 }
 

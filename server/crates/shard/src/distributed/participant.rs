@@ -70,6 +70,7 @@ impl Action {
     pub(crate) fn writes(&self) -> bool {
         use Action::{Append, Apply, Decide, Drop, Finish, Stage};
         self.begins_write()
+            || matches!(self, Self::Relocate(step) if step.writes())
             || matches!(
                 self,
                 Append { .. } | Stage { .. } | Decide { .. } | Apply { .. } | Drop { .. } | Finish { .. }

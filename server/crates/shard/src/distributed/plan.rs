@@ -32,7 +32,8 @@ const ONCE_KEPT_BYTES_MAX: usize = 16 << 20;
 /// A shard reads its share of so many keys without a pause.
 const KEYS_BY_SHARDS_MAX: usize = 4_096;
 
-const COMMANDS_TOO_LONG: &str = "LIMIT A transaction over several slots may have at most 64 MiB of commands";
+const COMMANDS_TOO_LONG: &str =
+    crate::sharding_error!("LIMIT A transaction over several slots may have at most 64 MiB of commands");
 
 /// Commands that are to be executed atomically, if all conditions hold.
 pub struct Transaction {
@@ -126,7 +127,10 @@ pub fn check_divisible(command: &OwnedCommand) -> Result<(), String> {
 }
 
 fn too_many_keys() -> String {
-    format!("LIMIT A transaction over several slots may name at most {KEYS_MAX} keys")
+    format!(
+        crate::sharding_error!("LIMIT A transaction over several slots may name at most {} keys"),
+        KEYS_MAX
+    )
 }
 
 /// One slot's part.
@@ -248,7 +252,10 @@ impl Plan {
             plan.shares.entry(*home).or_default();
         }
         if once.is_some() && plan.shares.len() > BATCH_SLOTS_MAX {
-            return Err(format!("LIMIT CO.EXEC with ANYSLOT may name at most {BATCH_SLOTS_MAX} slots"));
+            return Err(format!(
+                crate::sharding_error!("LIMIT CO.EXEC with ANYSLOT may name at most {} slots"),
+                BATCH_SLOTS_MAX
+            ));
         }
         for share in plan.shares.values_mut() {
             (share.gather.version, share.work.version, share.work.refuses_locks) =

@@ -11,8 +11,10 @@ use super::carry::Source;
 use super::message::{Answer, Blob, Cursor, Fetch, Piece, Token, TxnId};
 use crate::{Refusal, Slots, limits};
 
-pub(super) const COPIES_TOO_LONG: &str = "LIMIT The keys that this command copies between nodes exceed 64 MiB. \
-                                          Give them the same hash tag";
+pub(super) const COPIES_TOO_LONG: &str = crate::sharding_error!(
+    "LIMIT The keys that this command copies between nodes exceed 64 MiB. \
+                                          Give them the same hash tag"
+);
 /// The reply to a command of a transaction whose replies exceed the output limit.
 pub const REPLY_TOO_LONG: &str = "ERR the command was executed, but its reply is too long";
 

@@ -1,4 +1,8 @@
 //! Executes commands over several slots on copies of their keys, where the coordinator is. Nothing real changes here.
+//!
+//! A script may use a key that was not copied. The run then becomes a *search*: its result will be discarded, and it only goes
+//! on to find more such keys. The first searches take them for missing, which costs nothing. If that does not find them all,
+//! later searches [fetch](Workspace::keys_to_fetch) their values one command at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +15,18 @@ use carousel_protocol::resp::{ReplyWriter, Version};
 use carousel_protocol::{SlotId, key_slot};
 
 use super::BYTES_MAX;
-use super::message::Blob;
+use super::message::{Action, Answer, Blob, Gather};
 use crate::command::OwnedCommand;
 use crate::{RequestRules, ShardConfig};
 
-const CHANGES_TOO_LONG: &str =
-    "LIMIT The changes that this command sends between nodes exceed 64 MiB. Give its keys the same hash tag";
-const NOT_ON_COPIES: &str = "ERR CO.* commands cannot use the keys of a script or command over several slots";
+const CHANGES_TOO_LONG: &str = crate::sharding_error!(
+    "LIMIT The changes that this command sends between nodes exceed 64 MiB. Give its keys the same hash tag"
+);
+const NOT_ON_COPIES: &str =
+    crate::sharding_error!("ERR CO.* commands cannot use the keys of a script or command over several slots");
+
+/// A search stops at this many keys, because a loop may not end without their real values.
+const FOUND_KEYS_MAX: usize = 10_000;
 
 /// See [`super::Next::Compute`].
 pub struct Computation {
@@ -26,6 +35,8 @@ pub struct Computation {
     /// The protocol version of their replies.
     pub version: Version,
     pub(super) keys: BTreeSet<Blob>,
+    /// A search needs the values of the keys that it finds.
+    pub(super) fetches: bool,
     pub(super) copies: Vec<(SlotId, Blob)>,
 }
 
@@ -58,7 +69,10 @@ pub struct Workspace {
     effects: EffectSink,
     events: Vec<KeyEvent>,
     keys: BTreeSet<Blob>,
-    stop: Option<Stop>,
+    /// The other keys that the commands have used.
+    found: BTreeSet<Blob>,
+    fetches: bool,
+    refusal: Option<String>,
     database_count: u16,
     value_bytes_max: usize,
     reply_bytes_max: usize,
@@ -91,7 +105,9 @@ pub(crate) fn new_workspace(
         effects: changes,
         events: Vec::new(),
         keys: std::mem::take(&mut computation.keys),
-        stop: None,
+        found: BTreeSet::new(),
+        fetches: computation.fetches,
+        refusal: None,
         database_count: config.options.databases,
         value_bytes_max: rules.value_bytes_max,
         reply_bytes_max: rules.reply_bytes_max,
@@ -104,14 +120,44 @@ impl Workspace {
         self.now
     }
 
-    /// Whether its result will be discarded. The caller need not execute further commands.
+    /// Whether further commands are of no use.
     pub fn is_stopped(&self) -> bool {
-        self.stop.is_some()
+        self.refusal.is_some() || self.found.len() >= FOUND_KEYS_MAX
     }
 
-    /// Makes the whole transaction fail with this error.
+    /// Whether it has taken keys for missing that may exist.
+    pub fn is_guessing(&self) -> bool {
+        !self.fetches && !self.found.is_empty()
+    }
+
+    /// Makes the whole transaction fail with this error. It only ends a search.
     pub fn refuse(&mut self, text: &str) {
-        self.stop.get_or_insert_with(|| Stop::Refused(text.into()));
+        self.refusal.get_or_insert_with(|| text.into());
+    }
+
+    /// The steps that read the new keys of a command, if a search needs their values. The caller may leave them out.
+    pub fn keys_to_fetch(&self, command: &OwnedCommand) -> Vec<(SlotId, Action)> {
+        if !self.fetches {
+            return Vec::new();
+        }
+        let argv = command.argv();
+        let keys: BTreeSet<Blob> =
+            command.spec.key_indices(argv).map(|index| argv.get(index).into()).collect();
+        let mut by_slot = BTreeMap::<_, Gather>::new();
+        for key in keys.into_iter().filter(|key| !self.keys.contains(key) && !self.found.contains(key)) {
+            // Without `Gather::keys`, the read does not wait for a key that is held.
+            by_slot.entry(key_slot(&key)).or_default().copied.push(key);
+        }
+        by_slot.into_iter().map(|(slot, gather)| (slot, Action::Read(gather))).collect()
+    }
+
+    /// Takes the answer to one of those steps.
+    pub fn add_fetched(&mut self, slot: SlotId, answer: &Answer) {
+        if let Answer::Vote(vote) = answer {
+            for (database, effect) in EffectIter::new(&vote.copies).map_while(Result::ok) {
+                self.tables.apply(slot, database, &effect);
+            }
+        }
     }
 
     /// Executes a data command, and appends its reply.
@@ -149,27 +195,30 @@ impl Workspace {
         }
     }
 
-    /// Stops if the command uses a key that was not copied.
+    /// Records the keys of the command that were not copied.
     fn check_keys(&mut self, command: &OwnedCommand) {
         let (spec, argv) = (command.spec, command.argv());
         let mut used: BTreeSet<Blob> = spec.key_indices(argv).map(|index| argv.get(index).into()).collect();
         if matches!(spec.id, CommandId::Sort | CommandId::SortRo) && looks_up_keys(spec, argv) {
             match looked_up_keys(spec, command.database, argv, &self.tables, self.now.unix_ms) {
                 Some(keys) => used.extend(keys.into_iter().map(Blob)),
-                None => self.refuse("LIMIT This SORT looks up too many keys"),
+                None => self.refuse(crate::sharding_error!("LIMIT This SORT looks up too many keys")),
             }
         }
-        used.retain(|key| !self.keys.contains(key));
-        if !used.is_empty() {
-            self.stop.get_or_insert(Stop::Needs(used));
-        }
+        self.found.extend(used.into_iter().filter(|key| !self.keys.contains(key)));
     }
 
     /// Ends the computation. `replies` has one reply for each of its commands, unless it is stopped.
     pub fn finish(self, replies: Vec<Vec<u8>>) -> Computed {
+        if !self.found.is_empty() {
+            return Computed(Err(Stop::Needs(self.found)));
+        }
+        if let Some(text) = self.refusal {
+            return Computed(Err(Stop::Refused(text)));
+        }
         let mut payloads = BTreeMap::<SlotId, Vec<&[u8]>>::new();
         self.effects.groups().for_each(|(slot, payload)| payloads.entry(slot).or_default().push(payload));
         let effects = payloads.into_iter().map(|(slot, parts)| (slot, Blob(join_payloads(&parts)))).collect();
-        Computed(self.stop.map_or(Ok(Changes { replies, effects, events: self.events }), Err))
+        Computed(Ok(Changes { replies, effects, events: self.events }))
     }
 }

@@ -66,6 +66,10 @@ impl Transactions<'_> {
             return shard.execute_step_across(now, (slots, action), context, room);
         }
         shard.confirm_without_lease(&[slot]);
+        if let Action::Relocate(step) = action {
+            let progress = shard.relocate(now, slot, step, &mut context.copy_bytes_left, room)?;
+            return Ok((Answer::Relocated(progress), vec![shard.slots.hold_of(&shard.config, slot)]));
+        }
         shard.collect();
         let answer = shard.run_step(now, slot, action, context, room);
         if !shard.tables.coordination.timers.is_empty() {
@@ -230,10 +234,14 @@ impl Shard {
                 self.watch(now, &places, &dirty);
                 Answer::Watching(receipt)
             }
-            Action::Unwatch { .. } | Action::ReadAcross { .. } | Action::ValidateAcross { .. } => {
-                unreachable!("it is not about one slot, and has been handled")
+            Action::Unwatch { .. }
+            | Action::ReadAcross { .. }
+            | Action::ValidateAcross { .. }
+            | Action::Relocate(_) => {
+                unreachable!("the caller has handled it")
             }
             Action::FixIds(command) => {
+                self.admit_database(command.database, false)?;
                 self.admit_keys(command.spec, (slot, command.database), command.argv())?;
                 match with_fixed_ids(command.spec, command.argv(), &self.tables, command.database) {
                     Some(args) => Answer::Replies(args.into_iter().map(Blob).collect()),

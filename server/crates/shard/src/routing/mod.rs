@@ -11,6 +11,7 @@ mod histories;
 mod locks;
 mod memory;
 mod primary;
+mod relocation;
 mod replica;
 mod replies;
 mod sessions;

@@ -153,7 +153,7 @@ fn run_if(exec: &mut Exec<'_>, batch: &Batch<'_>, run: &mut Run<'_>) -> Vec<u8> 
     }
     reply.array(3);
     reply.integer(1);
-    reply.integer(Reader::of(exec).head().revision as i64);
+    reply.integer(Reader::of(exec).cursor() as i64);
     reply.array(batch.commands.len());
     out.append(&mut replies);
     out

@@ -76,7 +76,8 @@ impl Reader<'_> {
     /// Whether the history has every event after `cursor`.
     pub(super) fn covers(self, cursor: u64) -> bool {
         let Head { revision, first, floor, .. } = self.head();
-        cursor == 0 && floor == 0 || (floor.max(first)..=revision).contains(&cursor)
+        let start = self.revision_floor();
+        cursor == start && floor <= start || (floor.max(first).max(start)..=revision).contains(&cursor)
     }
 
     /// Calls `visit` with the events after `cursor`, oldest first, until it returns false.

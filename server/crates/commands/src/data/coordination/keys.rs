@@ -207,7 +207,7 @@ pub(super) fn get(exec: &mut Exec<'_>, argv: Argv<'_>) -> Outcome {
         }
     };
     exec.reply.array(2);
-    exec.reply.integer(reader.head().revision as i64);
+    exec.reply.integer(reader.cursor() as i64);
     exec.reply.array(entries.len());
     entries.into_iter().for_each(|entry| reply_key(&mut exec.reply, reader, entry));
     Ok(())

@@ -15,6 +15,7 @@ mod history;
 mod keys;
 mod lock;
 mod planted;
+pub(crate) mod relocation;
 mod reset;
 mod session;
 mod state;

@@ -108,6 +108,16 @@ impl<'a> Reader<'a> {
         self.structure(HEAD).unwrap_or_default()
     }
 
+    /// The database has no event in this slot up to this revision, because its keys were in other slots.
+    pub(super) fn revision_floor(self) -> u64 {
+        self.tables.coordination.revision_floors.get(&self.database.get()).copied().unwrap_or(0)
+    }
+
+    /// The cursor of a reader that has seen everything so far.
+    pub(super) fn cursor(self) -> u64 {
+        self.head().revision.max(self.revision_floor())
+    }
+
     pub(super) fn tracked(self, key: &[u8]) -> Option<Tracked> {
         self.structure(&self.name(TRACKED, key))
     }
@@ -180,7 +190,9 @@ impl<'a> Writer<'a> {
     pub(super) fn unique_revision(&mut self) -> u64 {
         let clock = Some(self.now.unix_us()).filter(|clock| *clock < CLOCK_US_MAX).unwrap_or(0);
         let stored: Option<Head> = self.read().structure(HEAD);
-        let revision = (stored.map_or(0, |head| head.revision) + 1).max(clock);
+        // The databases of one record share its revision, so it is above the floors of all.
+        let floor = self.tables.coordination.revision_floors.values().copied().max().unwrap_or(0);
+        let revision = (stored.map_or(0, |head| head.revision).max(floor) + 1).max(clock);
         let head = stored.unwrap_or(Head {
             revision,
             first: revision,

@@ -84,7 +84,7 @@ impl CoordinationWait {
             },
             _ => {
                 let Filter { key, is_prefix } = watch::Request::parse(argv).ok()?.filter;
-                let cursor = Cell::new(Reader { tables, slot, database }.head().revision);
+                let cursor = Cell::new(Reader { tables, slot, database }.cursor());
                 Until::Event { key: key.into(), is_prefix, cursor }
             }
         };
@@ -113,7 +113,7 @@ impl CoordinationWait {
                     !is_over
                 });
                 if !is_over {
-                    cursor.set(reader.head().revision);
+                    cursor.set(reader.cursor());
                 }
                 is_over
             }

@@ -63,6 +63,8 @@ pub struct Tables {
     others: Databases,
     /// By number, the databases that are unsharded, with their homes, and those that are about to change.
     modes: Vec<Database>,
+    /// See [`Self::freeze`].
+    frozen: Vec<Database>,
     /// All slots that have keys with an expiry, and perhaps some that had: active expiry looks nowhere else.
     volatile: SlotSet,
     /// The slots that may have an empty table in a further database.
@@ -114,6 +116,7 @@ impl Tables {
             tables,
             others,
             modes: Vec::new(),
+            frozen: Vec::new(),
             volatile: SlotSet::new(slots.len()),
             emptied: SlotSet::new(slots.len()),
             key_counts: KeyCounts::new(slots.len()),
@@ -462,6 +465,28 @@ impl Tables {
         self.modes = modes;
     }
 
+    /// Takes the databases whose keys are being moved to the slots of another mode. They must ascend. Their keys are
+    /// not flushed or evicted, and those whose time has passed are only hidden.
+    pub fn freeze(&mut self, databases: Vec<Database>) {
+        self.frozen = databases;
+    }
+
+    /// The argument of the last [`Self::freeze`].
+    pub fn frozen(&self) -> &[Database] {
+        &self.frozen
+    }
+
+    /// See [`Self::freeze`].
+    #[inline]
+    pub fn is_frozen(&self, database: Database) -> bool {
+        self.frozen.binary_search(&database.plain()).is_ok()
+    }
+
+    /// Whether a read may change the key, as by removing it when its time has passed.
+    fn may_change_on_read(&self, at: KeyAt) -> bool {
+        !self.is_read_only && !self.is_standby(at.slot) && !self.is_frozen(at.database)
+    }
+
     /// Whether any database is unsharded or about to change.
     #[inline]
     pub fn has_modes(&self) -> bool {
@@ -567,7 +592,7 @@ impl Tables {
     ) -> bool {
         let Some(entry) = self.table(at.slot, at.database).get(at.hash, key) else { return false };
         if is_due(&entry, now_ms) {
-            if !keeps_due && !self.is_read_only && !self.is_standby(at.slot) {
+            if !keeps_due && self.may_change_on_read(at) {
                 self.remove_expired(at, key, effects);
             }
             return true;
@@ -593,7 +618,7 @@ impl Tables {
 
     /// Removes a key whose time has passed, with an effect.
     pub fn expire(&mut self, at: KeyAt, key: &[u8], effects: &mut EffectSink) {
-        if !self.keeps_due && !self.is_read_only && !self.is_standby(at.slot) {
+        if !self.keeps_due && self.may_change_on_read(at) {
             self.remove_expired(at, key, effects);
         }
     }
@@ -615,7 +640,7 @@ impl Tables {
         budget: &mut FieldBudget,
         effects: &mut EffectSink,
     ) -> usize {
-        if self.keeps_due || self.is_read_only || self.is_standby(at.slot) {
+        if self.keeps_due || !self.may_change_on_read(at) {
             return 0;
         }
         let removed = self.change_table((at.slot, at.database, Some(key)), |table, hasher| {

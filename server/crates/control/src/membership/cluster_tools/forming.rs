@@ -69,7 +69,9 @@ impl Control {
         };
         let slots = SlotMap::new(SlotId::all().map(run).collect()).runs().to_vec();
         let quorums = Quorums { replicas: DEFAULT_REPLICAS, write: DEFAULT_REPLICAS / 2 + 1, read: None };
-        self.create_here(&nodes, quorums, None, Some(slots)).await.map(drop)
+        self.create_here(&nodes, quorums, None, Some(slots), crate::membership::create::Mode::Sharded)
+            .await
+            .map(drop)
     }
 
     /// Joins this node and the one at `address`, of which one is a member and the other a lone node with a claim.

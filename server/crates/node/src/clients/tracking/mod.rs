@@ -125,9 +125,14 @@ impl ClientTracking {
     /// All feeds are being read. Returns false if the caller is to stop that, because the proxy port has no tracking client.
     pub fn keep_following(&self) -> bool {
         let mut following = self.following.lock();
-        let is_needed = self.trackers.lock().values().any(|tracker| tracker.client.is_on_proxy_port());
+        let is_needed = self.has_proxy_clients();
         *following = if is_needed { Following::Yes } else { Following::No };
         is_needed
+    }
+
+    /// Whether a client of the proxy port tracks keys.
+    pub fn has_proxy_clients(&self) -> bool {
+        self.trackers.lock().values().any(|tracker| tracker.client.is_on_proxy_port())
     }
 
     /// Invalidates all keys for this node's clients.

@@ -1,0 +1,91 @@
+//! What is checked before a relocation makes any client wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carousel_cluster::config::{ClusterState, WantedModes};
+use carousel_protocol::{NodeId, SlotId};
+use carousel_shard::relocation::Coordination;
+
+use super::ask_all;
+use super::member::{Task, coordination_here};
+use crate::catalog::databases::Usage;
+use crate::catalog::error::DatabaseError;
+use crate::error::Result;
+use crate::node_rpc::{NodeStats, stats_here};
+use crate::run::Control;
+
+pub(crate) async fn check_cluster(
+    control: &Control,
+    state: &ClusterState,
+    wanted: &WantedModes,
+) -> Result<()> {
+    if wanted.is_standalone == Some(true) && !state.shard_ports.is_empty() {
+        return Err(DatabaseError::ShardPorts.into());
+    }
+    let mut usage = control.usage_of_all(state).await?;
+    usage.retain(|number, usage| wanted.numbers.contains(number) && usage.keys > 0);
+    check_sessions(&ask_all(control, Task::Report).await?, &wanted.numbers)?;
+    if usage.is_empty() {
+        return Ok(());
+    }
+    if state.plan.is_some() {
+        return Err(DatabaseError::SlotsMove.into());
+    }
+    let added = added_bytes(state, wanted, &usage);
+    let all_stats = control.stats(state).await;
+    for id in state.members.keys() {
+        let node = state.address_of(*id);
+        match all_stats.get(id) {
+            None => return Err(DatabaseError::Silent { node }.into()),
+            Some(stats) if stats.catching_up => return Err(DatabaseError::CatchingUp { node }.into()),
+            Some(stats) => check_memory(node, stats, added.get(id).copied().unwrap_or(0))?,
+        }
+    }
+    Ok(())
+}
+
+/// As [`check_cluster`], on the lone node that is about to create a standalone cluster.
+pub(crate) async fn check_founder(control: &Control, address: &str, wanted: &WantedModes) -> Result<()> {
+    if control.view.settings().announced_shard_ports().is_some() {
+        return Err(DatabaseError::ShardPorts.into());
+    }
+    check_sessions(&coordination_here(&control.shards).await.unwrap_or_default(), &wanted.numbers)?;
+    let stats = stats_here(&control.view, &control.shards).await;
+    Ok(check_memory(address.into(), &stats, if stats.keys > 0 { stats.bytes } else { 0 })?)
+}
+
+pub(super) fn check_sessions(found: &Coordination, numbers: &BTreeSet<u16>) -> Result<(), DatabaseError> {
+    match found.with_sessions.intersection(numbers).next() {
+        Some(&number) => Err(DatabaseError::HasSessions { number }),
+        None => Ok(()),
+    }
+}
+
+fn check_memory(node: String, stats: &NodeStats, added: u64) -> Result<(), DatabaseError> {
+    let free = stats.bytes_max.saturating_sub(stats.bytes);
+    if stats.bytes_max > 0 && added > free {
+        return Err(DatabaseError::NoMemory {
+            node,
+            needed_mib: added.div_ceil(1 << 20),
+            free_mib: free >> 20,
+        });
+    }
+    Ok(())
+}
+
+/// What the new layout takes on each node, if a sharded database's keys spread evenly.
+fn added_bytes(state: &ClusterState, wanted: &WantedModes, usage: &Usage) -> BTreeMap<NodeId, u64> {
+    let homes = state.homes_for(wanted);
+    let mut added = BTreeMap::new();
+    for (number, usage) in usage {
+        for run in state.slots.runs() {
+            let bytes = match homes.get(number) {
+                Some(home) if (run.first..=run.last).contains(home) => usage.bytes,
+                Some(_) => 0,
+                None => usage.bytes * run.len() as u64 / u64::from(SlotId::COUNT),
+            };
+            run.replicas.iter().for_each(|node| *added.entry(*node).or_default() += bytes);
+        }
+    }
+    added
+}

@@ -1,0 +1,170 @@
+//! Takes a [relocation](carousel_cluster::config::Relocation) through its stages, and ends one whose coordinator has failed.
+
+mod checks;
+pub(crate) mod member;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use carousel_cluster::config::{ClusterState, DatabaseChange, RelocationChange, WantedModes};
+use carousel_node::ToShard;
+use carousel_protocol::NodeId;
+use carousel_shard::relocation::Coordination;
+use futures::channel::oneshot;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+pub(crate) use self::checks::{check_cluster, check_founder};
+use self::member::{Question, Task};
+use crate::catalog::error::DatabaseError;
+use crate::error::{RequestError, Result};
+use crate::node_rpc::{NodeReply, NodeRequest, ask};
+use crate::run::Control;
+
+/// How long a node waits for the requests that began before writes were held back, and before reads were. One that takes
+/// longer gets `TRYAGAIN`.
+const WRITES_PATIENCE: Duration = Duration::from_secs(5);
+const READS_PATIENCE: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an operator waits for a sweep that keeps failing. The attempts go on after that.
+const SWEEP_PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Changes the modes of databases. The caller has [`Control::relocating`].
+pub(crate) async fn relocate(control: &Control, wanted: WantedModes) -> Result<()> {
+    let id = control.change_databases(DatabaseChange::Begin(control.me, wanted)).await?;
+    Coordinator { control, id }.run().await
+}
+
+/// Drives the relocation with this id.
+pub(crate) struct Coordinator<'a> {
+    pub(crate) control: &'a Control,
+    pub(crate) id: u64,
+}
+
+impl Coordinator<'_> {
+    /// Runs a relocation that has just begun to its end.
+    pub(crate) async fn run(&self) -> Result<()> {
+        let began = Instant::now();
+        let before = self.control.cluster()?.databases.clone();
+        tracing::info!(databases = ?before.closed, "changing the mode of databases; their writes wait");
+        let switched = self.copy_and_switch().await;
+        let until = Instant::now() + SWEEP_PATIENCE;
+        while let Err(why) = self.sweep_and_open().await {
+            if Instant::now() >= until {
+                return Err(DatabaseError::Unfinished { why: why.without_code() }.into());
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        // A switch whose outcome was unknown is decided by now.
+        let state = self.control.cluster()?;
+        let is_unchanged =
+            state.databases.homes == before.homes && state.databases.is_standalone == before.is_standalone;
+        match switched {
+            Err(why) if is_unchanged => {
+                let error = DatabaseError::Aborted { why: why.without_code() };
+                tracing::warn!("{error}");
+                Err(error.into())
+            }
+            _ => {
+                tracing::info!(ms = began.elapsed().as_millis(), "the databases have their new mode");
+                Ok(())
+            }
+        }
+    }
+
+    async fn copy_and_switch(&self) -> Result<()> {
+        let control = self.control;
+        ask_all(control, Task::Drain(WRITES_PATIENCE)).await?;
+        let state = self.advance(RelocationChange::Freeze).await?;
+        let closed = &state.databases.closed;
+        let mut usage = control.usage_of_all(&state).await?;
+        usage.retain(|number, usage| usage.is_used && closed.contains(number));
+        checks::check_sessions(&ask_all(control, Task::Report).await?, closed)?;
+        self.move_keys(self.advance(RelocationChange::Copy(usage.into_keys().collect())).await?).await?;
+        // The switch is synced, so the copies must outlast a power loss too.
+        let Coordination { revision, .. } = ask_all(control, Task::Sync).await?;
+        self.advance(RelocationChange::HoldReads).await?;
+        ask_all(control, Task::Drain(READS_PATIENCE)).await?;
+        self.advance(RelocationChange::Switch { revision }).await.map(drop)
+    }
+
+    /// Aborts the relocation unless it has switched, and ends it. Several nodes may do this at once.
+    async fn sweep_and_open(&self) -> Result<()> {
+        let state = self.advance(RelocationChange::Abort).await?;
+        if state.databases.closed_at == self.id && state.databases.is_changing() {
+            self.move_keys(state).await?;
+            // A node that is down gets the deletions when it catches up.
+            let _ = ask_all(self.control, Task::Sync).await;
+            self.advance(RelocationChange::End).await?;
+        }
+        Ok(())
+    }
+
+    async fn advance(&self, change: RelocationChange) -> Result<Arc<ClusterState>> {
+        self.control.change_databases(DatabaseChange::Advance(self.id, change)).await?;
+        self.control.cluster()
+    }
+
+    /// Copies or sweeps, as the state's stage says. A shard's thread does that, because it has links to all primaries.
+    async fn move_keys(&self, state: Arc<ClusterState>) -> Result<()> {
+        let (reply, outcome) = oneshot::channel();
+        self.control.shards[0].send(ToShard::Relocate { state, reply });
+        outcome.await.map_err(|_| RequestError::Stopping)?.map_err(RequestError::Reply)
+    }
+}
+
+/// Has every member do a task once it has this node's state. It fails, after the others are done, if one is down.
+async fn ask_all(control: &Control, task: Task) -> Result<Coordination> {
+    let state = control.cluster()?;
+    let request = NodeRequest::Relocation(Question { version: state.version, task });
+    let timeout = match task {
+        Task::Drain(patience) => patience + ANSWER_TIMEOUT,
+        Task::Report => ANSWER_TIMEOUT,
+        Task::Sync => SYNC_TIMEOUT,
+    };
+    let ask_node = async |node: NodeId| {
+        let mut unreachable = control.group.unreachable();
+        // A new member counts as unreachable until its first answer.
+        let is_down = async {
+            sleep(RETRY_PAUSE).await;
+            drop(unreachable.wait_for(|nodes| nodes.contains(&node)).await);
+        };
+        tokio::select! {
+            reply = ask(&control.group, node, &request, timeout) => reply.ok(),
+            () = is_down => None,
+        }
+    };
+    let answers = join_all(state.members.keys().copied().map(ask_node).collect::<Vec<_>>()).await;
+    let mut all = Coordination::default();
+    for (node, answer) in state.members.keys().zip(answers) {
+        match answer {
+            Some(NodeReply::Relocation(Some(found))) => all.merge(found),
+            _ => return Err(DatabaseError::Silent { node: state.address_of(*node) }.into()),
+        }
+    }
+    Ok(all)
+}
+
+/// Ends the relocations that nobody drives: this node's own after a restart, and as the config leader those of a node that
+/// is down. Runs as long as the config group.
+pub(crate) async fn end_abandoned(control: Arc<Control>) {
+    let mut states = control.group.state();
+    while states.wait_for(|state| state.databases.relocation.is_some()).await.is_ok() {
+        sleep(RETRY_PAUSE).await;
+        let _driving = control.relocating.lock().await;
+        let state = states.borrow().clone();
+        let Some(relocation) = &state.databases.relocation else { continue };
+        let is_gone = !state.members.contains_key(&relocation.coordinator)
+            || control.group.unreachable().borrow().contains(&relocation.coordinator);
+        if relocation.coordinator == control.me || is_gone && control.group.leader() == Some(control.me) {
+            match (Coordinator { control: &control, id: state.databases.closed_at }).sweep_and_open().await {
+                Ok(()) => {
+                    tracing::warn!("an interrupted change of mode has ended. 'database list' shows the modes")
+                }
+                Err(why) => tracing::debug!("cannot end an interrupted change of mode yet: {why}"),
+            }
+        }
+    }
+}

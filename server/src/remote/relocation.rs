@@ -1,0 +1,60 @@
+//! Drives the [movers](Mover) of a change of mode, for this node's control thread.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use carousel_cluster::SlotMask;
+use carousel_cluster::config::{ClusterState, RelocationStage};
+use carousel_runtime::current;
+use carousel_shard::distributed::{Action, Answer};
+use carousel_shard::relocation::Mover;
+use futures::future::{Either, select};
+
+use super::Proxy;
+use super::message::Copies;
+
+/// How long the replicas beyond the write quorum may take for the last records.
+const REPLICAS_PATIENCE: Duration = Duration::from_secs(10);
+
+impl Proxy {
+    /// Copies or sweeps the keys of a state's relocation, and waits until all replicas have the records.
+    ///
+    /// # Errors
+    /// The text of an error reply.
+    pub(super) async fn relocate(&self, state: &ClusterState) -> Result<(), String> {
+        let mut has_keys = false;
+        for mut mover in Mover::all_for(state) {
+            has_keys = true;
+            while let Some(round) = mover.next_round() {
+                let steps = round.into_iter().map(|(slot, step)| (slot, Action::Relocate(Box::new(step))));
+                for (slot, answer) in self.ask_slots(steps).await? {
+                    let Answer::Relocated(progress) = answer else {
+                        return Err(format!("ERR slot {slot} has answered {answer:?}"));
+                    };
+                    mover.receive(slot, progress);
+                }
+                current::yield_now().await;
+            }
+        }
+        // A sweep must end while a node is down.
+        let sweeps = state.databases.stage() == Some(RelocationStage::Sweeping);
+        if !has_keys || self.reaches_all_replicas(state).await || sweeps {
+            Ok(())
+        } else {
+            Err("ERR some replicas have not received the keys".into())
+        }
+    }
+
+    async fn reaches_all_replicas(&self, state: &ClusterState) -> bool {
+        let replicas = state.slots.runs().iter().map(|run| run.replicas.len() - 1).min().unwrap_or(0);
+        let slots = SlotMask::all();
+        let node_fails = async {
+            while self.handle.node.map().unreachable.is_empty() {
+                let _ = self.next_map().await;
+            }
+        };
+        let given_up = pin!(crate::worker::either(node_fails, current::sleep(REPLICAS_PATIENCE)));
+        let counted = pin!(self.count_copies(&slots, Copies::Replicas, replicas));
+        replicas == 0 || matches!(select(counted, given_up).await, Either::Left((Some(_), _)))
+    }
+}

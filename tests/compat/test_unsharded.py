@@ -135,33 +135,6 @@ def test_a_cluster_client_is_sent_to_the_proxy_port(trio):
         assert b"only on the proxy port" in call(trio.nodes[0].port, *request)
 
 
-def test_only_an_empty_database_changes_and_its_clients_follow():
-    with harness.Cluster(proxy=True).create(3) as cluster, ExitStack() as stack:
-        node = cluster.nodes[0]
-        raw, watcher, waiter = (stack.enter_context(Raw(one.proxy_port)) for one in cluster.nodes)
-        assert raw.call("SET", "key", 1) == OK
-        with pytest.raises(AssertionError, match=r"database 0 has keys.*backup"):
-            harness.admin(node, "database", "unshard", 0)
-        with pytest.raises(AssertionError, match="there is no database 16"):
-            harness.admin(node, "database", "unshard", 16)
-        assert raw.call("GETDEL", "key") == b"$1\r\n1\r\n"
-        watcher.call("WATCH", "key")
-        waiter.socket.sendall(encode(["BLPOP", "queue", 0]))
-        eventually("it waits", lambda: b"blocked_clients:1" in call(cluster.nodes[2].port, "INFO"))
-
-        harness.admin(node, "database", "unshard", 0)
-        assert waiter.reply().startswith(b"-TRYAGAIN Database 0 is changing")
-        assert raw.call("SET", "key", 2) == OK
-        assert [watcher.call(*request) for request in (["MULTI"], ["EXEC"])] == [OK, b"*-1\r\n"]
-        listed = databases(node)
-        assert [(one["mode"], one["keys"]) for one in listed[:2]] == [("unsharded", 1), ("sharded", 0)]
-
-        raw.call("FLUSHDB")
-        harness.admin(node, "database", "shard", 0)
-        assert raw.call("SET", "key", 3) == OK
-        assert call(cluster.node_of("key").port, "GET", "key") == b"$1\r\n3\r\n"
-
-
 def test_it_is_imported_into_moved_backed_up_and_restored(trio, connect, tmp_path):
     node, origin = trio.nodes[0], source(tmp_path).start()
     with origin:

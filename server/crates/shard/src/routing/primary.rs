@@ -65,7 +65,7 @@ impl Upkeep<'_> {
         shard.config.check_lease(now);
         shard.release_stranded_waiters(now);
         shard.transfers.tick(&mut context!(shard), &shard.primary, now);
-        shard.changes.tick(&mut shard.turn);
+        shard.changes.tick(&shard.config, &mut shard.turn, shard.transfers.has_clients);
         shard.primary.tick_links(&shard.config, now);
         // A draining node's best successor may change without a new map.
         if std::mem::take(&mut shard.turn.retargets) || shard.config.is_draining() {

@@ -21,6 +21,11 @@ use crate::{Membership, ReadyChange, ShardConfig, Slots};
 
 /// A filled slot waits about this long for others, and is served meanwhile. Each entry costs every node a sync and a new map.
 const BATCH_TICKS: usize = 23;
+/// While a node has clients, it gives back so many slots per tick to a member that has returned. No transfer paces those hand-overs, and
+/// thousands at once would stall all clients.
+const FAILBACKS_PER_TICK: usize = 12;
+/// The average number of them in one entry.
+const FAILBACK_BATCH: usize = 40;
 
 /// The changes of a shard's slots. Only so many are under way at a time.
 #[derive(Default)]
@@ -32,6 +37,8 @@ pub(crate) struct SetChanges {
     filled: BTreeSet<usize>,
     /// For how long the first of them has waited.
     filled_ticks: usize,
+    /// How many more failbacks may begin before the next tick. `None` for no limit.
+    allowance: Option<usize>,
 }
 
 /// Whether a step may close a change.
@@ -39,7 +46,7 @@ pub(crate) struct SetChanges {
 pub(crate) enum Close {
     /// A flush or a cut holds the hand-over up.
     Never,
-    /// One with newcomers waits for the next batch.
+    /// One that has newcomers or is paced waits for the next batch.
     WithBatch,
     Now,
 }
@@ -61,8 +68,14 @@ impl SetChanges {
     /// Queues a change of a slot that has none.
     pub(crate) fn queue(&mut self, cx: &mut Context<'_>, slot: SlotId, target: Vec<NodeId>) {
         let index = cx.slots.index(slot);
-        cx.slots[index].lead_mut().expect("leads").change = Change::Queued { target };
-        self.waiting.push_back(slot);
+        let lead = cx.slots[index].lead_mut().expect("leads");
+        lead.change = Change::Queued { target };
+        // An operator's request does not wait behind failbacks.
+        if lead.request.is_some() && self.allowance == Some(0) {
+            self.waiting.push_front(slot);
+        } else {
+            self.waiting.push_back(slot);
+        }
         cx.turn.more = true;
     }
 
@@ -92,7 +105,9 @@ impl SetChanges {
             let serve = cx.slots.serve[index];
             let Some(lead) = cx.slots[index].lead_mut() else { continue };
             let Change::Queued { target } = &lead.change else { continue };
-            if self.active() >= cx.config.options.limits.changes_active {
+            if self.active() >= cx.config.options.limits.changes_active
+                || self.allowance == Some(0) && lead.request.is_none()
+            {
                 self.waiting.push_front(slot);
                 break;
             }
@@ -105,6 +120,7 @@ impl SetChanges {
                 self.waiting.push_back(slot);
                 continue;
             }
+            self.allowance = self.allowance.map(|left| left.saturating_sub(1));
             lead.change = Change::Filling { target: target.clone() };
             self.active += 1;
             return Some(slot);
@@ -120,8 +136,11 @@ impl SetChanges {
             (self.filled.first()? + 7 * config.options.id.index() + usize::from(config.options.me.0[0]))
                 % BATCH_TICKS;
         let is_due = self.filled_ticks >= BATCH_TICKS / 2 + jitter
-            || 2 * filled >= config.options.limits.changes_active
-            || filled >= self.active();
+            || if self.is_paced(config) {
+                filled >= FAILBACK_BATCH / 2 + FAILBACK_BATCH * jitter / BATCH_TICKS
+            } else {
+                2 * filled >= config.options.limits.changes_active || filled >= self.active()
+            };
         if !is_due {
             return None;
         }
@@ -129,7 +148,18 @@ impl SetChanges {
         Some(std::mem::take(&mut self.filled))
     }
 
-    pub(crate) fn tick(&mut self, turn: &mut Turn) {
+    /// Whether more changes will begin with the next ticks.
+    fn is_paced(&self, config: &ShardConfig) -> bool {
+        self.allowance.is_some()
+            && !self.waiting.is_empty()
+            && self.active < config.options.limits.changes_active
+    }
+
+    pub(crate) fn tick(&mut self, config: &ShardConfig, turn: &mut Turn, has_clients: bool) {
+        turn.more |= self.allowance == Some(0) && !self.waiting.is_empty();
+        let has_plan = config.cluster().is_some_and(|state| state.plan.is_some());
+        let may_wait = has_clients && !has_plan && !config.is_draining() && config.unreachable.is_empty();
+        self.allowance = may_wait.then(|| FAILBACKS_PER_TICK.div_ceil(config.options.shard_count.into()));
         if !self.filled.is_empty() {
             self.filled_ticks += 1;
             turn.more = true;
@@ -178,7 +208,8 @@ impl SetChanges {
                 {
                     return;
                 }
-                if close == Close::WithBatch && target.iter().any(|node| !lead.set.contains(node)) {
+                let has_newcomers = target.iter().any(|node| !lead.set.contains(node));
+                if close == Close::WithBatch && (has_newcomers || self.is_paced(cx.config)) {
                     cx.turn.more |= self.filled.insert(index);
                     return;
                 }

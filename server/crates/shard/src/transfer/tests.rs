@@ -88,3 +88,24 @@ fn a_hand_over_is_proposed_only_after_the_successor_has_confirmed_the_freeze() {
     changes.step(cx, &mut primary, 0, Close::Now);
     assert_eq!(cx.turn.changes[0].replicas, target);
 }
+
+#[test]
+fn failbacks_wait_for_ticks_only_while_there_are_clients() {
+    let (config, mut slots, tables, mut turn) = member(NODES[0]);
+    let cx = &mut Context { config: &config, slots: &mut slots, tables: &tables, turn: &mut turn };
+    offering(cx);
+    cx.slots.serve[0] = Serve::Leading;
+    let mut changes = SetChanges::default();
+    let mut begun_in_a_tick = |has_clients| {
+        changes.tick(cx.config, cx.turn, has_clients);
+        let begins = |_: &usize| {
+            changes.end(cx, 0);
+            changes.queue(cx, SLOT, vec![NODES[1], NODES[0], NODES[2]]);
+            changes.begin_next(cx, &mut 1).is_some()
+        };
+        (0..100).take_while(begins).count()
+    };
+    let paced = begun_in_a_tick(true);
+    assert!((1..100).contains(&paced));
+    assert_eq!([begun_in_a_tick(true), begun_in_a_tick(false)], [paced, 100]);
+}

@@ -106,6 +106,8 @@ pub struct ChangeFeed {
     feed: Feed,
     /// The database whose change of mode has ended the feed.
     relocated: Option<u16>,
+    /// See [`Self::ignore_modes_except`].
+    database: Option<u16>,
 }
 
 impl ChangeFeed {
@@ -118,7 +120,16 @@ impl ChangeFeed {
         let after = cursor.map(|cursor| (cursor.source, cursor.positions));
         let options =
             FeedOptions { seeds, connect, after, pattern: Some(pattern.into()), keep: KEEP, poll: POLL };
-        Box::pin(Feed::open(options, START_PATIENCE)).await.map(|feed| Self { feed, relocated: None })
+        Box::pin(Feed::open(options, START_PATIENCE)).await.map(|feed| Self {
+            feed,
+            relocated: None,
+            database: None,
+        })
+    }
+
+    /// For a reader of one database: the feed goes on when another database changes its mode.
+    pub fn ignore_modes_except(&mut self, database: u16) {
+        self.database = Some(database);
     }
 
     /// Waits until the cursor advances, also through failovers and outages. The result is empty if only other keys have
@@ -143,9 +154,11 @@ impl ChangeFeed {
                     while !rest.is_empty() {
                         let bytes = take_bytes(&mut rest);
                         if let Some(&[low, high]) = bytes {
-                            return Err(FeedError::ModeChanged(
-                                *self.relocated.insert(u16::from_le_bytes([low, high])),
-                            ));
+                            let database = u16::from_le_bytes([low, high]);
+                            if self.database.is_none_or(|wanted| wanted == database) {
+                                return Err(FeedError::ModeChanged(*self.relocated.insert(database)));
+                            }
+                            continue;
                         }
                         let change = bytes.and_then(|bytes| decode(&entry, bytes));
                         events.push(change.map_or_else(|| Event::Gap(vec![entry.slot]), Event::Change));

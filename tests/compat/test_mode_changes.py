@@ -1,11 +1,13 @@
 """A database changes between sharded and unsharded with its keys in place."""
 
 import random
+import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
+from redis.crc import key_slot
 
 import harness
 import importing
@@ -89,14 +91,64 @@ def test_clients_get_no_error_and_every_read_is_right(proxy_trio):
     ledger.check(node.proxy_port)
 
 
-def test_a_scan_across_a_change_misses_no_key(proxy_trio):
+@pytest.mark.parametrize("seen", [5, 300], ids=["within slot 0", "later"])
+def test_a_scan_across_a_change_misses_no_key(proxy_trio, seen):
     node = proxy_trio.nodes[2]
     fill(node, 6, 500)
+    tag = next(number for number in range(100_000) if key_slot(b"%d" % number) == 0)
+    write(node, 6, (["SET", f"{{{tag}}}{number}", 1] for number in range(50)))
     for action in THERE_AND_BACK:
-        scan = proxy(node, db=6).scan_iter(count=50)
-        early = {next(scan) for _ in range(200)}
+        scan = proxy(node, db=6).scan_iter(count=20)
+        early = {next(scan) for _ in range(seen)}
         admin(node, "database", action, 6)
-        assert len(early | set(scan)) == 500
+        assert len(early | set(scan)) == 550
+
+
+def test_a_watch_sees_a_write_between_two_changes(proxy_trio):
+    node = proxy_trio.nodes[0]
+    with Client(node.proxy_port, 8) as watcher:
+        watcher.call("WATCH", "key")
+        admin(node, "database", "unshard", 8)
+        write(node, 8, [["SET", "key", 1], ["DEL", "key"]])
+        admin(node, "database", "shard", 8)
+        assert watcher.pipeline(*multi(["PING"]))[-1] is None
+
+
+def test_the_feed_of_another_database_goes_on(proxy_trio, tmp_path):
+    node, cursor = proxy_trio.nodes[0], tmp_path / "cursor"
+    write(node, 9, [["SET", "key", 1]])
+    with Program(tmp_path, node, "changes", "--database", 10, "--cursor-file", cursor) as feed:
+        eventually("the feed has begun", cursor.exists)
+        admin(node, "database", "unshard", 9)
+        write(node, 10, [["SET", "key", "afterwards"]])
+        feed.says("afterwards").stop()
+
+
+def test_a_backup_without_a_common_moment_fails_if_a_change_falls_between_its_reads(tmp_path):
+    node = harness.Cluster(tmp_path, proxy=True).create(1).nodes[0]
+    fill(node, 0, 2_000, "x" * 1_000)
+    with Program(tmp_path, node, "backup", tmp_path / "backup", "--each-slot", "--max-bandwidth", "500kb") as backup:
+        eventually("it reads", lambda: int(info(node, "stats")["total_net_output_bytes"]) > 400_000)
+        backup.child.send_signal(signal.SIGSTOP)
+        admin(node, "database", "unshard", 0)
+        backup.child.send_signal(signal.SIGCONT)
+        assert backup.says("its mode").child.wait(timeout=60) == 1
+
+
+def test_a_change_that_just_fits_evicts_nothing(tmp_path):
+    cluster = harness.Cluster(tmp_path, proxy=True, settings=["--maxmemory-policy", "allkeys-lru"])
+    node = cluster.create(1, "--unsharded").nodes[0]
+    fill(node, 0, 20_000)
+    fill(node, 1, 10_000, "x" * 1_000)
+
+    def fits(kibibytes):
+        assert ask(node.port, "CONFIG", "SET", "maxmemory", f"{kibibytes}kb") == "OK"
+        return not isinstance(ask(node.port, "CAROUSEL", "DATABASE", "SHARD", 0, "DRYRUN"), Error)
+
+    too_little = next(kibibytes for kibibytes in range(60_000, 0, -500) if not fits(kibibytes))
+    eventually("it fits again", lambda: fits(too_little + 1_000))
+    admin(node, "database", "shard", 0)
+    assert [one["keys"] for one in databases(node)[:2]] == [20_000, 10_000]
 
 
 def test_sessions_refuse_a_change_and_tokens_and_versions_rise_after_it(proxy_trio):

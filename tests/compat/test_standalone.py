@@ -10,7 +10,7 @@ import importing
 from deployment import databases, failed, primary_of
 from harness import admin, eventually
 from ledger import Ledger
-from moments import refusal, report
+from moments import Program, refusal, report
 from ports import Client, ask, info
 
 pytestmark = pytest.mark.usefixtures("stop_servers")
@@ -114,7 +114,7 @@ def test_cluster_admin_works_through_the_client_port(trio, tmp_path):
     importing.fill(origin, 500)
     assert "reports a cluster" not in admin(node, "import", "--from", origin.address, "--replace", "--verify")
     admin(node, "backup", tmp_path / "backup")
-    admin(node, "export", tmp_path / "dump.rdb")
+    admin(node, "export", "--rdb", tmp_path / "dump.rdb")
     admin(node, "cli", "MSET", "key:1", "changed", "extra", 1)
     admin(node, "restore", tmp_path / "backup", "--replace")
     admin(node, "import", "--rdb", tmp_path / "dump.rdb", "--verify-only")
@@ -128,6 +128,20 @@ def test_cluster_admin_works_through_the_client_port(trio, tmp_path):
     assert {ask(one.port, "CONFIG", "GET", "slowlog-max-len")[1] for one in trio.nodes} == {"77"}
     admin(node, "check", "--deep")
     assert trio.status()["is_standalone"]
+
+
+@pytest.mark.parametrize("flags", [[], ["--standalone"]])
+def test_a_promoted_standby_serves_the_keys_or_says_how(tmp_path, flags):
+    source = harness.Cluster(tmp_path).create(2, "--standalone").nodes[0]
+    standby = harness.Cluster(tmp_path).create(1, *flags).nodes[0]
+    assert ask(source.port, "SET", "key", "value") == "OK"
+    with Program(tmp_path, standby, "standby", "--from", source.address) as follower:
+        follower.says("follows")
+        said = admin(standby, "standby", "--promote")
+    assert ("mode standalone" in said) == (not flags)
+    if not flags:
+        admin(standby, "mode", "standalone")
+    assert ask(standby.port, "GET", "key") == "value"
 
 
 def test_clients_are_found_from_any_node(trio):

@@ -93,6 +93,9 @@ pub async fn run(target: &Target, args: &ChangesArgs) -> Result<Verdict> {
         .changes(args.pattern.as_encoded_bytes(), cursor)
         .await
         .map_err(explain)?;
+    if let Some(database) = args.database {
+        feed.ignore_modes_except(database);
+    }
     let (mut is_read, mut is_stored) = (args.store(&feed.cursor())?, true);
     let follow = async {
         let mut stored_at = Instant::now();

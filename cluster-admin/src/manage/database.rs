@@ -14,8 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A change of mode takes as long as its keys need.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The speed of a change on a small machine.
-const KEYS_PER_SECOND: u64 = 400_000;
-const BYTES_PER_SECOND: u64 = 100 << 20;
+const KEYS_PER_SECOND: u64 = 200_000;
+const BYTES_PER_SECOND: u64 = 40 << 20;
 
 /// `database`.
 #[derive(Debug, Args)]

@@ -4,6 +4,7 @@
 //! workers wait for each other.
 
 use carousel_commands::{awaited_keys, must_wait};
+use carousel_protocol::Database;
 use carousel_relay::{Fate, Options, Reach, Traits};
 use carousel_runtime::current;
 use carousel_shard::command::OwnedCommand;
@@ -27,7 +28,9 @@ impl Connection {
     ) -> Result<Option<Vec<u8>>, Failure> {
         check_divisible(command).map_err(Failure::error)?;
         self.until(input, Outbox::is_executed).await;
-        if let Some(reply) = self.pop_first_filled(command, input).await? {
+        let argv = command.argv();
+        let keys: Vec<_> = awaited_keys(command.spec, argv).map(|index| argv.get(index)).collect();
+        if let Some(reply) = self.pop_first_filled(command, &keys, input).await? {
             return Ok(Some(reply));
         }
         while self.proxy.is_open(command.database) {
@@ -39,6 +42,11 @@ impl Connection {
             };
             // The client is first in its other queues too, and their jobs should not wait for this pop.
             let pop = wait.keep_only(slot);
+            // The offer of an earlier key may still be on its way.
+            let offered = keys.iter().rposition(|key| command.database.slot_of(key) == slot).unwrap_or(0);
+            if let Some(reply) = self.pop_first_filled(command, &keys[..offered], input).await? {
+                return Ok(Some(reply));
+            }
             if let Some(reply) = self.try_pop(&pop, wait.waiter(), input).await? {
                 // The primary has removed the waiter, unless it has refused the command.
                 remote.take_if(|_| !reply.starts_with(b"-"));
@@ -51,28 +59,41 @@ impl Connection {
         Ok(None)
     }
 
-    /// Tries the keys that exist, in the command's order.
+    /// Tries those of the keys that exist, in their order.
     async fn pop_first_filled(
         &self,
         command: &OwnedCommand,
+        mut keys: &[&[u8]],
         input: &mut Input,
     ) -> Result<Option<Vec<u8>>, Failure> {
-        let argv = command.argv();
-        let keys: Vec<_> = awaited_keys(command.spec, argv).map(|index| argv.get(index)).collect();
-        let probes = keys.iter().map(|key| OwnedCommand::command(command.database, &[b"EXISTS", key]));
-        for (key, found) in keys.iter().zip(self.proxy.execute_all(probes).await) {
-            match &found[..] {
-                b":0\r\n" => {}
-                [b'-', ..] => return Ok(self.proxy.is_open(command.database).then_some(found)),
-                _ => {
-                    let pop = command.waiting_on(|other| other == *key);
-                    if let Some(reply) = self.try_pop(&pop, None, input).await? {
-                        return Ok(Some(reply));
-                    }
-                }
+        loop {
+            let index = match self.first_filled(command.database, keys).await {
+                Ok(Some(index)) => index,
+                Ok(None) => return Ok(None),
+                Err(error) => return Ok(self.proxy.is_open(command.database).then_some(error)),
+            };
+            let pop = command.waiting_on(|key| key == keys[index]);
+            if let Some(reply) = self.try_pop(&pop, None, input).await? {
+                return Ok(Some(reply));
+            }
+            keys = &keys[index + 1..];
+        }
+    }
+
+    /// The index of the first key that exists, or an error reply. The probes run at the same time, so the keys before a find are
+    /// probed again: one of them may have been filled just before it.
+    async fn first_filled(&self, database: Database, keys: &[&[u8]]) -> Result<Option<usize>, Vec<u8>> {
+        let mut first = None;
+        while let earlier @ [_, ..] = &keys[..first.unwrap_or(keys.len())] {
+            let probes = earlier.iter().map(|key| OwnedCommand::command(database, &[b"EXISTS", key]));
+            let replies = self.proxy.execute_all(probes).await;
+            match replies.into_iter().enumerate().find(|(_, reply)| reply != b":0\r\n") {
+                Some((_, reply)) if reply.starts_with(b"-") => return Err(reply),
+                Some((index, _)) => first = Some(index),
+                None => break,
             }
         }
-        Ok(None)
+        Ok(first)
     }
 
     /// Relays a pop on one slot. `None` if another client was faster. After an offer, an outage does not end the wait either.

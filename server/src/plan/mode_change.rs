@@ -29,5 +29,5 @@ pub(crate) fn waits_for_mode(
     // The clients of a lone node that has become a standalone cluster must not meet the limits of a sharded database.
     let has_limits = is_script(spec) || matches!(spec.id, CommandId::Exec | CommandId::Scan);
     modes.route(database).home().is_none()
-        && (spec.id == CommandId::DbSize || modes.is_standalone && has_limits)
+        && (matches!(spec.id, CommandId::DbSize | CommandId::RandomKey) || modes.is_standalone && has_limits)
 }

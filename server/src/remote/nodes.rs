@@ -9,9 +9,11 @@ use std::time::Duration;
 use carousel_admin::control_request::{ControlRequest, parse_setting_edits};
 use carousel_cluster::config::Feature;
 use carousel_node::clients::pubsub::{Forward, Kind, Message};
+use carousel_node::clients::registry::IDS_PER_RANGE;
 use carousel_node::clients::session::Session;
 use carousel_protocol::admin::is_cluster_wide_setting;
 use carousel_protocol::command_table::CommandId;
+use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Reply, Version, parse_reply};
 use carousel_runtime::{clock, current};
 use carousel_shard::command::OwnedCommand;
@@ -150,7 +152,12 @@ impl Proxy {
             b"+OK\r\n" | b":1\r\n" if names_client => true,
             _ => !names_client && !session.sees_standalone(),
         };
-        if is_complete {
+        let id = match subcommand {
+            "UNBLOCK" => argv.iter().nth(2),
+            _ => argv.iter().skip_while(|arg| !arg.eq_ignore_ascii_case(b"ID")).nth(1),
+        };
+        let is_ambiguous = id.and_then(parse_i64).is_some_and(|id| id.unsigned_abs() < IDS_PER_RANGE);
+        if is_complete || is_ambiguous {
             return own;
         }
         let others = self.call_others(&|| Call::Node(Command(command.clone(), Version::Resp2))).await;

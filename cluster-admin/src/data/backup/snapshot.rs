@@ -110,7 +110,12 @@ impl Reader {
         let (mut slots, bar) = (Collected::new(directory), ProgressBar::new(Work::Copy));
         let show =
             |done, bytes| bar.show_count(done, SlotId::COUNT, || format!("{} read", human::bytes(bytes)));
+        let layout = self.capture.layout_version().await?;
         let moment = self.capture.next_moment(&mut slots, Instant::now(), show).await?;
+        anyhow::ensure!(
+            self.capture.layout_version().await? == layout,
+            "a database has changed its mode meanwhile, so slots without a common moment may miss keys. Start again"
+        );
         let (is_one_moment, notes) = (moment.positions.has_all(), self.fallback.into_iter().collect());
         Ok(Snapshot { slots, moment, is_one_moment, restarts: self.capture.restarts, notes })
     }

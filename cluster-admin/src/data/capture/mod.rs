@@ -194,6 +194,17 @@ impl Capture {
         self.cutter.stored_unix_ms.set(unix_ms);
     }
 
+    /// Without a feed, the slots fit together only if this is the same before and after they are read.
+    ///
+    /// # Errors
+    /// The cluster fails.
+    pub async fn layout_version(&self) -> Result<Option<i64>> {
+        match self.purpose {
+            Purpose::EachSlot(_) => self.walker.layout_version().await.map(Some),
+            Purpose::Backup(_) | Purpose::Archive | Purpose::Standby => Ok(None),
+        }
+    }
+
     /// Gives `sink` the changes up to a moment after `earliest`, and returns that. `show` gets the number of slots that
     /// follow, and the bytes of all walks.
     ///

@@ -95,6 +95,20 @@ impl Walker {
         Ok(Some(step))
     }
 
+    /// A number that differs after a database has changed its mode.
+    pub(super) async fn layout_version(&self) -> Result<i64> {
+        match self
+            .client
+            .run(Intent::Read, SlotId::new(0), &[b"CAROUSEL", b"READSLOT", b"0", b"LAYOUT"])
+            .await
+        {
+            Ok((_, reply)) => Ok(reply.as_integer().unwrap_or(0)),
+            // An older node moves no keys. Any other refusal also fails the reads, which explain it.
+            Err(ClientError::Refused { .. }) => Ok(0),
+            Err(error) => Err(error).context("cannot read slot 0"),
+        }
+    }
+
     async fn pace(&self, bytes: u64) {
         self.bytes.set(self.bytes.get() + bytes);
         if self.rate == 0 {

@@ -85,22 +85,21 @@ async fn call(connection: &Connection, what: &str, args: &[&[u8]]) -> Result<()>
     }
 }
 
-/// A note for each of these unsharded databases of the backup that is sharded in the target. A lone node has no modes.
+/// A note for each of these unsharded databases of the backup that is sharded in the target, and the target's own notes on its
+/// modes. A lone node has none.
 pub(super) async fn lost_modes(destination: &Destination, unsharded: Vec<u16>) -> Result<Vec<String>> {
     if unsharded.is_empty() {
         return Ok(Vec::new());
     }
     let reply = destination.call(&[b"CAROUSEL", b"DATABASE"]).await?;
     let all = reply.as_bytes().and_then(|json| serde_json::from_slice::<Databases>(json).ok());
-    let lost = all
-        .into_iter()
-        .flat_map(|all| all.databases)
-        .filter(|one| one.slot.is_none() && unsharded.contains(&one.number));
+    let Databases { databases, notes, .. } = all.unwrap_or_default();
+    let lost = databases.into_iter().filter(|one| one.slot.is_none() && unsharded.contains(&one.number));
     let note = |number| {
         format!(
             "database {number} is unsharded in the backup, and was loaded as a sharded one. To keep its mode, run \
              `cluster-admin database unshard {number}`"
         )
     };
-    Ok(lost.map(|one| note(one.number)).collect())
+    Ok(lost.map(|one| note(one.number)).chain(notes).collect())
 }

@@ -128,6 +128,10 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
     (writer.note.is_promoted, writer.note.positions) = (true, String::new());
     writer.commit().await?;
     writer.slots.open().await.context("some slots still refuse writes: run this command again")?;
+    // A standby takes the modes of its source's databases, and may have no port that serves them.
+    if let Ok(databases) = crate::manage::database::list(&standby.target).await {
+        format.warnings(&databases.notes);
+    }
     Ok(writer.note)
 }
 

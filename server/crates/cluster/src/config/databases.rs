@@ -71,6 +71,11 @@ impl DatabaseModes {
         self.relocation.is_some() || !self.closed.is_empty()
     }
 
+    /// A number that changes when a change of modes begins, and when it ends. It is 0 before the first.
+    pub fn layout_version(&self) -> u64 {
+        2 * self.closed_at + u64::from(self.is_changing())
+    }
+
     /// Whether a request that names its database so may begin now.
     pub fn is_open_as(&self, database: Database) -> bool {
         self.route(database) == database && !self.closed.contains(&database.get())

@@ -33,6 +33,10 @@ const POSITION_BITS: u32 = ScanPosition::BITS - ScanPosition::SPARE_BITS;
 const UPPER_BITS: u32 = 14;
 const _: () = assert!(POSITION_BITS + UPPER_BITS <= 53, "a cursor survives a double");
 
+/// Marks the cursors of an unsharded database, which also name slot 0. So a scan starts again if the mode changes. No table is big
+/// enough to use this bit of a position.
+const UNSHARDED: u64 = 1;
+
 /// Keys that a call looks at unless COUNT says otherwise.
 const COUNT_DEFAULT: usize = 10;
 
@@ -278,13 +282,10 @@ pub fn scan_slots(
     let (mut keys, mut visited) = (Vec::new(), 0);
     for &slot in slots {
         let table = tables.table(slot, database);
-        // The cursors of an unsharded database name slot 0, so that a scan starts again if the mode changes.
-        let start = if database.home().is_some() { 0 } else { slot_cursor(slot) };
-        let mut from = Some(if scan_cursor_slot(cursor) == scan_cursor_slot(start) {
-            position_of(cursor)
-        } else {
-            ScanPosition::START
-        });
+        let start = if database.home().is_some() { UNSHARDED } else { slot_cursor(slot) };
+        let continues =
+            scan_cursor_slot(cursor) == scan_cursor_slot(start) && cursor & UNSHARDED == start & UNSHARDED;
+        let mut from = Some(if continues { position_of(cursor & !UNSHARDED) } else { ScanPosition::START });
         while let Some(position) = from.filter(|_| !table.is_empty()) {
             if visited >= options.count {
                 return Ok((keys, visited, Some(start | position_bits(position))));

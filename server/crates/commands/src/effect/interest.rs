@@ -84,6 +84,12 @@ impl Interest {
         }
     }
 
+    /// Sets the flags of all watches in these databases.
+    pub fn dirty_watches(&self, is_meant: impl Fn(Database) -> bool) {
+        let meant = self.watched.iter().filter(|((_, database, _), _)| is_meant(*database));
+        meant.flat_map(|(_, flags)| flags).for_each(DirtyFlag::set);
+    }
+
     /// Changes of the key are to be noted, from now on.
     pub fn await_key(&mut self, place: KeyPlace) {
         self.awaited.entry(place).or_insert(false);

@@ -76,9 +76,13 @@ pub(crate) fn memory_warnings(state: &ClusterState, stats: &BTreeMap<NodeId, Nod
     stats.iter().filter_map(warning).collect()
 }
 
-/// A note while databases change their mode.
+/// A note while databases change their mode, or if a new standalone cluster has not changed them.
 pub(crate) fn change_note(state: &ClusterState) -> Option<String> {
-    let numbers: Vec<_> = state.databases.closed.iter().take(16).map(u16::to_string).collect();
+    let modes = &state.databases;
+    if modes.is_standalone && modes.is_default() {
+        return Some("The cluster is standalone, but all its databases are sharded. If 'create' was interrupted, run 'mode standalone'.".into());
+    }
+    let numbers: Vec<_> = modes.closed.iter().take(16).map(u16::to_string).collect();
     (!numbers.is_empty()).then(|| {
         format!(
             "Databases are changing their mode ({}). Their writes wait, and keys may count twice.",

@@ -14,6 +14,11 @@ use crate::error::Result;
 use crate::node_rpc::{NodeStats, stats_here};
 use crate::run::Control;
 
+/// What a sharded database takes in each slot, besides its keys.
+const TABLE_BYTES: u64 = 256;
+/// A cache must not evict for the new copy, so the estimate of its size has this margin.
+const MARGIN_PERCENT: u64 = 20;
+
 pub(crate) async fn check_cluster(
     control: &Control,
     state: &ClusterState,
@@ -62,6 +67,7 @@ pub(super) fn check_sessions(found: &Coordination, numbers: &BTreeSet<u16>) -> R
 }
 
 fn check_memory(node: String, stats: &NodeStats, added: u64) -> Result<(), DatabaseError> {
+    let added = added + added * MARGIN_PERCENT / 100;
     let free = stats.bytes_max.saturating_sub(stats.bytes);
     if stats.bytes_max > 0 && added > free {
         return Err(DatabaseError::NoMemory {
@@ -78,11 +84,12 @@ fn added_bytes(state: &ClusterState, wanted: &WantedModes, usage: &Usage) -> BTr
     let homes = state.homes_for(wanted);
     let mut added = BTreeMap::new();
     for (number, usage) in usage {
+        let sharded_bytes = usage.bytes + TABLE_BYTES * usage.keys.min(SlotId::COUNT.into());
         for run in state.slots.runs() {
             let bytes = match homes.get(number) {
                 Some(home) if (run.first..=run.last).contains(home) => usage.bytes,
                 Some(_) => 0,
-                None => usage.bytes * run.len() as u64 / u64::from(SlotId::COUNT),
+                None => sharded_bytes * run.len() as u64 / u64::from(SlotId::COUNT),
             };
             run.replicas.iter().for_each(|node| *added.entry(*node).or_default() += bytes);
         }

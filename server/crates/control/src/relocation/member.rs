@@ -10,9 +10,11 @@ use carousel_shard::relocation::Coordination;
 use futures::channel::oneshot;
 use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const POLL: Duration = Duration::from_millis(1);
+/// How long a drain waits for the clients of other databases, which may just have selected those.
+const BYSTANDERS_PATIENCE: Duration = Duration::from_millis(50);
 
 /// A task, to be done once the node has this version of the state. The answer is its [`Coordination`] afterwards.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -71,10 +73,16 @@ pub(super) async fn coordination_here(shards: &[ShardSender]) -> Option<Coordina
 async fn drain(view: &NodeView, shards: &[ShardSender]) {
     // A thread answers between two batches, and its next batch sees that map.
     join_all(shards.iter().map(|shard| shard.ask(|_| ()))).await;
+    let closed = view.map().state.databases.closed.clone();
+    let began = Instant::now();
     for client in view.clients().all() {
+        let matters = || {
+            view.clients().get(client.id).is_some()
+                && (closed.contains(&client.database_number()) || began.elapsed() < BYSTANDERS_PATIENCE)
+        };
         for requests in [&client.awaited, &client.relayed] {
             let period = requests.period();
-            while period.is_some() && requests.period() == period && view.clients().get(client.id).is_some() {
+            while period.is_some() && requests.period() == period && matters() {
                 sleep(POLL).await;
             }
         }

@@ -69,6 +69,9 @@ impl fmt::Display for ClientAddr {
 /// Ends the waiting of a client, unless somebody has ended it before; says whether it has.
 pub type EndWaiting = Box<dyn Fn() -> bool + Send + Sync>;
 
+/// See [`ClientRegistry::use_own_id_range`]. Every node may have given out the ids below this.
+pub const IDS_PER_RANGE: u64 = 1 << 32;
+
 /// One connected client.
 pub struct Client {
     /// Never used twice by a process. See [`ClientRegistry::use_own_id_range`].
@@ -285,6 +288,11 @@ impl Client {
 
     pub fn set_database(&self, database: Database) {
         self.database.store(database.get(), Ordering::Relaxed);
+    }
+
+    /// The number of its database.
+    pub fn database_number(&self) -> u16 {
+        self.database.load(Ordering::Relaxed)
     }
 
     pub fn set_readonly(&self, on: bool) {
@@ -606,7 +614,7 @@ impl ClientRegistry {
     /// Gives later clients ids from one of a million ranges, chosen by the random number of this process. An id from another
     /// member then names no client here. Ids stay below 2^53, and those of a lone node start with 1.
     pub fn use_own_id_range(&self, process: u64) {
-        self.last_id.fetch_max((1 + process % (1 << 20)) << 32, Ordering::Relaxed);
+        self.last_id.fetch_max((1 + process % (1 << 20)) * IDS_PER_RANGE, Ordering::Relaxed);
     }
 
     /// Tells the clients of the client port whether the cluster is standalone. Subscribers would not notice by themselves.

@@ -182,6 +182,13 @@ impl Shard {
             self.execute_standby(now, (slot, argv), &mut ReplyWriter::new(out, version), &room)?;
             return Ok(self.hold_of_backup(slot));
         }
+        if is(argv, "READSLOT") && argv.get(3).eq_ignore_ascii_case(b"LAYOUT") {
+            self.config.check_lease(now);
+            self.admit(slot, false)?;
+            let layout = self.cluster().map_or(0, |state| state.databases.layout_version());
+            ReplyWriter::new(out, version).integer(layout as i64);
+            return Ok(CommitWait::None);
+        }
         let (writes, with_position) = (is(argv, "REVISION"), argv.len() > 4);
         if with_position && (argv.len() > 5 || !argv.get(4).eq_ignore_ascii_case(b"POSITION")) {
             return Err(Refusal::Answer("ERR syntax error".into()));

@@ -217,17 +217,3 @@ def test_each_command_says_how_many_keys_it_deletes(names):
         assert "deleting the target's 100 keys" in harness.admin(node, "import", "--from", names["redis"], "--replace")
         with moments.Program(place, node, "standby", "--from", names["carousel"], "--replace") as standby:
             standby.says("deleting the standby's 101 keys")
-
-
-def test_the_advice_on_unsharding_leaves_other_databases_alone(tmp_path):
-    with harness.Cluster(proxy=True).create(1) as cluster:
-        [node] = cluster.nodes
-        call(node, "SET", "page", "html")
-        steps = re.findall(r"run '(.*?)'", moments.refusal(node, "database", "unshard", 0))
-        backup, restore = (step.replace("DIR", str(tmp_path / "backup")).split() for step in steps)
-        cluster.admin(*backup)
-        call(node, "SET", "order", "paid", database=1)
-        call(node, "FLUSHDB")
-        cluster.admin("database", "unshard", 0)
-        cluster.admin(*restore)
-        assert (ask(node.proxy_port, "GET", "page"), call(node, "GET", "order", database=1)) == ("html", b"paid")

@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 
 import harness
+from ledger import Ledger
+from moments import refusal
 from upgrade import BEFORE, CURRENT, newest_protocol, start, upgrade_note
 
 # At the end of the path, because both directories have a module `load`.
@@ -93,3 +95,22 @@ async def upgrade(cluster):
 def test_a_cluster_is_upgraded_node_by_node_under_proxy_load(old_cluster):
     # A node dies with the thread that started it, so all checks run before the event loop ends.
     asyncio.run(upgrade(old_cluster))
+
+
+def test_mixed_nodes_move_slots_and_catch_up_and_modes_change_after_the_last_upgrade(old_cluster):
+    cluster, database = old_cluster, 15
+    first, second, third = cluster.nodes
+    with Ledger([node.proxy_port for node in cluster.nodes], (database,)) as ledger:
+        newest = cluster.add(lease_ms=harness.SHORT_LEASE_MS, proxy=True)
+        cluster.admin("rebalance", "--wait")
+        for change in (["mode", "standalone"], ["database", "unshard", database]):
+            assert "upgrade" in refusal(newest, *change)
+        for node, build in [(newest, CURRENT), (first, BEFORE), (first, CURRENT), (second, CURRENT), (third, CURRENT)]:
+            node.kill()
+            ledger.await_writes()
+            start(node, build)
+            cluster.settled(balanced=True)
+        await_newest_protocol(cluster)
+    cluster.admin("mode", "standalone")
+    ledger.check(first.port)
+    cluster.admin("check", "--deep")

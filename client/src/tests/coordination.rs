@@ -20,6 +20,7 @@ async fn node(mut script: impl FnMut(&Seen) -> Act + Send + 'static) -> (MockSer
     let mut opened = 0;
     let server = MockServer::start(move |seen| match &seen.args[0][..] {
         b"CLUSTER" => Act::error("ERR This instance has cluster support disabled"),
+        b"CLIENT" => Act::error("ERR unknown subcommand 'FORWARD'"),
         b"CO.OPEN" => {
             opened += 1;
             Act::bulk(format!("s{opened}").as_bytes())

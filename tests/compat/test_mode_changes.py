@@ -126,8 +126,8 @@ def test_the_feed_of_another_database_goes_on(proxy_trio, tmp_path):
 
 def test_a_backup_without_a_common_moment_fails_if_a_change_falls_between_its_reads(tmp_path):
     node = harness.Cluster(tmp_path, proxy=True).create(1).nodes[0]
-    fill(node, 0, 2_000, "x" * 1_000)
-    with Program(tmp_path, node, "backup", tmp_path / "backup", "--each-slot", "--max-bandwidth", "500kb") as backup:
+    fill(node, 0, 4_000, "x" * 1_000)
+    with Program(tmp_path, node, "backup", tmp_path / "backup", "--each-slot", "--max-bandwidth", "1mb") as backup:
         eventually("it reads", lambda: int(info(node, "stats")["total_net_output_bytes"]) > 400_000)
         backup.child.send_signal(signal.SIGSTOP)
         admin(node, "database", "unshard", 0)

@@ -221,8 +221,8 @@ async fn a_kept_playground_stays_sharded_and_says_how_to_switch() {
 
     let playground =
         Playground::start_with(port, &["--nodes", "1", "--keep", directory, "--standalone"], 1).await;
-    let refused = Raw::connect(port).await.expect("the node serves").call("MGET a b").await;
-    assert!(refused.as_error().is_some_and(|text| text.starts_with("CROSSSLOT")), "{refused:?}");
+    let info = Raw::connect(port).await.expect("the node serves").call("INFO server").await;
+    assert!(info.as_str().is_some_and(|text| text.contains("redis_mode:cluster")), "{info:?}");
     let printed = playground.stop().await;
     assert!(printed.contains(&format!("--node 127.0.0.1:{port} mode standalone\n")), "{printed}");
     assert!(printed.contains("Redis Cluster client"), "{printed}");

@@ -51,7 +51,7 @@ impl Node {
             "HPEXPIRE hash 5000 FIELDS 1 field",
             "XGROUP CREATE stream group 0",
             "XREADGROUP GROUP group worker COUNT 3 STREAMS stream >",
-            "CO.PUT {app}config 1",
+            "CO.PUT {app}config VALUE 1",
         ] {
             assert!(!node.run(line).starts_with('-'), "{line}");
         }
@@ -94,9 +94,10 @@ impl Node {
         Ok(self.shard.transactions().execute_step(NOW, step, context, &room)?.0)
     }
 
-    fn move_keys(&mut self, rounds_max: usize) {
+    /// Stops early once the shard has more than `keys_max` keys.
+    fn move_keys(&mut self, keys_max: usize) {
         let mut mover = Mover::all_for(&self.state).next().unwrap();
-        for _ in 0..rounds_max {
+        while self.shard.tables.keys_total() <= keys_max {
             let Some(round) = mover.next_round() else { break };
             for (slot, step) in round {
                 let step = Step { slot, action: Action::Relocate(Box::new(step)) };
@@ -138,7 +139,7 @@ fn a_database_has_the_same_keys_after_an_abort_and_after_a_switch_in_both_direct
     let keys = node.shard.tables.keys_total();
     for is_unsharded in [true, false] {
         node.begin(is_unsharded);
-        node.move_keys(8);
+        node.move_keys(keys);
         assert!(node.shard.tables.keys_total() > keys);
         assert_eq!(node.contents(), expected);
         node.advance(RelocationChange::Abort);

@@ -104,7 +104,7 @@ def test_mixed_nodes_move_slots_and_catch_up_and_modes_change_after_the_last_upg
         newest = cluster.add(lease_ms=harness.SHORT_LEASE_MS, proxy=True)
         cluster.admin("rebalance", "--wait")
         for change in (["mode", "standalone"], ["database", "unshard", database]):
-            assert "upgrade" in refusal(newest, *change)
+            assert "upgrade" in refusal(newest, *change).lower()
         for node, build in [(newest, CURRENT), (first, BEFORE), (first, CURRENT), (second, CURRENT), (third, CURRENT)]:
             node.kill()
             ledger.await_writes()

@@ -111,6 +111,7 @@ contract! {
         shutdown_after_a_reset_is_no_error
         reset_by_the_peer_is_an_error_of_read_and_write
         a_write_waits_for_a_peer_that_does_not_read
+        writes_of_one_turn_each_get_their_own_outcome
         both_directions_flow_at_once
         small_and_large_messages_in_turn_lose_nothing
         input_that_is_not_read_holds_up_nobody_else

@@ -367,3 +367,33 @@ pub fn connect_to_nobody_is_refused<R: Runtime>() {
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
     });
 }
+
+pub fn writes_of_one_turn_each_get_their_own_outcome<R: Runtime>() {
+    const PIECE: usize = 9_001;
+    const PIECES: usize = 40;
+    let (ours, theirs): (Vec<_>, Vec<_>) = (0..70).map(|_| socket_pair()).unzip();
+    ours.iter().for_each(|ours| rustix::net::sockopt::set_socket_send_buffer_size(ours, 32 << 10).unwrap());
+    // Every tenth peer has left. The others are read one by one, so most sockets fill up in the middle of a piece.
+    let theirs: Vec<_> = theirs.into_iter().enumerate().filter(|(n, _)| n % 10 != 0).collect();
+    let bytes_of = |n: usize| pattern(PIECE * PIECES + n).split_off(n);
+    let peer = thread::spawn(move || {
+        for (n, mut stream) in theirs {
+            assert!(read_exactly(&mut stream, PIECE * PIECES) == bytes_of(n), "stream {n}");
+        }
+    });
+    let write = async move |(n, stream): (usize, std::net::TcpStream)| {
+        let (_reader, mut writer) = R::adopt(stream)?.split();
+        for piece in bytes_of(n).chunks(PIECE) {
+            writer.write_all(piece.to_vec()).await.0?;
+        }
+        std::io::Result::Ok(())
+    };
+    let outcomes = run::<R, _, _>(move || {
+        join_all(ours.into_iter().enumerate().map(|one| start::<R, _>(async move { write(one).await })))
+    });
+    peer.join().unwrap();
+    assert!(
+        outcomes.iter().enumerate().all(|(n, outcome)| outcome.is_err() == (n % 10 == 0)),
+        "{outcomes:?}"
+    );
+}

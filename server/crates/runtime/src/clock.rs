@@ -17,6 +17,7 @@ pub fn now() -> Duration {
 }
 
 /// [`now`] in nanoseconds.
+#[inline]
 pub fn now_ns() -> u64 {
     now().as_nanos() as u64
 }
@@ -32,6 +33,7 @@ impl ThreadClock {
     }
 
     /// The time used so far. `None` once the thread has ended.
+    #[inline]
     pub fn used(self) -> Option<Duration> {
         thread_clock::used(self.0)
     }

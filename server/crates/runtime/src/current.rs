@@ -65,6 +65,7 @@ pub fn sleep(duration: Duration) -> impl Future<Output = ()> + 'static {
 }
 
 /// See [`Runtime::yield_now`].
+#[inline]
 pub fn yield_now() -> impl Future<Output = ()> + 'static {
     future_of!(yield_now())
 }

@@ -27,6 +27,7 @@ impl LocalNotify {
     }
 
     /// Sets the flag and makes the waiting task ready, behind all tasks that are ready already.
+    #[inline]
     pub fn set(&self) {
         if !self.inner.is_set.replace(true)
             && let Some(waiter) = &*self.inner.waiter.borrow()

@@ -56,7 +56,13 @@ pub fn lasted() -> Duration {
     }
 }
 
-/// Has something done at the end of each turn of this thread, instead of what was to be done until now.
+/// When work last looked at the clock, if that was in this turn.
+#[inline]
+pub fn last_look() -> Option<Duration> {
+    LOOKED.get().filter(|_| matches!(TURN.get(), Turn::Since(_)))
+}
+
+/// Sets what this thread does at the end of each turn, and before the runtime sends queued writes.
 pub fn at_end(work: impl Fn() + 'static) {
     AT_END.set(Some(Box::new(work)));
 }
@@ -66,10 +72,16 @@ pub(super) fn measure() {
     TURN.set(Turn::Over);
 }
 
+/// The runtime is about to enter the kernel.
+#[inline]
+pub(super) fn pause() {
+    AT_END.with_borrow(|work| work.iter().for_each(|work| work()));
+}
+
 /// The runtime looks for I/O. (tokio tells only before it waits, and at a yield.)
 #[inline]
 pub(super) fn ended() {
-    AT_END.with_borrow(|work| work.iter().for_each(|work| work()));
+    pause();
     if let Turn::Since(began) = TURN.get() {
         TURN.set(Turn::Over);
         let now = clock::now();

@@ -1,7 +1,9 @@
-//! compio's single-threaded runtime, on io_uring.
+//! The event loop on io_uring, with compio's driver, timers and sockets.
 
 mod flow;
 mod reader;
+mod tasks;
+mod writer;
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -13,24 +15,22 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use std::{fs, io};
 
-use compio::buf::{BufResult, IntoInner, IoBuf};
+use compio::buf::BufResult;
 use compio::driver::ProactorBuilder;
-use compio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use compio::io::{AsyncReadExt, AsyncWriteExt};
 use compio::net::{TcpStream, UnixStream};
 use compio::runtime::RuntimeBuilder;
 use rustix::io::Errno;
-use rustix::net::SendFlags;
 
 pub(crate) use compio::runtime::fd::PollFd;
 pub use reader::UringReader;
+pub use writer::UringWriter;
 
+use self::tasks::Tasks;
 use crate::{RunOptions, Runtime, RuntimeKind, Stream, affinity, kind, turns};
 
 /// Entries of the submission queue; a full one is submitted early. The completion queue has twice as many.
 const RING_ENTRIES: u32 = 1024;
-
-/// Tasks of one thread that other threads can wake at once before the waking thread has to wait.
-const REMOTE_WAKES_MAX: usize = 1024;
 
 /// The runtime that spends least per request, where the kernel (Linux 6.1) and its policy allow io_uring.
 #[derive(Clone, Copy, Debug)]
@@ -53,11 +53,7 @@ fn proactor() -> ProactorBuilder {
 }
 
 fn build() -> io::Result<compio::runtime::Runtime> {
-    RuntimeBuilder::new()
-        .with_proactor(proactor())
-        .event_interval(crate::TASKS_PER_TURN as usize)
-        .sync_queue_size(REMOTE_WAKES_MAX)
-        .build()
+    RuntimeBuilder::new().with_proactor(proactor()).build()
 }
 
 thread_local! {
@@ -65,38 +61,58 @@ thread_local! {
     static YIELDED: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The runtime's own `block_on`, which also says when a turn ends, and wakes those that have yielded only in the next:
-/// compio runs a task that wakes itself again and again in one turn, up to [`crate::TASKS_PER_TURN`] times.
 fn run_loop<F: Future>(runtime: compio::runtime::Runtime, future: F) -> F::Output {
     kind::enter(RuntimeKind::Uring);
     turns::measure();
+    let tasks = Tasks::new(runtime.waker());
     let result = catch_unwind(AssertUnwindSafe(|| {
         runtime.enter(|| {
-            let waker = runtime.waker();
+            let waker = tasks.main_waker();
             let mut context = Context::from_waker(&waker);
             let mut future = pin!(future);
             loop {
+                let yielded = YIELDED.take();
                 // No task goes on behind it, as with the other runtimes: a shard has closed its log.
-                if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
+                if tasks.take_main_wakeup()
+                    && let Poll::Ready(output) = future.as_mut().poll(&mut context)
+                {
                     return output;
                 }
-                let has_more = runtime.run();
-                turns::ended();
-                let yielded = YIELDED.take();
-                if has_more || !yielded.is_empty() {
-                    runtime.poll_with(Some(Duration::ZERO));
-                } else {
+                run_turn(&tasks, yielded);
+                if tasks.is_idle() && YIELDED.with_borrow(Vec::is_empty) {
                     runtime.poll();
+                } else {
+                    runtime.poll_with(Some(Duration::ZERO));
                 }
-                // Behind those whom the look for I/O has woken.
-                yielded.into_iter().for_each(Waker::wake);
             }
         })
     }));
-    YIELDED.take();
-    // Dropping the runtime drops its tasks, which must not happen while a panic unwinds.
+    // The tasks must not be dropped while a panic unwinds.
+    runtime.enter(|| {
+        writer::flush();
+        drop((YIELDED.take(), tasks));
+    });
     drop(runtime);
     result.unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+/// Runs the ready tasks in rounds, and sends what each round has written. The replies to new input do not wait for the tasks that
+/// have yielded.
+fn run_turn(tasks: &Tasks, yielded: Vec<Waker>) {
+    tasks.collect();
+    let (mut round, mut left) = (tasks::ready_count(), crate::TASKS_PER_TURN as usize);
+    yielded.into_iter().for_each(Waker::wake);
+    loop {
+        tasks.run(round.min(left));
+        if writer::has_queued() {
+            turns::pause();
+            writer::flush();
+        }
+        (round, left) = (tasks::ready_count(), left.saturating_sub(round));
+        if round == 0 || left == 0 {
+            return turns::ended();
+        }
+    }
 }
 
 /// [`Uring::run`] in two steps, so that a thread can find out whether it gets a ring before it has work.
@@ -134,7 +150,7 @@ impl Runtime for Uring {
     }
 
     fn spawn(future: impl Future<Output = ()> + 'static) {
-        compio::runtime::spawn(future).detach();
+        tasks::spawn(future);
     }
 
     fn sleep(duration: Duration) -> impl Future<Output = ()> + 'static {
@@ -183,33 +199,7 @@ impl Stream for UringStream {
     type Writer = UringWriter;
 
     fn split(self) -> (UringReader, UringWriter) {
-        (UringReader::new(self.stream.clone()), UringWriter { stream: self.stream })
-    }
-}
-
-/// The sending side of a [`UringStream`].
-#[derive(Debug)]
-pub struct UringWriter {
-    stream: TcpStream,
-}
-
-impl crate::Writer for UringWriter {
-    async fn write_all(&mut self, buf: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
-        // A send that fits the socket's buffer, as nearly all do, is done by a plain system call: through the ring it
-        // would cost a second round of entering the kernel and running the task.
-        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        let sent = match rustix::net::send(&self.stream, &buf, flags) {
-            Ok(sent) if sent == buf.len() => return (Ok(()), buf),
-            Ok(sent) => sent,
-            Err(Errno::AGAIN | Errno::INTR) => 0,
-            Err(error) => return (Err(error.into()), buf),
-        };
-        let BufResult(result, rest) = self.stream.write_all(buf.slice(sent..)).await;
-        (result, rest.into_inner())
-    }
-
-    async fn shutdown(&mut self) -> io::Result<()> {
-        crate::ignore_not_connected(self.stream.shutdown().await)
+        (UringReader::new(self.stream.clone()), UringWriter::new(self.stream))
     }
 }
 

@@ -205,13 +205,13 @@ class Node:
         return self.resident_bytes("RssAnon") / 2**20
 
 
-def start(stack: ExitStack, program: Sequence[object]) -> Node:
+def start(stack: ExitStack, program: Sequence[object], under: Sequence[str] = ()) -> Node:
     """A lone Carousel, Valkey or Redis with a log. Settings after the program's name override these."""
     port = free_port()
     common = ["--bind", HOST, "--port", port, "--dir", scratch(stack), "--save", "", "--appendonly", "yes"]
     if str(program[0]).endswith("carousel-server") and "--peer-port" not in program:
         common += ["--peer-port", free_port()]
-    node = Node(stack, port, [program[0], *common, *program[1:]])
+    node = Node(stack, port, [*under, program[0], *common, *program[1:]])
     node.await_answer("DBSIZE")
     return node
 

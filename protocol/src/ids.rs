@@ -25,16 +25,19 @@ impl SlotId {
     pub const COUNT: u16 = 16_384;
 
     /// The slot of that number, or `None` where it is not below [`Self::COUNT`].
+    #[inline]
     pub const fn new(raw: u16) -> Option<Self> {
         if raw < Self::COUNT { Some(Self(raw)) } else { None }
     }
 
     /// The number.
+    #[inline]
     pub const fn get(self) -> u16 {
         self.0
     }
 
     /// The number as an index.
+    #[inline]
     pub const fn index(self) -> usize {
         self.0 as usize
     }
@@ -110,16 +113,19 @@ impl Database {
     pub const RESERVED: Self = Self(Self::COUNT_MAX as u32);
 
     /// The database of that number, or `None` where it is not below [`Self::COUNT_MAX`].
+    #[inline]
     pub const fn new(raw: u16) -> Option<Self> {
         if raw < Self::COUNT_MAX { Some(Self(raw as u32)) } else { None }
     }
 
     /// The number.
+    #[inline]
     pub const fn get(self) -> u16 {
         self.0 as u16
     }
 
     /// The number as an index.
+    #[inline]
     pub const fn index(self) -> usize {
         self.get() as usize
     }
@@ -131,12 +137,14 @@ impl Database {
     }
 
     /// The one after it, or `None` after the last that there can be.
+    #[inline]
     pub const fn next(self) -> Option<Self> {
         Self::new(self.get() + 1)
     }
 
     /// The same number, with the slot that has all its keys if it is unsharded. Values with different homes are not equal.
     #[must_use]
+    #[inline]
     pub fn with_home(self, home: Option<SlotId>) -> Self {
         Self(u32::from(self.get()) | home.map_or(0, |slot| (u32::from(slot.get()) + 1) << 16))
     }
@@ -174,6 +182,7 @@ pub struct ShardId(pub u16);
 impl ShardId {
     /// The shard that owns `slot` on a node of `shard_count` shards: `(slot / 16) % shard_count`,
     /// so that every long arc of the ring spreads evenly over the cores.
+    #[inline]
     pub fn of_slot(slot: SlotId, shard_count: u16) -> Self {
         let group = slot.get() / 16;
         // Each request waits for this, and a division takes ten times as long as a mask.
@@ -181,6 +190,7 @@ impl ShardId {
     }
 
     /// The number as an index.
+    #[inline]
     pub const fn index(self) -> usize {
         self.0 as usize
     }
@@ -237,6 +247,7 @@ macro_rules! counter {
         impl $name {
             /// The one after this.
             #[must_use]
+            #[inline]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
             }

@@ -40,6 +40,7 @@ impl EntryId {
     }
 
     /// The command, or that of the subcommand.
+    #[inline]
     pub fn spec(self) -> &'static CommandSpec {
         match TABLE.get(self.index()) {
             Some(spec) => spec,

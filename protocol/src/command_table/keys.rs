@@ -86,6 +86,7 @@ impl Keys {
     }
 
     /// Whether every key is counted by an argument.
+    #[inline]
     pub const fn are_all_counted(self) -> bool {
         self.count_at > 0 && self.first == self.count_at as i8 + 1
     }
@@ -97,6 +98,7 @@ impl Keys {
     }
 
     /// Whether it takes a look into the arguments to know all keys.
+    #[inline]
     pub const fn are_movable(self) -> bool {
         self.count_at > 0 || !matches!(self.option, KeyOption::None)
     }

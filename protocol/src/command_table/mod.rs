@@ -261,7 +261,13 @@ impl CommandSpec {
     /// The indices of the keys in a request.
     #[inline]
     pub fn key_indices(&self, argv: Argv<'_>) -> Chain<StepBy<Range<usize>>, Range<usize>> {
-        self.keys.indices(argv.len(), |index| argv.get(index))
+        match self.keys.first {
+            // Most commands have one key, and this needs no division by the step.
+            first @ 1.. if self.keys.is_one() => {
+                (0..0).step_by(1).chain(first as usize..argv.len().min(first as usize + 1))
+            }
+            _ => self.keys.indices(argv.len(), |index| argv.get(index)),
+        }
     }
 
     /// The subcommand of that name, in any case.

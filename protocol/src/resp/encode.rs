@@ -153,6 +153,7 @@ impl<'a> ReplyWriter<'a> {
     }
 
     /// The head of a map of `len` pairs: `2 * len` replies follow, in RESP2 as an array.
+    #[inline]
     pub fn map(&mut self, len: usize) {
         match self.version {
             Version::Resp2 => write_head(self.out, b'*', 2 * len),
@@ -179,6 +180,7 @@ impl<'a> ReplyWriter<'a> {
     }
 
     /// A double: its [text](double_text), in RESP2 as a bulk string.
+    #[inline]
     pub fn double(&mut self, value: f64) {
         self.double_as(&double_text(value));
     }

@@ -90,12 +90,14 @@ impl RequestParser {
     }
 
     /// From the next request on these limits hold.
+    #[inline]
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
 
     /// Whether the client has authenticated, or need not. Until then it may send only short requests: 10
     /// arguments of 16 KiB. True in a new parser.
+    #[inline]
     pub fn set_authenticated(&mut self, authenticated: bool) {
         self.authenticated = authenticated;
     }

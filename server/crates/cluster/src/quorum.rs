@@ -5,6 +5,7 @@ use carousel_protocol::Seq;
 /// The highest seq that at least `quorum` of `held` reach; zero where there are fewer copies than that.
 ///
 /// `held` is the last seq of each copy in the set, the primary's own included; it is reordered.
+#[inline]
 pub fn committed(held: &mut [Seq], quorum: usize) -> Seq {
     assert!(quorum > 0, "a quorum of none commits everything");
     if held.len() < quorum {
@@ -15,6 +16,7 @@ pub fn committed(held: &mut [Seq], quorum: usize) -> Seq {
 }
 
 /// W that holds for a set of `members`: `min(W, size)`, at least one.
+#[inline]
 pub fn effective(write_quorum: u8, members: usize) -> usize {
     (write_quorum as usize).clamp(1, members.max(1))
 }

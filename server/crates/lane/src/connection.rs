@@ -104,6 +104,7 @@ impl Connection {
     }
 
     /// Its number in its lane.
+    #[inline]
     pub fn id(&self) -> ConnectionId {
         self.id
     }
@@ -239,6 +240,7 @@ pub struct Link {
 
 impl Link {
     /// The connection that carries it.
+    #[inline]
     pub fn connection(&self) -> &Connection {
         &self.connection
     }

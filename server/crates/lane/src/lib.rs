@@ -29,6 +29,7 @@ pub use mux::{Backlog, Framing, Input, LinkState, Side};
 pub const LANE_SHARDS: u16 = 8;
 
 /// The first shard of this shard's lane.
+#[inline]
 pub fn first_of_lane(shard: ShardId) -> ShardId {
     ShardId(shard.0 - shard.0 % LANE_SHARDS)
 }

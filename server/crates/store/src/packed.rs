@@ -26,6 +26,8 @@ const LONG: u8 = 0xe5;
 const LONG_HEAD_BYTES: usize = 5;
 const DOUBLE: u8 = 0xe6;
 const DOUBLE_BYTES: usize = 9;
+/// [`Packed::offset_of`] passes over so many items of one length at a time.
+const STRIDE: usize = 8;
 
 /// One item as it is read.
 #[derive(Clone, Copy, Debug)]
@@ -132,6 +134,7 @@ fn with_integer(value: i64, put: impl FnOnce(&[u8], &[u8])) {
 
 fn append_to(out: &mut Vec<u8>) -> impl FnOnce(&[u8], &[u8]) {
     |head, rest| {
+        out.reserve(head.len() + rest.len());
         out.extend_from_slice(head);
         out.extend_from_slice(rest);
     }
@@ -227,9 +230,21 @@ impl<'a> Packed<'a> {
         if index == self.len {
             return self.bytes.len();
         }
-        let mut at = 0;
-        for _ in 0..index {
-            at += self.item_len_at(at);
+        let (mut at, mut left) = (0, index);
+        while left > 0 {
+            let (head, len) = (self.bytes[at], self.item_len_at(at));
+            (at, left) = (at + len, left - 1);
+            // The items of a queue often have one length. Checking several at once spares the wait for each one's first byte.
+            while left >= STRIDE
+                && head != LONG
+                && let Some(items) = self.bytes.get(at..at + STRIDE * len)
+                && (0..STRIDE).fold(0, |differs, n| differs | (items[n * len] ^ head)) == 0
+            {
+                (at, left) = (at + STRIDE * len, left - STRIDE);
+            }
+            for _ in 0..left.min(STRIDE) {
+                (at, left) = (at + self.item_len_at(at), left - 1);
+            }
         }
         at
     }
@@ -254,6 +269,7 @@ impl<'a> Packed<'a> {
     }
 
     /// The item of that index.
+    #[inline]
     pub fn get(&self, index: usize) -> Option<Item<'a>> {
         (index < self.len).then(|| read_item(&self.bytes[self.offset_of(index)..]).0)
     }
@@ -453,5 +469,18 @@ mod tests {
         let mut zero = Vec::new();
         put_score(&mut zero, -0.0);
         assert!(Packed::new(&zero, 1).get(0).unwrap().as_score().is_sign_negative());
+    }
+
+    #[test]
+    fn offsets_are_right_across_runs_of_one_length() {
+        // The text looks like the head of a short item, and long items have one head for all lengths.
+        let lens = [(3, 40), (4, 1), (3, 7), (0, 20), (200, 9), (201, 9), (7, 8), (3, 17)];
+        let (mut bytes, mut starts) = (Vec::new(), Vec::new());
+        for len in lens.into_iter().flat_map(|(len, count)| std::iter::repeat_n(len, count)) {
+            starts.push(bytes.len());
+            put_item(&mut bytes, &vec![3; len]);
+        }
+        let items = Packed::new(&bytes, starts.len());
+        assert_eq!(Vec::from_iter((0..starts.len()).map(|index| items.offset_of(index))), starts);
     }
 }

@@ -312,6 +312,7 @@ impl<S: Storage> Log<S> {
 
     /// As [`Self::reserve`], for what can be refused: so many bytes of the disk are for the next checkpoint, which is what shortens the
     /// log. It takes no further segment of them.
+    #[inline]
     pub fn reserve_beside(&mut self, bytes: usize, leave_free: u64) -> Result<(), AppendError> {
         self.check()?;
         if self.has_room(bytes) {

@@ -158,11 +158,13 @@ pub const fn record_bytes(payload_bytes: usize) -> usize {
 /// # Panics
 ///
 /// Where the record would be longer than [`RECORD_BYTES_MAX`]: requests are bounded far below it.
+#[inline]
 pub fn append_record(out: &mut Vec<u8>, header: &RecordHeader, payload: &[u8]) {
     append_record_with(out, header, |out| out.extend_from_slice(payload));
 }
 
 /// As [`append_record`], with a payload that `fill` appends in place, for payloads that have no buffer of their own.
+#[inline]
 pub fn append_record_with(out: &mut Vec<u8>, header: &RecordHeader, fill: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&header_bytes(header));

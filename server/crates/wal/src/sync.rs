@@ -108,6 +108,7 @@ impl Progress {
     }
 
     /// The end of what was written.
+    #[inline]
     pub fn written(&self) -> LogPosition {
         LogPosition(self.written.load(Ordering::SeqCst))
     }
@@ -123,11 +124,13 @@ impl Progress {
     }
 
     /// Whether a sync has failed.
+    #[inline]
     pub fn has_failed(&self) -> bool {
         self.failed.load(Ordering::Relaxed)
     }
 
     /// The policy in force.
+    #[inline]
     pub fn policy(&self) -> SyncPolicy {
         match self.policy.load(Ordering::SeqCst) {
             0 => SyncPolicy::Always,
@@ -138,6 +141,7 @@ impl Progress {
 
     /// Whether `everysec` could not keep its promise if more was acknowledged before it is synced, by this shard or by one that takes
     /// part in the same transactions: what is not synced goes back a second.
+    #[inline]
     pub fn is_behind(&self) -> bool {
         let since_ms = self.unsynced_since_ms.load(Ordering::Relaxed);
         since_ms != NOTHING

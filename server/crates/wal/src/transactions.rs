@@ -68,6 +68,7 @@ pub enum Note {
 
 impl Note {
     /// Appends it.
+    #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         *out = postcard::to_extend(self, std::mem::take(out)).expect("lists of numbers always encode");
     }

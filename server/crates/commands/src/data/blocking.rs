@@ -108,6 +108,7 @@ pub fn filled_slots(spec: &'static CommandSpec, argv: Argv<'_>) -> impl Iterator
 }
 
 /// The indices of the keys that may be lists or sorted sets behind a command and were none before.
+#[inline]
 pub fn filled_keys(spec: &'static CommandSpec, argv: Argv<'_>) -> impl Iterator<Item = usize> {
     let keys = match spec.id {
         CommandId::ZAdd

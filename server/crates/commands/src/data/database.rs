@@ -87,6 +87,7 @@ pub(super) fn dbsize(exec: &mut Exec<'_>) -> Outcome {
 }
 
 /// Whether it is FLUSHALL or FLUSHDB.
+#[inline]
 pub fn is_flush(spec: &CommandSpec) -> bool {
     matches!(spec.id, CommandId::FlushAll | CommandId::FlushDb)
 }

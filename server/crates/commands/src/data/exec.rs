@@ -398,6 +398,7 @@ pub struct LogRoom<'a>(&'a dyn Fn(usize) -> Result<(), &'static str>);
 impl<'a> LogRoom<'a> {
     /// Room that `reserve` takes: so many bytes on top of what the command's arguments need, or the text of the error
     /// reply.
+    #[inline]
     pub fn new(reserve: &'a dyn Fn(usize) -> Result<(), &'static str>) -> Self {
         Self(reserve)
     }

@@ -331,11 +331,13 @@ impl<'a> EffectIter<'a> {
         Ok(u64::from_le_bytes(bytes.try_into().expect("took 8")))
     }
 
+    #[inline]
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], EffectError> {
         let len = self.varint()?;
         self.take(usize::try_from(len).map_err(|_| EffectError::Truncated)?)
     }
 
+    #[inline]
     pub(super) fn varint(&mut self) -> Result<u64, EffectError> {
         take_varint(&mut self.rest).map_err(|error| match error {
             VarintError::Truncated => EffectError::Truncated,

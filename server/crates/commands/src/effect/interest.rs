@@ -22,6 +22,7 @@ impl DirtyFlag {
     }
 
     /// Whether one has.
+    #[inline]
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
@@ -42,6 +43,7 @@ pub struct WeakDirtyFlag(Weak<AtomicBool>);
 
 impl WeakDirtyFlag {
     /// Whether a key that is still watched has changed.
+    #[inline]
     pub fn is_set(&self) -> bool {
         self.0.upgrade().is_some_and(|trip| trip.load(Ordering::Acquire))
     }
@@ -112,6 +114,7 @@ impl Interest {
     }
 
     /// Whether an awaited key has changed.
+    #[inline]
     pub fn has_changed(&self) -> bool {
         !self.changed.is_empty()
     }

@@ -128,7 +128,8 @@ impl ItemsBuf {
 
 impl<'v> FromIterator<&'v [u8]> for ItemsBuf {
     fn from_iter<I: IntoIterator<Item = &'v [u8]>>(items: I) -> Self {
-        let mut buf = Self::new();
+        // Room for a few short items, because growing costs more than copying them.
+        let mut buf = Self { bytes: Vec::with_capacity(256) };
         items.into_iter().for_each(|item| buf.push(item));
         buf
     }

@@ -41,6 +41,7 @@ impl EffectsBuf {
     }
 
     /// Bytes so far.
+    #[inline]
     pub fn len_bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -133,6 +134,7 @@ struct Group {
 
 impl Kept {
     /// The groups: a slot and its effects, encoded; read them with [`EffectIter`](super::EffectIter).
+    #[inline]
     pub fn groups(&self) -> impl Iterator<Item = (SlotId, &[u8])> + Clone {
         let mut start = 0;
         self.groups.iter().map(move |&Group { slot, end, .. }| {
@@ -150,12 +152,14 @@ impl EffectSink {
     }
 
     /// Whether pushed effects are kept: where a log or a replica wants them.
+    #[inline]
     pub fn set_recording(&mut self, is_recording: bool) {
         self.is_recording = is_recording;
         self.audience.set(Audience::RECORDS, is_recording);
     }
 
     /// Whose changes are waited for.
+    #[inline]
     pub fn interest(&self) -> &Interest {
         &self.interest
     }
@@ -192,6 +196,7 @@ impl EffectSink {
     }
 
     /// Changes are noted for keyspace events while `classes` enables any.
+    #[inline]
     pub fn set_event_classes(&mut self, classes: EventClasses) {
         self.event_classes = classes;
         self.audience.set(Audience::EVENTS, classes.is_enabled());
@@ -240,6 +245,7 @@ impl EffectSink {
     }
 
     /// How many effects there were since the start, recorded or not.
+    #[inline]
     pub fn pushed(&self) -> u64 {
         self.pushed
     }
@@ -263,11 +269,13 @@ impl EffectSink {
     }
 
     /// Bytes of what was kept.
+    #[inline]
     pub fn len_bytes(&self) -> usize {
         self.kept.bytes.len()
     }
 
     /// What was kept: a slot and its effects, encoded, in the order they came.
+    #[inline]
     pub fn groups(&self) -> impl Iterator<Item = (SlotId, &[u8])> {
         self.kept.groups()
     }
@@ -341,6 +349,7 @@ impl EffectSink {
     }
 
     /// Adds a receipt to the slot's record, after its effects.
+    #[inline]
     pub fn push_receipt(&mut self, slot: SlotId, receipt: &[u8]) {
         let Kept { bytes, groups } = &mut self.kept;
         super::codec::put_receipt(bytes, receipt);

@@ -50,6 +50,7 @@ impl LocalSlots {
     }
 
     /// Whether a slot is the shard's.
+    #[inline]
     pub fn has(&self, slot: SlotId) -> bool {
         self.reciprocal == 0 || ShardId::of_slot(slot, self.shard_count) == self.shard
     }
@@ -63,6 +64,7 @@ impl LocalSlots {
     }
 
     /// The slot of that number, or `None` where there are not that many.
+    #[inline]
     pub fn slot_at(&self, index: usize) -> Option<SlotId> {
         let group = index / GROUP * usize::from(self.shard_count) + self.shard.index();
         SlotId::new(u16::try_from(group * GROUP + index % GROUP).ok()?)

@@ -96,6 +96,7 @@ impl Sampler {
     }
 
     /// Measures every request from now on, or none.
+    #[inline]
     pub fn set_meter(&mut self, meter: Option<Arc<SlotMeter>>) {
         self.meter = meter;
     }

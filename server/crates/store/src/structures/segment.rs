@@ -18,6 +18,7 @@ pub const SEGMENT_ENTRIES_MAX: usize = 512;
 pub(super) const PREFETCHED_ENTRIES: usize = 16;
 
 const WORD_BYTES: usize = size_of::<Entry>();
+const LINE_WORDS: usize = 64 / WORD_BYTES;
 const STAMP_BYTES: usize = size_of::<Stamp>();
 
 /// Defragments one entry.
@@ -93,6 +94,7 @@ impl Segment {
     }
 
     /// The entry at an index that `find` gave.
+    #[inline]
     pub(super) fn entry_mut(&mut self, at: usize) -> &mut Entry {
         &mut self.entries[at]
     }
@@ -128,7 +130,13 @@ impl Segment {
     #[inline]
     pub(super) fn prefetch_words(&self, tag: u16) {
         let guess = (usize::from(tag) * self.entries.len()) >> 16;
-        prefetch(self.entries.as_ptr().wrapping_add(guess));
+        let place = self.entries.as_ptr().wrapping_add(guess);
+        prefetch(place);
+        // In a long segment, the tag is usually in a neighbouring cache line.
+        if self.entries.len() > LINE_WORDS * LINE_WORDS {
+            prefetch(place.wrapping_sub(LINE_WORDS));
+            prefetch(place.wrapping_add(LINE_WORDS));
+        }
     }
 
     /// Starts loading the entry of that tag, if there is one.

@@ -105,6 +105,7 @@ impl Table {
     }
 
     /// Number of keys.
+    #[inline]
     pub fn len(&self) -> usize {
         self.len
     }
@@ -115,6 +116,7 @@ impl Table {
     }
 
     /// Number of keys that have an expiry.
+    #[inline]
     pub fn volatile_len(&self) -> usize {
         self.timed.keys as usize
     }
@@ -127,6 +129,7 @@ impl Table {
 
     /// Bytes that the table takes from the allocator, exactly as size classes have it; without the table's own
     /// struct.
+    #[inline]
     pub fn used_bytes(&self) -> usize {
         self.heap_bytes
     }
@@ -334,6 +337,7 @@ impl Table {
     }
 
     /// Removes a key; returns whether it was there.
+    #[inline]
     pub fn remove(&mut self, hash: u64, key: &[u8]) -> bool {
         self.remove_entry(hash, key).is_some()
     }

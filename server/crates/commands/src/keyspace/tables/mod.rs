@@ -138,6 +138,7 @@ impl Tables {
     }
 
     /// The shard's slots and their numbers.
+    #[inline]
     pub fn local_slots(&self) -> LocalSlots {
         self.slots
     }
@@ -258,6 +259,7 @@ impl Tables {
     }
 
     /// Number of keys of a slot, in all databases.
+    #[inline]
     pub fn keys_of(&self, slot: SlotId) -> usize {
         self.tables_of(slot).map(|(_, table)| table.len()).sum()
     }
@@ -612,6 +614,7 @@ impl Tables {
     }
 
     /// While this is set, no lookup removes a key whose time has passed: on a replica, only the primary's records do.
+    #[inline]
     pub fn set_read_only(&mut self, is_read_only: bool) {
         self.is_read_only = is_read_only;
     }

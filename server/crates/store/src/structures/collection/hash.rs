@@ -72,6 +72,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Number of fields.
+    #[inline]
     pub fn len(&self) -> usize {
         match self {
             Self::Packed(items) => items.len() / 2,
@@ -102,6 +103,7 @@ impl<'a> HashRef<'a> {
     }
 
     /// Fields and values: in the order in which they came, or of a big hash in the order of the fields' hashes.
+    #[inline]
     pub fn iter(&self) -> HashIter<'a> {
         match self {
             Self::Packed(items) => HashIter::Packed(items.iter()),

@@ -32,6 +32,7 @@ impl<'a> ListRef<'a> {
     }
 
     /// The element of that index.
+    #[inline]
     pub fn get(&self, index: usize) -> Option<Item<'a>> {
         match self {
             Self::Packed(items) => items.get(index),

@@ -36,6 +36,7 @@ impl<'a> SetRef<'a> {
     }
 
     /// Whether it has the member.
+    #[inline]
     pub fn contains(&self, hasher: &KeyHasher, member: &[u8]) -> bool {
         match self {
             Self::Integers(integers) => parse_i64(member).is_some_and(|value| integers.find(value).is_ok()),
@@ -46,6 +47,7 @@ impl<'a> SetRef<'a> {
 
     /// The members: integers ascending, few others in the order in which they came, those of a big set in the order of
     /// their hashes.
+    #[inline]
     pub fn iter(&self) -> SetIter<'a> {
         match self {
             Self::Integers(integers) => SetIter::Integers(*integers, 0),

@@ -34,6 +34,7 @@ impl<'a> SortedSetRef<'a> {
     }
 
     /// The member's score.
+    #[inline]
     pub fn score(&self, hasher: &KeyHasher, member: &[u8]) -> Option<f64> {
         match self {
             Self::Packed(items) => Some(items.get(items.find_text(member, 2)?.index + 1)?.as_score()),
@@ -77,6 +78,7 @@ impl<'a> SortedSetRef<'a> {
     }
 
     /// Scores and members in reverse order, from a rank on; all of them where it is too high.
+    #[inline]
     pub fn iter_back_from(&self, rank: usize) -> SortedSetRefIter<'a> {
         match self {
             Self::Packed(_) => {

@@ -29,6 +29,8 @@ pub(super) struct Meter {
     used: usize,
     /// The command of the last run, which the next request joins if it is the same.
     joined: u16,
+    /// The most time of one request of the batch.
+    pub(super) longest_ns: u64,
 }
 
 /// No command: the next request begins a run.
@@ -39,7 +41,15 @@ const UNKNOWN: u16 = u16::MAX - 1;
 impl Default for Meter {
     fn default() -> Self {
         let runs = [Run { entry: CommandId::Ping.into(), count: 0 }; RUNS_MAX];
-        Self { settings: TimingSettings::default(), since_ns: 0, from: 0, runs, used: 0, joined: NOTHING }
+        Self {
+            settings: TimingSettings::default(),
+            since_ns: 0,
+            from: 0,
+            runs,
+            used: 0,
+            joined: NOTHING,
+            longest_ns: 0,
+        }
     }
 }
 
@@ -48,6 +58,7 @@ impl Meter {
     #[inline]
     pub(super) fn begin(&mut self, now_ns: u64, settings: TimingSettings) {
         (self.settings, self.since_ns, self.used, self.joined) = (settings, now_ns, 0, NOTHING);
+        self.longest_ns = 0;
     }
 
     /// A window begins.
@@ -130,6 +141,7 @@ impl Meter {
         self.joined = NOTHING;
         let total: u64 = runs.iter().map(|run| u64::from(run.count)).sum();
         let share_ns = spent_ns.checked_div(total)?;
+        self.longest_ns = self.longest_ns.max(share_ns);
         for run in runs.iter().filter(|run| run.count > 0) {
             timed(run.entry, run.count.into(), share_ns);
         }

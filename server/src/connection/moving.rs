@@ -30,7 +30,7 @@ impl Connection {
             _ if spec.place == Place::AllShards => Habit::MayTakeLong,
             _ if is_script(spec)
                 && self.handle.is_gathering()
-                && !Program::find(&self.handle, spec, argv).is_ok_and(|program| program.is_confined()) =>
+                && Program::find(&self.handle, spec, argv).is_ok_and(|program| program.may_take_long()) =>
             {
                 Habit::MayTakeLong
             }

@@ -22,6 +22,9 @@ use super::bounds::reuse;
 use crate::remote::Relay;
 use crate::worker::{ShardHandle, Since};
 
+/// A batch behind others has no buffer to reuse, and starts with one of this size.
+const PIPELINE_REPLY_BYTES: usize = 256;
+
 /// The sending half of a connection.
 pub(super) struct Outbox {
     handle: Rc<ShardHandle>,
@@ -90,6 +93,9 @@ impl Outbox {
         let queue = &mut *self.queue.borrow_mut();
         if batch.out.capacity() == 0 {
             std::mem::swap(batch, &mut queue.spare);
+            if !queue.batches.is_empty() {
+                batch.out.reserve(PIPELINE_REPLY_BYTES);
+            }
         }
         if self.client.has_pushes()
             && let Some(last) = queue.batches.back_mut().filter(|last| last.pushes.is_none())
@@ -109,7 +115,8 @@ impl Outbox {
             return;
         }
         self.check_limit(batch.out.len(), queue);
-        let (bytes, since) = (batch.bytes(), batch.is_pending().then(|| (self.handle.since_now(), false)));
+        let (bytes, since) =
+            (batch.bytes(), batch.is_pending().then(|| (self.handle.since_execution(), false)));
         queue.batch_bytes += bytes;
         queue.batches.push_back(Sealed { batch: std::mem::take(batch), bytes, since, pushes: None });
     }

@@ -398,7 +398,7 @@ impl Connection {
 
     pub(super) fn reply_with(&mut self, (reply, waits): Executed, writes: bool) -> Flow {
         let start = self.batch.out.len();
-        self.batch.out.extend(reply);
+        self.batch.out.extend_from_slice(&reply);
         Ok(self.replied(waits, writes, start))
     }
 

@@ -311,6 +311,7 @@ impl Connection {
 
     /// Executes requests until the input ends, one must wait, or the batch is full.
     fn run_batch(&mut self) -> Pause {
+        self.handle.expect_requests(self.input.len() - self.done);
         self.handle.refresh_settings();
         let now = self.handle.now();
         self.input_since_ns.get_or_insert(now.mono_ns);
@@ -320,7 +321,9 @@ impl Connection {
             (self.parser.take().expect("put back after each batch"), std::mem::take(&mut self.window));
         self.outbox.begin(&mut self.batch);
         let (done, forwarded) = (self.done, forwarded_by_thread());
+        let watched_ns = self.handle.watch_batch(&mut self.placement);
         let pause = self.run_windows(now, &input, &mut parser, &mut window);
+        self.handle.judge_batch(&mut self.placement, watched_ns, self.meter.longest_ns);
         if self.done != done {
             self.is_publisher = forwarded_by_thread() != forwarded;
         }

@@ -239,7 +239,7 @@ impl Window {
                 }
             }
             core.prefetch(&self.keys);
-            if handle.is_member() {
+            if handle.is_member() && database.home().is_none() {
                 core.slots.prefetch_led(written[..writes].iter().copied());
             }
         }

@@ -91,7 +91,7 @@ pub(crate) fn execute(
 #[inline]
 pub(crate) fn may_visit(handle: &ShardHandle, shard: ShardId, (spec, argv, database): Seen<'_>) -> bool {
     !(matches!(spec.place, Place::AllShards | Place::Slot | Place::Control) && handle.has_other_members())
-        && is_brief(&handle.core_of(shard), database, spec, argv)
+        && is_brief(handle, shard, database, spec, argv)
 }
 
 /// Executes a command on its shard's own thread, as soon as its slot allows. Also returns the nanoseconds that it took there.

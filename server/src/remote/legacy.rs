@@ -276,7 +276,8 @@ async fn execute_batch(handle: &Rc<ShardHandle>, requests: Blob, stamp: Stamp) -
         sources: BTreeMap::new(),
         wanted: Wanted { is_monitored: false, long_ns: u64::MAX },
     };
-    match Inbound::new(handle.id, stamp.is_fenced).serve(handle, relayed).await {
+    let mut serving = Inbound::new(handle.id, stamp.is_fenced).serve(handle, relayed);
+    match std::future::poll_fn(|context| serving.poll(handle, context)).await {
         Response::Results(results, _) => results,
         _ => unreachable!("a batch has results"),
     }

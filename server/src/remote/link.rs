@@ -12,8 +12,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 use carousel_node::limits::{CONNECTION_BUFFER_BYTES_KEPT, PEER_READ_BYTES};
@@ -26,7 +27,7 @@ use futures::channel::oneshot;
 use serde::Serialize;
 
 use super::message::{Call, Response};
-use super::receive::Inbound;
+use super::receive::{Inbound, Serving};
 use super::serve::{self, Origin};
 use super::{Lost, Proxy};
 use crate::worker::ShardHandle;
@@ -50,7 +51,8 @@ impl Outgoing {
     fn send(&self, number: u64, body: &impl Serialize) {
         let mut bytes = self.bytes.take();
         let start = bytes.len();
-        bytes.extend([0; 4].into_iter().chain(number.to_le_bytes()));
+        bytes.extend_from_slice(&[0; 4]);
+        bytes.extend_from_slice(&number.to_le_bytes());
         let mut bytes = postcard::to_extend(body, bytes).expect("numbers and bytes always encode");
         let len =
             u32::try_from(bytes.len() - start - HEADER_BYTES).expect("requests and replies are below 4 GiB");
@@ -233,15 +235,21 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
     let (out, inbound) = (Rc::new(Outgoing::default()), Inbound::new(handle.id, is_fenced.clone()));
     // Dropping one of these cancels its call.
     let awaits = Rc::new(RefCell::new(BTreeMap::new()));
+    let batches = RefCell::new(Vec::<(u64, Serving)>::new());
+    // It is polled after each read, and before the write.
+    let respond = poll_fn(|context| {
+        batches.borrow_mut().retain_mut(|(number, batch)| {
+            batch.poll(handle, context).map(|response| out.send(*number, &response)).is_pending()
+        });
+        Poll::Pending
+    });
     out.send(0, &());
     let take = |number, body: &[u8]| {
         let out = out.clone();
         match postcard::from_bytes(body).ok()? {
             _ if is_fenced.is_set() => {}
             Call::Cancel => drop(awaits.borrow_mut().remove(&number)),
-            Call::Batch(relayed) => drop(
-                handle.start(inbound.serve(handle, relayed).map(move |response| out.send(number, &response))),
-            ),
+            Call::Batch(relayed) => batches.borrow_mut().push((number, inbound.serve(handle, relayed))),
             call => {
                 let ((is_wanted, cancelled), awaits) = (oneshot::channel(), awaits.clone());
                 awaits.borrow_mut().extend(call.awaits().then_some((number, is_wanted)));
@@ -255,7 +263,8 @@ pub(super) async fn accept(proxy: Rc<Proxy>, hello: ShardLinkHello, socket: Sock
         Some(())
     };
     supervise(handle, (hello.from, protection), stream, async |reader, writer| {
-        let traffic = either(read_frames(reader, handle, take), out.write_to(writer, handle, || ()));
+        let traffic =
+            either(read_frames(reader, handle, take), either(respond, out.write_to(writer, handle, || ())));
         either(traffic, inbound.until_fenced()).await;
     })
     .await;

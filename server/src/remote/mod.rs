@@ -6,7 +6,7 @@
 //! | module | job |
 //! |---|---|
 //! | `relay` | drives a client's [`carousel_relay::Sender`] |
-//! | `receive` | executes its batches at their shards |
+//! | `receive`, `execution` | execute its batches at their shards |
 //! | `transaction`, `merged` | two-phase commit, for requests on several slots, and `WATCH` |
 //! | `blocking` | waits for keys of other nodes |
 //! | `keyspace` | commands on all keys |
@@ -21,6 +21,7 @@
 //! | `legacy` | the calls of peer protocols 4 and 5 |
 
 mod blocking;
+mod execution;
 mod key_counts;
 mod keyspace;
 mod legacy;

@@ -25,8 +25,9 @@ use futures::future::{Either, LocalBoxFuture};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 
+use super::execution::{caller_of, digests_of};
 use super::message::{Call, Relayed, Response};
-use super::receive::{Inbound, are_settled, caller_of, digests_of};
+use super::receive::{Inbound, are_settled};
 use super::transaction::{IsGone, RemoteWatch};
 use super::{Lost, Proxy};
 use crate::execute::blocking::has_gone;
@@ -201,17 +202,18 @@ impl Relay {
             self.flush();
             while let Poll::Ready(Some(event)) = self.events.poll_next_unpin(context) {
                 self.on_event(event);
+                has_progressed = true;
             }
             let handle = &self.proxy.handle;
             for (&shard, Local { committing, .. }) in &mut self.local {
-                while let Some((call, results, _)) =
-                    committing.pop_front_if(|(_, results, since)| are_settled(handle, shard, results, since))
+                let outcome =
+                    |wait, is_overdue| handle.poll_outcome(context.waker(), (shard, wait), is_overdue);
+                while let Some((call, results, _)) = committing
+                    .pop_front_if(|(_, results, since)| are_settled(handle, results, since, outcome))
                 {
                     self.sender.on_results(handle.relay_time(), call, results.out);
-                    self.is_due = true;
-                }
-                if !committing.is_empty() {
-                    handle.wake_later(context.waker());
+                    self.is_due |= !self.sender.has_started_all();
+                    has_progressed = true;
                 }
             }
             self.is_due |= self.timer.take_if(|timer| timer.poll_unpin(context).is_ready()).is_some();
@@ -256,7 +258,7 @@ impl Relay {
                     committing: VecDeque::new(),
                 };
                 let inbound = &self.local.entry(shard).or_insert_with(new).inbound;
-                match handle.start(inbound.execute(handle, batch, BTreeMap::new(), self.observer.clone())) {
+                match inbound.execute(handle, batch, BTreeMap::new(), self.observer.clone()) {
                     Either::Left(results) => return self.on_event(Event::Executed(call, shard, results)),
                     Either::Right(running) => running
                         .map(move |results| Event::Executed(call, shard, results.unwrap_or_default()))
@@ -312,7 +314,6 @@ impl Relay {
 
     fn on_event(&mut self, event: Event) {
         let handle = &self.proxy.handle;
-        self.is_due = true;
         match event {
             Event::Responded(call, Ok(Response::Results(results, report)), reports) => {
                 self.observer.replay(handle, report, reports);
@@ -339,8 +340,9 @@ impl Relay {
                 }
             }
             Event::Finished(id, reply) => self.sender.on_finished(id, reply),
-            Event::NewMap => self.awaits_map = false,
+            Event::NewMap => (self.awaits_map, self.is_due) = (false, true),
         }
+        self.is_due |= !self.sender.has_started_all();
     }
 }
 

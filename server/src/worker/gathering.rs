@@ -1,50 +1,76 @@
-//! Serves busy connections on only as many threads as their load needs.
+//! Serves a node's connections on only as many threads as their load needs.
 //!
-//! A thread that has few clients sleeps between their requests, and commits each one alone. So while a lane has many active
-//! connections, they move to its first thread. The number of threads in use, the *width*, doubles when one of them is busy and halves when
-//! fewer would do. At the full width, each connection is on its *home* thread, where it was accepted.
+//! A thread that has few clients sleeps between their requests, and commits each one alone. So under load, connections move to the
+//! first [few](super::width) threads. At the full width, each connection is on its *home* thread, where it was accepted.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU16, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use carousel_lane::{LANE_SHARDS, first_of_lane};
+use carousel_lane::LANE_SHARDS;
 use carousel_node::limits::{SHARD_HUNG_AFTER, TICK};
 use carousel_protocol::ShardId;
 use carousel_runtime::{affinity, clock, default_shards, turns};
+use parking_lot::Mutex;
 
 use super::ShardHandle;
+use super::width::{Load, Width};
 
-/// Fewer active connections within a tick would not fill batches anyway.
-const CROWD: u32 = 12;
-/// Loads are in percent of a core. A thread with this one needs help.
-const BUSY: u32 = 80;
-/// Two threads become one after they have had less than this together for so many ticks.
-const FITS: u32 = 65;
-const FITTING_TICKS: u32 = 4;
+/// Connections gather for so long after a tick with this many requests a second. A quieter node has nothing to save.
+const GATHERED_NS: u64 = 30_000_000_000;
+const RATE_MIN: u64 = 1000;
 /// An iteration of this length has held up all its thread's clients. They then stay at home for so many times as long.
 const SLOW_ITERATION: Duration = Duration::from_millis(50);
 const AT_HOME_FACTOR: u32 = 20;
-const APART_NS: u64 = 10_000_000_000;
+/// A request is slow if it takes this much processor time.
+const SLOW_REQUEST_NS: u64 = 2_000_000;
+/// After a request that has lasted as long, so many batches of its connection are timed on the processor's clock.
+const WATCHED_BATCHES: u8 = 4;
+/// How long a connection keeps away from the gathered ones.
+const APART_NS: u64 = 2_000_000_000;
 
-/// What the threads of a lane share.
-#[derive(Default)]
+/// What the threads of a node share.
 #[repr(align(128))]
 pub(super) struct Gathering {
     /// The time of the first thread's last tick, which names the current period.
     period: AtomicU64,
-    /// The connections that have been active in this period, up to a [`CROWD`], and in the one before.
-    active: [AtomicU32; 2],
     /// 0 stands for the full width.
-    width: AtomicU16,
-    loads: [AtomicU32; LANE_SHARDS as usize],
+    width: AtomicUsize,
+    /// The threads in the order in which they come into use. The first threads of the lanes lead, because they also read those.
+    threads: Box<[ShardId]>,
+    /// By shard: its place in `threads`.
+    ranks: Box<[usize]>,
+    /// In the order of `threads`.
+    loads: Mutex<Box<[Load]>>,
     at_home_until_ns: AtomicU64,
 }
 
 impl Gathering {
-    fn is_crowded(&self) -> bool {
-        self.active.iter().any(|count| count.load(Relaxed) >= CROWD)
+    pub(super) fn new(shard_count: usize) -> Self {
+        let mut threads: Box<[_]> = (0..shard_count as u16).map(ShardId).collect();
+        threads.sort_by_key(|thread| thread.0 % LANE_SHARDS);
+        let mut ranks: Box<[_]> = (0..shard_count).collect();
+        ranks.sort_by_key(|rank| threads[*rank]);
+        let (period, width, at_home_until_ns) = Default::default();
+        let loads = Mutex::new(vec![Load::default(); shard_count].into());
+        Self { period, width, threads, ranks, loads, at_home_until_ns }
+    }
+
+    /// The thread that does the work of this one.
+    #[inline]
+    pub(super) fn thread_for(&self, home: ShardId) -> ShardId {
+        match self.width.load(Relaxed) {
+            0 => home,
+            // The width is a power of two.
+            width => self.threads[self.ranks[home.index()] & (width - 1)],
+        }
+    }
+
+    /// A thread that has no gathered connections.
+    fn thread_apart(&self, home: ShardId) -> ShardId {
+        let (rank, width) = (self.ranks[home.index()], self.width.load(Relaxed));
+        if rank < width { self.threads[width + rank % (self.threads.len() - width)] } else { home }
     }
 }
 
@@ -60,43 +86,19 @@ pub(crate) enum Habit {
 /// What is known of a connection. The times are those that name periods.
 #[derive(Default)]
 pub(crate) struct Placement {
-    counted_at: Option<u64>,
+    /// Its last input.
+    active_at: Option<u64>,
     /// It tries to move once per period.
     tried_at: Option<u64>,
     apart_until: u64,
     stays_home: bool,
+    /// See [`WATCHED_BATCHES`].
+    watched_batches: u8,
 }
 
 impl Placement {
     pub(crate) fn note_attempt(&mut self) {
-        self.tried_at = self.counted_at;
-    }
-}
-
-/// Decides how many threads are in use.
-#[derive(Clone, Copy)]
-struct Width {
-    threads: usize,
-    fitting_ticks: u32,
-}
-
-impl Width {
-    /// Takes the loads of the lane's threads during one tick. More threads than `cores` would not help.
-    fn next(self, loads: &[u32], cores: usize) -> Self {
-        let used = &loads[..self.threads.min(loads.len())];
-        let half = self.threads / 2;
-        // The other threads have the connections that keep apart, and those need more threads too.
-        let is_busy = loads.iter().any(|load| *load >= BUSY);
-        let fits = half > 0
-            && !is_busy
-            && (0..half).all(|first| used[first..].iter().step_by(half).sum::<u32>() < FITS);
-        let (threads, fitting_ticks) = match fits {
-            true if self.fitting_ticks + 1 < FITTING_TICKS => (self.threads, self.fitting_ticks + 1),
-            true => (half, 0),
-            false if self.threads < loads.len().min(cores) && is_busy => (2 * self.threads, 0),
-            false => (self.threads, 0),
-        };
-        Self { threads, fitting_ticks }
+        self.tried_at = self.active_at;
     }
 }
 
@@ -105,53 +107,57 @@ pub(super) struct Gatherer {
     /// The kernel moves an unpinned thread to a free core. So only a pinned one gains from help while it waits for its core.
     is_pinned: bool,
     cores: usize,
-    /// The time of the last tick, and the thread's demand for its core until then.
-    sample: Cell<Option<(u64, Duration)>>,
-    /// Only the lane's first thread uses this.
-    width: Cell<Width>,
+    last_tick: Cell<Reading>,
+    /// Only the first thread uses these.
+    width: RefCell<Width>,
+    gathers_until_ns: Cell<u64>,
+}
+
+/// A thread's counters at a tick.
+#[derive(Clone, Copy, Default)]
+struct Reading {
+    now_ns: u64,
+    requests: u64,
+    /// Grows with any input.
+    input: u64,
+    /// Its time on a processor without background work, and its wait for one. These take system calls, so only a thread with
+    /// input reads them.
+    times: Option<(Duration, Duration)>,
 }
 
 impl Gatherer {
     pub(super) fn of_this_thread() -> Self {
         let is_pinned = affinity::allowed_cpus().is_ok_and(|cpus| cpus.len() == 1);
         let cores = if is_pinned { usize::MAX } else { default_shards() };
-        Self {
-            is_pinned,
-            cores,
-            sample: Cell::new(None),
-            width: Cell::new(Width { threads: 1, fitting_ticks: 0 }),
-        }
+        let (last_tick, gathers_until_ns) = Default::default();
+        Self { is_pinned, cores, last_tick, width: Width::of(1).into(), gathers_until_ns }
     }
 }
 
 impl ShardHandle {
-    /// Counts a connection that has input. Returns the thread that should serve it, if that is another one.
+    #[inline]
+    pub(super) fn gathering(&self) -> &Gathering {
+        &self.core.shared().gathering
+    }
+
+    /// For a connection that has input: the thread that should serve it, if that is another one.
     #[inline]
     pub(crate) fn better_thread(&self, home: ShardId, placement: &mut Placement) -> Option<ShardId> {
-        let lane = &self.lane_of(self.id).gathering;
-        let period = lane.period.load(Relaxed);
-        // The first request does not count: a connection that makes only one is not worth a move.
-        let Some(counted_at) = &mut placement.counted_at else {
-            placement.counted_at = Some(0);
-            return None;
+        let period = self.gathering().period.load(Relaxed);
+        // A connection that makes only one request is not worth a move.
+        placement.active_at.replace(period)?;
+        let thread = match placement {
+            Placement { stays_home: true, .. } => home,
+            Placement { apart_until, .. } if period < *apart_until => self.gathering().thread_apart(home),
+            _ => self.gathering().thread_for(home),
         };
-        if std::mem::replace(counted_at, period) != period && lane.active[0].load(Relaxed) < CROWD {
-            lane.active[0].fetch_add(1, Relaxed);
-        }
-        let own = home.0 % LANE_SHARDS;
-        let index = match self.gathering_width().filter(|_| !placement.stays_home) {
-            Some(width) if period >= placement.apart_until => own % width,
-            Some(width) if own < width => width + own % (self.lane_shards().len() as u16 - width),
-            _ => own,
-        };
-        let thread = ShardId(first_of_lane(home).0 + index);
         let is_running = || self.node.liveness.shard(thread).stalled_for().is_zero();
         (thread != self.id && placement.tried_at != Some(period) && is_running()).then_some(thread)
     }
 
     /// Returns whether the habit is new.
     pub(crate) fn note_habit(&self, placement: &mut Placement, habit: Habit) -> bool {
-        let period = self.lane_of(self.id).gathering.period.load(Relaxed);
+        let period = self.gathering().period.load(Relaxed);
         let is_new = match habit {
             Habit::MayTakeLong => std::mem::replace(&mut placement.apart_until, period + APART_NS) <= period,
             Habit::GetsPushes => !std::mem::replace(&mut placement.stays_home, true),
@@ -160,52 +166,91 @@ impl ShardHandle {
         is_new
     }
 
-    /// Whether the lane's connections are on fewer threads than it has.
-    pub(crate) fn is_gathering(&self) -> bool {
-        self.gathering_width().is_some()
-    }
-
+    /// Call this before a batch, and give the result to [`Self::judge_batch`].
     #[inline]
-    fn gathering_width(&self) -> Option<u16> {
-        let lane = &self.lane_of(self.id).gathering;
-        Some(lane.width.load(Relaxed))
-            .filter(|width| (1..self.lane_shards().len() as u16).contains(width) && lane.is_crowded())
+    pub(crate) fn watch_batch(&self, placement: &mut Placement) -> Option<u64> {
+        placement.watched_batches = placement.watched_batches.checked_sub(1)?;
+        Some(self.processor_ns())
     }
 
-    /// Posts this thread's load. The lane's first thread also sets the width.
+    /// Keeps a connection with slow requests apart. A request also lasts long if its thread is preempted, so that only raises a suspicion.
+    #[inline]
+    pub(crate) fn judge_batch(
+        &self,
+        placement: &mut Placement,
+        watched_ns: Option<u64>,
+        longest_request_ns: u64,
+    ) {
+        if longest_request_ns >= SLOW_REQUEST_NS && self.shard_count > 1 {
+            placement.watched_batches = WATCHED_BATCHES;
+            if watched_ns.is_some_and(|before_ns| self.processor_ns() >= before_ns + SLOW_REQUEST_NS) {
+                self.note_habit(placement, Habit::MayTakeLong);
+            }
+        }
+    }
+
+    /// Whether the connections are on fewer threads than the node has.
+    pub(crate) fn is_gathering(&self) -> bool {
+        self.gathering().width.load(Relaxed) > 0
+    }
+
+    /// Whether the connections have gathered on this thread alone.
+    pub(crate) fn serves_all(&self) -> bool {
+        self.id == ShardId(0) && self.gathering().width.load(Relaxed) == 1
+    }
+
+    /// Posts this thread's load. The first thread also sets the width.
     pub(super) fn tick_gathering(&self) {
-        let (lane, own, now_ns) = (&self.lane_of(self.id).gathering, &self.gatherer, clock::now_ns());
-        let threads = self.lane_shards().len();
-        if threads == 1 {
+        if self.shard_count == 1 {
             return;
         }
-        lane.loads[usize::from(self.id.0 % LANE_SHARDS)].store(self.measure_load(lane, now_ns), Relaxed);
-        if self.is_reader() {
-            let loads = lane.loads.each_ref().map(|load| load.load(Relaxed));
-            own.width.update(|width| width.next(&loads[..threads], own.cores));
-            let may_gather =
-                self.node.settings().gather_clients && now_ns >= lane.at_home_until_ns.load(Relaxed);
-            lane.width.store(if may_gather { own.width.get().threads as u16 } else { 0 }, Relaxed);
-            lane.active[1].store(lane.active[0].swap(0, Relaxed), Relaxed);
-            lane.period.store(now_ns, Relaxed);
+        let (all, own, now_ns) = (self.gathering(), &self.gatherer, clock::now_ns());
+        let (load, rank) = (self.measure_load(now_ns), all.ranks[self.id.index()]);
+        let mut loads = all.loads.lock();
+        loads[rank] = load;
+        if rank > 0 {
+            return;
         }
+        if loads.iter().map(|load| load.rate).sum::<u64>() >= RATE_MIN {
+            own.gathers_until_ns.set(now_ns + GATHERED_NS);
+        }
+        let mut width = own.width.borrow_mut();
+        width.tick(&loads, own.cores);
+        let gathers = self.node.settings().gather_clients
+            && width.threads < loads.len()
+            && (all.at_home_until_ns.load(Relaxed)..own.gathers_until_ns.get()).contains(&now_ns);
+        let threads = if gathers { width.threads } else { 0 };
+        all.width.store(threads, Relaxed);
+        all.period.store(now_ns, Relaxed);
+        self.metrics.client_threads.set(if gathers { threads } else { loads.len() } as u64);
     }
 
-    fn measure_load(&self, lane: &Gathering, now_ns: u64) -> u32 {
-        let (own, before) = (&self.gatherer, self.gatherer.sample.take());
-        if before.is_none() && !lane.is_crowded() || self.is_dozing() {
-            return 0;
-        }
-        let waited = own.is_pinned.then(clock::waited_for_processor).flatten().unwrap_or_default();
-        let demand = self.node.liveness.shard(self.id).processor_time() + waited;
-        own.sample.set(lane.is_crowded().then_some((now_ns, demand)));
-        let Some((before_ns, demand_before)) = before else { return 0 };
-        let passed = Duration::from_nanos(now_ns - before_ns).max(TICK);
-        let stall = if passed >= SHARD_HUNG_AFTER { passed } else { turns::busiest() };
+    fn measure_load(&self, now_ns: u64) -> Load {
+        let (own, before) = (&self.gatherer, self.gatherer.last_tick.get());
+        let passed = Duration::from_nanos(now_ns - before.now_ns).max(TICK);
+        let input = self.metrics.commands.get() + self.metrics.reads.get() + self.metrics.peer_in_bytes.get();
+        let times = (input != before.input || passed > 2 * TICK && !self.is_dozing()).then(|| {
+            let ran_ns = self.processor_ns().saturating_sub(self.metrics.background_ns.get());
+            (Duration::from_nanos(ran_ns), clock::waited_for_processor().unwrap_or_default())
+        });
+        let requests = self.requests_so_far();
+        own.last_tick.set(Reading { now_ns, requests, input, times });
+        let rate = (requests.saturating_sub(before.requests) as f64 / passed.as_secs_f64()) as u64;
+        let Some((times, times_before)) = times.zip(before.times) else {
+            return Load { rate, ..Load::default() };
+        };
+        let stall = if passed >= SHARD_HUNG_AFTER && !self.is_dozing() { passed } else { turns::busiest() };
         if stall >= SLOW_ITERATION {
-            lane.at_home_until_ns.fetch_max(now_ns + (stall * AT_HOME_FACTOR).as_nanos() as u64, Relaxed);
+            let until_ns = now_ns + (stall * AT_HOME_FACTOR).as_nanos() as u64;
+            self.gathering().at_home_until_ns.fetch_max(until_ns, Relaxed);
         }
-        (100.0 * demand.saturating_sub(demand_before).div_duration_f64(passed)).min(100.0) as u32
+        let percent = |time: Duration| (100.0 * time.div_duration_f64(passed)).min(100.0) as u32;
+        let (ran, waited) = (times.0.saturating_sub(times_before.0), times.1.saturating_sub(times_before.1));
+        Load {
+            demand: percent(if own.is_pinned { ran + waited } else { ran }),
+            waited: percent(waited),
+            rate,
+        }
     }
 }
 
@@ -213,43 +258,14 @@ impl ShardHandle {
 mod tests {
     use super::*;
 
-    /// The widths during 30 ticks in which clients want `demand` percent of a core from `threads` home threads.
-    fn widths(from: usize, threads: usize, cores: usize, demand: u32) -> Vec<usize> {
-        let step = |width: &Width| {
-            let homes = |thread| (0..threads).filter(|home| home % width.threads == thread).count() as u32;
-            let loads: Vec<_> =
-                (0..threads).map(|thread| (demand * homes(thread) / threads as u32).min(100)).collect();
-            Some(width.next(&loads, cores))
-        };
-        std::iter::successors(Some(Width { threads: from, fitting_ticks: 0 }), step)
-            .take(30)
-            .map(|width| width.threads)
-            .collect()
-    }
-
     #[test]
-    fn a_saturated_lane_uses_all_its_cores_after_three_ticks() {
-        for threads in 2..=8 {
-            assert!(
-                widths(1, threads, 64, 2000)[3..].iter().all(|width| *width == threads.next_power_of_two())
-            );
-        }
-        assert_eq!(widths(1, 8, 2, 2000)[29], 2, "it has two cores");
-    }
-
-    #[test]
-    fn a_steady_load_settles_on_few_threads() {
-        assert_eq!([30, 100, 200, 400].map(|demand| widths(8, 8, 8, demand)[29]), [1, 2, 4, 8]);
-        for (threads, demand) in
-            (2..=8_usize).flat_map(|threads| (0..800).map(move |demand| (threads, demand)))
-        {
-            for from in [1, threads.next_power_of_two()] {
-                let widths = widths(from, threads, 8, demand);
-                assert!(
-                    widths[15..].iter().all(|width| *width == widths[15]),
-                    "{threads} threads, {demand} %: {widths:?}"
-                );
-            }
+    fn each_lane_is_read_by_a_first_thread_that_has_connections() {
+        let gathering = Gathering::new(20);
+        for (width, readers) in [(1, [0, 0, 0]), (2, [0, 8, 0]), (4, [0, 8, 16]), (0, [0, 8, 16])] {
+            gathering.width.store(width, Relaxed);
+            assert_eq!([0, 8, 16].map(|lane| gathering.thread_for(ShardId(lane)).0), readers);
+            let used: Vec<_> = (0..20).map(|home| gathering.thread_for(ShardId(home))).collect();
+            assert!(width == 0 || (0..20).all(|home| !used.contains(&gathering.thread_apart(ShardId(home)))));
         }
     }
 }

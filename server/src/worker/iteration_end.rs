@@ -22,6 +22,9 @@ use super::link::Remote;
 use super::{Message, ShardHandle};
 use crate::config::ClusterState;
 
+/// After requests of so many bytes, the logs are written early. The records are then still in the cache, and their buffer can be reused.
+const REQUEST_BYTES_MAX: usize = 256 << 10;
+
 /// What waits for an iteration to end or to become durable.
 #[derive(Default)]
 pub(super) struct IterationEnd {
@@ -33,6 +36,8 @@ pub(super) struct IterationEnd {
     lanes: RefCell<Vec<ShardId>>,
     /// The shards that may have committed writes.
     committed: RefCell<Vec<ShardId>>,
+    /// See [`REQUEST_BYTES_MAX`].
+    request_bytes: Cell<usize>,
     /// Replies to this iteration's seals.
     seals: RefCell<Vec<SealAnswer>>,
     /// Seals that arrived before this process could report on its copies.
@@ -148,6 +153,26 @@ impl ShardHandle {
         self.note_log_position(shard);
         self.core.of(shard).turn.recycle(std::mem::take(&mut output.log));
         appended
+    }
+
+    /// Call this before executing requests of so many bytes, outside any transaction.
+    #[inline]
+    pub(crate) fn expect_requests(self: &Rc<Self>, bytes: usize) {
+        let due = &self.iteration_end;
+        if due.request_bytes.get() >= REQUEST_BYTES_MAX && self.end_iterations(&mut Vec::new()) {
+            self.touch();
+        }
+        due.request_bytes.update(|before| before + bytes);
+    }
+
+    /// Ends the iterations of the shards that this thread has used. Returns whether its own has more work ready.
+    fn end_iterations(self: &Rc<Self>, spare: &mut Vec<ShardId>) -> bool {
+        let (due, mut has_more) = (&self.iteration_end, false);
+        due.request_bytes.set(0);
+        std::mem::swap(spare, &mut due.shards.borrow_mut());
+        spare.drain(..).for_each(|shard| has_more |= self.try_end_iteration(shard));
+        due.lanes.borrow_mut().drain(..).for_each(|lane| self.flush_lane(lane));
+        has_more
     }
 
     /// Ends a shard's iteration, or leaves that to its own thread. Returns whether this thread's shard has more work ready.
@@ -454,15 +479,12 @@ impl ShardHandle {
     }
 }
 
-/// Ends the iterations of the shards that this thread has used. It runs after the connections that were ready.
+/// Ends the iterations, and wakes the replies that wait for them. It runs after the connections that were ready.
 pub(super) async fn flush_loop(handle: Rc<ShardHandle>) {
     let (due, mut shards) = (&handle.iteration_end, Vec::new());
     while handle.is_running.get() {
         due.asked.wait().await;
-        let mut has_more = false;
-        std::mem::swap(&mut shards, &mut due.shards.borrow_mut());
-        shards.drain(..).for_each(|shard| has_more |= handle.try_end_iteration(shard));
-        due.lanes.borrow_mut().drain(..).for_each(|lane| handle.flush_lane(lane));
+        let has_more = handle.end_iterations(&mut shards);
         for shard in due.committed.borrow_mut().drain(..) {
             handle.core.let_go();
             handle.core.posted(shard).commits.raise_except(Some(handle.id));

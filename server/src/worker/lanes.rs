@@ -1,13 +1,14 @@
 //! Drives the [lanes](carousel_lane): makes their connections, reads them, and sends what their shards have deferred.
 //!
-//! The thread of a lane's first shard is its *reader*. It hands the input to each shard under that shard's mutex, so one wake-up and one
-//! ack serve all of them. While it stands still, the lane's other threads read instead.
+//! One thread is a lane's *reader*. It hands the input to each shard under that shard's mutex, so one wake-up and one ack serve all of
+//! them. That is the lane's first thread, or the one where its connections have [gathered](super::gathering). While the reader stands
+//! still, the lane's other threads read instead.
 
-use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
 use carousel_lane::{Event, Framing, LANE_SHARDS, Lane, Link, Origin, Side, Traffic, first_of_lane};
@@ -50,25 +51,40 @@ pub(super) struct SharedLane {
     helped_ticks: AtomicU64,
     has_deferred_frames: AtomicBool,
     fastest_replica: Mutex<Option<NodeId>>,
-    pub(super) gathering: super::gathering::Gathering,
+    /// A thread names itself here when it begins to read.
+    reader: AtomicU16,
 }
 
-/// A thread's part in its lane.
+/// A thread's part in the lanes.
 #[derive(Default)]
 pub(super) struct LaneTasks {
-    /// On the reader: see [`Message::Deferred`].
-    pub(super) has_deferred_frames: LocalNotify,
-    /// On the others: the reader's heartbeats at the last tick, and whether it has had none since the tick before.
+    /// The first shards of the lanes for which it has a task as their reader.
+    read: RefCell<BTreeSet<ShardId>>,
+    /// A shard of each lane whose deferred frames it must release.
+    deferring: RefCell<Vec<ShardId>>,
+    has_deferred_frames: LocalNotify,
+    /// Of its own lane: the reader's heartbeats at the last tick, and whether it has had none since the tick before.
     heartbeats_seen: Cell<u64>,
     is_reader_silent: LocalNotify,
 }
 
 impl SharedLane {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(first: ShardId) -> Self {
         let connections = Lane::new().expect("a starting node has a descriptor for each lane");
-        let (dials, heartbeats, helped_ticks, has_deferred_frames, fastest_replica, gathering) =
-            Default::default();
-        Self { connections, dials, heartbeats, helped_ticks, has_deferred_frames, fastest_replica, gathering }
+        let (dials, heartbeats, helped_ticks, has_deferred_frames, fastest_replica) = Default::default();
+        Self {
+            connections,
+            dials,
+            heartbeats,
+            helped_ticks,
+            has_deferred_frames,
+            fastest_replica,
+            reader: first.0.into(),
+        }
+    }
+
+    fn reader(&self) -> ShardId {
+        ShardId(self.reader.load(Ordering::Relaxed))
     }
 
     fn heartbeats(&self) -> u64 {
@@ -120,13 +136,16 @@ impl ShardHandle {
         self.core.shared().lane_of(shard)
     }
 
-    /// The shards of this thread's lane.
-    pub(super) fn lane_shards(&self) -> impl ExactSizeIterator<Item = ShardId> + Clone + use<> {
-        let first = first_of_lane(self.id).0;
+    /// The shards of a shard's lane.
+    pub(super) fn lane_shards(
+        &self,
+        shard: ShardId,
+    ) -> impl ExactSizeIterator<Item = ShardId> + Clone + use<> {
+        let first = first_of_lane(shard).0;
         (first..self.shard_count.min(first + LANE_SHARDS)).map(ShardId)
     }
 
-    pub(super) fn is_reader(&self) -> bool {
+    fn is_first_of_lane(&self) -> bool {
         self.id == first_of_lane(self.id)
     }
 
@@ -178,59 +197,84 @@ impl ShardHandle {
     pub(super) fn note_deferred_frames(&self, shard: ShardId) {
         let flag = &self.lane_of(shard).has_deferred_frames;
         if !flag.load(Ordering::SeqCst) && !flag.swap(true, Ordering::SeqCst) {
-            match first_of_lane(shard) {
-                reader if reader == self.id => self.lane.has_deferred_frames.set(),
-                reader => self.mailboxes[reader.index()].send(Message::Deferred),
+            match self.lane_of(shard).reader() {
+                reader if reader == self.id => self.release_soon(shard),
+                reader => self.mailboxes[reader.index()].send(Message::Deferred(shard)),
             }
         }
     }
 
+    /// Handles a [`Message::Deferred`].
+    pub(super) fn release_soon(&self, shard: ShardId) {
+        self.lane.deferring.borrow_mut().push(shard);
+        self.lane.has_deferred_frames.set();
+    }
+
     /// Starts this thread's tasks for its lane.
     pub(super) fn join_lane(self: &Rc<Self>) {
-        let handle = self.clone();
-        if self.is_reader() {
-            current::spawn(release_loop(handle.clone()));
-            current::spawn(async move { read_while(&handle, || true).await });
+        if self.is_first_of_lane() {
+            current::spawn(release_loop(self.clone()));
+            self.become_reader(self.id);
         } else {
-            current::spawn(stand_by(handle));
+            current::spawn(stand_by(self.clone()));
         }
     }
 
-    pub(super) fn tick_lane(&self) {
-        let lane = self.lane_of(self.id);
-        if self.is_reader() {
-            lane.heartbeats.fetch_add(1, Ordering::Relaxed);
-            // Gathered connections wait for this thread anyway.
-            let is_slow = turns::busiest() >= READER_SLOW && !self.is_gathering();
-            let left = if self.is_gathering() {
-                0
-            } else {
-                lane.helped_ticks.load(Ordering::Relaxed).saturating_sub(1)
-            };
-            lane.helped_ticks.store(if is_slow { HELPED_TICKS } else { left }, Ordering::Relaxed);
-        } else if self.lane.heartbeats_seen.replace(lane.heartbeats()) == lane.heartbeats()
-            && self.has_other_members()
-            && lane.connections.is_ready()
-        {
-            self.lane.is_reader_silent.set();
+    /// The previous reader stops when it next has input.
+    fn become_reader(self: &Rc<Self>, first: ShardId) {
+        self.lane_of(first).reader.store(self.id.0, Ordering::Relaxed);
+        if self.lane.read.borrow_mut().insert(first) {
+            let handle = self.clone();
+            current::spawn(async move {
+                read_while(&handle, first, || handle.lane_of(first).reader() == handle.id).await;
+                handle.lane.read.borrow_mut().remove(&first);
+            });
         }
+    }
+
+    pub(super) fn tick_lane(self: &Rc<Self>) {
+        for first in self.shards().step_by(LANE_SHARDS.into()) {
+            if self.gathering().thread_for(first) == self.id {
+                self.become_reader(first);
+                self.tick_as_reader(self.lane_of(first));
+            }
+        }
+        let lane = self.lane_of(self.id);
+        let is_silent = self.lane.heartbeats_seen.replace(lane.heartbeats()) == lane.heartbeats();
+        if is_silent && self.has_other_members() && lane.connections.is_ready() {
+            match self.is_first_of_lane() {
+                true => self.become_reader(self.id),
+                false => self.lane.is_reader_silent.set(),
+            }
+        }
+    }
+
+    fn tick_as_reader(&self, lane: &SharedLane) {
+        lane.heartbeats.fetch_add(1, Ordering::Relaxed);
+        let helped_ticks = match turns::busiest() >= READER_SLOW {
+            // Gathered connections wait for this thread anyway.
+            _ if self.is_gathering() => 0,
+            true => HELPED_TICKS,
+            false => lane.helped_ticks.load(Ordering::Relaxed).saturating_sub(1),
+        };
+        lane.helped_ticks.store(helped_ticks, Ordering::Relaxed);
     }
 
     /// See [`Lane::tidy`].
     pub(super) fn tidy_lane(&self) {
-        if self.is_reader() {
+        if self.is_first_of_lane() {
             self.core.let_go();
             self.lane_of(self.id).connections.tidy();
             self.flush_lane(self.id);
         }
     }
 
-    /// Reads the lane's connections once. Returns whether they may have more.
-    fn read_lane(self: &Rc<Self>, buffer: &mut Vec<u8>, events: &mut Vec<Event>) -> bool {
-        let (lane, mut traffic) = (self.lane_of(self.id), Traffic::default());
+    /// Reads a lane's connections once. Returns whether they may have more.
+    fn read_lane(self: &Rc<Self>, first: ShardId, buffer: &mut Vec<u8>, events: &mut Vec<Event>) -> bool {
+        let (lane, mut traffic) = (self.lane_of(first), Traffic::default());
         self.now();
         self.core.let_go();
-        if self.is_reader() {
+        if lane.reader() == self.id {
             lane.heartbeats.fetch_add(1, Ordering::Relaxed);
         }
         let has_more = lane.connections.poll(buffer, events, &mut traffic);
@@ -238,8 +282,7 @@ impl ShardHandle {
         if !events.is_empty() {
             self.stay_awake();
         }
-        let is_in_lane =
-            |shard: ShardId| shard.0 < self.shard_count && first_of_lane(shard) == first_of_lane(self.id);
+        let is_in_lane = |shard: ShardId| shard.0 < self.shard_count && first_of_lane(shard) == first;
         for event in events.drain(..) {
             match event {
                 Event::Input(shard, connection) if is_in_lane(shard) => match self.try_work_for(shard) {
@@ -253,7 +296,7 @@ impl ShardHandle {
                 Event::Input(..) | Event::Opened(_) => {}
             }
         }
-        self.schedule_send(self.id);
+        self.schedule_send(first);
         has_more
     }
 }
@@ -266,11 +309,11 @@ async fn input_of(readiness: &std::io::Result<Readiness>) {
     }
 }
 
-async fn read_while(handle: &Rc<ShardHandle>, is_needed: impl Fn() -> bool) {
-    let readiness = Readiness::new(handle.lane_of(handle.id).connections.descriptor());
+async fn read_while(handle: &Rc<ShardHandle>, first: ShardId, is_needed: impl Fn() -> bool) {
+    let readiness = Readiness::new(handle.lane_of(first).connections.descriptor());
     let (mut buffer, mut events) = (Vec::new(), Vec::new());
     while is_needed() {
-        while handle.read_lane(&mut buffer, &mut events) {
+        while handle.read_lane(first, &mut buffer, &mut events) {
             current::yield_now().await;
         }
         input_of(&readiness).await;
@@ -297,18 +340,21 @@ async fn stand_by(handle: Rc<ShardHandle>) {
             }
         }
         if helps() || lane.connections.is_ready() {
-            read_while(&handle, || helps() || lane.heartbeats() == seen).await;
+            read_while(&handle, first_of_lane(handle.id), || helps() || lane.heartbeats() == seen).await;
         }
     }
 }
 
-/// Sends the deferred frames of all the lane's shards together. If this thread stands still, each shard does so at its tick.
+/// Sends the deferred frames of all shards of a lane together. If this thread stands still, each shard does so at its tick.
 async fn release_loop(handle: Rc<ShardHandle>) {
     loop {
         handle.lane.has_deferred_frames.wait().await;
         current::sleep(DEFERRAL_MAX).await;
-        handle.lane_of(handle.id).has_deferred_frames.store(false, Ordering::SeqCst);
-        for shard in handle.lane_shards() {
+        let lanes = handle.lane.deferring.take();
+        lanes
+            .iter()
+            .for_each(|lane| handle.lane_of(*lane).has_deferred_frames.store(false, Ordering::SeqCst));
+        for shard in lanes.into_iter().flat_map(|lane| handle.lane_shards(lane)) {
             if handle.try_work_for(shard) {
                 handle.core.of(shard).primary.release_deferred();
                 handle.send_to_replicas(shard);

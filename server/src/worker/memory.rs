@@ -95,7 +95,7 @@ impl ShardHandle {
     pub(super) fn tick_expiry(&self) {
         // This usually finds nothing, so the shards of a lane share one budget.
         if !self.memory.due_keys.is_being_worked_off()
-            && self.expire_some(limits::EXPIRE_KEYS_PER_STEP / self.lane_shards().len())
+            && self.expire_some(limits::EXPIRE_KEYS_PER_STEP / self.lane_shards(self.id).len())
         {
             self.memory.due_keys.has_work.set();
         }

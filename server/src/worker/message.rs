@@ -19,8 +19,8 @@ pub enum Message {
     Flush,
     /// A remote primary has opened a link to the shard.
     Link(carousel_lane::Link),
-    /// For the reader of a lane: one of its shards has deferred frames.
-    Deferred,
+    /// For the reader of this shard's lane: the shard has deferred frames.
+    Deferred(carousel_protocol::ShardId),
     /// It may be this thread's turn to run scripts.
     ScriptTurn,
     /// A connection from another thread.

@@ -40,6 +40,7 @@ mod tick;
 mod timeouts;
 pub(crate) mod timing;
 mod visits;
+mod width;
 mod written_slots;
 
 use std::cell::{Cell, RefCell};
@@ -252,7 +253,7 @@ pub(crate) async fn run(handle: Rc<ShardHandle>, mut mailbox: Mailbox<Message>, 
                 Message::ScriptTurn => handle.scripts.needs_review.set(),
                 Message::Client(arrival) => serve(*arrival),
                 Message::Work(work) => work(&handle),
-                Message::Deferred => handle.lane.has_deferred_frames.set(),
+                Message::Deferred(lane) => handle.release_soon(lane),
                 Message::News => handle.take_news_of_others(),
                 Message::Control(ToShard::Stop(done)) => {
                     let _ = done.send(handle.stop());

@@ -20,6 +20,7 @@ use parking_lot::{RawMutex, RwLock};
 
 use super::Wakeup;
 use super::contention::ClaimPace;
+use super::gathering::Gathering;
 use super::iteration_end::Unsynced;
 use super::journal::Journal;
 use super::lanes::SharedLane;
@@ -83,6 +84,7 @@ pub(super) struct Shared {
     /// A thread reads this lock while it has borrowed tables. A shard that needs all its tables takes it for writing.
     pub(super) loans: RwLock<()>,
     pub(super) script_turns: parking_lot::Mutex<super::script_lock::Turns>,
+    pub(super) gathering: Gathering,
     pub(super) claim_pace: ClaimPace,
     /// The requests and replicated writes of all threads, as of their last ticks.
     pub(super) requests: AtomicU64,
@@ -113,8 +115,20 @@ impl Cores {
         let guarded: Box<[_]> = shards.into_iter().map(guard).collect();
         let posted = guarded.iter().map(|_| Posted::default()).collect();
         let (logged, loans, script_turns, claim_pace, requests) = Default::default();
-        let lanes = guarded.chunks(LANE_SHARDS.into()).map(|_| Arc::new(SharedLane::new())).collect();
-        Self(Arc::new(Shared { guarded, posted, lanes, logged, loans, script_turns, claim_pace, requests }))
+        let lanes = (0..guarded.len() as u16).step_by(LANE_SHARDS.into());
+        let lanes = lanes.map(|first| Arc::new(SharedLane::new(ShardId(first)))).collect();
+        let gathering = Gathering::new(guarded.len());
+        Self(Arc::new(Shared {
+            guarded,
+            posted,
+            lanes,
+            logged,
+            loans,
+            script_turns,
+            gathering,
+            claim_pace,
+            requests,
+        }))
     }
 
     pub(super) fn shared(&self) -> &Shared {

@@ -9,7 +9,7 @@ use carousel_protocol::ShardId;
 use carousel_runtime::current;
 use futures::FutureExt as _;
 use futures::channel::oneshot;
-use futures::future::Either;
+use futures::future::{Either, LocalBoxFuture};
 
 use super::{Message, ShardHandle};
 
@@ -64,7 +64,12 @@ impl Drop for Duty<'_> {
 impl ShardHandle {
     /// Spawns a task that does not run while the shard is frozen.
     pub(super) fn spawn_freezable(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
-        let (handle, mut task) = (self.clone(), Box::pin(task));
+        self.spawn_boxed_freezable(task.boxed_local());
+    }
+
+    #[inline(never)]
+    fn spawn_boxed_freezable(self: &Rc<Self>, mut task: LocalBoxFuture<'static, ()>) {
+        let handle = self.clone();
         current::spawn(poll_fn(move |context| {
             let _duty = handle.begin_duty();
             if !handle.is_frozen() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use carousel_node::metrics::ShardMetrics;
-use carousel_runtime::{clock, current};
+use carousel_runtime::{clock, current, turns};
 use carousel_shard::Refusal;
 
 use super::ShardHandle;
@@ -49,6 +49,18 @@ impl ShardHandle {
         Since { mono_ns: self.now().mono_ns, excused_ns: self.node.liveness.excused_ns() }
     }
 
+    /// As [`Self::since_now`], for a request whose execution has just been timed.
+    #[inline]
+    pub(crate) fn since_execution(&self) -> Since {
+        Since { mono_ns: self.recent_ns(), excused_ns: self.node.liveness.excused_ns() }
+    }
+
+    /// The last reading of the clock in this iteration. A write would otherwise read it a dozen times.
+    #[inline]
+    pub(crate) fn recent_ns(&self) -> u64 {
+        turns::last_look().map_or_else(|| self.now().mono_ns, |time| time.as_nanos() as u64)
+    }
+
     /// The part of a wait that does not count for its timeout.
     #[inline]
     pub(crate) fn excused_ns(&self, since: Since) -> u64 {
@@ -74,7 +86,7 @@ impl ShardHandle {
     /// Whether a wait has lasted for `write-timeout`.
     #[inline]
     pub(crate) fn is_overdue(&self, since: Since) -> bool {
-        self.waited_ns(since) >= self.commit_timeout_ns()
+        self.recent_ns() >= since.mono_ns + self.excused_ns(since) + self.commit_timeout_ns()
     }
 
     /// Completes when a wait that starts now has lasted for this long.

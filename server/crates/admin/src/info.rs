@@ -398,6 +398,7 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.line("total_net_repl_input_bytes", totals.peer_in_bytes);
     text.line("total_net_repl_output_bytes", totals.peer_out_bytes);
     text.line("total_client_moves", totals.clients_moved);
+    text.line("client_threads", totals.client_threads.max(1));
     text.line("total_log_writes", totals.log_writes);
     text.line("total_log_records", totals.log_write_records);
     text.line("records_per_log_write", mean(totals.log_write_records, totals.log_writes));

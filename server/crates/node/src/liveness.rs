@@ -93,6 +93,7 @@ impl ShardLiveness {
     }
 
     /// The processor time that the shard's thread has used.
+    #[inline]
     pub fn processor_time(&self) -> Duration {
         self.clock.get().and_then(|clock| clock.used()).unwrap_or_default()
     }

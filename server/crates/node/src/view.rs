@@ -262,11 +262,13 @@ impl NodeView {
     }
 
     /// The settings in force.
+    #[inline]
     pub fn settings(&self) -> Arc<Settings> {
         self.settings.load()
     }
 
     /// A restart would find less than it should, as the last save has failed, and no more is to be written until one succeeds.
+    #[inline]
     pub fn cannot_save(&self) -> bool {
         !self.persistence.is_ok(CheckpointKind::Save) && {
             let settings = self.settings();

@@ -7,6 +7,7 @@ use carousel_commands::DirtyFlag;
 use carousel_protocol::SlotId;
 use carousel_shard::CommitWait;
 use carousel_shard::receipts::{Receipt, Stamp, Ticket};
+use smallvec::SmallVec;
 
 use crate::wire::{Batch, RESULT_HEADER_BYTES, Status, put_result};
 
@@ -40,35 +41,48 @@ pub struct Results {
     /// See [`crate::next_result`].
     pub out: Vec<u8>,
     /// Each with the start of its result.
-    waits: VecDeque<(CommitWait, usize)>,
+    waits: SmallVec<[(CommitWait, usize); 1]>,
+    /// So many of them have ended.
+    ended: usize,
     /// The start of the last result.
     last: usize,
     has_unexecuted: bool,
 }
 
 impl Results {
+    /// Results with room for so many short replies.
+    #[inline]
+    pub fn with_capacity(count: usize) -> Self {
+        Self {
+            out: Vec::with_capacity(256 + 64 * count),
+            waits: SmallVec::with_capacity(count),
+            ..Self::default()
+        }
+    }
+
     /// Makes the current result wait.
     #[inline]
     pub fn wait_for(&mut self, wait: CommitWait) {
         if wait != CommitWait::None {
-            self.waits.push_back((wait, self.last));
+            self.waits.push((wait, self.last));
         }
     }
 
     /// The last reply, if all requests have been executed.
+    #[inline]
     pub fn last_reply(&self) -> Option<&[u8]> {
         self.out.get(self.last + RESULT_HEADER_BYTES..).filter(|_| !self.has_unexecuted)
     }
 
     /// Whether they may be sent. `is_committed` has no answer for a wait that goes on.
     pub fn are_settled(&mut self, mut is_committed: impl FnMut(CommitWait) -> Option<bool>) -> bool {
-        while let Some(&(wait, at)) = self.waits.front() {
+        while let Some(&(wait, at)) = self.waits.get(self.ended) {
             match is_committed(wait) {
                 None => return false,
                 Some(true) => {}
                 Some(false) => self.out[at] = Status::Uncertain as u8,
             }
-            self.waits.pop_front();
+            self.ended += 1;
         }
         true
     }
@@ -84,7 +98,7 @@ impl Receiver {
             defers_all: batch.follows(),
             stopped: BTreeMap::new(),
             unrecorded: BTreeMap::new(),
-            sent: VecDeque::new(),
+            sent: VecDeque::with_capacity(2),
             sent_bytes: 0,
         });
         this.next = batch.first;
@@ -145,6 +159,7 @@ impl Receiver {
     }
 
     /// Ends the batch.
+    #[inline]
     pub fn finish(&mut self, results: &Results) {
         self.sent.push_back((self.next.number, results.out.len()));
         self.sent_bytes += results.out.len();

@@ -69,20 +69,21 @@ pub struct Options {
 pub fn encode(out: &mut Vec<u8>, request: Request<'_>, options: Option<&Options>) {
     let Request { slot, argv, database, version, counts_as_use, .. } = request;
     let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
-    out.extend(database.home().unwrap_or(slot).get().to_le_bytes());
-    out.extend(database.get().to_le_bytes());
+    out.reserve(16 + 4 * argv.len() + argv.parts().0.len());
+    out.extend_from_slice(&database.home().unwrap_or(slot).get().to_le_bytes());
+    out.extend_from_slice(&database.get().to_le_bytes());
     out.push(
         flag(version == Version::Resp3, RESP3)
             | flag(counts_as_use, COUNTS_AS_USE)
             | flag(database.home().is_some(), UNSHARDED)
             | flag(options.is_some(), HAS_OPTIONS),
     );
-    out.extend((argv.len() as u32).to_le_bytes());
-    argv.iter().for_each(|arg| out.extend((arg.len() as u32).to_le_bytes()));
+    out.extend_from_slice(&(argv.len() as u32).to_le_bytes());
+    argv.iter().for_each(|arg| out.extend_from_slice(&(arg.len() as u32).to_le_bytes()));
     argv.iter().for_each(|arg| out.extend_from_slice(arg));
     let Some(options) = options else { return };
     *out = postcard::to_extend(options, std::mem::take(out)).expect("numbers and bytes always encode");
-    out.extend((options.queued.len() as u32).to_le_bytes());
+    out.extend_from_slice(&(options.queued.len() as u32).to_le_bytes());
     for command in &options.queued {
         let OwnedCommand { spec, database, counts_as_use, .. } = *command;
         encode(out, Request { spec, argv: command.argv(), database, counts_as_use, slot, version }, None);
@@ -165,6 +166,7 @@ impl Requests {
     }
 
     /// How many there are.
+    #[inline]
     pub fn count(&self) -> usize {
         self.list.len()
     }
@@ -175,6 +177,12 @@ impl Requests {
         self.list[index].request(&self.bytes, &self.args)
     }
 
+    /// Whether it has options.
+    #[inline]
+    pub fn has_options(&self, index: usize) -> bool {
+        self.list[index].options.is_some()
+    }
+
     /// Takes its options.
     #[inline]
     pub fn take_options(&mut self, index: usize) -> Options {
@@ -182,6 +190,7 @@ impl Requests {
     }
 
     /// Its queued commands.
+    #[inline]
     pub fn queued(&self, index: usize) -> &[OwnedCommand] {
         self.list[index].options.as_ref().map_or(&[], |options| &options.queued)
     }
@@ -203,9 +212,10 @@ pub enum Status {
 }
 
 /// Appends a result.
+#[inline]
 pub fn put_result(out: &mut Vec<u8>, status: Status, bytes: &[u8]) {
     out.push(status as u8);
-    out.extend((bytes.len() as u32).to_le_bytes());
+    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     out.extend_from_slice(bytes);
 }
 

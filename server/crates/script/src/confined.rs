@@ -39,6 +39,8 @@ pub(crate) fn is_confined(source: &[u8]) -> bool {
                 variables.push(*name);
                 Some(after).filter(|_| variables.len() <= VARIABLES_MAX)
             }
+            // A key as a value. Before a comma, it could be the target of an assignment.
+            [b"KEYS", b"[", index, b"]", b")", after @ ..] if index[0].is_ascii_digit() => Some(after),
             _ if variables.contains(word) || is_forbidden(word) => None,
             _ => Some(after_word),
         };
@@ -125,6 +127,7 @@ mod tests {
             "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], 60) end return n",
             "if redis.call(\"get\", KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1], KEYS[2]) end",
             "local key = KEYS[1] -- the key for it's owner\nreturn server.pcall('set', key, redis.call('time')[1])",
+            "redis.call('zadd', KEYS[2], 1, KEYS[1])",
             "return redis.error_reply('wait for a while')",
         ] {
             assert!(is_confined(source.as_bytes()), "{source}");
@@ -149,6 +152,8 @@ mod tests {
             "local r = redis r.call('get', 'other')",
             "_G['redis'].call('get', 'other')",
             "KEYS[1] = 'other' redis.call('get', KEYS[1])",
+            "KEYS[1], n = 'other', 1 redis.call('get', KEYS[1])",
+            "redis.call('get', string.upper(KEYS[1]))",
             "table.insert(KEYS, 1, 'other') redis.call('get', KEYS[1])",
             "local k = KEYS[1] -- \n .. 'x' redis.call('get', k)",
             "local k = KEYS[9] or 'other' redis.call('get', k)",

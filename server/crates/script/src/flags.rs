@@ -29,6 +29,7 @@ impl Flags {
     }
 
     /// Whether all of `other` are set.
+    #[inline]
     pub const fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }

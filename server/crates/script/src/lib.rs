@@ -9,6 +9,7 @@ mod confined;
 mod engine;
 mod flags;
 pub mod fuzz;
+mod history;
 mod host;
 mod library;
 pub mod limits;
@@ -21,6 +22,7 @@ mod tests;
 
 pub use engine::{Engine, Options, Outcome};
 pub use flags::Flags;
+pub use history::RunHistory;
 pub use host::{Host, LogLevel};
 pub use library::{Declaration, Function, Library};
 pub use mentions::Mentions;

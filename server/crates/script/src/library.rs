@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::flags::Flags;
+use crate::history::RunHistory;
 use crate::mentions::Mentions;
 use crate::script::SourceError;
 use crate::shebang::Shebang;
@@ -17,6 +18,8 @@ pub(crate) struct Parts {
     source: Box<[u8]>,
     mentions: Mentions,
     declarations: Vec<Declaration>,
+    /// One for each declaration.
+    histories: Vec<RunHistory>,
 }
 
 /// What a library passed to `redis.register_function`, apart from the callback.
@@ -43,7 +46,9 @@ impl Library {
 
     /// Rebuilds a library from the stored parts of one that [`Self::load`] returned. Nothing runs.
     pub fn from_parts(name: String, source: &[u8], declarations: Vec<Declaration>) -> Self {
-        Self(Arc::new(Parts { name, source: source.into(), mentions: Mentions::of(source), declarations }))
+        let histories = declarations.iter().map(|_| RunHistory::new()).collect();
+        let mentions = Mentions::of(source);
+        Self(Arc::new(Parts { name, source: source.into(), mentions, declarations, histories }))
     }
 
     /// The name in the shebang.
@@ -71,6 +76,12 @@ impl Function {
     /// What the source of its library names.
     pub fn mentions(&self) -> Mentions {
         self.library.0.mentions
+    }
+
+    /// How its runs have gone.
+    #[inline]
+    pub fn history(&self) -> &RunHistory {
+        &self.library.0.histories[self.index]
     }
 
     /// The name as it was registered.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use sha1::{Digest, Sha1};
 
 use crate::flags::Flags;
+use crate::history::RunHistory;
 use crate::host::Deadline;
 use crate::limits::{MEMORY_BYTES_DEFAULT, SOURCE_BYTES_MAX};
 use crate::lua::{Error, State};
@@ -24,6 +25,7 @@ pub(crate) struct Parts {
     source: Box<[u8]>,
     mentions: Mentions,
     is_confined: bool,
+    history: RunHistory,
 }
 
 /// Why a script or library was refused. The text is a complete error reply.
@@ -86,6 +88,7 @@ impl Script {
             source: source.into(),
             mentions: Mentions::of(source),
             is_confined: crate::confined::is_confined(source),
+            history: RunHistory::new(),
         })))
     }
 
@@ -94,7 +97,14 @@ impl Script {
         self.0.is_confined
     }
 
+    /// How its runs have gone.
+    #[inline]
+    pub fn history(&self) -> &RunHistory {
+        &self.0.history
+    }
+
     /// What the source names.
+    #[inline]
     pub fn mentions(&self) -> Mentions {
         self.0.mentions
     }
@@ -105,11 +115,13 @@ impl Script {
     }
 
     /// The flags of the shebang, if there is one.
+    #[inline]
     pub fn flags(&self) -> Flags {
         self.0.flags.unwrap_or_default()
     }
 
     /// Whether the source starts with `#!`. Without that, a script declares nothing, not even that it writes.
+    #[inline]
     pub fn has_shebang(&self) -> bool {
         self.0.flags.is_some()
     }

@@ -53,6 +53,7 @@ pub struct Caller {
 
 impl Caller {
     /// A caller whose permissions have been checked, and which is no client of this node.
+    #[inline]
     pub fn internal(database: Database, version: Version) -> Self {
         let user = Some(User::Unlimited);
         Self { user, database, version, counts_as_use: true, client: 0, only_shard: None, is_tls: false }
@@ -100,6 +101,7 @@ impl OwnedCommand {
     }
 
     /// A copy of a caller's request.
+    #[inline]
     pub fn of_caller(caller: Caller, spec: &'static CommandSpec, argv: Argv<'_>) -> Self {
         Self::of(spec, caller.database, argv).counting_as_use(caller.counts_as_use)
     }
@@ -126,11 +128,13 @@ impl OwnedCommand {
     }
 
     /// Its length in bytes.
+    #[inline]
     pub fn len_bytes(&self) -> usize {
         self.bytes.len()
     }
 
     /// Its memory in a queue, whose capacity may be twice its length.
+    #[inline]
     pub fn memory_bytes(&self) -> usize {
         const ALLOCATION_BYTES: usize = 16;
         2 * size_of::<Self>() + self.bytes.len() + size_of_val(&*self.args) + 2 * ALLOCATION_BYTES
@@ -205,6 +209,7 @@ impl From<Request<'_>> for OwnedCommand {
 }
 
 /// The slots of a request's keys, in the order of the keys.
+#[inline]
 pub fn slots_of(spec: &CommandSpec, argv: Argv<'_>) -> Vec<SlotId> {
     spec.key_indices(argv).map(|index| key_slot(argv.get(index))).collect()
 }

@@ -61,6 +61,9 @@ impl EventQueue {
     /// A transaction has locked slots. It may be a script that has written to them already, so their latest events
     /// wait for its end.
     pub(crate) fn hold(&mut self, slots: &Slots, locks: &Locks, transaction: TransactionId) {
+        if self.pending.is_empty() {
+            return;
+        }
         let checked = self.pending.partition_point(|pending| pending.wait.is_some());
         for pending in self.pending.split_off(checked) {
             if locks.holder_of(slots, pending.event.slot) == Some(transaction) {

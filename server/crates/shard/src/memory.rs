@@ -202,6 +202,7 @@ impl Memory {
     }
 
     /// Whether more memory is used than may be, and nothing may go.
+    #[inline]
     pub fn is_out_of_memory(&self) -> bool {
         self.own_account().is_some_and(Account::is_exhausted)
     }

@@ -557,6 +557,8 @@ impl Frames {
 
 fn frame(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
+    // Room for a short frame, so that a new buffer need not grow twice.
+    out.reserve(32);
     out.extend_from_slice(&[0, 0, 0, 0, tag]);
     body(out);
     let len = u32::try_from(out.len() - start - 5).expect("a frame is far below 4 GiB");

@@ -29,6 +29,8 @@ pub const REPLY_BYTES_MAX: usize = 64 * 1024;
 const KEPT_NS: u64 = 15_000_000_000;
 /// A reply of at most this length is kept in any case, so that earlier reads do not displace the reply to a write.
 const SHORT_REPLY_BYTES: usize = 24;
+/// A new receipt has room for the replies of a short transaction.
+const RECEIPT_BYTES_MIN: usize = 96;
 /// How many flushes a shard remembers.
 const FLUSHES_KEPT: usize = 32;
 
@@ -52,7 +54,7 @@ impl Receipt {
     pub fn add(&mut self, ticket: Ticket, reply: &[u8]) {
         let fits = reply.len() <= SHORT_REPLY_BYTES || self.0.len() + reply.len() <= REPLY_BYTES_MAX;
         let kept = if fits { reply } else { &[] };
-        self.0.reserve(kept.len() + 24);
+        self.0.reserve((kept.len() + 24).max(RECEIPT_BYTES_MIN.saturating_sub(self.0.len())));
         if self.0.is_empty() {
             self.0.extend(ticket.origin.to_le_bytes());
         }
@@ -88,6 +90,7 @@ pub struct Stamp {
 
 impl Stamp {
     /// One without earlier requests.
+    #[inline]
     pub fn new(ticket: Option<Ticket>, is_fenced: DirtyFlag) -> Self {
         Self { ticket, is_fenced, receipt: Receipt::default(), is_recorded: false }
     }

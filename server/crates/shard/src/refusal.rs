@@ -53,6 +53,7 @@ impl Refusal {
     }
 
     /// Whether the request should wait for its slot.
+    #[inline]
     pub fn waits(&self) -> bool {
         self.is_parked() || *self == Self::Locked
     }

@@ -95,6 +95,7 @@ impl Slots {
         slot.last_seq > slot.commit
     }
 
+    #[inline]
     pub(crate) fn commit_hold_of(&self, slot: SlotId) -> CommitWait {
         let state = self.slot(slot);
         if state.last_seq <= state.commit {

@@ -51,9 +51,9 @@ pub struct Turn {
     pub(crate) log: Vec<u8>,
     /// Where in the shard's log the records of this turn begin.
     pub(crate) log_begins: LogPosition,
-    /// Those made here: slot index and seq.
+    /// Those made here: slot index and seq. Of consecutive records of one slot, only the last is listed.
     pub(crate) made: Vec<(usize, Seq)>,
-    /// Those of them whose slot has followers to think of, with their place in `log`.
+    /// Those made here whose slot has followers to think of, with their place in `log`.
     pub(crate) tails: Vec<(usize, Seq, Range<usize>)>,
     /// Made in turns that are not durable yet.
     pub(crate) unsure: VecDeque<(u64, Vec<(usize, Seq)>)>,

@@ -38,6 +38,10 @@ use crate::worker::ShardHandle;
 const REGISTERED_AFTER: Duration = Duration::from_millis(1);
 /// How long a script runs between two chances for other clients, where it gives them any.
 const SLICE: Duration = Duration::from_millis(5);
+/// A run of this length is slow. A shorter one may only have been preempted.
+const SLOW_RUN_NS: u64 = 30_000_000;
+/// Room for the usual reply.
+const REPLY_BYTES: usize = 64;
 
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
@@ -79,7 +83,8 @@ impl Host<'_> {
         Interpreter { engine, session, .. }: &mut Interpreter,
         suspender: Suspender<'_>,
     ) -> Vec<u8> {
-        let (handle, caller, mut reply) = (context.handle.clone(), context.caller, Vec::new());
+        let (handle, caller, mut reply) =
+            (context.handle.clone(), context.caller, Vec::with_capacity(REPLY_BYTES));
         let (mut view, is_stored) =
             (View { is_busy: false, ..view(&handle) }, matches!(context.keyspace, Keyspace::Stored(_)));
         view.may_cross_slots |= !is_stored;
@@ -111,7 +116,11 @@ impl Host<'_> {
             clock_ns: None,
             registration: None,
         };
+        let began_ns = host.handle.recent_ns();
         program.run(engine, argv, caller.version, &mut host, &mut reply);
+        if !program.is_confined() {
+            program.history().note(host.handle.now().mono_ns < began_ns + SLOW_RUN_NS);
+        }
         if host.has_written && !is_replicated {
             host.suspender.wait(host.context.transaction().extend_to_destinations());
         }
@@ -229,10 +238,10 @@ impl Host<'_> {
                     && self.context.transaction().may_use_whole_shard();
                 if sees_all || !self.is_replicated { Ok(()) } else { Err(WHOLE_KEYSPACE) }
             }
+            (Target::One(_, Scope::Slot, slot), Some(own)) if slot == own => Ok(()),
             (Target::One(_, Scope::Slot, _), _) if first_slot(spec, argv).is_none() => Ok(()),
-            (Target::One(_, Scope::Slot, slot), own)
-                if own != Some(slot)
-                    && self.is_replicated
+            (Target::One(_, Scope::Slot, slot), _)
+                if self.is_replicated
                     && self
                         .handle
                         .core_of(self.context.transaction().home())
@@ -242,7 +251,6 @@ impl Host<'_> {
             {
                 Err(OTHER_NODE)
             }
-            (Target::One(_, Scope::Slot, slot), Some(own)) if slot == own => Ok(()),
             (Target::One(_, Scope::Slot, slot), None) if !self.is_replicated => {
                 self.slot = Some(slot);
                 Ok(())
@@ -286,11 +294,17 @@ impl Host<'_> {
         let (had_effects, transaction) = (self.context.has_effects, self.context.transaction());
         let is_first_write = is_write(spec) && !transaction.has_begun;
         let grows = spec.flags_for(argv).contains(Flags::DENYOOM);
+        let slots = || {
+            spec.key_indices(argv).map(|index| match target {
+                Target::One(_, Scope::Slot, slot) => slot,
+                _ => key_slot(argv.get(index)),
+            })
+        };
         if is_first_write || grows {
-            transaction.admit_by_disks(key_slots(spec, argv), grows).map_err(Refusal::into_text)?;
+            transaction.admit_by_disks(slots(), grows).map_err(Refusal::into_text)?;
         }
         let is_checked = is_first_write && !self.program.has_flags && grows;
-        if is_checked && transaction.is_out_of_memory(key_slots(spec, argv)) {
+        if is_checked && transaction.is_out_of_memory(slots()) {
             return Err(OUT_OF_MEMORY.into());
         }
         if is_write(spec) {

@@ -7,7 +7,7 @@ use carousel_node::scripting::{LocalScripts, NO_FUNCTION, NOSCRIPT};
 use carousel_protocol::command_table::{CommandId, CommandSpec};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, Version};
-use carousel_script::{Engine, Flags, Function, Host, Mentions, Script};
+use carousel_script::{Engine, Flags, Function, Host, Mentions, RunHistory, Script};
 
 use crate::plan::may_write;
 use crate::worker::ShardHandle;
@@ -48,6 +48,18 @@ impl Program {
     /// See [`Script::is_confined`].
     pub(crate) fn is_confined(&self) -> bool {
         matches!(&self.code, Code::Script(script) if script.is_confined())
+    }
+
+    /// Whether neither its text nor its earlier runs show that it is quick.
+    pub(crate) fn may_take_long(&self) -> bool {
+        !self.is_confined() && !self.history().is_quick()
+    }
+
+    pub(super) fn history(&self) -> &RunHistory {
+        match &self.code {
+            Code::Script(script) => script.history(),
+            Code::Function(function) => function.history(),
+        }
     }
 
     /// The commands that its source names, or that it gets as arguments.

@@ -1,26 +1,36 @@
 //! Which commands may run under the mutex of another thread's shard. The others borrow their tables.
 
-use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags, Place};
 use carousel_protocol::resp::Argv;
 use carousel_protocol::resp::number::parse_i64;
-use carousel_shard::Shard;
+use carousel_protocol::{Database, ShardId};
 
 use crate::plan::is_script;
+use crate::worker::ShardHandle;
 
 /// A command on keys of at most this size is brief.
 const BRIEF_BYTES: usize = 32 * 1024;
+/// The same while the shard's own thread has no gathered connections to serve.
+const BRIEF_BYTES_IF_IDLE: usize = 1 << 20;
 /// A command with more arguments, or on a longer range of a big key, is not.
 const BRIEF_ITEMS: usize = 256;
 
 /// Whether a command on one shard takes so little time that another thread may hold that shard's mutex for it. Commands that
 /// need more of a shard than its tables count as brief too.
 #[inline]
-pub(crate) fn is_brief(core: &Shard, database: Database, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+pub(crate) fn is_brief(
+    handle: &ShardHandle,
+    shard: ShardId,
+    database: Database,
+    spec: &CommandSpec,
+    argv: Argv<'_>,
+) -> bool {
     let is_small = |index| {
+        let core = handle.core_of(shard);
+        let bytes_max = if handle.serves_all() { BRIEF_BYTES_IF_IDLE } else { BRIEF_BYTES };
         let (key, tables) = (argv.get(index), &core.tables);
         let entry = tables.table(database.slot_of(key), database).get(tables.hasher().hash(key), key);
-        entry.is_none_or(|entry| entry.used_bytes() <= BRIEF_BYTES)
+        entry.is_none_or(|entry| entry.used_bytes() <= bytes_max)
     };
     spec.flags.contains(Flags::FAST)
         || is_brief_on_any_key(spec, argv)

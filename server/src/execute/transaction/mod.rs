@@ -196,7 +196,7 @@ impl Transaction {
             || self.handle.has_other_members()
             // Their padding is checked against the whole shard's memory, which borrowed tables do not know.
             || !self.footprint.is_one_command && matches!(spec.id, CommandId::SetRange | CommandId::SetBit | CommandId::BitField)
-            || is_brief(&self.handle.core_of(shard), self.caller.database, spec, argv)
+            || is_brief(&self.handle, shard, self.caller.database, spec, argv)
     }
 
     fn execute_on(

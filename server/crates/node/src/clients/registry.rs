@@ -178,6 +178,7 @@ const NO_COMMAND: u32 = u32::MAX;
 
 impl Client {
     /// What the client says of itself, to read or change.
+    #[inline]
     pub fn names(&self) -> MutexGuard<'_, ClientNames> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -215,6 +216,7 @@ impl Client {
     }
 
     /// Something that takes longer than a batch is done for the client from now on, or no longer: it is not silent meanwhile.
+    #[inline]
     pub fn set_busy(&self, is_busy: bool, now: Now) {
         self.note_active(now);
         self.busy.store(is_busy, Ordering::Relaxed);
@@ -426,6 +428,7 @@ impl Client {
     }
 
     /// How many commands MULTI has queued, and how many bytes they take; `None` without MULTI.
+    #[inline]
     pub fn set_queued(&self, queued: Option<(usize, usize)>) {
         let count = queued.map_or(-1, |(count, _)| i32::try_from(count).unwrap_or(i32::MAX));
         self.queued.store(count, Ordering::Relaxed);

@@ -133,6 +133,7 @@ impl Persistence {
     }
 
     /// Whether the last one of that kind succeeded; none is a success.
+    #[inline]
     pub fn is_ok(&self, kind: CheckpointKind) -> bool {
         self.outcomes[kind.index()].is_ok.load(Ordering::Relaxed)
     }

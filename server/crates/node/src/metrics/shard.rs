@@ -204,6 +204,8 @@ metrics! {
         changes,
         /// Clients connected.
         connections,
+        /// On the first shard: the threads that serve the node's connections.
+        client_threads,
         /// Clients whose request waits for something.
         blocked_clients,
         /// Keys that clients wait for.

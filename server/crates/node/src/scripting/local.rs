@@ -1,5 +1,6 @@
 //! A shard's own index of scripts and functions.
 
+use std::hash::BuildHasher as _;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
@@ -12,6 +13,8 @@ use super::Scripts;
 #[derive(Default)]
 pub struct LocalScripts {
     scripts: RapidHashMap<Sha, Rc<Script>>,
+    /// The scripts of `EVAL`, by a hash of their source that is far cheaper than SHA-1.
+    evaluated: RapidHashMap<u64, Rc<Script>>,
     scripts_generation: u64,
     /// By lower-case name.
     functions: RapidHashMap<Vec<u8>, Rc<Function>>,
@@ -26,16 +29,20 @@ impl LocalScripts {
     /// The script of an `EVALSHA`.
     pub fn by_sha(&mut self, shared: &Scripts, hex: &[u8]) -> Option<Rc<Script>> {
         let sha = Sha::parse(hex)?;
-        self.remembered(shared, &sha).or_else(|| Some(self.remember(shared.cache.get(&sha)?)))
+        self.forget_evicted(shared);
+        self.scripts.get(&sha).cloned().or_else(|| Some(self.remember(shared.cache.get(&sha)?)))
     }
 
     /// The script of an `EVAL`. A new one is checked and added to the node's cache.
     pub fn by_source(&mut self, shared: &Scripts, source: &[u8]) -> Result<Rc<Script>, SourceError> {
-        let sha = Sha::of(source);
-        match self.remembered(shared, &sha) {
-            Some(script) => Ok(script),
-            None => Ok(self.remember(shared.cache.get_or_add(&sha, source)?)),
+        self.forget_evicted(shared);
+        let hash = self.evaluated.hasher().hash_one(source);
+        if let Some(script) = self.evaluated.get(&hash).filter(|script| script.source() == source) {
+            return Ok(script.clone());
         }
+        let script = self.remember(shared.cache.get_or_add(&Sha::of(source), source)?);
+        self.evaluated.insert(hash, script.clone());
+        Ok(script)
     }
 
     /// The function of an `FCALL`.
@@ -56,12 +63,11 @@ impl LocalScripts {
     }
 
     /// After an eviction each script is fetched again, which tells the cache that it is still in use.
-    fn remembered(&mut self, shared: &Scripts, sha: &Sha) -> Option<Rc<Script>> {
+    fn forget_evicted(&mut self, shared: &Scripts) {
         let generation = shared.cache.generation();
         if std::mem::replace(&mut self.scripts_generation, generation) != generation {
-            self.scripts = RapidHashMap::default();
+            (self.scripts, self.evaluated) = Default::default();
         }
-        self.scripts.get(sha).cloned()
     }
 
     fn remember(&mut self, script: Script) -> Rc<Script> {

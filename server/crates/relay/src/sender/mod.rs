@@ -38,6 +38,8 @@ pub fn outcome_unknown(slot: SlotId) -> String {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RequestId(usize);
 
+type RequestIds = smallvec::SmallVec<[RequestId; 4]>;
+
 /// Names a call of one sender.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct CallId(u64);
@@ -151,7 +153,7 @@ struct Call {
 }
 
 enum Content {
-    Batch { first: Ticket, requests: Vec<RequestId>, sent_ns: u64 },
+    Batch { first: Ticket, requests: RequestIds, sent_ns: u64 },
     Inquiries(Vec<SlotId>),
 }
 

@@ -30,6 +30,7 @@ impl Sender {
     }
 
     /// The response to a batch.
+    #[inline]
     pub fn on_results(&mut self, time: Time, call: CallId, results: Vec<u8>) {
         self.on_response(time, call, Response::Results(results));
     }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use carousel_shard::distributed::Blob;
 
 use super::responses::Response;
-use super::{Action, Call, CallId, Content, Fate, PAUSE_NS_MAX, RequestId, Sender, State, Time};
+use super::{Action, Call, CallId, Content, Fate, PAUSE_NS_MAX, RequestId, RequestIds, Sender, State, Time};
 use crate::order::{Earlier, Reach};
 use crate::routes::{Routes, Target, not_served};
 use crate::wire::Batch;
@@ -18,7 +18,7 @@ const REPLY_BYTES_MAX: usize = 16 << 20;
 const CLIENT_GONE: &str = "TRYAGAIN The client has closed its connection";
 
 /// The requests for each shard.
-type Batches = Vec<(Target, Vec<RequestId>)>;
+type Batches = smallvec::SmallVec<[(Target, RequestIds); 1]>;
 
 impl Sender {
     /// Adds what must be done now to `actions`. Returns after how many nanoseconds to call this again, if that does not depend on an
@@ -59,6 +59,14 @@ impl Sender {
         self.pause(time)
     }
 
+    /// Whether all requests have been started, and nothing has gone wrong. A response then needs no [`Self::advance`].
+    #[inline]
+    pub fn has_started_all(&self) -> bool {
+        self.started.as_ref().is_some_and(|(end, _)| *end == self.first + self.entries.len())
+            && !(self.is_draining || self.is_pause_due || self.rerouted_ns.is_some() || self.is_full())
+    }
+
+    #[inline]
     pub(super) fn is_full(&self) -> bool {
         self.reply_bytes > REPLY_BYTES_MAX
     }
@@ -194,7 +202,7 @@ impl Sender {
                     Err(why) => return self.refuse(id, time, || not_served(slot, why)),
                 };
                 let at = batches.iter().position(|(own, _)| *own == target).unwrap_or_else(|| {
-                    batches.push((target, Vec::with_capacity(16)));
+                    batches.push((target, RequestIds::with_capacity(self.entries.len().min(16))));
                     batches.len() - 1
                 });
                 batches[at].1.push(id);
@@ -218,7 +226,7 @@ impl Sender {
         self.entry(id).state = state;
     }
 
-    fn send(&mut self, time: Time, routes: &Routes, target: Target, requests: Vec<RequestId>) -> Action {
+    fn send(&mut self, time: Time, routes: &Routes, target: Target, requests: RequestIds) -> Action {
         let entries = requests.iter().map(|id| &self.entries[id.0 - self.first]);
         let mut bytes = Vec::with_capacity(entries.clone().map(|entry| entry.bytes.len()).sum());
         let (mut tickets, mut needs_sources) = (0, false);

@@ -87,6 +87,7 @@ impl Engine {
 
     /// Limits the replies and commands of the next scripts to `bytes`. The heap also holds garbage, so it may grow by twice that.
     /// The limits of [`Options`] still apply.
+    #[inline]
     pub fn set_working_bytes(&mut self, bytes: usize) {
         let heap_bytes = bytes.saturating_mul(2).saturating_add(self.state.heap_bytes());
         self.state.set_limits(

@@ -78,6 +78,7 @@ impl State {
         state
     }
 
+    #[inline]
     pub(crate) fn set_limits(&mut self, heap_bytes_max: usize, reply_bytes_max: usize) {
         self.shared.heap_bytes_max.set(heap_bytes_max.min(MEMORY_BYTES_MAX));
         self.shared.session.reply_bytes_max.set(reply_bytes_max.min(MEMORY_BYTES_MAX));

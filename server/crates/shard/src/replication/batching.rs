@@ -16,6 +16,8 @@ use crate::slot::{Change, Lead, PeerIndex};
 
 /// Deferred frames of a link are sent once they have this many bytes.
 const DEFERRED_BYTES_MAX: usize = 64 * 1024;
+/// Small batches vary much in length, and growing a buffer costs more than their records.
+const BUFFER_BYTES_MIN: usize = 1024;
 
 /// The shard's state.
 #[derive(Default)]
@@ -39,12 +41,17 @@ impl Batching {
 
     /// The buffer that follows one of `len` bytes. Under load it has room for as many, so that it need not grow in steps.
     pub(crate) fn next_buffer(&self, len: usize) -> Vec<u8> {
-        Vec::with_capacity(if self.is_busy { (len + len / 4).min(DEFERRED_BYTES_MAX) } else { 0 })
+        Vec::with_capacity(if self.is_busy {
+            (len + len / 4).clamp(BUFFER_BYTES_MIN, DEFERRED_BYTES_MAX)
+        } else {
+            0
+        })
     }
 }
 
 impl Primary {
     /// Whether frames wait for [`Self::release_deferred`]. The driver should call that within a few milliseconds.
+    #[inline]
     pub fn has_deferred(&self) -> bool {
         self.peers.iter().any(|peer| peer.batching.deferred_bytes > 0)
     }
@@ -112,6 +119,7 @@ impl Primary {
     }
 
     /// Whether any link has frames that must be sent now.
+    #[inline]
     pub(crate) fn has_urgent(&self) -> bool {
         (0..self.peers.len()).any(|peer| self.is_urgent(peer))
     }

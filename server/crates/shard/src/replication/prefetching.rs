@@ -6,7 +6,7 @@ use std::mem::offset_of;
 use std::ops::Range;
 
 use carousel_commands::{EffectIter, KeyAt, Tables};
-use carousel_protocol::SlotId;
+use carousel_protocol::{Seq, SlotId};
 use carousel_store::prefetch;
 use carousel_wal::record::{RECORD_HEADER_BYTES, peek_slot};
 
@@ -33,7 +33,9 @@ impl Primary {
     pub(super) fn prefetch_acked(&self, slots: &Slots, peer: PeerIndex, count: u64) {
         let acked =
             self.peers[peer].in_flight.iter().take(GROUP_FRAMES).take_while(|sent| sent.count <= count);
-        slots.prefetch_led(acked.map(|sent| sent.slot));
+        let mut last = None;
+        slots
+            .prefetch_led(acked.map(|sent| sent.slot).filter(move |slot| last.replace(*slot) != Some(*slot)));
     }
 }
 
@@ -93,4 +95,26 @@ pub(crate) fn prefetch_frames(slots: &Slots, tables: &Tables, frames: &[ToReplic
         Some(tables.key_at(slot, database, effect.key()?))
     }));
     tables.prefetch(keys);
+}
+
+/// Prefetches the keys of the next pending records of one slot, up to `seq`. An unsharded database has many records per commit, and
+/// [`prefetch_frames`] covers only the first. Returns how many records it has covered.
+pub(crate) fn prefetch_pending(slots: &Slots, tables: &Tables, slot: SlotId, seq: Seq) -> usize {
+    let Some(pending) = slots.copy_of(slot).map(|copy| &copy.pending) else { return 1 };
+    if pending.get(1).is_none_or(|second| second.0 > seq) {
+        return 1;
+    }
+    let (mut keys, mut records) = (Vec::with_capacity(2 * GROUP_FRAMES), 0);
+    for (_, record) in pending.iter().take(GROUP_FRAMES).take_while(|(own, _)| *own <= seq) {
+        let effects = EffectIter::new(&record[RECORD_HEADER_BYTES..]);
+        for (database, effect) in effects.take(GROUP_FRAMES).map_while(Result::ok) {
+            keys.extend(effect.key().map(|key| tables.key_at(slot, database, key)));
+        }
+        records += 1;
+        if keys.len() >= GROUP_FRAMES {
+            break;
+        }
+    }
+    tables.prefetch(&keys);
+    records
 }

@@ -91,6 +91,7 @@ impl Primary {
     }
 
     /// Whether a link has transfers, so that the driver must call [`Self::time_sends`].
+    #[inline]
     pub fn has_transfers_in_flight(&self) -> bool {
         self.peers.iter().any(|peer| peer.transfer_bytes > 0 || !peer.transfers.is_empty())
     }
@@ -224,6 +225,14 @@ impl Primary {
             link.transfer_bytes -= sent.transfer_bytes;
             turn.more |= sent.transfer_bytes > 0 && (link.log_pass.is_some() || !link.transfers.is_empty());
             let Some(seq) = sent.seq else { continue };
+            // Of a run of records on one slot, only the last needs a look at the quorum.
+            if link.in_flight.front().is_some_and(|next| {
+                (next.slot, next.attach) == (sent.slot, sent.attach)
+                    && next.count <= count
+                    && next.seq >= Some(seq)
+            }) {
+                continue;
+            }
             // An ack of an earlier attachment says nothing about this one's records.
             let follower = slots.follower_mut(FollowerId { slot: sent.slot, peer, attach: sent.attach });
             if let Some(follower) = follower.filter(|follower| follower.state == FollowerState::InStep) {
@@ -236,6 +245,7 @@ impl Primary {
 
     pub(crate) fn tell_commits(&mut self, slots: &Slots, turn: &mut Turn) {
         let mut commits = std::mem::take(&mut turn.commits);
+        commits.dedup();
         for index in commits.drain(..) {
             let slot = slots.slot_at(index);
             let seq = slots[index].commit;

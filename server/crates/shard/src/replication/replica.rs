@@ -256,6 +256,7 @@ impl Replica {
         index
     }
 
+    #[inline]
     pub(crate) fn has_answers(&self) -> bool {
         self.links.values().any(|link| !link.out.is_empty() || link.acked < link.received)
     }

@@ -13,7 +13,7 @@ use crate::budget::coldness::Coldness;
 use crate::context::context;
 use crate::limits::TRANSFER_PART_BYTES_MAX;
 use crate::message::{MessageError, ToReplica};
-use crate::replication::prefetching::{GROUP_FRAMES, prefetch_frames};
+use crate::replication::prefetching::{GROUP_FRAMES, prefetch_frames, prefetch_pending};
 use crate::replication::replica::{note_commit, set_position, well_formed};
 use crate::replication::replica_read::{probe_answered, replica_read_quorum};
 use crate::replication::set_aside::{is_from_before, keys_as_commands};
@@ -262,9 +262,13 @@ impl Shard {
     /// Applies what is pending up to `seq`.
     pub(crate) fn apply_up_to(&mut self, index: usize, seq: Seq) {
         let slot = self.slot_at(index);
-        while let Some((next, record)) =
-            self.slots[index].replication_mut().pending.pop_front_if(|p| p.0 <= seq)
-        {
+        let mut prefetched = 0;
+        while self.slots[index].replication_mut().pending.front().is_some_and(|(next, _)| *next <= seq) {
+            if prefetched == 0 {
+                prefetched = prefetch_pending(&self.slots, &self.tables, slot, seq);
+            }
+            prefetched -= 1;
+            let (next, record) = self.slots[index].replication_mut().pending.pop_front().expect("seen above");
             if let Some(payload) = effects_of_checked(&record) {
                 self.apply_effects(slot, payload);
             }

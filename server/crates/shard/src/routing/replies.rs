@@ -115,6 +115,7 @@ impl Shard {
     }
 
     /// What has become of a hold.
+    #[inline]
     pub fn hold_state(&self, hold: CommitWait) -> CommitWaitState {
         match hold {
             CommitWait::None => CommitWaitState::Released,

@@ -165,6 +165,7 @@ impl Stats<'_> {
     }
 
     /// Whether a transfer waits for [`crate::view::Peers::refill_bandwidth`]. Ticks are frequent enough for a low limit.
+    #[inline]
     pub fn waits_for_bandwidth(&self) -> bool {
         self.0.transfers.waits_for_bandwidth(&self.0.config, &self.0.primary)
     }

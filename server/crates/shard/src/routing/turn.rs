@@ -16,6 +16,7 @@ const PRUNED_BYTES_MIN: usize = 1 << 20;
 
 impl Peers<'_> {
     /// Bytes for remote shards that follow.
+    #[inline]
     pub fn take_sends(&mut self) -> Vec<(PeerIndex, Vec<u8>)> {
         let shard = &mut *self.0;
         shard.primary.tell_commits(&shard.slots, &mut shard.turn);
@@ -54,6 +55,7 @@ impl Log<'_> {
 
 impl Shard {
     /// Something is to be sent, logged, or told to those who wait: the turn should be ended.
+    #[inline]
     pub fn has_output(&self) -> bool {
         self.turn.has_output()
             || self.effects.has_changes()
@@ -102,7 +104,10 @@ impl Shard {
         let start = self.turn.log.len();
         append_record(&mut self.turn.log, &header, payload);
         let end = self.turn.log.len();
-        self.turn.made.push((index, seq));
+        match self.turn.made.last_mut() {
+            Some(last) if last.0 == index && last.1.next() == seq => last.1 = seq,
+            _ => self.turn.made.push((index, seq)),
+        }
         if kind == RecordKind::Effects {
             self.follow_checkpoint(index, payload);
         }

@@ -283,8 +283,8 @@ impl Locks {
         if std::mem::replace(&mut held.has_begun, true) && noted == held.noted {
             return;
         }
-        let indices = if held.is_all { Vec::new() } else { held.indices[noted..].to_vec() };
-        let named = indices.into_iter().map(|index| cx.slots.slot_at(index)).collect();
+        let indices = if held.is_all { &[] } else { &held.indices[noted..] };
+        let named = indices.iter().map(|index| cx.slots.slot_at(*index)).collect();
         self.unsettled = Some(cx.turn.log_position(cx.config, effects));
         cx.turn.log_transaction(&Note::Begin { transaction, slots: named });
     }

@@ -219,11 +219,17 @@ impl World {
                 &process.unreachable,
             )
         };
-        client.sender.advance(
+        // A server leaves out the call in this case, unless the routes have changed.
+        let has_nothing_to_do = client.sender.has_started_all() && client.routes.is_some();
+        let pause_ns = client.sender.advance(
             time,
             &client.routes.get_or_insert_with(|| (view, Rc::new(new()))).1,
             &|| has_left,
             &mut actions,
+        );
+        assert!(
+            !has_nothing_to_do || actions.is_empty() && pause_ns.is_none(),
+            "{actions:?} would be missed"
         );
         while let Some(answered) = client.sender.first_answer() {
             client.replies.push((answered.fate, parse(answered.reply)));

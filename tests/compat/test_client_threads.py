@@ -79,16 +79,24 @@ def test_clients_with_slow_commands_leave_the_first_thread():
     with nodes_of([2]) as cluster, ExitStack() as stack:
         clients = one_per_thread(node := cluster.nodes[0], 2, stack)
         key = key_at(cluster, node, 0, 2)
-        keys = [f"{{{key}}}1", f"{{{key}}}2"]
-        assert clients[0].call("MSET", keys[0], "ab" * 750, keys[1], "ba" * 750) == OK
+
+        def ms_per_sort():
+            """For each thread."""
+            before = processor_ns(node)
+            for client in clients * 10:
+                assert client.call("SORT_RO", key, "LIMIT", 1000, 1).startswith(b"*1")
+            return [(used - before[shard]) / 20e6 for shard, used in sorted(processor_ns(node).items())]
+
+        def is_slow():
+            clients[0].call("RPUSH", key, *(number * 7919 % 10_000 for number in range(10_000)))
+            return sum(ms_per_sort()) > 6
 
         def have_left():
-            gather(node, clients, key)
-            before = processor_ns(node)
-            assert [client.call("LCS", *keys, "LEN") for client in clients * 10] == [b":1499\r\n"] * 20
-            after = processor_ns(node)
-            return after[1] - before[1] > 3 * (after[0] - before[0])
+            gather(node, clients, "counter")
+            first, second = ms_per_sort()
+            return second > 3 * first
 
+        eventually("the list is long enough", is_slow)
         eventually("the second thread does their work", have_left)
 
 

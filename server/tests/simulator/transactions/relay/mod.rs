@@ -62,6 +62,8 @@ struct Client {
     life: Life,
     sender: Sender,
     routes: Option<(View, Rc<Routes>)>,
+    /// When the sender has last asked to be called again.
+    timer_ns: Option<u64>,
     requests: Vec<(SlotId, Kind)>,
     replies: Vec<(Fate, Reply)>,
     has_left: bool,
@@ -165,6 +167,7 @@ impl World {
             life,
             sender,
             routes,
+            timer_ns: None,
             requests,
             replies,
             has_left,
@@ -227,10 +230,12 @@ impl World {
             &|| has_left,
             &mut actions,
         );
-        assert!(
-            !has_nothing_to_do || actions.is_empty() && pause_ns.is_none(),
-            "{actions:?} would be missed"
-        );
+        let timer_ns = pause_ns.map(|pause_ns| time.mono_ns + pause_ns);
+        if has_nothing_to_do {
+            assert!(actions.is_empty(), "{actions:?} would be missed");
+            assert!(timer_ns.is_none() || timer_ns == client.timer_ns, "a new timer would be missed");
+        }
+        client.timer_ns = timer_ns;
         while let Some(answered) = client.sender.first_answer() {
             client.replies.push((answered.fate, parse(answered.reply)));
             client.sender.pop_answer();

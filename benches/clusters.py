@@ -216,6 +216,15 @@ def start(stack: ExitStack, program: Sequence[object], under: Sequence[str] = ()
     return node
 
 
+def start_standalone(stack: ExitStack, server: Sequence[object], under: Sequence[str] = ()) -> list[Node]:
+    """A standalone cluster of three Carousel nodes. The primary of database 0 comes first."""
+    nodes = [start(stack, server, under) for _ in range(3)]
+    admin = [Path(str(server[0])).with_name("cluster-admin"), "--node", nodes[0].address]
+    run(*admin, "create", "--standalone", *(node.address for node in nodes))
+    primary = json.loads(run(*admin, "database", "list", "--json"))["databases"][0]["primary"]
+    return sorted(nodes, key=lambda node: node.address != primary)
+
+
 class FromTemplate(Node):
     """A server that runs during a `with` block. Its command may contain {port}, {peer_port}, {tls_port} and {dir}."""
 

@@ -120,7 +120,6 @@ fn hides_acl_arguments(argv: Argv<'_>) -> bool {
 }
 
 /// What an entry keeps of a request.
-#[inline]
 pub fn shown_args(spec: &CommandSpec, argv: Argv<'_>) -> Vec<Vec<u8>> {
     let count = argv.len();
     let shown = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };

@@ -158,6 +158,7 @@ enum Content {
 }
 
 /// The requests of one client. After adding some, or passing on any event, the driver calls [`Self::advance`].
+/// It may skip that after a response, if [`Self::has_started_all`].
 pub struct Sender {
     origin: u64,
     next_number: u64,

@@ -24,7 +24,7 @@ pub use data::coordination::any_slot::{
     BatchEnd, OnceRequest, batch_reply_in, check_uses_only_its_key, spans_slots,
 };
 pub use data::coordination::backup::{
-    KeyRole, REVISION_FLOOR_MAX, backup_subject, key_role, raise_revision, revision_of,
+    KeyRole, REVISION_FLOOR_MAX, backup_subject, key_role, raise_revision, revision_of, role_subject,
 };
 pub use data::coordination::relocation::{copy_version, drop_version};
 pub use data::coordination::{

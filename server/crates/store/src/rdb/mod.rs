@@ -29,7 +29,7 @@ use crc_fast::CrcAlgorithm;
 
 pub use load::{LoadError, Part, load, load_within};
 pub use module::{is_binary_json, json_payload};
-pub use save::{Seal, save, save_expiring_field, save_head, save_part, save_value};
+pub use save::{Seal, save, save_expiring_field, save_for, save_head, save_part, save_value};
 pub use skip::{stream_extras, unsupported_type};
 pub use stream::{RELEASED_CONSUMER, StreamExtras, StreamPart, StreamSavePosition, save_stream_piece};
 
@@ -37,7 +37,7 @@ pub use stream::{RELEASED_CONSUMER, StreamExtras, StreamPart, StreamSavePosition
 pub const VERSION_MAX: u16 = 15;
 
 /// The version of Valkey 9. Versions from this one on use Valkey's numbers for kinds.
-const VALKEY_VERSION: u16 = 80;
+pub const VALKEY_VERSION: u16 = 80;
 
 /// The version that [`save`] writes unless the value needs a later one: that of Redis 7.0.
 pub const VERSION: u16 = 10;

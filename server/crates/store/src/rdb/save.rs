@@ -7,8 +7,8 @@ use carousel_protocol::resp::number::parse_i64;
 use crc_fast::{CrcAlgorithm, Digest};
 
 use super::load::Part;
-use super::stream::{StreamSavePosition, save_stream_piece};
-use super::{FOOTER_BYTES, VERSION, kind};
+use super::stream::{StreamSavePosition, save_stream_piece, save_without_active_times};
+use super::{FOOTER_BYTES, VALKEY_VERSION, VERSION, kind};
 use crate::{EntryRef, ExpiringHash, HashRef, Item, Value};
 
 /// Appends the payload of a value; returns whether it took no more than `bytes_max`. If it did, `out` is left as it was.
@@ -19,10 +19,36 @@ pub fn save(value: Value<'_>, out: &mut Vec<u8>, bytes_max: usize) -> bool {
         out.truncate(start);
         return false;
     }
+    seal_from(start, out);
+    true
+}
+
+/// Appends a payload for a server that reads this RDB version. In version 10, a stream loses its consumers' active times.
+///
+/// Versions 10 and 11 have no form for fields that expire, so such a hash gets version 12.
+pub fn save_for(version: u16, value: Value<'_>, out: &mut Vec<u8>) {
+    let start = out.len();
+    match value {
+        Value::Stream(stream) if version == VERSION => save_without_active_times(stream, out),
+        Value::Hash(HashRef::Expiring { hash, .. }) if version == VALKEY_VERSION => {
+            out.push(kind::VALKEY_HASH_EXPIRING);
+            put_len(out, hash.fields().len() as u64);
+            for field in hash.fields().iter() {
+                put_text(out, field.key());
+                put_text(out, field.bytes());
+                out.extend_from_slice(&field.expire_at_ms().unwrap_or(u64::MAX).to_le_bytes());
+            }
+        }
+        _ => save_value(value, out),
+    }
+    seal_from(start, out);
+}
+
+/// Ends the payload that begins at `start`.
+fn seal_from(start: usize, out: &mut Vec<u8>) {
     let mut seal = Seal::new();
     seal.add(&out[start..]);
     out.extend_from_slice(&seal.end());
-    true
 }
 
 /// Appends a payload without its end, which is that of a [`Seal`].
@@ -110,6 +136,7 @@ impl Seal {
         let needed = match self.kind {
             Some(kind::STREAM_3) => 11,
             Some(kind::HASH_EXPIRING) => 12,
+            Some(kind::VALKEY_HASH_EXPIRING) => VALKEY_VERSION,
             Some(_) | None => VERSION,
         };
         version.copy_from_slice(&needed.to_le_bytes());

@@ -6,7 +6,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 
 use super::super::load::checked;
 use super::super::save::{put_len, put_text};
-use super::super::{VERSION, VERSION_MAX, checksum, kind};
+use super::super::{VALKEY_VERSION, VERSION, VERSION_MAX, checksum, kind};
 use super::opcode;
 
 /// Bytes are collected up to this size before they are written.
@@ -30,11 +30,19 @@ impl<W: Write + Seek> FileWriter<W> {
     ///
     /// # Errors
     /// If the output fails.
-    pub fn new(mut out: W) -> io::Result<Self> {
+    pub fn new(out: W) -> io::Result<Self> {
+        Self::with_version(out, VERSION)
+    }
+
+    /// As [`Self::new`], for a file of at least this version. Only one of [`VALKEY_VERSION`] takes Valkey's payloads.
+    ///
+    /// # Errors
+    /// If the output fails.
+    pub fn with_version(mut out: W, version: u16) -> io::Result<Self> {
         let start = out.stream_position()?;
-        out.write_all(header(VERSION).as_bytes())?;
+        out.write_all(header(version).as_bytes())?;
         let sum = Digest::new(CrcAlgorithm::Crc64Redis);
-        Ok(Self { out, start, version: VERSION, database: None, buffer: Vec::new(), sum, written: 0 })
+        Ok(Self { out, start, version, database: None, buffer: Vec::new(), sum, written: 0 })
     }
 
     /// Adds a property of the file. Redis ignores names that it does not know.
@@ -61,7 +69,7 @@ impl<W: Write + Seek> FileWriter<W> {
     /// Adds a key. Databases may come in any order. Redis refuses a file that has a key twice.
     ///
     /// # Errors
-    /// If the output fails, or `payload` is not an intact DUMP payload in Redis' format.
+    /// If the output fails, or `payload` is not an intact DUMP payload in the file's format.
     pub fn key(
         &mut self,
         database: u64,
@@ -70,7 +78,9 @@ impl<W: Write + Seek> FileWriter<W> {
         payload: &[u8],
     ) -> io::Result<()> {
         let (version, kind, value) = match checked(payload) {
-            Ok((version @ ..=VERSION_MAX, [kind @ ..kind::KEY_METADATA, value @ ..])) => {
+            Ok((version, [kind @ ..kind::KEY_METADATA, value @ ..]))
+                if version <= VERSION_MAX || version == self.version =>
+            {
                 (version, *kind, value)
             }
             _ => {
@@ -136,5 +146,5 @@ impl<W: Write + Seek> FileWriter<W> {
 }
 
 fn header(version: u16) -> String {
-    format!("REDIS{version:04}")
+    if version >= VALKEY_VERSION { format!("VALKEY{version:03}") } else { format!("REDIS{version:04}") }
 }

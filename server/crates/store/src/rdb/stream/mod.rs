@@ -22,6 +22,7 @@ mod save;
 
 pub use load::StreamPart;
 pub(super) use load::load;
+pub(super) use save::save_without_active_times;
 pub use save::{StreamSavePosition, save_stream_piece};
 
 /// The consumer that gets a loaded stream's released entries. In Redis they have none.

@@ -34,21 +34,29 @@ pub fn save_stream_piece(
     let end = out.len().saturating_add(budget);
     let mut next = from.0;
     loop {
-        next = put_next(stream, next, out)?;
+        next = put_next(stream, next, kind::STREAM_3, out)?;
         if out.len() >= end {
             return Some(StreamSavePosition(next));
         }
     }
 }
 
+/// Appends a stream's payload for Redis 7.0, without its end.
+pub fn save_without_active_times(stream: &Stream, out: &mut Vec<u8>) {
+    let mut next = Some(Next::Start);
+    while let Some(from) = next {
+        next = put_next(stream, from, kind::STREAM_2, out);
+    }
+}
+
 /// Appends one block, pending entry or head of a group or consumer.
-fn put_next(stream: &Stream, next: Next, out: &mut Vec<u8>) -> Option<Next> {
+fn put_next(stream: &Stream, next: Next, newest_kind: u8, out: &mut Vec<u8>) -> Option<Next> {
     let (entries, groups) = (stream.entries(), stream.groups());
     Some(match next {
         Next::Start => {
             // Redis 7.0 reads the older kind, which lacks only a time of each consumer.
             let has_consumers = groups.iter().any(|(_, group)| !group.consumers().is_empty());
-            out.push(if has_consumers { kind::STREAM_3 } else { kind::STREAM_2 });
+            out.push(if has_consumers { newest_kind } else { kind::STREAM_2 });
             put_len(out, entries.block_count() as u64);
             Next::Block(StreamId::ZERO)
         }
@@ -93,7 +101,9 @@ fn put_next(stream: &Stream, next: Next, out: &mut Vec<u8>) -> Option<Next> {
             Some((number, name, consumer)) => {
                 put_text(out, name);
                 out.extend_from_slice(&consumer.times.seen_ms.to_le_bytes());
-                out.extend_from_slice(&consumer.times.active_ms.unwrap_or(u64::MAX).to_le_bytes());
+                if newest_kind == kind::STREAM_3 {
+                    out.extend_from_slice(&consumer.times.active_ms.unwrap_or(u64::MAX).to_le_bytes());
+                }
                 put_len(out, consumer.pending_len() as u64);
                 Next::ConsumerPending(group, number, StreamId::ZERO)
             }

@@ -302,13 +302,17 @@ command has finished. Exits with 3 if the target has refused some keys.")]
     /// Keep this cluster at a recent moment of another, or promote it
     Standby(Box<crate::data::standby::StandbyArgs>),
 
+    /// Keep a Redis or Valkey up to date with this cluster, or switch to it
+    Bridge(Box<crate::data::bridge::BridgeArgs>),
+
     /// Print the committed changes of keys as JSON lines
     Changes(crate::data::changes::ChangesArgs),
 
-    /// Write all keys and function libraries to an RDB file that Redis loads
+    /// Write all keys and function libraries to an RDB file that Redis or Valkey loads
     #[command(after_help = "\
 Examples:
   cluster-admin --node 10.0.0.1:6379 export --rdb dump.rdb
+  cluster-admin --node 10.0.0.1:6379 export --rdb dump.rdb --for valkey-9
 
 The cluster keeps serving. All slots are saved as of one moment. Locks and ephemeral keys are left out.
 Redis loads the file from its directory when it starts with `appendonly no`.")]

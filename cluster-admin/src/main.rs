@@ -135,6 +135,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Export(args) => Box::pin(data::backup::export::run(&target, &args)).await,
         Command::Archive(args) => Box::pin(data::archive::run(&target, &args)).await,
         Command::Standby(args) => Box::pin(data::standby::run(&target, &args)).await,
+        Command::Bridge(args) => Box::pin(data::bridge::run(&target, &args)).await,
         Command::Changes(args) => Box::pin(data::changes::run(&target, &args)).await,
         Command::Playground(args) => explore::playground::run(args).await,
         Command::Load(args) => explore::load::run(&target, args).await,

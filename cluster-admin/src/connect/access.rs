@@ -7,6 +7,8 @@ use anyhow::Result;
 use carousel_client::{Address, Tls};
 use clap::Args;
 
+use super::ask::Target;
+
 /// How to connect to the nodes. Each TLS option implies `--tls`.
 #[derive(Debug, Args)]
 pub struct AccessArgs {
@@ -56,6 +58,16 @@ pub struct AccessArgs {
 }
 
 impl AccessArgs {
+    /// A second server of a command, with these options. A password in its URL overrides `password`.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    pub fn target(self, node: &Address, password: Option<&str>, password_option: &str) -> Result<Target> {
+        let node = self.apply(node.clone(), password_option)?;
+        let password = node.password().or(password).map(String::from);
+        Ok(Target { node, password })
+    }
+
     /// The address with these options.
     ///
     /// # Errors

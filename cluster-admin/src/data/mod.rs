@@ -2,8 +2,10 @@
 
 pub mod archive;
 pub mod backup;
+pub mod bridge;
 pub mod capture;
 pub mod changes;
+mod flavour;
 pub mod import;
 pub mod loader;
 pub mod restore;

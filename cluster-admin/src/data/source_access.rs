@@ -64,8 +64,6 @@ impl SourceAccess {
             sni: self.from_sni.clone(),
             insecure: self.from_insecure,
         };
-        let node = access.apply(node.clone(), "--from-key-password")?;
-        let password = node.password().map(String::from).or_else(|| self.from_password.clone());
-        Ok(Target { node, password })
+        access.target(node, self.from_password.as_deref(), "--from-key-password")
     }
 }

@@ -14,7 +14,7 @@ use super::manifest::{
     COORDINATION, Checksum, Contents, DATA, FORMAT, MANIFEST, Manifest, Summing, USERS, VERSION,
 };
 use super::partial::{Partial, SUFFIX, parent_of, sync_directory};
-use super::snapshot::{Reader, Snapshot, SnapshotArgs};
+use super::snapshot::{Form, Reader, Snapshot, SnapshotArgs};
 use crate::connect::ask::Target;
 use crate::data::loader::unix_ms;
 use crate::signal::unless_stopped;
@@ -108,7 +108,7 @@ async fn write_files(taken: &Snapshot, data: Partial, source: &str, started_at_m
         file.file().write_all(content).with_context(|| file.cannot_write()).map(|()| file)
     };
     let coordination = with(COORDINATION, b"")?;
-    let (contents, ..) = taken.write(&data, Some(&coordination)).await?;
+    let (contents, ..) = taken.write(&data, Form::Backup(&coordination)).await?;
     let definitions = &taken.moment.definitions;
     let mut files = vec![(DATA, data), (COORDINATION, coordination)];
     if let Some(users) = &definitions.users {

@@ -10,8 +10,9 @@ use serde::Serialize;
 
 use super::manifest::Contents;
 use super::partial::Partial;
-use super::snapshot::{Reader, SnapshotArgs};
+use super::snapshot::{Form, Reader, SnapshotArgs};
 use crate::connect::ask::Target;
+use crate::data::flavour::{Abilities, DATABASES_DEFAULT, Flavour, Module};
 use crate::data::loader::Refusal;
 use crate::signal::unless_stopped;
 use crate::{Format, Verdict, human};
@@ -22,6 +23,14 @@ pub struct ExportArgs {
     /// The file to write. An existing one is replaced when the export is complete
     #[arg(long, value_name = "FILE")]
     rdb: PathBuf,
+
+    /// The server that will load the file. Keys that it cannot hold are left out and named
+    #[arg(long = "for", value_name = "SERVER")]
+    flavour: Option<Flavour>,
+
+    /// The modules that this server has. Search indexes are never exported
+    #[arg(long, value_name = "MODULES", value_delimiter = ',', requires = "flavour")]
+    with: Vec<Module>,
 
     #[command(flatten)]
     snapshot: SnapshotArgs,
@@ -53,7 +62,8 @@ pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
     let file = Partial::create(&destination)?;
     let take = async {
         let taken = reader.read(file.directory()).await?;
-        taken.write(&file, None).await.map(|written| (taken, written))
+        let form = Form::Export(args.flavour.map(|flavour| Abilities::new(flavour, &args.with)));
+        taken.write(&file, form).await.map(|written| (taken, written))
     };
     let (taken, (contents, rdb_version, left_out)) = unless_stopped(Box::pin(take))
         .await
@@ -67,9 +77,18 @@ pub async fn run(target: &Target, args: &ExportArgs) -> Result<Verdict> {
         human::bytes(bytes),
         human::duration(started.elapsed())
     ));
-    format.text(format!("RDB version {rdb_version}: {}", readers_of(rdb_version)));
+    match args.flavour {
+        Some(flavour) => format.text(format!("RDB version {rdb_version}: for {flavour} or later")),
+        None => format.text(format!("RDB version {rdb_version}: {}", readers_of(rdb_version))),
+    }
     taken.moment_line().into_iter().for_each(|line| format.text(line));
     format.notes(contents.left_out().as_slice());
+    if args.flavour.is_none() && rdb_version > Flavour::Valkey8.rdb_version() {
+        format.notes(&["Valkey cannot load this file. Use --for valkey-9 for it".to_owned()]);
+    }
+    if let Some(last) = contents.databases.last().filter(|last| **last >= DATABASES_DEFAULT) {
+        format.warnings(&[format!("the server that loads this file needs `databases {}`", last + 1)]);
+    }
     format.warnings(&taken.notes);
     let indexes = &taken.moment.definitions.indexes;
     for StoredIndex { database, name, .. } in indexes {

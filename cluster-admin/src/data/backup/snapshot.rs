@@ -19,6 +19,7 @@ use super::partial::Partial;
 use super::spool::{PARTITION_BYTES, Spool};
 use crate::connect::ask::Target;
 use crate::data::capture::{Capture, Collected, Moment, Purpose};
+use crate::data::flavour::Abilities;
 use crate::data::loader::Tally;
 use crate::manage::bandwidth::Rate;
 use crate::progress_bar::{ProgressBar, Work};
@@ -71,6 +72,15 @@ pub struct Snapshot {
     pub restarts: u64,
     /// What the user should know.
     pub notes: Vec<String>,
+}
+
+/// What a snapshot is written as.
+#[derive(Clone, Copy)]
+pub enum Form<'a> {
+    /// With the file for the revisions and the names of versioned keys.
+    Backup(&'a Partial),
+    /// For this server, or else in the oldest format of Redis that holds the values.
+    Export(Option<Abilities>),
 }
 
 impl Reader {
@@ -132,19 +142,19 @@ impl Snapshot {
         self.moment_ms().map(|unix_ms| format!("it holds the moment {}", time::show(unix_ms)))
     }
 
-    /// Writes the keys and libraries to `data`, and the revisions and the names of versioned keys to `coordination`. Returns
-    /// the counts, the RDB version of `data`, and without `coordination` the keys that Redis could not load.
+    /// Writes the keys and libraries to `data`. Returns the counts, its RDB version, and the keys that an export leaves out.
     ///
     /// # Errors
     /// The disk fails.
-    pub async fn write(
-        &self,
-        data: &Partial,
-        coordination: Option<&Partial>,
-    ) -> Result<(Contents, u16, Tally)> {
+    pub async fn write(&self, data: &Partial, form: Form<'_>) -> Result<(Contents, u16, Tally)> {
+        let (coordination, reader) = match form {
+            Form::Backup(coordination) => (Some(RdbFile::new(coordination, rdb::VERSION)?), None),
+            Form::Export(reader) => (None, reader),
+        };
         let mut output = Output {
-            data: RdbFile::new(data)?,
-            coordination: coordination.map(RdbFile::new).transpose()?,
+            data: RdbFile::new(data, reader.map_or(rdb::VERSION, |reader| reader.flavour.rdb_version()))?,
+            coordination,
+            reader: reader.unwrap_or(Abilities::NEWEST_REDIS),
             contents: Contents::default(),
             left_out: Tally::default(),
         };
@@ -201,6 +211,7 @@ impl<'a> Replayer<'a> {
 struct Output<'a> {
     data: RdbFile<'a>,
     coordination: Option<RdbFile<'a>>,
+    reader: Abilities,
     contents: Contents,
     left_out: Tally,
 }
@@ -214,17 +225,15 @@ impl Output<'_> {
         let (contents, mut payload) = (&mut self.contents, Vec::new());
         for (database, table) in tables.tables_of(slot) {
             for entry in table.iter() {
-                if let Value::Extension(value) = entry.value()
-                    && self.coordination.is_none()
-                    && !value.value_type().is_portable()
+                if self.coordination.is_none()
+                    && let Some(reason) = self.reader.obstacle(entry.value())
                 {
-                    let reason = format!("Redis cannot read Carousel's {}", value.value_type().names().name);
                     self.left_out.refuse(database.get().into(), entry.key(), &reason);
                     continue;
                 }
                 let mut write = |file: &mut RdbFile<'_>, value, expires_at_ms| {
                     payload.clear();
-                    assert!(rdb::save(value, &mut payload, usize::MAX), "there is no limit");
+                    rdb::save_for(self.reader.flavour.rdb_version(), value, &mut payload);
                     file.write(|writer| {
                         writer.key(database.get().into(), entry.key(), expires_at_ms, &payload)
                     })
@@ -266,8 +275,8 @@ struct RdbFile<'a> {
 }
 
 impl<'a> RdbFile<'a> {
-    fn new(partial: &'a Partial) -> Result<Self> {
-        let writer = FileWriter::new(partial.file());
+    fn new(partial: &'a Partial, version_min: u16) -> Result<Self> {
+        let writer = FileWriter::with_version(partial.file(), version_min);
         Ok(Self { partial, writer: writer.with_context(|| partial.cannot_write())? })
     }
 

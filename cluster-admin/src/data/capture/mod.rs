@@ -1,4 +1,4 @@
-//! Reads a cluster as a sequence of moments, for backups, archives and standbys.
+//! Reads a cluster as a sequence of moments, for backups, archives, standbys and bridges.
 //!
 //! A slot is first *walked*, and then follows the feed of its records. It is walked again after a gap. When every slot
 //! follows, a cut names one position of each, and records are passed on up to exactly there. So a [`Sink`] that has applied
@@ -29,9 +29,9 @@ use self::walk::{Step, Walker, spread_order};
 use crate::connect::ask::Target;
 use crate::data::stall::{REPORT_AFTER, Stall};
 
-/// The time between two moments of an archive or standby.
+/// The time between two moments of an archive, standby or bridge.
 pub const INTERVAL: Duration = Duration::from_secs(1);
-/// How long the nodes keep their backlogs after the last request of a backup, and of an archive or standby.
+/// How long the nodes keep their backlogs after the last request of a backup, and of the other readers.
 const KEEP_ONCE: Duration = Duration::from_secs(30);
 const KEEP_ALWAYS: Duration = Duration::from_secs(3600);
 const POLL: Duration = Duration::from_millis(100);
@@ -66,6 +66,8 @@ pub enum Purpose {
     Archive,
     /// Likewise.
     Standby,
+    /// Likewise.
+    Bridge,
 }
 
 enum Slot {
@@ -116,7 +118,7 @@ impl Capture {
     ) -> Result<Self> {
         let (patience, keep) = match purpose {
             Purpose::Backup(patience) | Purpose::EachSlot(patience) => (patience, KEEP_ONCE),
-            Purpose::Archive | Purpose::Standby => (REPORT_AFTER, KEEP_ALWAYS),
+            Purpose::Archive | Purpose::Standby | Purpose::Bridge => (REPORT_AFTER, KEEP_ALWAYS),
         };
         let has_feed = !matches!(purpose, Purpose::EachSlot(_));
         let walker = Rc::new(Walker::connect(source, patience, rate, has_feed).await?);
@@ -201,7 +203,7 @@ impl Capture {
     pub async fn layout_version(&self) -> Result<Option<i64>> {
         match self.purpose {
             Purpose::EachSlot(_) => self.walker.layout_version().await.map(Some),
-            Purpose::Backup(_) | Purpose::Archive | Purpose::Standby => Ok(None),
+            Purpose::Backup(_) | Purpose::Archive | Purpose::Standby | Purpose::Bridge => Ok(None),
         }
     }
 
@@ -448,7 +450,9 @@ impl Trouble {
                 bail!("no common moment of all slots was reached in {} s: {why}", patience.as_secs())
             }
             Purpose::Backup(_) | Purpose::EachSlot(_) => {}
-            Purpose::Archive | Purpose::Standby => self.stall.report("no new moment", waited, &why),
+            Purpose::Archive | Purpose::Standby | Purpose::Bridge => {
+                self.stall.report("no new moment", waited, &why)
+            }
         }
         Ok(())
     }

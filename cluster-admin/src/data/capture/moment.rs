@@ -57,7 +57,7 @@ pub(super) struct Cutter {
 impl Cutter {
     pub(super) fn new(source: &Target, purpose: Purpose) -> Self {
         let link = RefCell::new(Some(Link::new(source.node.clone(), &source.connect_options())));
-        let wants_users = Cell::new(purpose != Purpose::Standby);
+        let wants_users = Cell::new(!matches!(purpose, Purpose::Standby | Purpose::Bridge));
         Self {
             source: source.clone(),
             purpose,
@@ -88,7 +88,7 @@ impl Cutter {
         let words: &[&[u8]] = match self.purpose {
             Purpose::Archive => &[b"CAROUSEL", b"CUT", b"ARCHIVE", stored.as_bytes()],
             Purpose::Standby => &[b"CAROUSEL", b"CUT", b"STANDBY", stored.as_bytes()],
-            Purpose::Backup(_) | Purpose::EachSlot(_) => &[b"CAROUSEL", b"CUT"],
+            Purpose::Backup(_) | Purpose::EachSlot(_) | Purpose::Bridge => &[b"CAROUSEL", b"CUT"],
         };
         let cut = async {
             if !has_cut {

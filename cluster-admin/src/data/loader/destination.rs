@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, bail};
 use carousel_client::feed::Link;
 use carousel_client::{Address, Reply};
+use carousel_protocol::SlotId;
 use carousel_protocol::feed::Sources;
 use futures::future::join_all;
 
-use super::routes::Routes;
+use super::routes::{Product, Routes};
 use super::tally::Tally;
 use crate::connect::ask::Target;
 use crate::connect::code::Code;
-use crate::connect::wire::{Wire, info_field, keys_by_database};
+use crate::connect::wire::{info_field, keys_by_database};
 use crate::data::stall::Stall;
 
 /// How long the target may make no progress before a load fails.
@@ -35,6 +36,7 @@ pub struct Destination {
 
 struct Shared {
     seed: Target,
+    product: Product,
     routes: Mutex<Arc<Routes>>,
     tally: Mutex<Tally>,
     /// The operations that are being retried share their reports.
@@ -49,13 +51,33 @@ impl Destination {
     /// # Errors
     /// The node cannot be reached, or is not a Carousel node.
     pub async fn connect(target: &Target) -> Result<Self> {
+        Self::connect_to(target, Product::Carousel).await
+    }
+
+    /// As [`Self::connect`], for a Redis or Valkey server or cluster.
+    ///
+    /// # Errors
+    /// The server cannot be reached, or is a Carousel node.
+    pub async fn connect_to_redis(target: &Target) -> Result<Self> {
+        Self::connect_to(target, Product::Redis).await
+    }
+
+    async fn connect_to(target: &Target, product: Product) -> Result<Self> {
         let connection = target.connect().await?;
         let info = connection.request(&[b"INFO", b"server"]).await?;
         if let Reply::Error(text) = &info {
             bail!("{} refuses INFO: {text}", target.node);
         }
-        if info_field(&info, "carousel_version").is_none() {
-            bail!("{} is not a Carousel node. Name the target with --node HOST:PORT", target.node);
+        match (product, info_field(&info, "carousel_version")) {
+            (Product::Carousel, None) => {
+                bail!("{} is not a Carousel node. Name the target with --node HOST:PORT", target.node)
+            }
+            (Product::Redis, Some(_)) => bail!(
+                "{} is a Carousel node, and may be the source itself. To keep another Carousel cluster up to date, use \
+                 `cluster-admin standby`",
+                target.node
+            ),
+            _ => {}
         }
         let mut request_bytes_max = REQUEST_BYTES_DEFAULT;
         for name in ["proto-max-bulk-len", "client-query-buffer-limit"] {
@@ -65,10 +87,11 @@ impl Destination {
                 request_bytes_max = request_bytes_max.min(limit);
             }
         }
-        let routes = Mutex::new(Arc::new(Routes::ask(target).await?));
+        let routes = Mutex::new(Arc::new(Routes::ask(target, product).await?));
         let seed = target.clone();
         let shared = Arc::new(Shared {
             seed,
+            product,
             routes,
             tally: Mutex::default(),
             stall: Mutex::default(),
@@ -197,7 +220,7 @@ impl Destination {
     }
 
     async fn call_once(&self, node: &Address, args: &[&[u8]]) -> Result<Reply> {
-        match Wire::connect_to_node(&self.at(node)).await?.call(args).await? {
+        match self.product().connect(&self.at(node)).await?.call(args).await? {
             Reply::Error(text) if is_temporary(&text) => Err(anyhow!("{node} answers {text}")),
             reply => Ok(reply),
         }
@@ -244,11 +267,22 @@ impl Destination {
     pub async fn refresh(&self) {
         let known = self.routes();
         for node in std::iter::once(&self.shared.seed.node).chain(&known.primaries) {
-            if let Ok(routes) = Routes::ask(&self.at(node)).await {
+            if let Ok(routes) = Routes::ask(&self.at(node), self.product()).await {
                 *self.shared.routes.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(routes);
                 return;
             }
         }
+    }
+
+    /// For each primary, one of its slots.
+    pub fn slot_of_each_primary(&self) -> Vec<SlotId> {
+        let routes = self.routes();
+        let slot_of = |primary| SlotId::all().find(|slot| routes.owner(*slot) == primary);
+        (0..routes.primaries.len()).filter_map(slot_of).collect()
+    }
+
+    pub(super) fn product(&self) -> Product {
+        self.shared.product
     }
 
     pub(super) fn counts(&self) -> MutexGuard<'_, Tally> {

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use carousel_client::Reply;
+use carousel_protocol::{SlotId, key_slot};
 
 use super::batch::Batch;
 use super::pipeline::{Outcome, Pipeline};
@@ -13,6 +14,8 @@ pub struct KeyScan {
     /// `None` at the end.
     cursor: Option<Vec<u8>>,
     command: &'static [u8],
+    /// Routes the requests. Without it, the cursor does.
+    slot: Option<SlotId>,
 }
 
 impl KeyScan {
@@ -20,7 +23,12 @@ impl KeyScan {
     pub fn new(pipeline: &Pipeline, database: u64) -> Self {
         // A lone node may have its cluster commands switched off.
         let command: &[u8] = if pipeline.destination.is_lone() { b"SCAN" } else { b"CLUSTERSCAN" };
-        Self { database, cursor: Some(b"0".to_vec()), command }
+        Self { database, cursor: Some(b"0".to_vec()), command, slot: None }
+    }
+
+    /// A scan of only the node that is the primary of `slot`, for a target without `CLUSTERSCAN`. It may miss keys that move.
+    pub fn of_primary(slot: SlotId, database: u64) -> Self {
+        Self { database, cursor: Some(b"0".to_vec()), command: b"SCAN", slot: Some(slot) }
     }
 
     /// The next keys, which may be none. `None` after the last.
@@ -30,7 +38,8 @@ impl KeyScan {
     pub async fn next(&mut self, pipeline: &mut Pipeline) -> Result<Option<Vec<Vec<u8>>>> {
         let Some(cursor) = self.cursor.take() else { return Ok(None) };
         let mut batch = Batch::default();
-        batch.push(self.database, &cursor, &[self.command, &cursor, b"COUNT", b"1000"]);
+        let slot = self.slot.unwrap_or_else(|| key_slot(&cursor));
+        batch.push_to_slot(self.database, slot, &[self.command, &cursor, b"COUNT", b"1000"]);
         let reply = match pipeline.send(&batch).await?.pop() {
             Some(Outcome::Reply(reply)) => reply,
             _ => Reply::Null,

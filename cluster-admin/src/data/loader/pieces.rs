@@ -81,7 +81,9 @@ impl Splitter<'_> {
             Part::Scored(member, score) => self.gather("ZADD", &[score_text(score).as_bytes(), member]),
             Part::ExpiringField(field, value, at_ms) => {
                 let at = at_ms.to_string();
-                self.push(&[b"HSETEX", key, b"PXAT", at.as_bytes(), b"FIELDS", b"1", field, value])
+                // Redis 7.4 lacks `HSETEX`.
+                self.push(&[b"HSET", key, field, value])?;
+                self.push(&[b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", field])
             }
             Part::Stream(part) => self.stream_part(part),
             // It is one value, and longer than the target's requests may be.

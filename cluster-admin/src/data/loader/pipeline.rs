@@ -7,6 +7,7 @@ use futures::future::join_all;
 
 use super::batch::Batch;
 use super::destination::{Destination, Retry, is_temporary};
+use super::routes::Product;
 use crate::connect::wire::{BUFFER_KEPT_BYTES_MAX, Wire};
 
 /// What became of a request.
@@ -194,8 +195,10 @@ impl Link {
         };
         if self.session.is_none() {
             let mut session = Box::pin(self.open(destination)).await?;
-            // For unsharded databases. A version that refuses this has none.
-            session.wire.call(&[b"CLIENT", b"FORWARD", b"ON"]).await?;
+            if destination.product() == Product::Carousel {
+                // For unsharded databases. A version that refuses this has none.
+                session.wire.call(&[b"CLIENT", b"FORWARD", b"ON"]).await?;
+            }
             self.session = Some(session);
         }
         let session = self.session.as_mut().expect("opened above");
@@ -236,7 +239,7 @@ impl Link {
     }
 
     async fn open(&mut self, destination: &Destination) -> Result<Session> {
-        let mut wire = Wire::connect_to_node(&destination.at(&self.node)).await?;
+        let mut wire = destination.product().connect(&destination.at(&self.node)).await?;
         // The node may still hold requests of the failed connection, which must not overwrite later ones.
         if let Some([id, address]) = &self.client {
             wire.call(&[b"CLIENT", b"KILL", b"ID", id.as_bytes(), b"ADDR", address.as_bytes()]).await?;

@@ -7,7 +7,6 @@ use carousel_client::Reply;
 
 use super::Destination;
 use crate::connect::code::Code;
-use crate::connect::wire::Wire;
 use crate::human;
 
 /// A sample of each request that emptying and loading a target needs.
@@ -83,7 +82,7 @@ impl Destination {
     /// A command is disabled or forbidden, or a primary is unreachable.
     pub async fn check_allowed(&self, requests: &[&str]) -> Result<()> {
         for node in &self.routes().primaries {
-            let mut wire = Wire::connect_to_node(&self.at(node)).await?;
+            let mut wire = self.product().connect(&self.at(node)).await?;
             if wire.call(&[b"MULTI"]).await?.as_str() != Some("OK") {
                 continue;
             }

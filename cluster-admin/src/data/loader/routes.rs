@@ -12,6 +12,38 @@ use crate::connect::wire::{Wire, info_field};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What kind of server the target is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Product {
+    Carousel,
+    /// Redis or Valkey.
+    Redis,
+}
+
+impl Product {
+    /// A connection on which the node answers for itself.
+    pub(super) async fn connect(self, node: &Target) -> Result<Wire> {
+        match self {
+            Self::Carousel => Wire::connect_to_node(node).await,
+            Self::Redis => Wire::connect(node).await,
+        }
+    }
+
+    async fn is_lone(self, wire: &mut Wire, node: &Target) -> Result<bool> {
+        // A hosted server may lack `CLUSTER`.
+        if self == Self::Redis
+            && info_field(&wire.call(&[b"INFO", b"cluster"]).await?, "cluster_enabled") != Some("1")
+        {
+            return Ok(true);
+        }
+        match &wire.call(&[b"CLUSTER", b"INFO"]).await? {
+            Reply::Error(text) if Code::of(text) == Code::ClusterDisabled => Ok(true),
+            Reply::Error(text) => bail!("{} refuses CLUSTER INFO: {text}", node.node),
+            info => Ok(info_field(info, "cluster_known_nodes") == Some("1")),
+        }
+    }
+}
+
 pub(super) struct Routes {
     /// The nodes that lead a slot. Never empty.
     pub(super) primaries: Vec<Address>,
@@ -23,20 +55,15 @@ pub(super) struct Routes {
 
 impl Routes {
     /// Asks one node.
-    pub(super) async fn ask(node: &Target) -> Result<Self> {
-        let asked = tokio::time::timeout(ASK_TIMEOUT, Self::read(node)).await;
+    pub(super) async fn ask(node: &Target, product: Product) -> Result<Self> {
+        let asked = tokio::time::timeout(ASK_TIMEOUT, Self::read(node, product)).await;
         asked.with_context(|| format!("{} does not answer", node.node))?
     }
 
-    async fn read(node: &Target) -> Result<Self> {
-        let mut wire = Wire::connect_to_node(node).await?;
+    async fn read(node: &Target, product: Product) -> Result<Self> {
+        let mut wire = product.connect(node).await?;
         let mut owners = vec![0; SlotId::COUNT.into()];
-        let info = wire.call(&[b"CLUSTER", b"INFO"]).await?;
-        let is_lone = match &info {
-            Reply::Error(text) if Code::of(text) == Code::ClusterDisabled => true,
-            Reply::Error(text) => bail!("{} refuses CLUSTER INFO: {text}", node.node),
-            info => info_field(info, "cluster_known_nodes") == Some("1"),
-        };
+        let is_lone = product.is_lone(&mut wire, node).await?;
         if is_lone {
             // The address that the node announces may not be reachable from here.
             return Ok(Self { primaries: vec![node.node.clone()], owners, is_lone });

@@ -4,6 +4,7 @@ mod follow;
 mod loss;
 mod promote;
 mod slots;
+mod stop;
 mod writer;
 
 use std::time::Duration;
@@ -16,6 +17,7 @@ use clap::{ArgGroup, Args};
 use serde::Serialize;
 
 use self::slots::{Note, Slots};
+pub(super) use self::stop::{Stopper, is_stopped};
 use crate::connect::ask::Target;
 use crate::data::loader::{Destination, unix_ms};
 use crate::data::source_access::SourceAccess;
@@ -74,13 +76,13 @@ pub struct StandbyArgs {
 }
 
 /// A node, and what it says of its cluster.
-struct Cluster {
-    target: Target,
-    sources: Sources,
+pub(super) struct Cluster {
+    pub(super) target: Target,
+    pub(super) sources: Sources,
 }
 
 impl Cluster {
-    async fn connect(target: Target) -> Result<Self> {
+    pub(super) async fn connect(target: Target) -> Result<Self> {
         // Its errors say what to try.
         target.connect().await?;
         let sources = Link::new(target.node.clone(), &target.connect_options()).sources().await?;
@@ -88,7 +90,7 @@ impl Cluster {
     }
 
     /// The sum of a figure over all nodes, as of now. One that does not give it counts as the mean of the others.
-    async fn total(&self, figure: fn(&Sources) -> Option<u64>) -> Option<u64> {
+    pub(super) async fn total(&self, figure: fn(&Sources) -> Option<u64>) -> Option<u64> {
         let (seed, options) = (&self.target.node, self.target.connect_options());
         let ask = async |node: Address| Link::new(node, &options).sources().await.ok();
         let nodes = ask(seed.clone()).await.unwrap_or_else(|| self.sources.clone()).nodes;
@@ -207,7 +209,7 @@ async fn problem_of(standby: &Cluster, note: &Note, max_age: Duration) -> Result
         .then(|| format!("it gets no new moments. Check that `{command}` runs, and read its output")))
 }
 
-fn refused(error: anyhow::Error) -> anyhow::Error {
+pub(super) fn refused(error: anyhow::Error) -> anyhow::Error {
     anyhow!("{error:#}. Nothing was changed")
 }
 

@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use carousel_protocol::SlotId;
 use tokio::time::Instant;
 
 use super::follow::advance;
 use super::loss;
 use super::slots::{Head, Note, Slots};
 use super::writer::Writer;
-use super::{Cluster, StandbyArgs, connect_to_source, refused};
+use super::{Cluster, StandbyArgs, Stopper, connect_to_source, refused};
 use crate::Format;
 use crate::data::capture::{Loss, Purpose};
-use crate::data::loader::{Destination, unix_ms};
+use crate::data::loader::Destination;
 
 /// How long the source has to answer, and then to make progress.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
@@ -42,21 +41,9 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
         Err(error) if args.stop_source => return Err(refused(error)),
         source => source,
     };
-    let mut stopped = None;
+    let mut stopper = None;
     if let Some(source) = source.as_ref().ok().filter(|_| args.stop_source) {
-        // It shows whether the user has the rights.
-        let slots = stopped.insert(Slots::new(&Destination::connect(&source.target).await.map_err(refused)?));
-        if slots
-            .head()
-            .await
-            .map_err(refused)?
-            .note
-            .is_some_and(|own| !own.is_promoted && own.source != source.sources.id)
-        {
-            return Err(refused(anyhow!(
-                "the source is itself a standby, so its writes come from elsewhere. Switch to it first, or leave out --stop-source"
-            )));
-        }
+        stopper = Some(Stopper::prepare(source).await.map_err(refused)?);
     }
     // A running writer may reach a source that this command does not. Its second moment from now is later than now.
     let mut waits =
@@ -76,7 +63,7 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
     };
     let mut writer = Writer::take_over(slots, head, &standby.sources).await?;
     match source {
-        Ok(source) if let Some(slots) = &mut stopped => {
+        Ok(source) if let Some(stopper) = &mut stopper => {
             let node = &source.target.node;
             let mut capture = match writer.capture(&source, Purpose::Backup(CATCH_UP_PATIENCE)).await {
                 Err(error) if error.is::<Loss>() => {
@@ -85,12 +72,9 @@ pub(super) async fn promote(standby: &Cluster, args: &StandbyArgs, format: Forma
                 capture => capture.map_err(refused)?,
             };
             let switch = async {
-                let batch = stop(slots, &source).await?;
+                let batch = stopper.stop().await?;
                 advance(&mut writer, &mut capture, (standby, &source), Instant::now()).await?;
-                anyhow::ensure!(
-                    slots.head().await?.published == batch && is_closed(slots).await?,
-                    "the source takes writes again"
-                );
+                stopper.confirm(batch).await?;
                 writer.note.switched_at = Some(batch);
                 anyhow::Ok(())
             };
@@ -162,23 +146,6 @@ async fn find_source(note: &Note, args: &StandbyArgs) -> Result<Cluster> {
         .await
         .map_err(|_| anyhow!("the source does not answer"))??
         .0)
-}
-
-/// Makes the source a standby without a source, which `--promote` opens again. Returns the batch that says so.
-async fn stop(slots: &mut Slots, source: &Cluster) -> Result<u64> {
-    let head = slots.head().await?;
-    if head.note.as_ref().is_none_or(|note| note.is_promoted) {
-        let head = slots.fence(&head).await?.context("another process changes the source")?;
-        let note = Note { source: source.sources.id.clone(), moment_ms: Some(unix_ms()), ..Note::default() };
-        slots.publish(head.fence + 1, &note).await?;
-    }
-    slots.close().await?;
-    Ok(slots.head().await?.published)
-}
-
-/// Whether every slot refuses writes. Settling batch 0 changes no keys.
-async fn is_closed(slots: &mut Slots) -> Result<bool> {
-    Ok(slots.settle(SlotId::all(), 0, 0).await?.iter().all(Option::is_some))
 }
 
 /// For a standby that is promoted already: fails unless its source was stopped for that, and has taken no writes since.

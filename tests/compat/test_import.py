@@ -72,7 +72,7 @@ def test_the_steps_of_the_page_move_a_server_under_writes_into_a_cluster(origin,
     names |= {"cluster-admin": str(harness.BIN_DIR / "cluster-admin"), "dump.rdb": str(origin.directory / "dump.rdb")}
     follow, pause, verify, from_file = [
         shlex.split(re.sub("|".join(names), lambda found: names[found[0]], block[0].removeprefix("$ ")))
-        for block in blocks
+        for block in [*blocks[:3], blocks[-1]]
     ]
     fill(origin, 2000)
     call(origin, "FUNCTION", "LOAD", LIBRARY.format("early"))

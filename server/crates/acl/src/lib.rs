@@ -8,13 +8,14 @@
 mod absent;
 mod check;
 mod coordination;
+mod denial;
 pub mod file;
 mod log;
 mod selector;
 mod table;
 mod user;
 
-pub use check::Denial;
+pub use denial::Denial;
 pub use log::{Context, DenialLog, Event, Reason};
 pub use selector::{Selector, entries_in};
 pub use table::{Account, Table};

@@ -105,7 +105,7 @@ def test_a_chart_starts_a_node_that_says_what_it_ignores(tmp_path):
     [
         (b"loadmodule /opt/libvalkey_ldap.so\n", "modules are not supported"),
         (b"replicaof 127.0.0.1 1\n", "cluster-admin import --from"),
-        (b"user app on >hunter2 ~* db=1 +@all\n", "cannot be limited to some databases"),
+        (b"user app on >hunter2 ~* db=one +@all\n", "rule 'db=one': Syntax error"),
         ("timeout 5\n".encode("utf-32"), "byte order mark of UTF-32"),
         ("timeout 5\n".encode("utf-16") + b"x", "starts as UTF-16"),
         (b"timeout 5\n" + "requirepass hunter2\n".encode("utf-16-le"), "line 2: the line contains NUL bytes"),

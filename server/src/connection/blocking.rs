@@ -35,7 +35,7 @@ use crate::execute::blocking::{
 use crate::execute::error_reply;
 use crate::execute::observe::seen;
 use crate::execute::{Executed, Failure};
-use crate::plan::{Target, is_permitted};
+use crate::plan::Target;
 use crate::remote::{RemoteWait, describe, refusal_of_node};
 use crate::worker::either;
 use crate::worker::{Stopped, Waits};
@@ -416,7 +416,7 @@ impl Connection {
                 }
                 _ if std::mem::replace(&mut checked, users.version()) != checked
                     && let Some(account) = users.load().numbered(client.user_serial())
-                    && !is_permitted(Some(account), command.spec, command.argv())
+                    && account.user.check(command.spec, command.argv(), command.database).is_err()
                     && claim.take() =>
                 {
                     Err(Failure::error(self.observer.denied(

@@ -114,7 +114,7 @@ impl Connection {
         }
         let spec = spec.filter(|spec| {
             (self.caller().user.is_some() || spec.flags.contains(Flags::NOAUTH))
-                && is_permitted(self.session.login.limits.as_deref(), spec, argv)
+                && is_permitted(self.multi.limits(&self.session), spec, argv)
         });
         self.observer = Observer::of(&self.session);
         match spec {

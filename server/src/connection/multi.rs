@@ -3,7 +3,9 @@
 use std::collections::HashSet;
 use std::rc::Rc;
 
+use carousel_commands::data::exec::database_of;
 use carousel_commands::{DirtyFlag, KeyPlace};
+use carousel_node::clients::session::Session;
 use carousel_node::limits;
 use carousel_protocol::Database;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Place};
@@ -11,7 +13,7 @@ use carousel_protocol::resp::Argv;
 use carousel_shard::command::OwnedCommand;
 use carousel_shard::distributed::Check;
 
-use crate::plan::may_write;
+use crate::plan::{Limits, may_write};
 use crate::remote::RemoteWatch;
 use crate::worker::ShardHandle;
 
@@ -37,6 +39,8 @@ struct Queue {
     bytes: usize,
     /// A command was refused, so EXEC will be too.
     is_broken: bool,
+    /// The database of the last queued `SELECT`.
+    selected: Option<Database>,
 }
 
 /// What EXEC finds.
@@ -64,6 +68,14 @@ impl Multi {
     /// The queued commands.
     pub(super) fn commands(&self) -> &[OwnedCommand] {
         self.queue.as_ref().map_or(&[], |queue| &queue.commands)
+    }
+
+    /// What the session's next command is checked against. `EXEC` checks it again, because a queued `SELECT` may fail.
+    #[inline]
+    pub(super) fn limits<'a>(&self, session: &'a Session) -> Option<Limits<'a>> {
+        let account = session.login.limits.as_deref()?;
+        let selected = self.queue.as_ref().and_then(|queue| queue.selected);
+        Some(Limits { account, database: selected.unwrap_or(session.database) })
     }
 
     /// Whether EXEC would write.
@@ -112,6 +124,11 @@ impl Multi {
             return Err(
                 "ERR the commands of this transaction are too long together: nothing of it will be executed",
             );
+        }
+        if spec.id == CommandId::Select
+            && let Ok(selected) = database_of(argv.get(1), Database::COUNT_MAX)
+        {
+            queue.selected = Some(selected);
         }
         if !queue.is_broken {
             queue.commands.push(command);

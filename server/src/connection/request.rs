@@ -113,7 +113,7 @@ impl Connection {
         (spec, slot): (&'static CommandSpec, Option<SlotId>),
         argv: Argv<'_>,
     ) -> Flow {
-        let plan = plan(spec, argv, slot, self.caller(), self.session.login.limits.as_deref(), &self.view);
+        let plan = plan(spec, argv, slot, self.caller(), self.multi.limits(&self.session), &self.view);
         if let Plan::Reject(rejection) = plan {
             return self.reject(rejection, spec, argv);
         }
@@ -445,9 +445,9 @@ impl Connection {
             }
             Rejection::NoAuth => "NOAUTH Authentication required.",
             Rejection::NoPermission => {
-                let account = self.session.login.limits.as_deref().expect("only a limited user is denied");
+                let limits = self.multi.limits(&self.session).expect("only a limited user is denied");
                 let context = if self.multi.is_open() { Context::Multi } else { Context::TopLevel };
-                &self.observer.denied(&self.handle, account, (spec, argv, self.database), context)
+                &self.observer.denied(&self.handle, limits.account, (spec, argv, limits.database), context)
             }
             Rejection::Loading => LOADING,
             Rejection::Busy => self.handle.node.scripts.running.busy_error(),

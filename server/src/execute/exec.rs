@@ -392,15 +392,16 @@ pub(crate) fn refusal_at_exec(
         return Some(text.into());
     }
     let account = session.login.limits.as_ref()?;
-    let denial = account.user.check(command.spec, command.argv()).err()?;
+    let denial = account.user.check(command.spec, command.argv(), command.database).err()?;
     Observer::of(session).denied(handle, account, seen(command), carousel_acl::Context::Multi);
     let missing = match denial.reason() {
-        Reason::Key => "touch the specified keys",
-        Reason::Channel => "access one of the channels used as arguments",
-        Reason::Command | Reason::Auth | Reason::Certificate => "execute the command or subcommand",
+        Reason::Key => " to touch the specified keys",
+        Reason::Channel => " to access one of the channels used as arguments",
+        Reason::Command | Reason::Auth | Reason::Certificate => " to execute the command or subcommand",
+        Reason::Database => "",
     };
     Some(format!(
         "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is \
-         no longer allowed for the following reason: no permission to {missing}"
+         no longer allowed for the following reason: no permission{missing}"
     ))
 }

@@ -186,7 +186,8 @@ impl Observer {
         (spec, argv, database): Seen<'_>,
         context: carousel_acl::Context,
     ) -> String {
-        let denial = account.user.check(spec, argv).expect_err("the caller has made the same check");
+        let denial =
+            account.user.check(spec, argv, database).expect_err("the caller has made the same check");
         if context == carousel_acl::Context::Script {
             self.note(
                 handle,
@@ -268,7 +269,7 @@ impl Observer {
             }
             Event::DeniedInScript { user, command } => {
                 if let Some(account) = node.acl.table.load().named(user.as_bytes())
-                    && let Err(denial) = account.user.check(command.spec, command.argv())
+                    && let Err(denial) = account.user.check(command.spec, command.argv(), command.database)
                 {
                     node.log_denial(account, denial, carousel_acl::Context::Script, self.client, now);
                 }

@@ -85,21 +85,29 @@ pub(crate) enum Rejection {
     /// The subcommand is unknown or has the wrong number of arguments.
     Subcommand,
     NoAuth,
-    /// The user lacks a command, key or channel: see [`carousel_acl::Denial`].
+    /// The user lacks a command, key, channel or database: see [`carousel_acl::Denial`].
     NoPermission,
     Loading,
     Busy,
     CrossSlot,
 }
 
-/// Plans a command. `slot` is its [`first_slot`]. `limits` is the caller's user, unless that may do everything.
+/// What the commands of a user with any restriction are checked against.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits<'a> {
+    pub(crate) account: &'a Account,
+    /// The database that is selected when the command runs. After a queued `SELECT`, it is not yet the caller's.
+    pub(crate) database: Database,
+}
+
+/// Plans a command. `slot` is its [`first_slot`]. There are no `limits` if the caller may do everything.
 #[inline]
 pub(crate) fn plan(
     spec: &'static CommandSpec,
     argv: Argv<'_>,
     slot: Option<SlotId>,
     caller: Caller,
-    limits: Option<&Account>,
+    limits: Option<Limits<'_>>,
     view: &View,
 ) -> Plan {
     Plan::Reject(if !spec.arity_ok(argv.len()) {
@@ -121,8 +129,8 @@ pub(crate) fn plan(
 
 /// The permission check of [`plan`]. The command's arity has been checked.
 #[inline]
-pub(crate) fn is_permitted(limits: Option<&Account>, spec: &CommandSpec, argv: Argv<'_>) -> bool {
-    limits.is_none_or(|account| account.user.check(spec, argv).is_ok())
+pub(crate) fn is_permitted(limits: Option<Limits<'_>>, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+    limits.is_none_or(|limits| limits.account.user.check(spec, argv, limits.database).is_ok())
 }
 
 /// The plan of a command on keys of an unsharded database. It is a request on one slot, even if it names no key.

@@ -132,7 +132,8 @@ impl Proxy {
     ) -> Result<(), Error> {
         let node = &self.handle.node;
         let Some(account) = node.limits_of(caller.user) else { return Ok(()) };
-        if account.user.has_prefixes((command.spec, command.argv()), &index.prefixes, writes) {
+        if account.user.has_prefixes(command.spec, command.argv(), command.database, &index.prefixes, writes)
+        {
             return Ok(());
         }
         let denial = Denial::Key(&index.prefixes[0]);

@@ -1,6 +1,7 @@
 //! Checks a command against a user's selectors.
 
 use carousel_commands::{Case, glob_match, looks_up_keys};
+use carousel_protocol::Database;
 use carousel_protocol::command_table::coordination::Batch;
 use carousel_protocol::command_table::{CommandId, CommandSpec, Flags};
 use carousel_protocol::resp::Argv;
@@ -11,31 +12,41 @@ use super::selector::{READ, Selector, WRITE};
 use super::user::User;
 
 impl User {
-    /// Whether the user may run a command whose arity is right.
+    /// Whether the user may run a command whose arity is right, while `database` is selected.
     ///
     /// # Errors
-    /// What is missing in the selector that came closest.
-    pub fn check<'a>(&self, spec: &CommandSpec, argv: Argv<'a>) -> Result<(), Denial<'a>> {
-        let mut closest = (0, Denial::Command(spec.entry_for(argv)));
+    /// What is missing in the selector that came closest. One that lacks a database is the farthest.
+    pub fn check<'a>(
+        &self,
+        spec: &CommandSpec,
+        argv: Argv<'a>,
+        database: Database,
+    ) -> Result<(), Denial<'a>> {
+        let mut closest: Option<(usize, Denial<'a>)> = None;
+        let mut lacking_database = None;
         for selector in &self.selectors {
+            if let Err(denial) = selector.databases.check(spec, argv, database) {
+                lacking_database = lacking_database.or(Some(denial));
+                continue;
+            }
             match selector.check(spec, argv) {
-                Ok(()) if spec.id == CommandId::CoExec => return self.check_batch(argv),
+                Ok(()) if spec.id == CommandId::CoExec => return self.check_batch(argv, database),
                 Ok(()) => return Ok(()),
-                Err(failure) if failure.0 > closest.0 => closest = failure,
+                Err(failure) if closest.is_none_or(|(at, _)| failure.0 > at) => closest = Some(failure),
                 Err(_) => {}
             }
         }
-        Err(closest.1)
+        Err(closest.map(|(_, denial)| denial).or(lacking_database).expect("a user has a selector"))
     }
 
     /// Checks the commands of a `CO.EXEC`. As in a script, each may use another selector. The handler refuses a batch that
     /// does not parse.
-    fn check_batch<'a>(&self, argv: Argv<'a>) -> Result<(), Denial<'a>> {
+    fn check_batch<'a>(&self, argv: Argv<'a>, database: Database) -> Result<(), Denial<'a>> {
         Batch::parse(argv).into_iter().flat_map(|batch| batch.commands).try_for_each(|(spec, command)| {
             match spec.id {
                 // Nobody may nest batches, and the recursion must be bounded.
                 CommandId::CoExec => Err(Denial::Command(spec.id.into())),
-                _ => self.check(spec, command),
+                _ => self.check(spec, command, database),
             }
         })
     }
@@ -43,12 +54,16 @@ impl User {
     /// Whether a selector that permits a command also lets it read, or write, all keys with these prefixes.
     pub fn has_prefixes(
         &self,
-        (spec, argv): (&CommandSpec, Argv<'_>),
+        spec: &CommandSpec,
+        argv: Argv<'_>,
+        database: Database,
         prefixes: &[Vec<u8>],
         writes: bool,
     ) -> bool {
         let access = if writes { WRITE } else { READ };
-        let mut permitting = self.selectors.iter().filter(|selector| selector.check(spec, argv).is_ok());
+        let mut permitting = self.selectors.iter().filter(|selector| {
+            selector.databases.check(spec, argv, database).is_ok() && selector.check(spec, argv).is_ok()
+        });
         permitting.any(|selector| {
             selector.all_keys || prefixes.iter().all(|prefix| selector.has_prefix(prefix, access))
         })
@@ -61,7 +76,7 @@ impl User {
 }
 
 impl Selector {
-    /// An error comes with the index of the argument at which the check failed.
+    /// Checks all but the databases. An error comes with the index of the argument at which the check failed.
     fn check<'a>(&self, spec: &CommandSpec, argv: Argv<'a>) -> Result<(), (usize, Denial<'a>)> {
         let entry = spec.entry_for(argv);
         let has_first_arg = |(id, word): &(CommandId, String)| {

@@ -8,6 +8,7 @@
 mod absent;
 mod check;
 mod coordination;
+mod databases;
 mod denial;
 pub mod file;
 mod log;

@@ -17,6 +17,7 @@ pub enum Reason {
     Command,
     Key,
     Channel,
+    Database,
     Auth,
     /// A client's certificate names no enabled user.
     Certificate,
@@ -36,6 +37,7 @@ impl Reason {
             Self::Command => "command",
             Self::Key => "key",
             Self::Channel => "channel",
+            Self::Database => "database",
             Self::Auth => "auth",
             Self::Certificate => "tls-cert",
         }
@@ -57,7 +59,7 @@ impl Context {
 pub struct Event {
     pub reason: Reason,
     pub context: Context,
-    /// The command, key or channel.
+    /// The command, key, channel or database.
     pub object: Vec<u8>,
     pub user: Vec<u8>,
 }
@@ -82,7 +84,7 @@ struct State {
     entries: VecDeque<Entry>,
     next_id: u64,
     /// By reason.
-    counts: [u64; 5],
+    counts: [u64; 6],
 }
 
 impl DenialLog {
@@ -121,6 +123,6 @@ impl DenialLog {
     }
 
     pub fn reset_counts(&self) {
-        self.0.lock().counts = [0; 5];
+        self.0.lock().counts = [0; 6];
     }
 }

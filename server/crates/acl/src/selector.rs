@@ -1,12 +1,13 @@
-//! A selector: commands, key patterns and channel patterns that are granted together.
+//! A selector: commands, key patterns, channel patterns and databases that are granted together.
 
 use carousel_protocol::command_table::{self, CommandId, CommandSpec, ENTRY_COUNT, EntryId};
 
 use super::absent::is_absent;
+use super::databases::{Databases, ListError};
 
 pub(super) const SYNTAX: &str = "Syntax error";
 const UNKNOWN_NAME: &str = "Unknown command or category name in ACL";
-const NO_DATABASE_RULES: &str = "A user cannot be limited to some databases. Use key patterns";
+const DATABASE_OUT_OF_RANGE: &str = "The provided database ID is out of range";
 const AFTER_ALL_KEYS: &str = "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not \
                               have any effect. Try 'resetkeys' to start with an empty list of patterns";
 const AFTER_ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and \
@@ -42,10 +43,11 @@ pub struct Selector {
     pub(super) keys: Vec<(Vec<u8>, u8)>,
     pub(super) all_channels: bool,
     pub(super) channels: Vec<Vec<u8>>,
+    pub(super) databases: Databases,
 }
 
 impl Selector {
-    /// A selector without commands and keys.
+    /// A selector without commands and keys, for all databases.
     pub(super) fn new(source: Source) -> Self {
         Self {
             allowed: [false; ENTRY_COUNT],
@@ -56,11 +58,15 @@ impl Selector {
             keys: Vec::new(),
             all_channels: source == Source::Operator { all_channels: true },
             channels: Vec::new(),
+            databases: Databases::All,
         }
     }
 
     pub(super) fn allows_everything(&self) -> bool {
-        self.all_keys && self.all_channels && !self.allowed.contains(&false)
+        self.all_keys
+            && self.all_channels
+            && self.databases == Databases::All
+            && !self.allowed.contains(&false)
     }
 
     /// Whether a rule in force allows this subcommand by its own name.
@@ -82,9 +88,14 @@ impl Selector {
             b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
             b"allcommands" | b"+@all" => self.set_all_commands(true),
             b"nocommands" | b"-@all" => self.set_all_commands(false),
-            // Valkey 9 writes this for a user that may use every database, as all users here may.
-            b"alldbs" => {}
-            b"resetdbs" | [b'd', b'b', b'=', ..] => return Err(NO_DATABASE_RULES),
+            b"alldbs" => self.databases = Databases::All,
+            b"resetdbs" => self.databases = Databases::Only(Vec::new()),
+            [b'd', b'b', b'=', list @ ..] => {
+                self.databases = Databases::parse(list).map_err(|error| match error {
+                    ListError::Syntax => SYNTAX,
+                    ListError::OutOfRange => DATABASE_OUT_OF_RANGE,
+                })?;
+            }
             [b'~' | b'%', ..] => self.add_keys(rule)?,
             [b'&', ..] => self.add_channels(&rule[1..])?,
             [sign @ (b'+' | b'-'), name @ ..] => {
@@ -211,10 +222,21 @@ impl Selector {
         if self.all_channels { b"&*".into() } else { words.collect::<Vec<_>>().join(&b' ') }
     }
 
+    /// The databases, such as `db=1,3` or `alldbs`.
+    pub fn describe_databases(&self) -> Vec<u8> {
+        self.databases.describe()
+    }
+
     /// Rules that make this selector, whatever `acl-pubsub-default` is.
     pub(super) fn describe(&self) -> Vec<u8> {
         let reset = if self.all_channels { Vec::new() } else { b"resetchannels".into() };
-        let mut parts = vec![self.describe_keys(), reset, self.describe_channels(), self.describe_commands()];
+        let mut parts = vec![
+            self.describe_keys(),
+            reset,
+            self.describe_channels(),
+            self.databases.rule(),
+            self.describe_commands(),
+        ];
         parts.retain(|part| !part.is_empty());
         parts.join(&b' ')
     }

@@ -14,7 +14,7 @@ pub struct Account {
     /// Names it within this process. A user that is deleted and made again gets another. `default` has 0.
     pub serial: u32,
     pub user: User,
-    /// Some command, key or channel is denied, so its commands must be checked.
+    /// Some command, key, channel or database is denied, so its commands must be checked.
     pub is_limited: bool,
     stored: Option<StoredUser>,
 }

@@ -2,6 +2,7 @@
 
 use sha2::{Digest as _, Sha256};
 
+use super::databases::Databases;
 use super::selector::{SYNTAX, Selector, Source, has_space};
 
 /// The user of a connection that has named no other.
@@ -40,7 +41,9 @@ impl RuleError {
     pub fn in_file(&self) -> String {
         match self {
             // A word that is no rule may be a password without its `>`, and this text is logged.
-            Self::Invalid { rule, why: SYNTAX } if !rule.starts_with(['+', '-', '~', '%', '&']) => {
+            Self::Invalid { rule, why: SYNTAX }
+                if !rule.starts_with(['+', '-', '~', '%', '&']) && !rule.starts_with("db=") =>
+            {
                 "a word is not a rule (a password needs '>' in front)".into()
             }
             Self::Invalid { rule, why } => format!("rule '{rule}': {why}"),
@@ -141,6 +144,11 @@ impl User {
         self.password_hashes.contains(&hex(&Sha256::digest(password)))
     }
 
+    /// Whether `db=` or `resetdbs` is in force in any of its selectors.
+    pub fn has_database_rules(&self) -> bool {
+        self.selectors.iter().any(|selector| selector.databases != Databases::All)
+    }
+
     /// The flags of `ACL GETUSER`.
     pub fn flags(&self) -> Vec<&'static str> {
         let state = if self.is_enabled { "on" } else { "off" };
@@ -216,6 +224,22 @@ fn redacted(rule: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn database_rules_are_stored_only_where_they_limit() {
+        for (rules, stored, limits) in [
+            ("db=3,1,3", "off resetchannels db=1,3 -@all", true),
+            ("db=1 DB=2", "off resetchannels db=2 -@all", true),
+            ("(resetdbs)", "off resetchannels -@all (resetchannels resetdbs -@all)", true),
+            ("db=1 alldbs", "off resetchannels -@all", false),
+        ] {
+            let user = User::new(false).with_rules(rules.split(' ').map(str::as_bytes), false).unwrap();
+            assert_eq!(user.describe(), stored.as_bytes(), "{rules}");
+            let read = User::from_stored(stored.as_bytes()).unwrap();
+            assert_eq!(read.describe(), stored.as_bytes(), "{rules}");
+            assert_eq!(read.has_database_rules(), limits, "{rules}");
+        }
+    }
 
     #[test]
     fn a_stored_rule_about_an_unknown_command_is_kept_and_grants_nothing() {

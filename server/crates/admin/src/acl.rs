@@ -8,6 +8,7 @@ use carousel_commands::error::{CommandError, subcommand_syntax_error};
 use carousel_commands::subcommand::{help, subcommand};
 use carousel_node::NodeView;
 use carousel_node::clients::session::Session;
+use carousel_protocol::Database;
 use carousel_protocol::command_table::{self, CommandSpec};
 use carousel_protocol::resp::number::parse_i64;
 use carousel_protocol::resp::{Argv, ReplyWriter};
@@ -48,7 +49,7 @@ pub(super) fn acl(
             None => reply.null(),
         },
         "DRYRUN" => match table.named(argv.get(2)) {
-            Some(account) => dry_run(account, argv.skip(3), &node.renames, reply),
+            Some(account) => dry_run(account, argv.skip(3), session.database, &node.renames, reply),
             None => quoted_error("ERR User", argv.get(2), " not found", reply),
         },
         "CAT" => categories(argument, reply),
@@ -67,6 +68,8 @@ fn shown(account: &Account, node: &NodeView) -> User {
 }
 
 fn describe(user: &User, reply: &mut ReplyWriter<'_>) {
+    // Other users keep the reply of Redis, which some clients read by position.
+    let shows_databases = user.has_database_rules();
     let permissions = |selector: &Selector, reply: &mut ReplyWriter<'_>| {
         for (name, rules) in [
             ("commands", selector.describe_commands()),
@@ -76,8 +79,12 @@ fn describe(user: &User, reply: &mut ReplyWriter<'_>) {
             reply.bulk(name.as_bytes());
             reply.bulk(&rules);
         }
+        if shows_databases {
+            reply.bulk(b"databases");
+            reply.bulk(&selector.describe_databases());
+        }
     };
-    reply.map(6);
+    reply.map(6 + usize::from(shows_databases));
     reply.bulk(b"flags");
     reply.set(user.flags().len());
     user.flags().iter().for_each(|flag| reply.bulk(flag.as_bytes()));
@@ -88,12 +95,18 @@ fn describe(user: &User, reply: &mut ReplyWriter<'_>) {
     reply.bulk(b"selectors");
     reply.array(user.selectors.len() - 1);
     for selector in &user.selectors[1..] {
-        reply.map(3);
+        reply.map(3 + usize::from(shows_databases));
         permissions(selector, reply);
     }
 }
 
-fn dry_run(account: &Account, command: Argv<'_>, renames: &Renames, reply: &mut ReplyWriter<'_>) {
+fn dry_run(
+    account: &Account,
+    command: Argv<'_>,
+    database: Database,
+    renames: &Renames,
+    reply: &mut ReplyWriter<'_>,
+) {
     let not_found =
         |reply: &mut ReplyWriter<'_>| quoted_error("ERR Command", command.get(0), " not found", reply);
     let resolved = renames.resolve(command);
@@ -114,7 +127,7 @@ fn dry_run(account: &Account, command: Argv<'_>, renames: &Renames, reply: &mut 
         let name = spec.entry_for(command).name();
         return reply.error(&format!("ERR wrong number of arguments for '{name}' command"));
     }
-    match account.user.check(spec, command) {
+    match account.user.check(spec, command, database) {
         Ok(()) => reply.ok(),
         Err(denial) => reply.bulk(&denial.explain(&account.name)),
     }

@@ -465,6 +465,7 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.line("acl_access_denied_cmd", facts.node.acl.log.count(Reason::Command));
     text.line("acl_access_denied_key", facts.node.acl.log.count(Reason::Key));
     text.line("acl_access_denied_channel", facts.node.acl.log.count(Reason::Channel));
+    text.line("acl_access_denied_db", facts.node.acl.log.count(Reason::Database));
     let command_ns: u64 = totals.by_command.iter().map(|of| of.nanos).sum();
     text.line("eventloop_cycles", totals.turns);
     text.line("eventloop_duration_sum", totals.turn_ns / 1000);

@@ -74,7 +74,7 @@ impl NodeView {
         let account = account.ok_or(AccessError::Unauthenticated)?;
         let words: Vec<_> = command.iter().map(|word| word.as_bytes()).collect();
         let command = OwnedCommand::command(Database::MAIN, &words);
-        account.user.check(command.spec, command.argv()).map_err(|denial| {
+        account.user.check(command.spec, command.argv(), command.database).map_err(|denial| {
             log(denial.reason(), denial.object(), account.name.as_bytes());
             AccessError::Forbidden
         })

@@ -29,8 +29,8 @@ use crate::execute::footprint::SlotSet;
 use crate::execute::session::execute_in_session;
 use crate::execute::{CANNOT_SAVE, copy, error_reply, key_slots, view};
 use crate::plan::{
-    Plan, Rejection, Target, View, first_slot, is_permitted, is_publish, is_write, plan, reads_unnamed_keys,
-    uses_all_slots,
+    Limits, Plan, Rejection, Target, View, first_slot, is_permitted, is_publish, is_write, plan,
+    reads_unnamed_keys, uses_all_slots,
 };
 use crate::worker::ShardHandle;
 
@@ -129,40 +129,43 @@ impl Host<'_> {
         reply
     }
 
+    fn limits(&self) -> Option<Limits<'_>> {
+        self.limits.as_deref().map(|account| Limits { account, database: self.context.caller.database })
+    }
+
     /// Plans one command, executes it and has it observed. An error is the text of its reply.
     fn execute(&mut self, argv: Argv<'_>, out: &mut Vec<u8>) -> Result<(), Cow<'static, str>> {
         let (spec, caller) = (lookup(argv.get(0)).ok_or(UNKNOWN)?, self.context.caller);
         let (at, began_ns, command) = (out.len(), clock::now_ns(), (spec, argv, caller.database));
-        let executed =
-            match plan(spec, argv, first_slot(spec, argv), caller, self.limits.as_deref(), &self.view) {
-                Plan::Reject(Rejection::Subcommand) if spec.subcommand(argv.get(1)).is_none() => {
-                    return Err(UNKNOWN.into());
-                }
-                Plan::Reject(Rejection::Arity | Rejection::Subcommand) => {
-                    return Err("ERR Wrong number of args calling Redis command from script".into());
-                }
-                _ if spec.flags_for(argv).contains(Flags::NOSCRIPT) || self.context.is_stopped() => {
-                    Err(NOT_ALLOWED.into())
-                }
-                Plan::Reject(Rejection::NoPermission) => {
-                    let account = self.limits.as_deref().expect("only a limited user is denied");
-                    Err(self
-                        .context
-                        .observer
-                        .denied(&self.handle, account, command, carousel_acl::Context::Script)
-                        .into())
-                }
-                _ if self.program.is_read_only && (is_write(spec) || is_publish(spec)) => {
-                    Err("ERR Write commands are not allowed from read-only scripts.".into())
-                }
-                Plan::Reject(_) => Err(self.outside_slot(OTHER_SLOT).into()),
-                Plan::Session | Plan::Report => {
-                    self.execute_without_keys(OwnedCommand::of_caller(caller, spec, argv), out)
-                }
-                plan => plan
-                    .target(&self.view)
-                    .map_or(Err(NOT_ALLOWED.into()), |target| self.execute_on_keys(spec, argv, target, out)),
-            };
+        let executed = match plan(spec, argv, first_slot(spec, argv), caller, self.limits(), &self.view) {
+            Plan::Reject(Rejection::Subcommand) if spec.subcommand(argv.get(1)).is_none() => {
+                return Err(UNKNOWN.into());
+            }
+            Plan::Reject(Rejection::Arity | Rejection::Subcommand) => {
+                return Err("ERR Wrong number of args calling Redis command from script".into());
+            }
+            _ if spec.flags_for(argv).contains(Flags::NOSCRIPT) || self.context.is_stopped() => {
+                Err(NOT_ALLOWED.into())
+            }
+            Plan::Reject(Rejection::NoPermission) => {
+                let account = self.limits.as_deref().expect("only a limited user is denied");
+                Err(self
+                    .context
+                    .observer
+                    .denied(&self.handle, account, command, carousel_acl::Context::Script)
+                    .into())
+            }
+            _ if self.program.is_read_only && (is_write(spec) || is_publish(spec)) => {
+                Err("ERR Write commands are not allowed from read-only scripts.".into())
+            }
+            Plan::Reject(_) => Err(self.outside_slot(OTHER_SLOT).into()),
+            Plan::Session | Plan::Report => {
+                self.execute_without_keys(OwnedCommand::of_caller(caller, spec, argv), out)
+            }
+            plan => plan
+                .target(&self.view)
+                .map_or(Err(NOT_ALLOWED.into()), |target| self.execute_on_keys(spec, argv, target, out)),
+        };
         let Context { handle, observer, caller, .. } = &*self.context;
         match &executed {
             Err(_) if self.context.is_stopped() => {}
@@ -388,7 +391,7 @@ impl carousel_script::Host for Host<'_> {
     }
 
     fn permits(&mut self, argv: Argv<'_>) -> bool {
-        let limits = self.limits.as_deref();
+        let limits = self.limits();
         match self.handle.node.renames.resolve(argv) {
             Resolved::Unchanged => lookup(argv.get(0)).is_some_and(|spec| is_permitted(limits, spec, argv)),
             Resolved::Unknown => false,

@@ -69,6 +69,8 @@ pub enum Feature {
     Pacing,
     /// Changes of mode that keep the keys, and standalone clusters.
     Relocation,
+    /// Stored users with the rule `db=` or `resetdbs`.
+    DatabaseRules,
 }
 
 impl Feature {
@@ -94,7 +96,7 @@ impl Feature {
             | Self::Timelines
             | Self::Memory
             | Self::SearchOptions => 6,
-            Self::KeyCounts | Self::Outcomes | Self::Pacing | Self::Relocation => 7,
+            Self::KeyCounts | Self::Outcomes | Self::Pacing | Self::Relocation | Self::DatabaseRules => 7,
         }
     }
 
@@ -120,6 +122,7 @@ impl Feature {
             Self::Outcomes => "Reports of stalled replicas",
             Self::Pacing => "Paced transfers",
             Self::Relocation => "Standalone clusters, and changes of mode that keep the keys,",
+            Self::DatabaseRules => "The ACL rules db= and resetdbs",
             Self::Lanes => "Shared connections",
             Self::Timelines => "Timelines",
             Self::Memory => "Eviction budgets",

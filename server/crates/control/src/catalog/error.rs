@@ -3,7 +3,7 @@
 use std::io;
 
 use carousel_acl::RuleError;
-use carousel_cluster::config::ConfigReply;
+use carousel_cluster::config::{ConfigReply, NeedsUpgrade};
 use carousel_cluster::limits::LIBRARIES_BYTES_MAX;
 use carousel_raft::ProposeError;
 use carousel_settings::{NOT_BOUND, SettingsError};
@@ -126,6 +126,8 @@ pub(crate) enum StoreError {
     BadAclFile { error: SettingsError },
     #[error(transparent)]
     Rule(RuleError),
+    #[error(transparent)]
+    NeedsUpgrade(#[from] NeedsUpgrade),
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error("{0}")]

@@ -96,6 +96,7 @@ fn clients(out: &mut Exposition, view: &NodeView, totals: &Totals) {
         ("redis_acl_access_denied_cmd_total", "Denied commands.", denied(Reason::Command)),
         ("redis_acl_access_denied_key_total", "Denied keys.", denied(Reason::Key)),
         ("redis_acl_access_denied_channel_total", "Denied channels.", denied(Reason::Channel)),
+        ("redis_acl_access_denied_db_total", "Denied databases.", denied(Reason::Database)),
         ("redis_net_input_bytes_total", "Bytes read from clients.", totals.net_in_bytes),
         ("redis_net_output_bytes_total", "Bytes written to clients.", totals.net_out_bytes),
         ("redis_net_repl_input_bytes_total", "Bytes read from other nodes.", totals.peer_in_bytes),

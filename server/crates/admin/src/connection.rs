@@ -149,7 +149,9 @@ fn describe(session: &Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
         node.settings().redis_version
     };
     let role = if matches!(node.role_for(session), Role::Replica(_)) { "replica" } else { "master" };
-    reply.map(7);
+    let settings = node.settings();
+    let zone = settings.announced_zone();
+    reply.map(7 + usize::from(!zone.is_empty()));
     for (name, value) in [("server", "redis"), ("version", version)] {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
@@ -164,6 +166,10 @@ fn describe(session: &Session, node: &NodeView, reply: &mut ReplyWriter<'_>) {
     }
     reply.bulk(b"modules");
     crate::modules::list(reply);
+    if !zone.is_empty() {
+        reply.bulk(b"availability_zone");
+        reply.bulk(zone.as_bytes());
+    }
 }
 
 /// What is said of a name with other characters than [`printable`] takes.

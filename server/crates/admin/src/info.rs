@@ -191,6 +191,7 @@ fn server(text: &mut Text, facts: &Facts<'_>) {
         settings.config_file.as_ref().map_or(String::new(), |path| path.display().to_string()),
     );
     text.line("io_threads_active", 0);
+    text.line("availability_zone", settings.announced_zone());
     listeners(text, &settings);
     text.line("carousel_runtime", process.runtime);
     text.line("carousel_shards", node.shards.len());

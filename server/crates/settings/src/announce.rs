@@ -1,4 +1,4 @@
-//! What clients are told where it differs from what the node uses: the numbers of its further ports, and the version of Redis.
+//! What clients are told where it differs from what the node uses: the numbers of its further ports, its zone, and the version of Redis.
 
 use super::Settings;
 
@@ -16,7 +16,17 @@ pub struct AnnouncedPorts {
     pub sentinel_tls: u16,
 }
 
+/// A zone becomes a line of `INFO`. Valkey allows spaces in it.
+pub(super) fn check_zone(value: &str) -> Result<(), String> {
+    if value.contains(['\r', '\n']) { Err("argument must not contain line breaks".into()) } else { Ok(()) }
+}
+
 impl Settings {
+    /// The `availability_zone` of `INFO` and `HELLO`. Empty if the node has none.
+    pub fn announced_zone(&self) -> &str {
+        if self.availability_zone.is_empty() { &self.zone } else { &self.availability_zone }
+    }
+
     /// The numbers that clients are told. Here 0 means that the node has no such port.
     pub fn announced_ports(&self) -> AnnouncedPorts {
         let told = |own, announced| if own == 0 || announced == 0 { own } else { announced };

@@ -169,7 +169,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("array-slice-size", "4096", Integer(0, LONG)),
     row("array-sparse-kmax", "10", Integer(0, LONG)),
     row("array-sparse-kmin", "5", Integer(0, LONG)),
-    not_done("availability-zone", "", Text, "use zone"),
     row("bgsave_cpulist", "", Text).fixed(),
     not_done("bind-source-addr", "", Text, "the kernel chooses the source address of outgoing connections"),
     row("bio_cpulist", "", Text).fixed(),

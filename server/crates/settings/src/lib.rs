@@ -247,6 +247,8 @@ with_blank! {
         pub cluster_require_full_coverage: bool,
         /// Failure zone; empty for none.
         pub zone: String,
+        /// The zone that clients are told; empty for `zone`.
+        pub availability_zone: String,
         /// Placement weight; 0 for the number of shards.
         pub weight: u32,
         /// Bytes of the longest argument.

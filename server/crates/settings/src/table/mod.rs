@@ -6,6 +6,7 @@ mod kinds;
 use carousel_protocol::Database;
 use carousel_shard::limits::{BULK_BYTES_MAX, SHARDS_MAX};
 
+use super::announce::check_zone;
 use super::host::{check_host_name, parse_addresses};
 pub use super::page::markdown;
 pub use super::spec::{Kind, SettingSpec};
@@ -432,6 +433,10 @@ pub const TABLE: &[SettingSpec] = &[
     fixed("zone", "", text!(zone, no_space)).doc(
         "Failure zone, such as a rack. The copies of a slot go to different zones if there are enough \
          zones.",
+    ),
+    live("availability-zone", "", text!(availability_zone, check_zone)).doc(
+        "The zone that `INFO` and `HELLO` report, so that clients can read in their own. Empty means \
+         `zone`. It does not affect where copies go.",
     ),
     fixed("weight", "0", number!(Integer, weight, 0, 1_000_000))
         .doc("This node's share of the slots, relative to other nodes. 0 means its number of shards."),

@@ -23,6 +23,7 @@ impl Proxy {
         out: &mut ReplyWriter<'_>,
     ) -> Result<(), Error> {
         let (handle, id) = (&*self.handle, command.spec.id);
+        let uses = handle.node.search.count_use(definition);
         if id == CommandId::FtHybrid {
             return Box::pin(self.search_hybrid(definition, (command, arguments), out)).await;
         }
@@ -38,7 +39,7 @@ impl Proxy {
         let pace = Pace::new(&host, QUERY_STEP_NS).with_result_bytes(working_bytes);
         let mut cursor = match request {
             None if id == CommandId::FtInfo => {
-                write_info(definition, &self.ask_indexes(asked, Task::Describe).await?, out);
+                write_info(definition, &self.ask_indexes(asked, Task::Describe).await?, uses, out);
                 return Ok(());
             }
             None if id == CommandId::FtTagVals => {

@@ -20,6 +20,8 @@ pub struct Search {
     pub quiet_until_ns: AtomicU64,
     /// By shard, and then by an index's fingerprint.
     usage: Mutex<BTreeMap<ShardId, BTreeMap<u64, IndexUsage>>>,
+    /// How many commands of this node's clients have read each index, by its fingerprint.
+    uses: Mutex<BTreeMap<u64, u64>>,
 }
 
 impl Default for Search {
@@ -29,11 +31,24 @@ impl Default for Search {
             cursors: Mutex::default(),
             quiet_until_ns: AtomicU64::new(0),
             usage: Mutex::default(),
+            uses: Mutex::default(),
         }
     }
 }
 
 impl Search {
+    /// Puts definitions in force, and forgets the uses of all others.
+    pub fn publish(&self, catalog: Catalog) {
+        let mut uses = self.uses.lock();
+        uses.retain(|fingerprint, _| catalog.definitions().iter().any(|one| one.fingerprint == *fingerprint));
+        self.catalog.publish(catalog);
+    }
+
+    /// Counts a command that reads an index, and returns the new count.
+    pub fn count_use(&self, index: &Definition) -> u64 {
+        *self.uses.lock().entry(index.fingerprint).and_modify(|count| *count += 1).or_insert(1)
+    }
+
     /// Stores a shard's figures.
     pub fn set_usage(&self, shard: ShardId, usage: BTreeMap<u64, IndexUsage>) {
         self.usage.lock().insert(shard, usage);

@@ -70,7 +70,7 @@ impl IndexStore {
             all.apply(&IndexChange::Merge(own.all().into())).expect("a merge is never refused");
         }
         if all != *published {
-            self.view.search.catalog.publish(Catalog::new(all.all()));
+            self.view.search.publish(Catalog::new(all.all()));
             *published = all;
         }
     }

@@ -14,6 +14,7 @@ import pytest
 import harness
 from ledger import Ledger
 from moments import refusal
+from ports import Client, ask
 from upgrade import BEFORE, CURRENT, newest_protocol, start, upgrade_note
 
 # At the end of the path, because both directories have a module `load`.
@@ -114,3 +115,33 @@ def test_mixed_nodes_move_slots_and_catch_up_and_modes_change_after_the_last_upg
     cluster.admin("mode", "standalone")
     ledger.check(first.port)
     cluster.admin("check", "--deep")
+
+
+def test_database_rules_wait_for_the_last_upgrade(old_cluster):
+    first, *others = old_cluster.nodes
+    if newest_protocol(first) >= 7:
+        pytest.skip("the older build has these rules")
+
+    def restart(node):
+        node.stop()
+        start(node, CURRENT)
+        old_cluster.settled()
+
+    restart(first)
+    for rule in ("db=9", "resetdbs", "(db=9)"):
+        assert "need peer protocol 7" in ask(first.port, "ACL", "SETUSER", "shop", rule).text
+    assert ask(first.port, "ACL", "SETUSER", "shop", "on", "nopass", "+@all", "alldbs") == "OK"
+    assert ask(first.port, "ACL", "LIST") == ask(others[0].port, "ACL", "LIST")
+    others[0].argv += ["--user", "declared", "on", "nopass", "+@all", "db=9"]
+    restart(others[0])
+    harness.eventually("the node says why it waits", lambda: "need peer protocol 7" in others[0].log_path.read_text())
+    assert "declared" not in ask(others[1].port, "ACL", "USERS")
+    restart(others[1])
+    await_newest_protocol(old_cluster)
+    harness.eventually("the line is stored", lambda: "declared" in ask(first.port, "ACL", "USERS"))
+    assert ask(first.port, "ACL", "SETUSER", "shop", "db=9") == "OK"
+    for node in old_cluster.nodes:
+        for name in ("shop", "declared"):
+            with Client(node.port) as client:
+                assert client.pipeline(["AUTH", name, "any"], ["SELECT", 9]) == ["OK", "OK"]
+                assert client.call("SELECT", 0).text.startswith("NOPERM")

@@ -69,12 +69,13 @@ def test_replies_and_the_log_are_those_of_valkey(node, valkey):
     def transcript(server):
         define(server, "shop", "~* &* +@all db=1,2")
         with Client(server.port) as operator, login(server.port) as shop:
-            operator.pipeline(["CONFIG", "RESETSTAT"], ["ACL", "LOG", "RESET"])
+            operator.call("ACL", "LOG", "RESET")
+            before = int(info(server, "stats")["acl_access_denied_db"])
             for request in map(shlex.split, SESSION.split(";")):
                 reply = (operator if request[0] == "ACL" else shop).call(*request)
                 log, _ = operator.pipeline(["ACL", "LOG"], ["ACL", "LOG", "RESET"])
                 yield request, reply, [entry[: entry.index("age-seconds")] for entry in log]
-        yield info(server, "stats")["acl_access_denied_db"]
+        yield int(info(server, "stats")["acl_access_denied_db"]) - before
 
     assert list(transcript(node)) == list(transcript(valkey))
 

@@ -10,7 +10,7 @@ import importing
 import moments
 from harness import eventually
 from importing import call, pairs
-from ports import info
+from ports import ask, command_stats, info
 
 
 class Bridge:
@@ -48,7 +48,7 @@ class Bridge:
 
     def attach(self, *replicas):
         for replica in replicas:
-            call(replica, "REPLICAOF", harness.HOST, self.port)
+            ask(replica.port, "REPLICAOF", harness.HOST, self.port)
         for replica in replicas:
             self.program.says(f"{replica.address} follows the cluster")
 
@@ -194,4 +194,5 @@ def await_agreement(source, *followers):
 def assert_no_errors(*servers):
     for server in servers:
         stats = info(server, "stats")
-        assert stats["unexpected_error_replies"] == stats["total_error_replies"] == "0", info(server, "errorstats")
+        failed = [name for name, row in command_stats(server).items() if row["failed_calls"] or row["rejected_calls"]]
+        assert (stats["unexpected_error_replies"], stats["total_error_replies"]) == ("0", "0"), (server.name, failed)

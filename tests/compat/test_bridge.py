@@ -91,7 +91,7 @@ def test_the_default_flavour_serves_every_server_also_after_flushes_and_swaps(tm
     call(node, "FUNCTION", "LOAD", LIBRARY.format("early"))
     with Load(node, databases=(0, 1, 2), has_field_expiry=False) as load, Bridge(tmp_path, node) as bridge:
         bridge.attach(*replicas)
-        assert call(replicas[0], "FUNCTION", "LIST")[0][1] == b"early"
+        assert ask(replicas[0].port, "FUNCTION", "LIST")[0][1] == "early"
         call(node, "FUNCTION", "FLUSH")
         call(node, "SWAPDB", 0, 1)
         call(node, "FLUSHDB", database=2)
@@ -99,7 +99,7 @@ def test_the_default_flavour_serves_every_server_also_after_flushes_and_swaps(tm
         call(node, "SADD", "big", *range(20_000))
         call(node, "RENAME", "big", "bigger")
         load.go_on(ROUNDS)
-        call(replicas[0], "CLIENT", "KILL", "TYPE", "master")
+        ask(replicas[0].port, "CLIENT", "KILL", "TYPE", "master")
         bridge.program.says(f"{replicas[0].address} continues from the backlog")
         load.go_on(ROUNDS)
         bridge.report("--finish")
@@ -160,7 +160,9 @@ def test_documents_and_indexes_are_sent_to_a_server_with_those_modules(tmp_path)
         eventually("both changes arrive", lambda: awaited.discard(raw.reply()) or not awaited)
 
 
-@pytest.mark.parametrize(("program", "flavour"), [("redis 7", "redis-7.0"), ("redis 8", "redis-7.4"), ("valkey", "valkey-9")])
+@pytest.mark.parametrize(
+    ("program", "flavour"), [("redis 7", "redis-7.0"), ("redis 8", "redis-7.4"), ("valkey", "valkey-9")]
+)
 def test_each_server_loads_its_export_and_the_dump_of_its_own_client(tmp_path, program, flavour):
     node = moments.lone(tmp_path)
     with Load(node, databases=(0, 3), has_field_expiry=program != "redis 7") as load:
@@ -192,7 +194,12 @@ def test_the_steps_of_the_manual_lead_there_and_back(tmp_path, monkeypatch):
     node = harness.Cluster(tmp_path, proxy=True).create(3, "--standalone").nodes[0]
     origin = source(tmp_path).start()
     port = harness.free_port()
-    names = {"carousel-1:6379": node.address, "redis-1:6379": origin.address, "bridge-1": harness.HOST, "6400": str(port)}
+    names = {
+        "carousel-1:6379": node.address,
+        "redis-1:6379": origin.address,
+        "bridge-1": harness.HOST,
+        "6400": str(port),
+    }
     names |= {"$ cluster-admin": f"$ {harness.BIN_DIR}/cluster-admin", "$ export": "$"}
 
     def steps(heading):

@@ -115,7 +115,7 @@ def test_finish_needs_every_follower(tmp_path, node, server):
         assert "is not the cluster" in moments.refusal(moments.lone(tmp_path), *bridge.command, "--finish")
         assert "no follower is connected" in bridge.failure("--finish")
         bridge.attach(server, second)
-        assert all(0 < follower["lag_seconds"] for follower in bridge.report("--status")["followers"])
+        assert all(follower["lag_seconds"] > 0 for follower in bridge.report("--status")["followers"])
         second.suspend()
         assert "behind. Nothing was changed" in bridge.failure("--finish", "--timeout", "2s")
         second.kill()

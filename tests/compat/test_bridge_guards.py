@@ -21,7 +21,7 @@ pytestmark = pytest.mark.usefixtures("remove_nodes")
 @pytest.fixture
 def node(tmp_path):
     node = moments.lone(tmp_path)
-    call(node, "SET", "key", "first")
+    call(node, "SET", "key", "first", "EX", 3600)
     return node
 
 
@@ -103,8 +103,10 @@ def test_to_refuses_its_source_other_keys_and_a_running_import(tmp_path, node, s
     eventually("the import has left", lambda: info(server, "replication")["connected_slaves"] == "0")
     with bridge.start("--replace").program:
         assert call(server, "DBSIZE", database=2) == 0
-        call(server, "DEL", "key")
-        assert "has 0 keys without an expiry time in the target, and 1" in bridge.failure("--finish")
+        call(server, "SET", "foreign", 1)
+        assert "has 1 key that the source does not have" in bridge.failure("--finish")
+        call(server, "FLUSHALL")
+        assert "has only 0 of 1 keys" in bridge.failure("--finish")
     assert takes_writes(node)
 
 
@@ -137,6 +139,52 @@ def test_finish_refuses_a_replica_that_is_not_what_the_options_say(tmp_path, nod
         call(node, "JSON.SET", "document", "$", 1)
         assert "failed to execute commands" in bridge.failure("--finish", "--without", old.address)
     assert takes_writes(node)
+
+
+def test_finish_must_see_that_a_replica_has_all_keys(tmp_path, node, server):
+    with Bridge(tmp_path, node) as bridge, Client(server.port) as client:
+        bridge.attach(server)
+        client.pipeline(["CONFIG", "SET", "replica-read-only", "no", "requirepass", "secret"], ["DEL", "key"])
+        assert "CAROUSEL_TO_PASSWORD" in bridge.failure("--finish")
+        assert "has only 0 of 1 keys" in bridge.failure("--finish", "--to-password", "secret")
+        bridge.report("--finish", "--no-check")
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_force_ends_a_bridge_whose_source_is_down(tmp_path, node, server, is_running):
+    with Bridge(tmp_path, node, "--to", server.address) as bridge:
+        node.stop()
+        assert "use --force" in bridge.failure("--finish")
+        if not is_running:
+            bridge.program.stop()
+        assert "may lack writes" in bridge.report("--finish", "--force", code=3)["problem"]
+        assert bridge.exit_code() == 0
+    node.start()
+    assert "has finished" in bridge.refusal()
+    assert "may lack writes" in bridge.failure("--finish")
+
+
+def test_a_running_bridge_keeps_the_keys_of_another_server_at_its_targets_address(tmp_path, node, server):
+    with Client(server.port) as client:
+        client.pipeline(["SET", "other", 1], ["SAVE"], ["DEL", "other"])
+    with Bridge(tmp_path, node, "--to", server.address) as bridge:
+        server.kill()
+        server.start()
+        bridge.program.says('such as "other"')
+        assert bridge.exit_code() == 1
+    assert "is not empty" in bridge.refusal()
+    assert call(server, "KEYS", "*") == [b"other"]
+
+
+def test_redis_gets_no_library_that_only_valkey_loads(tmp_path, node, server):
+    call(node, "FUNCTION", "LOAD", "#!lua name=mine\nserver.register_function('f', function() return 1 end)")
+    export = ["export", "--rdb", tmp_path / "dump.rdb", "--for"]
+    assert moments.report(node, *export, "valkey-8")["libraries"] == 1
+    assert moments.report(node, *export, "redis-8", code=3)["libraries"] == 0
+    assert "name=mine" in Bridge(tmp_path, node).refusal()
+    with Bridge(tmp_path, node, "--leave-out") as bridge:
+        bridge.attach(server)
+        assert bridge.report("--finish", code=3)["keys_left_out"] == 1
 
 
 def test_a_finished_bridge_never_writes_again(tmp_path, node, server):

@@ -7,6 +7,7 @@ use carousel_store::{HashRef, Value, rdb};
 use clap::ValueEnum;
 
 use crate::connect::wire::info_field;
+use crate::data::loader::Refusal;
 
 /// The default of `databases` in Redis and Valkey.
 pub const DATABASES_DEFAULT: u16 = 16;
@@ -74,6 +75,20 @@ impl Flavour {
 
     pub fn has_field_expiry(self) -> bool {
         matches!(self, Self::Redis74 | Self::Redis8 | Self::Valkey9)
+    }
+
+    /// Names a function library that this server cannot run. Redis exits if a dump has one that it cannot load.
+    pub fn refusal_of_library(self, code: &[u8]) -> Option<Refusal> {
+        let code = String::from_utf8_lossy(code);
+        let mut names = code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.');
+        let needs_valkey = names.any(|name| {
+            matches!(name.strip_prefix("server."), Some("register_function" | "call" | "pcall" | "log"))
+        });
+        if matches!(self, Self::Valkey8 | Self::Valkey9) || !needs_valkey {
+            return None;
+        }
+        let reason = "this function library uses `server`, which Redis calls `redis`; it needs --for valkey-8 or valkey-9";
+        Some(Refusal::new(0, code.lines().next().unwrap_or_default().as_bytes(), reason))
     }
 }
 

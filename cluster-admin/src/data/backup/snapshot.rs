@@ -160,6 +160,10 @@ impl Snapshot {
         };
         let libraries = rdb::functions::load(&self.moment.definitions.libraries).ok();
         for code in libraries.context("this version does not understand the function libraries")? {
+            if let Some(refusal) = reader.and_then(|reader| reader.flavour.refusal_of_library(&code)) {
+                output.left_out.refuse(0, refusal.key.as_bytes(), &refusal.reason);
+                continue;
+            }
             output.data.write(|writer| writer.library(&code))?;
             output.contents.libraries += 1;
         }

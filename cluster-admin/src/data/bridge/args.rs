@@ -80,6 +80,14 @@ pub struct BridgeArgs {
     #[arg(long, value_name = "HOST:PORT", conflicts_with_all = NOT_FINISH)]
     pub without: Vec<String>,
 
+    /// With --finish: trust the replicas' acknowledgements, if this machine cannot ask them for INFO
+    #[arg(long, conflicts_with_all = NOT_FINISH)]
+    pub no_check: bool,
+
+    /// With --finish, while the cluster is down: only end the bridge for good. The last writes may be missing, so it exits with 3
+    #[arg(long, conflicts_with_all = NOT_FINISH)]
+    pub force: bool,
+
     /// With --finish: how long the followers may take to catch up
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = time::parse_duration, conflicts_with_all = NOT_FINISH)]
     pub timeout: Duration,

@@ -34,7 +34,7 @@ pub enum Request {
     },
     /// Ends the bridge for good. The connection closes without a reply, and the state file has the result.
     Finish {
-        stopped_by: u64,
+        stopped_by: Option<u64>,
     },
 }
 
@@ -81,19 +81,21 @@ async fn answer(mut socket: UnixStream, bridge: Bridge) -> Result<()> {
     let mut request = Vec::new();
     (&mut socket).take(REQUEST_BYTES_MAX).read_to_end(&mut request).await?;
     let result = match serde_json::from_slice(&request) {
-        Ok(Request::Status) => Ok(()),
-        Ok(Request::CatchUp { patience, without }) => catch_up(&bridge, patience, &without).await,
+        Ok(Request::Status) => Ok(None),
+        Ok(Request::CatchUp { patience, without }) => catch_up(&bridge, patience, &without).await.map(Some),
         Ok(Request::Finish { stopped_by }) => {
             bridge.jobs.send(Job::Finish { stopped_by }).await?;
             std::future::pending().await
         }
         Err(_) => Err(anyhow!("the running bridge is of another version")),
     };
-    let reply = result.map(|()| bridge.progress.borrow().report()).map_err(|error| format!("{error:#}"));
+    let reply = result
+        .map(|keys_min| Report { keys_min, ..bridge.progress.borrow().report() })
+        .map_err(|error| format!("{error:#}"));
     Ok(socket.write_all(&serde_json::to_vec(&reply)?).await?)
 }
 
-async fn catch_up(bridge: &Bridge, patience: Duration, without: &[String]) -> Result<()> {
+async fn catch_up(bridge: &Bridge, patience: Duration, without: &[String]) -> Result<u64> {
     let began = Instant::now();
     loop {
         let absence = bridge.progress.borrow().absence(without);

@@ -33,8 +33,8 @@ pub struct State {
 /// The result of a switch.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Finished {
-    /// The standby batch that has stopped the source.
-    pub stopped_by: u64,
+    /// The standby batch that has stopped the source. `None` after `--force`.
+    pub stopped_by: Option<u64>,
     #[serde(flatten)]
     pub left_out: LeftOut,
 }

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use anyhow::{Context as _, Result, bail};
 use carousel_commands::{Effect, EffectIter, KeyRole, SlotKeys, Tables, key_role, role_subject};
 use carousel_protocol::{Database, ShardId, SlotId, key_slot};
-use carousel_store::{EntryRef, KeyHasher};
+use carousel_store::{EntryRef, KeyHasher, rdb};
 
 use super::definitions;
 use super::key_set::KeySet;
@@ -126,9 +126,26 @@ impl Data {
 struct Filter {
     rules: Rules,
     left_out: KeySet,
+    libraries_left_out: Vec<Refusal>,
 }
 
 impl Filter {
+    /// The payload of those libraries that the followers can load.
+    fn libraries(&mut self, payload: &[u8]) -> Result<Vec<u8>> {
+        let mut kept = Vec::new();
+        self.libraries_left_out.clear();
+        for code in rdb::functions::load(payload).context("cannot read the function libraries")? {
+            match self.rules.abilities.flavour.refusal_of_library(&code) {
+                None => kept.push(code),
+                Some(refusal) if self.rules.may_leave_out => self.libraries_left_out.push(refusal),
+                Some(Refusal { key, reason, .. }) => {
+                    bail!("\"{key}\": {reason}. Change it, or use --leave-out")
+                }
+            }
+        }
+        Ok(rdb::functions::save(kept.iter().map(Vec::as_slice)))
+    }
+
     fn delete(&mut self, database: Database, key: &[u8], output: &mut dyn Output) -> Result<()> {
         self.left_out.remove(database, key);
         if database.get() < self.rules.databases {
@@ -186,7 +203,7 @@ impl Mirror {
         let tables = Tables::new(ShardId(0), 1, KeyHasher::new(RandomState::new().hash_one(0)));
         Ok(Self {
             data: Data { tables, definitions: Definitions::default() },
-            filter: Filter { rules, left_out: KeySet::default() },
+            filter: Filter { rules, left_out: KeySet::default(), libraries_left_out: Vec::new() },
             translator: Translator::new(rules.abilities.flavour, super::random_id()?),
             stale: Stale::default(),
         })
@@ -215,16 +232,25 @@ impl Mirror {
             .filter(|(database, entry)| !self.filter.left_out.contains(*database, entry.key()))
     }
 
+    /// How many of those keys have not expired at that time.
+    pub fn count_at(&self, unix_ms: u64) -> u64 {
+        let is_expired = |entry: &EntryRef<'_>| {
+            entry.expire_at_ms().is_some_and(|at| at < unix_ms)
+                || entry.expiring_hash().is_some_and(|hash| hash.is_all_due(unix_ms))
+        };
+        self.keys().filter(|(_, entry)| !is_expired(entry)).count() as u64
+    }
+
     pub fn left_out(&self) -> LeftOut {
-        let Filter { rules, left_out } = &self.filter;
+        let Filter { rules, left_out, libraries_left_out } = &self.filter;
         let named = left_out.iter().take(NAMED_MAX).filter_map(|(database, key)| {
             let reason = rules.obstacle(database, self.data.copied_entry(database, key)?)?;
             Some(Refusal::new(database.get().into(), key, &reason))
         });
         let indexes = self.definitions().indexes.iter();
         LeftOut {
-            keys_left_out: left_out.count() as u64,
-            left_out: named.collect(),
+            keys_left_out: (left_out.count() + libraries_left_out.len()) as u64,
+            left_out: named.chain(libraries_left_out.iter().cloned()).collect(),
             indexes_left_out: indexes
                 .filter_map(|index| definitions::obstacle(index, rules.abilities))
                 .collect(),
@@ -246,6 +272,8 @@ impl Mirror {
         definitions: Definitions,
         output: &mut dyn Output,
     ) -> Result<()> {
+        let definitions =
+            Definitions { libraries: self.filter.libraries(&definitions.libraries)?, ..definitions };
         // A change of mode moves keys between slots, which have no common order. So all its deletions come first.
         let numbers = self.definitions().homes.keys().chain(definitions.homes.keys());
         let moved: BTreeSet<_> = numbers

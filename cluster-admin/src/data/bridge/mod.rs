@@ -55,6 +55,8 @@ struct Bridge {
 pub async fn run(node: &Target, args: &BridgeArgs) -> Result<Verdict> {
     if args.status {
         finish::status(args).await?.show(Format::of(args.json))
+    } else if args.force {
+        finish::force(args).await?.show(Format::of(args.json))
     } else if args.finish {
         Box::pin(finish::finish(node, args)).await?.show(Format::of(args.json))
     } else {

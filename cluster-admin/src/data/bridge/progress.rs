@@ -33,11 +33,14 @@ impl LinkId {
     pub const TARGET: Self = Self(0);
 }
 
+#[derive(Default)]
 struct Follower {
     address: String,
     /// What it has acknowledged last.
     offset: u64,
     moment: Option<Stamp>,
+    /// Its address has connected again since then. Usually this link is dead, but two replicas may share an address.
+    is_superseded: bool,
 }
 
 /// What the source has, and the followers do not get.
@@ -80,16 +83,17 @@ impl Progress {
 
     pub fn add_target(&mut self, address: &str) {
         self.followers
-            .insert(LinkId::TARGET, Follower { address: address.to_owned(), offset: 0, moment: None });
+            .insert(LinkId::TARGET, Follower { address: address.to_owned(), ..Follower::default() });
     }
 
     pub fn add_replica(&mut self, address: &str) -> LinkId {
+        for earlier in self.followers.values_mut().filter(|earlier| earlier.address == address) {
+            earlier.is_superseded = earlier.moment.is_some();
+        }
         self.last_link += 1;
         self.known_replicas.insert(address.to_owned());
-        self.followers.insert(
-            LinkId(self.last_link),
-            Follower { address: address.to_owned(), offset: 0, moment: None },
-        );
+        self.followers
+            .insert(LinkId(self.last_link), Follower { address: address.to_owned(), ..Follower::default() });
         LinkId(self.last_link)
     }
 
@@ -108,6 +112,7 @@ impl Progress {
     pub fn acknowledge(&mut self, link: LinkId, offset: u64) {
         if let Some(follower) = self.followers.get_mut(&link) {
             follower.offset = offset;
+            follower.is_superseded = false;
             follower.moment = self.moments.iter().rfind(|(end, _)| *end <= offset).map(|(_, stamp)| *stamp);
         }
     }
@@ -121,15 +126,19 @@ impl Progress {
         self.read_at.is_some_and(|at| at.elapsed() > STALLED_AFTER)
     }
 
+    fn connected(&self) -> impl Iterator<Item = &Follower> {
+        self.followers.values().filter(|follower| !follower.is_superseded)
+    }
+
     fn missing(&self) -> impl Iterator<Item = &String> {
         self.known_replicas
             .iter()
-            .filter(|known| self.followers.values().all(|follower| follower.address != **known))
+            .filter(|known| self.connected().all(|follower| follower.address != **known))
     }
 
     /// Says who should be connected and is not, apart from the followers in `without`.
     pub fn absence(&self, without: &[String]) -> Option<String> {
-        if self.followers.values().all(|follower| without.contains(&follower.address)) {
+        if self.connected().all(|follower| without.contains(&follower.address)) {
             return Some("no follower is connected".to_owned());
         }
         let address = self.missing().find(|address| !without.contains(address))?;
@@ -141,7 +150,7 @@ impl Progress {
     /// Says why some follower may lack a write from before `time`, apart from the followers in `without`.
     pub fn delay(&self, time: Instant, without: &[String]) -> Option<String> {
         let lacks = |moment: Option<Stamp>| moment.is_none_or(|moment| moment.includes < time);
-        let mut awaited = self.followers.values().filter(|follower| !without.contains(&follower.address));
+        let mut awaited = self.connected().filter(|follower| !without.contains(&follower.address));
         let Follower { address, moment, .. } = awaited.find(|follower| lacks(follower.moment))?;
         Some(match moment {
             _ if self.is_stalled() => "the source gives no new moment".to_owned(),
@@ -153,7 +162,7 @@ impl Progress {
     }
 
     pub fn report(&self) -> Report {
-        let connected = self.followers.values().map(|Follower { address, offset, moment }| FollowerReport {
+        let connected = self.connected().map(|Follower { address, offset, moment, .. }| FollowerReport {
             address: address.clone(),
             is_connected: true,
             offset: *offset,
@@ -176,6 +185,7 @@ impl Progress {
             problem: self
                 .absence(&[])
                 .or_else(|| self.delay(Instant::now().checked_sub(STALLED_AFTER)?, &[])),
+            keys_min: None,
             left_out: self.left_out.clone(),
         }
     }
@@ -200,6 +210,9 @@ pub struct Report {
     pub replication_id: Option<String>,
     pub followers: Vec<FollowerReport>,
     pub problem: Option<String>,
+    /// After a wait for the followers: how many keys each must have at least.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys_min: Option<u64>,
     #[serde(flatten)]
     pub left_out: LeftOut,
 }

@@ -10,7 +10,11 @@ use super::progress::{LinkId, Progress, Stamp};
 use super::to::{RedisTarget, Writer};
 use super::{Bridge, definitions};
 use crate::data::capture::{Collected, Moment};
+use crate::data::loader::unix_ms;
 use crate::{human, say};
+
+/// A replica need not have the keys that expire within this time, because its clock may be ahead.
+const EXPIRY_MARGIN_MS: u64 = 60_000;
 
 /// The changes that lead to a moment.
 pub struct Step {
@@ -27,10 +31,10 @@ pub enum Job {
         is_for_replica: bool,
         answer: Answer<Snapshot>,
     },
-    /// Fails if the target of `--to` differs from the mirror.
-    Check(Answer<()>),
+    /// Fails if the target of `--to` differs from the mirror. Returns how many keys each follower must have at least.
+    Check(Answer<u64>),
     Finish {
-        stopped_by: u64,
+        stopped_by: Option<u64>,
     },
 }
 
@@ -89,7 +93,9 @@ impl Worker {
                 (Job::Snapshot { .. }, Outlet::Target(_)) => {
                     unreachable!("only the listener asks for snapshots")
                 }
-                (Job::Check(answer), Outlet::Replicas(_)) => _ = answer.send(Ok(())),
+                (Job::Check(answer), Outlet::Replicas(_)) => {
+                    _ = answer.send(Ok(self.mirror.count_at(unix_ms() + EXPIRY_MARGIN_MS)))
+                }
                 (Job::Check(answer), Outlet::Target(writer)) => {
                     writer.inspect(&self.mirror, &mut self.directory)?;
                     _ = answer.send(writer.compare_counts(&self.mirror));
@@ -119,12 +125,12 @@ impl Worker {
         if is_first {
             self.mirror.fill(&changes, moment.definitions)?;
         } else {
-            commands =
-                definitions::changes(self.mirror.definitions(), &moment.definitions, self.mirror.abilities());
+            let before = self.mirror.definitions().clone();
             match &mut self.outlet {
                 Outlet::Replicas(stream) => self.mirror.advance(&changes, moment.definitions, stream)?,
                 Outlet::Target(writer) => self.mirror.advance(&changes, moment.definitions, &mut **writer)?,
             }
+            commands = definitions::changes(&before, self.mirror.definitions(), self.mirror.abilities());
         }
         drop(changes);
         let offset = match &mut self.outlet {

@@ -9,6 +9,7 @@ use super::batch::{Batch, Put, Value};
 use super::destination::Retry;
 use super::pieces;
 use super::pipeline::{Outcome, Pipeline};
+use super::routes::Product;
 use super::tally::Refusal;
 use crate::connect::code::Code;
 
@@ -88,7 +89,8 @@ impl Pipeline {
     fn fits(&self, batch: &Batch, index: usize) -> bool {
         let bytes = batch.encoded(index).len();
         let limit = self.destination.request_bytes_max();
-        if bytes < WHOLE_BYTES_MAX.min(limit) {
+        // Pieces do not follow `ASK`, which a Redis Cluster answers for as long as a slot migrates.
+        if bytes < limit && (bytes < WHOLE_BYTES_MAX || self.destination.product() == Product::Redis) {
             return true;
         }
         match batch.as_put(index).map(|put| put.value) {

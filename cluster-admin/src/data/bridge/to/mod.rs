@@ -2,7 +2,7 @@
 
 mod writer;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use carousel_client::{Address, Reply};
@@ -11,7 +11,7 @@ pub use self::writer::Writer;
 use super::BridgeArgs;
 use super::directory::State;
 use super::mirror::Rules;
-use crate::connect::wire::info_field;
+use crate::connect::wire::{info_field, keys_by_database};
 use crate::data::flavour::{Abilities, DATABASES_DEFAULT, Flavour};
 use crate::data::loader::{Destination, unix_ms};
 
@@ -64,9 +64,14 @@ impl RedisTarget {
         Ok(target)
     }
 
-    /// Fails if the target has data, unless this bridge has written to one of its processes before, or may replace the data.
+    /// Whether the bridge may delete keys: it has written to one of these processes before, or `--replace` is given.
+    fn owns(&self, primaries: &Primaries, state: &State) -> bool {
+        self.may_replace || !primaries.values("run_id").is_disjoint(&state.target_ids)
+    }
+
+    /// Fails if the target has data that the bridge does not own.
     async fn check_own(&self, primaries: &Primaries, state: &State) -> Result<()> {
-        if !self.may_replace && primaries.values("run_id").is_disjoint(&state.target_ids) {
+        if !self.owns(primaries, state) {
             self.destination.check_empty(false).await?;
         }
         Ok(())
@@ -127,18 +132,14 @@ impl Primaries {
         (self.numbers("server_time_usec").max().unwrap_or(0) / 1000).saturating_sub(self.asked_ms)
     }
 
-    /// By database, the number of keys without an expiry time.
-    fn permanent_keys(&self) -> BTreeMap<u16, u64> {
-        let parse = |line: &str| {
-            let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-            let (keys, rest) = rest.split_once(",expires=")?;
-            let expiring = rest.split(',').next()?.parse().ok()?;
-            Some((database.parse::<u16>().ok()?, keys.parse::<u64>().ok()?.saturating_sub(expiring)))
+    fn keys(&self) -> u64 {
+        self.infos.iter().flat_map(keys_by_database).map(|(_, keys)| keys).sum()
+    }
+
+    fn expiring_keys(&self) -> u64 {
+        let count = |line: &str| {
+            line.strip_prefix("db")?.split_once(",expires=")?.1.split(',').next()?.parse::<u64>().ok()
         };
-        let mut counts = BTreeMap::new();
-        for (database, keys) in self.lines().filter_map(parse) {
-            *counts.entry(database).or_default() += keys;
-        }
-        counts
+        self.lines().filter_map(count).sum()
     }
 }

@@ -3,7 +3,6 @@
 //! Each command is sent at most once. If it fails, has no reply, or may have met an expired key, its key is *in doubt*,
 //! and gets the mirror's value at the end of the moment.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
@@ -90,56 +89,43 @@ impl Writer {
         loop {
             let primaries = self.runtime.block_on(Primaries::ask(&self.target.destination))?;
             self.clock_lead_ms = primaries.clock_lead_ms();
-            let is_exact = match &self.inspected {
-                Some((_, earlier)) if primaries.continues(earlier) => {
+            match self.inspected.take() {
+                Some((_, earlier)) if primaries.continues(&earlier) => {
                     ensure!(
                         primaries.evicted_keys() <= earlier.evicted_keys(),
                         "the target has evicted keys. Raise its maxmemory, and start the bridge again"
                     );
-                    true
+                    self.inspected = Some((Instant::now(), primaries));
+                    return Ok(());
                 }
-                Some(_) => {
-                    say("the target has restarted or has a new primary, so all keys are copied again");
-                    false
-                }
+                Some(_) => say("the target has restarted or has a new primary, so all keys are copied again"),
                 // Reading the source may have taken minutes since the first check.
-                None => self
-                    .runtime
-                    .block_on(self.target.check_own(&primaries, directory.state()))
-                    .map(|()| false)?,
-            };
+                None => self.runtime.block_on(self.target.check_own(&primaries, directory.state()))?,
+            }
+            self.delete_other_keys(mirror, self.target.owns(&primaries, directory.state()))?;
             directory.update(|state| state.target_ids = primaries.values("run_id"))?;
             self.inspected = Some((Instant::now(), primaries));
-            if is_exact {
-                return Ok(());
-            }
             self.copy_all(mirror)?;
         }
     }
 
-    /// Compares the numbers of keys without an expiry time, as of the last inspection. That shows most writes of other clients.
-    pub fn compare_counts(&self, mirror: &Mirror) -> Result<()> {
-        let counts =
-            self.inspected.as_ref().map(|(_, primaries)| primaries.permanent_keys()).unwrap_or_default();
-        let mut expected: BTreeMap<u16, (u64, u64)> =
-            counts.keys().map(|database| (*database, (0, 0))).collect();
-        for (database, entry) in mirror.keys().filter(|(_, entry)| entry.expire_at_ms().is_none()) {
-            let (least, most) = expected.entry(database.get()).or_default();
-            *least +=
-                u64::from(!entry.expiring_hash().is_some_and(|hash| hash.is_all_due(self.latest_time_ms())));
-            *most += 1;
-        }
-        for (database, (least, most)) in expected {
-            let count = counts.get(&database).copied().unwrap_or(0);
-            ensure!(
-                (least..=most).contains(&count),
-                "database {database} has {} without an expiry time in the target, and {} in the source. If another client \
-                 has written to the target, restart the bridge, which undoes those writes",
-                human::plural(count, "key"),
-                human::count(most)
-            );
-        }
-        Ok(())
+    /// Fails if the target had too few or too many keys at the last inspection. Returns the least right number.
+    pub fn compare_counts(&self, mirror: &Mirror) -> Result<u64> {
+        const CURE: &str =
+            "If another client has written to it, restart the bridge, which undoes those writes";
+        let Some((_, primaries)) = &self.inspected else { bail!("the target has no complete copy yet") };
+        let keys = primaries.keys();
+        let keys_min = mirror.count_at(self.latest_time_ms());
+        ensure!(keys >= keys_min, "the target has only {keys} of {keys_min} keys. {CURE}");
+        // The target also counts expired keys that it has not removed yet.
+        let permanent = mirror.keys().filter(|(_, entry)| entry.expire_at_ms().is_none()).count() as u64;
+        let extra = keys.saturating_sub(primaries.expiring_keys() + permanent);
+        ensure!(
+            extra == 0,
+            "the target has {} that the source does not have. {CURE}",
+            human::plural(extra, "key")
+        );
+        Ok(keys_min)
     }
 
     /// Overwrites the target in place, so that it keeps a usable copy meanwhile.
@@ -154,7 +140,6 @@ impl Writer {
             || !self.runtime.block_on(self.target.destination.library_names())?.is_empty();
         // Some hosted servers have no functions.
         commands.retain(|command| has_libraries || !matches!(command, Command::SetLibraries(_)));
-        self.delete_other_keys(mirror)?;
         for (database, entry) in mirror.keys() {
             self.value(database, entry);
             self.flush_if_full()?;
@@ -163,7 +148,7 @@ impl Writer {
         self.define(&commands)
     }
 
-    fn delete_other_keys(&mut self, mirror: &Mirror) -> Result<()> {
+    fn delete_other_keys(&mut self, mirror: &Mirror, is_allowed: bool) -> Result<()> {
         let destination = self.target.destination.clone();
         let mut deleted = 0;
         for number in self.runtime.block_on(destination.databases())?.into_keys() {
@@ -175,6 +160,12 @@ impl Writer {
                         .iter()
                         .filter(|key| database.and_then(|database| mirror.get(database, key)).is_none())
                     {
+                        ensure!(
+                            is_allowed,
+                            "another process answers at the target's address, and has keys that the source lacks, such as \"{}\". \
+                             To delete them, start the bridge with --replace",
+                            key.escape_ascii()
+                        );
                         self.values.push(number, key, &[b"DEL", key]);
                         deleted += 1;
                     }

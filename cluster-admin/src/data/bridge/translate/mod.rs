@@ -109,17 +109,23 @@ impl Translator {
 
 /// The time at which a primary would expire something that the effect's commands depend on.
 pub fn valid_until_ms(effect: &Effect<'_>, before: EntryRef<'_>, hasher: &KeyHasher) -> Option<u64> {
-    match (*effect, before.expire_at_ms(), before.value()) {
-        (Effect::Set { .. } | Effect::Delete { .. }, ..) => None,
+    if matches!(effect, Effect::Set { .. } | Effect::Delete { .. }) {
+        return None;
+    }
+    let of_key = before.expire_at_ms();
+    let of_fields = match (*effect, before.value()) {
         // A hash that loses its last field loses its own expiry time too.
-        (_, Some(at), Value::Hash(HashRef::Expiring { hash, .. })) => {
-            Some(at.min(hash.earliest_ms().unwrap_or(at)))
+        (_, Value::Hash(HashRef::Expiring { hash, .. }))
+            if of_key.is_some() && hash.fields().volatile_len() == hash.fields().len() =>
+        {
+            hash.earliest_ms()
         }
-        (Effect::HashExpire { pairs, .. }, None, Value::Hash(hash)) => {
+        (Effect::HashExpire { pairs, .. }, Value::Hash(hash)) => {
             pairs.expiries().filter_map(|(_, field)| hash.expiry(hasher, field)?).min()
         }
-        (_, at, _) => at,
-    }
+        _ => None,
+    };
+    of_key.into_iter().chain(of_fields).min()
 }
 
 /// An expiry time within the range that the commands take.

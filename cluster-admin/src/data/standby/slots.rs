@@ -3,12 +3,16 @@
 use anyhow::{Context as _, Result, anyhow};
 use carousel_client::Reply;
 use carousel_protocol::SlotId;
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::data::loader::{Batch, Destination, Outcome, Pipeline};
 
 /// The slot that has the head.
 const HEAD_SLOT: SlotId = SlotId::new(0).unwrap();
+
+/// Applications cannot write while all slots close or open, so those requests use several connections to each node.
+const CONNECTIONS: usize = 16;
 
 /// The refusals that a writer acts on.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -99,14 +103,29 @@ impl Slots {
 
     /// Makes all slots refuse writes.
     pub(super) async fn close(&mut self) -> Result<()> {
-        SlotId::all().for_each(|slot| self.queue(slot, &[b"CLOSE"]));
-        self.send().await.map(drop)
+        self.send_to_each(SlotId::all(), &[b"CLOSE"]).await.map(drop)
+    }
+
+    /// Whether every slot refuses writes. Settling batch 0 changes no keys.
+    pub(super) async fn is_closed(&self) -> Result<bool> {
+        let outcomes = self.send_to_each(SlotId::all(), &[b"SETTLE", b"0", b"0"]).await?;
+        Ok(outcomes.iter().all(|outcome| matches!(outcome, Outcome::Reply(Reply::Integer(_)))))
+    }
+
+    /// Returns the outcomes in any order.
+    async fn send_to_each(
+        &self,
+        slots: impl Iterator<Item = SlotId>,
+        words: &[&[u8]],
+    ) -> Result<Vec<Outcome>> {
+        let mut senders: Vec<_> = (0..CONNECTIONS).map(|_| Self::new(&self.destination)).collect();
+        slots.for_each(|slot| senders[slot.index() % CONNECTIONS].queue(slot, words));
+        Ok(try_join_all(senders.iter_mut().map(Self::send)).await?.concat())
     }
 
     /// Makes all slots take writes. The head's slot is the last, because a `FLUSHALL` may delete the head from then on.
     pub(super) async fn open(&mut self) -> Result<()> {
-        SlotId::all().filter(|slot| *slot != HEAD_SLOT).for_each(|slot| self.queue(slot, &[b"OPEN"]));
-        self.send().await?;
+        self.send_to_each(SlotId::all().filter(|slot| *slot != HEAD_SLOT), &[b"OPEN"]).await?;
         self.queue(HEAD_SLOT, &[b"OPEN"]);
         self.send().await.map(drop)
     }

@@ -3,7 +3,6 @@
 //! A stopped cluster is a standby of itself, so `standby --promote` opens it again.
 
 use anyhow::{Context as _, Result, ensure};
-use carousel_protocol::SlotId;
 
 use super::Cluster;
 use super::slots::{Note, Slots};
@@ -41,9 +40,7 @@ impl Stopper {
 
     /// Fails unless every slot has refused writes since that batch.
     pub async fn confirm(&mut self, batch: u64) -> Result<()> {
-        // Settling batch 0 changes no keys.
-        let is_closed = self.slots.head().await?.published == batch
-            && self.slots.settle(SlotId::all(), 0, 0).await?.iter().all(Option::is_some);
+        let is_closed = self.slots.head().await?.published == batch && self.slots.is_closed().await?;
         ensure!(is_closed, "the source takes writes again");
         Ok(())
     }

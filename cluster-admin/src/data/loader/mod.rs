@@ -21,6 +21,7 @@ pub use batch::{Batch, Value};
 pub use destination::Destination;
 pub use indexes::IndexesRefused;
 pub use keys::KeyScan;
+pub use pieces::claim_command;
 pub use pipeline::{Outcome, Pipeline};
 pub use sink::Sink;
 pub use tally::{Refusal, Tally};

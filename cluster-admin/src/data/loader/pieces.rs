@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use carousel_store::Delivery;
 use carousel_store::rdb::{self, LoadError, Part, StreamPart};
 use tokio::sync::mpsc;
 
@@ -136,22 +137,7 @@ impl Splitter<'_> {
             }
             StreamPart::Pending(delivery) => {
                 let (group, consumer) = (self.stream.group.clone(), self.stream.consumer.clone());
-                let texts = [delivery.id.to_string(), delivery.at_ms.to_string(), delivery.count.to_string()];
-                let [id, at, count] = texts.each_ref().map(String::as_bytes);
-                self.push(&[
-                    b"XCLAIM",
-                    key,
-                    &group,
-                    &consumer,
-                    b"0",
-                    id,
-                    b"TIME",
-                    at,
-                    b"RETRYCOUNT",
-                    count,
-                    b"FORCE",
-                    b"JUSTID",
-                ])
+                claim_command(key, &group, &consumer, delivery, |args| self.push(args))
             }
         }
     }
@@ -186,6 +172,19 @@ impl Splitter<'_> {
     fn send(&mut self) -> Result<(), LoadError> {
         self.pieces.blocking_send(Ok(std::mem::take(&mut self.batch))).map_err(|_| LoadError::TooLong)
     }
+}
+
+/// Gives `take` the command that makes an entry pending for a consumer, with its delivery time and count.
+pub fn claim_command<T>(
+    key: &[u8],
+    group: &[u8],
+    consumer: &[u8],
+    delivery: Delivery,
+    take: impl FnOnce(&[&[u8]]) -> T,
+) -> T {
+    let texts = [delivery.id.to_string(), delivery.at_ms.to_string(), delivery.count.to_string()];
+    let [id, at, count] = texts.each_ref().map(String::as_bytes);
+    take(&[b"XCLAIM", key, group, consumer, b"0", id, b"TIME", at, b"RETRYCOUNT", count, b"FORCE", b"JUSTID"])
 }
 
 fn score_text(score: f64) -> String {

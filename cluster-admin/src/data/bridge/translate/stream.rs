@@ -4,6 +4,7 @@ use carousel_commands::StreamChange;
 use carousel_store::{Delivery, Stream, StreamId};
 
 use super::{Emit, Translation, with_items};
+use crate::data::loader::claim_command;
 
 pub fn translate(key: &[u8], change: StreamChange<'_>, before: &Stream, emit: &mut Emit<'_>) -> Translation {
     let has_group = |group| before.groups().get(group).is_some();
@@ -39,23 +40,9 @@ pub fn translate(key: &[u8], change: StreamChange<'_>, before: &Stream, emit: &m
             if has_group(group)
                 && deliveries.iter().all(|delivery| before.entries().get(delivery.id).is_some()) =>
         {
-            for Delivery { id, at_ms, count } in deliveries.iter() {
-                let texts = [id.to_string(), at_ms.to_string(), count.min(i64::MAX as u64).to_string()];
-                let [id, at, count] = texts.each_ref().map(String::as_bytes);
-                emit(&[
-                    b"XCLAIM",
-                    key,
-                    group,
-                    consumer,
-                    b"0",
-                    id,
-                    b"TIME",
-                    at,
-                    b"RETRYCOUNT",
-                    count,
-                    b"FORCE",
-                    b"JUSTID",
-                ]);
+            for delivery in deliveries.iter() {
+                let count = delivery.count.min(i64::MAX as u64);
+                claim_command(key, group, consumer, Delivery { count, ..delivery }, &mut *emit);
             }
         }
         StreamChange::Ack { group, ids } => with_ids(&[b"XACK", key, group], ids.iter(), emit),

@@ -13,6 +13,10 @@ import { createSentinel } from "redis";
 
 import { eventually } from "./support.mjs";
 
+// node-redis logs to standard output before it searches the Sentinels again. The test must not take that for an answer.
+const answer = console.log;
+console.log = console.error;
+
 const [kind, ...ports] = process.argv.slice(2);
 const sentinels = ports.map((port) => ({ host: "127.0.0.1", port: Number(port) }));
 // `bullmq_direct` is given a proxy port whose node stays up, so it must see no error.
@@ -58,7 +62,7 @@ const writer = (async () => {
 for await (const line of createInterface({ input: process.stdin })) {
     const goal = acknowledged.length + 10;
     await eventually(`writes succeed ${line}`, () => acknowledged.length >= goal);
-    console.log("progress");
+    answer("progress");
 }
 stopping = true;
 await writer;
@@ -67,5 +71,5 @@ await eventually("every acknowledged value has arrived", async () => {
     return acknowledged.every((value) => all.has(value));
 });
 assert.ok(acknowledged.length > 0);
-console.log(`writes ${acknowledged.length}`);
+answer(`writes ${acknowledged.length}`);
 process.exit(0);

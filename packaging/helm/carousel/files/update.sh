@@ -1,7 +1,11 @@
 # NAME NAMESPACE HASH: replaces the outdated pods of a StatefulSet one at a time, while its annotation has that hash.
 # The file $DONE exists while all pods are up to date and ready. The directory $ACCOUNT has the token and the API's certificate.
 name=$1 namespace=$2 hash=$3
-server=https://kubernetes.default.svc:$KUBERNETES_SERVICE_PORT
+# Kubernetes promises a valid certificate only for this host, which may be an IPv6 address.
+case $KUBERNETES_SERVICE_HOST in
+*:*) server="https://[$KUBERNETES_SERVICE_HOST]:$KUBERNETES_SERVICE_PORT" ;;
+*) server="https://$KUBERNETES_SERVICE_HOST:$KUBERNETES_SERVICE_PORT" ;;
+esac
 pods=$server/api/v1/namespaces/$namespace/pods
 
 api() {

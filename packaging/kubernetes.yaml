@@ -42,8 +42,8 @@ spec:
       labels:
         app.kubernetes.io/name: carousel
     spec:
-      # A node hands over its slots before it stops.
-      terminationGracePeriodSeconds: 60
+      # A node hands over its slots before it stops. The preStop hook counts against this period too.
+      terminationGracePeriodSeconds: 65
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -96,6 +96,10 @@ spec:
           readinessProbe:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 2
+          # If you put a Service with a cluster IP in front of the pods, it sends new connections to a terminating pod for a moment.
+          lifecycle:
+            preStop:
+              exec: { command: [sleep, "5"] }
           resources:
             requests: { cpu: "1", memory: 2Gi }
             limits: { memory: 2Gi }

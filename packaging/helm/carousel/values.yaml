@@ -21,6 +21,10 @@ standalone: false
 # With OnDelete there is no updater either: an upgrade reaches only the pods that you delete, and `--wait` does not wait for the nodes.
 updateStrategy: RollingUpdate
 
+# How long a terminating pod keeps serving, so that the Services stop sending it connections before its node stops.
+# Raise it if a load balancer takes longer to drop a pod. 0 turns the pause off.
+preStopSeconds: 5
+
 # The number of nodes. Change it with `helm upgrade`, because `kubectl scale` stops nodes without draining them.
 replicas: 3
 

@@ -4,6 +4,8 @@ Nothing depends on `standalone` either, because `cluster-admin mode` can switch 
 */}}
 {{- define "carousel.node" -}}
 {{- $tls := .Values.tls.enabled }}
+{{- /* The reused values of an older chart lack this key. `default` would also replace a 0. */}}
+{{- $pause := ternary .Values.preStopSeconds 5 (hasKey .Values "preStopSeconds") | int }}
 {{- $scheme := ternary "HTTPS" "HTTP" $tls -}}
 metadata:
   labels:
@@ -16,8 +18,8 @@ spec:
   {{- with .Values.priorityClassName }}
   priorityClassName: {{ quote . }}
   {{- end }}
-  # A node hands over its slots before it stops.
-  terminationGracePeriodSeconds: 60
+  # A node hands over its slots before it stops. The preStop hook counts against this period too.
+  terminationGracePeriodSeconds: {{ add 60 $pause }}
   topologySpreadConstraints:
     {{- range $key, $rule := dict "topology.kubernetes.io/zone" .Values.spread.zones "kubernetes.io/hostname" .Values.spread.machines }}
     - topologyKey: {{ $key }}
@@ -101,6 +103,13 @@ spec:
         httpGet: { path: /healthz, port: admin, scheme: {{ $scheme }} }
         timeoutSeconds: 5
         failureThreshold: 6
+      {{- if $pause }}
+      # Services send new connections to a terminating pod for a moment, so the node must still accept them.
+      # The built-in sleep action would need Kubernetes 1.30.
+      lifecycle:
+        preStop:
+          exec: { command: [sleep, {{ quote $pause }}] }
+      {{- end }}
       resources: {{ toJson .Values.resources }}
       volumeMounts:
         - { name: data, mountPath: /data }

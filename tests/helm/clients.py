@@ -1,10 +1,13 @@
 """Applications that use a release through its Services."""
 
-import itertools
+import contextlib
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
-from kubelet import thread
+from support import eventually
+
+ATTEMPTS_MAX = 100_000
 
 
 class ReplyError(Exception):
@@ -38,33 +41,82 @@ class Connection:
         return rest
 
 
-class Writer:
-    """Writes a new key up to 50 times a second, and remembers the writes that were acknowledged."""
+@contextlib.contextmanager
+def repeating(attempt):
+    """Calls `attempt` up to 50 times a second, beside the block."""
+    stopping = threading.Event()
 
-    def __init__(self, connect, faults):
-        self.connect, self.acknowledged, self.failed = connect, [], 0
-        self.stopping = threading.Event()
-        self.thread = thread(self.write, faults)
+    def repeat():
+        for _ in range(ATTEMPTS_MAX):
+            if stopping.wait(0.02):
+                return
+            attempt()
+        raise TimeoutError("the load has ended before the test")
+
+    with ThreadPoolExecutor() as pool:
+        load = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            stopping.set()
+        load.result()
+
+
+@contextlib.contextmanager
+def no_connection_fails(*services):
+    """Keeps opening connections to each (host, port), and asserts that a node answers on all of them."""
+    answered, failures = [], []
+
+    def dial():
+        for service in services:
+            try:
+                # NOAUTH is an answer too.
+                with contextlib.suppress(ReplyError):
+                    Connection(*service).call("PING")
+                answered.append(service)
+            except OSError as error:
+                failures.append(f"{service[0]}: {error}")
+
+    with repeating(dial):
+        yield
+    assert answered and not failures, f"{len(failures)} connections failed, {len(answered)} did not: {set(failures)}"
+    print(f"{len(answered)} new connections were answered, and none failed")
+
+
+class Writer:
+    """Writes new keys, and remembers the writes that were acknowledged."""
+
+    def __init__(self, connect):
+        self.connect = connect
+        self.connection = None
+        self.acknowledged = []
+        self.failed = 0
+
+    @contextlib.contextmanager
+    def writing(self):
+        """Writes before, during and after the block, and then reads all writes back."""
+        with repeating(self.write):
+            self.await_writes()
+            yield
+            self.await_writes()
+        eventually("all writes can be read", self.verify)
+
+    def await_writes(self):
+        goal = len(self.acknowledged) + 50
+        eventually("writes succeed", lambda: len(self.acknowledged) >= goal)
 
     def write(self):
-        connection = None
-        for n in itertools.count():
-            if self.stopping.wait(0.02):
-                return
-            try:
-                connection = connection or self.connect()
-                assert connection.call("SET", f"written:{n}", self.value(n)) == "OK"
-                self.acknowledged.append(n)
-            except (OSError, ReplyError):
-                connection = None
-                self.failed += 1
+        n = len(self.acknowledged) + self.failed
+        try:
+            self.connection = self.connection or self.connect()
+            assert self.connection.call("SET", f"written:{n}", self.value(n)) == "OK"
+            self.acknowledged.append(n)
+        except (OSError, ReplyError):
+            self.connection = None
+            self.failed += 1
 
     def value(self, n):
         return f"{n:0200}"
-
-    def stop(self):
-        self.stopping.set()
-        self.thread.join()
 
     def verify(self):
         """Asserts that every acknowledged write is there. Returns False if the cluster did not answer."""

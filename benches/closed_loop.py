@@ -7,15 +7,12 @@ from collections.abc import Iterator
 
 from clusters import HOST, REPLY_S, Failure
 
-#: A reply is compared with all digits as 0, because revisions cannot be known in advance.
-NO_DIGITS = bytes.maketrans(b"123456789", b"0" * 9)
-
 
 class Client:
     """A connection that sends one message at a time. A message may have several commands. All get the same replies."""
 
     def __init__(self, port: int, messages: Iterator[bytes], replies: bytes) -> None:
-        self.port, self.messages, self.replies = port, messages, replies.translate(NO_DIGITS)
+        self.port, self.messages, self.replies = port, messages, replies
         self.socket = socket.create_connection((HOST, port), timeout=REPLY_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.received = 0
@@ -29,7 +26,7 @@ class Client:
         part = self.socket.recv(65_536)
         if not part:
             raise Failure(f"port {self.port} has closed the connection")
-        if not self.replies.startswith(part.translate(NO_DIGITS), self.received):
+        if not self.replies.startswith(part, self.received):
             raise Failure(f"port {self.port} has sent an unexpected reply: {part[:300]!r}")
         self.received += len(part)
         return self.received == len(self.replies)

@@ -19,7 +19,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import cycle, islice
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import TypeVar
 
 HOST = "127.0.0.1"
 SLOTS = 16_384
@@ -70,21 +70,13 @@ def run(*words: object) -> str:
 
 
 @contextmanager
-def background(
-    *words: object, stdout: int = subprocess.PIPE, cores: Sequence[int] = ()
-) -> Iterator["subprocess.Popen[str]"]:
+def background(*words: object, stdout: int = subprocess.PIPE) -> Iterator["subprocess.Popen[str]"]:
     """Runs a program until the block ends. Its standard error goes to `stdout` if that is a file."""
-
-    def prepare() -> None:
-        die_with_parent()
-        if cores:
-            os.sched_setaffinity(0, cores)
-
     stderr = subprocess.DEVNULL if stdout == subprocess.PIPE else stdout
     argv = [str(word) for word in words]
     try:
         process = subprocess.Popen(
-            argv, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True, preexec_fn=prepare
+            argv, stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True, preexec_fn=die_with_parent
         )
     except OSError as error:
         raise Failure(f"cannot start {argv[0]}: {error.strerror}") from None
@@ -152,15 +144,15 @@ def wait_for(nodes: Sequence["Node"], what: str, condition: Callable[[], object]
 class Node:
     """A server process, which is killed with the stack."""
 
-    def __init__(self, stack: ExitStack, port: int, argv: Sequence[object], cores: Sequence[int] = ()) -> None:
-        self.stack, self.port, self.argv, self.cores = stack, port, [str(word) for word in argv], cores
+    def __init__(self, stack: ExitStack, port: int, argv: Sequence[object]) -> None:
+        self.stack, self.port, self.argv = stack, port, [str(word) for word in argv]
         self.log = scratch(stack) / "output"
         self.launch()
 
     def launch(self) -> None:
         """Starts the process, also after `kill`. Does not wait for it."""
         with self.log.open("a") as output:
-            self.process = self.stack.enter_context(background(*self.argv, stdout=output.fileno(), cores=self.cores))
+            self.process = self.stack.enter_context(background(*self.argv, stdout=output.fileno()))
 
     def kill(self) -> None:
         self.process.kill()
@@ -206,7 +198,7 @@ class Node:
 
 
 def start(stack: ExitStack, program: Sequence[object], under: Sequence[str] = ()) -> Node:
-    """A lone Carousel, Valkey or Redis with a log. Settings after the program's name override these."""
+    """A lone Carousel or Valkey with a log. Settings after the program's name override these."""
     port = free_port()
     common = ["--bind", HOST, "--port", port, "--dir", scratch(stack), "--save", "", "--appendonly", "yes"]
     if str(program[0]).endswith("carousel-server") and "--peer-port" not in program:
@@ -223,28 +215,6 @@ def start_standalone(stack: ExitStack, server: Sequence[object], under: Sequence
     run(*admin, "create", "--standalone", *(node.address for node in nodes))
     primary = json.loads(run(*admin, "database", "list", "--json"))["databases"][0]["primary"]
     return sorted(nodes, key=lambda node: node.address != primary)
-
-
-class FromTemplate(Node):
-    """A server that runs during a `with` block. Its command may contain {port}, {peer_port}, {tls_port} and {dir}."""
-
-    def __init__(self, template: str, cores: Sequence[int] = ()) -> None:
-        ports = {name: free_port() for name in ("port", "peer_port", "tls_port")}
-        self.tls_port = ports["tls_port"] if "{tls_port}" in template else None
-        with ExitStack() as stack:
-            try:
-                argv = shlex.split(template.format(dir=shlex.quote(str(scratch(stack))), **ports))
-            except (LookupError, ValueError) as error:
-                raise Failure(f"{template}: {error!r}; the placeholders are dir, {', '.join(ports)}") from None
-            super().__init__(stack, ports["port"], argv, cores)
-            self.await_answer("PING")
-            self.stack = stack.pop_all()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.stack.close()
 
 
 def start_relay(stack: ExitStack, port: int, far_port: int, delay_ms: float) -> None:

@@ -7,7 +7,16 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+ROOT = Path(__file__).resolve().parent.parent
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve()
+CAROUSEL_DIR = Path(os.environ.get("CAROUSEL_BIN_DIR") or TARGET / "release").resolve()
+VALKEY_DIR = ROOT / "tests/compat/.references/valkey-server/bin"
+
 Figures = dict[str, float]
+
+
+def labelled(situation: str, figures: Figures) -> Figures:
+    return {f"{situation}, {name}": value for name, value in figures.items()}
 
 
 def repeat(one_round: Callable[[], Figures], count: int) -> None:

@@ -201,3 +201,24 @@ def test_a_handshake_that_stalls_is_ended(workspace, certificates):
             assert cluster.cli(node, "PING") == "PONG"
             assert stalled.recv(1) == b""
         harness.eventually("the log says why", lambda: "it took longer than 10 s" in node.log_tail())
+
+
+@pytest.mark.parametrize("policy", ["MinProtocol = TLSv1.3", "Protocol = -TLSv1.2"])
+def test_the_systems_oldest_protocol_holds_unless_tls_protocols_is_set(tmp_path, policy):
+    certificates, port, system = Certificates(tmp_path), harness.free_port(), tmp_path / "openssl.cnf"
+    system.write_text(f"openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n[c]\n{policy}\n")
+    node = harness.carousel(tmp_path, settings=["--tls-port", port, "--tls-auth-clients", "no", *certificates.settings])
+    node.argv = ["env", f"OPENSSL_CONF={system}", *node.argv]
+
+    def negotiate(newest):
+        context = ssl.create_default_context(cafile=certificates.ca)
+        context.maximum_version = newest
+        with context.wrap_socket(socket.create_connection((harness.HOST, port)), server_hostname=harness.HOST) as tls:
+            return tls.version()
+
+    with node.start():
+        assert negotiate(ssl.TLSVersion.TLSv1_3) == "TLSv1.3"
+        with pytest.raises(ssl.SSLError):
+            negotiate(ssl.TLSVersion.TLSv1_2)
+        assert harness.call(node.port, "CONFIG", "SET", "tls-protocols", "TLSv1.2 TLSv1.3") == b"+OK\r\n"
+        assert negotiate(ssl.TLSVersion.TLSv1_2) == "TLSv1.2"

@@ -22,7 +22,10 @@ const RECORD_BYTES_MAX: usize = 1 << 20;
 /// The options that all sessions need: TLS 1.2 or later, no renegotiation, and no buffers while idle.
 pub fn context() -> Result<SslContextBuilder, ErrorStack> {
     let mut context = SslContextBuilder::new(SslMethod::tls())?;
-    context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
+    // The system's configuration may already ask for more.
+    if context.min_proto_version() != Some(SslVersion::TLS1_3) {
+        context.set_min_proto_version(Some(SslVersion::TLS1_2))?;
+    }
     // Some systems default to level 1, which accepts RSA keys of 1,024 bits.
     let system_level = SslContextBuilder::new(SslMethod::tls())?.build().security_level();
     context.set_security_level(system_level.max(2));

@@ -68,21 +68,25 @@ impl Builder<'_> {
 
     fn begin(&self, own: &Identity, check: AuthClients) -> Result<SslContextBuilder, String> {
         let (tls, mut context) = (self.tls, carousel_tls_core::context().map_err(internal)?);
-        let (first, last) = versions(&tls.protocols)?;
-        context.set_min_proto_version(Some(first)).map_err(internal)?;
-        context.set_max_proto_version(Some(last)).map_err(internal)?;
+        if !tls.protocols.trim().is_empty() {
+            let (first, last) = versions(&tls.protocols)?;
+            // The system's configuration can also turn single versions off.
+            context.clear_options(SslOptions::NO_TLSV1_2 | SslOptions::NO_TLSV1_3);
+            context.set_min_proto_version(Some(first)).map_err(internal)?;
+            context.set_max_proto_version(Some(last)).map_err(internal)?;
+        }
         let no_suite = |name| format!("{name} selects no supported cipher suite: see 'openssl ciphers'");
         // The list may set the security level, which applies to the certificate below.
         if !tls.ciphers.is_empty()
             && (tls.ciphers.contains('\0') || context.set_cipher_list(&tls.ciphers).is_err())
-            && first == SslVersion::TLS1_2
+            && context.min_proto_version() == Some(SslVersion::TLS1_2)
         {
             return Err(no_suite("tls-ciphers"));
         }
         if !tls.ciphersuites.is_empty()
             && (tls.ciphersuites.contains('\0')
                 || context.set_ciphersuites(&tls.ciphersuites.replace([',', ' '], ":")).is_err())
-            && last == SslVersion::TLS1_3
+            && context.max_proto_version() != Some(SslVersion::TLS1_2)
         {
             return Err(no_suite("tls-ciphersuites"));
         }
@@ -138,7 +142,7 @@ fn internal(errors: ErrorStack) -> String {
 
 /// The oldest and the newest version that `tls-protocols` allows.
 fn versions(setting: &str) -> Result<(SslVersion, SslVersion), String> {
-    let (mut has_12, mut has_13) = (setting.trim().is_empty(), setting.trim().is_empty());
+    let (mut has_12, mut has_13) = (false, false);
     for word in setting.split_ascii_whitespace() {
         match word.to_ascii_lowercase().as_str() {
             "tlsv1.3" => has_13 = true,

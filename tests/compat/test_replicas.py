@@ -256,3 +256,23 @@ def test_a_rebalance_joins_scattered_ranges():
         assert len(ask(node.port, "CLUSTER", "SLOTS")) > 200
         harness.admin(node, "rebalance", "--wait")
         assert len(ask(node.port, "CLUSTER", "SLOTS")) <= 36
+
+
+def test_a_writable_replica_port_takes_writes_only_for_its_own_slots(nodes):
+    node, port = nodes[0], nodes[0].replica_port
+    own, other = tags_at(node)[0], tags_at(nodes[1])[0]
+    assert ask(port, "SET", own, 1) == READ_ONLY
+    assert ask(node.port, "CONFIG", "SET", "replica-read-only", "no") == "OK"
+    try:
+        assert "slave_read_only:0" in ask(port, "INFO", "replication")
+        with Client(port) as client:
+            script = ["EVAL", "return redis.call('INCR', KEYS[1])", 1, own]
+            replies = client.pipeline(["SET", own, 1], script, *multi(["INCR", own]), ["GET", own])
+            assert replies == ["OK", 2, "OK", "QUEUED", [3], "3"]
+            assert client.pipeline(["SET", other, 1], ["MSET", own, 9, other, 9], ["FLUSHALL"]) == [READ_ONLY] * 3
+            moved = Error(f"MOVED {key_slot(other.encode())} {nodes[1].address}")
+            assert client.pipeline(["READONLY"], ["INCR", own], ["SET", other, 1]) == ["OK", 4, moved]
+        assert ask(nodes[1].proxy_port, "MGET", own, other) == ["4", None]
+    finally:
+        ask(node.port, "CONFIG", "SET", "replica-read-only", "yes")
+        ask(node.port, "DEL", own)

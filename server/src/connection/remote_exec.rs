@@ -148,6 +148,8 @@ impl Connection {
     /// Decides where each command runs, and gives it the database that an earlier `SELECT` has chosen.
     fn sort_out(&mut self, commands: Vec<OwnedCommand>) -> Vec<Part> {
         let (caller, handle, mut database) = (self.caller(), &self.handle, self.database);
+        // A writable replica port relays a queued write whose slot has moved since. Refusing it would split the transaction.
+        let is_read_only = self.session.is_on_replica_port && handle.node.settings().replica_read_only;
         let part_of = |mut command: OwnedCommand| {
             (command.database, command.counts_as_use) = (database, caller.counts_as_use);
             let (spec, argv, mut reply) = (command.spec, command.argv(), Vec::new());
@@ -158,7 +160,7 @@ impl Connection {
                 _ if let Some(text) = refusal_at_exec(handle, &self.session, &command) => {
                     reply = error_reply(&text)
                 }
-                _ if self.session.is_on_replica_port && is_write_at_replica(handle, spec, argv) => {
+                _ if is_read_only && is_write_at_replica(handle, spec, argv) => {
                     reply = error_reply(READ_ONLY)
                 }
                 Plan::Remote(Remote::Batch) => reply = error_reply(BATCH_IN_EXEC),

@@ -15,13 +15,14 @@ use carousel_shard::command::{OwnedCommand, Scope};
 use super::input::Input;
 use super::request::Flow;
 use super::serve::Connection;
+use crate::execute::key_slots;
 use crate::execute::script::Program;
 use crate::plan::{Plan, Remote, View, is_script, reads_unnamed_keys, route};
 use crate::worker::ShardHandle;
 
 pub(super) const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 
-/// Whether the replica port refuses a command. `EXEC` asks again, because a script may be loaded after it was queued.
+/// Whether a read-only replica port refuses a command. `EXEC` asks again, because a script may be loaded after it was queued.
 pub(super) fn is_write_at_replica(handle: &ShardHandle, spec: &'static CommandSpec, argv: Argv<'_>) -> bool {
     let is_writing_script =
         is_script(spec) && Program::find(handle, spec, argv).is_ok_and(|program| !program.is_read_only);
@@ -44,7 +45,7 @@ impl Connection {
         (spec, slot): (&'static CommandSpec, Option<SlotId>),
         argv: Argv<'_>,
     ) -> Result<Plan, Refusal> {
-        if is_write_at_replica(&self.handle, spec, argv) {
+        if is_write_at_replica(&self.handle, spec, argv) && !self.takes_write(spec, argv) {
             return Err(self.redirection_of_write(slot).unwrap_or_else(|| Refusal::Answer(READ_ONLY.into())));
         }
         let is_local = match plan {
@@ -65,6 +66,18 @@ impl Connection {
         })
     }
 
+    /// With `replica-read-only no`, the port takes a write if this node is the primary of all its keys.
+    fn takes_write(&self, spec: &CommandSpec, argv: Argv<'_>) -> bool {
+        let mut slots = key_slots(spec, argv).map(|slot| self.database.home().unwrap_or(slot)).peekable();
+        !self.handle.node.settings().replica_read_only
+            && slots.peek().is_some()
+            && slots.all(|slot| self.is_primary_of(slot))
+    }
+
+    fn is_primary_of(&self, slot: SlotId) -> bool {
+        self.proxy.routes().target(slot).is_ok_and(|target| target.node.is_none())
+    }
+
     fn redirection_of_write(&self, slot: Option<SlotId>) -> Option<Refusal> {
         let slot = slot.filter(|_| self.session.follows_redirections() && self.database.home().is_none())?;
         let (map, preferred) =
@@ -82,7 +95,7 @@ impl Connection {
     ) -> Option<Flow> {
         let names_its_keys =
             matches!(spec.place_for(argv), Place::Key | Place::Blocking) && !reads_unnamed_keys(spec, argv);
-        let is_primary = self.proxy.routes().target(slot).is_ok_and(|target| target.node.is_none());
+        let is_primary = self.is_primary_of(slot);
         let would_overtake =
             !self.outbox.is_relay_idle() && self.session.consistency().read_quorum != Some(1);
         if is_primary || would_overtake || !names_its_keys || !spec.flags.contains(Flags::READONLY) {

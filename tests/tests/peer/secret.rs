@@ -8,7 +8,7 @@ use tempfile::NamedTempFile;
 use super::lines_with;
 
 fn secret_file(content: &str) -> NamedTempFile {
-    let file = NamedTempFile::new().unwrap();
+    let file = NamedTempFile::with_prefix("a name with spaces").unwrap();
     std::fs::write(&file, content).unwrap();
     file
 }

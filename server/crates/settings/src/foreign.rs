@@ -283,7 +283,6 @@ pub const FOREIGN: &[ForeignSetting] = &[
     row("replica-ignore-maxmemory", "yes", YesNo),
     row("replica-lazy-flush", "no", YesNo),
     not_done("replica-priority", "100", Integer(0, INT), "any copy of a slot may take over"),
-    row("replica-read-only", "yes", YesNo),
     not_done(
         "replica-serve-stale-data",
         "yes",
@@ -347,7 +346,6 @@ pub const OLD_NAMES: &[(&str, &str)] = &[
     ("slave-ignore-maxmemory", "replica-ignore-maxmemory"),
     ("slave-lazy-flush", "replica-lazy-flush"),
     ("slave-priority", "replica-priority"),
-    ("slave-read-only", "replica-read-only"),
     ("slave-serve-stale-data", "replica-serve-stale-data"),
     ("slaveof", "replicaof"),
 ];

@@ -219,6 +219,8 @@ with_blank! {
         pub peer_port: u16,
         /// Port under which clients see this node as a replica; 0 for none.
         pub replica_port: u16,
+        /// Whether that port refuses all writes.
+        pub replica_read_only: bool,
         pub announce: AnnouncedPorts,
         pub redis_version: &'static str,
         /// The port on which the cluster answers as one server; 0 for none.

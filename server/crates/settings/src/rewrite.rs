@@ -201,9 +201,9 @@ mod tests {
         settings.foreign.insert("dbfilename", String::new());
         assert_eq!(rewrite(text, &settings), "dbfilename \"\"\n# why\nhz 10\nsave \"\"\n");
         settings.foreign.clear();
-        settings.foreign.insert("replica-read-only", "no".into());
-        assert_eq!(rewrite("slave-read-only no\n", &settings), "slave-read-only no\n");
-        assert_eq!(rewrite("slave-read-only yes\n", &settings), "replica-read-only no\n");
+        settings.foreign.insert("replica-ignore-maxmemory", "no".into());
+        assert_eq!(rewrite("slave-ignore-maxmemory no\n", &settings), "slave-ignore-maxmemory no\n");
+        assert_eq!(rewrite("slave-ignore-maxmemory yes\n", &settings), "replica-ignore-maxmemory no\n");
     }
 
     #[test]

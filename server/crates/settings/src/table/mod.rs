@@ -159,7 +159,7 @@ pub const TABLE: &[SettingSpec] = &[
     live("tls-replication", "no", yes_no!(tls.replication))
         .doc("Has the same effect as `tls-cluster`, because replication uses the peer port too."),
     live("tls-protocols", "", composite!(tls.protocols, "TLSv1.2, TLSv1.3 or both"))
-        .doc("The allowed protocol versions. Empty: both."),
+        .doc("The allowed protocol versions. Empty: those of the two that the system's OpenSSL configuration allows."),
     live("tls-ciphers", "", composite!(tls.ciphers, "cipher list"))
         .doc("The cipher suites for TLS 1.2, in OpenSSL's syntax. Empty: OpenSSL's `DEFAULT`."),
     live("tls-ciphersuites", "", text!(tls.ciphersuites))
@@ -364,11 +364,11 @@ pub const TABLE: &[SettingSpec] = &[
              address. `hostname` gives their `cluster-announce-hostname`, or `?` if they have none. \
              `unknown-endpoint` gives only the port, so that the client keeps its host.",
         ),
-    live("cluster-secret-file", "", text!(cluster_secret_file, no_space)).doc(
+    live("cluster-secret-file", "", text!(cluster_secret_file)).doc(
         "File with a secret that all members share. Peers prove it to each other on every connection. \
          Adding or removing it needs a restart.",
     ),
-    live("cluster-second-secret-file", "", text!(cluster_second_secret_file, no_space)).doc(
+    live("cluster-second-secret-file", "", text!(cluster_second_secret_file)).doc(
         "File with another secret that is accepted too, while the secret changes. `CONFIG SET` of either \
          setting reads both files again.",
     ),
@@ -377,6 +377,10 @@ pub const TABLE: &[SettingSpec] = &[
     fixed("replica-port", "0", port!(replica_port)).doc(
         "A read-only TCP port, under which the slot map and the Sentinels list this node as a replica. 0 \
          means none.",
+    ),
+    live("replica-read-only", "yes", yes_no!(replica_read_only)).doc(
+        "With `no`, `replica-port` also takes writes to keys of which this node is the primary. Alias: \
+         `slave-read-only`.",
     ),
     fixed("proxy-port", "0", port!(proxy_port)).doc(
         "A TCP port on which the whole cluster answers as one standalone server, for clients without \
@@ -523,6 +527,7 @@ pub const OLD_NAMES: &[(&str, &str)] = &[
     ("lua-time-limit", "busy-reply-threshold"),
     ("primaryauth", "masterauth"),
     ("primaryuser", "masteruser"),
+    ("slave-read-only", "replica-read-only"),
     ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
     ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];

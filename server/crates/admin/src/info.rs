@@ -203,6 +203,9 @@ fn server(text: &mut Text, facts: &Facts<'_>) {
     if let Some(expires_s) = node.tls.load().expires_unix_s() {
         text.line("carousel_tls_cert_expires_in_seconds", expires_s.saturating_sub(unix_s));
     }
+    if let Some(expires_s) = node.tls.load().issuer_expires_unix_s() {
+        text.line("carousel_tls_ca_expires_in_seconds", expires_s.saturating_sub(unix_s));
+    }
 }
 
 /// Where clients come in, as Redis lists it.
@@ -373,6 +376,9 @@ fn persistence(text: &mut Text, facts: &Facts<'_>) {
         ]);
         text.line("carousel_log_kept_bytes", totals.log_kept_bytes);
     }
+    if let Some(free) = process::free_disk_bytes(&node.settings().dir) {
+        text.line("carousel_disk_free_bytes", free);
+    }
     if loading {
         let loading = &node.loading;
         let (total, loaded) = (loading.total_bytes(), loading.loaded_bytes());
@@ -495,7 +501,8 @@ fn replication(text: &mut Text, facts: &Facts<'_>) {
         text.line("master_host", host);
         text.line("master_port", port);
         text.line("master_link_status", if master.is_some() { "up" } else { "down" });
-        text.constants(&[("master_sync_in_progress", "0"), ("slave_read_only", "1")]);
+        text.line("master_sync_in_progress", 0);
+        text.line("slave_read_only", u8::from(facts.node.settings().replica_read_only));
     } else if matches!(facts.role, Role::Unavailable) {
         // Not `slave`: StackExchange.Redis would remember that, and refuse writes for a minute after the node is back.
         text.constants(&[("role", "unavailable"), ("master_link_status", "down")]);

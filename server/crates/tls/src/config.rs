@@ -22,6 +22,7 @@ pub struct TlsConfig {
     outgoing: Option<TlsContext>,
     is_between_nodes: bool,
     expires_unix_s: Option<u64>,
+    issuer_expires_unix_s: Option<u64>,
     /// The chains as a server and as a client, and the CAs.
     certificates: [Vec<X509>; 3],
     /// Why a client that trusts only those CAs would refuse the node. That is allowed, because clients may trust others.
@@ -54,6 +55,7 @@ impl TlsConfig {
                 for_http: Some(for_http),
                 distrust,
                 expires_unix_s: Some(own.expires_unix_s),
+                issuer_expires_unix_s: own.issuer_expiries_unix_s(&builder.authorities).into_iter().min(),
                 certificates: [own.chain, Vec::new(), builder.authorities],
                 ..Self::default()
             });
@@ -81,6 +83,10 @@ impl TlsConfig {
             outgoing: has_authorities.then_some(outgoing),
             is_between_nodes,
             expires_unix_s: Some(own.expires_unix_s.min(as_client.expires_unix_s)),
+            issuer_expires_unix_s: [&own, &as_client]
+                .iter()
+                .flat_map(|identity| identity.issuer_expiries_unix_s(&builder.authorities))
+                .min(),
             certificates: [own.chain, as_client.chain, builder.authorities],
         })
     }
@@ -103,6 +109,11 @@ impl TlsConfig {
     /// When the first of this node's own certificates expires.
     pub fn expires_unix_s(&self) -> Option<u64> {
         self.expires_unix_s
+    }
+
+    /// When the first of the CAs above those certificates expires, as far as the node has them.
+    pub fn issuer_expires_unix_s(&self) -> Option<u64> {
+        self.issuer_expires_unix_s
     }
 
     pub fn for_clients(&self) -> Result<TlsContext, String> {

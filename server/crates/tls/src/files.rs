@@ -6,11 +6,16 @@ use carousel_tls_core::pem::{self, Unusable};
 use openssl::asn1::Asn1Time;
 use openssl::pkey::{PKey, Private};
 use openssl::ssl::SslContextBuilder;
-use openssl::x509::X509;
+use openssl::x509::{X509, X509VerifyResult};
 
 use super::TlsSettings;
 
 const DAY_S: i64 = 86_400;
+
+fn expiry_unix_s(certificate: &X509) -> u64 {
+    let since_epoch = Asn1Time::from_unix(0).and_then(|epoch| epoch.diff(certificate.not_after()));
+    since_epoch.map_or(0, |diff| (i64::from(diff.days) * DAY_S + i64::from(diff.secs)).max(0) as u64)
+}
 
 /// A certificate chain and its key.
 #[derive(Clone)]
@@ -54,8 +59,21 @@ impl Identity {
         if seconds(Asn1Time::days_from_now(0), first)? > 0 {
             return Err(format!("the certificate in {source} is not valid yet: check the clocks"));
         }
-        let expires_unix_s = seconds(Asn1Time::from_unix(0), last)? as u64;
+        let expires_unix_s = expiry_unix_s(&chain[0]);
         Ok(Self { chain, key, expires_unix_s, source, key_source })
+    }
+
+    /// When each CA between the certificate and its root expires. Of several certificates of one CA, the latest counts.
+    pub(super) fn issuer_expiries_unix_s(&self, authorities: &[X509]) -> Vec<u64> {
+        let mut path = vec![&self.chain[0]];
+        loop {
+            let known = self.chain.iter().chain(authorities);
+            let issuers = known.filter(|issuer| issuer.issued(path[path.len() - 1]) == X509VerifyResult::OK);
+            match issuers.max_by_key(|issuer| expiry_unix_s(issuer)) {
+                Some(issuer) if !path.contains(&issuer) => path.push(issuer),
+                _ => return path.into_iter().skip(1).map(expiry_unix_s).collect(),
+            }
+        }
     }
 
     /// Makes the sessions of `context` show it.

@@ -118,12 +118,18 @@ pub fn total_memory_bytes() -> u64 {
     })
 }
 
+/// Bytes that an ordinary user can still write to the file system of `dir`. `None` if it reports no size.
+pub fn free_disk_bytes(dir: &std::path::Path) -> Option<u64> {
+    let system = rustix::fs::statvfs(dir).ok().filter(|system| system.f_blocks > 0)?;
+    Some(system.f_bavail.saturating_mul(system.f_frsize))
+}
+
 /// A warning if the kernel would kill the process before `maxmemory` (in bytes, 0 for none) takes effect.
 pub fn memory_limit_warning(maxmemory: u64) -> Option<String> {
     let limit = cgroup::memory_limit_bytes().filter(|limit| *limit <= total_memory_bytes())?;
     let problem = match maxmemory {
         0 => "is not set",
-        _ if maxmemory > limit / 10 * 9 => "is above 90 % of that",
+        _ if maxmemory > limit / 5 * 4 => "is above 80 % of that",
         _ => return None,
     };
     let limit_mib = limit >> 20;

@@ -67,3 +67,7 @@ pub use router::Router;
 pub use tls::{Tls, TlsBuilder, TlsError};
 pub use topology::{SlotRange, TopologyError, parse_cluster_slots};
 pub use transport::Transport;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -194,7 +194,7 @@ impl ClusterClient {
             if reply.as_error().is_some()
                 && parse_with_shards(&reply, &address).is_err_and(|error| error.is_single_server())
             {
-                return Ok(Box::pin(self.slots_of_standalone(&address)).await.unwrap_or(reply));
+                return Ok(Box::pin(self.slots_of_standalone(node.address())).await.unwrap_or(reply));
             }
             Ok(reply)
         };

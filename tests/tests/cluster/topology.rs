@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use carousel_client::{ClusterClient, Options};
 use carousel_protocol::resp::Reply;
 use carousel_protocol::{SlotId, key_slot};
 use carousel_tests::cluster::{admin, status_at};
@@ -176,4 +177,17 @@ async fn a_slot_says_its_keys_where_it_is_led() {
     let expected =
         (0..2_000u32).filter(|n| key_slot(format!("key:{n}").as_bytes()).get().is_multiple_of(16)).count();
     assert_eq!((counted, listed), (expected as i64, expected as i64));
+}
+
+#[tokio::test]
+async fn the_rust_client_logs_in_at_every_node_of_a_standalone_cluster_to_read_the_map() {
+    let cluster = Cluster::create(3).await;
+    admin(&cluster.nodes[0], &["mode", "standalone"]).await;
+    admin(&cluster.nodes[0], &["config", "set", "requirepass", "word"]).await;
+    let seed = format!("redis://:word@{}", cluster.nodes[0].address()).parse().unwrap();
+    let client = ClusterClient::connect(vec![seed], Options::default()).await.unwrap();
+    for _ in 0..2 * cluster.nodes.len() {
+        client.refresh().await.unwrap();
+        assert_eq!(client.nodes().len(), 3);
+    }
 }

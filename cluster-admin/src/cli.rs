@@ -36,7 +36,7 @@ Exit codes:
   0  success
   1  the command failed, or `cli` got an error reply
   2  the command line is invalid
-  3  the command found a problem: slots or nodes are down (status), a check failed (check),
+  3  the command found a problem: slots or nodes are down (status), a check failed (check, doctor),
      requests failed or returned wrong values (load), or a copy is incomplete (import)
 `lock` passes on the exit code of its command; see `lock --help`.";
 
@@ -261,6 +261,9 @@ it is reported as busy, which is not a problem.
 
 Exits with 3 if it finds a problem.")]
     Check(CheckArgs),
+
+    /// Find what will cause trouble later, such as too little memory or an expiring certificate
+    Doctor(crate::manage::doctor::DoctorArgs),
 
     /// Show or change the settings of all nodes
     Config(ConfigArgs),

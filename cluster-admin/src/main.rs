@@ -126,6 +126,7 @@ async fn run(cli: Cli) -> anyhow::Result<Verdict> {
         Command::Status(args) => manage::status::run(&target, &args).await,
         Command::Top(args) => manage::top::run(&target, &args).await,
         Command::Check(args) => manage::check::run(&target, &args).await,
+        Command::Doctor(args) => manage::doctor::run(&target, &args).await,
         Command::Config(args) => manage::config::run(&target, args).await,
         Command::Mode(args) => manage::mode::run(&target, &args).await,
         Command::Database(args) => manage::database::run(&target, &args).await,

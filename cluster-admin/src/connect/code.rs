@@ -89,6 +89,11 @@ pub fn is_about_first_rebalance(note: &str) -> bool {
     note.contains("a rebalance is copying them")
 }
 
+/// Whether a note of `CAROUSEL STATUS` says that strangers can use a peer port.
+pub fn is_about_open_peer_port(note: &str) -> bool {
+    note.contains("without a secret") || note.contains("secret is not enforced")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

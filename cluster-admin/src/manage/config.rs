@@ -21,7 +21,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Their values are shown only if they are asked for by name.
-const SECRETS: [&str; 6] = [
+pub const SECRETS: [&str; 6] = [
     "requirepass",
     "sentinel-password",
     "masterauth",
@@ -314,7 +314,8 @@ async fn request(
     }
 }
 
-fn pairs_of(reply: Reply) -> Vec<(String, String)> {
+/// The names and values in a reply of `CONFIG GET`.
+pub fn pairs_of(reply: Reply) -> Vec<(String, String)> {
     let text = |reply: &Reply| String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into_owned();
     match reply {
         Reply::Map(pairs) => pairs.iter().map(|(name, value)| (text(name), text(value))).collect(),

@@ -5,6 +5,7 @@ pub mod check;
 pub mod config;
 pub mod copies;
 pub mod database;
+pub mod doctor;
 pub mod failover;
 pub mod follow;
 pub mod membership;

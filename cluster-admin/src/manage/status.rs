@@ -44,10 +44,7 @@ pub async fn run(target: &Target, args: &StatusArgs) -> Result<Verdict> {
         if let Some(pace) = &health.move_pace {
             say(show_pace(pace));
         }
-        failed_logs(&health, &target.node).for_each(say);
-        for problem in &health.problems {
-            say(format!("{} {}", problem.kind.replace('-', " ").to_uppercase(), problem.text));
-        }
+        node_faults(&health, &target.node).for_each(say);
         if health.is_standalone {
             say("the cluster is standalone: every node serves all keys");
         }
@@ -70,6 +67,14 @@ fn show_pace(pace: &MovePace) -> String {
         human::plural(pace.parked_requests, "request"),
         human::count(pace.parked_ms),
     )
+}
+
+/// A line for each fault of a running node's disk or links.
+pub fn node_faults(health: &HealthReport, asked: &Address) -> impl Iterator<Item = String> {
+    let problems = health.problems.iter();
+    let lines =
+        problems.map(|problem| format!("{} {}", problem.kind.replace('-', " ").to_uppercase(), problem.text));
+    failed_logs(health, asked).chain(lines)
 }
 
 fn failed_logs(health: &HealthReport, asked: &Address) -> impl Iterator<Item = String> {
@@ -122,6 +127,15 @@ fn show(report: &StatusReport, asked: &Address) -> String {
         ));
     }
     lines.extend(moves(report));
+    lines.extend(outages(report));
+    lines.extend(status.notes.iter().map(|note| format!("note: {note}")));
+    lines.join("\n")
+}
+
+/// The lines on slots and members that are down, and on a missing config leader.
+pub fn outages(report: &StatusReport) -> Vec<String> {
+    let status = &report.status;
+    let mut lines = Vec::new();
     for range in status.slots_down.iter().take(DOWN_RANGES_SHOWN) {
         lines.push(format!("DOWN slots {}-{}: {}", range.first, range.last, range.reason));
     }
@@ -130,8 +144,9 @@ fn show(report: &StatusReport, asked: &Address) -> String {
     }
     for node in status.nodes.iter().filter(|node| !node.reachable && !report.moves.leaving.contains(&node.id))
     {
+        let effect = if node.slots == 0 { "it holds no slots" } else { "its slots have one copy less" };
         lines.push(format!(
-            "DOWN {}: its slots have one copy less. Restart it; if it is running but never joined, add it again. If it \
+            "DOWN {}: {effect}. Restart it; if it is running but never joined, add it again. If it \
              is gone for good, use `add-node --replace` or `remove-node --force`",
             node.address
         ));
@@ -145,8 +160,7 @@ fn show(report: &StatusReport, asked: &Address) -> String {
     if status.config_leader.is_none() {
         lines.push("NO LEADER: there is no failover, and restarted nodes cannot rejoin. Start more than half of the voters".into());
     }
-    lines.extend(status.notes.iter().map(|note| format!("note: {note}")));
-    lines.join("\n")
+    lines
 }
 
 /// The lines on the bandwidth limit, leaving nodes and a stopped plan.

@@ -58,7 +58,7 @@ pub async fn force(args: &BridgeArgs) -> Result<Report> {
     let state = State::read(&args.dir)?;
     ensure!(
         !state.source.is_empty(),
-        "no bridge has used {}. Name its directory with --dir",
+        "no bridge has used {} for a complete copy. Check --dir, or stop a bridge that is still loading",
         args.dir.display()
     );
     if state.finished.is_none() && end_running(args, None).await.is_err() {

@@ -1,0 +1,91 @@
+//! `doctor`: finds what will cause trouble later in a running cluster, and says how to cure it.
+//!
+//! [`observe`] reads each node once. The checks are pure functions of what it has read.
+
+mod differences;
+mod observe;
+mod report;
+mod resources;
+mod security;
+#[cfg(test)]
+mod tests;
+mod zones;
+
+use anyhow::{Result, ensure};
+use carousel_client::Address;
+use carousel_protocol::admin::{HealthReport, ReplicaMap};
+
+use crate::connect::ask::Target;
+use crate::connect::code::is_about_open_peer_port;
+use crate::manage::status;
+use crate::{Format, Verdict};
+use observe::{Node, TIMEOUT};
+use report::{Kind, Report};
+
+/// `doctor`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cluster-admin --node 10.0.0.1:6379 doctor
+  cluster-admin --node 10.0.0.1:6379 doctor --json | jq -r '.problems[].kind'
+
+Checks the memory, disk space, settings, version, zone, clock, certificates and password of every node, and gives a
+cure for each problem. It changes nothing, and prints no password.
+
+Exits with 3 if it finds a problem, or cannot check a node. Notes do not change the exit code.")]
+pub struct DoctorArgs {
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// `cluster-admin doctor`.
+pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
+    let health: HealthReport = target.carousel(&["STATUS"], TIMEOUT).await?;
+    let status = &health.report.status;
+    ensure!(
+        !status.waits,
+        "{} has not found its cluster yet; name another member with --node HOST:PORT",
+        target.node
+    );
+    let mut report = Report::default();
+    let nodes = observe::all(target, status, &mut report).await;
+    check_health(&health, &target.node, &mut report);
+    check_nodes(&nodes, &mut report);
+    if status.cluster_id.is_some() {
+        let map: ReplicaMap = target.carousel(&["SLOTS"], TIMEOUT).await?;
+        zones::check(&nodes, &map, status.write_quorum.into(), &mut report);
+    }
+    let format = Format::of(args.json);
+    format.text(report.show());
+    format.json(&report)?;
+    Ok(if report.ok { Verdict::Good } else { Verdict::Bad })
+}
+
+/// Repeats what `status` finds.
+fn check_health(health: &HealthReport, asked: &Address, report: &mut Report) {
+    let is_member = health.report.status.cluster_id.is_some();
+    let outages = if is_member { status::outages(&health.report) } else { Vec::new() };
+    for line in outages.into_iter().chain(status::node_faults(health, asked)) {
+        report.problem(
+            Kind::Health,
+            [],
+            line,
+            "See 'cluster-admin status', and the page Alarms of the manual.",
+        );
+    }
+    for note in &health.report.status.notes {
+        if is_about_open_peer_port(note) {
+            let cure = "Give all nodes a file with the same random secret, and restart them one at a time.";
+            report.problem(Kind::Password, [], note, cure);
+        } else {
+            report.notes.push(note.clone());
+        }
+    }
+}
+
+fn check_nodes(nodes: &[Node], report: &mut Report) {
+    resources::check(nodes, report);
+    differences::check(nodes, report);
+    security::check(nodes, report);
+}

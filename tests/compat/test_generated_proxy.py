@@ -148,6 +148,9 @@ def play_and_check(play, make, requests_min, wanted):
         return sorted((want for want in plan.missing() if want[0] in wanted), key=str)
 
     def until(plan, seconds):
+        if wanted:
+            # The plan asks for what was answered least, so a request that is never sent would crowd out the last others.
+            plan.remaining = missing(plan)
         return (plan.requests >= requests_min and not missing(plan)) or seconds > SECONDS_MAX
 
     plan, differences = play_episodes(play, make, until, print)

@@ -60,6 +60,13 @@ def test_one_zone_is_a_problem_and_a_hung_node_is_named():
         assert ("unreachable", [hung.address]) in doctor(first)
 
 
+def test_a_forgotten_rebalance_is_a_problem():
+    with in_zones("a") as cluster:
+        cluster.add(settings=["--zone", "b", "--maxmemory", "64mb"])
+        done = harness.try_admin(cluster.nodes[0], "doctor")
+        assert done.returncode == 3 and "HEALTH\n  16384 slots have fewer than 2 copies" in done.stdout
+
+
 def test_a_lone_node_is_checked_for_memory_disk_and_certificates(tmp_path):
     settings = ["--maxmemory", "1000000gb", "--tls-port", harness.free_port(), *Certificates(tmp_path).settings]
     with harness.carousel(tmp_path, settings=settings).start() as node:

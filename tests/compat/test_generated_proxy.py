@@ -149,7 +149,7 @@ def play_and_check(play, make, requests_min, wanted):
 
     def until(plan, seconds):
         if wanted:
-            # The plan asks for what was answered least, so a request that is never sent would crowd out the last others.
+            # The plan asks for what was answered least, so a request that is never sent would crowd out the rest.
             plan.remaining = missing(plan)
         return (plan.requests >= requests_min and not missing(plan)) or seconds > SECONDS_MAX
 

@@ -36,6 +36,7 @@ const ALIAS_PARTS: [&str; 5] = ["ziplist", "slave", "primary", "commandlog", "lu
 pub fn check(nodes: &[Node], report: &mut Report) {
     check_versions(nodes, report);
     check_settings(nodes, report);
+    check_ports(nodes, report);
     check_memory_limits(nodes, report);
     check_clocks(nodes, report);
 }
@@ -96,9 +97,21 @@ fn check_settings(nodes: &[Node], report: &mut Report) {
             format!("{name} differs: {}.", difference.show())
         };
         let cure = format!(
-            "Run 'cluster-admin config set {name} VALUE', or restart the nodes with one value. Correct their settings files too."
+            "Run 'cluster-admin config set {name} VALUE', and correct the settings files. If the change is refused, restart the nodes with one value."
         );
         report.problem(Kind::Settings, difference.minority(), message, cure);
+    }
+}
+
+/// An operator may open a port on only some nodes, so this is a note.
+fn check_ports(nodes: &[Node], report: &mut Report) {
+    for name in
+        ["tls-port", "proxy-port", "proxy-tls-port", "sentinel-port", "sentinel-tls-port", "replica-port"]
+    {
+        let state = |node: &Node| Some(if node.settings.get(name)? == "0" { "closed" } else { "open" });
+        if let Some(difference) = Difference::find(nodes, state) {
+            report.notes.push(format!("{name} is {}.", difference.show()));
+        }
     }
 }
 

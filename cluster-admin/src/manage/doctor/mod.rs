@@ -11,16 +11,22 @@ mod security;
 mod tests;
 mod zones;
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Result, ensure};
 use carousel_client::Address;
 use carousel_protocol::admin::{HealthReport, ReplicaMap};
 
 use crate::connect::ask::Target;
-use crate::connect::code::is_about_open_peer_port;
+use crate::connect::code::{is_about_missing_copies, is_about_open_peer_port};
 use crate::manage::status;
 use crate::{Format, Verdict};
 use observe::{Node, TIMEOUT};
 use report::{Kind, Report};
+
+/// For a moment after `create` or a restart, members are still catching up.
+const SETTLE_PATIENCE: Duration = Duration::from_secs(3);
+const SETTLE_PAUSE: Duration = Duration::from_millis(200);
 
 /// `doctor`.
 #[derive(Debug, clap::Args)]
@@ -41,7 +47,7 @@ pub struct DoctorArgs {
 
 /// `cluster-admin doctor`.
 pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
-    let health: HealthReport = target.carousel(&["STATUS"], TIMEOUT).await?;
+    let health = settled_health(target).await?;
     let status = &health.report.status;
     ensure!(
         !status.waits,
@@ -62,11 +68,26 @@ pub async fn run(target: &Target, args: &DoctorArgs) -> Result<Verdict> {
     Ok(if report.ok { Verdict::Good } else { Verdict::Bad })
 }
 
-/// Repeats what `status` finds.
-fn check_health(health: &HealthReport, asked: &Address, report: &mut Report) {
+async fn settled_health(target: &Target) -> Result<HealthReport> {
+    let began = Instant::now();
+    loop {
+        let health = target.carousel(&["STATUS"], TIMEOUT).await?;
+        if faults(&health, &target.node).is_empty() || began.elapsed() >= SETTLE_PATIENCE {
+            return Ok(health);
+        }
+        tokio::time::sleep(SETTLE_PAUSE).await;
+    }
+}
+
+fn faults(health: &HealthReport, asked: &Address) -> Vec<String> {
     let is_member = health.report.status.cluster_id.is_some();
     let outages = if is_member { status::outages(&health.report) } else { Vec::new() };
-    for line in outages.into_iter().chain(status::node_faults(health, asked)) {
+    outages.into_iter().chain(status::node_faults(health, asked)).collect()
+}
+
+/// Repeats what `status` finds.
+fn check_health(health: &HealthReport, asked: &Address, report: &mut Report) {
+    for line in faults(health, asked) {
         report.problem(
             Kind::Health,
             [],
@@ -78,6 +99,13 @@ fn check_health(health: &HealthReport, asked: &Address, report: &mut Report) {
         if is_about_open_peer_port(note) {
             let cure = "Give all nodes a file with the same random secret, and restart them one at a time.";
             report.problem(Kind::Password, [], note, cure);
+        } else if is_about_missing_copies(note) {
+            report.problem(
+                Kind::Health,
+                [],
+                note,
+                "Start or remove the nodes that are down, and run 'cluster-admin rebalance --wait'.",
+            );
         } else {
             report.notes.push(note.clone());
         }

@@ -59,7 +59,7 @@ fn check_data_memory(node: &Node, report: &mut Report) {
             Kind::Memory,
             [&*node.address],
             format!(
-                "The data takes {percent} % of the {} that maxmemory leaves for it, and no key can be evicted. At 100 %, writes get OOM.",
+                "The data takes {percent} % of the {} that maxmemory leaves for it, and few or no keys can be evicted. At 100 %, writes get OOM.",
                 bytes(limit)
             ),
             "Raise maxmemory, delete keys, or add nodes to a sharded cluster. For a cache, set maxmemory-policy allkeys-lru.",
@@ -67,11 +67,15 @@ fn check_data_memory(node: &Node, report: &mut Report) {
     }
 }
 
-/// A node counts only the keys of which it is the primary. If it has none, their primaries are judged instead.
+/// Whether at least a tenth of the keys expire. A node counts only those of which it is the primary, and passes if it has none.
 fn has_expiring_keys(node: &Node) -> bool {
     let info = String::from_utf8_lossy(node.info.as_bytes().unwrap_or_default());
-    let mut counts = info.split(',').filter_map(|part| part.strip_prefix("expires=")).peekable();
-    counts.peek().is_none() || counts.any(|count| count != "0")
+    let total = |name: &str| -> u64 {
+        let parts =
+            info.lines().filter(|line| line.starts_with("db")).flat_map(|line| line.split([':', ',']));
+        parts.filter_map(|part| part.strip_prefix(name)?.parse::<u64>().ok()).sum()
+    };
+    10 * total("expires=") >= total("keys=")
 }
 
 /// The retained log is not counted as needed, because a node gives it up when space is short.
@@ -83,6 +87,9 @@ fn check_disk(node: &Node, report: &mut Report) {
     } else if !node.setting("save").is_empty() {
         data.saturating_mul(DISK_PER_DATA_WITHOUT_LOG)
     } else {
+        report
+            .notes
+            .push(format!("{} has no log and no save schedule, so a restart loses its data.", node.address));
         return;
     };
     let Some(free) = node.number("carousel_disk_free_bytes") else {

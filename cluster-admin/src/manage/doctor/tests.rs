@@ -45,7 +45,7 @@ fn each_limit_of_a_node_is_a_problem_only_beyond_it() {
         (&format!("{nearly_full} maxmemory-policy=allkeys-lru"), None),
         (&format!("{nearly_full} maxmemory-policy=volatile-lru db0:keys=9,expires=9,avg_ttl=1"), None),
         (
-            &format!("{nearly_full} maxmemory-policy=volatile-lru db0:keys=9,expires=0,avg_ttl=0"),
+            &format!("{nearly_full} maxmemory-policy=volatile-lru db0:keys=99,expires=9,avg_ttl=0"),
             Some(Kind::Memory),
         ),
         ("carousel_disk_free_bytes:3900000000", Some(Kind::Disk)),
@@ -96,6 +96,14 @@ fn a_node_that_differs_is_named_once_and_no_password_is_shown() {
         assert!(report.problems.iter().all(|problem| problem.nodes.contains(&"c".into())), "{report:?}");
         assert!(!format!("{report:?}").contains("-secret"));
     }
+}
+
+#[test]
+fn a_port_that_only_some_nodes_have_is_a_note() {
+    let report =
+        report_on(&[node("a", "proxy-port=1"), node("b", "proxy-port=2"), node("c", "proxy-port=0")]);
+    assert!(report.ok);
+    assert_eq!(report.notes, ["proxy-port is 'open' on a, b; 'closed' on c."]);
 }
 
 #[test]

@@ -260,7 +260,7 @@ def test_a_rebalance_joins_scattered_ranges():
 
 def test_a_writable_replica_port_takes_writes_only_for_its_own_slots(nodes):
     node, port = nodes[0], nodes[0].replica_port
-    own, other = tags_at(node)[0], tags_at(nodes[1])[0]
+    own, other = (tags_at(primary)[0] + "writable" for primary in nodes[:2])
     assert ask(port, "SET", own, 1) == READ_ONLY
     assert ask(node.port, "CONFIG", "SET", "replica-read-only", "no") == "OK"
     try:

@@ -125,6 +125,8 @@ class Source:
         """Generated commands may not apply, such as a RENAME of a missing key."""
         try:
             return self.call(database, *words)
+        except redis.exceptions.TryAgainError:
+            raise
         except redis.ResponseError:
             return None
 

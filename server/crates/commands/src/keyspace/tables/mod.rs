@@ -467,6 +467,11 @@ impl Tables {
         self.modes = modes;
     }
 
+    /// The argument of the last [`Self::set_modes`].
+    pub fn modes(&self) -> &[Database] {
+        &self.modes
+    }
+
     /// Takes the databases whose keys are being moved to the slots of another mode. They must ascend. Their keys are
     /// not flushed or evicted, and those whose time has passed are only hidden.
     pub fn freeze(&mut self, databases: Vec<Database>) {

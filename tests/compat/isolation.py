@@ -2,12 +2,15 @@
 
 import random
 import resource
+import shutil
 
 import pytest
 
 import harness
 
 OPEN_FILES_NEEDED, OPEN_FILES_WANTED = 4_096, 65_536
+#: The temporary directories of the passed tests of the current file. Those of a whole run would take tens of GB.
+FINISHED_DIRECTORIES = []
 
 
 def pytest_configure():
@@ -43,17 +46,21 @@ def pytest_fixture_setup(fixturedef, request):
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport():
+def pytest_runtest_makereport(item):
     report = yield
     if report.failed:
         logs = harness.ENDED_LOGS | {process.name: process.log_tail() for process in harness.RUNNING}
         report.sections += [(f"end of the log of {name}", log) for name, log in logs.items()]
+    elif report.when == "call" and "tmp_path" in item.funcargs:
+        FINISHED_DIRECTORIES.append(item.funcargs["tmp_path"])
     return report
 
 
 @pytest.fixture(scope="module", autouse=True)
-def release_ports():
+def clean_up_after_file():
     yield
     for process in list(harness.RUNNING):
         process.kill()
     harness.PORT_BLOCKS.release()
+    while FINISHED_DIRECTORIES:
+        shutil.rmtree(FINISHED_DIRECTORIES.pop(), ignore_errors=True)

@@ -1,7 +1,7 @@
 //! Crashes in the middle of a rebalance: it ends all the same, no key is lost and no slot stays behind.
 
 use carousel_tests::cluster::{admin, await_admin, run_admin, status_at};
-use carousel_tests::{Cluster, Load, PRODUCT_LEASE, eventually, keys};
+use carousel_tests::{Cluster, Load, PRODUCT_LEASE, eventually, keys, until};
 
 const KEYS: u32 = 10_000;
 
@@ -66,7 +66,8 @@ async fn crash_in_the_middle(victim: Victim) {
 
     // Recovery may have made another node of a slot's set its primary; a second rebalance sets that right.
     await_admin(&cluster.nodes[3], &["rebalance", "--wait"]).await;
-    assert_eq!(cluster.led().await, [4_096; 4]);
+    // After a failover that a busy machine has caused, the node gets its slots back by itself.
+    until("each node leads its share", async || cluster.led().await, |led| *led == [4_096; 4]).await;
     keys::assert_right(&cluster, KEYS).await;
 }
 

@@ -172,7 +172,8 @@ impl World {
                 Ok(()) => return taken,
                 Err(why) => assert!(self.now < deadline, "no rest after all faults have ended: {why}"),
             }
-            self.after(50 * MS, Event::CheckRest);
+            // Not in step with the ticks: while clients write, a replica may have all records only just after one.
+            self.after(47 * MS, Event::CheckRest);
         }
     }
 

@@ -17,7 +17,7 @@ def full_rate(node, port):
     argv = ["redis-benchmark", "-p", port, "-t", "set", "-r", KEYS, "-d", 100, "-c", 8, "-P", 16, "-n", 10**8, "-q"]
     with harness.Process("writers", 0, node.directory.parent / "writers", argv) as writers:
         writers.spawn()
-        eventually("half of the keys", lambda: ask(port, "DBSIZE") > KEYS / 2)
+        eventually("half of the keys", lambda: ask(port, "DBSIZE") > KEYS / 2, seconds=harness.size(60, 300))
         yield
         writers.check_running()
 

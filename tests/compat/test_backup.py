@@ -415,7 +415,11 @@ def test_a_backup_of_ten_million_keys_takes_little_memory(tmp_path, prefix):
     source = lone(tmp_path, appendonly=False)
     call(source, "DEBUG", "POPULATE", 10_000_000, prefix)
     started, process = time.monotonic(), start_admin(source, "backup", tmp_path / "b", "--json")
-    _, status, usage = os.wait4(process.pid, 0)
-    print(f"{usage.ru_maxrss // 1024} MiB, {time.monotonic() - started:.1f} s")
-    assert status == 0 and json.load(process.stdout)["keys"] == 10_000_000
-    assert usage.ru_maxrss * 1024 < 200_000_000
+    # The peak in its resource usage would include this process' memory, which it had between fork and exec.
+    peak_kib = 0
+    while found := re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text()):
+        peak_kib = int(found[1])
+        time.sleep(0.02)
+    print(f"{peak_kib // 1024} MiB, {time.monotonic() - started:.1f} s")
+    assert process.wait() == 0 and json.load(process.stdout)["keys"] == 10_000_000
+    assert 0 < peak_kib * 1024 < 200_000_000

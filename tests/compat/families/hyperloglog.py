@@ -19,7 +19,7 @@ class HyperLogLog(Family):
         DEL scarce
         PEXPIREAT p later_ms
         PEXPIRETIME p
-        SET d damaged
+        SET only_counted damaged
         PFCOUNT d
         {Family.COMPANIONS}
     """
@@ -30,6 +30,10 @@ class HyperLogLog(Family):
 
     def any(self):
         return self.key("p")
+
+    def only_counted(self):
+        """A key that PFADD and PFMERGE never get, because Carousel's refuse damaged values more strictly."""
+        return self.tag + b"d" + self.key("d")[-1:]
 
     def scarce(self):
         """Rarely one of the keys, so that they have time to become dense."""

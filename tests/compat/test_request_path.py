@@ -551,3 +551,20 @@ def test_requests_follow_their_slot_away_from_a_hung_shard(connect):
         # The shard now finds the requests that were sent to it first.
         cluster.settled()
         assert reader.pipeline(["GET", counter], ["LLEN", queue]) == ["3", 0]
+
+
+@pytest.mark.parametrize("port", ["port", "proxy_port"])
+def test_a_command_with_a_wrong_key_count_gets_its_error_from_any_node(nodes, connect, port):
+    for node in nodes:
+        client = connect(getattr(node, port))
+        for key in tags_at(node):
+            for request, text in [
+                (["LMPOP", 5, key, "LEFT"], "ERR syntax error"),
+                (["MSETEX", "x", key, 1], "ERR invalid numkeys value"),
+                (["XREAD", "STREAMS", key, key, 0], "ERR Unbalanced 'xread' list"),
+            ]:
+                error = client.call(*request)
+                assert error.text.startswith(text)
+                assert client.pipeline(*multi(["SET", key, 1], request))[-1] == ["OK", error]
+                assert client.pipeline(*multi(request))[-1] == [error]
+                assert client.call("EVAL", "return redis.pcall(unpack(ARGV))", 1, key, *request) == error

@@ -24,7 +24,8 @@ use super::work::{Task, Work};
 use crate::execute::command::Terms;
 use crate::execute::exec::aborted_because;
 use crate::execute::{
-    Executed, Footprint, OVERTAKEN_NS, Transaction, caller, command, error_reply, script, takes_steps,
+    Executed, Footprint, OVERTAKEN_NS, Transaction, caller, command, error_reply, malformed, script,
+    takes_steps,
 };
 use crate::plan::{CROSS_SLOT, Plan, Rejection, Remote, Target, may_write, plan, uses_database};
 use crate::worker::Waits;
@@ -251,6 +252,10 @@ impl Connection {
         let handle = self.handle.clone();
         let holder = || handle.try_enter(shard).then(|| handle.core_of(shard).holder_of(slot)).flatten();
         match refusal {
+            Refusal::Redirect(_) if malformed::has_no_keys(spec, argv) => {
+                malformed::reply(self.caller(), now, spec, argv, &mut self.batch.out);
+                return Ok(Begun::Replied);
+            }
             Refusal::NotAlone if handle.has_other_members() && shard != handle.id => {
                 return later(Task::AtOwner(shard, scope, slot));
             }

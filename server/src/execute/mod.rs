@@ -21,6 +21,7 @@ pub(crate) mod debug;
 pub(crate) mod each_shard;
 pub(crate) mod exec;
 mod footprint;
+pub(crate) mod malformed;
 pub(crate) mod migrate;
 mod migrate_target;
 pub(crate) mod observe;

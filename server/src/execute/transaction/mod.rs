@@ -29,7 +29,7 @@ pub(crate) use self::brief::is_brief;
 pub(crate) use self::locks::{OVERTAKEN_NS, Parking};
 use super::footprint::Footprint;
 use super::observe::note_flush;
-use super::{copy, each_shard, view};
+use super::{copy, each_shard, malformed, view};
 use crate::plan::{Target, is_copy, is_write, route_owned};
 use crate::worker::journal::MISCONF_FULL;
 use crate::worker::{Frozen, ScriptLock, ShardHandle};
@@ -151,12 +151,8 @@ impl Transaction {
             Target::One(shard, scope, slot) if self.caller.database.home().is_some() => {
                 self.execute_on((shard, scope, slot), (spec, argv), out)?;
             }
-            // A malformed command has no key, and any shard can report its error.
-            Target::One(_, Scope::Slot, _)
-                if !spec.keys.is_one() && spec.key_indices(argv).next().is_none() =>
-            {
-                let shard = self.inline_shard().unwrap_or(self.handle.id);
-                self.execute_on((shard, Scope::Slot, self.handle.first_slot_of(shard)), (spec, argv), out)?;
+            Target::One(_, Scope::Slot, _) if malformed::has_no_keys(spec, argv) => {
+                malformed::reply(self.caller, self.now, spec, argv, out);
             }
             Target::One(shard, scope, slot) if self.runs_in_place(shard, spec, argv) => {
                 self.execute_on((shard, scope, slot), (spec, argv), out)?;

@@ -205,8 +205,10 @@ def test_an_archive_and_a_standby_stay_exact_and_a_feed_says_why_it_stops(tmp_pa
         load.check(target, moment - 2, moment)
 
 
-def test_nodes_and_the_tool_are_killed_during_changes(tmp_path):
-    rng, count = random.Random(harness.SEED), harness.size(5_000, 50_000)
+@pytest.mark.parametrize("series", range(harness.size(1, 10)))
+def test_nodes_and_the_tool_are_killed_during_changes(tmp_path, series):
+    """Each series has a new cluster, because each failure doubles the time until a node gets its slots back."""
+    rng, count = random.Random(harness.SEED + series), harness.size(5_000, 50_000)
     cluster = harness.Cluster(tmp_path, proxy=True, lease_ms=harness.SHORT_LEASE_MS).create(3)
     first = cluster.nodes[0]
     fill(first, 0, count)
@@ -218,14 +220,14 @@ def test_nodes_and_the_tool_are_killed_during_changes(tmp_path):
         return node.log_path.read_text().count("changing the mode")
 
     with Ledger([node.proxy_port for node in cluster.nodes]) as ledger:
-        for turn in range(harness.size(4, 40)):
+        for turn in range(4):
             coordinator, other = rng.sample(cluster.nodes, 2)
             action = "shard" if databases(first)[0]["mode"] == "unsharded" else "unshard"
             before = begun(coordinator)
             with Program(tmp_path, coordinator, "database", action, 0):
                 eventually("the change begins", lambda node=coordinator, before=before: begun(node) > before)
                 time.sleep(rng.random() * seconds)
-                victims = [[], [coordinator], [other], cluster.nodes][turn % 4]
+                victims = [[], [coordinator], [other], cluster.nodes][turn]
                 for victim in victims:
                     victim.kill()
             if len(victims) < 2:

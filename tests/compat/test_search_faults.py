@@ -90,7 +90,9 @@ def test_a_query_fails_while_a_slot_has_no_primary(tmp_path):
         client.execute_command("FT.SEARCH", "i", "*")
 
 
-@pytest.mark.parametrize(("count", "dimensions"), [(9000, 24), pytest.param(100_000, 384, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("count", "dimensions"), [(9000, 24), pytest.param(100_000, 384, marks=[pytest.mark.long, pytest.mark.alone])]
+)
 def test_recall_after_replacements_with_a_filter_and_after_a_failover(tmp_path, count, dimensions):
     cluster, generator = (
         harness.Cluster(tmp_path, lease_ms=harness.SHORT_LEASE_MS, proxy=True).create(3),

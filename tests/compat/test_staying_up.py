@@ -56,6 +56,7 @@ def test_a_shard_that_stays_busy_beyond_the_limit_loses_its_slots(cluster):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_a_value_of_the_largest_size_is_written_without_a_failover(cluster):
     port = cluster.node_of("big").port
     assert call(port, "SET", "big", b"x" * (512 << 20)) == OK

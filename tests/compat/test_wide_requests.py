@@ -1,5 +1,6 @@
 """Every command with 100,000 arguments gets a reply, and causes no failover. Run with -s to see the slowest."""
 
+import functools
 import time
 
 import pytest
@@ -12,6 +13,12 @@ WIDTH = 100_000
 LEFT_OUT = {"shutdown", "quit", "monitor", "reset", "multi", "sync", "psync", "debug", "client|reply", "client|pause"}
 
 pytestmark = pytest.mark.long
+
+
+@functools.cache
+def encoded(word):
+    """Encoding the same arguments for each request would take longer than the nodes do."""
+    return harness.encode([word]).removeprefix(b"*1\r\n")
 
 
 def requests(names, tag):
@@ -59,7 +66,7 @@ def test_every_command_takes_a_hundred_thousand_arguments(tmp_path, remove_nodes
     names = [name for name in names if name not in LEFT_OUT and not name.startswith(("carousel", "cluster|", "flush"))]
     times = []
     for request in requests(names, tag):
-        payload = harness.encode(request)
+        payload = b"*%d\r\n" % len(request) + b"".join(map(encoded, request))
         with Raw(port, timeout=60) as raw:
             started = time.monotonic()
             raw.socket.sendall(payload)

@@ -1,5 +1,7 @@
 //! LATENCY.
 
+use std::collections::BTreeMap;
+
 use carousel_commands::Now;
 use carousel_commands::subcommand::{help, subcommand};
 use carousel_node::NodeView;
@@ -156,12 +158,9 @@ fn advice(node: &NodeView) -> String {
 
 /// `LATENCY HISTOGRAM [command...]`: commands that nobody has called are left out; a command stands for its subcommands too.
 fn histogram(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>) {
-    let asked: Vec<EntryId> = match argv.len() {
-        2 => EntryId::all().collect(),
-        _ => argv.skip(2).iter().flat_map(EntryId::named).collect(),
-    };
     // A command may be named many times, so only one histogram is held at a time.
-    let found: Vec<EntryId> = asked.into_iter().filter(|entry| node.times(*entry).total() > 0).collect();
+    let called = EntryId::all().filter(|entry| node.times(*entry).total() > 0);
+    let found: Vec<EntryId> = if argv.len() == 2 { called.collect() } else { select(called, argv.skip(2)) };
     reply.map(found.len());
     for entry in found {
         if reply.is_over() {
@@ -180,6 +179,19 @@ fn histogram(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>) {
             reply.integer(calls as i64);
         }
     }
+}
+
+/// The entries with these names, in the names' order. The name of a command also selects its subcommands.
+fn select(entries: impl Iterator<Item = EntryId>, names: Argv<'_>) -> Vec<EntryId> {
+    let mut by_name = BTreeMap::<Vec<u8>, Vec<EntryId>>::new();
+    for entry in entries {
+        let name = entry.name();
+        if let Some((command, _)) = name.split_once('|') {
+            by_name.entry(command.into()).or_default().push(entry);
+        }
+        by_name.entry(name.into()).or_default().push(entry);
+    }
+    names.iter().filter_map(|name| by_name.get(&name.to_ascii_lowercase())).flatten().copied().collect()
 }
 
 const HELP: &str = "\

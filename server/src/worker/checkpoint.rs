@@ -127,6 +127,10 @@ struct Sealed {
 
 impl Sealed {
     async fn seal(&mut self) -> Result<(), String> {
+        // A transaction that has not written here logs its `Begin` only when it commits. It must be settled too, because
+        // another shard's checkpoint may already replace its `Commit` there.
+        let running = self.handle.core.borrow().locks.lock_holders();
+        await_end(&self.handle, running).await?;
         let (before, holders) = {
             let core = self.handle.core.borrow();
             (core.log_position(), core.locks.lock_holders())

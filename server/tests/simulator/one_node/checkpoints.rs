@@ -22,6 +22,8 @@ struct Part {
     writer: Option<CheckpointWriter<MemoryStorage>>,
     walked: Option<CheckpointExtent>,
     end: Option<CheckpointEnd>,
+    /// The transactions that held locks when the seal began, and still do.
+    running: Option<Vec<TransactionId>>,
     /// The transactions that began before this, and that have not ended.
     before: LogPosition,
     holders: Option<Vec<TransactionId>>,
@@ -66,6 +68,7 @@ impl World {
                 writer: None,
                 walked: None,
                 end: None,
+                running: None,
                 before: LogPosition(0),
                 holders: None,
                 last: None,
@@ -160,6 +163,11 @@ impl World {
                 Ok(Some(true))
             }
             Stage::Seal => {
+                let running = part.running.get_or_insert_with(|| seat.core.locks.lock_holders());
+                running.retain(|transaction| seat.core.locks.holds_lock(transaction));
+                if !running.is_empty() {
+                    return Ok(Some(false));
+                }
                 let holders = part.holders.get_or_insert_with(|| {
                     part.before = seat.core.log_position();
                     seat.core.locks.lock_holders()

@@ -78,6 +78,12 @@ fn no_fault_of_the_disk_loses_what_was_promised() {
     assert!(failed.is_empty(), "{} of {count} seeds failed\n{}", failed.len(), failed.join("\n"));
 }
 
+/// This seed loses a write if a seal takes its log position before the running transactions have ended.
+#[test]
+fn a_seal_covers_the_transactions_that_are_running() {
+    assert_eq!(run(907_024_036, Plant::Nothing, false).err(), None);
+}
+
 #[test]
 fn one_seed() {
     let Some(seed) = setting("CAROUSEL_NODE_SEED") else { return };

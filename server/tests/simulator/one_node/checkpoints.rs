@@ -165,7 +165,7 @@ impl World {
             Stage::Seal => {
                 let running = part.running.get_or_insert_with(|| seat.core.locks.lock_holders());
                 running.retain(|transaction| seat.core.locks.holds_lock(transaction));
-                if !running.is_empty() {
+                if !running.is_empty() && self.order != Order::SealEarly {
                     return Ok(Some(false));
                 }
                 let holders = part.holders.get_or_insert_with(|| {

@@ -8,7 +8,8 @@ use carousel_shard::command::OwnedCommand;
 use crate::random::Rng;
 
 /// Keys have few tags, so that slots hold several, and few names, so that commands meet.
-const TAGS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+/// The tags spread evenly over two shards, and over three.
+const TAGS: [&str; 6] = ["a", "c", "e", "p", "q", "r"];
 const NAMES: u64 = 5;
 
 /// The slots of all keys.
@@ -18,6 +19,10 @@ pub fn slots() -> Vec<SlotId> {
 
 fn slot_of(tag: &str) -> SlotId {
     key_slot(format!("{{{tag}}}").as_bytes())
+}
+
+fn tag_of(slot: SlotId) -> &'static str {
+    TAGS.iter().find(|tag| slot_of(tag) == slot).expect("one of the slots")
 }
 
 /// A request, as a connection has it.
@@ -50,13 +55,18 @@ pub fn command(rng: &mut Rng, unix_ms: u64) -> Command {
 
 /// Some command on a key of that slot.
 pub fn command_on(rng: &mut Rng, unix_ms: u64, slot: SlotId) -> Command {
-    let tag = TAGS.iter().position(|tag| slot_of(tag) == slot).expect("one of the slots");
-    keyed(rng, unix_ms, TAGS[tag], Database::MAIN)
+    keyed(rng, unix_ms, tag_of(slot), Database::MAIN)
+}
+
+/// A command that always changes that slot.
+pub fn append_on(slot: SlotId) -> Command {
+    let key = format!("{{{}}}s0", tag_of(slot));
+    build(&["APPEND".into(), key.clone(), "x".into()], Some(key.into_bytes()), Database::MAIN)
 }
 
 /// Some command on keys of two slots.
 pub fn command_across(rng: &mut Rng, slots: [SlotId; 2]) -> Command {
-    let tags = slots.map(|slot| TAGS.iter().find(|tag| slot_of(tag) == slot).expect("one of the slots"));
+    let tags = slots.map(tag_of);
     let (name, kind, rest): (_, _, &[&str]) = rng.pick(&[
         ("LMOVE", "l", &["LEFT", "RIGHT"][..]),
         ("SMOVE", "t", &["i1"]),

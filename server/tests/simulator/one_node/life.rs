@@ -40,6 +40,8 @@ pub enum Order {
     NotSettled,
     /// Or while some of those have not ended.
     NotSealed,
+    /// A seal takes its log position before the running transactions have ended.
+    SealEarly,
     /// Transactions are said to count when not every log that says so is synced.
     SettleUnsynced,
     /// And that at once when they end.
@@ -76,7 +78,7 @@ pub struct World {
     pub(super) passed_ms: u64,
     pub(super) unix_ms: u64,
     pub(super) incarnation: u64,
-    shards: u16,
+    pub(super) shards: u16,
     /// Of the last process.
     pub(super) history: History,
     /// Of this process.
@@ -189,7 +191,7 @@ impl World {
     }
 
     /// As `boot`, `load` and `control::startup::activate`.
-    fn start(&mut self) -> Result<(DataDir<MemoryStorage>, Vec<Seat>), String> {
+    pub(super) fn start(&mut self) -> Result<(DataDir<MemoryStorage>, Vec<Seat>), String> {
         let text = |error: &dyn std::fmt::Display| error.to_string();
         let mut dir =
             DataDir::open(self.storage.clone(), Path::new(DIR), OPTIONS).map_err(|error| text(&error))?;

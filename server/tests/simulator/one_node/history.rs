@@ -30,6 +30,8 @@ struct Transaction {
     wrote: BTreeSet<usize>,
     /// Those that were told to commit, each with the append that has that.
     commits: BTreeMap<usize, Option<u64>>,
+    /// It is one command on all keys of a shard, which takes no locks.
+    is_command: bool,
 }
 
 /// One process, from what it found to its end.
@@ -74,6 +76,13 @@ impl History {
     pub fn begin(&mut self) -> Known {
         self.transactions.push(Transaction::default());
         self.transactions.len() - 1
+    }
+
+    /// A command on all keys begins. If a restart discards it, later writes may survive in the slots that it did not change.
+    pub fn begin_command(&mut self) -> Known {
+        let known = self.begin();
+        self.transactions[known].is_command = true;
+        known
     }
 
     /// These are the states of a shard's slots now; where one has changed, that is the transaction's doing.
@@ -163,7 +172,7 @@ impl History {
 
     /// Has run, and every shard was told so: it may be there.
     fn is_issued(&self, transaction: Known) -> bool {
-        let Transaction { wrote, commits } = &self.transactions[transaction];
+        let Transaction { wrote, commits, .. } = &self.transactions[transaction];
         wrote.iter().all(|shard| commits.contains_key(shard))
     }
 
@@ -265,7 +274,9 @@ impl History {
     fn places(&self, known: Known) -> BTreeMap<SlotId, (usize, usize)> {
         let place = |entries: &Vec<Entry>| {
             let is_its = |entry: &Entry| entry.transaction == Some(known);
-            Some((entries.iter().position(is_its)?, entries.iter().rposition(is_its)?))
+            let (first, last) = (entries.iter().position(is_its)?, entries.iter().rposition(is_its)?);
+            let is_changed = entries[first - 1].state != entries[last].state;
+            (is_changed || !self.transactions[known].is_command).then_some((first, last))
         };
         self.slots.iter().filter_map(|(slot, entries)| Some((*slot, place(entries)?))).collect()
     }

@@ -374,7 +374,7 @@ impl World {
             self.counts.commands += 1;
             self.counts.refused += u64::from(!has_room);
             // What is about all keys is one, whatever slots it changes.
-            let transaction = command.key.is_none().then(|| self.history.begin());
+            let transaction = command.key.is_none().then(|| self.history.begin_command());
             let states = states_of(&seats[at].core);
             let slots: Vec<_> = states.keys().copied().collect();
             self.history.note(states, transaction);

@@ -79,6 +79,12 @@ fn no_fault_of_the_disk_loses_what_was_promised() {
     assert!(failed.is_empty(), "{} of {count} seeds failed\n{}", failed.len(), failed.join("\n"));
 }
 
+/// A power loss discards a `SWAPDB`. A later write survives in a slot that was empty at the swap.
+#[test]
+fn a_discarded_command_need_not_take_unchanged_slots_with_it() {
+    assert_eq!(run(907_024_785, Plant::Nothing, false).err(), None);
+}
+
 #[test]
 fn one_seed() {
     let Some(seed) = setting("CAROUSEL_NODE_SEED") else { return };

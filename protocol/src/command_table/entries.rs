@@ -1,6 +1,6 @@
 //! Commands and subcommands in one numbering: what statistics count apart, as `config|get`.
 
-use super::{COMMAND_COUNT, CommandId, CommandSpec, SubcommandSpec, TABLE, table};
+use super::{COMMAND_COUNT, CommandId, CommandSpec, SubcommandSpec, TABLE, lookup, table};
 use crate::resp::Argv;
 
 /// Names a command or one of its subcommands: commands have the numbers of [`CommandId`], subcommands those behind.
@@ -60,10 +60,14 @@ impl EntryId {
 
     /// The entries of that name: one, and with a command its subcommands.
     pub fn named(name: &[u8]) -> impl Iterator<Item = Self> {
-        let name = name.to_ascii_lowercase();
-        Self::all().filter(move |entry| {
-            let own = entry.name();
-            own.as_bytes() == name || entry.spec().name.as_bytes().eq_ignore_ascii_case(&name)
+        let mut parts = name.splitn(2, |byte| *byte == b'|');
+        let (spec, subcommand) = (parts.next().and_then(lookup), parts.next());
+        spec.into_iter().flat_map(move |spec| {
+            let own = subcommand.is_none().then(|| spec.id.into());
+            let wanted = subcommand.map(|name| spec.entry_of(name));
+            let row = spec.id.index();
+            let subcommands = (FIRST_SUBCOMMANDS[row]..FIRST_SUBCOMMANDS[row + 1]).map(Self);
+            own.into_iter().chain(subcommands.filter(move |entry| wanted.is_none_or(|one| one == *entry)))
         })
     }
 }
@@ -111,6 +115,7 @@ mod tests {
                 None => entry.spec().id.into(),
             };
             assert_eq!(found, entry, "{name}");
+            assert_eq!(EntryId::named(name.as_bytes()).next(), Some(entry), "{name}");
         }
         assert_eq!(EntryId::new(ENTRY_COUNT), None);
         let subcommands: usize = all().iter().map(|spec| spec.shown_subcommands().len()).sum();

@@ -158,9 +158,14 @@ fn advice(node: &NodeView) -> String {
 
 /// `LATENCY HISTOGRAM [command...]`: commands that nobody has called are left out; a command stands for its subcommands too.
 fn histogram(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>) {
-    // A command may be named many times, so only one histogram is held at a time.
-    let called = EntryId::all().filter(|entry| node.times(*entry).total() > 0);
-    let found: Vec<EntryId> = if argv.len() == 2 { called.collect() } else { select(called, argv.skip(2)) };
+    // A command may be named many times, so it is checked once, and only one histogram is held at a time.
+    let mut checked = BTreeMap::new();
+    let was_called =
+        |entry: &EntryId| *checked.entry(*entry).or_insert_with(|| node.times(*entry).total() > 0);
+    let found: Vec<EntryId> = match argv.len() {
+        2 => EntryId::all().filter(was_called).collect(),
+        _ => argv.skip(2).iter().flat_map(EntryId::named).filter(was_called).collect(),
+    };
     reply.map(found.len());
     for entry in found {
         if reply.is_over() {
@@ -179,19 +184,6 @@ fn histogram(argv: Argv<'_>, node: &NodeView, reply: &mut ReplyWriter<'_>) {
             reply.integer(calls as i64);
         }
     }
-}
-
-/// The entries with these names, in the names' order. The name of a command also selects its subcommands.
-fn select(entries: impl Iterator<Item = EntryId>, names: Argv<'_>) -> Vec<EntryId> {
-    let mut by_name = BTreeMap::<Vec<u8>, Vec<EntryId>>::new();
-    for entry in entries {
-        let name = entry.name();
-        if let Some((command, _)) = name.split_once('|') {
-            by_name.entry(command.into()).or_default().push(entry);
-        }
-        by_name.entry(name.into()).or_default().push(entry);
-    }
-    names.iter().filter_map(|name| by_name.get(&name.to_ascii_lowercase())).flatten().copied().collect()
 }
 
 const HELP: &str = "\

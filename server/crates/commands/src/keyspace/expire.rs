@@ -1,17 +1,16 @@
 //! Active expiry: finding keys whose time has passed although nobody asks for them.
 //!
-//! A step looks at a number of keys that have an expiry. How many of those were due tells how many others are: while it is
-//! more than one in ten, the next step is worth its time at once. So keys that are only waiting to be found stay about a
-//! tenth of those with an expiry, whatever the rate at which they come, and with few such keys each step looks at all.
+//! Each database has its own cursor, and a step *visits* the databases in turn. A visit looks at some keys that have an expiry. If more
+//! than one in ten was due, the database is *behind*: the next step should come at once, and spends most of its budget on such databases.
+//! So a database's dead keys stay about a tenth of its keys with an expiry, whatever their rate and whatever other databases hold.
 //!
 //! A hash with expiring fields counts as such a key. A step that cannot remove all its due fields stays there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use carousel_protocol::{Database, SlotId};
-use carousel_store::{KeyHasher, ScanPosition, Table};
+use carousel_store::ScanPosition;
 
-use super::databases::WalkPosition;
 use super::field_expiry::FieldBudget;
 use super::tables::{Tables, is_due};
 use crate::effect::EffectSink;
@@ -25,6 +24,12 @@ const PASSED_PER_SLOT: usize = 16;
 /// Bytes of names of removed keys after which a step ends: they go into one record for each slot.
 const KEY_BYTES_PER_STEP: usize = 1024 * 1024;
 
+/// A visit that looks at fewer keys cannot tell whether a tenth are due.
+const VISIT_KEYS_MIN: usize = 20;
+
+/// The databases that are behind leave this fraction of a step to the others.
+const OTHERS_PART: usize = 8;
+
 /// What a step found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Expired {
@@ -32,38 +37,45 @@ pub struct Expired {
     pub looked_at: usize,
     /// Of those, keys whose time had passed, and the due fields of the others: they are gone.
     pub removed: usize,
+    /// Some database is behind.
+    is_behind: bool,
 }
 
 impl Expired {
     /// Whether so many were due that the next step should come at once.
     pub fn is_worth_more(self) -> bool {
-        self.removed * 10 > self.looked_at
+        self.is_behind
     }
 }
 
 /// Walks round and round over a shard's keys that have an expiry, a bounded step at a time.
 #[derive(Clone, Debug, Default)]
 pub struct ExpireCycle {
-    place: Place,
-    ttls: BTreeMap<Database, MeanTtl>,
+    cursors: BTreeMap<Database, Cursor>,
+    /// The databases that are behind, in the order of their next visits.
+    behind: VecDeque<Database>,
+    /// The database that has last had its turn among all.
+    last_turn: Database,
 }
 
-/// Where the next step goes on.
+/// Where the next visit of a database goes on.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Cursor {
     local_index: usize,
-    position: WalkPosition,
+    position: ScanPosition,
+    ttl: MeanTtl,
 }
 
-impl Default for Place {
+impl Default for Cursor {
     fn default() -> Self {
-        Self::slot(0)
+        Self { local_index: 0, position: ScanPosition::START, ttl: MeanTtl::default() }
     }
 }
 
-impl Place {
-    fn slot(local_index: usize) -> Self {
-        Self { local_index, position: WalkPosition::START }
+impl Cursor {
+    fn go_to_slot(&mut self, local_index: usize) {
+        self.local_index = local_index;
+        self.position = ScanPosition::START;
     }
 }
 
@@ -100,7 +112,9 @@ impl ExpireCycle {
 
     /// The mean time that keys of a database with an expiry have left, in ms, about; 0 where none was seen.
     pub fn mean_ttl_ms(&self, database: Database) -> u64 {
-        self.ttls.get(&database).map_or(0, |mean| mean.last_ms.unwrap_or_else(|| mean.mean_ms()) as u64)
+        self.cursors
+            .get(&database)
+            .map_or(0, |Cursor { ttl, .. }| ttl.last_ms.unwrap_or_else(|| ttl.mean_ms()) as u64)
     }
 
     /// Looks at about `budget` keys with an expiry, of slots that are `owned` (only a primary expires: its replicas get the
@@ -113,38 +127,53 @@ impl ExpireCycle {
         now_ms: u64,
         budget: usize,
     ) -> Expired {
-        let Self { place, ttls } = self;
         let mut step = Step {
-            ttls,
+            tables,
+            effects,
+            owned,
             now_ms,
-            looks_left: budget,
-            passes_left: budget * PASSED_PER_KEY,
+            keys_left: budget,
             name_bytes_left: KEY_BYTES_PER_STEP,
             fields_left: FieldBudget { fields: budget, bytes: KEY_BYTES_PER_STEP },
             found: Expired::default(),
         };
-        // From where the last step ended to the last slot, and then, if there is time, from the first to the last.
-        let mut is_second_round = false;
-        while step.goes_on() {
-            let Some(index) = tables.next_volatile(place.local_index) else {
-                *place = Place::default();
-                step.ttls.values_mut().for_each(MeanTtl::end_round);
-                if std::mem::replace(&mut is_second_round, true) {
-                    break;
-                }
-                continue;
-            };
-            if index != place.local_index {
-                *place = Place::slot(index);
+        let mut behind = self.behind.pop_front();
+        // The others come first, because a database that is behind may use up the step's bytes.
+        let kept = if behind.is_some() { budget - budget.div_ceil(OTHERS_PART) } else { 0 };
+        for databases_left in (1..=step.tables.volatile.database_count()).rev() {
+            let Some(database) = step.tables.volatile.database_after(self.last_turn) else { break };
+            if step.keys_left <= kept || !step.may_remove() {
+                break;
             }
-            let slot = tables.local_slots().slot_at(index).expect("one of the shard's");
-            let may_expire = owned(slot) && !tables.has_held_keys(slot) && !tables.is_standby(slot);
-            match may_expire.then(|| step.walk(tables, effects, slot, place.position)).flatten() {
-                Some(position) => place.position = position,
-                None => *place = Place::slot(index + 1),
+            self.last_turn = database;
+            if Some(database) != behind && !self.behind.contains(&database) {
+                let keys = ((step.keys_left - kept) / databases_left).max(VISIT_KEYS_MIN);
+                self.visit(&mut step, database, keys);
             }
         }
-        step.found
+        if let Some(database) = behind.take_if(|_| step.keys_left > 0 && step.may_remove()) {
+            self.visit(&mut step, database, budget);
+        }
+        self.behind.extend(behind);
+        Expired { is_behind: !self.behind.is_empty(), ..step.found }
+    }
+
+    /// Looks at up to so many keys of a database that is not in `behind`, and adds it there if many were due.
+    fn visit(&mut self, step: &mut Step<'_>, database: Database, keys: usize) {
+        let keys = keys.min(step.keys_left);
+        let cursor = self.cursors.entry(database).or_default();
+        let mut visit =
+            Visit { database, cursor, looks_left: keys, passes_left: keys * PASSED_PER_KEY, skipped: 0 };
+        let before = step.found;
+        let has_seen_all = visit.run(step);
+        let looked_at = step.found.looked_at - before.looked_at;
+        let passed = keys * PASSED_PER_KEY - visit.passes_left + visit.skipped;
+        step.keys_left = step.keys_left.saturating_sub(looked_at.max(passed / PASSED_PER_KEY).max(1));
+        if !has_seen_all && (step.found.removed - before.removed) * 10 > looked_at {
+            self.behind.push_back(database);
+        } else if step.tables.volatile.forget_if_empty(database) {
+            self.cursors.remove(&database);
+        }
     }
 }
 
@@ -155,14 +184,14 @@ struct Due {
     hashes: Vec<Vec<u8>>,
 }
 
-/// What is left of a step.
+/// What the visits of a step share.
 struct Step<'a> {
-    ttls: &'a mut BTreeMap<Database, MeanTtl>,
+    tables: &'a mut Tables,
+    effects: &'a mut EffectSink,
+    owned: &'a dyn Fn(SlotId) -> bool,
     now_ms: u64,
-    /// Keys with an expiry that it may still look at.
-    looks_left: usize,
-    /// Keys that it may still go over.
-    passes_left: usize,
+    /// The rest of its budget.
+    keys_left: usize,
     /// Bytes of names of keys that it may still remove.
     name_bytes_left: usize,
     fields_left: FieldBudget,
@@ -170,83 +199,95 @@ struct Step<'a> {
 }
 
 impl Step<'_> {
-    fn goes_on(&self) -> bool {
-        self.looks_left > 0
-            && self.passes_left > 0
-            && self.name_bytes_left > 0
-            && !self.fields_left.is_spent()
+    fn may_remove(&self) -> bool {
+        self.name_bytes_left > 0 && !self.fields_left.is_spent()
     }
+}
 
-    /// Walks over the slot's keys of one database; returns where the next walk goes on in the slot.
-    fn walk(
-        &mut self,
-        tables: &mut Tables,
-        effects: &mut EffectSink,
-        slot: SlotId,
-        from: WalkPosition,
-    ) -> Option<WalkPosition> {
-        self.passes_left = self.passes_left.saturating_sub(PASSED_PER_SLOT);
-        let mut next = None;
-        if let Some((database, table)) = tables.table_from(slot, from.database) {
-            if tables.is_frozen(database) {
-                return tables.walk_behind(slot, database);
-            }
-            let (mut due, start) = (Due::default(), from.within(database));
-            let mut position = self.look(table, tables.hasher(), (database, start), &mut due);
-            self.found.removed += due.keys.len();
-            for key in due.keys {
-                tables.expire(tables.key_at(slot, database, &key), &key, effects);
-            }
-            for key in due.hashes {
-                let at = tables.key_at(slot, database, &key);
-                self.found.removed +=
-                    tables.expire_fields(at, &key, self.now_ms, &mut self.fields_left, effects);
-                if self.fields_left.is_spent() {
-                    position = Some(ScanPosition::of_hash(at.hash));
-                    break;
+/// One database's part of a step.
+struct Visit<'a> {
+    database: Database,
+    cursor: &'a mut Cursor,
+    /// Keys with an expiry that it may still look at.
+    looks_left: usize,
+    /// Keys that it may still go over.
+    passes_left: usize,
+    /// Slots in which it could remove nothing. They do not end it, so that it always gets a sample.
+    skipped: usize,
+}
+
+impl Visit<'_> {
+    /// Goes on to the last slot, and then from the first. Returns whether it has seen all keys that it may remove.
+    fn run(&mut self, step: &mut Step<'_>) -> bool {
+        if step.tables.is_frozen(self.database) {
+            return true;
+        }
+        let mut is_whole_round = self.cursor.local_index == 0 && self.cursor.position == ScanPosition::START;
+        while self.looks_left > 0 && self.passes_left > 0 && step.may_remove() {
+            let Some(index) = step.tables.volatile.next_slot(self.database, self.cursor.local_index) else {
+                self.cursor.go_to_slot(0);
+                self.cursor.ttl.end_round();
+                if std::mem::replace(&mut is_whole_round, true) {
+                    return true;
                 }
-            }
-            next = match position {
-                Some(position) => Some(WalkPosition { database, position }),
-                None => tables.walk_behind(slot, database),
+                continue;
             };
+            if index != self.cursor.local_index {
+                self.cursor.go_to_slot(index);
+            }
+            let slot = step.tables.local_slots().slot_at(index).expect("one of the shard's");
+            if !(step.owned)(slot) || step.tables.has_held_keys(slot) || step.tables.is_standby(slot) {
+                self.skipped += 1;
+            } else if let Some(position) = self.walk(step, slot) {
+                self.cursor.position = position;
+                continue;
+            } else if !step.tables.table(slot, self.database).has_expiries() {
+                step.tables.volatile.remove(self.database, index);
+            }
+            self.cursor.go_to_slot(index + 1);
         }
-        if next.is_none() {
-            tables.review_volatile(slot);
-        }
-        next
+        false
     }
 
-    /// Collects the names of keys of a table that are due; returns where to go on in it.
-    fn look(
-        &mut self,
-        table: &Table,
-        hasher: &KeyHasher,
-        (database, from): (Database, ScanPosition),
-        due: &mut Due,
-    ) -> Option<ScanPosition> {
-        if !table.has_expiries() {
-            return None;
+    /// Removes the next due keys and fields of a slot; returns where to go on in it.
+    fn walk(&mut self, step: &mut Step<'_>, slot: SlotId) -> Option<ScanPosition> {
+        let mut due = Due::default();
+        let position = self.look(step, slot, &mut due);
+        let Step { tables, effects, now_ms, fields_left, found, .. } = step;
+        found.removed += due.keys.len();
+        for key in due.keys {
+            tables.expire(tables.key_at(slot, self.database, &key), &key, effects);
         }
+        for key in due.hashes {
+            let at = tables.key_at(slot, self.database, &key);
+            found.removed += tables.expire_fields(at, &key, *now_ms, fields_left, effects);
+            if fields_left.is_spent() {
+                return Some(ScanPosition::of_hash(at.hash));
+            }
+        }
+        position
+    }
+
+    /// Collects the names of the next keys that are due; returns where to go on in the slot.
+    fn look(&mut self, step: &mut Step<'_>, slot: SlotId, due: &mut Due) -> Option<ScanPosition> {
+        let table = step.tables.table(slot, self.database);
         let passes = self.passes_left;
-        let mut ttl = self.ttls.get(&database).copied().unwrap_or_default();
-        let position = table.scan_volatile(hasher, from, passes, &mut |entry| {
+        let passed = if table.has_expiries() { table.len() } else { 0 };
+        self.passes_left = passes.saturating_sub(PASSED_PER_SLOT + passed);
+        table.scan_volatile(step.tables.hasher(), self.cursor.position, passes, &mut |entry| {
             self.looks_left = self.looks_left.saturating_sub(1);
-            self.found.looked_at += 1;
-            let has_due_fields = entry.expiring_hash().is_some_and(|hash| hash.has_due(self.now_ms));
-            let is_gone = is_due(&entry, self.now_ms);
+            step.found.looked_at += 1;
+            let has_due_fields = entry.expiring_hash().is_some_and(|hash| hash.has_due(step.now_ms));
+            let is_gone = is_due(&entry, step.now_ms);
             if is_gone || has_due_fields {
-                self.name_bytes_left = self.name_bytes_left.saturating_sub(entry.key().len());
+                step.name_bytes_left = step.name_bytes_left.saturating_sub(entry.key().len());
                 if is_gone { &mut due.keys } else { &mut due.hashes }.push(entry.key().to_vec());
             }
             if let Some(at_ms) = entry.expire_at_ms().filter(|_| !is_gone) {
-                ttl.note(at_ms - self.now_ms);
+                self.cursor.ttl.note(at_ms - step.now_ms);
             }
-            self.goes_on()
-        });
-        self.passes_left = passes.saturating_sub(table.len());
-        self.ttls.insert(database, ttl);
-        position
+            self.looks_left > 0 && step.name_bytes_left > 0
+        })
     }
 }
 
@@ -320,6 +361,50 @@ mod tests {
         let mean_ms = cycle.mean_ttl_ms(Database::MAIN);
         assert!((1990..=2010).contains(&mean_ms), "{mean_ms} ms");
         assert_eq!(cycle.mean_ttl_ms(other), 0);
+    }
+
+    #[test]
+    fn dead_keys_go_at_once_however_many_live_keys_other_databases_have() {
+        let unsharded = |database: u16, _: u16| database;
+        let sharded = |_: u16, key: u16| key % SlotId::COUNT;
+        for slot_of in [unsharded, sharded] {
+            let mut tables = Tables::new(ShardId(0), 1, KeyHasher::new(3));
+            let mut effects = EffectSink::new();
+            for (number, keys, expire_at_ms) in [(0, 60_000, 99), (1, 2000, 10), (2, 9000, 99), (9, 2000, 10)]
+            {
+                for i in 0..keys {
+                    let slot = SlotId::new(slot_of(number, i * (60_000 / keys))).unwrap();
+                    let at = tables.key_at(slot, Database::new(number).unwrap(), &i.to_le_bytes());
+                    tables.set(at, &i.to_le_bytes(), b"", Some(expire_at_ms), &mut effects);
+                }
+            }
+            let mut cycle = ExpireCycle::new();
+            let steps =
+                (1..20).find(|_| !cycle.step(&mut tables, &mut effects, &|_| true, 20, 500).is_worth_more());
+            assert!(steps.is_some());
+            assert_eq!(tables.counters().expired, 4000);
+        }
+    }
+
+    #[test]
+    fn a_database_that_is_far_behind_leaves_each_other_one_its_turn() {
+        let mut tables = Tables::new(ShardId(0), 1, KeyHasher::new(3));
+        let mut effects = EffectSink::new();
+        for number in 0..200 {
+            for i in 0..if number == 1 { 50_000u16 } else { 3 } {
+                let at = tables.key_at(
+                    SlotId::new(number).unwrap(),
+                    Database::new(number).unwrap(),
+                    &i.to_le_bytes(),
+                );
+                tables.set(at, &i.to_le_bytes(), b"", Some(10), &mut effects);
+            }
+        }
+        let mut cycle = ExpireCycle::new();
+        for _ in 0..100 {
+            assert!(cycle.step(&mut tables, &mut effects, &|_| true, 20, 64).is_worth_more());
+        }
+        assert_eq!(tables.keys_total(), tables.keys_of(SlotId::new(1).unwrap()));
     }
 
     #[test]

@@ -15,3 +15,4 @@ pub(crate) mod sampler;
 mod slot_set;
 pub(crate) mod stream_pieces;
 pub(crate) mod tables;
+mod volatile;

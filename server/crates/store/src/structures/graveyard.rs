@@ -189,7 +189,8 @@ pub fn sweep(budget: usize) -> bool {
         FREED.set(FREED.get() + gone);
         WAITING.set(WAITING.get() - gone);
         if grave.pieces() > 0 {
-            GRAVES.with_borrow_mut(|graves| graves.push_front(grave));
+            // To the back, so that a flushed database does not hold up all that is dropped after it.
+            GRAVES.with_borrow_mut(|graves| graves.push_back(grave));
         }
     }
     GRAVES.with_borrow_mut(|graves| {
@@ -204,6 +205,17 @@ pub fn sweep(budget: usize) -> bool {
 mod tests {
     use super::*;
     use crate::KeyHasher;
+
+    #[test]
+    fn a_small_value_does_not_wait_for_a_large_one_that_was_dropped_earlier() {
+        while sweep(usize::MAX) {}
+        let small = std::rc::Rc::new(());
+        bury_parts(VecDeque::from(vec![0u8; 100_000]), 1);
+        bury_parts(VecDeque::from(vec![small.clone(); 100]), 1);
+        assert!(sweep(200) && sweep(200));
+        assert_eq!(std::rc::Rc::strong_count(&small), 1);
+        while sweep(usize::MAX) {}
+    }
 
     #[test]
     fn a_dropped_table_is_freed_step_by_step_with_all_that_is_in_it() {

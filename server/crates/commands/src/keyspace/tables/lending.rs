@@ -89,7 +89,7 @@ impl Tables {
             if !table.is_empty() {
                 seen(database, &table);
                 self.count_change(slot, database, Count::of(&table), Count::ZERO);
-                to.note_change(slot, (0, bytes), table.has_expiries());
+                to.table_bytes += bytes;
                 let empty = to.put_table(slot, database, table);
                 to.table_bytes -= empty.used_bytes();
             }

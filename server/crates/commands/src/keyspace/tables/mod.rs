@@ -24,6 +24,7 @@ use super::key_counts::{Count, KeyCounts};
 use super::local_slots::LocalSlots;
 use super::sampler::Sampler;
 use super::slot_set::SlotSet;
+use super::volatile::VolatileSlots;
 
 use crate::effect::{Effect, EffectSink};
 use crate::error::CommandError;
@@ -65,8 +66,7 @@ pub struct Tables {
     modes: Vec<Database>,
     /// See [`Self::freeze`].
     frozen: Vec<Database>,
-    /// All slots that have keys with an expiry, and perhaps some that had: active expiry looks nowhere else.
-    volatile: SlotSet,
+    pub(super) volatile: VolatileSlots,
     /// The slots that may have an empty table in a further database.
     emptied: SlotSet,
     key_counts: KeyCounts,
@@ -117,7 +117,7 @@ impl Tables {
             others,
             modes: Vec::new(),
             frozen: Vec::new(),
-            volatile: SlotSet::new(slots.len()),
+            volatile: VolatileSlots::new(slots.len()),
             emptied: SlotSet::new(slots.len()),
             key_counts: KeyCounts::new(slots.len()),
             table_bytes: 0,
@@ -252,9 +252,6 @@ impl Tables {
             self.observed.note(slot, database, None);
             self.put_table(slot, database, table);
         }
-        // Expiry reviews only the slots that it leads, and would pass over the others on every tick.
-        self.volatile.insert(self.slots.index_of(slot));
-        self.review_volatile(slot);
         old
     }
 
@@ -338,6 +335,7 @@ impl Tables {
         self.observed.note(slot, database, None);
         let table = std::mem::take(self.table_mut(slot, database));
         self.count_change(slot, database, Count::of(&table), Count::ZERO);
+        self.volatile.remove(database, self.slots.index_of(slot));
         table
     }
 
@@ -345,6 +343,9 @@ impl Tables {
     #[inline]
     fn put_table(&mut self, slot: SlotId, database: Database, table: Table) -> Table {
         self.count_change(slot, database, Count::ZERO, Count::of(&table));
+        if table.has_expiries() {
+            self.volatile.insert(database, self.slots.index_of(slot));
+        }
         std::mem::replace(self.made_table(slot, database).0, table)
     }
 
@@ -370,10 +371,12 @@ impl Tables {
         let (table, hasher) = self.made_table(slot, database);
         let before = table.used_bytes();
         let count_before = Count::of(table);
+        let had_expiries = table.has_expiries();
         let result = change(table, hasher);
         let count_after = Count::of(table);
-        let (after, is_volatile) = (table.used_bytes(), table.has_expiries());
-        self.note_change(slot, (before, after), is_volatile);
+        let after = table.used_bytes();
+        let has_first_expiry = !had_expiries && table.has_expiries();
+        self.note_change(slot, database, (before, after), has_first_expiry);
         self.count_change(slot, database, count_before, count_after);
         result
     }
@@ -385,32 +388,28 @@ impl Tables {
         let table = self.table_mut(at.slot, at.database);
         let before = table.used_bytes();
         let count_before = Count::of(table);
+        let had_expiries = table.has_expiries();
         let result = change(table);
         let count_after = Count::of(table);
-        let (after, is_volatile) = (table.used_bytes(), table.has_expiries());
-        self.note_change(at.slot, (before, after), is_volatile);
+        let after = table.used_bytes();
+        let has_first_expiry = !had_expiries && table.has_expiries();
+        self.note_change(at.slot, at.database, (before, after), has_first_expiry);
         self.count_change(at.slot, at.database, count_before, count_after);
         result
     }
 
-    /// A table has so many bytes after a change, and has keys with an expiry or none.
+    /// Records the bytes of a table before and after a change, and whether that has given it its first expiry.
     #[inline]
-    fn note_change(&mut self, slot: SlotId, (before, after): (usize, usize), is_volatile: bool) {
+    fn note_change(
+        &mut self,
+        slot: SlotId,
+        database: Database,
+        (before, after): (usize, usize),
+        has_first_expiry: bool,
+    ) {
         self.table_bytes = self.table_bytes - before + after;
-        if is_volatile {
-            self.volatile.insert(self.slots.index_of(slot));
-        }
-    }
-
-    /// The number of the first slot from that number on which may have keys with an expiry.
-    pub(super) fn next_volatile(&self, from: usize) -> Option<usize> {
-        self.volatile.next_from(from)
-    }
-
-    /// Looks whether the slot still has keys with an expiry.
-    pub(super) fn review_volatile(&mut self, slot: SlotId) {
-        if self.tables_of(slot).all(|(_, table)| !table.has_expiries()) {
-            self.volatile.remove(self.slots.index_of(slot));
+        if has_first_expiry {
+            self.volatile.insert(database, self.slots.index_of(slot));
         }
     }
 
